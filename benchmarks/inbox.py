@@ -14,7 +14,7 @@ from twistedetcd.protocols.http2.framing import (
     ACK,
     CONTINUATION,
     DATA,
-    DEFAULT_WINDOW,
+    DEFAULT_WINDOW_BYTES,
     END_HEADERS,
     END_STREAM,
     FRAME_BYTES_MAX,
@@ -25,8 +25,8 @@ from twistedetcd.protocols.http2.framing import (
     PREFACE,
     PRIORITY_FLAG,
     RST_STREAM,
-    SETTING_STRUCT,
     SETTINGS,
+    SETTINGS_ENTRY_STRUCT,
     WINDOW_MAX,
     WINDOW_UPDATE,
     ErrorCode,
@@ -86,13 +86,13 @@ class ResponseParser:
     """
 
     def __init__(self) -> None:
-        window = (WINDOW_MAX - DEFAULT_WINDOW).to_bytes(4, "big")
-        settings = SETTING_STRUCT.pack(4, WINDOW_MAX) + SETTING_STRUCT.pack(
+        window = (WINDOW_MAX - DEFAULT_WINDOW_BYTES).to_bytes(4, "big")
+        settings = SETTINGS_ENTRY_STRUCT.pack(4, WINDOW_MAX) + SETTINGS_ENTRY_STRUCT.pack(
             2, 0
         )  # INITIAL_WINDOW_SIZE; no ENABLE_PUSH
         self.out: list[bytes] = [PREFACE, frame(SETTINGS, 0, 0, settings), frame(WINDOW_UPDATE, 0, 0, window)]
         """Outgoing frames.  The caller writes them to the socket and clears the list."""
-        self.window = DEFAULT_WINDOW
+        self.window = DEFAULT_WINDOW_BYTES
         """The connection's remaining send window in bytes.  The caller subtracts the DATA it sends."""
         self._decoder = Decoder()
         self._header_cache: dict[bytes, tuple[bytes, bytes]] = {}
@@ -160,7 +160,7 @@ class ResponseParser:
         except (HeaderBlockError, HeaderListTooLargeError) as error:
             raise ServerFaultError(f"cannot decode the response headers: {error}") from error
         fields = headers.get(b"grpc-status", b""), headers.get(b"grpc-message", b"")
-        if self._decoder.table_changed:  # the HPACK dynamic table changed, so cached blocks are stale
+        if self._decoder.has_table_changed:  # the HPACK dynamic table changed, so cached blocks are stale
             self._header_cache.clear()
         elif len(self._header_cache) < HEADER_CACHE_MAX:
             self._header_cache[block] = fields
@@ -201,7 +201,7 @@ def request_headers(
 def request_frames(stream_id: int, block: bytes, message: bytes) -> bytes:
     """Encode a unary request as HEADERS and DATA frames within HTTP/2's default frame size limit."""
     body = b"\0" + len(message).to_bytes(4, "big") + message
-    if len(body) > DEFAULT_WINDOW:
+    if len(body) > DEFAULT_WINDOW_BYTES:
         raise ValueError(f"a request of {len(body)} bytes exceeds the initial HTTP/2 stream window")
     pieces = [body[at : at + FRAME_BYTES_MAX] for at in range(0, len(body), FRAME_BYTES_MAX)]
     parts = [frame(HEADERS, END_HEADERS, stream_id, block)]

@@ -19,13 +19,13 @@ from twistedetcd.pb import raft_pb2
 from twistedetcd.pb.kv_pb2 import KeyValue
 from twistedetcd.pb.raft_internal_pb2 import InternalRaftRequest, RequestHeader
 from twistedetcd.pb.rpc_pb2 import PutRequest
-from twistedetcd.raft.changebytes import decode_change
+from twistedetcd.raft.changebytes import decode_conf_change
 from twistedetcd.raft.errors import ConfChangeError
 from twistedetcd.raft.types import Entry, EntryType
 from twistedetcd.schema import KEY
 from twistedetcd.testing.encodings import (
-    BOUNDARY_LENGTHS,
-    BOUNDARY_NUMBERS,
+    VARINT_BOUNDARY_LENGTHS,
+    VARINT_BOUNDARY_NUMBERS,
     encoding_variants,
     noncanonical_encoding,
     random_message,
@@ -62,7 +62,7 @@ class DecoderTests(SynchronousTestCase):
                 self.assertTrue(expected == found, f"{len(data)} bytes: {data[:160].hex()}")
 
     def puts(self):
-        for key, value in product(KEY_SIZES, BOUNDARY_LENGTHS):
+        for key, value in product(KEY_SIZES, VARINT_BOUNDARY_LENGTHS):
             yield PutRequest(key=b"\x12" * key, value=b"\x01" * value)
         for _ in range(50):
             yield random_message(self.random, PutRequest)
@@ -73,7 +73,7 @@ class DecoderTests(SynchronousTestCase):
             message = random_message(self.random, InternalRaftRequest)
             data = noncanonical_encoding(self.random, message)
             differing += data != message.SerializeToString()
-            self.assertEqual(message.SerializeToString(), kinds.canonical_encoding(message.FromString(data)))
+            self.assertEqual(message.SerializeToString(), kinds.encode_canonically(message.FromString(data)))
         self.assertGreater(differing, 40)
 
     def test_put_decoder_agrees_with_protobuf(self):
@@ -102,7 +102,7 @@ class DecoderTests(SynchronousTestCase):
 
         for put in self.puts():
             header = RequestHeader(
-                ID=self.random.choice(BOUNDARY_NUMBERS), username=self.random.choice(("", "", "u"))
+                ID=self.random.choice(VARINT_BOUNDARY_NUMBERS), username=self.random.choice(("", "", "u"))
             )
             prefix = InternalRaftRequest(header=header)
             for body in encoding_variants(self.random, InternalRaftRequest(put=put), 1):
@@ -114,7 +114,10 @@ class DecoderTests(SynchronousTestCase):
                     )
 
     def test_raft_entry_decoders_agree_with_protobuf(self):
-        for size, index in [*product(BOUNDARY_LENGTHS, [20_000]), *product([3], BOUNDARY_NUMBERS[1:])]:
+        for size, index in [
+            *product(VARINT_BOUNDARY_LENGTHS, [20_000]),
+            *product([3], VARINT_BOUNDARY_NUMBERS[1:]),
+        ]:
 
             def in_run(data, index=index):
                 run = wire.SequentialEntryDecoder()
@@ -153,7 +156,7 @@ class DecoderTests(SynchronousTestCase):
             return (*prefix, tuple(map(entry_from_protobuf, expected_message.entries)), *tail)
 
         found = [random_message(self.random, raft_pb2.Message, depth=number % 4) for number in range(60)]
-        for size in BOUNDARY_LENGTHS:
+        for size in VARINT_BOUNDARY_LENGTHS:
             run = [Entry(2, 20_000 + number, bytes(size)) for number in range(2)]
             for fields in ({"entries": run}, {"context": bytes(size)}):
                 found.append(raft_pb2.Message.FromString(wire.encode_message(wire.Message(3, **fields))))
@@ -161,12 +164,12 @@ class DecoderTests(SynchronousTestCase):
             self.compare(message, wire.decode_message, convert, may_reject=True)
 
     def test_conf_change_decoder_agrees_with_protobuf(self):
-        for size in BOUNDARY_LENGTHS:
+        for size in VARINT_BOUNDARY_LENGTHS:
             change = random_message(self.random, raft_pb2.ConfChange)
             change.context = bytes(size)
             self.compare(
                 change,
-                lambda data: decode_change(Entry(1, 1, data, EntryType.CONF_CHANGE)),
+                lambda data: decode_conf_change(Entry(1, 1, data, EntryType.CONF_CHANGE)),
                 lambda expected_message: (
                     expected_message.id,
                     expected_message.type,
@@ -186,7 +189,7 @@ class DecoderTests(SynchronousTestCase):
             return store.write().keys(b"", b"\xff", 10), dict(leases)
 
         shapes = [(1, 200, 1, 0), (127, 2, 127, 0), (128, 2, 128, 0), (1, 200, 1, -5)]
-        for size, (key_size, created, version, lease) in product(BOUNDARY_LENGTHS, shapes):
+        for size, (key_size, created, version, lease) in product(VARINT_BOUNDARY_LENGTHS, shapes):
             key, value = b"k" * key_size, bytes(size)
             record = KeyValue(
                 key=key, create_revision=created, mod_revision=200, version=version, value=value, lease=lease
@@ -194,7 +197,8 @@ class DecoderTests(SynchronousTestCase):
             data = revision.record(key, varint(created), varint(200), version, value, lease)
             self.assertTrue(record.SerializeToString() == data)
             self.assertEqual(
-                (key, created == 200), (revision.user_key_of(data), revision.is_created_at(data, key, 200))
+                (key, created == 200),
+                (revision.user_key_of(data), revision.is_record_created_at(data, key, 200)),
             )
             self.compare(
                 record,

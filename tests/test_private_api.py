@@ -17,7 +17,7 @@ from tests.protocols.test_writing import Socket
 from tests.protocols.tls import test_contexts
 from twistedetcd.protocols.tls import callbacks
 from twistedetcd.protocols.writing import can_write_now
-from twistedetcd.util.twisted_private import asyncio_loop, exit_signal, skip_io_thread_registration
+from twistedetcd.util.twisted_private import exit_signal, get_asyncio_loop, skip_io_thread_registration
 
 ROOT = Path(twistedetcd.__file__).parent
 LIBRARIES = ("twisted.", "OpenSSL.")
@@ -89,7 +89,7 @@ class TwistedFallbackTests(SynchronousTestCase):
 
     def test_reactor_without_private_attributes_has_no_exit_signal_or_event_loop(self):
         reactor = MemoryReactorClock()
-        self.assertEqual((None, None), (exit_signal(reactor), asyncio_loop(reactor)))
+        self.assertEqual((None, None), (exit_signal(reactor), get_asyncio_loop(reactor)))
 
 
 class PublicCallbacks:

@@ -46,7 +46,7 @@ from twistedetcd.errors import (
     StoreInDoubtError,
 )
 from twistedetcd.files.local import LocalFiles
-from twistedetcd.files.probe import FSYNC_SAMPLE_COUNT, median_sync_seconds
+from twistedetcd.files.probe import FSYNC_SAMPLE_COUNT, measure_median_fsync_seconds
 from twistedetcd.pb.rpc_pb2 import (
     AuthEnableRequest,
     AuthRoleAddRequest,
@@ -347,7 +347,7 @@ class LifecycleTests(ServiceCase):
     def test_stop_cancels_a_start_that_waits_for_a_peer_lock_or_endpoint(self) -> Any:
         peers = "--initial-cluster=one=http://localhost:2380,b=http://127.0.0.1:1,c=http://127.0.0.1:2"
         for owner, name, flags in (
-            (service.HTTPClient, "_get", (peers, "--initial-cluster-state=existing")),
+            (service.HTTPClient, "_get_without_timeout", (peers, "--initial-cluster-state=existing")),
             (clientports.ClientPorts, "listen_on_endpoints", ()),
             (service, "deferLater", ()),
         ):
@@ -744,16 +744,18 @@ class FsyncTests(ServiceCase):
     def test_fsync_in_auto_uses_a_thread_if_the_disk_is_slow_or_busy(self) -> Any:
         thread, here = "a thread, while the disk is slow", "the reactor, unless the disk is busy"
         for seconds, place in ((0.0008, thread), (0.0006, here)):
-            self.patch(disk, "median_sync_seconds", lambda *_, seconds=seconds: seconds)
+            self.patch(disk, "measure_median_fsync_seconds", lambda *_, seconds=seconds: seconds)
             with capturedLogs() as events:
                 etcd = yield self.started()
             [event] = [event for event in events if "place" in event]
             self.assertEqual((place, round(seconds * 1000, 3)), (event["place"], event["milliseconds"]))
             wal: Any = etcd.member.node.wal
-            worker = etcd._internal_services.getServiceNamed("worker")
+            worker = etcd._child_services.getServiceNamed("worker")
             for running in (0, 1):
                 with mock.patch.object(worker, "in_flight", running):
-                    self.assertEqual(place == thread or running > 0, wal._choose_sync_runner() is not None)
+                    self.assertEqual(
+                        place == thread or running > 0, wal._choose_fsync_thread_runner() is not None
+                    )
             yield etcd.stopService()
 
     @inlineCallbacks
@@ -769,15 +771,17 @@ class FsyncTests(ServiceCase):
             [event] = [event for event in events if event.get("etcd_message") == "slow fdatasync"]
             self.assertEqual(("2s", "1s"), (event["took"], event["expected_duration"]))
             wal._monotonic_clock = lambda: 1e9
-            self.assertEqual(place == "thread", wal._choose_sync_runner() is not None)
+            self.assertEqual(place == "thread", wal._choose_fsync_thread_runner() is not None)
             yield etcd.stopService()
 
     @inlineCallbacks
     def test_fsync_latency_is_not_measured_if_the_fsync_mode_is_explicit(self) -> Any:
-        self.patch(disk, "median_sync_seconds", lambda *_: self.fail("measured"))
+        self.patch(disk, "measure_median_fsync_seconds", lambda *_: self.fail("measured"))
         for flag in ("--fsync-in=reactor", "--fsync-in=thread", "--unsafe-no-fsync"):
             etcd = yield self.started(flag)
-            self.assertEqual(flag == "--fsync-in=thread", etcd.member.node.wal._run_sync is not None)
+            self.assertEqual(
+                flag == "--fsync-in=thread", etcd.member.node.wal._run_in_fsync_thread is not None
+            )
             yield etcd.stopService()
 
 
@@ -979,7 +983,7 @@ class ProbeTests(SynchronousTestCase):
             return file
 
         files.open = opened  # type: ignore[method-assign]
-        self.assertAlmostEqual(0.003, median_sync_seconds(files, directory, lambda: next(steps)))
+        self.assertAlmostEqual(0.003, measure_median_fsync_seconds(files, directory, lambda: next(steps)))
         self.assertEqual(FSYNC_SAMPLE_COUNT, len(syncs))
         self.assertEqual([], os.listdir(directory))
 

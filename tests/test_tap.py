@@ -35,7 +35,7 @@ from twistedetcd.tap import (
     tune_pypy_jit,
     use_monotonic_clock,
 )
-from twistedetcd.util.log_events import MESSAGE_KEY
+from twistedetcd.util.log_events import ETCD_MESSAGE_EVENT_KEY
 
 
 class MemoryTests(SynchronousTestCase):
@@ -225,7 +225,7 @@ class ProcessTests(TapCase):
         self.assertEqual(
             "loaded server configuration, other configuration command line flags and environment variables "
             "will be ignored if provided",
-            event[MESSAGE_KEY],
+            event[ETCD_MESSAGE_EVENT_KEY],
         )
 
     def test_fatal_member_error_stops_the_reactor_and_exits_with_1(self) -> None:

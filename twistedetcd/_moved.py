@@ -194,7 +194,7 @@ RENAMES_BY_MODULE = {
     "server.storage.snapshot_transfer": {"Exchange": "SnapshotTransfer"},
     "sockets.resolver": {"Names": "HostResolver"},
     "startup.applier_plugins": {"Links": "ApplierPlugins"},
-    "startup.initial_cluster": {"Entrance": "JoinInfo", "found": "initial_cluster_of"},
+    "startup.initial_cluster": {"Entrance": "JoinInfo", "found": "compute_bootstrap_join_info"},
     "startup.wal_selection": {"Log": "SelectedWAL"},
     "testing.simulation.calls": {"Road": "NetworkConditions"},
     "testing.simulation.machine": {"Pace": "DiskLatency"},

@@ -30,7 +30,7 @@ from twistedetcd.bridge.session import EmbeddedMember, PerProcessValue, open_ses
 from twistedetcd.bridge.thread import ReactorJob, ReactorThread
 from twistedetcd.client import election, lock, stm
 from twistedetcd.client.client import ConnectOptions, EtcdClient
-from twistedetcd.client.queue import DEFAULT_TTL_SECONDS, Holder
+from twistedetcd.client.queue import DEFAULT_LEASE_TTL_SECONDS, Holder
 from twistedetcd.config import Config
 from twistedetcd.config.options import Options
 from twistedetcd.errors import EtcdError, SessionExpiredError
@@ -44,7 +44,7 @@ H = TypeVar("H", bound=Holder)
 P = ParamSpec("P")
 
 
-def _resolve_futures(futures: list[asyncio.Future[None]]) -> None:
+def _resolve_pending_futures(futures: list[asyncio.Future[None]]) -> None:
     for future in futures:
         if not future.done():
             future.set_result(None)
@@ -52,7 +52,7 @@ def _resolve_futures(futures: list[asyncio.Future[None]]) -> None:
 
 def _resolve_futures_threadsafe(loop: asyncio.AbstractEventLoop, futures: list[asyncio.Future[None]]) -> None:
     with suppress(RuntimeError):  # the loop is closed, so nothing is waiting
-        loop.call_soon_threadsafe(_resolve_futures, futures)
+        loop.call_soon_threadsafe(_resolve_pending_futures, futures)
 
 
 async def _await_reactor_job(job: ReactorJob[T]) -> T:
@@ -71,7 +71,7 @@ async def _await_reactor_job(job: ReactorJob[T]) -> T:
         raise asyncio.CancelledError from None
 
 
-async def _await_converted_job_result(job: ReactorJob[Any], convert: Callable[[Any], T]) -> T:
+async def _await_job_and_convert(job: ReactorJob[Any], convert: Callable[[Any], T]) -> T:
     return convert(await _await_reactor_job(job))
 
 
@@ -80,13 +80,13 @@ async def _join_thread(thread: ReactorThread) -> None:
     thread.join()
 
 
-def _asyncio_method(
+def _wrap_as_asyncio_method(
     method: Callable[Concatenate[EtcdClient, P], Deferred[T]],
 ) -> Callable[Concatenate[Client, P], Coroutine[Any, Any, T]]:
     """Wrap a method of the Twisted client as an asyncio coroutine method."""
 
     async def call_client_method(self: Client, /, *arguments: P.args, **keywords: P.kwargs) -> T:
-        thread, client, _ = self._get_session()
+        thread, client, _ = self._get_client_session()
         return await _await_reactor_job(ReactorJob(thread, partial(method, client, *arguments, **keywords)))
 
     handles.copy_method_metadata(call_client_method, method)
@@ -98,10 +98,10 @@ class Stream(handles.BaseStream[T]):
 
     async def next(self) -> T | None:
         """Wait for the next item, or return ``None`` at the end."""
-        item = self._pop_item()
+        item = self._pop_buffered_item()
         try:
             while item is None and await _await_reactor_job(self._make_wait_for_items_job()):
-                item = self._pop_item()
+                item = self._pop_buffered_item()
         finally:
             del self  # a traceback must not keep an abandoned loop alive
         return item
@@ -165,12 +165,12 @@ class Lease(handles.BaseLease):
     async def revoke(self) -> None:
         """Revoke the lease, which deletes all keys attached to it."""
         if not self.is_over:
-            await _await_reactor_job(ReactorJob(self._thread, self._lease.revoke))
+            await _await_reactor_job(ReactorJob(self._reactor_thread, self._lease.revoke))
 
     async def wait_ended(self) -> None:
         """Wait until the lease is revoked or has expired."""
         if not self.is_over:
-            await _await_reactor_job(ReactorJob(self._thread, lambda: self._lease.ended))
+            await _await_reactor_job(ReactorJob(self._reactor_thread, lambda: self._lease.ended))
 
     async def during(self, work: Awaitable[T]) -> T:
         """Return the result of ``work``, or cancel it and raise `SessionExpiredError` if the lease ends."""
@@ -199,25 +199,25 @@ class Lease(handles.BaseLease):
                 raise
 
 
-class _LockOrLeadership(handles.BaseHolder[H]):
+class _LockOrLeadership(handles.BaseLockOrLeadershipHandle[H]):
     @property
     def lease(self) -> Lease:
         """The lease that backs this lock or leadership.  Once it expires, another client may take over."""
-        return Lease(self._thread, self._lock_or_leadership.lease)
+        return Lease(self._reactor_thread, self._lock_or_leadership.lease)
 
     async def release(self) -> None:
         """Release this lock or leadership.  This never affects a later acquisition."""
-        await _await_reactor_job(ReactorJob(self._thread, self._lock_or_leadership.release))
+        await _await_reactor_job(ReactorJob(self._reactor_thread, self._lock_or_leadership.release))
 
     async def __aenter__(self) -> Self:
         return self
 
     async def __aexit__(self, kind: type[BaseException] | None, *exception: object) -> None:
         if kind is None:
-            await _await_reactor_job(ReactorJob(self._thread, self._verify_held_and_release))
+            await _await_reactor_job(ReactorJob(self._reactor_thread, self._verify_held_and_release))
         else:
             with suppress(EtcdError):  # the block's own exception takes precedence
-                await _await_reactor_job(self._release_with_timeout())
+                await _await_reactor_job(self._make_timed_release_job())
 
 
 class HeldLock(_LockOrLeadership[lock.HeldLock]):
@@ -229,7 +229,9 @@ class Leadership(_LockOrLeadership[election.Leadership]):
 
     async def proclaim(self, value: str | bytes) -> None:
         """Publish a new value to the observers, or raise `ElectionNotLeaderError`."""
-        await _await_reactor_job(ReactorJob(self._thread, partial(self._lock_or_leadership.proclaim, value)))
+        await _await_reactor_job(
+            ReactorJob(self._reactor_thread, partial(self._lock_or_leadership.proclaim, value))
+        )
 
     async def resign(self) -> None:
         """Let the next candidate become leader."""
@@ -247,8 +249,8 @@ class Lock(handles.BaseLock):
         A task that has lost the lock still gets its own `HeldLock`. A task that has not acquired the lock
         gets the most recent holder's.
         """
-        held = self._get_lock().held
-        return None if held is None else HeldLock(self._get_session().thread, held)
+        held = self._get_reactor_lock().held
+        return None if held is None else HeldLock(self._get_client_session().thread, held)
 
     @property
     def lease(self) -> Lease | None:
@@ -258,11 +260,11 @@ class Lock(handles.BaseLock):
     def acquire(self) -> Coroutine[Any, Any, HeldLock]:
         """Wait until the lock is acquired, and return a ``HeldLock`` with its key and fencing token."""
         # The attempt belongs to the calling task, even if asyncio.wait_for runs it in another one.
-        return _await_converted_job_result(self._acquire(), partial(HeldLock, self._get_session().thread))
+        return _await_job_and_convert(self._acquire(), partial(HeldLock, self._get_client_session().thread))
 
     def try_acquire(self) -> Coroutine[Any, Any, bool]:
         """Acquire the lock only if it has no holder and no waiters, and return whether that succeeded."""
-        return _await_converted_job_result(self._try_acquire(), bool)
+        return _await_job_and_convert(self._try_acquire(), bool)
 
     async def release(self) -> None:
         """Release the ``HeldLock`` in this lock's `held` attribute. Does nothing if the lock is not held."""
@@ -273,8 +275,8 @@ class Lock(handles.BaseLock):
         return await self.acquire()
 
     async def __aexit__(self, kind: type[BaseException] | None, *exception: object) -> None:
-        if held := self._get_lock()._held_lock_to_release(kind):
-            await HeldLock(self._get_session().thread, held).__aexit__(kind)
+        if held := self._get_reactor_lock()._held_lock_to_release(kind):
+            await HeldLock(self._get_client_session().thread, held).__aexit__(kind)
 
 
 class Election(handles.BaseElection):
@@ -283,16 +285,18 @@ class Election(handles.BaseElection):
     async def campaign(self, value: str | bytes) -> Leadership:
         """Become a candidate that publishes ``value``, and wait to be elected."""
         return Leadership(
-            self._get_session().thread, await _await_reactor_job(self._make_campaign_job(value))
+            self._get_client_session().thread, await _await_reactor_job(self._make_campaign_job(value))
         )
 
     async def leader(self) -> KeyValue | None:
         """Return the current leader's key and value, or ``None`` if there is no leader."""
-        return await _await_reactor_job(ReactorJob(self._get_session().thread, self._get_election().leader))
+        return await _await_reactor_job(
+            ReactorJob(self._get_client_session().thread, self._get_reactor_election().leader)
+        )
 
     def observe(self) -> Stream[KeyValue]:
         """Yield the current leader's key and value, and again whenever either changes."""
-        return Stream(self._create_leader_queue())
+        return Stream(self._create_leader_change_queue())
 
 
 class Transaction(handles.BaseTransaction):
@@ -300,66 +304,66 @@ class Transaction(handles.BaseTransaction):
 
     async def get(self, key: str | bytes) -> bytes | None:
         """Return the value of a key, or ``None`` if the key does not exist."""
-        return await _await_reactor_job(ReactorJob(self._thread, partial(self._transaction.get, key)))
+        return await _await_reactor_job(ReactorJob(self._reactor_thread, partial(self._transaction.get, key)))
 
 
 class Client(handles.BaseClient):
     """An asyncio etcd client; see `connect`.  Keys and values may be ``str`` or bytes; results are bytes."""
 
-    get = _asyncio_method(EtcdClient.get)
-    range = _asyncio_method(EtcdClient.range)
-    put = _asyncio_method(EtcdClient.put)
-    delete = _asyncio_method(EtcdClient.delete)
-    txn = _asyncio_method(EtcdClient.txn)
-    compact = _asyncio_method(EtcdClient.compact)
-    history = _asyncio_method(EtcdClient.history)
-    diff = _asyncio_method(EtcdClient.diff)
-    plan_revert = _asyncio_method(EtcdClient.plan_revert)
-    revert = _asyncio_method(EtcdClient.revert)
-    usage = _asyncio_method(EtcdClient.usage)
-    top = _asyncio_method(EtcdClient.top)
-    call = _asyncio_method(EtcdClient.call)
-    snapshot = _asyncio_method(EtcdClient.snapshot)
-    members = _asyncio_method(EtcdClient.members)
-    add_member = _asyncio_method(EtcdClient.add_member)
-    update_member = _asyncio_method(EtcdClient.update_member)
-    promote_member = _asyncio_method(EtcdClient.promote_member)
-    remove_member = _asyncio_method(EtcdClient.remove_member)
-    status = _asyncio_method(EtcdClient.status)
-    defragment = _asyncio_method(EtcdClient.defragment)
-    alarms = _asyncio_method(EtcdClient.alarms)
-    disarm = _asyncio_method(EtcdClient.disarm)
-    enable_auth = _asyncio_method(EtcdClient.enable_auth)
-    disable_auth = _asyncio_method(EtcdClient.disable_auth)
-    users = _asyncio_method(EtcdClient.users)
-    add_user = _asyncio_method(EtcdClient.add_user)
-    delete_user = _asyncio_method(EtcdClient.delete_user)
-    change_password = _asyncio_method(EtcdClient.change_password)
-    user_roles = _asyncio_method(EtcdClient.user_roles)
-    grant_role = _asyncio_method(EtcdClient.grant_role)
-    revoke_role = _asyncio_method(EtcdClient.revoke_role)
-    roles = _asyncio_method(EtcdClient.roles)
-    add_role = _asyncio_method(EtcdClient.add_role)
-    delete_role = _asyncio_method(EtcdClient.delete_role)
-    role_permissions = _asyncio_method(EtcdClient.role_permissions)
-    grant_permission = _asyncio_method(EtcdClient.grant_permission)
-    revoke_permission = _asyncio_method(EtcdClient.revoke_permission)
+    get = _wrap_as_asyncio_method(EtcdClient.get)
+    range = _wrap_as_asyncio_method(EtcdClient.range)
+    put = _wrap_as_asyncio_method(EtcdClient.put)
+    delete = _wrap_as_asyncio_method(EtcdClient.delete)
+    txn = _wrap_as_asyncio_method(EtcdClient.txn)
+    compact = _wrap_as_asyncio_method(EtcdClient.compact)
+    history = _wrap_as_asyncio_method(EtcdClient.history)
+    diff = _wrap_as_asyncio_method(EtcdClient.diff)
+    plan_revert = _wrap_as_asyncio_method(EtcdClient.plan_revert)
+    revert = _wrap_as_asyncio_method(EtcdClient.revert)
+    usage = _wrap_as_asyncio_method(EtcdClient.usage)
+    top = _wrap_as_asyncio_method(EtcdClient.top)
+    call = _wrap_as_asyncio_method(EtcdClient.call)
+    snapshot = _wrap_as_asyncio_method(EtcdClient.snapshot)
+    members = _wrap_as_asyncio_method(EtcdClient.members)
+    add_member = _wrap_as_asyncio_method(EtcdClient.add_member)
+    update_member = _wrap_as_asyncio_method(EtcdClient.update_member)
+    promote_member = _wrap_as_asyncio_method(EtcdClient.promote_member)
+    remove_member = _wrap_as_asyncio_method(EtcdClient.remove_member)
+    status = _wrap_as_asyncio_method(EtcdClient.status)
+    defragment = _wrap_as_asyncio_method(EtcdClient.defragment)
+    alarms = _wrap_as_asyncio_method(EtcdClient.alarms)
+    disarm = _wrap_as_asyncio_method(EtcdClient.disarm)
+    enable_auth = _wrap_as_asyncio_method(EtcdClient.enable_auth)
+    disable_auth = _wrap_as_asyncio_method(EtcdClient.disable_auth)
+    users = _wrap_as_asyncio_method(EtcdClient.users)
+    add_user = _wrap_as_asyncio_method(EtcdClient.add_user)
+    delete_user = _wrap_as_asyncio_method(EtcdClient.delete_user)
+    change_password = _wrap_as_asyncio_method(EtcdClient.change_password)
+    user_roles = _wrap_as_asyncio_method(EtcdClient.user_roles)
+    grant_role = _wrap_as_asyncio_method(EtcdClient.grant_role)
+    revoke_role = _wrap_as_asyncio_method(EtcdClient.revoke_role)
+    roles = _wrap_as_asyncio_method(EtcdClient.roles)
+    add_role = _wrap_as_asyncio_method(EtcdClient.add_role)
+    delete_role = _wrap_as_asyncio_method(EtcdClient.delete_role)
+    role_permissions = _wrap_as_asyncio_method(EtcdClient.role_permissions)
+    grant_permission = _wrap_as_asyncio_method(EtcdClient.grant_permission)
+    revoke_permission = _wrap_as_asyncio_method(EtcdClient.revoke_permission)
 
     def scan(
         self, key: str | bytes, end: str | bytes, revision: int = 0, page_size: int = 1000
     ) -> Stream[KeyValue]:
         """Iterate over the keys in [``key``, ``end``) at one revision, reading ``page_size`` at a time."""
-        thread, client, _ = self._get_session()
+        thread, client, _ = self._get_client_session()
         return Stream(
-            handles.CrossThreadBatchQueue(thread, client._scan_pages(key, end, revision, page_size))
+            handles.CrossThreadBatchQueue(thread, client._iterate_range_pages(key, end, revision, page_size))
         )
 
     async def atomically(self, function: Callable[[Transaction], Awaitable[T] | T]) -> T:
         """Run ``function`` in an optimistic `Transaction`, retrying on conflict, and return its result."""
-        thread, client, _ = self._get_session()
+        thread, client, _ = self._get_client_session()
         transaction = stm.Transaction(client)
         while True:
-            with transaction._suppress_if_compacted():
+            with transaction._suppress_errors_if_compacted():
                 result = function(Transaction(thread, transaction))
                 if isinstance(result, Awaitable):
                     result = await result
@@ -375,30 +379,30 @@ class Client(handles.BaseClient):
 
         Without a revision, the watch starts when a member accepts it, which ``async with`` waits for.
         """
-        return Watch(self._get_session(), key, end, revision, prev_kv)
+        return Watch(self._get_client_session(), key, end, revision, prev_kv)
 
     def mirror(self, key: str | bytes, end: str | bytes | None = None) -> Mirror:
         """Return a local copy of a key, or of the range [``key``, ``end``), that stays up to date."""
-        return Mirror(self._get_session, key, end)
+        return Mirror(self._get_client_session, key, end)
 
     async def lease(self, ttl_seconds: int) -> Lease:
         """Grant a lease and keep it alive in the background."""
-        thread, client, _ = self._get_session()
+        thread, client, _ = self._get_client_session()
         granting = ReactorJob(thread, partial(client.lease, ttl_seconds), lambda lease: lease.give_up())
         return Lease(thread, await _await_reactor_job(granting))
 
-    def lock(self, name: str | bytes, ttl_seconds: int = DEFAULT_TTL_SECONDS) -> Lock:
+    def lock(self, name: str | bytes, ttl_seconds: int = DEFAULT_LEASE_TTL_SECONDS) -> Lock:
         """Return a distributed `Lock`, not yet acquired, that is backed by a lease of ``ttl_seconds``."""
-        return Lock(self._get_session, name, ttl_seconds)
+        return Lock(self._get_client_session, name, ttl_seconds)
 
-    def election(self, name: str | bytes, ttl_seconds: int = DEFAULT_TTL_SECONDS) -> Election:
+    def election(self, name: str | bytes, ttl_seconds: int = DEFAULT_LEASE_TTL_SECONDS) -> Election:
         """Return an `Election`, used to campaign for leadership under ``name`` or to observe the leader."""
-        return Election(self._get_session, name, ttl_seconds)
+        return Election(self._get_client_session, name, ttl_seconds)
 
     async def close(self) -> None:
         """Revoke the client's leases, stop its watches and disconnect.  Closing again does nothing."""
-        thread, client, owns_thread = self._get_session()
-        if owns_thread:
+        thread, client, owns_reactor_thread = self._get_client_session()
+        if owns_reactor_thread:
             thread.stop(client.close)
             await _join_thread(thread)
         elif not client.channel.closed:

@@ -14,10 +14,10 @@ META = b"meta"
 """The metadata bucket of the state machine; each of its keys is owned by one package."""
 
 CONSISTENT_INDEX = b"consistent_index"  # server: index of the last applied entry, 8 bytes big-endian
-TERM = b"term"  # server: its term, 8 bytes big-endian
+APPLIED_TERM_KEY = b"term"  # server: its term, 8 bytes big-endian
 CONF_STATE = b"confState"  # server: JSON of raftpb.ConfState
-SCHEDULED_COMPACT = b"scheduledCompactRev"  # mvcc: the last accepted compaction, a 17-byte revision
-FINISHED_COMPACT = b"finishedCompactRev"  # mvcc: the last completed compaction, a 17-byte revision
+SCHEDULED_COMPACTION_KEY = b"scheduledCompactRev"  # mvcc: the last accepted compaction, a 17-byte revision
+FINISHED_COMPACTION_KEY = b"finishedCompactRev"  # mvcc: the last completed compaction, a 17-byte revision
 STORAGE_VERSION = b"storageVersion"  # server: text
 INSTALLING_SNAPSHOT_INDEX = (
     b"installing"  # snap: index of the snapshot being installed, if any, 8 bytes big-endian
@@ -33,8 +33,8 @@ CLUSTER = b"cluster"
 """Bucket owned by cluster: the cluster version, downgrade state and applier plugins."""
 
 CLUSTER_VERSION = b"clusterVersion"  # text, "3.6.0"
-DOWNGRADE = b"downgrade"  # JSON, {"target-version":"3.5.0","enabled":true}
-APPLIERS = b"appliers"  # text in --applier syntax; a twistedetcd extension
+DOWNGRADE_INFO_KEY = b"downgrade"  # JSON, {"target-version":"3.5.0","enabled":true}
+REQUIRED_APPLIERS_KEY = b"appliers"  # text in --applier syntax; a twistedetcd extension
 
 LEASE = b"lease"
 """Bucket owned by lease: lease ID, 8 bytes big-endian → ``leasepb.Lease``."""
@@ -71,4 +71,4 @@ SNAPSHOT_BUCKETS = (
 )
 """The buckets of a database snapshot, sorted.  As in etcd, all are present even if empty."""
 
-STORAGE_FORMAT = b"3.6.0"
+CURRENT_STORAGE_VERSION = b"3.6.0"

@@ -31,7 +31,7 @@ from twistedetcd import __version__
 from twistedetcd.api.channel import InProcessChannel
 from twistedetcd.api.http.routes import peer_site
 from twistedetcd.api.interceptors.audit import AuditFile
-from twistedetcd.api.metrics.backup import BackupCollector
+from twistedetcd.api.metrics.backup import BackupMetricsCollector
 from twistedetcd.api.metrics.durations import CallLatencyInterceptor
 from twistedetcd.api.security.identity import Identity
 from twistedetcd.auth.store import ROOT
@@ -56,12 +56,12 @@ from twistedetcd.startup.advertising import default_route_address, with_advertis
 from twistedetcd.startup.assembly import MemberAssembly
 from twistedetcd.startup.backend_selection import open_backend
 from twistedetcd.startup.clientports import ClientPorts, connections_max
-from twistedetcd.startup.disk import is_lock_error, log_options
+from twistedetcd.startup.disk import is_data_locked_error, log_options
 from twistedetcd.startup.etcd_conversion import convert_from_etcd
-from twistedetcd.startup.freeports import with_free_ports
+from twistedetcd.startup.freeports import allocate_free_client_ports
 from twistedetcd.startup.host import HostEnvironment
 from twistedetcd.startup.initial_cluster import JoinInfo
-from twistedetcd.startup.joining import needs_discovery_or_peers, prepare_first_start
+from twistedetcd.startup.joining import first_start_needs_network, prepare_first_start
 from twistedetcd.startup.services import ThreadPoolService, TracingService, run_in_daemon_thread
 from twistedetcd.startup.store_cleanup import remove_inactive_stores
 from twistedetcd.startup.store_replacement import ReplacementStore
@@ -132,32 +132,32 @@ class EtcdService(MultiService):
     ) -> None:
         super().__init__()
         self._config = config
-        self._base_reactor = reactor
+        self._unwrapped_reactor = reactor
         self._reactor: Any = None
         """The given reactor, or a view of it with monotonic timers."""
         self._release_monotonic_reactor: Callable[[], None] = lambda: None
-        self._on_fatal = on_fatal
-        self._transport_factory = transport
+        self._on_fatal_error = on_fatal
+        self._peer_transport_factory = transport
         self._join_info = joined
-        self._resolver = resolver
+        self._dns_resolver = resolver
         self._call_interceptors = call_links
-        self._custom_methods = methods
+        self._custom_grpc_methods = methods
         for name in pages:
             if not isinstance(name, bytes) or not name or b"/" in name:
                 raise ValueError(f"a key of pages must be one path segment, such as b'notes', not {name!r}")
         self._custom_http_endpoints = pages
         self._extra_client_endpoints = endpoints
         self._member: EtcdServer | None = None
-        self._state = _ServiceState.STOPPED
+        self._lifecycle_state = _ServiceState.STOPPED
         self._startup_deferred: Deferred[None] | None = None
         self._stop_waiters: list[Deferred[None]] = []
-        self._internal_services = MultiService()
+        self._child_services = MultiService()
         """Listeners, thread pools and tracing.  They outlive any children that the application adds."""
         self._cleanup_callbacks: list[Callable[[], object]] = []
         self._clients_by_user: dict[str, EtcdClient] = {}
         self._client_listeners: ClientPorts | None = None
         self._backup_service: BackupService | None = None
-        self._reserved_sockets: list[socket] = []
+        self._port_reservation_sockets: list[socket] = []
         self.ready: Deferred[None] = Deferred()
         self.on_waiting: Callable[[str], None] = lambda _: None
 
@@ -182,7 +182,9 @@ class EtcdService(MultiService):
         if self._member is None:
             raise StoppedError("the member is not running; start the service and wait for its ready Deferred")
         if user not in self._clients_by_user:
-            channel = InProcessChannel(self._grpc_methods, self._reactor, user, self._fast_path_member)
+            channel = InProcessChannel(
+                self._grpc_methods, self._reactor, user, self._member_without_interceptors
+            )
             self._clients_by_user[user] = EtcdClient(channel, self._reactor)
         return self._clients_by_user[user]
 
@@ -204,18 +206,18 @@ class EtcdService(MultiService):
             MemberRemovedError: The member has been removed from its cluster.
             MemberError: The member cannot start.
         """
-        if self._state not in (_ServiceState.STOPPED, _ServiceState.STOPPING):
+        if self._lifecycle_state not in (_ServiceState.STOPPED, _ServiceState.STOPPING):
             return
         if self.ready.called or self._startup_deferred is not None:
             self.ready = Deferred()
-        if self._state is _ServiceState.STOPPING:
-            self._state = _ServiceState.RESTARTING
+        if self._lifecycle_state is _ServiceState.STOPPING:
+            self._lifecycle_state = _ServiceState.RESTARTING
             Service.startService(self)
             return
-        if self._base_reactor is None:
+        if self._unwrapped_reactor is None:
             from twisted.internet import reactor
 
-            self._base_reactor = reactor
+            self._unwrapped_reactor = reactor
         self._log_lifecycle_event(
             "starting an etcd server", etcd_version=ETCD_VERSION, twistedetcd_version=__version__
         )
@@ -223,10 +225,10 @@ class EtcdService(MultiService):
             ensure_auto_tls_certificates(self._config, datetime.now(UTC))
         except OSError as error:
             raise MemberError(str(error)) from error
-        needs_discovery = self._join_info is None and needs_discovery_or_peers(self._config, LocalFiles())
-        self._reactor, self._release_monotonic_reactor = monotonic_reactor(self._base_reactor)
+        needs_discovery = self._join_info is None and first_start_needs_network(self._config, LocalFiles())
+        self._reactor, self._release_monotonic_reactor = monotonic_reactor(self._unwrapped_reactor)
         opened = None if needs_discovery else self._try_open_member(self._join_info)
-        self._state = _ServiceState.STARTING
+        self._lifecycle_state = _ServiceState.STARTING
         super().startService()
         self._startup_deferred = Deferred.fromCoroutine(self._start(opened))
         self._startup_deferred.addBoth(self._on_start_finished, self.ready)
@@ -236,7 +238,7 @@ class EtcdService(MultiService):
         joined = self._join_info
         if opened is None:
             joined = await self._discover_cluster()
-            self._abort_unless_starting()
+            self._raise_if_start_cancelled()
             opened = self._try_open_member(joined)
         if isinstance(opened, MemberError):
             self._log.warn("data directory is still in use; waiting: {reason}", reason=str(opened))
@@ -249,17 +251,17 @@ class EtcdService(MultiService):
         await quorum
         await self._listen_for_clients()
 
-    def _abort_unless_starting(self) -> None:
+    def _raise_if_start_cancelled(self) -> None:
         """Abort a cancelled start; discovery mistakes a cancelled request for an unreachable peer."""
-        if self._state is not _ServiceState.STARTING:
+        if self._lifecycle_state is not _ServiceState.STARTING:
             raise StoppedError
 
     def _on_start_finished(self, failure: Failure | None, ready: Deferred[None]) -> None:
         self._startup_deferred = None
-        if self._state is not _ServiceState.STARTING:
+        if self._lifecycle_state is not _ServiceState.STARTING:
             ready.errback(StoppedError())
             return
-        self._state = _ServiceState.STARTED
+        self._lifecycle_state = _ServiceState.STARTED
         if failure is None:
             ready.callback(None)
             return
@@ -274,7 +276,7 @@ class EtcdService(MultiService):
         self._config = with_advertise_address(self._config, default_route_address)
         if self._config.discovery_srv:
             warnings_logged = len(self._config.warnings)
-            self._config = await discover(self._config, self._resolver or system_resolver(self._reactor))
+            self._config = await discover(self._config, self._dns_resolver or system_resolver(self._reactor))
             for warning in self._config.warnings[warnings_logged:]:
                 self._log.warn("{reason}", reason=warning)
         if self._config.discovery_token:
@@ -287,7 +289,7 @@ class EtcdService(MultiService):
             try:
                 return await http.get(url)
             finally:
-                self._abort_unless_starting()
+                self._raise_if_start_cancelled()
 
         return await prepare_first_start(self._config, get, self._reactor)
 
@@ -297,7 +299,7 @@ class EtcdService(MultiService):
             return self._open_member(joined)
         except BaseException as error:
             self._close_resources()
-            if isinstance(error, MemberError) and is_lock_error(error):
+            if isinstance(error, MemberError) and is_data_locked_error(error):
                 return error
             self._release_monotonic_reactor()
             if isinstance(error, OSError):
@@ -307,9 +309,9 @@ class EtcdService(MultiService):
     def _open_member(self, joined: JoinInfo | None) -> Deferred[None]:
         target = open_target(self._config.backup_to) if self._config.backup_to else None
         convert_from_etcd(self._config)
-        self._internal_services.startService()  # each child now starts when it is added
-        self._config, self._reserved_sockets = with_free_ports(self._config)
-        self._cleanup_callbacks += [one.close for one in self._reserved_sockets]
+        self._child_services.startService()  # each child now starts when it is added
+        self._config, self._port_reservation_sockets = allocate_free_client_ports(self._config)
+        self._cleanup_callbacks += [one.close for one in self._port_reservation_sockets]
         config, clock = self._config, self._reactor
         connection_limit = connections_max()
         worker = self._add_thread_pool("worker", 2)  # all of its jobs access files
@@ -318,10 +320,10 @@ class EtcdService(MultiService):
         interceptors: list[ICallLink] = [*timing_interceptors]
         if config.enable_distributed_tracing:
             tracing = TracingService(clock, config)
-            tracing.setServiceParent(self._internal_services)
+            tracing.setServiceParent(self._child_services)
             interceptors.insert(0, tracing.interceptor)
         files = LocalFiles()
-        transport = self._open_transport()
+        transport = self._open_peer_transport()
         host = HostEnvironment(
             clock=clock,
             wall_clock=time.time,
@@ -331,21 +333,21 @@ class EtcdService(MultiService):
                 config.backend,
                 free_bytes_max=config.bootstrap_defrag_threshold_megabytes * MEGABYTE,
             ),
-            log_options=lambda directory, busy: log_options(
+            build_wal_options=lambda directory, busy: log_options(
                 config, files, clock, worker.run, sync, lambda: worker.in_flight > 0 or busy(), directory
             ),
             create_replacement_store=partial(ReplacementStore, config.backend),
-            run_in_writer=self._add_thread_pool("writer", 1).run,
+            run_in_backend_writer=self._add_thread_pool("writer", 1).run,
             run_in_worker=worker.run,
             randrange=random.SystemRandom().randrange,
             jitter=random.random,
             transport=transport,
             join_info=joined,
             on_failure=self._handle_fatal_error,
-            run_in_hasher=self._add_thread_pool("hasher", PASSWORD_HASH_THREADS).run,
+            run_in_password_thread=self._add_thread_pool("hasher", PASSWORD_HASH_THREADS).run,
             audit=self._open_audit_log(),
             call_interceptors=[
-                *(partial(_constant_interceptor_factory, one) for one in interceptors),
+                *(partial(_return_given_interceptor, one) for one in interceptors),
                 *self._call_interceptors,
             ],
             yield_cpu=yielding.CPUYielder(),
@@ -354,7 +356,7 @@ class EtcdService(MultiService):
         remove_inactive_stores(assembly.disk.directory.store)
         self._member = member = assembly.member
         self._grpc_methods = assembly.methods
-        self._fast_path_member = None if assembly.has_interceptors else member
+        self._member_without_interceptors = None if assembly.has_interceptors else member
         descriptors = DescriptorMonitor(clock)
         descriptors.start()
         self._cleanup_callbacks.append(descriptors.stop)
@@ -366,17 +368,17 @@ class EtcdService(MultiService):
             self._backup_service = BackupService(
                 member, assembly.raft_log, config, target, time.time, partial(run_in_daemon_thread, clock)
             )
-            collectors.append(BackupCollector(self._backup_service))
+            collectors.append(BackupMetricsCollector(self._backup_service))
         self._client_listeners = ports = ClientPorts(
             clock,
             config,
             assembly,
             connection_limit,
             collectors,
-            self._custom_methods,
+            self._custom_grpc_methods,
             self._custom_http_endpoints,
         )
-        self._client_listeners.setServiceParent(self._internal_services)
+        self._client_listeners.setServiceParent(self._child_services)
         listeners = {
             "client": lambda: ports.listening_ports,
             "metrics": lambda: ports.metrics,
@@ -402,17 +404,17 @@ class EtcdService(MultiService):
         self._cleanup_callbacks.append(log.close)
         return log
 
-    def _open_transport(self) -> IPeerTransport:
-        if self._transport_factory is None:
+    def _open_peer_transport(self) -> IPeerTransport:
+        if self._peer_transport_factory is None:
             return open_transport(self._config, self._reactor)
-        transport = self._transport_factory()
-        if self._reactor is self._base_reactor:
+        transport = self._peer_transport_factory()
+        if self._reactor is self._unwrapped_reactor:
             return transport
-        return ClockConvertingTransport(transport, self._base_reactor.seconds, self._reactor.seconds)
+        return ClockConvertingTransport(transport, self._unwrapped_reactor.seconds, self._reactor.seconds)
 
     def _add_thread_pool(self, name: str, threads: int) -> ThreadPoolService:
         pool = ThreadPoolService(self._reactor, name, threads)
-        pool.setServiceParent(self._internal_services)
+        pool.setServiceParent(self._child_services)
         return pool
 
     def _log_lifecycle_event(self, message: str, **details: str) -> None:
@@ -432,21 +434,21 @@ class EtcdService(MultiService):
 
     async def _listen_for_clients(self) -> None:
         assert self._client_listeners is not None, "the member is open"
-        self._client_listeners.listen(self._reserved_sockets)
+        self._client_listeners.listen(self._port_reservation_sockets)
         await self._client_listeners.listen_on_endpoints(self._extra_client_endpoints)
 
     def _handle_fatal_error(self, failure: Failure) -> None:
         if not failure.check(MemberError, OSError, MemberRemovedError):
             self._log.failure("the member failed unexpectedly", failure)
         self._log.critical("stopping the member: {reason}", reason=failure.getErrorMessage())
-        if self._on_fatal is not None:
-            self._on_fatal(failure)
+        if self._on_fatal_error is not None:
+            self._on_fatal_error(failure)
 
     def stopService(self) -> Deferred[Any]:
         """Stop listening, let calls in flight finish, and commit.  Fires when everything is closed."""
-        if self._state is _ServiceState.STOPPED:
+        if self._lifecycle_state is _ServiceState.STOPPED:
             return succeed(None)
-        previous, self._state = self._state, _ServiceState.STOPPING
+        previous, self._lifecycle_state = self._lifecycle_state, _ServiceState.STOPPING
         if previous in (_ServiceState.STARTING, _ServiceState.STARTED):
             return Deferred.fromCoroutine(self._stop()).addBoth(self._on_stop_finished)
         stopped: Deferred[None] = Deferred()
@@ -484,7 +486,7 @@ class EtcdService(MultiService):
 
     def _on_stop_finished(self, result: Any) -> Any:
         self._release_monotonic_reactor()
-        previous, self._state = self._state, _ServiceState.STOPPED
+        previous, self._lifecycle_state = self._lifecycle_state, _ServiceState.STOPPED
         waiters, self._stop_waiters = self._stop_waiters, []
         if previous is _ServiceState.RESTARTING:
             Service.stopService(self)  # ``running`` stays false if the start fails
@@ -513,11 +515,9 @@ class EtcdService(MultiService):
                 self._log.warn("failed to close a resource during shutdown: {reason}", reason=str(error))
             except Exception:
                 self._log.failure("failed to close a resource during shutdown")
-        children, self._internal_services = self._internal_services, MultiService()
+        children, self._child_services = self._child_services, MultiService()
         return children.stopService()
 
 
-def _constant_interceptor_factory(
-    interceptor: ICallLink, member: EtcdServer, identity: Identity
-) -> ICallLink:
+def _return_given_interceptor(interceptor: ICallLink, member: EtcdServer, identity: Identity) -> ICallLink:
     return interceptor

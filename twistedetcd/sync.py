@@ -29,7 +29,7 @@ from twistedetcd.bridge.session import EmbeddedMember, PerProcessValue, open_ses
 from twistedetcd.bridge.thread import ReactorJob
 from twistedetcd.client import election, lock, stm
 from twistedetcd.client.client import ConnectOptions, EtcdClient
-from twistedetcd.client.queue import DEFAULT_TTL_SECONDS, Holder
+from twistedetcd.client.queue import DEFAULT_LEASE_TTL_SECONDS, Holder
 from twistedetcd.config import Config
 from twistedetcd.config.options import Options
 from twistedetcd.errors import CallTimeoutError, EtcdError
@@ -57,13 +57,13 @@ def _wait_for_reactor_job(job: ReactorJob[T], timeout: float | None = None) -> T
     return job.result()
 
 
-def _blocking_method(
+def _wrap_as_blocking_method(
     method: Callable[Concatenate[EtcdClient, P], Deferred[T]],
 ) -> Callable[Concatenate[Client, P], T]:
     """Wrap a method of the Twisted client as a blocking method."""
 
     def call_client_method(self: Client, /, *arguments: P.args, **keywords: P.kwargs) -> T:
-        thread, client, _ = self._get_session()
+        thread, client, _ = self._get_client_session()
         return _wait_for_reactor_job(ReactorJob(thread, partial(method, client, *arguments, **keywords)))
 
     handles.copy_method_metadata(call_client_method, method)
@@ -75,10 +75,10 @@ class Stream(handles.BaseStream[T]):
 
     def next(self, timeout: float | None = None) -> T | None:
         """Wait for the next item, or return ``None`` at the end."""
-        item = self._pop_item()
+        item = self._pop_buffered_item()
         try:
             while item is None and _wait_for_reactor_job(self._make_wait_for_items_job(), timeout):
-                item = self._pop_item()
+                item = self._pop_buffered_item()
         finally:
             del self  # a traceback must not keep an abandoned loop alive
         return item
@@ -141,12 +141,12 @@ class Lease(handles.BaseLease):
     def revoke(self) -> None:
         """Revoke the lease, which deletes all keys attached to it."""
         if not self.is_over:
-            _wait_for_reactor_job(ReactorJob(self._thread, self._lease.revoke))
+            _wait_for_reactor_job(ReactorJob(self._reactor_thread, self._lease.revoke))
 
     def wait_ended(self, timeout: float | None = None) -> None:
         """Wait until the lease is revoked or has expired."""
         if not self.is_over:
-            _wait_for_reactor_job(ReactorJob(self._thread, lambda: self._lease.ended), timeout)
+            _wait_for_reactor_job(ReactorJob(self._reactor_thread, lambda: self._lease.ended), timeout)
 
     def __enter__(self) -> Self:
         return self
@@ -159,25 +159,25 @@ class Lease(handles.BaseLease):
                 raise
 
 
-class _LockOrLeadership(handles.BaseHolder[H]):
+class _LockOrLeadership(handles.BaseLockOrLeadershipHandle[H]):
     @property
     def lease(self) -> Lease:
         """The lease that backs this lock or leadership.  Once it expires, another client may take over."""
-        return Lease(self._thread, self._lock_or_leadership.lease)
+        return Lease(self._reactor_thread, self._lock_or_leadership.lease)
 
     def release(self) -> None:
         """Release this lock or leadership.  This never affects a later acquisition."""
-        _wait_for_reactor_job(ReactorJob(self._thread, self._lock_or_leadership.release))
+        _wait_for_reactor_job(ReactorJob(self._reactor_thread, self._lock_or_leadership.release))
 
     def __enter__(self) -> Self:
         return self
 
     def __exit__(self, kind: type[BaseException] | None, *exception: object) -> None:
         if kind is None:
-            _wait_for_reactor_job(ReactorJob(self._thread, self._verify_held_and_release))
+            _wait_for_reactor_job(ReactorJob(self._reactor_thread, self._verify_held_and_release))
         else:
             with suppress(EtcdError):  # the block's own exception takes precedence
-                _wait_for_reactor_job(self._release_with_timeout())
+                _wait_for_reactor_job(self._make_timed_release_job())
 
 
 class HeldLock(_LockOrLeadership[lock.HeldLock]):
@@ -189,7 +189,9 @@ class Leadership(_LockOrLeadership[election.Leadership]):
 
     def proclaim(self, value: str | bytes) -> None:
         """Publish a new value to the observers, or raise `ElectionNotLeaderError`."""
-        _wait_for_reactor_job(ReactorJob(self._thread, partial(self._lock_or_leadership.proclaim, value)))
+        _wait_for_reactor_job(
+            ReactorJob(self._reactor_thread, partial(self._lock_or_leadership.proclaim, value))
+        )
 
     def resign(self) -> None:
         """Let the next candidate become leader."""
@@ -207,8 +209,8 @@ class Lock(handles.BaseLock):
         A thread that has lost the lock still gets its own ``HeldLock``. A thread that has not acquired the
         lock gets the most recent holder's.
         """
-        held = self._get_lock().held
-        return None if held is None else HeldLock(self._get_session().thread, held)
+        held = self._get_reactor_lock().held
+        return None if held is None else HeldLock(self._get_client_session().thread, held)
 
     @property
     def lease(self) -> Lease | None:
@@ -217,7 +219,7 @@ class Lock(handles.BaseLock):
 
     def acquire(self, timeout: float | None = None) -> HeldLock:
         """Wait until the lock is acquired, and return a ``HeldLock`` with its key and fencing token."""
-        return HeldLock(self._get_session().thread, _wait_for_reactor_job(self._acquire(), timeout))
+        return HeldLock(self._get_client_session().thread, _wait_for_reactor_job(self._acquire(), timeout))
 
     def try_acquire(self) -> bool:
         """Acquire the lock only if it has no holder and no waiters, and return whether that succeeded."""
@@ -232,8 +234,8 @@ class Lock(handles.BaseLock):
         return self.acquire()
 
     def __exit__(self, kind: type[BaseException] | None, *exception: object) -> None:
-        if held := self._get_lock()._held_lock_to_release(kind):
-            HeldLock(self._get_session().thread, held).__exit__(kind)
+        if held := self._get_reactor_lock()._held_lock_to_release(kind):
+            HeldLock(self._get_client_session().thread, held).__exit__(kind)
 
 
 class Election(handles.BaseElection):
@@ -242,16 +244,18 @@ class Election(handles.BaseElection):
     def campaign(self, value: str | bytes, timeout: float | None = None) -> Leadership:
         """Become a candidate that publishes ``value``, and wait to be elected."""
         return Leadership(
-            self._get_session().thread, _wait_for_reactor_job(self._make_campaign_job(value), timeout)
+            self._get_client_session().thread, _wait_for_reactor_job(self._make_campaign_job(value), timeout)
         )
 
     def leader(self) -> KeyValue | None:
         """Return the current leader's key and value, or ``None`` if there is no leader."""
-        return _wait_for_reactor_job(ReactorJob(self._get_session().thread, self._get_election().leader))
+        return _wait_for_reactor_job(
+            ReactorJob(self._get_client_session().thread, self._get_reactor_election().leader)
+        )
 
     def observe(self) -> Stream[KeyValue]:
         """Yield the current leader's key and value, and again whenever either changes."""
-        return Stream(self._create_leader_queue())
+        return Stream(self._create_leader_change_queue())
 
 
 class Transaction(handles.BaseTransaction):
@@ -259,66 +263,66 @@ class Transaction(handles.BaseTransaction):
 
     def get(self, key: str | bytes) -> bytes | None:
         """Return the value of a key, or ``None`` if the key does not exist."""
-        return _wait_for_reactor_job(ReactorJob(self._thread, partial(self._transaction.get, key)))
+        return _wait_for_reactor_job(ReactorJob(self._reactor_thread, partial(self._transaction.get, key)))
 
 
 class Client(handles.BaseClient):
     """A blocking etcd client; see `connect`.  Keys and values may be ``str`` or bytes; results are bytes."""
 
-    get = _blocking_method(EtcdClient.get)
-    range = _blocking_method(EtcdClient.range)
-    put = _blocking_method(EtcdClient.put)
-    delete = _blocking_method(EtcdClient.delete)
-    txn = _blocking_method(EtcdClient.txn)
-    compact = _blocking_method(EtcdClient.compact)
-    history = _blocking_method(EtcdClient.history)
-    diff = _blocking_method(EtcdClient.diff)
-    plan_revert = _blocking_method(EtcdClient.plan_revert)
-    revert = _blocking_method(EtcdClient.revert)
-    usage = _blocking_method(EtcdClient.usage)
-    top = _blocking_method(EtcdClient.top)
-    call = _blocking_method(EtcdClient.call)
-    snapshot = _blocking_method(EtcdClient.snapshot)
-    members = _blocking_method(EtcdClient.members)
-    add_member = _blocking_method(EtcdClient.add_member)
-    update_member = _blocking_method(EtcdClient.update_member)
-    promote_member = _blocking_method(EtcdClient.promote_member)
-    remove_member = _blocking_method(EtcdClient.remove_member)
-    status = _blocking_method(EtcdClient.status)
-    defragment = _blocking_method(EtcdClient.defragment)
-    alarms = _blocking_method(EtcdClient.alarms)
-    disarm = _blocking_method(EtcdClient.disarm)
-    enable_auth = _blocking_method(EtcdClient.enable_auth)
-    disable_auth = _blocking_method(EtcdClient.disable_auth)
-    users = _blocking_method(EtcdClient.users)
-    add_user = _blocking_method(EtcdClient.add_user)
-    delete_user = _blocking_method(EtcdClient.delete_user)
-    change_password = _blocking_method(EtcdClient.change_password)
-    user_roles = _blocking_method(EtcdClient.user_roles)
-    grant_role = _blocking_method(EtcdClient.grant_role)
-    revoke_role = _blocking_method(EtcdClient.revoke_role)
-    roles = _blocking_method(EtcdClient.roles)
-    add_role = _blocking_method(EtcdClient.add_role)
-    delete_role = _blocking_method(EtcdClient.delete_role)
-    role_permissions = _blocking_method(EtcdClient.role_permissions)
-    grant_permission = _blocking_method(EtcdClient.grant_permission)
-    revoke_permission = _blocking_method(EtcdClient.revoke_permission)
+    get = _wrap_as_blocking_method(EtcdClient.get)
+    range = _wrap_as_blocking_method(EtcdClient.range)
+    put = _wrap_as_blocking_method(EtcdClient.put)
+    delete = _wrap_as_blocking_method(EtcdClient.delete)
+    txn = _wrap_as_blocking_method(EtcdClient.txn)
+    compact = _wrap_as_blocking_method(EtcdClient.compact)
+    history = _wrap_as_blocking_method(EtcdClient.history)
+    diff = _wrap_as_blocking_method(EtcdClient.diff)
+    plan_revert = _wrap_as_blocking_method(EtcdClient.plan_revert)
+    revert = _wrap_as_blocking_method(EtcdClient.revert)
+    usage = _wrap_as_blocking_method(EtcdClient.usage)
+    top = _wrap_as_blocking_method(EtcdClient.top)
+    call = _wrap_as_blocking_method(EtcdClient.call)
+    snapshot = _wrap_as_blocking_method(EtcdClient.snapshot)
+    members = _wrap_as_blocking_method(EtcdClient.members)
+    add_member = _wrap_as_blocking_method(EtcdClient.add_member)
+    update_member = _wrap_as_blocking_method(EtcdClient.update_member)
+    promote_member = _wrap_as_blocking_method(EtcdClient.promote_member)
+    remove_member = _wrap_as_blocking_method(EtcdClient.remove_member)
+    status = _wrap_as_blocking_method(EtcdClient.status)
+    defragment = _wrap_as_blocking_method(EtcdClient.defragment)
+    alarms = _wrap_as_blocking_method(EtcdClient.alarms)
+    disarm = _wrap_as_blocking_method(EtcdClient.disarm)
+    enable_auth = _wrap_as_blocking_method(EtcdClient.enable_auth)
+    disable_auth = _wrap_as_blocking_method(EtcdClient.disable_auth)
+    users = _wrap_as_blocking_method(EtcdClient.users)
+    add_user = _wrap_as_blocking_method(EtcdClient.add_user)
+    delete_user = _wrap_as_blocking_method(EtcdClient.delete_user)
+    change_password = _wrap_as_blocking_method(EtcdClient.change_password)
+    user_roles = _wrap_as_blocking_method(EtcdClient.user_roles)
+    grant_role = _wrap_as_blocking_method(EtcdClient.grant_role)
+    revoke_role = _wrap_as_blocking_method(EtcdClient.revoke_role)
+    roles = _wrap_as_blocking_method(EtcdClient.roles)
+    add_role = _wrap_as_blocking_method(EtcdClient.add_role)
+    delete_role = _wrap_as_blocking_method(EtcdClient.delete_role)
+    role_permissions = _wrap_as_blocking_method(EtcdClient.role_permissions)
+    grant_permission = _wrap_as_blocking_method(EtcdClient.grant_permission)
+    revoke_permission = _wrap_as_blocking_method(EtcdClient.revoke_permission)
 
     def scan(
         self, key: str | bytes, end: str | bytes, revision: int = 0, page_size: int = 1000
     ) -> Stream[KeyValue]:
         """Iterate over the keys in [``key``, ``end``) at one revision, reading ``page_size`` at a time."""
-        thread, client, _ = self._get_session()
+        thread, client, _ = self._get_client_session()
         return Stream(
-            handles.CrossThreadBatchQueue(thread, client._scan_pages(key, end, revision, page_size))
+            handles.CrossThreadBatchQueue(thread, client._iterate_range_pages(key, end, revision, page_size))
         )
 
     def atomically(self, function: Callable[[Transaction], T]) -> T:
         """Run ``function`` in an optimistic `Transaction`, retrying on conflict, and return its result."""
-        thread, client, _ = self._get_session()
+        thread, client, _ = self._get_client_session()
         transaction = stm.Transaction(client)
         while True:
-            with transaction._suppress_if_compacted():
+            with transaction._suppress_errors_if_compacted():
                 result = function(Transaction(thread, transaction))
                 if _wait_for_reactor_job(ReactorJob(thread, transaction._commit)):
                     return result
@@ -332,32 +336,32 @@ class Client(handles.BaseClient):
 
         Without a revision, the watch starts when a member accepts it, which this call waits for.
         """
-        watch = Watch(self._get_session(), key, end, revision, prev_kv)
+        watch = Watch(self._get_client_session(), key, end, revision, prev_kv)
         _wait_for_reactor_job(watch._make_wait_created_job())
         return watch
 
     def mirror(self, key: str | bytes, end: str | bytes | None = None) -> Mirror:
         """Return a local copy of a key, or of the range [``key``, ``end``), that stays up to date."""
-        return Mirror(self._get_session, key, end)
+        return Mirror(self._get_client_session, key, end)
 
     def lease(self, ttl_seconds: int) -> Lease:
         """Grant a lease and keep it alive in the background."""
-        thread, client, _ = self._get_session()
+        thread, client, _ = self._get_client_session()
         granting = ReactorJob(thread, partial(client.lease, ttl_seconds), lambda lease: lease.give_up())
         return Lease(thread, _wait_for_reactor_job(granting))
 
-    def lock(self, name: str | bytes, ttl_seconds: int = DEFAULT_TTL_SECONDS) -> Lock:
+    def lock(self, name: str | bytes, ttl_seconds: int = DEFAULT_LEASE_TTL_SECONDS) -> Lock:
         """Return a distributed `Lock`, not yet acquired, that is backed by a lease of ``ttl_seconds``."""
-        return Lock(self._get_session, name, ttl_seconds)
+        return Lock(self._get_client_session, name, ttl_seconds)
 
-    def election(self, name: str | bytes, ttl_seconds: int = DEFAULT_TTL_SECONDS) -> Election:
+    def election(self, name: str | bytes, ttl_seconds: int = DEFAULT_LEASE_TTL_SECONDS) -> Election:
         """Return an `Election`, used to campaign for leadership under ``name`` or to observe the leader."""
-        return Election(self._get_session, name, ttl_seconds)
+        return Election(self._get_client_session, name, ttl_seconds)
 
     def close(self) -> None:
         """Revoke the client's leases, stop its watches and disconnect.  Closing again does nothing."""
-        thread, client, owns_thread = self._get_session()
-        if owns_thread:
+        thread, client, owns_reactor_thread = self._get_client_session()
+        if owns_reactor_thread:
             thread.stop(client.close)
             thread.join()
         elif not client.channel.closed:

@@ -34,8 +34,8 @@ from twisted.python.usage import Options as TwistedOptions
 
 from twistedetcd.cli import aliases, system
 from twistedetcd.cli import tcp_proxy as gateway
-from twistedetcd.cli.daemon import StartupStatus
-from twistedetcd.cli.logs import BufferedObserver, BufferedOutput, make_log_observer
+from twistedetcd.cli.daemon import StartupStatusReporter
+from twistedetcd.cli.logs import BufferedLogObserver, BufferedLogOutput, make_log_observer
 from twistedetcd.cli.notify import SystemdNotifier
 from twistedetcd.cli.tcp_proxy import GatewayConfig, GatewayService, parse_gateway_flags
 from twistedetcd.cli.watchdog import ReactorWatchdog
@@ -48,14 +48,16 @@ from twistedetcd.sockets.listening import check_addresses_available
 from twistedetcd.sockets.resolver import run_in_daemon_thread
 from twistedetcd.util.log_buffer import LogBuffer, flush_logs_before_exit
 from twistedetcd.util.log_events import log_event
-from twistedetcd.util.logfiles import LogFile, parse_rotation
-from twistedetcd.util.twisted_private import exit_signal, log_observers
+from twistedetcd.util.logfiles import LogFile, parse_rotation_settings
+from twistedetcd.util.twisted_private import exit_signal, get_log_observers
 
 _M_TRIM_THRESHOLD, _M_MMAP_THRESHOLD = -1, -3  # malloc.h
-_MMAP_THRESHOLD_BYTES = 8 * 1024 * 1024  # larger allocations do go back to the kernel when they are freed
-_TRIM_THRESHOLD_BYTES = 64 * 1024 * 1024  # at the end of the heap
-_GC_THRESHOLD = 100_000  # allocations; frequent collections would keep traversing every key
-_JIT_OPTIMIZATIONS = "rewrite:virtualize:string:pure:earlyforce:heap"
+_MALLOC_MMAP_THRESHOLD_BYTES = (
+    8 * 1024 * 1024
+)  # larger allocations do go back to the kernel when they are freed
+_MALLOC_TRIM_THRESHOLD_BYTES = 64 * 1024 * 1024  # at the end of the heap
+_GC_ALLOCATION_THRESHOLD = 100_000  # allocations; frequent collections would keep traversing every key
+_ENABLED_PYPY_JIT_OPTIMIZATIONS = "rewrite:virtualize:string:pure:earlyforce:heap"
 """PyPy's JIT optimizations, except ``intbounds`` and ``unroll``."""
 _IGNORED_SIGNALS = ("SIGUSR1", "SIGUSR2", "SIGALRM", "SIGVTALRM", "SIGPROF", "SIGXCPU", "SIGIO", "SIGPWR")
 """Signals that terminate a process by default, but that Go programs ignore."""
@@ -63,9 +65,9 @@ _CONFIG_FILE_LOADED_MESSAGE = (
     "loaded server configuration, other configuration command line flags and environment variables "
     "will be ignored if provided"
 )
-_STARTUP_WAIT_TIMEOUT_SECONDS = 2.0
+_FOREGROUND_WAIT_TIMEOUT_SECONDS = 2.0
 """How long ``twistd etcd`` waits for a daemon that depends on other processes before it reports success."""
-_USAGE_BY_SUBCOMMAND = {"gateway": gateway.USAGE, "alias": aliases.USAGE}
+_USAGE_BY_SUBCOMMAND = {"gateway": gateway.GATEWAY_USAGE_TEXT, "alias": aliases.ALIASES_USAGE_TEXT}
 """The usage text of each subcommand."""
 _log = Logger()
 
@@ -79,7 +81,7 @@ class Options(TwistedOptions):
     has_log_flags = False
 
     def parseOptions(self, options: Sequence[str] | None = None) -> None:
-        system.choose_reactor()
+        system.avoid_select_reactor()
         arguments = list(options or ())
         command = arguments[0] if arguments else ""
         try:
@@ -128,10 +130,10 @@ class CannotStartError(SystemExit, Exception):
 
     def __init__(self, reason: str, status: int = 1) -> None:
         super().__init__(status)
-        self._reason = reason
+        self._failure_reason = reason
 
     def __str__(self) -> str:
-        return self._reason
+        return self._failure_reason
 
 
 class StandaloneProcess(MultiService):
@@ -147,7 +149,7 @@ class StandaloneProcess(MultiService):
         super().__init__()
         self._uses_etcd_log_format = own_log
         self._twistd_options = twistd
-        self._startup_status = StartupStatus(twistd or {})
+        self._twistd_startup_status = StartupStatusReporter(twistd or {})
         self._log_buffers: list[LogBuffer[Any]] = []
         self._log_observer: ILogObserver | None = None
         self._is_ready = False
@@ -158,17 +160,17 @@ class StandaloneProcess(MultiService):
         """Return an observer with etcd's default log format, level and output."""
         return make_log_observer(self._add_buffered_log_output("stderr", sys.stderr), "info", "json")
 
-    def _add_buffered_log_output(self, name: str, out: Any) -> BufferedOutput:
-        output = BufferedOutput(name, out)
+    def _add_buffered_log_output(self, name: str, out: Any) -> BufferedLogOutput:
+        output = BufferedLogOutput(name, out)
         self._log_buffers.append(output.buffer)
         return output
 
-    def _start_log_buffers(self) -> None:
+    def _start_buffering_log_outputs(self) -> None:
         """Keep log destinations from blocking the reactor, including those that twistd has set up."""
         if isinstance(self._twistd_options, TwistedOptions):
-            for other in log_observers(globalLogPublisher):
+            for other in get_log_observers(globalLogPublisher):
                 if other is not self._log_observer:
-                    buffered = BufferedObserver("twistd", other)
+                    buffered = BufferedLogObserver("twistd", other)
                     self._log_buffers.append(buffered.buffer)
                     globalLogPublisher.removeObserver(other)
                     globalLogPublisher.addObserver(buffered)
@@ -184,7 +186,7 @@ class StandaloneProcess(MultiService):
     def startService(self) -> None:
         from twisted.internet import reactor
 
-        self._start_log_buffers()
+        self._start_buffering_log_outputs()
         yielding.is_standalone_process = True
         tune_allocator()
         use_monotonic_clock()
@@ -192,7 +194,7 @@ class StandaloneProcess(MultiService):
         make_reactor_stop_idempotent()
         dump_threads_on_sigquit()
         ignore_signals()
-        system.raise_file_limit()
+        system.increase_descriptor_limit()
         clock: Any = reactor
         self._systemd_notifier.start(clock)
         signal.signal(signal.SIGINT, signal.SIG_DFL)  # a start that is interrupted has no traceback
@@ -205,7 +207,7 @@ class StandaloneProcess(MultiService):
             # The reactor replaces only this handler, and a script's background jobs start with SIG_IGN.
             signal.signal(signal.SIGINT, signal.default_int_handler)
         if not self._is_ready:
-            self._startup_status.take_over_status_pipe()
+            self._twistd_startup_status.take_over_status_pipe()
 
     def stopService(self) -> Deferred[Any]:
         self._systemd_notifier.notify("STOPPING=1")
@@ -214,7 +216,7 @@ class StandaloneProcess(MultiService):
         Service.stopService(self)
         stopping = [maybeDeferred(service.stopService) for service in reversed(list(self))]
         stopped = DeferredList([deferred.addErrback(self.handle_stop_failure) for deferred in stopping])
-        stopped.addCallback(lambda _: self._startup_status.fail(self._stop_reason))
+        stopped.addCallback(lambda _: self._twistd_startup_status.fail(self._stop_reason))
         stopped.addCallback(lambda _: self._systemd_notifier.stop())
         # No exit handler runs when twistd ends the process with the signal that stopped it.
         return stopped.addCallback(lambda _: flush_logs_before_exit())
@@ -223,11 +225,11 @@ class StandaloneProcess(MultiService):
         """Report readiness and, on CPython, exempt the long-lived startup objects from garbage collection."""
         self._systemd_notifier.notify("READY=1")
         self._is_ready = True
-        self._startup_status.succeed()
+        self._twistd_startup_status.succeed()
         gc.collect()
         if hasattr(gc, "freeze"):
             gc.freeze()
-            gc.set_threshold(_GC_THRESHOLD, 50, 50)
+            gc.set_threshold(_GC_ALLOCATION_THRESHOLD, 50, 50)
 
     def handle_stop_failure(self, failure: Failure) -> None:
         """Log a child service's failure to stop, and exit with status 1."""
@@ -249,7 +251,7 @@ class MemberProcess(StandaloneProcess):
         super().__init__(own_log, twistd)
         self._config = config
         self._etcd_service = EtcdService(config, on_fatal=self._on_fatal_error)
-        self._etcd_service.on_waiting = self._on_startup_wait
+        self._etcd_service.on_waiting = self._prepare_for_indefinite_wait
         self._etcd_service.setServiceParent(self)
         # on_fatal has reported a failure to start.
         self._etcd_service.ready.addCallbacks(lambda _: self.mark_ready(), lambda _: None)
@@ -267,7 +269,7 @@ class MemberProcess(StandaloneProcess):
         else:
             exit_with_failure()
 
-    def _on_startup_wait(self, awaited: str) -> None:
+    def _prepare_for_indefinite_wait(self, awaited: str) -> None:
         """
         Prepare for a startup step that can wait indefinitely, such as waiting for a quorum.
 
@@ -285,12 +287,12 @@ class MemberProcess(StandaloneProcess):
         if self._twistd_options and not self._twistd_options["nodaemon"]:
             clock: Any = reactor
             clock.callWhenRunning(
-                clock.callLater, _STARTUP_WAIT_TIMEOUT_SECONDS, self._on_startup_wait_timeout
+                clock.callLater, _FOREGROUND_WAIT_TIMEOUT_SECONDS, self._on_foreground_wait_timeout
             )
 
-    def _on_startup_wait_timeout(self) -> None:
+    def _on_foreground_wait_timeout(self) -> None:
         if self.running:
-            self._startup_status.succeed()
+            self._twistd_startup_status.succeed()
 
     def startService(self) -> None:
         from twisted.internet import reactor
@@ -306,8 +308,8 @@ class MemberProcess(StandaloneProcess):
             # twistd's own report spends a third of its 100 bytes on the class name.  Ours waits for the
             # exit, when the PID file is gone.
             if self._twistd_options:
-                self._startup_status.take_over_status_pipe()
-                atexit.register(self._startup_status.fail, str(error))
+                self._twistd_startup_status.take_over_status_pipe()
+                atexit.register(self._twistd_startup_status.fail, str(error))
             raise CannotStartError(str(error), 0 if isinstance(error, MemberRemovedError) else 1) from None
         # Twice the limit for a stall, because this also ends the calls that would only have been late.
         limit_seconds = 2 * stall_threshold_seconds(self._config.election_timeout_ms / 1000)
@@ -358,10 +360,12 @@ def _open_twistd_log(path: str) -> Any:
 
 
 def _open_log_observer(
-    config: Config, twistd_log: str | None, buffered: Callable[[str, Any], BufferedOutput]
+    config: Config, twistd_log: str | None, buffered: Callable[[str, Any], BufferedLogOutput]
 ) -> ILogObserver:
     """Open the configured log outputs; ``twistd_log``, if given, replaces the standard streams."""
-    rotation = parse_rotation(config.log_rotation_config_json) if config.enable_log_rotation else None
+    rotation = (
+        parse_rotation_settings(config.log_rotation_config_json) if config.enable_log_rotation else None
+    )
     # systemd forwards a service's stderr to the journal.
     streams = dict.fromkeys(("default", "stderr", "systemd/journal"), sys.stderr) | {"stdout": sys.stdout}
     outputs: dict[Any, str] = {}
@@ -435,8 +439,8 @@ def tune_allocator() -> None:
     """
     mallopt = getattr(ctypes.CDLL(None), "mallopt", None)
     if mallopt is not None:
-        mallopt(_M_MMAP_THRESHOLD, _MMAP_THRESHOLD_BYTES)
-        mallopt(_M_TRIM_THRESHOLD, _TRIM_THRESHOLD_BYTES)
+        mallopt(_M_MMAP_THRESHOLD, _MALLOC_MMAP_THRESHOLD_BYTES)
+        mallopt(_M_TRIM_THRESHOLD, _MALLOC_TRIM_THRESHOLD_BYTES)
 
 
 def tune_pypy_jit() -> None:
@@ -447,7 +451,7 @@ def tune_pypy_jit() -> None:
     which halves throughput.  Loop unrolling lengthens warm-up.
     """
     if python_implementation() == "PyPy":
-        import_module("pypyjit").set_param(f"enable_opts={_JIT_OPTIMIZATIONS}")
+        import_module("pypyjit").set_param(f"enable_opts={_ENABLED_PYPY_JIT_OPTIMIZATIONS}")
 
 
 def use_monotonic_clock() -> None:
@@ -503,7 +507,7 @@ def makeService(options: Options) -> IService:
 def main() -> None:
     """Run the ``twistedetcd`` command, which is equivalent to ``twistd -n --pidfile= etcd``."""
     system.set_process_name(sys.argv)
-    system.choose_reactor()
+    system.avoid_select_reactor()
     from twisted.scripts.twistd import run
 
     sys.argv[1:1] = ["-n", "--pidfile=", "etcd"]

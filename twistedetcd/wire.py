@@ -26,10 +26,10 @@ from twistedetcd.raft.types import (
     Snapshot,
 )
 from twistedetcd.util.varint import (
-    LOW_14_BITS,
+    LOW_14_BITS_MASK,
     SMALL_VARINTS,
-    TWO_BYTE_PREFIXES,
     TWO_BYTE_VARINT_LIMIT,
+    TWO_BYTE_VARINT_PREFIXES,
     UINT64_BITS,
     varint,
 )
@@ -37,8 +37,8 @@ from twistedetcd.util.varint import (
 ProtobufMessageT = TypeVar("ProtobufMessageT", bound=protobuf.Message)
 
 _WIRE_TYPE_VARINT, _WIRE_TYPE_DELIMITED = 0, 2
-_ENTRY_TAG = 7 << 3 | _WIRE_TYPE_DELIMITED
-_CONTEXT_TAG = 12 << 3 | _WIRE_TYPE_DELIMITED
+_MESSAGE_ENTRIES_FIELD_TAG = 7 << 3 | _WIRE_TYPE_DELIMITED
+_MESSAGE_CONTEXT_FIELD_TAG = 12 << 3 | _WIRE_TYPE_DELIMITED
 _FIELD_NUMBER_BY_TAG = {number << 3: number for number in (1, 2, 3, 4, 5, 6, 8, 10, 11, 13)}
 """The field numbers of a Raft message's varint fields, by their one-byte tags."""
 _MESSAGE_TYPE_BY_NUMBER = tuple(MessageType)
@@ -62,7 +62,7 @@ def encode_entries(entries: Sequence[Entry]) -> list[bytes]:
     """
     encoded: list[bytes] = []
     append, join = encoded.append, b"".join
-    varints, parts = SMALL_VARINTS, TWO_BYTE_PREFIXES
+    varints, parts = SMALL_VARINTS, TWO_BYTE_VARINT_PREFIXES
     run_term = run_type = run_high = -1
     head = high_bits = b""
     for term, index, data, kind in entries:
@@ -73,7 +73,7 @@ def encode_entries(entries: Sequence[Entry]) -> list[bytes]:
             head = b"\x08" + varint(kind) + b"\x10" + varint(term) + b"\x18"
             high_bits = varint(high) if high else b""
             run_term, run_type, run_high = term, kind, high
-        number = parts[index & LOW_14_BITS] if high else varints[index]
+        number = parts[index & LOW_14_BITS_MASK] if high else varints[index]
         if data:
             size = len(data)
             length = varints[size] if size < TWO_BYTE_VARINT_LIMIT else varint(size)
@@ -131,9 +131,11 @@ class SequentialEntryDecoder:
             ValueError: The bytes are not a valid entry.
         """
         index = self._previous_index + 1
-        low = index & LOW_14_BITS
+        low = index & LOW_14_BITS_MASK
         if low and self._index_varint_suffix:
-            expected_prefix = self._expected_entry_prefix + TWO_BYTE_PREFIXES[low] + self._index_varint_suffix
+            expected_prefix = (
+                self._expected_entry_prefix + TWO_BYTE_VARINT_PREFIXES[low] + self._index_varint_suffix
+            )
             if data.startswith(expected_prefix):
                 size, start = _read_size_varint(data, len(expected_prefix))
                 if start + size == len(data):
@@ -157,7 +159,7 @@ def _decode_entries(data: bytes, position: int, entries: list[Entry]) -> int:
     append, new, end = entries.append, tuple.__new__, len(data)
     term = kind = index = 0
     head = high_bits = b""
-    while position < end and data[position] == _ENTRY_TAG:
+    while position < end and data[position] == _MESSAGE_ENTRIES_FIELD_TAG:
         size, position = _read_size_varint(data, position + 1)
         stop = position + size
         if stop > end:
@@ -165,9 +167,9 @@ def _decode_entries(data: bytes, position: int, entries: list[Entry]) -> int:
                 f"message: field 7 has {size} bytes of entry data, but only {end - position} are left"
             )
         index += 1
-        low = index & LOW_14_BITS
+        low = index & LOW_14_BITS_MASK
         if low and high_bits:
-            expected_prefix = head + TWO_BYTE_PREFIXES[low] + high_bits
+            expected_prefix = head + TWO_BYTE_VARINT_PREFIXES[low] + high_bits
             if data.startswith(expected_prefix, position, stop):
                 size, start = _read_size_varint(data, position + len(expected_prefix))
                 if start + size == stop:
@@ -177,7 +179,7 @@ def _decode_entries(data: bytes, position: int, entries: list[Entry]) -> int:
         entry = decode_entry(data[position:stop])
         append(entry)
         position = stop
-        if position == end or data[position] != _ENTRY_TAG:
+        if position == end or data[position] != _MESSAGE_ENTRIES_FIELD_TAG:
             break  # the last one: no next entry to prepare for
         term, index, _, kind = entry
         head = b"\x08" + varint(kind) + b"\x10" + varint(term) + b"\x18"
@@ -334,9 +336,9 @@ def decode_message(data: bytes) -> Message:
             ):
                 values[10] = values[11] = values[13] = 0  # also if these fields came before
                 position = end
-        elif data[position] == _ENTRY_TAG:
+        elif data[position] == _MESSAGE_ENTRIES_FIELD_TAG:
             position = _decode_entries(data, position, entries)
-        elif data[position] == _CONTEXT_TAG and data[position + 1] < 0x80:
+        elif data[position] == _MESSAGE_CONTEXT_FIELD_TAG and data[position + 1] < 0x80:
             start = position + 2
             position = start + data[position + 1]
             context = data[start:position]
@@ -492,11 +494,11 @@ def _parse_protobuf(message_class: type[ProtobufMessageT], data: bytes, type_nam
         message = message_class.FromString(data)
     except protobuf.DecodeError as error:
         raise ValueError(f"{type_name}: {error}") from error
-    _check_known_fields(message, type_name)
+    _reject_malformed_known_fields(message, type_name)
     return message
 
 
-def _check_known_fields(message: protobuf.Message, type_name: str) -> None:
+def _reject_malformed_known_fields(message: protobuf.Message, type_name: str) -> None:
     """Reject undefined enum values and mistyped fields, for which protobuf would return the default."""
     unknown_fields: Any = UnknownFieldSet(message)
     for field in unknown_fields:
@@ -509,4 +511,4 @@ def _check_known_fields(message: protobuf.Message, type_name: str) -> None:
     for known_field, value in message.ListFields():
         if known_field.message_type is not None:
             for child in [value] if isinstance(value, protobuf.Message) else value:
-                _check_known_fields(child, type_name)
+                _reject_malformed_known_fields(child, type_name)

@@ -69,7 +69,7 @@ class CanonicalRequestTests(APICase):
     def test_reencoding_a_txn_drops_fields_of_the_wrong_wire_type_at_every_depth(self):
         clean, dirty = (field(0x12, field(0x12, put)) for put in (b"\n\x01k", b"\n\x01k\x10\x01"))
         for depth in range(49):
-            self.assertEqual(clean, kinds.canonical_encoding(pb.TxnRequest.FromString(dirty)), depth)
+            self.assertEqual(clean, kinds.encode_canonically(pb.TxnRequest.FromString(dirty)), depth)
             clean, dirty = (field((0x12, 0x1A)[depth % 2], field(0x22, one)) for one in (clean, dirty))
 
     def test_leader_reencodes_forwarded_proposals_and_drops_ambiguous_ones(self):
@@ -112,7 +112,7 @@ class CanonicalRequestTests(APICase):
         failing = Client()
         failing.reply = failing.fail = broken
         self.patch(request_latency, "short_request_summary", broken)
-        self.patch(request_latency.ApplyLatency, "_histogram_for_kind", broken)
+        self.patch(request_latency.ApplyLatency, "_histogram_for_request_kind", broken)
         self.member.slow_request_log.threshold_seconds = -1
         self.running.put(b"a", client=failing)
         self.running.propose(kinds.PUT, pb.PutRequest(key=b"b", lease=5), failing)

@@ -8,7 +8,7 @@ from typing import Any
 from twisted.internet.address import UNIXAddress
 
 from tests.api.calls import APICase, FakeCall, FakeConnection
-from twistedetcd.api.calls import CallOrigin
+from twistedetcd.api.calls import NonGRPCClient
 from twistedetcd.apply import ranges
 from twistedetcd.mvcc import scan
 from twistedetcd.pb.rpc_pb2 import RangeRequest, RangeResponse
@@ -28,7 +28,7 @@ class LongReadTests(APICase):
         for module in (work, scan, ranges):
             self.patch(module, "SLICE_KEYS", 1)
 
-    def list_keys(self, count: int, connection: FakeConnection | CallOrigin) -> FakeCall:
+    def list_keys(self, count: int, connection: FakeConnection | NonGRPCClient) -> FakeCall:
         call: Any = FakeCall()
         call.connection = connection
         request = RangeRequest(key=b"00", range_end=b"%02d" % count, serializable=True)
@@ -61,7 +61,7 @@ class LongReadTests(APICase):
     def test_large_range_reads_finish_for_clients_on_abstract_or_deleted_unix_sockets(self) -> None:
         (path := Path(self.mktemp())).touch()
         calls = [
-            self.list_keys(KEYS, CallOrigin(None, UNIXAddress(name))) for name in (bytes(path), b"\0name")
+            self.list_keys(KEYS, NonGRPCClient(None, UNIXAddress(name))) for name in (bytes(path), b"\0name")
         ]
         path.unlink()
         self.running.pump(0.1)

@@ -11,7 +11,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.api.calls import APICase, FakeCall, FakeStream
 from tests.protocols.client import START, frames, request
-from twistedetcd.api.calls import respond_from_deferred, unsupported_method
+from twistedetcd.api.calls import build_unsupported_method, respond_from_deferred
 from twistedetcd.errors import Code, CompactedError
 from twistedetcd.pb import rpc_pb2
 from twistedetcd.pb.services import METHODS
@@ -78,7 +78,7 @@ class UnsupportedMethodTests(SynchronousTestCase):
         clock = Clock()
         turn = Turn(clock)
         path = b"/etcdserverpb.Watch/Watch"
-        factory = ClientPortFactory(clock, turn, {path: unsupported_method(path.decode())}, None)  # type: ignore[arg-type]
+        factory = ClientPortFactory(clock, turn, {path: build_unsupported_method(path.decode())}, None)  # type: ignore[arg-type]
         protocol, transport = factory.buildProtocol(None), StringTransport()
         protocol.makeConnection(transport)
         protocol.dataReceived(START + frame(HEADERS, END_HEADERS, 1, encode(request(path))))

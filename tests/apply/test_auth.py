@@ -8,7 +8,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.apply.harness import ENTRY, ApplierHarness, compare, op_delete, op_put, op_range, op_txn
 from twistedetcd.apply import request as kinds
-from twistedetcd.apply.alarmed import CorruptApplier, NoSpaceApplier
+from twistedetcd.apply.alarmed import CorruptAlarmApplier, NoSpaceApplier
 from twistedetcd.apply.auth import AuthApplier
 from twistedetcd.apply.permissions import Permissions
 from twistedetcd.apply.quota import QuotaApplier
@@ -158,7 +158,7 @@ class AlarmTests(ApplierCase):
                 self.assertIsInstance(self.apply(kind, message), bytes, description)
 
     def test_corrupt_alarm_rejects_key_and_lease_requests(self) -> None:
-        self.applier = CorruptApplier(self.store.applier)
+        self.applier = CorruptAlarmApplier(self.store.applier)
         for description, (message, _) in REQUESTS.items():
             kind = description.split()[0]
             if kind != "alarm":

@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.apply.harness import ApplierHarness
-from twistedetcd.apply.ranges import execute_range, interval_end
+from twistedetcd.apply.ranges import execute_range, range_end_to_store_end
 from twistedetcd.apply.responses import range_response
 from twistedetcd.errors import CompactedError, FutureRevisionError
 from twistedetcd.mvcc import scan as scanning
@@ -66,7 +66,7 @@ class RangeCase(SynchronousTestCase):
 
 class BoundsTests(RangeCase):
     def test_range_end_selects_one_key_an_interval_or_all_following_keys(self) -> None:
-        self.assertEqual([None, b"", b"x"], [interval_end(end) for end in (b"", b"\0", b"x")])
+        self.assertEqual([None, b"", b"x"], [range_end_to_store_end(end) for end in (b"", b"\0", b"x")])
         self.assertEqual(("b", False, 1), self.find(b"b", b""))
         self.assertEqual(("", False, 0), self.find(b"bb", b""))
         self.assertEqual(("bc", False, 2), self.find(b"b", b"d"))
@@ -210,7 +210,7 @@ class SortByCreateRevisionTests(RangeCase):
                 keys_only=random.choice((True, False)),
             )
             fast_result = self.run_range(request)
-            with mock.patch.object(scanning, "BY_CREATION_KEYS_MAX", -1):
+            with mock.patch.object(scanning, "CREATION_ORDER_SCAN_KEYS_MAX", -1):
                 self.assertEqual(self.run_range(request), fast_result, request)
             found += len(fast_result[0])
         self.assertGreater(found, 100)

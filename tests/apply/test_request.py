@@ -133,7 +133,7 @@ class DecodeTests(SynchronousTestCase):
             request = decode(data)
         except (DecodeError, ValueError):
             return
-        self.assertIn(request.kind, kinds.TAG_BY_KIND)
+        self.assertIn(request.kind, kinds.FIELD_TAG_BY_KIND)
 
 
 def _length(data: bytes) -> bytes:

@@ -114,11 +114,11 @@ class ResponseTests(SynchronousTestCase):
         put = responses.put_response(field, stored[0] if stored else None)
         deleted = responses.delete_range_response(field, 0, stored)
         actual = [
-            responses.length_delimited(responses.RESPONSE_RANGE_TAG, found),
-            responses.length_delimited(responses.RESPONSE_PUT_TAG, put),
-            responses.length_delimited(responses.RESPONSE_DELETE_RANGE_TAG, deleted),
+            responses.encode_length_delimited(responses.RESPONSE_RANGE_TAG, found),
+            responses.encode_length_delimited(responses.RESPONSE_PUT_TAG, put),
+            responses.encode_length_delimited(responses.RESPONSE_DELETE_RANGE_TAG, deleted),
         ]
-        inside = responses.txn_response(responses.EMPTY_HEADER, not succeeded, actual)
-        actual.append(responses.length_delimited(responses.RESPONSE_TXN_TAG, inside))
+        inside = responses.txn_response(responses.EMPTY_HEADER_FIELD, not succeeded, actual)
+        actual.append(responses.encode_length_delimited(responses.RESPONSE_TXN_TAG, inside))
         serialized = responses.txn_response(encoded(header), succeeded, actual)
         self.assertEqual(expected.SerializeToString(), serialized)

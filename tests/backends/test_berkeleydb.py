@@ -15,7 +15,7 @@ from tests.interop.servers import LONG
 from twistedetcd.backends import berkeleydb
 from twistedetcd.backends.berkeleydb import BerkeleyDBBackend, BerkeleyDBFactory
 from twistedetcd.errors import BackendError
-from twistedetcd.testing.backend import BUCKET, BackendKit
+from twistedetcd.testing.backend import TEST_BUCKET_NAME, BackendKit
 
 CRASHING_WRITER_SCRIPT = """
 import os, sys
@@ -33,7 +33,7 @@ class BerkeleyDBConformanceTests(BackendKit, SynchronousTestCase):
     """The conformance suite, and the record layout."""
 
     factory = BerkeleyDBFactory()
-    cache_bytes = berkeleydb.CACHE_BYTES if LONG else berkeleydb.CACHE_BYTES_MIN
+    cache_bytes = berkeleydb.DEFAULT_CACHE_BYTES if LONG else berkeleydb.CACHE_BYTES_MIN
     space_ratio_max = 1.5
 
     def setUp(self) -> None:
@@ -57,16 +57,18 @@ class BerkeleyDBConformanceTests(BackendKit, SynchronousTestCase):
         for _ in range(3):
             random.shuffle(lengths)
             values = dict(zip(keys, map(random.randbytes, lengths), strict=True))
-            self.backend.write({BUCKET: values})
+            self.backend.write({TEST_BUCKET_NAME: values})
             self.reopen()
             self.assertEqual(values, dict(self.content()))
-        self.backend.write({BUCKET: dict.fromkeys(keys)})
+        self.backend.write({TEST_BUCKET_NAME: dict.fromkeys(keys)})
         self.assertLessEqual(self.backend.size_in_use_bytes(), 8 * 4096)
 
     def test_file_growth_is_bounded_for_values_that_just_overflow_a_page(self):
         for length in (1100, 2100, 4200):
             before = self.backend.size_bytes()
-            self.backend.write({BUCKET: {b"%d%013d" % (length, n): bytes(length) for n in range(300)}})
+            self.backend.write(
+                {TEST_BUCKET_NAME: {b"%d%013d" % (length, n): bytes(length) for n in range(300)}}
+            )
             self.assertLess(self.backend.size_bytes() - before, self.space_ratio_max * 300 * length)
 
     def test_batch_is_rolled_back_if_its_undo_log_cannot_be_written(self):
@@ -84,9 +86,9 @@ class BerkeleyDBConformanceTests(BackendKit, SynchronousTestCase):
 
         def work():
             for step in range(1, 12):
-                self.backend.write({BUCKET: dict.fromkeys(state(step - 1)) | state(step)})
+                self.backend.write({TEST_BUCKET_NAME: dict.fromkeys(state(step - 1)) | state(step)})
 
-        self.backend.write({BUCKET: state(0)})
+        self.backend.write({TEST_BUCKET_NAME: state(0)})
         writer = Thread(target=work)
         writer.start()
         self.addCleanup(writer.join)
@@ -145,17 +147,17 @@ class FilesTests(SynchronousTestCase):
             pass
         backend = BerkeleyDBBackend(self.directory)
         view = backend.read()
-        self.assertEqual({b"49" * 1000}, {value for _, value in view.range(BUCKET, b"", None)})
+        self.assertEqual({b"49" * 1000}, {value for _, value in view.range(TEST_BUCKET_NAME, b"", None)})
         self.assertEqual(50, len(list(view.range(b"n", b"", None))))
         view.close()
         backend.close()
         self.assertEqual([], [name for name in os.listdir(self.home) if name.startswith("__db")])
 
     def test_old_transaction_log_files_are_deleted(self) -> None:
-        self.patch(berkeleydb, "LOG_FILE_BYTES", 1 << 20)
+        self.patch(berkeleydb, "TRANSACTION_LOG_FILE_BYTES", 1 << 20)
         backend = BerkeleyDBBackend(self.directory)
         for number in range(60):
-            backend.write({BUCKET: {b"k": b"%d" % number * 100_000}})
+            backend.write({TEST_BUCKET_NAME: {b"k": b"%d" % number * 100_000}})
         backend.close()
         logs = [name for name in os.listdir(self.home) if name.startswith("log.")]
         self.assertLess(len(logs), 5)

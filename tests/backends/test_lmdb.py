@@ -13,9 +13,9 @@ from unittest import mock
 import lmdb
 from twisted.trial.unittest import SynchronousTestCase
 
-from twistedetcd.backends.lmdb import WRITE_CHUNK_RECORDS, LMDBBackend, LMDBFactory
+from twistedetcd.backends.lmdb import RECORDS_PER_WRITE_CHUNK, LMDBBackend, LMDBFactory
 from twistedetcd.errors import BackendError
-from twistedetcd.testing.backend import BUCKET, BackendKit
+from twistedetcd.testing.backend import TEST_BUCKET_NAME, BackendKit
 
 FILE = "db.lmdb"
 
@@ -43,7 +43,7 @@ class OpeningTests(SynchronousTestCase):
     def assert_usable(self) -> None:
         """Assert that the backend can be opened and written, so no lock was leaked."""
         backend = LMDBBackend(self.directory)
-        backend.write({BUCKET: {b"a": b"1"}})
+        backend.write({TEST_BUCKET_NAME: {b"a": b"1"}})
         backend.close()
 
     def test_open_store_is_locked_until_it_is_closed(self) -> None:
@@ -78,14 +78,14 @@ class OpeningTests(SynchronousTestCase):
     def test_open_commits_a_no_op_transaction_to_make_the_previous_commit_durable(self) -> None:
         """The previous commit may exist only in the page cache."""
         backend = LMDBBackend(self.directory)
-        backend.write({b"empty": {b"a": None}, BUCKET: {b"a": b"1", b"b": b"2"}})
+        backend.write({b"empty": {b"a": None}, TEST_BUCKET_NAME: {b"a": b"1", b"b": b"2"}})
         for _ in range(3):
             before = backend.environment.info()["last_txnid"]
             backend.close()
             backend = LMDBBackend(self.directory)
             self.assertEqual(before + 1, backend.environment.info()["last_txnid"])
             view = backend.read()
-            self.assertEqual([(b"a", b"1"), (b"b", b"2")], list(view.range(BUCKET, b"", None)))
+            self.assertEqual([(b"a", b"1"), (b"b", b"2")], list(view.range(TEST_BUCKET_NAME, b"", None)))
             view.close()
         backend.close()
 
@@ -131,9 +131,9 @@ class FailedBatchTests(SynchronousTestCase):
         os.makedirs(self.directory)
         self.backend = LMDBBackend(self.directory, map_bytes=256 * 1024)
         self.addCleanup(lambda: self.backend.close())
-        self.backend.write({BUCKET: {b"a": b"1", b"b": b"1"}})
+        self.backend.write({TEST_BUCKET_NAME: {b"a": b"1", b"b": b"1"}})
 
-    def content(self, bucket: bytes = BUCKET) -> list[tuple[bytes, bytes]]:
+    def content(self, bucket: bytes = TEST_BUCKET_NAME) -> list[tuple[bytes, bytes]]:
         view = self.backend.read()
         try:
             return list(view.range(bucket, b"", None))
@@ -146,18 +146,20 @@ class FailedBatchTests(SynchronousTestCase):
         self.assertNotIn("\n", str(error))
         self.assertEqual([(b"a", b"1"), (b"b", b"1")], self.content())
         self.assertEqual([], self.content(b"new"))
-        self.backend.write({BUCKET: {b"c": b"1"}, b"new": {b"n": b"1"}})
+        self.backend.write({TEST_BUCKET_NAME: {b"c": b"1"}, b"new": {b"n": b"1"}})
         self.assertEqual([(b"n", b"1")], self.content(b"new"))
         self.assertEqual(3, len(self.content()))
 
     def test_batch_that_fills_the_map_is_rolled_back(self) -> None:
         values: dict[bytes, bytes | None] = {b"a": None, b"b": b"2"}
         values.update({b"x%03d" % number: b"v" * 1000 for number in range(500)})
-        self.assertRefused(lambda: self.backend.write({b"new": {b"n": b"2"}, BUCKET: values}))
+        self.assertRefused(lambda: self.backend.write({b"new": {b"n": b"2"}, TEST_BUCKET_NAME: values}))
 
     def test_batch_with_an_oversized_key_is_rolled_back(self) -> None:
         self.assertRefused(
-            lambda: self.backend.write({b"new": {b"n": b"2"}, BUCKET: {b"a": b"2", b"k" * 600: b""}})
+            lambda: self.backend.write(
+                {b"new": {b"n": b"2"}, TEST_BUCKET_NAME: {b"a": b"2", b"k" * 600: b""}}
+            )
         )
 
     def test_bucket_created_by_a_failed_batch_reads_as_empty(self) -> None:
@@ -171,7 +173,7 @@ class FailedBatchTests(SynchronousTestCase):
 
     def test_failed_batch_is_absent_after_reopening(self) -> None:
         self.assertRaises(
-            BackendError, self.backend.write, {BUCKET: {b"a": b"2", b"b": None, b"k" * 600: b""}}
+            BackendError, self.backend.write, {TEST_BUCKET_NAME: {b"a": b"2", b"b": None, b"k" * 600: b""}}
         )
         self.backend.close()
         self.backend = LMDBBackend(self.directory)
@@ -186,7 +188,7 @@ class ReadersTests(SynchronousTestCase):
         os.makedirs(self.directory)
         self.backend = LMDBBackend(self.directory)
         self.addCleanup(lambda: self.backend.close())
-        self.backend.write({BUCKET: {b"a": b"1"}})
+        self.backend.write({TEST_BUCKET_NAME: {b"a": b"1"}})
 
     def test_reader_beyond_the_limit_fails_until_another_closes(self) -> None:
         views = []
@@ -202,11 +204,11 @@ class ReadersTests(SynchronousTestCase):
 
     def test_lmdb_read_errors_are_raised_as_backend_error(self) -> None:
         view = self.backend.read()
-        self.assertRaises(BackendError, view.get, BUCKET, b"")  # LMDB rejects an empty key
+        self.assertRaises(BackendError, view.get, TEST_BUCKET_NAME, b"")  # LMDB rejects an empty key
         view.close()
-        self.assertRaises(BackendError, view.get, BUCKET, b"a")
-        self.assertRaises(BackendError, view.get_many, BUCKET, [b"a"])
-        self.assertRaises(BackendError, list, view.range(BUCKET, b"", None))
+        self.assertRaises(BackendError, view.get, TEST_BUCKET_NAME, b"a")
+        self.assertRaises(BackendError, view.get_many, TEST_BUCKET_NAME, [b"a"])
+        self.assertRaises(BackendError, list, view.range(TEST_BUCKET_NAME, b"", None))
 
     def test_os_error_at_open_raises_backend_error_and_releases_the_lock(self) -> None:
         self.backend.close()
@@ -229,7 +231,7 @@ class FullDiskTests(SynchronousTestCase):
 
         self.patch(backend, "_write_bucket", refuse)
         self.patch(os, "statvfs", lambda path: SimpleNamespace(f_bavail=free_blocks, f_frsize=4096))
-        return str(self.assertRaises(BackendError, backend.write, {BUCKET: {b"a": b"1"}}))
+        return str(self.assertRaises(BackendError, backend.write, {TEST_BUCKET_NAME: {b"a": b"1"}}))
 
     def test_io_error_on_a_nearly_full_disk_mentions_free_space(self) -> None:
         for reason in ("Input/output error", "No space left on device"):
@@ -248,7 +250,7 @@ class LargeBatchTests(SynchronousTestCase):
     """A batch that is passed to LMDB in several parts."""
 
     def test_large_unordered_batch_applies_every_put_and_delete(self) -> None:
-        count = 2 * WRITE_CHUNK_RECORDS + 5
+        count = 2 * RECORDS_PER_WRITE_CHUNK + 5
         numbers = [number * 7919 % count for number in range(count)]  # each once, in no order
         directory = self.mktemp()
         os.mkdir(directory)

@@ -16,7 +16,7 @@ from twistedetcd.backup.service import BackupService
 from twistedetcd.backup.targets import DirectoryTarget
 from twistedetcd.cli.utl.main import run
 from twistedetcd.cli.utl.status import compute_kv_hash
-from twistedetcd.cli.utl.stores import open_store
+from twistedetcd.cli.utl.stores import open_store_read_only
 from twistedetcd.schema import ALARM, AUTH_ROLES, AUTH_USERS, LEASE
 from twistedetcd.testing.simulated_files import SimulatedFiles
 
@@ -110,7 +110,7 @@ class BackupCase(SynchronousTestCase):
         """Restore the backup, and return its state in the form of `member_state`."""
         path = self.mktemp()
         utl("backup", "restore", self.source, f"--output={path}", *flags)
-        with open_store(path) as store, closing(store.backend.read()) as view:
+        with open_store_read_only(path) as store, closing(store.backend.read()) as view:
             return compute_kv_hash(store, 0), [list(view.range(name, b"", None)) for name in BUCKETS]
 
     def failed_restore_errors(self, *flags):

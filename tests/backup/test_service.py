@@ -12,7 +12,7 @@ from twistedetcd.backup import recorder, service, targets
 from twistedetcd.backup.segments import decode_segment
 from twistedetcd.backup.targets import DirectoryTarget
 from twistedetcd.config import parse
-from twistedetcd.config.backup import parse_location
+from twistedetcd.config.backup import parse_backup_location
 from twistedetcd.errors import BackupError, ConfigError, MemberError
 from twistedetcd.files.local import LocalFiles
 from twistedetcd.pb.raft_internal_pb2 import InternalAuthenticateRequest
@@ -220,7 +220,9 @@ class TargetFailureTests(BackupCase):
 
 class SettingsTests(BackupCase):
     def test_backup_location_is_a_path_or_a_bucket_with_optional_prefix(self):
-        parsed = [parse_location(text, "") for text in ("a/b:c", "s3://abc", "s3://abc/", "s3://abc/d/e")]
+        parsed = [
+            parse_backup_location(text, "") for text in ("a/b:c", "s3://abc", "s3://abc/", "s3://abc/d/e")
+        ]
         self.assertEqual([("", "a/b:c"), ("abc", ""), ("abc", ""), ("abc", "d/e/")], parsed)
 
     def test_malformed_backup_settings_are_rejected_without_echoing_credentials(self):

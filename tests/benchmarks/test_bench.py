@@ -389,7 +389,7 @@ class DynamicTableEncoderTests(SynchronousTestCase):
         for timeout in itertools.islice(timeouts(), 500):
             headers = [*constant, (b"grpc-timeout", timeout)]
             self.assertEqual(headers, decoder.decode(encoder.encode(headers)))
-            self.assertTrue(decoder.table_changed, "each block inserts, so none may be remembered")
+            self.assertTrue(decoder.has_table_changed, "each block inserts, so none may be remembered")
 
     def test_repeated_header_is_encoded_as_a_one_byte_index(self) -> None:
         encoder, decoder = DynamicTableEncoder(), Decoder()

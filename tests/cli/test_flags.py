@@ -5,12 +5,12 @@ from __future__ import annotations
 from twisted.trial.unittest import SynchronousTestCase
 
 from twistedetcd.cli.flags import (
-    DURATION,
-    INT,
-    LIST,
-    SWITCH,
-    TEXT,
-    UINT,
+    DURATION_TYPE,
+    INT_TYPE,
+    LIST_TYPE,
+    SWITCH_TYPE,
+    TEXT_TYPE,
+    UINT_TYPE,
     CommandLineError,
     Flag,
     parse_flags,
@@ -19,13 +19,13 @@ from twistedetcd.cli.flags import (
 from twistedetcd.cli.numbers import format_duration, parse_duration, parse_int
 
 FLAGS = (
-    Flag("endpoints", LIST, "127.0.0.1:2379", ""),
-    Flag("interactive", SWITCH, "false", "", "i"),
-    Flag("limit", INT, "0", ""),
-    Flag("listen", SWITCH, "false", "", "l"),
-    Flag("ops", UINT, "0", ""),
-    Flag("timeout", DURATION, "5s", ""),
-    Flag("write-out", TEXT, "simple", "", "w"),
+    Flag("endpoints", LIST_TYPE, "127.0.0.1:2379", ""),
+    Flag("interactive", SWITCH_TYPE, "false", "", "i"),
+    Flag("limit", INT_TYPE, "0", ""),
+    Flag("listen", SWITCH_TYPE, "false", "", "l"),
+    Flag("ops", UINT_TYPE, "0", ""),
+    Flag("timeout", DURATION_TYPE, "5s", ""),
+    Flag("write-out", TEXT_TYPE, "simple", "", "w"),
 )
 
 

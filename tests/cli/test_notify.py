@@ -10,7 +10,7 @@ from twisted.logger import capturedLogs, formatEvent
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.unix_sockets import socket_path
-from twistedetcd.cli.notify import SEND_RETRY_SECONDS, SystemdNotifier
+from twistedetcd.cli.notify import SEND_RETRY_DELAY_SECONDS, SystemdNotifier
 
 PID = os.getpid()
 
@@ -104,10 +104,10 @@ class NotifyTests(NotifyCase):
         for _ in range(3):
             notifier.notify("WATCHDOG=1")
             notifier.notify("READY=1")
-            self.clock.advance(SEND_RETRY_SECONDS)
+            self.clock.advance(SEND_RETRY_DELAY_SECONDS)
         self.assertEqual(1, len(self.clock.getDelayedCalls()))
         self.assertEqual(sent, len(manager.received()))
-        self.clock.advance(SEND_RETRY_SECONDS)
+        self.clock.advance(SEND_RETRY_DELAY_SECONDS)
         self.assertEqual(["WATCHDOG=1", "READY=1"], manager.received())
         self.assertEqual([], self.clock.getDelayedCalls())
 

@@ -43,7 +43,7 @@ class SystemTests(SynchronousTestCase):
             self.patch(system, "installReactor", installed.append)
             self.patch(system, "platform", SimpleNamespace(isMacOSX=mock.Mock(return_value=is_mac)))
             self.patch(system, "sys", SimpleNamespace(modules=modules))
-            system.choose_reactor()
+            system.avoid_select_reactor()
             self.assertEqual(expected, installed)
 
     def test_rejected_file_limit_falls_back_to_a_lower_one_then_warns(self):
@@ -53,6 +53,6 @@ class SystemTests(SynchronousTestCase):
             resource.setrlimit.side_effect = [ValueError, second]
             self.patch(system, "resource", resource)
             with capturedLogs() as events:
-                system.raise_file_limit()
+                system.increase_descriptor_limit()
             resource.setrlimit.assert_called_with(resource.RLIMIT_NOFILE, (10240, 2**63 - 1))
             self.assertEqual(warnings, len(events))

@@ -65,19 +65,23 @@ class LoadBalancerTests(SynchronousTestCase):
 
     def test_members_are_tried_round_robin_with_an_unreachable_one_last_until_its_retry_delay(self) -> None:
         members = self.members((0, 0), (0, 0), (0, 0))
-        self.assertEqual([[0, 1, 2], [1, 2, 0], [2, 0, 1]], [members.connection_order() for _ in range(3)])
+        self.assertEqual(
+            [[0, 1, 2], [1, 2, 0], [2, 0, 1]], [members.member_indexes_to_try() for _ in range(3)]
+        )
         members._retry_time_by_member[0] = 60.0
-        self.assertEqual([1, 2, 0], members.connection_order())
+        self.assertEqual([1, 2, 0], members.member_indexes_to_try())
         self.now = 61.0
-        members.connection_order()
-        members.connection_order()
-        self.assertEqual([0, 1, 2], members.connection_order())
+        members.member_indexes_to_try()
+        members.member_indexes_to_try()
+        self.assertEqual([0, 1, 2], members.member_indexes_to_try())
 
     def test_lower_priority_member_is_first_only_if_others_are_unreachable(self) -> None:
         members = self.members((2, 0), (1, 0), (1, 0))
-        self.assertEqual([[1, 2, 0], [1, 2, 0], [2, 1, 0]], [members.connection_order() for _ in range(3)])
+        self.assertEqual(
+            [[1, 2, 0], [1, 2, 0], [2, 1, 0]], [members.member_indexes_to_try() for _ in range(3)]
+        )
         members._retry_time_by_member |= {1: 60.0, 2: 60.0}
-        self.assertEqual([0, 1, 2], members.connection_order())
+        self.assertEqual([0, 1, 2], members.member_indexes_to_try())
 
     def test_members_of_equal_priority_are_chosen_in_proportion_to_weight(self) -> None:
         members = self.members((1, 1), (1, 3), (2, 9))
@@ -85,7 +89,7 @@ class LoadBalancerTests(SynchronousTestCase):
         firsts = []
         for _ in range(4):
             members._round_robin_position = 0
-            firsts.append(members.connection_order()[0])
+            firsts.append(members.member_indexes_to_try()[0])
         self.assertEqual([0, 1, 1, 1], firsts)
 
 
@@ -192,7 +196,7 @@ class DiscoveryTests(GatewayCase):
         yield gateway.startup_task
         self.assertEqual([], self.fatal)
         port: Any = gateway._listening_port
-        return {member.port for member in port.factory._load_balancer._srv_endpoints}
+        return {member.port for member in port.factory._load_balancer._member_srv_records}
 
     @inlineCallbacks
     def test_discovery_keeps_only_reachable_tls_members_unless_insecure(self) -> Any:

@@ -151,7 +151,9 @@ class Application:
         watching = [Deferred.fromCoroutine(self.watch(events)) for events in seen]
         working = [Deferred.fromCoroutine(self.write(number)) for number in range(counts.writers)]
         working += [Deferred.fromCoroutine(self.hold_lock(number)) for number in range(counts.candidates)]
-        keep_referenced = [Deferred.fromCoroutine(self.keep_lease(number)) for number in range(counts.leases)]
+        keep_alive_until_fired = [
+            Deferred.fromCoroutine(self.keep_lease(number)) for number in range(counts.leases)
+        ]
         await inject_faults()
         self._is_stopping = True
         for task in working:
@@ -164,7 +166,7 @@ class Application:
             self.problems.append("the watches saw different changes, or one twice")
         if len(seen[0]) <= self.put:
             self.problems.append(f"{self.put} puts were acknowledged, and {len(seen[0])} seen")
-        for task in keep_referenced:
+        for task in keep_alive_until_fired:
             lease, key = await task
             if await self._client.get(key) is None and not lease.is_over:
                 self.problems.append(f"{key!r} is gone before its lease")

@@ -10,7 +10,7 @@ from twisted.internet.interfaces import IStreamClientEndpoint
 from twisted.internet.protocol import Factory
 from twisted.protocols.tls import TLSMemoryBIOFactory
 
-from twistedetcd.client.channel import ChannelRuntime, NetworkChannel
+from twistedetcd.client.channel import ChannelDependencies, NetworkChannel
 from twistedetcd.client.dialing import Dialer, EndpointAddress
 from twistedetcd.protocols.grpc.calls import Method
 from twistedetcd.protocols.port import ClientPortFactory
@@ -123,4 +123,4 @@ class Servers:
         """Return a channel whose endpoints are these members."""
         dial = MemoryDialer(self.network, tls=tls).connect
         endpoints = [f"member:{member}" for member in members]
-        return NetworkChannel(endpoints, ChannelRuntime(dial, self.clock, lambda: 0.5), **options)
+        return NetworkChannel(endpoints, ChannelDependencies(dial, self.clock, lambda: 0.5), **options)

@@ -91,7 +91,7 @@ class StreamTests(ChannelCase):
         self.assertEqual([b"t.1", b"t.1"], self.tokens)
 
     def test_requests_buffered_before_the_first_response_are_bounded(self) -> None:
-        self.patch(channel, "REPLAY_REQUESTS_MAX", 10)
+        self.patch(channel, "REPLAY_BUFFER_REQUESTS_MAX", 10)
         self.servers.stop_all()
         watch, received = self.watch()
         for _ in range(9):

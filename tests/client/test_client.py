@@ -109,7 +109,7 @@ class KeyTests(ClientCase):
         self.error_of(client.get(b"a"), StoppedError)
         self.error_of(client.put(b"a", b""), StoppedError)
         self.running.pump(0.1)
-        self.assertEqual({}, channel.pending_calls)
+        self.assertEqual({}, channel.calls_in_flight)
 
     def test_keys_can_be_put_read_listed_and_deleted(self) -> None:
         client = self.client
@@ -329,7 +329,7 @@ class WatchTests(ClientCase):
         first = self.result(mirror.__anext__())
         self.assertEqual((b"4", Event.PUT), (first.kv.value, first.type))
         # The mirror's watch is interrupted, and the changes that it misses are compacted.
-        [stream] = [one for one in self.client._open_resources if isinstance(one, WatchStream)]
+        [stream] = [one for one in self.client._resources_to_close if isinstance(one, WatchStream)]
         stream._close_stream()
         self.result(self.client.delete(b"k"))
         self.result(self.client.put(b"k2", b"new"))

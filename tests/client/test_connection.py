@@ -21,7 +21,7 @@ from twistedetcd.protocols.http2.framing import (
     ACK,
     CONTROL_REPLIES_MAX,
     DATA,
-    DEFAULT_WINDOW,
+    DEFAULT_WINDOW_BYTES,
     END_STREAM,
     GOAWAY,
     HEADERS,
@@ -213,7 +213,7 @@ class WindowTests(ConnectionCase):
         put = PutRequest(key=b"a", value=bytes(200_000))
         calls = [self.connection.call(PUT, put).addErrback(lambda _: None) for _ in range(3)]
         sent = self.sent(DATA)
-        self.assertEqual(DEFAULT_WINDOW, sum(len(one.payload) for one in sent))
+        self.assertEqual(DEFAULT_WINDOW_BYTES, sum(len(one.payload) for one in sent))
         calls[2].cancel()
         self.connection.dataReceived(settings((4, 1 << 20)) + window(0, 1 << 20))
         sent += self.sent(DATA)

@@ -14,7 +14,7 @@ from tests.protocols.client import settings
 from tests.sockets.test_resolver import Reactor, getaddrinfo
 from twistedetcd.client import dialing
 from twistedetcd.client.connection import Connection
-from twistedetcd.client.dialing import Dialer, EndpointAddress, parse_any_endpoint, parse_endpoint
+from twistedetcd.client.dialing import Dialer, EndpointAddress, parse_endpoint, parse_tcp_or_unix_endpoint
 from twistedetcd.client.retry import UnsentError
 from twistedetcd.protocols.http2.framing import PREFACE
 from twistedetcd.protocols.tls.contexts import TLSFileError, TLSOptions
@@ -43,10 +43,12 @@ class EndpointTests(SynchronousTestCase):
             self.assertRaises(ValueError, parse_endpoint, text)
 
     def test_unix_socket_paths_are_accepted_as_channel_endpoints(self) -> None:
-        self.assertEqual(EndpointAddress("unix", "/run/etcd", 0), parse_any_endpoint("unix:///run/etcd"))
-        self.assertEqual(EndpointAddress("unixs", "a:1", 0), parse_any_endpoint("unixs://a:1"))
-        self.assertEqual(EndpointAddress("", "a", 2379), parse_any_endpoint("a:2379"))
-        self.assertRaises(ValueError, parse_any_endpoint, "unix://")
+        self.assertEqual(
+            EndpointAddress("unix", "/run/etcd", 0), parse_tcp_or_unix_endpoint("unix:///run/etcd")
+        )
+        self.assertEqual(EndpointAddress("unixs", "a:1", 0), parse_tcp_or_unix_endpoint("unixs://a:1"))
+        self.assertEqual(EndpointAddress("", "a", 2379), parse_tcp_or_unix_endpoint("a:2379"))
+        self.assertRaises(ValueError, parse_tcp_or_unix_endpoint, "unix://")
 
 
 class DialerTests(SynchronousTestCase):

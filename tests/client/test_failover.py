@@ -10,7 +10,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.client.application import Application, TaskCounts
 from tests.interop.servers import if_long
-from twistedetcd.testing.cluster import APPLICATION, SimulatedCluster
+from twistedetcd.testing.cluster import CLIENT_SIDE_NAME, SimulatedCluster
 
 FIRST_SEED = int(os.environ.get("SEED", "1"))
 FAULT_SECONDS = 60.0
@@ -31,7 +31,11 @@ async def inject_faults(cluster: SimulatedCluster, random: Random) -> None:
             for member in cluster.names:
                 cluster.crash(member)
         else:
-            sides = {"alone": [name], "alone with us": [name, APPLICATION], "without us": [APPLICATION]}
+            sides = {
+                "alone": [name],
+                "alone with us": [name, CLIENT_SIDE_NAME],
+                "without us": [CLIENT_SIDE_NAME],
+            }
             cluster.partition(sides[fault])
         await deferLater(clock, random.uniform(0, 12.0))
         cluster.mend()

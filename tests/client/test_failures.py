@@ -13,7 +13,7 @@ from twistedetcd.client import connection
 from twistedetcd.client.lease import Lease
 from twistedetcd.client.watch import WATCH_PATH, Watch
 from twistedetcd.pb.rpc_pb2 import WatchCreateRequest
-from twistedetcd.testing.cluster import APPLICATION, ClusterMixin
+from twistedetcd.testing.cluster import CLIENT_SIDE_NAME, ClusterMixin
 
 start = Deferred.fromCoroutine
 
@@ -25,7 +25,7 @@ class ClusterClientCase(ClusterMixin, SynchronousTestCase):
         self.result(self.client.get("a"))
 
     def outage(self):
-        self.cluster.partition([APPLICATION])
+        self.cluster.partition([CLIENT_SIDE_NAME])
         self.cluster.advance(8)
         self.cluster.heal()
         self.cluster.advance(8)

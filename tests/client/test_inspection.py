@@ -200,14 +200,14 @@ class ClusterTests(InspectionCase):
         for fault in (cluster.crash, cluster.pause, lambda name: cluster.partition([name])):
             for leads in (True, False):
                 victim = next(name for name in cluster.names if (name == cluster.leader) == leads)
-                other = cluster._machines[next(name for name in cluster.names if name != victim)]
+                other = cluster._machines_by_name[next(name for name in cluster.names if name != victim)]
                 fault(victim)
                 cluster.partition([victim], [*(set(cluster.names) - {victim}), "application"])
                 self.client = cluster.client(call_seconds=30)
                 missed = self.put_slowly("missed")
                 cluster.heal()
                 seen = self.put_slowly("seen")
-                times = cluster._machines[victim].process.assembly.member.revision_times
+                times = cluster._machines_by_name[victim].process.assembly.member.revision_times
                 self.assertEqual((0, True), (times.write_time_ms(missed), times.write_time_ms(seen) > 0))
                 self.assertEqual(0, times.revision_at(times.now_ms() - 28_000))
                 self.assertTrue(other.process.assembly.member.revision_times.write_time_ms(missed))

@@ -9,8 +9,8 @@ from twistedetcd.client.retry import (
     RetryAction,
     UnansweredError,
     UnsentError,
+    choose_retry_action,
     is_read_only_rpc,
-    retry_action,
 )
 from twistedetcd.errors import Code, EtcdError
 from twistedetcd.pb.rpc_pb2 import LeaseGrantRequest, RangeRequest, RequestOp, TxnRequest
@@ -53,21 +53,23 @@ class RetryActionTests(SynchronousTestCase):
         """The status code does not show whether the request may have been executed."""
         for code, text, write, read in SERVER_ERRORS:
             error = EtcdError.told(code, text)
-            self.assertIs(write, retry_action(error, PUT, False, True), text)
-            self.assertIs(read, retry_action(error, RANGE, True, True), text)
+            self.assertIs(write, choose_retry_action(error, PUT, False, True), text)
+            self.assertIs(read, choose_retry_action(error, RANGE, True, True), text)
 
     def test_unsent_write_is_retried_but_an_unanswered_one_is_not(self) -> None:
         for is_read_only in (False, True):
-            self.assertIs(REPEAT, retry_action(UnsentError("x"), PUT, is_read_only, False))
-        self.assertIs(FAIL, retry_action(UnansweredError("x"), PUT, False, False))
-        self.assertIs(REPEAT, retry_action(UnansweredError("x"), RANGE, True, False))
+            self.assertIs(REPEAT, choose_retry_action(UnsentError("x"), PUT, is_read_only, False))
+        self.assertIs(FAIL, choose_retry_action(UnansweredError("x"), PUT, False, False))
+        self.assertIs(REPEAT, choose_retry_action(UnansweredError("x"), RANGE, True, False))
 
     def test_lock_campaign_and_promote_rpcs_are_retried_only_if_never_sent(self) -> None:
         """Its first step may have been executed before the second was rejected."""
         for path in (LOCK, PROMOTE, "/v3electionpb.Election/Campaign"):
             for code, text, *_ in SERVER_ERRORS:
-                self.assertIs(FAIL, retry_action(EtcdError.told(code, text), path, False, True), (path, text))
-            self.assertIs(REPEAT, retry_action(UnsentError("x"), path, False, True))
+                self.assertIs(
+                    FAIL, choose_retry_action(EtcdError.told(code, text), path, False, True), (path, text)
+                )
+            self.assertIs(REPEAT, choose_retry_action(UnsentError("x"), path, False, True))
 
     def test_client_without_a_password_retries_no_auth_error_but_old_auth_revision(self) -> None:
         for text, action in (
@@ -75,7 +77,7 @@ class RetryActionTests(SynchronousTestCase):
             ("etcdserver: invalid auth token", FAIL),
             ("etcdserver: user name is empty", FAIL),
         ):
-            self.assertIs(action, retry_action(EtcdError.told(UNKNOWN, text), PUT, False, False), text)
+            self.assertIs(action, choose_retry_action(EtcdError.told(UNKNOWN, text), PUT, False, False), text)
 
 
 class ReadOnlyTests(SynchronousTestCase):

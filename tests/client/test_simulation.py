@@ -11,7 +11,7 @@ from tests.interop.servers import if_long
 from twistedetcd import prefix, txn
 from twistedetcd.errors import CompactedError, EtcdError
 from twistedetcd.testing.clock import MachineClock
-from twistedetcd.testing.cluster import APPLICATION, SimulatedCluster
+from twistedetcd.testing.cluster import CLIENT_SIDE_NAME, SimulatedCluster
 
 FIRST_SEED = int(os.environ.get("SEED", "1"))
 FAULTS = ["crash", "pause", "isolate", "cut off", "stall", "days"]
@@ -98,7 +98,7 @@ class Run:
         if fault in ("crash", "pause"):
             getattr(cluster, fault)(name)
         elif fault in ("isolate", "cut off"):
-            cluster.partition([name if fault == "isolate" else APPLICATION])
+            cluster.partition([name if fault == "isolate" else CLIENT_SIDE_NAME])
         elif fault == "stall":
             self.random.choice(self.machines).pause()
         else:

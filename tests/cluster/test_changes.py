@@ -58,7 +58,7 @@ class ChangesCase(SynchronousTestCase):
     def apply(self, *changes: ConfChange) -> None:
         """Apply valid changes, and check that the backend and the snapshot encoding agree with the result."""
         for change in changes:
-            self.assertIsNone(self.cluster.validate_change(change))
+            self.assertIsNone(self.cluster.validate_conf_change(change))
             self.assertIsNone(self.cluster.apply(change))
         restarted = self.restarted()
         self.assertEqual(self.cluster.members, restarted.members)
@@ -76,7 +76,7 @@ class ChangesCase(SynchronousTestCase):
         """Check that each change is rejected and has no effect."""
         before = self.cluster.members, self.cluster.removed, self.pending.operations
         for change in changes:
-            self.assertIsInstance(self.cluster.validate_change(change), error)
+            self.assertIsInstance(self.cluster.validate_conf_change(change), error)
             self.assertIsInstance(self.cluster.apply(change), error)
         after = self.cluster.members, self.cluster.removed, self.pending.operations
         self.assertEqual(before, after)

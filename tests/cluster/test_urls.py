@@ -8,7 +8,7 @@ from twistedetcd.cluster.urls import are_equivalent_urls, parse_peer_urls
 from twistedetcd.config import parse
 from twistedetcd.errors import ConfigError, MemberBadURLsError
 from twistedetcd.peers.rafthttp.headers import PEER_URLS_HEADER, AdvertisedMemberInfo
-from twistedetcd.startup.initial_cluster import initial_cluster_of
+from twistedetcd.startup.initial_cluster import compute_bootstrap_join_info
 
 
 class PeerURLTests(SynchronousTestCase):
@@ -56,7 +56,7 @@ class PeerURLTests(SynchronousTestCase):
             f"--initial-advertise-peer-urls={url}",
             f"--initial-cluster=default={url},b=http://${{IP}}:1",
         ]
-        error = self.assertRaises(ConfigError, initial_cluster_of, parse(flags, {}, open))
+        error = self.assertRaises(ConfigError, compute_bootstrap_join_info, parse(flags, {}, open))
         self.assertIn("of member b is invalid", str(error))
 
     def test_invalid_url_is_not_advertised_to_etcd(self) -> None:

@@ -11,7 +11,7 @@ from twistedetcd.cluster.version import (
     check_downgrade,
     check_version_not_older,
     decide_cluster_version,
-    is_downgraded,
+    is_downgrade_complete,
     parse_downgrade_target,
 )
 from twistedetcd.errors import (
@@ -82,9 +82,9 @@ class DowngradeTests(SynchronousTestCase):
         self.assertIsNone(decide_cluster_version({1: V36}, V36, Version(3, 4)))
 
     def test_downgrade_is_complete_once_all_members_run_the_target(self) -> None:
-        self.assertTrue(is_downgraded({1: Version(3, 5, 21), 2: V35}, V35))
-        self.assertFalse(is_downgraded({1: Version(3, 5, 21), 2: V36}, V35))
-        self.assertFalse(is_downgraded({1: V35, 2: None}, V35))
+        self.assertTrue(is_downgrade_complete({1: Version(3, 5, 21), 2: V35}, V35))
+        self.assertFalse(is_downgrade_complete({1: Version(3, 5, 21), 2: V36}, V35))
+        self.assertFalse(is_downgrade_complete({1: V35, 2: None}, V35))
 
     def test_downgrade_target_is_major_minor_or_a_full_version(self) -> None:
         """The accepted forms are those of etcd 3.6.17."""

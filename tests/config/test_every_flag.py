@@ -14,8 +14,8 @@ from twisted.trial.unittest import SynchronousTestCase
 
 import twistedetcd
 from twistedetcd.config import FILE_KEYS, Config, env_var_name, parse
-from twistedetcd.config.flagtable import FLAGS, FLAGS_WITHOUT_CONFIG_FIELD, SUPPORTED_FLAGS, Flag
-from twistedetcd.config.kinds import BOOL, DURATION, LIST, STRING, URLS
+from twistedetcd.config.flagtable import FLAG_BY_NAME, FLAGS_WITHOUT_CONFIG_FIELD, SUPPORTED_FLAGS, Flag
+from twistedetcd.config.kinds import BOOL_TYPE, DURATION_TYPE, LIST_TYPE, STRING_TYPE, URLS_TYPE
 from twistedetcd.config.manual import flags_markdown
 from twistedetcd.errors import ConfigError, UsageError
 
@@ -101,13 +101,13 @@ def typical_value(flag: Flag) -> str:
     """Return a typical value for the flag that differs from its default."""
     if flag.name in TYPICAL_VALUES:
         return TYPICAL_VALUES[flag.name]
-    if flag.kind is BOOL:
+    if flag.kind is BOOL_TYPE:
         return "false" if flag.default == "true" else "true"
-    if flag.kind is DURATION:
+    if flag.kind is DURATION_TYPE:
         return "7s"
-    if flag.kind is URLS or "urls" in flag.name:
+    if flag.kind is URLS_TYPE or "urls" in flag.name:
         return "http://127.0.0.1:7379"
-    if flag.kind in (STRING, LIST):
+    if flag.kind in (STRING_TYPE, LIST_TYPE):
         return "a"
     return "7" if flag.default != "7" else "8"
 
@@ -182,7 +182,7 @@ class EveryFlagTests(SynchronousTestCase):
 
     def test_any_error_for_an_unusual_flag_value_is_one_line_that_names_the_flag(self) -> None:
         special = {flag.name for flag in FLAGS_WITHOUT_CONFIG_FIELD}
-        for flag in FLAGS.values():
+        for flag in FLAG_BY_NAME.values():
             if flag.name in special:
                 continue
             for text in UNUSUAL_VALUES:
@@ -192,7 +192,12 @@ class EveryFlagTests(SynchronousTestCase):
                     except (ConfigError, UsageError) as error:
                         message = str(error)
                         keys = {key for key, known in FILE_KEYS.items() if known is flag}
-                        named = {flag.name, env_var_name(flag.name), flag.replaced_by or flag.name, *keys}
+                        named = {
+                            flag.name,
+                            env_var_name(flag.name),
+                            flag.replacement_flag or flag.name,
+                            *keys,
+                        }
                         named |= {flag.name.replace("-", " "), "TLS ", "KeyFile"}  # etcd's messages
                         self.assertTrue(any(name in message for name in named), (flag.name, message))
                         self.assertTrue(message.isprintable(), (flag.name, message))

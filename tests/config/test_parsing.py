@@ -9,8 +9,8 @@ from pathlib import Path
 from twisted.trial.unittest import SynchronousTestCase
 
 from twistedetcd.config import FILE_KEYS, Config, EarlyExit, address, env_var_name, help_text, parse
-from twistedetcd.config.flagtable import FLAGS, SUPPORTED_FLAGS, parse_duration
-from twistedetcd.config.retention import parse_retention
+from twistedetcd.config.flagtable import FLAG_BY_NAME, SUPPORTED_FLAGS, parse_duration
+from twistedetcd.config.retention import parse_compaction_retention
 from twistedetcd.config.tokens import SignedTokenOptions
 from twistedetcd.errors import ConfigError, UsageError
 
@@ -403,7 +403,7 @@ class FileTests(ConfigErrorCase):
         self.assertEqual(
             {"client-crl-file", "config-file", "discovery-fallback", "peer-crl-file", "raft-read-timeout"}
             | {"raft-write-timeout", "version"},
-            {name for name, flag in FLAGS.items() if not flag.ignored} - set(flags),
+            {name for name, flag in FLAG_BY_NAME.items() if not flag.ignored} - set(flags),
         )
 
     def test_missing_or_malformed_config_file_error_names_the_path(self) -> None:
@@ -450,9 +450,9 @@ class EtcdFlagCompatibilityTests(ConfigErrorCase):
         self.assertEqual((), parsed("--feature-gates=AllAlpha=false,AllBeta=true").feature_gates[1:])
 
     def test_unsupported_flag_is_accepted_with_its_default_value(self) -> None:
-        for flag in FLAGS.values():
-            if not (flag.help or flag.ignored or flag.replaced_by):
-                for text in {flag.default, flag.fallback_if_zero or flag.default}:
+        for flag in FLAG_BY_NAME.values():
+            if not (flag.help or flag.ignored or flag.replacement_flag):
+                for text in {flag.default, flag.value_used_if_zero or flag.default}:
                     self.assertEqual(parsed(), parsed(f"--{flag.name}={text}"), flag.name)
 
     def test_retention_is_parsed_as_hours_duration_or_revisions_by_mode(self) -> None:
@@ -463,7 +463,9 @@ class EtcdFlagCompatibilityTests(ConfigErrorCase):
             ("revision", "1000", (0.0, 1000)),
         ):
             config = parsed(f"--auto-compaction-mode={mode}", f"--auto-compaction-retention={text}")
-            retention = parse_retention(config.auto_compaction_mode, config.auto_compaction_retention)
+            retention = parse_compaction_retention(
+                config.auto_compaction_mode, config.auto_compaction_retention
+            )
             self.assertEqual(expected, retention)
         for arguments in (["--auto-compaction-retention=x"], ["--auto-compaction-retention=-1h"]):
             self.assertRaises(ConfigError, parsed, *arguments)
@@ -582,7 +584,7 @@ class EtcdFlagCompatibilityTests(ConfigErrorCase):
 
     def test_help_lists_every_flag_except_ignored_ones(self) -> None:
         words = {word.partition("=")[0] for word in help_text().split() if word.startswith("--")}
-        for flag in FLAGS.values():
+        for flag in FLAG_BY_NAME.values():
             self.assertEqual(not flag.ignored, f"--{flag.name}" in words, flag.name)
 
 

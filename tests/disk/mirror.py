@@ -16,7 +16,7 @@ from itertools import count
 from pathlib import Path
 from unittest import mock
 
-from twistedetcd.backends.lmdb import is_lmdb
+from twistedetcd.backends.lmdb import is_lmdb_file
 from twistedetcd.testing.simulated_files import _Directory, _Inode
 
 CHANGES = ("mkdir", "rename", "replace", "link", "remove", "unlink", "rmdir", "pwrite")
@@ -41,7 +41,7 @@ class Mirror:
 
     def __init__(self, root, stack):
         self.states = {}
-        self._root = root
+        self._root_directory = root
         self._stack = stack
         self._nodes = {}
         self._entries = {}
@@ -83,7 +83,7 @@ class Mirror:
 
     def update(self):
         """Apply to the simulated disk, unsynced, what has changed in the real directory."""
-        found = dict(self._scan(self._root))
+        found = dict(self._scan(self._root_directory))
         arrived = {
             node
             for directory, entries in found.items()
@@ -112,9 +112,9 @@ class Mirror:
             if isinstance(node, _Directory):
                 yield from self._scan(path)
             elif (content := path.read_bytes()) != node.data:
-                node.mark_dirty(0, max(len(content), len(node.data)))
+                node.mark_range_dirty(0, max(len(content), len(node.data)))
                 node.data[:] = content
-                if is_lmdb(str(path)):
+                if is_lmdb_file(str(path)):
                     node.sync()
         yield self._node(directory), entries
 

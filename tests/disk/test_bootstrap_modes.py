@@ -12,7 +12,7 @@ from tests.disk.harness import JournalBackend
 from twistedetcd.cluster.members import Member
 from twistedetcd.config import Config, parse
 from twistedetcd.errors import ConfigError, MemberError, MemberRemovedError
-from twistedetcd.raft.changebytes import decode_change, encode_change
+from twistedetcd.raft.changebytes import decode_conf_change, encode_conf_change
 from twistedetcd.raft.types import (
     ConfChange,
     ConfChangeType,
@@ -23,7 +23,7 @@ from twistedetcd.raft.types import (
     Snapshot,
 )
 from twistedetcd.startup.disk import MemberDisk, must_join_cluster
-from twistedetcd.startup.initial_cluster import JoinInfo, initial_cluster_of
+from twistedetcd.startup.initial_cluster import JoinInfo, compute_bootstrap_join_info
 from twistedetcd.testing.simulated_files import SimulatedFiles
 from twistedetcd.wal.log import SegmentedWAL
 from twistedetcd.wal.opening import LogOptions
@@ -38,7 +38,7 @@ def config(*flags: str, cluster: str = THREE_MEMBERS) -> Config:
     return parse([*ours, f"--initial-cluster={cluster}", *flags], {}, lambda path: b"")
 
 
-INITIAL_CLUSTER = initial_cluster_of(config())
+INITIAL_CLUSTER = compute_bootstrap_join_info(config())
 M1, M2, M3 = (
     INITIAL_CLUSTER.local_member,
     *(member for member in INITIAL_CLUSTER.members if member.name != "m1"),
@@ -49,7 +49,7 @@ LEARNER = Member(0x44, ("http://d:1",), is_learner=True)
 def conf_change_entry(term: int, index: int, kind: ConfChangeType, member: Member) -> Entry:
     """Return a log entry that changes the membership."""
     context = b"" if kind == ConfChangeType.REMOVE_NODE else member.to_conf_change_context()
-    entry_type, data = encode_change(ConfChange(0, kind, member.id, context))
+    entry_type, data = encode_conf_change(ConfChange(0, kind, member.id, context))
     return Entry(term, index, data, entry_type)
 
 
@@ -83,7 +83,7 @@ class BareMember:
             self.storage.append(ready.entries)
             for entry in ready.committed:
                 if entry.type:
-                    change = decode_change(entry)
+                    change = decode_conf_change(entry)
                     assert isinstance(change, ConfChange)
                     if entry.index > disk.consistent_index.index and disk.cluster.apply(change) is not None:
                         change = ConfChange()

@@ -13,11 +13,11 @@ from tests.startup.test_etcd_conversion import ENTRIES, RECORD, STATE, Conversio
 from twistedetcd.backends.lmdb import LMDBBackend
 from twistedetcd.backup.targets import DirectoryTarget
 from twistedetcd.cli.utl.convert import convert_backend, defragment, export_snapshot
-from twistedetcd.cli.utl.members import open_member_data_dir, raise_if_failed
+from twistedetcd.cli.utl.members import open_member_data_dir, raise_deferred_failure
 from twistedetcd.cli.utl.restore import verify_sha256_trailer
 from twistedetcd.config import plugins
 from twistedetcd.errors import MemberError
-from twistedetcd.files.data_directory import STAGING_DIRECTORY, STAGING_MARKER
+from twistedetcd.files.data_directory import STAGING_DIRECTORY_NAME, STAGING_MARKER_FILE_NAME
 from twistedetcd.mvcc.revision import record_key
 from twistedetcd.raft.types import Entry, HardState
 from twistedetcd.schema import KEY, META
@@ -64,7 +64,7 @@ class StartupTests(PowerLossCase):
 
         def first_start():
             with start() as disk:
-                raise_if_failed(disk.wal.save(HardState(1, 0, 0), [Entry(1, 1, b"")]))
+                raise_deferred_failure(disk.wal.save(HardState(1, 0, 0), [Entry(1, 1, b"")]))
                 disk.backend.write({META: {b"written": b"1"}})
 
         def after_restart(is_finished):
@@ -179,11 +179,13 @@ class NewMemberTests(PowerLossCase):
 
         def after_restart(is_finished):
             if not is_finished and not (new / "member").exists():
-                if (new / STAGING_DIRECTORY).exists():
+                if (new / STAGING_DIRECTORY_NAME).exists():
                     error = self.assertRaises(MemberError, open_member_data_dir("lmdb", flags).__enter__)
                     self.assertIn("has not finished", str(error))
                 # What is inside the staging directory makes no difference to the next attempt.
-                names = {path for path in self.root.rglob("*") if new / STAGING_DIRECTORY not in path.parents}
+                names = {
+                    path for path in self.root.rglob("*") if new / STAGING_DIRECTORY_NAME not in path.parents
+                }
                 if names in repeated:
                     return
                 repeated.append(names)
@@ -205,9 +207,9 @@ class NewMemberTests(PowerLossCase):
 
     def test_restore_over_an_interrupted_one_with_separate_wal_is_complete_or_repeatable(self):
         wal = self.root / "wal"
-        (self.root / "new" / STAGING_DIRECTORY).mkdir(parents=True)
+        (self.root / "new" / STAGING_DIRECTORY_NAME).mkdir(parents=True)
         shutil.copytree(self.wal, wal)
-        (wal / STAGING_MARKER).touch()
+        (wal / STAGING_MARKER_FILE_NAME).touch()
         self.check_restore(wal)
 
     def test_import_with_separate_wal_hit_by_power_loss_is_complete_or_can_be_rerun(self):

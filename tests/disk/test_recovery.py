@@ -428,7 +428,7 @@ class KnownFailureTests(DiskCase):
         self.put(member, 30)
         before = member.snapshots.snapshot_index
         member.snapshots._snapshot_source = member.snapshots._snapshot_source._replace(
-            record_in_wal=lambda snapshot: Deferred()
+            record_snapshot_in_wal=lambda snapshot: Deferred()
         )
         self.put(member, 30)
         self.assertGreater(member.disk.snapshots.list()[0][0], before)

@@ -30,7 +30,7 @@ TESTED_ELSEWHERE = {
     "SegmentPreallocator._preallocate": "no save waits until the zeros of a whole segment are on the disk",
     "rewrite_segment": "a member may acknowledge what it read before it saves anything",
     "recover": "a data directory was copied, and the copy is in memory only",
-    "SnapshotFiles._rewrite_durably": "the same applies to the copied snapshot files",
+    "SnapshotFiles._rewrite_and_fsync_file": "the same applies to the copied snapshot files",
     "_truncate_torn_tail": "what a repair cuts off is still there in a copy",
 }
 

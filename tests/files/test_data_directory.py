@@ -50,13 +50,13 @@ class LayoutTests(SynchronousTestCase):
         for path, expected in (
             (directory.wal, "d/member/wal"),
             (directory.store.database, "d/member/snap/db"),
-            (directory.store.marker, "d/member/snap/backend"),
-            (directory.store.staged_store, "d/member/snap/conversion.tmp"),
-            (directory.capabilities, "d/member/capabilities"),
-            (directory.revision_times, "d/member/revision-times"),
-            (directory.backup_timeline, "d/member/backup-timeline"),
+            (directory.store.backend_marker_path, "d/member/snap/backend"),
+            (directory.store.staged_store_path, "d/member/snap/conversion.tmp"),
+            (directory.capabilities_path, "d/member/capabilities"),
+            (directory.revision_times_path, "d/member/revision-times"),
+            (directory.backup_timeline_path, "d/member/backup-timeline"),
             (directory.peer_address_check_marker, "d/member/peer-addresses-checked"),
-            (directory.certificates, "d/fixtures"),
+            (directory.auto_tls_directory, "d/fixtures"),
         ):
             self.assertEqual(expected, path)
 
@@ -65,14 +65,14 @@ class LayoutTests(SynchronousTestCase):
         files.make_directory("/wal")
         files.open("/wal/unfinished.tmp", create=True)
         directory = DataDirectory("/d", "/wal", files)
-        directory.check_not_staged(has_wal=True)
-        self.assertRaises(MemberError, directory.check_not_staged, has_wal=False)
+        directory.reject_unfinished_restore(has_wal=True)
+        self.assertRaises(MemberError, directory.reject_unfinished_restore, has_wal=False)
 
 
 class StagingTests(SynchronousTestCase):
     def test_staged_member_directory_is_moved_into_place_despite_a_dangling_symlink(self):
         """A file that an open backend removes between the listing and the sync looks the same."""
         directory = DataDirectory(self.mktemp())
-        with directory.staging_member() as staged:
+        with directory.staging_member_directory() as staged:
             Path(staged.store.child("lock")).symlink_to("host:1234")
         self.assertTrue(Path(directory.store.child("lock")).is_symlink())

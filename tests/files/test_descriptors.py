@@ -11,8 +11,8 @@ from twisted.trial.unittest import SynchronousTestCase
 from twistedetcd.files.descriptors import (
     CHECK_INTERVAL_SECONDS,
     DescriptorMonitor,
-    descriptors_max,
-    descriptors_used,
+    descriptor_soft_limit,
+    open_descriptor_count,
 )
 
 
@@ -45,7 +45,7 @@ class DescriptorTests(SynchronousTestCase):
         self.assertEqual(["80% of file descriptors are used"], [event["etcd_message"] for event in events])
 
     def test_opening_a_file_increases_the_descriptor_count(self) -> None:
-        before = descriptors_used()
+        before = open_descriptor_count()
         with open(__file__, "rb"):
-            self.assertEqual((before or 0) + 1, descriptors_used())
-        self.assertLess(0, descriptors_max())
+            self.assertEqual((before or 0) + 1, open_descriptor_count())
+        self.assertLess(0, descriptor_soft_limit())

@@ -29,7 +29,7 @@ from tests.interop.servers import (
     wait_until,
 )
 from twistedetcd.backup.targets import open_target
-from twistedetcd.cli.utl.stores import open_store
+from twistedetcd.cli.utl.stores import open_store_read_only
 from twistedetcd.mvcc.store import Store
 from twistedetcd.mvcc.write_buffer import WriteBuffer
 from twistedetcd.pb import rpc_pb2 as pb
@@ -67,7 +67,7 @@ def served_state(server):
 
 def stored_state(path):
     """Return the same for a snapshot file."""
-    with open_store(path) as found, contextlib.closing(WriteBuffer(found.backend)) as pending:
+    with open_store_read_only(path) as found, contextlib.closing(WriteBuffer(found.backend)) as pending:
         store = Store(pending)
         run_to_completion(store.restore())
         return (

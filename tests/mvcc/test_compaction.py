@@ -10,7 +10,7 @@ from tests.mvcc.stores import Stack, run
 from twistedetcd.errors import BackendError, CompactedError, FutureRevisionError
 from twistedetcd.mvcc import write_buffer
 from twistedetcd.mvcc.revision import parse_record_key
-from twistedetcd.schema import FINISHED_COMPACT, KEY, META, SCHEDULED_COMPACT
+from twistedetcd.schema import FINISHED_COMPACTION_KEY, KEY, META, SCHEDULED_COMPACTION_KEY
 
 
 class CompactionCase(SynchronousTestCase):
@@ -136,13 +136,14 @@ class SliceTests(CompactionCase):
         self.assertEqual(16, self.stack.store.unfinished_compaction)
         sizes = [len(self.revisions())]
         for _ in work:
-            self.assertIsNone(self.stack.pending.get(META, FINISHED_COMPACT))
+            self.assertIsNone(self.stack.pending.get(META, FINISHED_COMPACTION_KEY))
             sizes.append(len(self.revisions()))
         self.assertTrue(all(0 <= before - after <= 3 for before, after in itertools.pairwise(sizes)))
         self.assertEqual(5, sizes[-1])
         self.assertIsNone(self.stack.store.unfinished_compaction)
         self.assertEqual(
-            self.stack.pending.get(META, SCHEDULED_COMPACT), self.stack.pending.get(META, FINISHED_COMPACT)
+            self.stack.pending.get(META, SCHEDULED_COMPACTION_KEY),
+            self.stack.pending.get(META, FINISHED_COMPACTION_KEY),
         )
 
     def test_overlapping_compactions_both_complete(self) -> None:
@@ -226,7 +227,7 @@ class BackpressureTests(CompactionCase):
     """A compaction does not outrun the backend."""
 
     def test_compaction_pauses_until_the_backend_commits_its_backlog(self):
-        self.patch(write_buffer, "RECORD_REMOVALS_MAX", 3)
+        self.patch(write_buffer, "BUFFERED_RECORD_REMOVALS_MAX", 3)
         self.fill()
         stack = self.stack
         batch = stack.pending.seal()

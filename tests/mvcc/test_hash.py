@@ -198,10 +198,10 @@ class HashTests(SynchronousTestCase):
         self.patch(hashing_module, "SLICE_KEYS", 5)
         unstarted, started = self.stack.store.hash(0), self.stack.store.hash(0)
         next(started)
-        self.assertEqual(3, len(self.stack.backend.views))
+        self.assertEqual(3, len(self.stack.backend.open_views))
         del unstarted, started
         gc.collect()
-        self.assertEqual(1, len(self.stack.backend.views))
+        self.assertEqual(1, len(self.stack.backend.open_views))
         self.stack.compact(15)
         self.assertEqual({b"c", b"d"}, set(self.stack.values()))
 

@@ -204,7 +204,7 @@ class RecentRevisionTests(SynchronousTestCase):
 
     def check_page(self, index: KeyIndex, start: bytes, end: bytes, main: int) -> bool:
         """Check the records and the continuation key of a page; return whether the fast path applied."""
-        page = index.page_at_revision(start, end, main, 3)
+        page = index.range_page_at_revision(start, end, main, 3)
         if page is not None:
             existed = [
                 name
@@ -217,8 +217,8 @@ class RecentRevisionTests(SynchronousTestCase):
         return page is not None
 
     def test_range_pages_and_counts_at_recent_revisions_match_per_key_lookups(self) -> None:
-        self.patch(index_module, "RECENT_CHANGES_MAX", 50)
-        self.patch(index_module, "PAGE_RECENT_CHANGES_MAX", 30)
+        self.patch(index_module, "KEY_COUNT_DELTAS_MAX", 50)
+        self.patch(index_module, "PAGE_REWIND_CHANGES_MAX", 30)
         random = Random(5)
         names = [b"%02d" % number for number in range(40)]
         index, records, counts_checked, pages = KeyIndex(), list[tuple[bytes, bytes]](), 0, 0

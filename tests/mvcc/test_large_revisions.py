@@ -126,7 +126,7 @@ class UnaffectedWatchTests(LargeRevisionCase):
         self.assertEqual([KEYS[0]], self.keys(late[1]))
 
     def test_other_watches_get_events_while_affected_ones_catch_up(self) -> None:
-        self.patch(module, "DELIVERIES_PER_SLICE", 1)
+        self.patch(module, "EVENT_DELIVERIES_PER_SLICE", 1)
         affected = [self.watch(key) for key in KEYS * 6]
         other = self.watch(b"other")
         self.write_large_revision()
@@ -142,7 +142,7 @@ class UnaffectedWatchTests(LargeRevisionCase):
 
     def test_matching_changes_to_watches_does_a_bounded_amount_of_work_per_time_slice(self) -> None:
         self.watch(b"other")
-        self.patch(module, "DELIVERIES_PER_SLICE", 3 * SLICE_SIZE * module.CHANGE_MATCH_COST)
+        self.patch(module, "EVENT_DELIVERIES_PER_SLICE", 3 * SLICE_SIZE * module.DELIVERIES_PER_CHANGE_MATCH)
         for _ in range(9):
             self.write_large_revision(KEYS[:SLICE_SIZE])
         self.watches.publish()
@@ -151,7 +151,7 @@ class UnaffectedWatchTests(LargeRevisionCase):
 
     def test_pending_watch_events_over_the_byte_limit_are_reread_from_history(self) -> None:
         """Events over the limit are read from the history."""
-        self.patch(module, "DELIVERIES_PER_SLICE", 1)
+        self.patch(module, "EVENT_DELIVERIES_PER_SLICE", 1)
         self.patch(module, "UNPUBLISHED_BYTES_MAX", 10_000)
         watch = self.watch(b"a")
         for _ in range(3):
@@ -168,7 +168,7 @@ class SharedReadTests(LargeRevisionCase):
     """Watches that need the same history share one read."""
 
     def test_affected_watches_share_one_read_of_a_large_revision(self) -> None:
-        self.patch(module, "GROUPS_PER_SLICE", 7)
+        self.patch(module, "WATCH_GROUPS_PER_SLICE", 7)
         watches = [self.watch(KEYS[number % len(KEYS)]) for number in range(2_000)]
         ranges = [self.watch(key, b"l") for key in KEYS]
         self.write_large_revision()

@@ -263,7 +263,7 @@ class ChunkTests(WriteBufferCase):
         self.assertEqual(list(model.items()), list(self.pending.range(KEY, b"", None)))
         first, last = record_key(0), record_key(10**6)
         self.assertEqual((list(model.items()), True), self.pending.history(first, last, 100, 1000))
-        pinned = self.pending.pin()
+        pinned = self.pending.pin_records()
         self.assertEqual(list(model.items()), list(pinned.range(first, last)))
         pinned.close()
         self.assertEqual(list(model.values()), self.pending.records(list(model)))
@@ -335,7 +335,7 @@ class ChunkTests(WriteBufferCase):
         assert batch is not None
         self.put(11, 12)
         self.remove(1)
-        pinned = self.pending.pin()
+        pinned = self.pending.pin_records()
         self.put(13, 14)
         self.remove(2, 6, 11)
         self.backend.write(batch)
@@ -345,6 +345,6 @@ class ChunkTests(WriteBufferCase):
         self.assertEqual(expected, list(pinned.range(b"", record_key(99))))
         self.assertEqual(expected[5:7], list(pinned.range(record_key(7), record_key(9))))
         gc.collect()  # frees unfinished iterators
-        self.assertEqual(2, len(self.backend.views))
+        self.assertEqual(2, len(self.backend.open_views))
         pinned.close()
-        self.assertEqual(1, len(self.backend.views))
+        self.assertEqual(1, len(self.backend.open_views))

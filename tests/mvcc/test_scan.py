@@ -78,7 +78,7 @@ class LargeRecordTests(SynchronousTestCase):
 
     def test_scan_of_large_records_is_split_by_bytes(self) -> None:
         self.patch(overlay, "SLICE_BYTES", 10_000)
-        self.patch(overlay, "READ_BYTES_MAX", 10_000)
+        self.patch(overlay, "RECORD_BYTES_PER_READ_MAX", 10_000)
         stack = Stack()
         for number in range(12):
             transaction = stack.store.write()
@@ -100,7 +100,9 @@ class ScanTests(SynchronousTestCase):
         slices = 0
         for seed in range(SEEDS):
             random = Random(seed)
-            self.patch(overlay, "READ_BYTES_MAX", random.choice([1, 1 << 20]))  # or all records are large
+            self.patch(
+                overlay, "RECORD_BYTES_PER_READ_MAX", random.choice([1, 1 << 20])
+            )  # or all records are large
             self.patch(overlay, "SLICE_BYTES", 1)
             stack = Stack(compaction_batch=2)
             activity = RandomActivity(stack, random)

@@ -159,7 +159,7 @@ class HistoryTests(WatchCase):
 
     def test_cancelled_future_watch_leaves_no_state(self) -> None:
         self.watches.cancel(self.watch(start=1 << 60))
-        self.assertEqual(0, len(self.watches._future_watches))
+        self.assertEqual(0, len(self.watches._future_revision_watches))
 
     def test_catch_up_batch_has_at_most_a_thousand_revisions(self) -> None:
         """The limit is the same as etcd's."""
@@ -284,10 +284,10 @@ class SlowTests(WatchCase):
         self.store.put(b"a", b"")
         self.stack.settle()
         self.watches.cancel(watch)
-        self.assertEqual({}, self.watches._slow_watches)
+        self.assertEqual({}, self.watches._slow_watches_by_receiver)
 
     def test_watch_events_beyond_the_limit_per_time_slice_are_delivered_later_in_order(self) -> None:
-        self.patch(module, "DELIVERIES_PER_SLICE", 2)
+        self.patch(module, "EVENT_DELIVERIES_PER_SLICE", 2)
         watches = [self.watch() for _ in range(3)]
         for _ in range(3):
             self.store.put(b"a", b"")
@@ -297,7 +297,7 @@ class SlowTests(WatchCase):
         self.assertEqual([2, 3, 4], self.revisions(watches[0]))
 
     def test_watch_backlog_over_the_revision_limit_is_reread_from_history(self) -> None:
-        self.patch(module, "DELIVERIES_PER_SLICE", 1)
+        self.patch(module, "EVENT_DELIVERIES_PER_SLICE", 1)
         self.patch(module, "UNPUBLISHED_REVISIONS_MAX", 3)
         watch, future = self.watch(), self.watch(start=6)
         for _ in range(8):

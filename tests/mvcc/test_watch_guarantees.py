@@ -304,15 +304,15 @@ class GuaranteesCase(SynchronousTestCase):
     """Lowers every limit so that the simulation reaches it."""
 
     def setUp(self) -> None:
-        self.patch(watch, "DELIVERIES_PER_SLICE", 6)
+        self.patch(watch, "EVENT_DELIVERIES_PER_SLICE", 6)
         self.patch(watch, "UNPUBLISHED_REVISIONS_MAX", 5)
-        self.patch(watch, "RECEIVER_CALL_COST", 1)
-        self.patch(watch, "CHANGE_MATCH_COST", 1)
+        self.patch(watch, "DELIVERIES_PER_RECEIVER_CALL", 1)
+        self.patch(watch, "DELIVERIES_PER_CHANGE_MATCH", 1)
         self.patch(watch, "COHORT_REVISION_SPAN", 3)
         self.patch(watch, "COHORT_GATHERING_SLICES_MAX", 2)
-        self.patch(watch, "GROUPS_PER_SLICE", 3)
-        self.patch(catchup, "MERGE_CANDIDATES_MAX", 2)
-        self.patch(catchup, "MERGED_WATCHES_MAX", 3)
+        self.patch(watch, "WATCH_GROUPS_PER_SLICE", 3)
+        self.patch(catchup, "COHORT_MERGE_CANDIDATES_MAX", 2)
+        self.patch(catchup, "COHORT_MERGE_WATCHES_MAX", 3)
         self.patch(watch, "CATCH_UP_REVISIONS_MAX", 20)
         self.patch(catchup, "SLICE_KEYS", 4)
         self.patch(txn, "SLICE_KEYS", 5)
@@ -417,8 +417,8 @@ class IgnoringBackpressure(Faulty):
 class FalselySynced(Faulty):
     """Marks lagging watches as synced."""
 
-    def _place_watch(self, watch: Watch) -> None:
-        super()._place_watch(watch)
+    def _file_watch_by_revision(self, watch: Watch) -> None:
+        super()._file_watch_by_revision(watch)
         if watch.place is self._lagging_watches and self.should_misbehave():
             self._remove_watch(watch)
             self._synced_watches.add(watch)

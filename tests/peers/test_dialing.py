@@ -43,5 +43,5 @@ class DialingTests(SynchronousTestCase):
         )
         outbound.dial()
         clock.advance(RECONNECT_DELAY_SECONDS)
-        self.assertEqual(2, owner.disconnected.call_count)
+        self.assertEqual(2, owner.on_outbound_disconnected.call_count)
         outbound.stop()

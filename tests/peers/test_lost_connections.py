@@ -9,7 +9,7 @@ from twisted.internet.error import ConnectionLost
 
 from tests.peers.test_port import CLUSTER, MESSAGE, OTHER, OURS, THEIRS, PeerPortCase, RemoteEnd
 from twistedetcd.interfaces import PeerStatistics
-from twistedetcd.peers.native.connection import READ_TIMEOUT_SECONDS
+from twistedetcd.peers.native.connection import PEER_READ_TIMEOUT_SECONDS
 from twistedetcd.peers.native.dialing import RECONNECT_DELAY_SECONDS_MAX
 from twistedetcd.peers.native.frames import FrameKind, Lane, frame
 from twistedetcd.testing.receiver import RecordingReceiver
@@ -72,7 +72,7 @@ class ActiveTests(LostConnectionsCase):
         self.start_peer()
         self.take_log_counts()
         self.network.stall(OURS)  # this member receives nothing
-        self.clock.advance(READ_TIMEOUT_SECONDS + 2.0)
+        self.clock.advance(PEER_READ_TIMEOUT_SECONDS + 2.0)
         self.assertEqual(1, self.take_log_counts()[INACTIVE])
         self.assertEqual(1, self.statistics.disconnections)
         self.network.unstall(OURS)

@@ -15,7 +15,7 @@ from twisted.python.failure import Failure
 from twisted.trial.unittest import SynchronousTestCase
 
 from twistedetcd.errors import Code, EtcdError, TimeoutError
-from twistedetcd.peers.native.connection import HANDSHAKE_TIMEOUT_SECONDS, READ_TIMEOUT_SECONDS
+from twistedetcd.peers.native.connection import HANDSHAKE_TIMEOUT_SECONDS, PEER_READ_TIMEOUT_SECONDS
 from twistedetcd.peers.native.dialing import RECONNECT_DELAY_SECONDS_MAX
 from twistedetcd.peers.native.frames import (
     HELLO_BYTES_MAX,
@@ -29,7 +29,7 @@ from twistedetcd.peers.native.frames import (
 from twistedetcd.peers.native.peer import DUPLICATE_CONNECTION_THRESHOLD
 from twistedetcd.peers.native.rpc import RPC_REQUEST_BYTES_MAX, RPC_RESPONSE_BYTES_MAX
 from twistedetcd.peers.native.transport import REPLACED_CONNECTION_GRACE_SECONDS, PeerTransport
-from twistedetcd.peers.port import CONNECTIONS_MAX
+from twistedetcd.peers.port import PEER_PORT_CONNECTIONS_MAX
 from twistedetcd.raft.types import ConfState, Message, MessageType, Snapshot
 from twistedetcd.testing.clock import SimulatedClock
 from twistedetcd.testing.memorynet import MemoryNetwork
@@ -196,7 +196,7 @@ class HandshakeTests(PeerPortCase):
 
     def test_connection_flood_evicts_the_oldest_non_member_connection(self) -> None:
         member = self.connect_as_member()
-        flood = [self.connect_and_send(b"GET", OTHER, 0.001) for _ in range(CONNECTIONS_MAX - 1)]
+        flood = [self.connect_and_send(b"GET", OTHER, 0.001) for _ in range(PEER_PORT_CONNECTIONS_MAX - 1)]
         self.assertIsNone(flood[0].ended)
         another = self.connect_as_member(lane=Lane.BULK)
         self.assertIsNotNone(flood[0].ended)
@@ -223,7 +223,7 @@ class HandshakeTests(PeerPortCase):
         self.transport.add_peer(THEIRS, ["http://127.0.0.1:1"])
         for _ in range(2 * DUPLICATE_CONNECTION_THRESHOLD):
             self.connect_as_member()
-            self.clock.advance(READ_TIMEOUT_SECONDS / 2)
+            self.clock.advance(PEER_READ_TIMEOUT_SECONDS / 2)
         self.assertFalse([text for text in self.warnings() if "same member" in text])
 
 
@@ -270,9 +270,7 @@ class EstablishedConnectionTests(PeerPortCase):
         self.failureResultOf(pending, EtcdError)
 
     def test_oversized_rpc_response_is_replaced_by_an_error(self) -> None:
-        self.receiver.peer_rpc_handler = lambda sender, kind, body: _succeed_with(
-            bytes(RPC_RESPONSE_BYTES_MAX + 1)
-        )
+        self.receiver.answers = lambda sender, kind, body: _succeed_with(bytes(RPC_RESPONSE_BYTES_MAX + 1))
         remote = self.connect_as_member()
         self.send_data(remote, frame(FrameKind.RPC_REQUEST, REQUEST_ID.pack(1), b"\4word"))
         [(kind, body)] = remote.frames[1:]
@@ -281,7 +279,7 @@ class EstablishedConnectionTests(PeerPortCase):
 
     def test_silent_connection_is_closed_and_a_pinging_one_stays_open(self) -> None:
         silent, alive = self.connect_as_member(lane=Lane.BULK), self.connect_as_member()
-        for _ in range(int(READ_TIMEOUT_SECONDS) + 3):
+        for _ in range(int(PEER_READ_TIMEOUT_SECONDS) + 3):
             self.send_data(alive, frame(FrameKind.PING, bytes(8)))
             self.clock.advance(0.9)
         self.assertIsNotNone(silent.ended)
@@ -362,7 +360,7 @@ class DialingTests(PeerPortCase):
         member_network = self.network.at(OURS)
         endpoint = member_network.endpoint
         self.patch(
-            self.transport._network,
+            self.transport._peer_network,
             "endpoint",
             lambda url: (dialed.append(self.clock.seconds()), endpoint(url))[1],
         )
@@ -389,7 +387,7 @@ class DialingTests(PeerPortCase):
             if kind is FrameKind.HELLO
         ]
         self.assertIn(Lane.IMAGE, {hello.lane for hello in hellos})
-        self.assertEqual([(THEIRS, False)], self.receiver.snapshot_reports)
+        self.assertEqual([(THEIRS, False)], self.receiver.reports)
 
     def test_next_peer_url_is_dialed_when_the_first_fails(self) -> None:
         accepted = self.listen_as(THEIRS)
@@ -437,7 +435,7 @@ class DialingTests(PeerPortCase):
         self.transport.add_peer(THEIRS, ("http://x/2222",))
         self.clock.advance(0.05)
         self.send_data(accepted[0], frame(FrameKind.REFUSED, b"removed you were removed"))
-        self.assertEqual(1, self.receiver.removal_notice_count)
+        self.assertEqual(1, self.receiver.removals)
 
     def test_unanswered_handshake_times_out_and_is_retried(self) -> None:
         accepted = self.listen_as(THEIRS)
@@ -545,7 +543,7 @@ class DialingTests(PeerPortCase):
         )
         self.assertGreaterEqual(statistics.received_bytes, len(frame(FrameKind.PONG, bytes(8))))
         self.network.stop_listening(THEIRS)
-        self.network.cut_resets_connections = True
+        self.network.should_reset_on_partition = True
         self.network.cut(OURS, THEIRS)
         self.clock.advance(3.0)
         self.transport.send([MESSAGE._replace(to=THEIRS, sender=OURS)])

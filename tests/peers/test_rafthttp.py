@@ -10,12 +10,12 @@ from tests.peers.test_port import CLUSTER, MESSAGE, OTHER, OURS, THEIRS, PeerPor
 from tests.peers.test_rafthttp_conformance import make_transport
 from twistedetcd.errors import UnsupportedError
 from twistedetcd.peers.limits import PeerConnectionLimits
-from twistedetcd.peers.port import CONNECTIONS_MAX
+from twistedetcd.peers.port import PEER_PORT_CONNECTIONS_MAX
 from twistedetcd.peers.rafthttp.codec import RaftStreamDecoder, StreamType, encode, encode_keepalive
-from twistedetcd.peers.rafthttp.connection import STALL_TIMEOUT_SECONDS
+from twistedetcd.peers.rafthttp.connection import STALLED_CONNECTION_TIMEOUT_SECONDS
 from twistedetcd.peers.rafthttp.transport import NON_MEMBER_SENDERS_MAX
 from twistedetcd.raft.types import ConfState, Entry, Message, MessageType, Snapshot
-from twistedetcd.server.coordination.peers import IS_ETCD_RPC
+from twistedetcd.server.coordination.peers import IS_ETCD_RPC_KIND
 from twistedetcd.testing.receiver import FakeDBSnapshot, RecordingReceiver
 from twistedetcd.wire import encode_entry, encode_message
 
@@ -149,7 +149,9 @@ class BadInputTests(AutoCase):
     def test_truncated_snapshot_is_discarded_and_logged(self):
         data = request("POST /raft/snapshot", encode(StreamType.MESSAGE, SNAPSHOT) + b"data")[:-1]
         self.connect_and_send(data).transport.loseConnection()
-        self.assertIsNotNone(self.connect_and_send(data, seconds=STALL_TIMEOUT_SECONDS + 2).ended)
+        self.assertIsNotNone(
+            self.connect_and_send(data, seconds=STALLED_CONNECTION_TIMEOUT_SECONDS + 2).ended
+        )
         self.assertEqual([["abort"], ["abort"]], [sink.ends for sink in self.receiver.sinks])
         self.assertEqual([True, True], ["truncated" in line for line in self.warnings()])
 
@@ -162,9 +164,9 @@ class BadInputTests(AutoCase):
         self.transport.send([REPLY._replace(context=bytes(100_000))])
         image = FakeDBSnapshot([bytes(100_000)] * 10, self.fail)
         self.transport.send_snapshot(SNAPSHOT._replace(to=THEIRS), image)
-        self.clock.advance(STALL_TIMEOUT_SECONDS + 2)
+        self.clock.advance(STALLED_CONNECTION_TIMEOUT_SECONDS + 2)
         self.assertIsNotNone(client.ended)
-        self.assertEqual(([THEIRS], [(THEIRS, False)]), (self.receiver.lost, self.receiver.snapshot_reports))
+        self.assertEqual(([THEIRS], [(THEIRS, False)]), (self.receiver.lost, self.receiver.reports))
         self.assert_logged_once("lost TCP streaming connection")
         self.assert_logged_once("snapshot to member 2222: peer has not read")
 
@@ -200,7 +202,7 @@ class BadInputTests(AutoCase):
         stream = self.connect_and_send(request(STREAM))
         flood = [
             self.connect_and_send(request("GET /raft/probing"), OTHER, 0.002)
-            for _ in range(CONNECTIONS_MAX + 1)
+            for _ in range(PEER_PORT_CONNECTIONS_MAX + 1)
         ]
         self.assertIsNotNone(flood[0].ended)
         self.assertIsNone(stream.ended)
@@ -211,7 +213,7 @@ class BadInputTests(AutoCase):
             self.serve(response(403, text))
             self.transport.send([REPLY._replace(sender=sender)])
             self.clock.advance(5)
-            self.assertEqual(removals, self.receiver.removal_notice_count)
+            self.assertEqual(removals, self.receiver.removals)
 
 
 class ProtocolSelectionTests(AutoCase):
@@ -230,10 +232,10 @@ class ProtocolSelectionTests(AutoCase):
 
     def test_receiver_learns_that_a_peer_runs_etcd_before_getting_its_first_message(self):
         events = []
-        self.receiver.peer_rpc_handler = lambda sender, kind, body: succeed(events.append((sender, kind)))
+        self.receiver.answers = lambda sender, kind, body: succeed(events.append((sender, kind)))
         self.receiver.on_message = events.append
         self.connect_and_send(request("POST /raft", encode_message(MESSAGE)))
-        self.assertEqual([(THEIRS, IS_ETCD_RPC), MESSAGE], events)
+        self.assertEqual([(THEIRS, IS_ETCD_RPC_KIND), MESSAGE], events)
 
     def test_raft_messages_streamed_by_an_etcd_3_4_peer_are_not_delivered(self):
         reply = response(200, encode(StreamType.APPEND, MESSAGE)).replace(b"3.6.17", b"3.4.37")

@@ -36,7 +36,7 @@ class RaftHTTPTests(test_transport.PeerTransportTests):
 class RaftHTTPResetTests(RaftHTTPTests):
     """A partition resets the connections."""
 
-    cut_resets_connections = True
+    should_reset_on_partition = True
 
 
 class AutoTests(RaftHTTPTests):

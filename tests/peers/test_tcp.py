@@ -17,7 +17,7 @@ from tests.protocols.client import START, Responses
 from tests.protocols.portcase import Case, Plain
 from twistedetcd.protocols.http2.framing import GOAWAY, PING, frame
 from twistedetcd.protocols.port import ClientPortProtocol
-from twistedetcd.protocols.tcp import KEEPALIVE_SECONDS
+from twistedetcd.protocols.tcp import TCP_KEEPALIVE_INTERVAL_SECONDS
 
 
 class FakeSocket:
@@ -100,7 +100,7 @@ class TCPTests(Case):
         self.assertIn((socket.SOL_SOCKET, socket.SO_KEEPALIVE, True), sock.options)
         for name in ("TCP_KEEPIDLE", "TCP_KEEPINTVL"):
             if hasattr(socket, name):
-                option = (socket.IPPROTO_TCP, getattr(socket, name), KEEPALIVE_SECONDS)
+                option = (socket.IPPROTO_TCP, getattr(socket, name), TCP_KEEPALIVE_INTERVAL_SECONDS)
                 self.assertIn(option, sock.options)
 
     def test_tcp_keepalive_is_enabled_behind_a_protocol_wrapper(self) -> None:
@@ -148,11 +148,11 @@ class TCPTests(Case):
         sock.free_bytes = 10
         protocol.dataReceived(self.call(1))
         self.end_turn()
-        unread = connection.grpc.unread_bytes()
+        unread = connection.grpc.unread_response_bytes()
         self.assertLess(0, unread)
         sock.free_bytes, sock.sent = 1 << 20, b""
         transport.doWrite()
-        self.assertEqual((unread, 0), (len(sock.sent), connection.grpc.unread_bytes()))
+        self.assertEqual((unread, 0), (len(sock.sent), connection.grpc.unread_response_bytes()))
 
     def test_partial_writes_are_completed_in_order(self) -> None:
         protocol, transport, sock = self.connect_tcp()

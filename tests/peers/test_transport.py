@@ -18,12 +18,12 @@ class PeerTransportTests(PeerTransportKit, SynchronousTestCase):
     """A partition drops data silently, so the transport must detect it by timeout."""
 
     closed_seconds = 0.5
-    cut_resets_connections = False
+    should_reset_on_partition = False
 
     def setUp(self) -> None:
         self.clock = SimulatedClock()
         self.network = MemoryNetwork(self.clock)
-        self.network.cut_resets_connections = self.cut_resets_connections
+        self.network.should_reset_on_partition = self.should_reset_on_partition
         super().setUp()
 
     def tearDown(self) -> None:
@@ -57,4 +57,4 @@ class PeerTransportTests(PeerTransportKit, SynchronousTestCase):
 class ResetTests(PeerTransportTests):
     """A partition resets the connections."""
 
-    cut_resets_connections = True
+    should_reset_on_partition = True

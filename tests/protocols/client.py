@@ -15,8 +15,8 @@ from twistedetcd.protocols.http2.framing import (
     HEADERS,
     PREFACE,
     RST_STREAM,
-    SETTING_STRUCT,
     SETTINGS,
+    SETTINGS_ENTRY_STRUCT,
     WINDOW_UPDATE,
     EventKind,
     frame,
@@ -83,7 +83,7 @@ def data(stream: int, body: bytes, end: bool = True) -> bytes:
 
 def settings(*pairs: tuple[int, int]) -> bytes:
     """A SETTINGS frame."""
-    return frame(SETTINGS, 0, 0, b"".join(SETTING_STRUCT.pack(*pair) for pair in pairs))
+    return frame(SETTINGS, 0, 0, b"".join(SETTINGS_ENTRY_STRUCT.pack(*pair) for pair in pairs))
 
 
 def window(stream: int, increment: int) -> bytes:

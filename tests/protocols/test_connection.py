@@ -176,7 +176,7 @@ class TurnTests(Case):
         fine.dataReceived(self.call(1))
         self.patch(bad, "write", lambda data: 1 // 0)
         [inner] = [inner for inner in self.factory.connections if inner.transport is bad]
-        inner._write_to_transport = bad.write
+        inner._selected_write_method = bad.write
         self.end_turn()
         self.assert_errors_logged()
         self.assertEqual([b"1"], self.responses_on(good)[1].messages)
@@ -246,7 +246,7 @@ class BackpressureTests(Case):
         producer.resumeProducing()
         self.assertEqual(1, transport.writes)
         self.assertEqual([1, 3, 5], list(self.responses_on(transport)))
-        self.assertEqual(([], 0), (producer._queued_output, producer._queued_output_bytes))
+        self.assertEqual(([], 0), (producer._queued_output_chunks, producer._queued_output_bytes))
 
     def test_too_much_queued_output_pauses_reading_until_it_is_sent(self) -> None:
         self.patch(connection, "QUEUED_OUTPUT_BYTES_MAX", 100)
@@ -313,7 +313,7 @@ class UnreadResponseTests(Case):
         self.reply(60_000)
         codes = [response.status[0] for response in self.responses_on(transport).values()]
         self.assertEqual([0, 0, Code.RESOURCE_EXHAUSTED, 0, 0], codes)
-        self.assertEqual(0, producer.grpc.unread_bytes())
+        self.assertEqual(0, producer.grpc.unread_response_bytes())
 
     def test_response_whose_write_blocks_the_transport_counts_as_unread_by_the_client(self) -> None:
         protocol, transport, producer = self.connect_with_open_windows()
@@ -325,13 +325,13 @@ class UnreadResponseTests(Case):
 
         self.patch(transport, "write", write)
         self.reply(200_000)
-        self.assertLess(200_000, producer.grpc.unread_bytes())
+        self.assertLess(200_000, producer.grpc.unread_response_bytes())
         producer.resumeProducing()
-        self.assertEqual(0, producer.grpc.unread_bytes())
+        self.assertEqual(0, producer.grpc.unread_response_bytes())
 
     def test_per_connection_response_buffer_limit_shrinks_while_the_total_is_too_large(self) -> None:
         self.patch(port, "UNREAD_RESPONSE_BYTES_MAX", 150_000)
-        self.patch(port, "OVERLOADED_UNREAD_BYTES_MAX", 10_000)
+        self.patch(port, "OVERLOAD_CONNECTION_UNREAD_MAX", 10_000)
         opened = [self.connect_with_open_windows() for _ in range(3)]
         for protocol, _, producer in opened:
             producer.pauseProducing()

@@ -29,10 +29,12 @@ class HeaderBlockCacheTests(Case):
     """A repeated header block is not decoded again while its cache entry is valid."""
 
     def cached_blocks(self) -> dict[bytes, Any]:
-        cache: dict[bytes, Any] = self.server._request_reader.requests_by_block
-        self.assertEqual(sum(map(len, cache)), self.server._request_reader._cached_block_bytes)
+        cache: dict[bytes, Any] = self.server._request_header_reader.requests_by_header_block
+        self.assertEqual(sum(map(len, cache)), self.server._request_header_reader._header_block_cache_bytes)
         self.assertLessEqual(len(cache), CACHED_HEADER_BLOCKS_MAX)
-        self.assertLessEqual(self.server._request_reader._cached_block_bytes, CACHED_HEADER_BYTES_MAX)
+        self.assertLessEqual(
+            self.server._request_header_reader._header_block_cache_bytes, CACHED_HEADER_BYTES_MAX
+        )
         return cache
 
     def test_identical_header_blocks_share_one_request_object(self) -> None:

@@ -91,7 +91,7 @@ class LimitTests(Case):
         self.assertEqual(6, len(self.waiting))
         self.send_calls(19, path=ECHO)
         self.assertEqual(0, self.codes()[19])
-        self.assertEqual(0, self.server.unread_bytes())
+        self.assertEqual(0, self.server.unread_response_bytes())
 
     def test_bytes_buffered_by_the_transport_count_toward_the_response_buffer_limit(self) -> None:
         self.server.unread_bytes_max = 100_000
@@ -128,10 +128,10 @@ class LimitTests(Case):
         for stream in (1, 3, 5):
             self.send_frames(headers(stream, request(WAIT)), data(stream, message(b"x")))
         self.send_frames(headers(7, request(WAIT)), headers(9, request(STREAM)))
-        self.assertEqual(3, self.server.unary_calls_in_flight)
+        self.assertEqual(3, self.server.pending_unary_call_count)
         self.waiting[0][0].reply(bytes(100_000))
         self.assertIn(1, self.server.http2.streams)
-        self.assertEqual(2, self.server.unary_calls_in_flight)
+        self.assertEqual(2, self.server.pending_unary_call_count)
 
     steps = st.sampled_from(["open", "message", "large", "half", "end", "reset", "reply", "fail", "expire"])
 
@@ -176,4 +176,4 @@ class LimitTests(Case):
                 else:
                     call.fail(Code.ABORTED, "no")
             if not server.http2.closed and not unsent:
-                self.assertEqual(len(waiting), server.unary_calls_in_flight)
+                self.assertEqual(len(waiting), server.pending_unary_call_count)

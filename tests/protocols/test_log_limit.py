@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from twistedetcd.protocols.log_limit import MESSAGES_LOGGED_MAX, SUPPRESS_REPEATS_SECONDS, LogLimiter
+from twistedetcd.protocols.log_limit import MESSAGES_PER_PERIOD_MAX, SUPPRESS_REPEATS_SECONDS, LogLimiter
 from twistedetcd.testing.clock import SimulatedClock
 
 
@@ -36,7 +36,9 @@ class LogLimiterTests(SynchronousTestCase):
         self.assertTrue(self.limiter.should_log("a", "x"))
 
     def test_number_of_distinct_errors_logged_per_interval_is_bounded(self) -> None:
-        logged = sum(self.limiter.should_log("a", str(number)) for number in range(MESSAGES_LOGGED_MAX * 2))
-        self.assertEqual(MESSAGES_LOGGED_MAX, logged)
+        logged = sum(
+            self.limiter.should_log("a", str(number)) for number in range(MESSAGES_PER_PERIOD_MAX * 2)
+        )
+        self.assertEqual(MESSAGES_PER_PERIOD_MAX, logged)
         self.clock.advance(SUPPRESS_REPEATS_SECONDS)
         self.assertTrue(self.limiter.should_log("a", "z"))

@@ -9,7 +9,7 @@ from twisted.python.failure import Failure
 from tests.protocols.client import START
 from tests.protocols.portcase import Case
 from twistedetcd.protocols.http2.framing import PING, PREFACE, frame
-from twistedetcd.protocols.port import NOT_TLS_RESPONSE, PROTOCOL_DETECTION_SECONDS
+from twistedetcd.protocols.port import PROTOCOL_DETECTION_SECONDS, TLS_ON_PLAINTEXT_RESPONSE
 
 
 class ProtocolDetectionTests(Case):
@@ -43,7 +43,7 @@ class ProtocolDetectionTests(Case):
         protocol, transport = self.connect(b"")
         for octet in b"\x16\x03\x01\x02\x00\x01\n":
             protocol.dataReceived(bytes([octet]))
-        self.assertEqual((NOT_TLS_RESPONSE, True), (transport.value(), transport.disconnecting))
+        self.assertEqual((TLS_ON_PLAINTEXT_RESPONSE, True), (transport.value(), transport.disconnecting))
         self.assertEqual([], self.plains.built)
         protocol.connectionLost(Failure(ConnectionDone()))
         self.assertEqual({}, self.factory.sniffing_connections)

@@ -96,7 +96,7 @@ class TimeoutSchedulerTests(Case):
         self.clock.advance(1e7)
         self.assertEqual([PING], [one.kind for one in self.responses_on(transport).others])
         client.connectionLost()
-        self.assertEqual({}, self.factory._timeout_scheduler._idle_connections_by_round)
+        self.assertEqual({}, self.factory._timeout_scheduler._idle_connections_by_due_round)
 
     def test_connection_lost_during_a_timeout_check_is_removed_from_the_scheduler(self) -> None:
         client, transport = self.connect()
@@ -107,7 +107,7 @@ class TimeoutSchedulerTests(Case):
             ({}, {}),
             (
                 self.factory._timeout_scheduler.connections_to_check,
-                self.factory._timeout_scheduler._idle_connections_by_round,
+                self.factory._timeout_scheduler._idle_connections_by_due_round,
             ),
         )
         self.assertEqual(0, self.wait(10.0))

@@ -10,7 +10,7 @@ from tests.peers.test_transport import FRAME_BYTES_MAX
 from twistedetcd.peers.native.transport import PeerTransport
 from twistedetcd.protocols import yielding
 from twistedetcd.protocols.turn import Turn
-from twistedetcd.protocols.yielding import SLOW_YIELD_THRESHOLD_SECONDS, YIELD_PAUSE_SECONDS, CPUYielder
+from twistedetcd.protocols.yielding import SLOW_YIELD_THRESHOLD_SECONDS, YIELD_SUSPENSION_SECONDS, CPUYielder
 from twistedetcd.raft.types import Entry, Message, MessageType
 from twistedetcd.testing.clock import SimulatedClock
 from twistedetcd.testing.memorynet import MemoryNetwork
@@ -39,7 +39,7 @@ class CPUYielderTests(SynchronousTestCase):
 
     def test_slow_yield_suspends_yielding_for_a_while(self) -> None:
         self.assertTrue(self.yields((AVERAGE_WINDOW_SAMPLES + 1) * SLOW_YIELD_THRESHOLD_SECONDS))
-        until = self.now + YIELD_PAUSE_SECONDS
+        until = self.now + YIELD_SUSPENSION_SECONDS
         self.assertFalse(self.yields(0.0))
         self.now = until
         self.assertTrue(self.yields(0.0))

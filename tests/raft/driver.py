@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
-from twistedetcd.raft.changebytes import decode_change
+from twistedetcd.raft.changebytes import decode_conf_change
 from twistedetcd.raft.config import Config
 from twistedetcd.raft.node import RawNode
 from twistedetcd.raft.storage import MemoryStorage
@@ -51,7 +51,7 @@ class Member:
         """Apply entries, passing configuration changes back to Raft."""
         for entry in committed:
             if entry.type != EntryType.NORMAL:
-                self.configuration = self.node.apply_conf_change(decode_change(entry))
+                self.configuration = self.node.apply_conf_change(decode_conf_change(entry))
             self.applied.append(entry)
 
     def run_until_idle(self) -> list[Ready]:

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.raft.driver import Member, single_leader, storage_with
-from twistedetcd.raft.changebytes import encode_change
+from twistedetcd.raft.changebytes import encode_conf_change
 from twistedetcd.raft.errors import (
     ConfChangeError,
     InvariantError,
@@ -66,7 +66,7 @@ class MalformedMessageTests(SynchronousTestCase):
 
     def test_malformed_conf_change_rejects_the_whole_proposal(self) -> None:
         """The leader rejects it when it is proposed, not when it is applied."""
-        for data in (b"\xff", encode_change(ConfChangeV2(0, (ConfChangeSingle(9, 4),)))[1]):
+        for data in (b"\xff", encode_conf_change(ConfChangeV2(0, (ConfChangeSingle(9, 4),)))[1]):
             leader = single_leader()
             last = leader.node.status().last_index
             entries = (Entry(0, 0, b"a"), Entry(0, 0, data, EntryType.CONF_CHANGE_V2))

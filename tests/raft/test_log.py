@@ -30,21 +30,21 @@ class UnstableTests(SynchronousTestCase):
 
     def test_contiguous_append_does_not_resave_entries_already_being_persisted(self) -> None:
         tail = unstable(5, 1)
-        tail.accept_in_progress()
+        tail.mark_persist_in_progress()
         tail.append(entries(6, 1))
         self.assertEqual(entries(5, 1, 1), tail.entries)
         self.assertEqual(entries(6, 1), tail.next_entries())
 
     def test_append_below_offset_replaces_all_unstable_entries(self) -> None:
         tail = unstable(5, 1, 1)
-        tail.accept_in_progress()
+        tail.mark_persist_in_progress()
         tail.append(entries(4, 2, 2))
         self.assertEqual((4, 4), (tail.offset, tail.offset_in_progress))
         self.assertEqual(entries(4, 2, 2), tail.next_entries())
 
     def test_overlapping_append_truncates_and_resaves_only_the_suffix(self) -> None:
         tail = unstable(5, 1, 1, 1)
-        tail.accept_in_progress()
+        tail.mark_persist_in_progress()
         tail.append(entries(6, 2))
         self.assertEqual(entries(5, 1) + entries(6, 2), tail.entries)
         self.assertEqual((5, 6), (tail.offset, tail.offset_in_progress))
@@ -59,14 +59,14 @@ class UnstableTests(SynchronousTestCase):
 
     def test_acknowledged_entries_are_dropped_from_unstable_log(self) -> None:
         tail = unstable(5, 1, 1, 2)
-        tail.accept_in_progress()
+        tail.mark_persist_in_progress()
         tail.stable_to(1, 6)
         self.assertEqual((7, entries(7, 2)), (tail.offset, tail.entries))
         self.assertEqual([], tail.next_entries())
 
     def test_late_acknowledgement_of_replaced_entries_is_ignored(self) -> None:
         tail = unstable(5, 1, 1)
-        tail.accept_in_progress()
+        tail.mark_persist_in_progress()
         tail.append(entries(5, 2, 2))
         for index in (4, 5, 6, 7):
             tail.stable_to(1, index)
@@ -78,7 +78,7 @@ class UnstableTests(SynchronousTestCase):
         tail.restore(snapshot)
         self.assertEqual((10, 3, None), (tail.offset, tail.term(9), tail.term(8)))
         self.assertIs(snapshot, tail.next_snapshot())
-        tail.accept_in_progress()
+        tail.mark_persist_in_progress()
         self.assertIsNone(tail.next_snapshot())
         tail.stable_snapshot_to(8)
         self.assertIs(snapshot, tail.snapshot)
@@ -104,7 +104,7 @@ class UnstableTests(SynchronousTestCase):
             elif action == "ready" and log.unstable.next_entries():
                 writing.append(log.unstable.next_entries())
                 acknowledging.append((log.last_term(), log.last_index()))
-                log.unstable.accept_in_progress()
+                log.unstable.mark_persist_in_progress()
             elif action == "saved" and writing:
                 storage.append(writing.pop(0))
                 saved_term, index = acknowledging.pop(0)

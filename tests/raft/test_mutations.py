@@ -114,7 +114,7 @@ class MutationTests(SynchronousTestCase):
 
         def append_as_leader(raft: Raft, entries: Sequence[Entry]) -> bool:
             accepted = replication.append_as_leader(raft, entries)
-            raft.tracker.members[raft.id].maybe_update(raft.log.last_index())
+            raft.tracker.members[raft.id].maybe_advance_match(raft.log.last_index())
             return accepted
 
         self.patch(leader, "append_as_leader", append_as_leader)
@@ -123,7 +123,7 @@ class MutationTests(SynchronousTestCase):
 
     def test_simulator_detects_acknowledging_entries_before_async_write(self) -> None:
         votes = frozenset({MessageType.VOTE_RESP, MessageType.PRE_VOTE_RESP})
-        self.patch(state, "_SENT_AFTER_APPEND_TYPES", votes)
+        self.patch(state, "_TYPES_SENT_AFTER_PERSIST", votes)
         self.assert_caught()
 
     def test_simulator_detects_responding_without_fsync(self) -> None:

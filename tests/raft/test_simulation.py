@@ -13,7 +13,7 @@ from twistedetcd.raft.log import RaftLog
 from twistedetcd.testing.raftsim.__main__ import main
 from twistedetcd.testing.raftsim.rules import Invariant
 from twistedetcd.testing.raftsim.simulation import SimulationResult, run
-from twistedetcd.testing.raftsim.world import COVERAGE_COUNTERS
+from twistedetcd.testing.raftsim.world import COVERAGE_COUNTER_NAMES
 
 SEEDS = 72
 """`make fuzz-raft` runs more."""
@@ -51,7 +51,7 @@ class SeedTests(SynchronousTestCase):
 
     def test_simulation_seeds_together_reach_every_tracked_raft_scenario(self) -> None:
         reached = sum((_run(seed).coverage for seed in range(SEEDS)), Counter[str]())
-        self.assertEqual([], [name for name in COVERAGE_COUNTERS if not reached[name]])
+        self.assertEqual([], [name for name in COVERAGE_COUNTER_NAMES if not reached[name]])
 
 
 class ReplayTests(SynchronousTestCase):

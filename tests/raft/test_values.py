@@ -7,7 +7,7 @@ from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.raft.driver import no_jitter
-from twistedetcd.raft.changebytes import decode_change, encode_change
+from twistedetcd.raft.changebytes import decode_conf_change, encode_conf_change
 from twistedetcd.raft.confchange import ConfChanger, restore
 from twistedetcd.raft.config import Config
 from twistedetcd.raft.describe import describe
@@ -21,7 +21,7 @@ from twistedetcd.raft.quorum import (
     majority_acked_index,
     majority_vote_result,
 )
-from twistedetcd.raft.sizes import encoded_size, entry_size, limit_size
+from twistedetcd.raft.sizes import encoded_entries_size, encoded_entry_size, limit_entries_by_size
 from twistedetcd.raft.storage import MemoryStorage
 from twistedetcd.raft.types import (
     ConfChange,
@@ -41,9 +41,9 @@ class SizeTests(SynchronousTestCase):
     """The encoded size is protobuf's."""
 
     def test_entry_size_matches_known_protobuf_sizes(self) -> None:
-        self.assertEqual(6, entry_size(Entry(1, 1)))
-        self.assertEqual(6 + 2 + 1, entry_size(Entry(1, 1, b"x")))
-        self.assertEqual(3 + 1 + 2 + 3 + 3 + 200, entry_size(Entry(300, 20000, b"x" * 200, 1)))
+        self.assertEqual(6, encoded_entry_size(Entry(1, 1)))
+        self.assertEqual(6 + 2 + 1, encoded_entry_size(Entry(1, 1, b"x")))
+        self.assertEqual(3 + 1 + 2 + 3 + 3 + 200, encoded_entry_size(Entry(300, 20000, b"x" * 200, 1)))
 
     @settings(deadline=None)
     @given(
@@ -56,12 +56,12 @@ class SizeTests(SynchronousTestCase):
     ) -> None:
         """The size of a batch is also the sum of its entries' sizes."""
         batch = [Entry(1, index, bytes(length)) for index, length in enumerate(lengths, first)]
-        self.assertEqual(sum(map(entry_size, batch)), encoded_size(batch))
-        kept = limit_size(batch, bytes_max)
+        self.assertEqual(sum(map(encoded_entry_size, batch)), encoded_entries_size(batch))
+        kept = limit_entries_by_size(batch, bytes_max)
         self.assertEqual(batch[: len(kept)], list(kept))
-        self.assertTrue(len(kept) == min(1, len(batch)) or encoded_size(kept) <= bytes_max)
+        self.assertTrue(len(kept) == min(1, len(batch)) or encoded_entries_size(kept) <= bytes_max)
         if len(kept) < len(batch):
-            self.assertGreater(encoded_size(batch[: len(kept) + 1]), bytes_max)
+            self.assertGreater(encoded_entries_size(batch[: len(kept) + 1]), bytes_max)
 
 
 class QuorumTests(SynchronousTestCase):
@@ -110,35 +110,35 @@ class ProgressTests(SynchronousTestCase):
     def test_probing_pauses_after_one_nonempty_append_until_a_response(self) -> None:
         progress = Progress(0, 5, Inflights(2))
         progress.record_sent_entries(0, 0)
-        self.assertFalse(progress.paused())
+        self.assertFalse(progress.is_paused())
         progress.record_sent_entries(1, 10)
-        self.assertTrue(progress.paused())
-        self.assertFalse(progress.maybe_decrease(9, 2))
-        self.assertTrue(progress.maybe_decrease(4, 2))
-        self.assertEqual((3, False), (progress.next, progress.paused()))
+        self.assertTrue(progress.is_paused())
+        self.assertFalse(progress.maybe_decrease_next(9, 2))
+        self.assertTrue(progress.maybe_decrease_next(4, 2))
+        self.assertEqual((3, False), (progress.next, progress.is_paused()))
 
     def test_full_inflight_window_pauses_replication_until_acknowledged(self) -> None:
         progress = Progress(4, 5, Inflights(2))
         progress.become_replicate()
         for _ in range(2):
             progress.record_sent_entries(3, 10)
-        self.assertEqual((11, True), (progress.next, progress.paused()))
+        self.assertEqual((11, True), (progress.next, progress.is_paused()))
         self.assertEqual("StateReplicate match=4 next=11 paused inactive inflight=2[full]", str(progress))
-        progress.maybe_update(7)
-        progress.inflights.free_through(7)
-        self.assertEqual((7, False, 1), (progress.match, progress.paused(), len(progress.inflights)))
+        progress.maybe_advance_match(7)
+        progress.inflights.free_through_index(7)
+        self.assertEqual((7, False, 1), (progress.match, progress.is_paused(), len(progress.inflights)))
 
     def test_inflight_byte_limit_admits_the_append_that_crosses_it(self) -> None:
         window = Inflights(9, 15)
         window.add(1, 10)
-        self.assertFalse(window.full())
+        self.assertFalse(window.is_full())
         window.add(2, 10)
-        self.assertTrue(window.full())
+        self.assertTrue(window.is_full())
 
     def test_probing_resumes_at_the_index_after_a_snapshot(self) -> None:
         progress = Progress(1, 2, Inflights(2))
         progress.become_snapshot(8)
-        self.assertTrue(progress.paused())
+        self.assertTrue(progress.is_paused())
         progress.become_probe()
         self.assertEqual(
             (9, ProgressState.PROBE, 0), (progress.next, progress.state, progress.pending_snapshot)
@@ -188,27 +188,27 @@ class ConfChangeTests(SynchronousTestCase):
         )
     )
     def test_conf_change_round_trips_through_encoding(self, change: ConfChange) -> None:
-        kind, data = encode_change(change)
-        self.assertEqual(change, decode_change(Entry(1, 1, data, kind)))
+        kind, data = encode_conf_change(change)
+        self.assertEqual(change, decode_conf_change(Entry(1, 1, data, kind)))
 
     @given(st.builds(ConfChangeV2, st.integers(0, 2), st.lists(singles).map(tuple), st.binary()))
     def test_conf_change_v2_round_trips_through_encoding(self, change: ConfChangeV2) -> None:
-        kind, data = encode_change(change)
-        self.assertEqual(change, decode_change(Entry(1, 1, data, kind)))
+        kind, data = encode_conf_change(change)
+        self.assertEqual(change, decode_conf_change(Entry(1, 1, data, kind)))
 
     def test_conf_change_encoding_matches_known_raftpb_bytes(self) -> None:
         """Numbers are always written, and the context only if it is not empty."""
         change = ConfChange(1, ConfChangeType.ADD_LEARNER_NODE, 300, b"x")
-        self.assertEqual(bytes.fromhex("0801 1003 18ac02 220178"), encode_change(change)[1])
-        self.assertEqual((EntryType.CONF_CHANGE_V2, b"\x08\x00"), encode_change(ConfChangeV2()))
+        self.assertEqual(bytes.fromhex("0801 1003 18ac02 220178"), encode_conf_change(change)[1])
+        self.assertEqual((EntryType.CONF_CHANGE_V2, b"\x08\x00"), encode_conf_change(ConfChangeV2()))
         two = ConfChangeV2(ConfChangeTransition.JOINT_EXPLICIT, (ConfChangeSingle(1, 2),))
-        self.assertEqual(bytes.fromhex("0802 1204 0801 1002"), encode_change(two)[1])
+        self.assertEqual(bytes.fromhex("0802 1204 0801 1002"), encode_conf_change(two)[1])
 
     @given(st.binary())
     def test_decoding_arbitrary_bytes_raises_only_conf_change_error(self, data: bytes) -> None:
         for kind in (EntryType.CONF_CHANGE, EntryType.CONF_CHANGE_V2):
             try:
-                decode_change(Entry(1, 1, data, kind))
+                decode_conf_change(Entry(1, 1, data, kind))
             except ConfChangeError:
                 continue
 

@@ -10,9 +10,9 @@ from pathlib import Path
 
 from twisted.trial.unittest import SkipTest, SynchronousTestCase
 
-from twistedetcd.testing.vectors.__main__ import check_file, find_test_files, main
-from twistedetcd.testing.vectors.environment import Environment, OutputBuffer
-from twistedetcd.testing.vectors.replay import OutputMismatch, replay, with_actual_outputs
+from twistedetcd.testing.vectors.__main__ import check_vector_file, find_test_files, main
+from twistedetcd.testing.vectors.environment import ClusterEnvironment, OutputBuffer
+from twistedetcd.testing.vectors.replay import OutputMismatch, replace_expected_outputs, replay
 from twistedetcd.testing.vectors.syntax import (
     Argument,
     CommandError,
@@ -36,7 +36,8 @@ class VectorsTests(SynchronousTestCase):
         detect changes in behaviour; only the upstream vectors show agreement with etcd's raft.
         """
         self.assertEqual(
-            [], [problem for path in find_test_files([PROJECT_VECTORS]) if (problem := check_file(path))]
+            [],
+            [problem for path in find_test_files([PROJECT_VECTORS]) if (problem := check_vector_file(path))],
         )
 
     def test_raft_output_matches_the_upstream_etcd_vectors(self) -> None:
@@ -45,7 +46,8 @@ class VectorsTests(SynchronousTestCase):
                 f"no raft vectors in {UPSTREAM_VECTORS}: the variable RAFT_VECTORS says where they are"
             )
         self.assertEqual(
-            [], [problem for path in find_test_files([UPSTREAM_VECTORS]) if (problem := check_file(path))]
+            [],
+            [problem for path in find_test_files([UPSTREAM_VECTORS]) if (problem := check_vector_file(path))],
         )
 
 
@@ -149,9 +151,9 @@ class ReplayTests(SynchronousTestCase):
         text = "# c\n\nvote\n----\nwrong\n\n# d\nvote cfg=(1) votes=(n)\n----\n"
         self.assertEqual(
             "# c\n\nvote\n----\nVoteWon\n\n# d\nvote cfg=(1) votes=(n)\n----\nVoteLost\n",
-            with_actual_outputs(text),
+            replace_expected_outputs(text),
         )
-        self.assertIsNone(replay(with_actual_outputs(text)))
+        self.assertIsNone(replay(replace_expected_outputs(text)))
 
 
 class OutputTests(SynchronousTestCase):
@@ -160,24 +162,24 @@ class OutputTests(SynchronousTestCase):
     def test_log_level_suppresses_less_severe_output(self) -> None:
         """Level NONE suppresses everything."""
         output = OutputBuffer()
-        output.set_level("warn")
+        output.set_log_level("warn")
         output.trace("INFO", "no")
         output.trace("WARN", "{id:x} yes", id=10)
         output.write("text\n")
-        output.set_level("None")
+        output.set_log_level("None")
         output.write("no")
         self.assertEqual("WARN a yes\ntext\n", output.take_text())
 
     def test_indented_output_prefixes_and_terminates_every_line(self) -> None:
         output = OutputBuffer()
-        with output.indented():
+        with output.indent_output():
             output.write("a\n\nb")
-        with output.indented():
+        with output.indent_output():
             pass
         self.assertEqual("  a\n  \n  b\n", output.take_text())
 
     def test_looking_up_node_zero_raises_vector_error(self) -> None:
-        self.assertRaises(VectorError, Environment().node, 0)
+        self.assertRaises(VectorError, ClusterEnvironment().node, 0)
 
 
 class CommandLineTests(SynchronousTestCase):

@@ -30,7 +30,7 @@ from twistedetcd.server.consensus.proposals import Proposals
 from twistedetcd.server.consensus.readindex import ReadIndex
 from twistedetcd.server.request_latency import SlowRequestLog
 from twistedetcd.startup import disk
-from twistedetcd.startup.assembly import FIRST_REQUEST_ID_LIMIT, MemberAssembly
+from twistedetcd.startup.assembly import INITIAL_REQUEST_ID_BOUND, MemberAssembly
 from twistedetcd.startup.host import HostEnvironment
 from twistedetcd.startup.initial_cluster import JoinInfo
 from twistedetcd.startup.wal_selection import SelectedWAL
@@ -86,7 +86,7 @@ class HeldWAL(MemoryWAL):
         """Return the WAL that a restart would read: the durable saves, without the held one."""
         wal = cls()
         wal.entries, wal.hard_state = list(killed.entries), killed.hard_state
-        wal.save_calls = list(killed.save_calls)
+        wal.recorded_save_calls = list(killed.recorded_save_calls)
         return wal
 
     def read_all(self) -> Recovered:
@@ -234,14 +234,14 @@ class MemberHarness:
         files = SimulatedFiles(Random(0))
         with patch.multiple(
             disk,
-            configured_wal=lambda config, files: SelectedWAL(
+            select_configured_wal=lambda config, files: SelectedWAL(
                 HeldLogFactory(wal), {}, files, "/one/member/wal"
             ),
             SnapshotFiles=lambda *arguments, sync: MemorySnapshotter(),
-            initial_cluster_of=lambda config: JoinInfo(MEMBER, (MEMBER,), CLUSTER_ID),
+            compute_bootstrap_join_info=lambda config: JoinInfo(MEMBER, (MEMBER,), CLUSTER_ID),
             LEASE_CHECKPOINT_SECONDS=checkpoint_seconds,
         ):
-            self._assemble(config, files, lambda directory: backend, None, life=len(wal.save_calls))
+            self._assemble(config, files, lambda directory: backend, None, life=len(wal.recorded_save_calls))
 
     def _assemble(self, config, files, open_backend, log_options, life):
         """Build the member; ``life`` makes its request ids differ from those before a restart."""
@@ -254,10 +254,10 @@ class MemberHarness:
             wall_clock=self.clock.seconds,
             files=files,
             open_backend=open_backend,
-            log_options=lambda directory, busy: log_options,
-            run_in_writer=self.writer,
+            build_wal_options=lambda directory, busy: log_options,
+            run_in_backend_writer=self.writer,
             run_in_worker=self.worker,
-            randrange=lambda limit: life << 20 if limit == FIRST_REQUEST_ID_LIMIT else 0,
+            randrange=lambda limit: life << 20 if limit == INITIAL_REQUEST_ID_BOUND else 0,
             jitter=lambda: 0.0,
             transport=NullPeerTransport(),
             on_failure=self.failures.append,

@@ -8,7 +8,7 @@ from twistedetcd.backends.memory import MemoryBackend
 from twistedetcd.cluster.members import Cluster, Member
 from twistedetcd.errors import MemberError, MemberRemovedError
 from twistedetcd.mvcc.write_buffer import WriteBuffer
-from twistedetcd.raft.changebytes import decode_change, encode_change
+from twistedetcd.raft.changebytes import decode_conf_change, encode_conf_change
 from twistedetcd.raft.types import (
     ConfChange,
     ConfChangeType,
@@ -39,7 +39,7 @@ ADD, ADD_LEARNER, REMOVE = (
 
 def entry(index: int, kind: ConfChangeType, number: int) -> Entry:
     """A committed change."""
-    entry_type, data = encode_change(ConfChange(0, kind, number))
+    entry_type, data = encode_conf_change(ConfChange(0, kind, number))
     return Entry(1, index, data, entry_type)
 
 
@@ -57,7 +57,7 @@ class NewMemberTests(SynchronousTestCase):
         self.assertEqual([logs[0]] * 3, logs)
         self.assertEqual([(1, 1), (1, 2), (1, 3)], [(logged.term, logged.index) for logged in logs[0]])
         for member, logged in zip((ONE, TWO, THREE), logs[0], strict=True):
-            self.assertEqual(ConfChange(0, ADD, member.id, member.to_json()), decode_change(logged))
+            self.assertEqual(ConfChange(0, ADD, member.id, member.to_json()), decode_conf_change(logged))
 
     def test_member_without_peers_bootstraps_as_the_only_voter(self) -> None:
         raft, _ = new_raft(ONE, 10, True, lambda n: 0)

@@ -11,7 +11,7 @@ from twistedetcd.apply import request as kinds
 from twistedetcd.errors import BackendError, Code, RequestTooLargeError, StoppedError, TooManyRequestsError
 from twistedetcd.pb.rpc_pb2 import DeleteRangeRequest, PutRequest, PutResponse
 from twistedetcd.raft.types import EntryType
-from twistedetcd.server.consensus.intake import PROPOSALS_MAX
+from twistedetcd.server.consensus.intake import QUEUED_PROPOSALS_MAX
 from twistedetcd.server.consensus.log_trimmer import TRIM_INTERVAL_ENTRIES
 from twistedetcd.server.member import DEADLINE_SWEEP_SECONDS
 
@@ -38,18 +38,18 @@ class SavingTests(SynchronousTestCase):
         self.running = MemberHarness().start()
         self.successResultOf(self.running.ready)
         self.wal = self.running.wal
-        self.wal.save_calls.clear()
+        self.wal.recorded_save_calls.clear()
 
     def test_requests_of_one_reactor_turn_share_one_wal_save(self) -> None:
         clients = [self.running.put(b"%d" % number) for number in range(3)]
-        self.assertEqual([], self.wal.save_calls)
+        self.assertEqual([], self.wal.recorded_save_calls)
         self.running.end_turn()
         self.assertEqual([True] * 3, self.running.done(*clients))
         self.assertEqual([[b"0", b"1", b"2"]], self.puts_saved())
 
     def puts_saved(self) -> list[list[bytes]]:
         """The keys put by each save that has any."""
-        return [found for found in put_keys(self.wal.save_calls) if found]
+        return [found for found in put_keys(self.wal.recorded_save_calls) if found]
 
     def test_write_is_neither_acknowledged_nor_visible_before_its_save(self) -> None:
         self.wal.holding = True
@@ -241,7 +241,7 @@ class FailureTests(SynchronousTestCase):
         for _ in range(3 * TRIM_INTERVAL_ENTRIES):
             self.running.put(b"1")
             self.running.end_turn()
-        storage = self.running.member.node._storage
+        storage = self.running.member.node._memory_storage
         self.assertLessEqual(storage.last_index() - storage.first_index(), TRIM_INTERVAL_ENTRIES + 1)
 
     def test_stop_after_a_failure_waits_for_the_backend_commit_in_flight(self) -> None:
@@ -318,7 +318,7 @@ class LimitTests(SynchronousTestCase):
         self.assertEqual(1, self.running.store.range(b"1", None)[1])
 
     def test_proposals_beyond_the_queue_limit_are_rejected_until_it_drains(self) -> None:
-        clients = [self.running.put(b"%d" % number) for number in range(PROPOSALS_MAX)]
+        clients = [self.running.put(b"%d" % number) for number in range(QUEUED_PROPOSALS_MAX)]
         with self.assertRaises(TooManyRequestsError):
             self.running.put(b"one more")
         self.running.end_turn()

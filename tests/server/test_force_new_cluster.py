@@ -11,7 +11,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from twistedetcd.cluster.member import Member
 from twistedetcd.cluster.roster import MemberRegistry
 from twistedetcd.errors import MemberError
-from twistedetcd.raft.changebytes import decode_change, encode_change
+from twistedetcd.raft.changebytes import decode_conf_change, encode_conf_change
 from twistedetcd.raft.types import ConfChange, ConfChangeType, Entry, HardState
 from twistedetcd.server.force_new_cluster import force_new_cluster
 
@@ -35,7 +35,7 @@ INITIAL_MEMBERS = [member(1), member(2), member(3)]
 def change(index: int, kind: ConfChangeType, number: int, promote: bool = False, term: int = 2) -> Entry:
     """A change of membership in the log."""
     context = b"" if kind == REMOVE else member(number, kind == ADD_LEARNER).to_conf_change_context(promote)
-    entry_type, data = encode_change(ConfChange(0, kind, number, context))
+    entry_type, data = encode_conf_change(ConfChange(0, kind, number, context))
     return Entry(term, index, data, entry_type)
 
 
@@ -50,7 +50,7 @@ def changes(entries: Sequence[Entry]) -> list[tuple[int, int, int]]:
     """Return the index, type and member id of each membership change."""
     found = []
     for entry in entries:
-        conf_change = decode_change(entry)
+        conf_change = decode_conf_change(entry)
         assert isinstance(conf_change, ConfChange)
         found.append((entry.index, int(conf_change.type), conf_change.node_id))
     return found
@@ -126,7 +126,7 @@ class ForceNewClusterTests(SynchronousTestCase):
         """Assert that applying the entries leaves member 1 as the only member, and a voter."""
         after = roster.copy()
         for entry in entries:
-            conf_change = decode_change(entry)
+            conf_change = decode_conf_change(entry)
             assert isinstance(conf_change, ConfChange)
             self.assertIsNone(after.apply(conf_change))
         self.assertEqual([1], [voter.id for voter in after.voters])
@@ -149,7 +149,7 @@ class ForceNewClusterTests(SynchronousTestCase):
         commit, applied = min(commit, len(log)), min(applied, len(log))
         backend = MemberRegistry([LOCAL_MEMBER])
         for entry in log[:applied]:
-            backend.apply(decode_change(entry))  # type: ignore[arg-type]
+            backend.apply(decode_conf_change(entry))  # type: ignore[arg-type]
         before = backend.members, backend.removed
         try:
             state, saved = run_force_new_cluster(log, commit, backend, applied)
@@ -163,7 +163,7 @@ class ForceNewClusterTests(SynchronousTestCase):
         self.assertEqual(list(range(1, len(after) + 1)), [entry.index for entry in after])
         for entry in after[applied:]:
             if entry.type:
-                backend.apply(decode_change(entry))  # type: ignore[arg-type]
+                backend.apply(decode_conf_change(entry))  # type: ignore[arg-type]
         self.assertEqual([1], [voter.id for voter in backend.voters])
         self.assertEqual(([], 1), (backend.learners, len(backend.members)))
         _, second_run = force_new_cluster(LOCAL_MEMBER, backend, len(after), state, after)

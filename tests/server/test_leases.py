@@ -51,12 +51,12 @@ class RenewalWaiter:
         self.outcome: int | tuple[Code, str] | None = None
 
     def renewed(self, ttl_seconds: int) -> None:
-        """See `twistedetcd.server.leases.Renewal`."""
+        """See `twistedetcd.server.leases.RenewalWaiter`."""
         assert self.outcome is None, "told twice"
         self.outcome = ttl_seconds
 
     def fail(self, code: Code, message: str) -> None:
-        """See `twistedetcd.server.leases.Renewal`."""
+        """See `twistedetcd.server.leases.RenewalWaiter`."""
         assert self.outcome is None, "told twice"
         self.outcome = (code, message)
 
@@ -303,7 +303,7 @@ class SlowApplyRenewalTests(LeaseCase):
         self.running.one_turn()
         renewal = self.renew(1)
         refused: list[EtcdError] = []
-        self.leases.when_applied(self.fail, refused.append)
+        self.leases.call_when_leader_caught_up(self.fail, refused.append)
         self.running.pump(0.95)
         self.assertIsNone(renewal.outcome)
         self.running.pump(0.2)

@@ -17,7 +17,7 @@ class OverloadTests(SynchronousTestCase):
         running.put(b"a")
         running.propose(kinds.LEASE_GRANT, pb.LeaseGrantRequest(ID=1, TTL=60))
         running.end_turn()
-        self.patch(intake, "PROPOSALS_MAX", 2)
+        self.patch(intake, "QUEUED_PROPOSALS_MAX", 2)
         self.patch(type(running.pending), "is_full", True)
         self.waiting = [running.put(b"b"), running.put(b"c")]
 
@@ -40,7 +40,7 @@ class OverloadTests(SynchronousTestCase):
 
     def test_writes_that_wait_for_a_stalled_wal_are_bounded_in_bytes(self):
         running = self.running
-        self.patch(intake, "PROPOSALS_MAX", 5000)
+        self.patch(intake, "QUEUED_PROPOSALS_MAX", 5000)
         self.patch(intake, "QUEUED_PROPOSAL_BYTES_MAX", 1000)
         self.patch(type(running.pending), "is_full", False)
         running.wal.holding = True

@@ -57,7 +57,7 @@ class SlowRequestLogTests(SynchronousTestCase):
         self.assertEqual(1, len(self.logged_lines(1.2)))
 
     def test_timed_out_writes_and_reads_are_logged_as_slow(self) -> None:
-        reads = self.running.node.reads
+        reads = self.running.node.read_index_tracker
         self.patch(self.running.node.raft, "immediate_read_index", lambda: None)
         self.patch(reads, "_request_read_index", lambda context: None)
         self.running.member.read(lambda call, request: None, Client(), RangeRequest(key=b"r"))

@@ -6,7 +6,7 @@ from twisted.internet.defer import execute
 from twisted.logger import capturedLogs
 from twisted.trial.unittest import SynchronousTestCase
 
-from twistedetcd.files.journal import Journal
+from twistedetcd.files.journal import RotatingRecordFile
 from twistedetcd.files.local import LocalFiles
 from twistedetcd.server import revision_times
 from twistedetcd.server.revision_times import JOURNAL_RECORD_STRUCT, RevisionTimes
@@ -18,7 +18,7 @@ class RevisionTimesTests(SynchronousTestCase):
         self.restart()
 
     def restart(self):
-        journal = Journal(LocalFiles(), str(self.path), JOURNAL_RECORD_STRUCT.size, 64)
+        journal = RotatingRecordFile(LocalFiles(), str(self.path), JOURNAL_RECORD_STRUCT.size, 64)
         self.times = RevisionTimes(
             lambda: self.now,
             lambda: self.revision,

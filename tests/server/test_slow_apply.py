@@ -120,7 +120,7 @@ class DeleteTests(SlowApplyCase):
         self.delete_half()
         batches = len(self.running.backend.batches)  # type: ignore[attr-defined]
         self.running.committer.flush()
-        self.running.committer.commit_if_full()
+        self.running.committer.commit_if_batch_full()
         self.assertEqual(batches, len(self.running.backend.batches))  # type: ignore[attr-defined]
         self.running.pump(0.3)
         self.assertEqual(0, self.running.pending.operations)
@@ -144,7 +144,7 @@ class DeleteTests(SlowApplyCase):
     def test_slow_entry_times_out_for_its_client_but_is_still_applied(self) -> None:
         deleting = self.delete_half()
         self.running.clock.rightNow += TIMEOUT_SECONDS
-        self.running.member._sweep_deadlines()
+        self.running.member._expire_overdue_requests()
         self.assertEqual((Code.UNAVAILABLE, "etcdserver: request timed out"), deleting.outcome)
         self.end_turns()
         self.assertEqual((self.before + 1, 0), (self.store.revision, self.store.count(b"k", b"l")))
@@ -199,7 +199,7 @@ class DeleteTests(SlowApplyCase):
         waiting = self.running.put(b"late")
         self.running.one_turn()
         self.running.clock.rightNow += TIMEOUT_SECONDS
-        self.running.member._sweep_deadlines()
+        self.running.member._expire_overdue_requests()
         self.assertEqual((Code.UNAVAILABLE, "etcdserver: request timed out"), waiting.outcome)
         self.end_turns()
         self.running.clock.advance(DEADLINE_SWEEP_SECONDS)

@@ -10,7 +10,7 @@ from google.protobuf.message import Message
 from tests.simulation.test_machine import ClusterScenario
 from twistedetcd.cluster.legacytree import decode_membership
 from twistedetcd.cluster.members import Cluster, Member
-from twistedetcd.cluster.reconfig import STABLE_CONNECTION_SECONDS
+from twistedetcd.cluster.reconfig import PEER_CONNECTED_SECONDS_MIN
 from twistedetcd.mvcc.write_buffer import WriteBuffer
 from twistedetcd.pb.rpc_pb2 import (
     HashKVRequest,
@@ -129,7 +129,7 @@ class MembershipScenario(ClusterScenario):
 
     def add(self, learner: bool = False, through: Machine | None = None) -> MemberAddResponse:
         """Add a member, once the cluster has been connected for long enough to allow it."""
-        self.run_for(STABLE_CONNECTION_SECONDS + 1.0)
+        self.run_for(PEER_CONNECTED_SECONDS_MIN + 1.0)
         name, url = self.cluster.next_name()
         response = self.request_and_wait(
             MemberAddRequest(peerURLs=[url], isLearner=learner), through or self.leader

@@ -195,7 +195,7 @@ class MixedReleaseAuthTests(UpgradeScenario):
         """Make the member stop on auth entries and ignore alarm entries."""
         super().downgrade_to_first_release(machine)
         store: Any = self.assembly(machine).member.apply_loop._applier
-        handlers = store._store._handlers_by_kind
+        handlers = store._store_applier._handlers_by_kind
         for kind in [kind for kind in handlers if kind.startswith("auth")]:
             del handlers[kind]
         alarms = self.assembly(machine).member.alarms
@@ -224,7 +224,7 @@ class MixedReleaseAuthTests(UpgradeScenario):
         self.assert_refused("database space exceeded", pb.PutRequest(key=b"k"), self.leader)
         self.run_for(2.0)
         self.assertNotEqual([], list(self.request_and_wait(pb.AlarmRequest(), self.leader).alarms))
-        MembershipOperator(self.caller, self.cluster).start_reconciliation()
+        MembershipOperator(self.caller, self.cluster).start_membership_reconciliation()
         self.assert_hashes_agree()
 
     def test_down_member_with_known_capabilities_does_not_block_auth_changes(self) -> None:

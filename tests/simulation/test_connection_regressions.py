@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from tests.simulation.members import MembershipScenario
-from twistedetcd.cluster.reconfig import STABLE_CONNECTION_SECONDS
+from twistedetcd.cluster.reconfig import PEER_CONNECTED_SECONDS_MIN
 from twistedetcd.errors import ConnectionLostError, TimeoutError
 from twistedetcd.pb.rpc_pb2 import (
     MemberAddRequest,
@@ -26,7 +26,7 @@ class ConnectedScenario(MembershipScenario):
 
     def setUp(self) -> None:
         super().setUp()
-        self.run_for(STABLE_CONNECTION_SECONDS + 1.0)
+        self.run_for(PEER_CONNECTED_SECONDS_MIN + 1.0)
 
     def stop_members(self, *machines: Machine, killed: bool = False) -> None:
         """Stop or kill members, and advance the clock only briefly."""
@@ -92,7 +92,7 @@ class ThreeMemberTests(ConnectedScenario):
         self.assembly(one).member.clustering.peers.announce_shutdown()
         self.stop_members(one)
         self.resume_members(one)
-        self.run_for(STABLE_CONNECTION_SECONDS + 1.0)
+        self.run_for(PEER_CONNECTED_SECONDS_MIN + 1.0)
         self.remove(other)
 
     def test_forwarded_writes_apply_once_during_leadership_transfer(self) -> None:
@@ -129,7 +129,7 @@ class ThreeMemberTests(ConnectedScenario):
         self.stop_members(one)
         self.resume_members(one)
         self.assert_unhealthy(other.member_id, self.leader)
-        self.run_for(STABLE_CONNECTION_SECONDS + 1.0)
+        self.run_for(PEER_CONNECTED_SECONDS_MIN + 1.0)
         self.remove(other)
 
     def test_timeout_reports_lost_connection_if_quorum_was_interrupted(self) -> None:
@@ -182,7 +182,7 @@ class AddedMemberTests(ConnectedScenario):
 
     def test_learner_is_removable_and_does_not_count_towards_quorum(self) -> None:
         learner = self.join(self.add(learner=True))
-        self.run_for(STABLE_CONNECTION_SECONDS + 1.0)
+        self.run_for(PEER_CONNECTED_SECONDS_MIN + 1.0)
         one, other = (machine for machine in self.followers if machine is not learner)
         self.stop_members(one)
         self.assert_unhealthy(other.member_id, self.leader)

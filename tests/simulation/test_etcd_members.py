@@ -19,7 +19,7 @@ from twistedetcd.pb.rpc_pb2 import (
 )
 from twistedetcd.raft.types import Entry, Message, MessageType
 from twistedetcd.server.coordination.capabilities import CAPABILITIES_RPC
-from twistedetcd.server.coordination.peers import IS_ETCD_RPC, Peers
+from twistedetcd.server.coordination.peers import IS_ETCD_RPC_KIND, Peers
 from twistedetcd.server.corruption import ETCD_HASH_KV_RPC, HASH_KV_RPC
 from twistedetcd.testing.checks import Unknown
 
@@ -90,7 +90,9 @@ class MixedClusterScenario(MembershipScenario):
         """Tell members that another one runs etcd, as their transport would."""
         for observer in observers:
             self.claims[observer.member_id, etcd.member_id] = b"etcd"
-            self.successResultOf(self.clustering(observer).peers.answer(etcd.member_id, IS_ETCD_RPC, b""))
+            self.successResultOf(
+                self.clustering(observer).peers.answer(etcd.member_id, IS_ETCD_RPC_KIND, b"")
+            )
 
     def forward_from_etcd(self, etcd, **request):
         """Forward a request in etcd's encoding to the leader; return whether it was committed."""

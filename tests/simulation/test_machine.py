@@ -174,7 +174,7 @@ class MachineTests(ClusterScenario):
 
     def test_request_ids_are_not_reused_after_a_restart(self) -> None:
         """Otherwise old entries would complete new requests."""
-        self.patch(process, "UPTIME_SECONDS_MAX", 0.0)
+        self.patch(process, "INITIAL_UPTIME_SECONDS_MAX", 0.0)
         ids = set()
         for _ in range(2):
             self.machine.kill()

@@ -8,7 +8,7 @@ from typing import Any
 from twisted.python.failure import Failure
 
 from tests.simulation.members import MembershipScenario, is_message
-from twistedetcd.cluster.reconfig import STABLE_CONNECTION_SECONDS
+from twistedetcd.cluster.reconfig import PEER_CONNECTED_SECONDS_MIN
 from twistedetcd.pb.rpc_pb2 import (
     DeleteRangeRequest,
     MemberAddRequest,
@@ -31,7 +31,7 @@ from twistedetcd.wire import encode_message
 
 class SlowApplyTests(MembershipScenario):
     def test_membership_change_behind_a_slow_entry_causes_no_election(self) -> None:
-        self.run_for(STABLE_CONNECTION_SECONDS + 1.0)  # no member can be added earlier
+        self.run_for(PEER_CONNECTED_SECONDS_MIN + 1.0)  # no member can be added earlier
         for first in range(0, 3000, 100):
             put = TxnRequest()
             for number in range(first, first + 100):
@@ -207,9 +207,9 @@ class MembershipChangeTests(MembershipScenario):
         self.assertEqual(20, len(self.assembly(leader).member.cluster.removed))
 
     def test_member_follows_a_leader_that_was_added_while_it_was_down(self) -> None:
-        self.run_for(STABLE_CONNECTION_SECONDS + 1.0)
+        self.run_for(PEER_CONNECTED_SECONDS_MIN + 1.0)
         self.join(self.add())
-        self.run_for(STABLE_CONNECTION_SECONDS + 1.0)
+        self.run_for(PEER_CONNECTED_SECONDS_MIN + 1.0)
         away = self.followers[0]
         self.crash_and_hold(away)
         new = self.machine_for(self.add())
@@ -236,7 +236,7 @@ class MembershipChangeTests(MembershipScenario):
             MemberAddRequest(peerURLs=urls, isLearner=True),
             MemberUpdateRequest(ID=self.leader.member_id, peerURLs=urls),
         ):
-            self.run_for(STABLE_CONNECTION_SECONDS + 1.0)
+            self.run_for(PEER_CONNECTED_SECONDS_MIN + 1.0)
             self.assert_refused("request is too large", request)
 
     def test_at_least_one_of_two_concurrent_additions_succeeds(self) -> None:

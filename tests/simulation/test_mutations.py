@@ -107,14 +107,16 @@ class MutationTests(SynchronousTestCase):
         self.fail(f"none of the seeds found it: {found}")
 
     def test_detects_permission_cached_after_a_change(self) -> None:
-        self.patch(AuthStore, "_notify_observers", lambda auth: [callback() for callback in auth.on_changed])
+        self.patch(
+            AuthStore, "_run_change_callbacks", lambda auth: [callback() for callback in auth.on_changed]
+        )
         self.assert_caught()
 
     def test_detects_quota_alarm_activated_on_one_member_only(self) -> None:
         self.patch(
             AlarmController,
             "activate",
-            lambda alarm_controller, *alarm: alarm_controller._alarms.activate(*alarm),
+            lambda alarm_controller, *alarm: alarm_controller._alarm_store.activate(*alarm),
         )
         self.assert_caught()
 
@@ -224,7 +226,7 @@ class MutationTests(SynchronousTestCase):
                 return (yield from execute_branch(view, path, pace))
             results = yield from execute_branch(view, path._replace(operations=others), pace)
             put = responses.put_response(responses.encode_txn_op_header(view.revision), None)
-            return [*results, responses.length_delimited(responses.RESPONSE_PUT_TAG, put)]
+            return [*results, responses.encode_length_delimited(responses.RESPONSE_PUT_TAG, put)]
 
         self.patch(store.txn, "execute_branch", half)
         self.assert_caught()
@@ -233,7 +235,7 @@ class MutationTests(SynchronousTestCase):
         """The API reads a three-byte length as two bytes, and so accepts a truncated put."""
 
         def misread(raw):
-            found = irregular.parse_misread_put(request.RequestEncoder(1).encode(request.PUT, raw))
+            found = irregular.parse_legacy_misread_put(request.RequestEncoder(1).encode(request.PUT, raw))
             return (
                 request.parse_put_request(raw)
                 if found is None

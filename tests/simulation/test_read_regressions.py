@@ -209,7 +209,7 @@ class SlowDiskTests(MembershipScenario):
     def test_leader_keeps_sending_heartbeats_during_slow_syncs(self) -> None:
         self.assert_put_succeeds(b"a")
         leader, term = self.leader, self.cluster.term
-        leader.files.operation_latency = lambda what, path: 0.8 if what.startswith("sync") else 0.0
+        leader.files.latency_function = lambda what, path: 0.8 if what.startswith("sync") else 0.0
         heartbeat_times = [self.world.clock.seconds()]
         is_heartbeat = is_message(MessageType.HEARTBEAT)
 
@@ -228,12 +228,12 @@ class SlowDiskTests(MembershipScenario):
     def test_leader_with_a_stalled_disk_is_replaced_without_data_loss(self) -> None:
         self.assert_put_succeeds(b"a")
         stalled = self.leader
-        usual = stalled.files.operation_latency
-        stalled.files.operation_latency = lambda what, path: 8.0 if what.startswith("sync") else 0.0
+        usual = stalled.files.latency_function
+        stalled.files.latency_function = lambda what, path: 8.0 if what.startswith("sync") else 0.0
         outcome = self.send_request(PutRequest(key=b"b"), stalled)
         self.wait_until(lambda: self.cluster.leader() not in (stalled, None))
         self.assert_put_succeeds(b"c")
-        stalled.files.operation_latency = usual
+        stalled.files.latency_function = usual
         self.run_for(20.0)
         self.wait_until_serving()
         keys = self.keys(stalled)

@@ -4,7 +4,7 @@ from tests.simulation.members import MembershipScenario
 from twistedetcd.errors import Code, TooManyRequestsError
 from twistedetcd.pb import rpc_pb2 as pb
 from twistedetcd.server.lease_forwarding import RENEW_BATCH_RPC, RENEW_RPC
-from twistedetcd.testing.simulation.renewers import KEEP_ALIVE_PATH
+from twistedetcd.testing.simulation.renewers import KEEP_ALIVE_METHOD_PATH
 
 LEASES = 30
 
@@ -27,7 +27,7 @@ class RenewalBurstTests(MembershipScenario):
             outcome.append((response.ID, response.TTL))
 
         self.call = self.caller.call(received, lambda code, text: outcome.append(text or code))
-        self.call.begin(self.follower, KEEP_ALIVE_PATH, None)
+        self.call.begin(self.follower, KEEP_ALIVE_METHOD_PATH, None)
         self.call.send_batch([pb.LeaseKeepAliveRequest(ID=each).SerializeToString() for each in leases])
         self.call.half_close()
         return outcome
@@ -83,5 +83,7 @@ class RenewalBurstTests(MembershipScenario):
             self.burst([*range(1, LEASES + 1), *range(1000 + start, 1100 + start)])
             self.call.cancel()
         self.run_for(0.5)
-        queued = self.assembly(self.follower).member.leases._forwarder._batch_queue.queued
+        queued = self.assembly(
+            self.follower
+        ).member.leases._renewal_forwarder._batch_renewal_queue.renewals_by_lease
         self.assertEqual({n: {} for n in range(1, LEASES + 1)}, {n: queued[n].renewals for n in queued})

@@ -10,7 +10,7 @@ class SlowDiskTests(MembershipScenario):
         self.request_and_wait(pb.PutRequest(key=b"k", value=b"old"), self.leader)
         self.run_for(1.0)
         for machine in self.cluster.machines:
-            machine.files.operation_latency = lambda what, path: 0.8 if what.startswith("sync") else 0.0
+            machine.files.latency_function = lambda what, path: 0.8 if what.startswith("sync") else 0.0
         put = self.send_request(pb.PutRequest(key=b"k", value=b"new"), self.leader)
         self.run_for(0.05)
         return put
@@ -29,7 +29,7 @@ class SlowDiskTests(MembershipScenario):
         self.request_and_wait(pb.PutRequest(key=b"k", value=b"old"), self.leader)
         self.run_for(1.0)
         slow = self.followers[0]
-        slow.files.operation_latency = lambda what, path: 0.8 if what.startswith("sync") else 0.0
+        slow.files.latency_function = lambda what, path: 0.8 if what.startswith("sync") else 0.0
         self.request_and_wait(pb.PutRequest(key=b"k", value=b"new"), self.leader)
         self.assertEqual(b"new", self.request_and_wait(pb.RangeRequest(key=b"k"), slow).kvs[0].value)
 

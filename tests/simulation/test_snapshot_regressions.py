@@ -35,7 +35,7 @@ class SnapshotScenario(MembershipScenario):
     def setUp(self) -> None:
         for module in (log_trimmer, raftnode):
             self.patch(module, "TRIM_INTERVAL_ENTRIES", 10)
-        self.patch(images, "FINISH_TIMEOUT_SECONDS", 2.0)
+        self.patch(images, "SNAPSHOT_SAVE_TIMEOUT_SECONDS", 2.0)
         super().setUp()
         self.images: list[str] = []
         self.world.network.packet_trace_hook = self.packet_trace_hook
@@ -235,12 +235,12 @@ class SnapshotInstallTests(SnapshotScenario):
         snapshot_transfer = self.assembly(leader).member.snapshot_transfer
         member = self.assembly(leader).member
         found: list[Any] = []
-        run = self.assembly(leader).member.committer._run_in_writer
+        run = self.assembly(leader).member.committer._run_in_backend_writer
 
         def slowly(work: Any) -> Deferred[Any]:
             return run(work).addCallback(lambda _: self.caller.pause(0.2))
 
-        self.patch(self.assembly(leader).member.committer, "_run_in_writer", slowly)
+        self.patch(self.assembly(leader).member.committer, "_run_in_backend_writer", slowly)
         for number in range(5):
             self.request_and_wait(PutRequest(key=b"k"), leader)
             snapshot_transfer.create_db_snapshot().addCallback(found.append)
@@ -297,8 +297,8 @@ class SnapshotInstallTests(SnapshotScenario):
         snapshots = self.assembly(away).member.snapshots
         assert snapshots is not None
         before = snapshots.snapshot_index
-        run, held = snapshots._run_in_worker, Deferred[None]()
-        self.patch(snapshots, "_run_in_worker", lambda work: held.addCallback(lambda _: run(work)))
+        run, held = snapshots._run_in_worker_thread, Deferred[None]()
+        self.patch(snapshots, "_run_in_worker_thread", lambda work: held.addCallback(lambda _: run(work)))
         self.write_keys(25)
         self.wait_until(lambda: self.caught_up(away))
         self.isolate(away)
@@ -326,7 +326,7 @@ class SnapshotInstallTests(SnapshotScenario):
             return done if len(kept) > 1 else done.addCallback(lambda _: gate)
 
         self.patch(snapshot_transfer, "save_raft_snapshot", slow_keep)
-        self.patch(images, "FINISH_TIMEOUT_SECONDS", 0.3)
+        self.patch(images, "SNAPSHOT_SAVE_TIMEOUT_SECONDS", 0.3)
         hold = self.world.network.hold(lambda packet: packet.kind == "image taken")
         self.heal()
         self.wait_until(lambda: len(kept) == 1)

@@ -5,7 +5,7 @@ from twistedetcd.api.http.probes import CHECKS
 from twistedetcd.errors import NoLeaderError
 from twistedetcd.pb import rpc_pb2 as pb
 from twistedetcd.server import stalls
-from twistedetcd.testing.simulation.watchers import WATCH_PATH
+from twistedetcd.testing.simulation.watchers import WATCH_METHOD_PATH
 
 
 class StallScenario(MembershipScenario):
@@ -21,7 +21,7 @@ class StallScenario(MembershipScenario):
         """Open a watch; the returned list gets the error that ends it."""
         ended = []
         call = self.caller.call(lambda message: None, lambda code, text: ended.append(text))
-        call.begin(machine, WATCH_PATH, None, (b"hasleader", b"true"))
+        call.begin(machine, WATCH_METHOD_PATH, None, (b"hasleader", b"true"))
         call.send(pb.WatchRequest(create_request=pb.WatchCreateRequest(key=b"k")).SerializeToString())
         self.run_for(0.1)
         return ended

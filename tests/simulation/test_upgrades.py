@@ -33,7 +33,7 @@ class UpgradeScenario(MembershipScenario):
         member = self.assembly(machine).member
         del member.clustering.peers.rpc_handlers[CAPABILITIES_RPC]
         chain: Any = member.apply_loop._applier
-        del chain._store._handlers_by_kind[kinds.DOWNGRADE_INFO_SET]
+        del chain._store_applier._handlers_by_kind[kinds.DOWNGRADE_INFO_SET]
 
     def upgrade(self, machine: Machine) -> None:
         """Start a member again, with this release."""

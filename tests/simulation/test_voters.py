@@ -16,7 +16,7 @@ from twistedetcd.errors import MemberError, MemberRemovedError
 from twistedetcd.pb.rpc_pb2 import MemberRemoveRequest, MemberUpdateRequest, MemberUpdateResponse
 from twistedetcd.raft.types import ConfState
 from twistedetcd.schema import CONF_STATE, MEMBERS, META
-from twistedetcd.server.bootstrap import raft_position_records
+from twistedetcd.server.bootstrap import consistent_index_records
 from twistedetcd.snap import stores
 from twistedetcd.startup import disk as disk_module
 from twistedetcd.startup.disk import MemberDisk, is_first_start
@@ -121,7 +121,7 @@ class RepairTests(MembershipScenario):
         wrong = ConfState(tuple(sorted(voters)))
         with opened(machine, machine.files) as disk:
             index, term = disk.consistent_index.index, disk.consistent_index.term
-            disk.backend.write({META: raft_position_records(index, term, wrong)})
+            disk.backend.write({META: consistent_index_records(index, term, wrong)})
             if in_snapshot:
                 disk.snapshots.save(disk.snapshot._replace(index=index, term=term, conf_state=wrong))
                 disk.wal.save_snapshot(index, term, wrong, disk.recovered.hard_state._replace(commit=index))
@@ -174,8 +174,8 @@ class ReceivedSnapshotTests(SnapshotScenario):
     def test_member_stops_if_snapshot_voters_contradict_its_members(self) -> None:
         away = self.fall_behind()
         snapshot_transfer = self.assembly(self.leader).member.snapshot_transfer
-        replica, wrong = snapshot_transfer._replicated_state, ConfState((away.member_id,))
-        snapshot_transfer._replicated_state = replica._replace(
+        replica, wrong = snapshot_transfer._replicated_state_hooks, ConfState((away.member_id,))
+        snapshot_transfer._replicated_state_hooks = replica._replace(
             build_raft_snapshot=lambda view: replica.build_raft_snapshot(view)._replace(conf_state=wrong)
         )
         away.is_restart_disabled = True

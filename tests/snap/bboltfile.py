@@ -10,7 +10,7 @@ from struct import unpack_from
 from twistedetcd.backends.memory import MemoryBackend
 from twistedetcd.interfaces import IBackend
 from twistedetcd.schema import CONSISTENT_INDEX, META
-from twistedetcd.snap.bbolt.pages import Meta, encode_meta
+from twistedetcd.snap.bbolt.pages import MetaPage, encode_meta
 from twistedetcd.snap.bbolt.reading import DBSnapshotReader
 from twistedetcd.snap.bbolt.writing import prepare_db_snapshot
 from twistedetcd.testing.simulated_files import SimulatedFile, SimulatedFiles
@@ -61,7 +61,7 @@ def file_from_pages(pages: Sequence[bytes], page_bytes: int = 4096) -> bytes:
     """Build a bbolt file from encoded pages, numbered from 2; the last one is the root."""
     padded = [page.ljust(-(-len(page) // page_bytes) * page_bytes, b"\0") for page in pages]
     total = 2 + sum(map(len, padded)) // page_bytes
-    meta = Meta(page_bytes, total - len(padded[-1]) // page_bytes, total, 2)
+    meta = MetaPage(page_bytes, total - len(padded[-1]) // page_bytes, total, 2)
     return encode_meta(0, meta) + encode_meta(1, meta._replace(transaction=1)) + b"".join(padded)
 
 

@@ -26,7 +26,7 @@ from twistedetcd.snap.bbolt import trees
 from twistedetcd.snap.bbolt.pages import (
     BUCKET,
     BUCKET_FLAG,
-    Meta,
+    MetaPage,
     encode_branch_page,
     encode_leaf_page,
     encode_meta,
@@ -92,7 +92,7 @@ class MetaTests(SynchronousTestCase):
         roots = root(2), root(3, key=BUCKET.pack(0, 0) + encode_leaf_page(0, [(b"k", b"v")]))
         pages = b"".join(page.ljust(4096, b"\0") for page in roots)
         for position in (0, 1):
-            older, newer = Meta(4096, 2, 4, 8), Meta(4096, 3, 4, 9)
+            older, newer = MetaPage(4096, 2, 4, 8), MetaPage(4096, 3, 4, 9)
             metas = (newer, older) if position == 0 else (older, newer)
             data = encode_meta(0, metas[0]) + encode_meta(1, metas[1]) + pages
             self.assertEqual({b"k": b"v"}, read(data)[b"key"])
@@ -261,7 +261,7 @@ class TreeTests(SynchronousTestCase):
         )
 
     def test_branch_page_above_the_size_limit_is_rejected(self) -> None:
-        self.patch(trees, "BRANCH_BYTES_MAX", 4096)
+        self.patch(trees, "BRANCH_PAGE_BYTES_MAX", 4096)
         page = encode_branch_page(2, [(b"k", 3)], 1)
         self.assertIn("a branch of 8192 bytes", self.error_message([page, bytes(4096)]))
 

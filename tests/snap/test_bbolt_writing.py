@@ -21,8 +21,13 @@ from tests.snap.bboltfile import (
 )
 from twistedetcd.backends.lmdb import LMDBFactory
 from twistedetcd.schema import CONF_STATE, CONSISTENT_INDEX, INSTALLING_SNAPSHOT_INDEX, META, SNAPSHOT_BUCKETS
-from twistedetcd.snap.bbolt.pages import Meta, encode_meta
-from twistedetcd.snap.bbolt.writing import CHUNK_BYTES, SLICE_BYTES, SLICE_RECORDS, prepare_db_snapshot
+from twistedetcd.snap.bbolt.pages import MetaPage, encode_meta
+from twistedetcd.snap.bbolt.writing import (
+    BYTES_PER_WORK_SLICE,
+    OUTPUT_CHUNK_BYTES,
+    RECORDS_PER_WORK_SLICE,
+    prepare_db_snapshot,
+)
 from twistedetcd.util.work import run_to_completion
 
 SETTINGS = settings(derandomize=True, deadline=None, database=None, max_examples=60)
@@ -51,7 +56,7 @@ class EncodingTests(SynchronousTestCase):
             "0000000000000000ffffffffffffffff100e0000000000005f000000000000008f14e2b08b386be6"
         )
         self.assertEqual(
-            bytes.fromhex(expected).ljust(4096, b"\0"), encode_meta(0, Meta(4096, 2639, 3600, 95))
+            bytes.fromhex(expected).ljust(4096, b"\0"), encode_meta(0, MetaPage(4096, 2639, 3600, 95))
         )
 
     def test_small_bucket_is_stored_inline_as_etcd_does(self) -> None:
@@ -171,11 +176,13 @@ class SliceTests(SynchronousTestCase):
     """Writing a snapshot never blocks for long."""
 
     def test_preparing_a_snapshot_yields_after_a_record_or_byte_limit(self) -> None:
-        records = 10 * SLICE_RECORDS
+        records = 10 * RECORDS_PER_WORK_SLICE
         many = backend_of({b"key": {b"%017d" % number: b"" for number in range(records)}})
         slices = sum(1 for _ in prepare_db_snapshot(many.read()))
         self.assertIn(slices, range(9, 11))
-        large = backend_of({b"key": {b"%d" % number: bytes(SLICE_BYTES // 2) for number in range(10)}})
+        large = backend_of(
+            {b"key": {b"%d" % number: bytes(BYTES_PER_WORK_SLICE // 2) for number in range(10)}}
+        )
         slices = sum(1 for _ in prepare_db_snapshot(large.read()))
         self.assertIn(slices, range(4, 11))
 
@@ -183,7 +190,7 @@ class SliceTests(SynchronousTestCase):
         values = {b"%017d" % number: b"v" * number for number in range(2000)}
         view = backend_of({b"key": values, b"lease": {b"l": bytes(1024 * 1024)}}).read()
         db_snapshot = run_to_completion(prepare_db_snapshot(view))
-        for chunk_bytes in (CHUNK_BYTES, 1000, 1 << 30):
+        for chunk_bytes in (OUTPUT_CHUNK_BYTES, 1000, 1 << 30):
             *chunks, last = db_snapshot.chunks(chunk_bytes)
             self.assertEqual({chunk_bytes} if chunks else set(), {*map(len, chunks)})
             self.assertLessEqual(len(last), chunk_bytes)

@@ -21,7 +21,7 @@ from twistedetcd.backends.lmdb import LMDBFactory
 from twistedetcd.backends.memory import MemoryBackend
 from twistedetcd.errors import BackendError, SnapshotImageError
 from twistedetcd.interfaces import Batch
-from twistedetcd.schema import CONSISTENT_INDEX, INSTALLING_SNAPSHOT_INDEX, META, TERM
+from twistedetcd.schema import APPLIED_TERM_KEY, CONSISTENT_INDEX, INSTALLING_SNAPSHOT_INDEX, META
 from twistedetcd.snap.bbolt.reading import DBSnapshotReader
 from twistedetcd.snap.install import install, partially_installed_index
 from twistedetcd.util.work import run_to_completion
@@ -30,7 +30,7 @@ OLD_CONTENT: Content = {
     b"key": {b"old%03d" % number: b"old" for number in range(30)} | {b"00000000000000007": b"old"},
     b"members": {b"1": b"old"},
     b"of our own": {b"k": b"old"},
-    META: {CONSISTENT_INDEX: bytes(8), TERM: b"old", b"other": b"old"},
+    META: {CONSISTENT_INDEX: bytes(8), APPLIED_TERM_KEY: b"old", b"other": b"old"},
 }
 EXPECTED = {bucket: dict(pairs) for bucket, pairs in SMALL_CONTENT.items()}
 

@@ -12,7 +12,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from twistedetcd.config import Config, parse
 from twistedetcd.errors import ConfigError
-from twistedetcd.sockets.discovery import SRVEndpoint, discover, discover_members
+from twistedetcd.sockets.discovery import SRVEndpoint, discover, discover_client_endpoints
 
 DOMAIN = b"example.com"
 PLAIN_SERVICE, TLS_SERVICE = b"_etcd-server._tcp.example.com", b"_etcd-server-ssl._tcp.example.com"
@@ -204,7 +204,9 @@ class ClientEndpointTests(DiscoveryCase):
     """Discovery of client endpoints."""
 
     def members(self, name: str = "") -> list[SRVEndpoint]:
-        return self.successResultOf(Deferred.fromCoroutine(discover_members("example.com", name, self.zone)))
+        return self.successResultOf(
+            Deferred.fromCoroutine(discover_client_endpoints("example.com", name, self.zone))
+        )
 
     def test_client_endpoints_keep_their_scheme_priority_and_weight(self) -> None:
         record = dns.Record_SRV(5, 7, 2379, b"m1.example.com")
@@ -217,7 +219,7 @@ class ClientEndpointTests(DiscoveryCase):
 
     def test_error_for_missing_client_records_names_both_services(self) -> None:
         """Peer records do not count."""
-        lookup = Deferred.fromCoroutine(discover_members("example.com", "", self.zone))
+        lookup = Deferred.fromCoroutine(discover_client_endpoints("example.com", "", self.zone))
         text = str(self.failureResultOf(lookup, ConfigError).value)
         for name in ("_etcd-client-ssl._tcp.example.com", "_etcd-client._tcp.example.com"):
             self.assertIn(f"error looking up {name}: no such name", text)

@@ -20,7 +20,7 @@ class BothSchemesTests(SynchronousTestCase):
     """One listener serves both."""
 
     def setUp(self):
-        self.patch(port, "keep_alive", lambda transport: None)  # there is no socket
+        self.patch(port, "enable_tcp_keepalive", lambda transport: None)  # there is no socket
         ca = Authority(self.mktemp())
         cert, key = ca.issue("a", ["localhost"])
         self.options = TLSOptions(cert_file=cert, key_file=key, trusted_ca_file=ca.ca_file)

@@ -14,7 +14,12 @@ from tests.sockets.test_discovery import service
 from tests.sockets.test_resolver import ResolverCase
 from twistedetcd.config import parse
 from twistedetcd.errors import ConfigError
-from twistedetcd.sockets.discovery import LOOKUP_TIMEOUTS_SECONDS, SearchDomains, SystemResolver, discover
+from twistedetcd.sockets.discovery import (
+    DNS_ATTEMPT_TIMEOUTS_SECONDS,
+    SearchDomains,
+    SystemResolver,
+    discover,
+)
 
 
 class SearchTests(SynchronousTestCase):
@@ -97,5 +102,5 @@ class SystemResolverTests(ResolverCase):
         found = Deferred.fromCoroutine(discover(parse(flags, {}, lambda path: b""), self.resolver))
         for _ in range(2):  # IPv4 and IPv6
             self.assertNoResult(found)
-            self.clock.advance(sum(LOOKUP_TIMEOUTS_SECONDS))
+            self.clock.advance(sum(DNS_ATTEMPT_TIMEOUTS_SECONDS))
         self.assertIn("timed out", self.failureResultOf(found, ConfigError).getErrorMessage())

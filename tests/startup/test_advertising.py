@@ -9,9 +9,13 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from twistedetcd.config import Config, parse
 from twistedetcd.files.directories import make_directory
-from twistedetcd.startup.advertising import default_interface, needs_advertise_address, with_advertise_address
-from twistedetcd.startup.initial_cluster import initial_cluster_of
-from twistedetcd.startup.joining import needs_discovery_or_peers
+from twistedetcd.startup.advertising import (
+    default_route_interface,
+    needs_advertise_address,
+    with_advertise_address,
+)
+from twistedetcd.startup.initial_cluster import compute_bootstrap_join_info
+from twistedetcd.startup.joining import first_start_needs_network
 from twistedetcd.testing.simulated_files import SimulatedFiles
 
 ROUTE_TABLE_HEADER = "Iface\tDestination\tGateway \tFlags\tRefCnt\tUse\tMetric\tMask\t\tMTU\tWindow\tIRTT"
@@ -34,7 +38,8 @@ class AdvertisingTests(SynchronousTestCase):
         changed = with_advertise_address(config(*flags), lambda: "10.9.8.7")
         if not changed.discovery_srv:
             self.assertEqual(
-                changed.initial_advertise_peer_urls, initial_cluster_of(changed).local_member.peer_urls
+                changed.initial_advertise_peer_urls,
+                compute_bootstrap_join_info(changed).local_member.peer_urls,
             )
         return changed.initial_advertise_peer_urls
 
@@ -75,11 +80,11 @@ class AdvertisingTests(SynchronousTestCase):
     def test_host_address_is_detected_only_on_the_first_start(self) -> None:
         files = SimulatedFiles(Random(1))
         self.assertTrue(needs_advertise_address(config(LISTEN_ON_ALL)))
-        self.assertTrue(needs_discovery_or_peers(config(LISTEN_ON_ALL), files))
-        self.assertFalse(needs_discovery_or_peers(config(), files))
+        self.assertTrue(first_start_needs_network(config(LISTEN_ON_ALL), files))
+        self.assertFalse(first_start_needs_network(config(), files))
         make_directory(files, "m0.etcd/member/wal")
         files.open("m0.etcd/member/wal/0000000000000000-0000000000000000.wal", create=True).close()
-        self.assertFalse(needs_discovery_or_peers(config(LISTEN_ON_ALL), files))
+        self.assertFalse(first_start_needs_network(config(LISTEN_ON_ALL), files))
 
 
 class RouteTests(SynchronousTestCase):
@@ -92,8 +97,8 @@ class RouteTests(SynchronousTestCase):
             ([route("eth0", 100, flags="0002"), route("wlan0", 600)], "wlan0"),
             ([route("tun0", 0, mask="00000080"), route("eth0", 100)], "eth0"),
         ):
-            self.assertEqual(interface, default_interface([ROUTE_TABLE_HEADER, *rows]))
+            self.assertEqual(interface, default_route_interface([ROUTE_TABLE_HEADER, *rows]))
 
     def test_default_interface_raises_without_a_default_route(self) -> None:
         for rows in ([], [LAN]):
-            self.assertRaises(OSError, default_interface, [ROUTE_TABLE_HEADER, *rows])
+            self.assertRaises(OSError, default_route_interface, [ROUTE_TABLE_HEADER, *rows])

@@ -20,7 +20,7 @@ from twistedetcd.files.store_directory import StoreDirectory
 from twistedetcd.interfaces import IBackend
 from twistedetcd.schema import CONSISTENT_INDEX, META
 from twistedetcd.startup import store_reading
-from twistedetcd.startup.backend_selection import active_store, open_backend
+from twistedetcd.startup.backend_selection import find_active_store, open_backend
 from twistedetcd.startup.store_cleanup import remove_inactive_stores
 from twistedetcd.startup.store_replacement import ReplacementStore, defragment_offline
 
@@ -265,7 +265,7 @@ class ReadOnlyTests(SynchronousTestCase):
         directory = StoreDirectory(self.directory)
         with (
             mock.patch("os.access", return_value=False),  # File modes do not restrict root.
-            store_reading.read_backend(directory, active_store(directory)) as backend,
+            store_reading.open_backend_for_reading(directory, find_active_store(directory)) as backend,
             closing(backend.read()) as view,
         ):
             return view.get(b"key", b"a")

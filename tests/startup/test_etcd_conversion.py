@@ -20,13 +20,13 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from twistedetcd.apply.request import RequestEncoder
 from twistedetcd.backends import berkeleydb
-from twistedetcd.backends.lmdb import LMDBBackend, is_lmdb
+from twistedetcd.backends.lmdb import LMDBBackend, is_lmdb_file
 from twistedetcd.backends.memory import MemoryBackend
 from twistedetcd.cli.utl import members
-from twistedetcd.cli.utl.convert import convert_backend, import_member, write_bbolt_file
+from twistedetcd.cli.utl.convert import convert_backend, import_etcd_data_dir, write_bbolt_file
 from twistedetcd.cli.utl.main import run
 from twistedetcd.cli.utl.restore import RestoreOptions, restore
-from twistedetcd.cli.utl.stores import open_store
+from twistedetcd.cli.utl.stores import open_store_read_only
 from twistedetcd.cli.utl.to_etcd import convert_to_etcd
 from twistedetcd.cluster.legacytree import encode_membership
 from twistedetcd.cluster.member import Member, member_id
@@ -38,9 +38,10 @@ from twistedetcd.mvcc.revision import record_key
 from twistedetcd.pb.etcdserver_pb2 import Request
 from twistedetcd.pb.kv_pb2 import KeyValue
 from twistedetcd.pb.rpc_pb2 import AuthRoleAddRequest, TxnRequest
-from twistedetcd.raft.changebytes import encode_change
+from twistedetcd.raft.changebytes import encode_conf_change
 from twistedetcd.raft.types import ConfChange, ConfChangeType, ConfState, Entry, HardState, Snapshot
 from twistedetcd.schema import (
+    APPLIED_TERM_KEY,
     AUTH,
     AUTH_REVISION,
     AUTH_ROLES,
@@ -53,12 +54,11 @@ from twistedetcd.schema import (
     MEMBERS,
     META,
     STORAGE_VERSION,
-    TERM,
 )
 from twistedetcd.server.bootstrap import read_consistent_index
 from twistedetcd.startup import etcd_data
 from twistedetcd.startup.backend_selection import open_backend
-from twistedetcd.startup.disk import is_lock_error
+from twistedetcd.startup.disk import is_data_locked_error
 from twistedetcd.startup.etcd_conversion import convert_from_etcd
 from twistedetcd.startup.etcd_data import open_bbolt_file, read_etcd_data
 from twistedetcd.startup.store_cleanup import remove_inactive_stores
@@ -70,7 +70,7 @@ from twistedetcd.wire import Metadata
 
 PEERS = [Member(number, (f"http://m{number}:2380",), name=f"m{number}") for number in (1, 2, 3)]
 SNAPSHOT = Snapshot(5, 1, ConfState((1, 2, 3)), encode_membership(PEERS, (), "3.5.0"))
-KIND, REMOVAL = encode_change(ConfChange(0, ConfChangeType.REMOVE_NODE, 3))
+KIND, REMOVAL = encode_conf_change(ConfChange(0, ConfChangeType.REMOVE_NODE, 3))
 ENTRIES = [Entry(2, 6, REMOVAL, KIND), Entry(2, 7, b"")]
 STATE = HardState(3, 2, 7)
 RECORD = KeyValue(key=b"k", value=b"v", create_revision=2, mod_revision=2, version=1).SerializeToString()
@@ -163,7 +163,7 @@ class ConversionCase(SynchronousTestCase):
             self.assertEqual(ConfState(voters), disk.consistent_index.conf_state)
             self.assertEqual(PEERS[: len(voters)], disk.cluster.members)
             self.assertEqual(RECORD, disk.pending.get(KEY, record_key(2, 0)))
-        self.assertEqual(backend == "lmdb", is_lmdb(str(self.db)))
+        self.assertEqual(backend == "lmdb", is_lmdb_file(str(self.db)))
 
     def content(self):
         return {path: path.is_file() and path.read_bytes() for path in self.root.rglob("*")}
@@ -191,8 +191,8 @@ class ConversionCase(SynchronousTestCase):
         )
         restore(str(path), wanted, ignore)
 
-    def import_member(self, wal=""):
-        import_member(str(self.data), str(self.root / "new"), "lmdb", ignore, str(wal))
+    def import_etcd_data_dir(self, wal=""):
+        import_etcd_data_dir(str(self.data), str(self.root / "new"), "lmdb", ignore, str(wal))
 
 
 class FromEtcdTests(ConversionCase):
@@ -217,7 +217,7 @@ class FromEtcdTests(ConversionCase):
     def test_import_reads_a_separate_wal_directory_and_preserves_v2_entries(self):
         entries = [*ENTRIES, Entry(2, 8, b"\x08\x01\x12\x03PUT\x1a\x0a/0/version\x22\x053.5.0")]
         self.create(entries)
-        self.import_member(self.wal.rename(self.root / "wal"))
+        self.import_etcd_data_dir(self.wal.rename(self.root / "wal"))
         self.assertEqual(entries, verify(LocalFiles(), str(self.root / "new/member/wal"), 5, 1).entries)
 
     def test_database_without_a_wal_is_refused_unless_never_used(self):
@@ -229,7 +229,7 @@ class FromEtcdTests(ConversionCase):
 
     def test_conversion_refuses_low_space_a_volatile_backend_and_a_damaged_copy(self):
         with mock.patch.object(LocalFiles, "free_space", return_value=1000):
-            for action in (self.convert_backend, self.import_member, partial(self.restore, self.db)):
+            for action in (self.convert_backend, self.import_etcd_data_dir, partial(self.restore, self.db)):
                 self.assert_refused("not enough free space", action)
         self.assert_refused("not durable", partial(self.convert_backend, "memory"))
         with mock.patch.object(LMDBBackend, "write"):
@@ -254,7 +254,7 @@ class FromEtcdTests(ConversionCase):
         """This holds even if only the WAL has the new version so far."""
         for extra in ({CLUSTER: {CLUSTER_VERSION: b"3.7.0"}}, {META: {STORAGE_VERSION: b"3.7.0"}}):
             self.write_database(self.db, 7, extra)
-            for action in (self.convert_backend, self.import_member, partial(self.restore, self.db)):
+            for action in (self.convert_backend, self.import_etcd_data_dir, partial(self.restore, self.db)):
                 self.assert_refused("downgrade enable 3.6", action)
         self.create([*ENTRIES, v2_entry(8, "PUT", "/0/version", Val="3.7.0")])
         self.assert_refused("entry 8")
@@ -265,7 +265,9 @@ class FromEtcdTests(ConversionCase):
             self.write_database(self.db, 7, {CLUSTER: {CLUSTER_VERSION: version}})
             self.assert_refused("older etcd members crash")
         self.assertIn("keep etcd stopped", utl("import", self.data, f"--data-dir={self.root / 'new'}"))
-        self.write_database(self.db, 7, {CLUSTER: {CLUSTER_VERSION: b"3.0.0"}, META: {TERM: bytes(8)}})
+        self.write_database(
+            self.db, 7, {CLUSTER: {CLUSTER_VERSION: b"3.0.0"}, META: {APPLIED_TERM_KEY: bytes(8)}}
+        )
         self.start()
 
     def test_remaining_v2_keys_prevent_conversion_unless_dropped_by_flag(self):
@@ -294,7 +296,7 @@ class FromEtcdTests(ConversionCase):
             (AUTH_ROLES, b"\xff", r"role '\xff'"),
         ):
             self.write_database(self.db, 7, {bucket: {name: b""}})
-            for action in (self.convert_backend, self.import_member, partial(self.restore, self.db)):
+            for action in (self.convert_backend, self.import_etcd_data_dir, partial(self.restore, self.db)):
                 self.assert_refused(reason, action)
 
     def test_entry_that_only_etcd_can_apply_is_refused_unless_already_applied(self):
@@ -308,7 +310,7 @@ class FromEtcdTests(ConversionCase):
         ):
             self.create([*ENTRIES, Entry(2, 8, RequestEncoder(1 << 47).encode(kind, raw))])
             self.assert_refused(reason)
-            self.assert_refused("entry 8", self.import_member)
+            self.assert_refused("entry 8", self.import_etcd_data_dir)
             self.write_database(self.db, 8)
             self.start(position=(8, 2))
 
@@ -323,7 +325,7 @@ class FromEtcdTests(ConversionCase):
         for path, lock in locks.items():
             with path.open("r+b") as file:
                 lock(file)
-                self.assertTrue(is_lock_error(self.assert_refused("in use")))
+                self.assertTrue(is_data_locked_error(self.assert_refused("in use")))
         self.convert_backend()
         with members.open_member_data_dir("lmdb", [f"--data-dir={self.data}"]):
             for path, lock in locks.items():
@@ -335,7 +337,7 @@ class VoterTests(ConversionCase):
     """The raft configuration of an etcd 3.6 member whose ``confState`` is that of a restored backup."""
 
     def create_restored(self, snapshot=SNAPSHOT, members=PEERS):
-        kind, refused = encode_change(ConfChange(0, ConfChangeType.REMOVE_NODE, 0x1234))
+        kind, refused = encode_conf_change(ConfChange(0, ConfChangeType.REMOVE_NODE, 0x1234))
         self.create([Entry(2, 6, refused, kind), ENTRIES[1]], snapshot)
         meta = {STORAGE_VERSION: b"3.6.0", CONF_STATE: b'{"voters":[1]}'}
         self.write_database(
@@ -348,7 +350,7 @@ class VoterTests(ConversionCase):
 
     def test_stale_conf_state_is_rederived_from_the_snapshot_and_the_wal(self):
         self.create_restored()
-        self.import_member()
+        self.import_etcd_data_dir()
         self.assertEqual((1, 2, 3), self.voters(self.root / "new"))
         self.start(voters=(1, 2, 3))
         self.convert_back_to_etcd()
@@ -357,7 +359,7 @@ class VoterTests(ConversionCase):
     def test_restore_stores_the_voters_of_the_new_cluster(self):
         self.create_restored()
         self.restore(self.db)
-        with open_store(str(self.root / "new")) as found, closing(found.backend.read()) as view:
+        with open_store_read_only(str(self.root / "new")) as found, closing(found.backend.read()) as view:
             self.assertEqual(
                 (member_id(["http://localhost:2380"], "t"),), read_consistent_index(view.get)[2].voters
             )
@@ -373,7 +375,7 @@ class VoterTests(ConversionCase):
         self.create_restored(members=listed)
         self.start(voters=(1, 2, 3))
         self.create_restored(SNAPSHOT._replace(data=encode_membership(listed, (), "3.6.0")), listed)
-        for action in (self.convert_backend, self.import_member):
+        for action in (self.convert_backend, self.import_etcd_data_dir):
             self.assert_refused("remove or promote it again with etcd", action)
 
     def test_wrong_snapshot_voters_are_repaired_if_safe_and_otherwise_refused(self):
@@ -383,7 +385,7 @@ class VoterTests(ConversionCase):
         self.create_restored(SNAPSHOT._replace(conf_state=ConfState((1,))))
         self.assert_refused("writes that no quorum has")
         self.convert_backend("lmdb", "--force-new-cluster")
-        self.assertTrue(is_lmdb(str(self.db)))
+        self.assertTrue(is_lmdb_file(str(self.db)))
 
 
 class StoreFileTests(ConversionCase):
@@ -475,14 +477,14 @@ class ToEtcdTests(ConversionCase):
         self.assertEqual(9, verify(LocalFiles(), str(self.wal), 5, 1).entries[-1].index)
 
     def test_all_entries_of_a_sole_voter_count_as_committed(self):
-        kind, removal = encode_change(ConfChange(0, ConfChangeType.REMOVE_NODE, 2))
+        kind, removal = encode_conf_change(ConfChange(0, ConfChangeType.REMOVE_NODE, 2))
         self.with_refused_transaction(9, (removal, kind))
         self.convert_back_to_etcd()
         self.assert_applied(10, (1,))
 
     def test_peer_url_that_etcd_cannot_parse_prevents_conversion(self):
         context = Member(4, ("http://${IP}:2380",)).to_conf_change_context()
-        kind, addition = encode_change(ConfChange(0, ConfChangeType.ADD_LEARNER_NODE, 4, context))
+        kind, addition = encode_conf_change(ConfChange(0, ConfChangeType.ADD_LEARNER_NODE, 4, context))
         for commit, reason in ((7, "entry 8"), (8, "cannot parse the peer URL")):
             self.create([*ENTRIES, Entry(2, 8, addition, kind)], state=STATE._replace(commit=commit))
             self.convert_backend()

@@ -7,13 +7,13 @@ import socket
 from twisted.trial.unittest import SynchronousTestCase
 
 from twistedetcd.config import Config, parse
-from twistedetcd.startup.freeports import with_free_ports
+from twistedetcd.startup.freeports import allocate_free_client_ports
 
 
 class FreePortTests(SynchronousTestCase):
     def config_with_ports(self, listen: str, advertise: str) -> Config:
         flags = [f"--listen-client-urls={listen}", f"--advertise-client-urls={advertise}"]
-        config, sockets = with_free_ports(parse(flags, {}, open))
+        config, sockets = allocate_free_client_ports(parse(flags, {}, open))
         for reserved in sockets:
             self.addCleanup(reserved.close)
         return config

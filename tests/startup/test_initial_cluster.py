@@ -10,7 +10,7 @@ from twistedetcd.errors import ConfigError, MemberError
 from twistedetcd.startup.initial_cluster import (
     check_not_bootstrapped,
     check_same_cluster,
-    initial_cluster_of,
+    compute_bootstrap_join_info,
     join,
 )
 
@@ -23,7 +23,7 @@ def config(*arguments: str, cluster: str = "", url: str = "http://a:1") -> Confi
 
 class BootstrapTests(SynchronousTestCase):
     def test_default_member_and_cluster_ids_match_etcd(self) -> None:
-        join_info = initial_cluster_of(parse([], {}, lambda path: b""))
+        join_info = compute_bootstrap_join_info(parse([], {}, lambda path: b""))
         expected = Member(0x8E9E05C52164694D, ("http://localhost:2380",), name="default")
         self.assertEqual((expected, (expected,), 0xCDF818194E3A8C32), join_info)
 
@@ -32,7 +32,7 @@ class BootstrapTests(SynchronousTestCase):
         urls = {f"m{n}": f"http://127.0.0.1:{n}2380" for n in (1, 2, 3)}
         cluster = ",".join(f"{name}={url}" for name, url in urls.items())
         join_infos = {
-            name: initial_cluster_of(
+            name: compute_bootstrap_join_info(
                 config(
                     "--initial-cluster-token=etcd-cluster-1",
                     f"--name={name}",
@@ -52,7 +52,7 @@ class BootstrapTests(SynchronousTestCase):
 
     def test_peer_urls_match_regardless_of_order_and_ipv6_spelling(self) -> None:
         cluster = "m1=http://b:1,m1=http://[::1]:1"
-        ourselves = initial_cluster_of(
+        ourselves = compute_bootstrap_join_info(
             config(cluster=cluster, url="http://b:1,http://[0:0::1]:1")
         ).local_member
         self.assertEqual(("http://[::1]:1", "http://b:1"), ourselves.peer_urls)
@@ -91,11 +91,13 @@ class BootstrapTests(SynchronousTestCase):
                 "--initial-advertise-peer-urls=http://127.0.0.1:1",
             ),
         ):
-            error = self.assertRaises(ConfigError, initial_cluster_of, config(cluster=cluster, url=url))
+            error = self.assertRaises(
+                ConfigError, compute_bootstrap_join_info, config(cluster=cluster, url=url)
+            )
             self.assertEqual(reason, str(error))
 
     def test_member_that_has_served_cannot_bootstrap_again(self) -> None:
-        join_info = initial_cluster_of(config(cluster="m1=http://a:1,m2=http://b:1"))
+        join_info = compute_bootstrap_join_info(config(cluster="m1=http://a:1,m2=http://b:1"))
         check_not_bootstrapped(join_info, [])
         check_not_bootstrapped(join_info, join_info.members)
         other = [
@@ -109,7 +111,7 @@ class BootstrapTests(SynchronousTestCase):
         self.assertIn(f"member {served.id:x} has already been bootstrapped", str(error))
 
     def test_cluster_id_mismatch_with_running_peers_is_an_error(self) -> None:
-        join_info = initial_cluster_of(config(cluster="m1=http://a:1,m2=http://b:1"))
+        join_info = compute_bootstrap_join_info(config(cluster="m1=http://a:1,m2=http://b:1"))
         check_same_cluster(join_info, join_info.members, join_info.cluster_id)
         error = self.assertRaises(MemberError, check_same_cluster, join_info, join_info.members, 0xABC)
         self.assertEqual(

@@ -16,8 +16,8 @@ from twistedetcd.cluster.member import member_id
 from twistedetcd.config import Config, parse
 from twistedetcd.errors import ConfigError, MemberError
 from twistedetcd.protocols.http1.client import HTTPRequestError, HTTPResponse
-from twistedetcd.startup.initial_cluster import JoinInfo, initial_cluster_of
-from twistedetcd.startup.joining import needs_discovery_or_peers, prepare_first_start
+from twistedetcd.startup.initial_cluster import JoinInfo, compute_bootstrap_join_info
+from twistedetcd.startup.joining import first_start_needs_network, prepare_first_start
 from twistedetcd.testing.simulated_files import SimulatedFiles
 
 URLS = {name: f"http://10.0.0.{number}:2380" for number, name in enumerate("abc", 1)}
@@ -76,14 +76,16 @@ class BootstrapTests(FirstStartCase):
     def test_new_member_contacts_peers_unless_it_bootstraps_a_single_member_cluster(self) -> None:
         single_member = parse([], {}, lambda path: b"")
         files = SimulatedFiles(Random(1))
-        self.assertFalse(needs_discovery_or_peers(single_member, files))
-        self.assertTrue(needs_discovery_or_peers(config("a"), files))
+        self.assertFalse(first_start_needs_network(single_member, files))
+        self.assertTrue(first_start_needs_network(config("a"), files))
         self.assertTrue(
-            needs_discovery_or_peers(parse(["--initial-cluster-state=existing"], {}, lambda path: b""), files)
+            first_start_needs_network(
+                parse(["--initial-cluster-state=existing"], {}, lambda path: b""), files
+            )
         )
         by_token = ["--discovery-token=a", "--discovery-endpoints=b:1"]
         for discovery_flags in (by_token, ["--discovery-srv=a"]):
-            self.assertTrue(needs_discovery_or_peers(parse(discovery_flags, {}, lambda path: b""), files))
+            self.assertTrue(first_start_needs_network(parse(discovery_flags, {}, lambda path: b""), files))
 
     def test_bootstrap_proceeds_if_no_peer_is_reachable(self) -> None:
         self.assertIsNone(self.prepare_first_start(config("a"), {}))
@@ -93,7 +95,7 @@ class BootstrapTests(FirstStartCase):
         number = member_id((URLS["a"],), "etcd-cluster")
         waiting = json.dumps([member_json("a", number, clientURLs=None), member_json("b", 2)]).encode()
         response = HTTPResponse(
-            waiting, {"x-etcd-cluster-id": f"{initial_cluster_of(config('a')).cluster_id:x}"}
+            waiting, {"x-etcd-cluster-id": f"{compute_bootstrap_join_info(config('a')).cluster_id:x}"}
         )
         self.assertIsNone(self.prepare_first_start(config("a"), {f"{URLS['b']}/members": response}))
 

@@ -16,7 +16,7 @@ from twistedetcd.cluster.member import member_id
 from twistedetcd.config import Config
 from twistedetcd.errors import MemberError
 from twistedetcd.protocols.http1.client import HTTPClient
-from twistedetcd.startup.initial_cluster import JoinInfo, initial_cluster_of
+from twistedetcd.startup.initial_cluster import JoinInfo, compute_bootstrap_join_info
 from twistedetcd.startup.joining import PEER_QUERY_TIMEOUT_SECONDS, prepare_first_start
 from twistedetcd.testing.clock import SimulatedClock
 
@@ -124,7 +124,7 @@ class BootstrapTests(FaultyPeerCase):
         super().setUp()
         self.config = config("a")
         self.member_id = member_id((URLS["a"],), "etcd-cluster")
-        self.cluster = initial_cluster_of(self.config).cluster_id
+        self.cluster = compute_bootstrap_join_info(self.config).cluster_id
 
     def test_one_peer_that_knows_the_member_prevents_bootstrap_despite_faulty_peers(self) -> None:
         reports_started = sends(
@@ -170,7 +170,7 @@ class BootstrapTests(FaultyPeerCase):
         member_config = config("a", cluster=cluster)
         reports_unstarted = sends(
             http_response(
-                [member_json("b", 2, clientURLs=None)], initial_cluster_of(member_config).cluster_id
+                [member_json("b", 2, clientURLs=None)], compute_bootstrap_join_info(member_config).cluster_id
             )
         )
         for url in (URLS["b"], "http://10.1.0.2:2380"):

@@ -14,7 +14,7 @@ from twistedetcd.config import Config, parse
 from twistedetcd.errors import AuthFailedError, ConfigError, MemberError
 from twistedetcd.pb.rpc_pb2 import PutResponse, RangeResponse, WatchResponse
 from twistedetcd.startup import v3_discovery
-from twistedetcd.startup.initial_cluster import initial_cluster_of
+from twistedetcd.startup.initial_cluster import compute_bootstrap_join_info
 from twistedetcd.startup.v3_discovery import discovery_dialer, register
 
 TOKEN_PREFIX = "/_etcd/registry/blue"
@@ -141,7 +141,7 @@ class RegistrationTests(DiscoveryCase):
         expected = {name: (f"http://{name}:2380",) for name in "abc"}
         self.assertEqual([expected] * 3, [dict(one.initial_cluster) for one in configs])
         self.assertEqual({"blue"}, {one.initial_cluster_token for one in configs})
-        self.assertEqual(1, len({initial_cluster_of(one).cluster_id for one in configs}))
+        self.assertEqual(1, len({compute_bootstrap_join_info(one).cluster_id for one in configs}))
         self.assertEqual([], self.registry.open)
 
     def test_registration_key_and_value_match_etcd(self) -> None:

@@ -12,7 +12,7 @@ from twisted.trial.unittest import SkipTest, SynchronousTestCase
 from twistedetcd.client.txn import prefix
 from twistedetcd.errors import EtcdError, PermissionDeniedError
 from twistedetcd.pb.rpc_pb2 import AuthEnableRequest, AuthUserAddRequest, AuthUserGrantRoleRequest
-from twistedetcd.testing.cluster import APPLICATION, ClusterMixin, SimulatedCluster
+from twistedetcd.testing.cluster import CLIENT_SIDE_NAME, ClusterMixin, SimulatedCluster
 
 PYTEST = """
 def test_three(etcd_cluster):
@@ -44,7 +44,7 @@ class FaultTests(ClusterMixin, SynchronousTestCase):
     def test_minority_cannot_write_while_the_majority_elects_a_leader(self) -> None:
         isolated = self.cluster.leader
         client = self.cluster.client(call_seconds=5.0)
-        self.cluster.partition([isolated, APPLICATION])
+        self.cluster.partition([isolated, CLIENT_SIDE_NAME])
         with self.assertRaises(EtcdError):
             self.cluster.result(client.put(b"a", b"1"))
         self.assertNotEqual(isolated, self.cluster.leader)
@@ -66,9 +66,9 @@ class FaultTests(ClusterMixin, SynchronousTestCase):
     def test_idle_watch_keeps_its_connection(self) -> None:
         client = self.cluster.client()
         self.cluster.result(client.watch(b"a").begun)
-        connections = list(self.cluster._network.ends)
+        connections = list(self.cluster._client_network.ends)
         self.cluster.advance(300.0)
-        self.assertEqual(connections, self.cluster._network.ends)
+        self.assertEqual(connections, self.cluster._client_network.ends)
 
     def test_unknown_member_and_unfinished_operation_raise_clear_errors(self) -> None:
         self.assertRaisesRegex(ValueError, "m9", self.cluster.crash, "m9")

@@ -6,7 +6,7 @@ import random
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from twistedetcd.testing.fuzz.run import mutate_bytes, random_chunks, run
+from twistedetcd.testing.fuzz.run import mutate_bytes, run, split_into_random_chunks
 from twistedetcd.testing.fuzz.targets import FUZZ_TARGETS
 
 CASES = 150
@@ -42,7 +42,7 @@ class RunTests(SynchronousTestCase):
         rng = random.Random(1)
         for _ in range(100):
             data = rng.randbytes(rng.randrange(50))
-            self.assertEqual(data, b"".join(random_chunks(rng, data)))
+            self.assertEqual(data, b"".join(split_into_random_chunks(rng, data)))
 
     def test_mutations_usually_change_the_data_but_only_slightly(self) -> None:
         rng = random.Random(1)

@@ -30,7 +30,9 @@ class MemoryWALTests(SynchronousTestCase):
         first = [Entry(1, index, b"x") for index in (1, 2, 3)]
         self.successResultOf(wal.save(HardState(1, 1, 0), first))
         self.successResultOf(wal.save(None, [Entry(2, 2)]))
-        self.assertEqual([(HardState(1, 1, 0), tuple(first)), (None, (Entry(2, 2),))], wal.save_calls)
+        self.assertEqual(
+            [(HardState(1, 1, 0), tuple(first)), (None, (Entry(2, 2),))], wal.recorded_save_calls
+        )
         self.assertEqual(3 * 9 + 6, wal.size_bytes)
 
     def test_snapshot_release_and_segment_rotation_calls_are_recorded(self) -> None:
@@ -39,4 +41,4 @@ class MemoryWALTests(SynchronousTestCase):
         wal.release_to(5)
         self.successResultOf(wal.cut())
         self.assertEqual([SnapshotRecord(5, 1, ConfState((1,)))], wal.snapshots)
-        self.assertEqual((5, 1), (wal.released_index, wal.cut_count))
+        self.assertEqual((5, 1), (wal.last_released_index, wal.segment_cut_count))

@@ -9,7 +9,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from twistedetcd.raft.types import Message, MessageType
 from twistedetcd.testing.clock import MachineClock, SimulatedClock
-from twistedetcd.testing.network import LANE_PACKETS_MAX, LinkFaults, SimulatedNetwork
+from twistedetcd.testing.network import LANE_IN_FLIGHT_PACKETS_MAX, LinkFaults, SimulatedNetwork
 from twistedetcd.testing.packets import Packet
 from twistedetcd.testing.peers import SimulatedTransport
 from twistedetcd.testing.peertransport import ONE, TWO, PeerTransportKit
@@ -176,12 +176,12 @@ class FaultTests(SynchronousTestCase):
         self.network.detach(TWO, self.transports[TWO])
         self.network.transport(TWO, clock).start(self.receivers[TWO])
         clock.pause()
-        self.send(LANE_PACKETS_MAX + 10)
+        self.send(LANE_IN_FLIGHT_PACKETS_MAX + 10)
         self.clock.advance(5.0)
         self.assertEqual([], self.arrived())
         clock.resume()
         self.clock.advance(1.0)
-        self.assertEqual(list(range(LANE_PACKETS_MAX)), self.arrived())
+        self.assertEqual(list(range(LANE_IN_FLIGHT_PACKETS_MAX)), self.arrived())
 
     def test_same_seed_produces_the_same_network_faults(self) -> None:
         runs = []

@@ -167,11 +167,11 @@ class DiskFaultTests(SynchronousTestCase):
         self.assertEqual(b"x", self.files.open("f").read(0, 9))
 
     def test_slow_disk_accumulates_latency_without_blocking(self) -> None:
-        self.files.operation_latency = lambda what, path: 1.5 if what == "sync" else 0.25
+        self.files.latency_function = lambda what, path: 1.5 if what == "sync" else 0.25
         file = self.files.open("f", create=True)
         file.write(0, b"x")
         file.sync()
-        self.assertEqual(2.0, self.files.busy_seconds)
+        self.assertEqual(2.0, self.files.total_latency_seconds)
 
     def test_rename_across_directories_is_refused(self) -> None:
         self.files.make_directory("d")

@@ -9,10 +9,10 @@ from twisted.logger import Logger, capturedLogs, formatEvent
 from twisted.trial.unittest import SynchronousTestCase
 
 from twistedetcd.api.interceptors import audit
-from twistedetcd.api.metrics.logs import LogCollector
-from twistedetcd.cli.logs import BufferedObserver, BufferedOutput
+from twistedetcd.api.metrics.logs import DroppedLogLinesCollector
+from twistedetcd.cli.logs import BufferedLogObserver, BufferedLogOutput
 from twistedetcd.util import log_buffer
-from twistedetcd.util.log_buffer import LogBuffer, dropped_lines
+from twistedetcd.util.log_buffer import LogBuffer, dropped_line_counts
 
 TIMEOUT_SECONDS = 30.0
 
@@ -26,7 +26,7 @@ class BufferTests(SynchronousTestCase):
         self.written, self.error = [], None
         self.entered, self.released = Event(), Event()
         self.buffer = LogBuffer(self.id(), self.write, lambda count: f"gap of {count}")
-        self.addCleanup(dropped_lines.pop, self.id(), None)
+        self.addCleanup(dropped_line_counts.pop, self.id(), None)
         self.addCleanup(self.buffer.close, TIMEOUT_SECONDS)
         self.addCleanup(self.released.set)
 
@@ -57,7 +57,7 @@ class BufferTests(SynchronousTestCase):
         for number in range(9):
             self.buffer.put(number, 40)
         self.assertFalse(self.buffer.flush(0.01))
-        [metric] = LogCollector().collect()
+        [metric] = DroppedLogLinesCollector().collect()
         self.assertIn(
             ({"destination": self.id()}, 7), [(sample.labels, sample.value) for sample in metric.samples]
         )
@@ -107,7 +107,7 @@ class DestinationTests(SynchronousTestCase):
             reading, writing = os.pipe()
             os.set_blocking(writing, blocking)
             with open(reading) as reader, open(writing, "w") as writer:
-                output = BufferedOutput("stderr", writer)
+                output = BufferedLogOutput("stderr", writer)
                 output.buffer.start()
                 lines = [f"{number:999}\n" for number in range(300)]
                 for line in lines:
@@ -118,7 +118,7 @@ class DestinationTests(SynchronousTestCase):
     def test_buffered_event_text_is_unaffected_by_later_mutation_of_its_fields(self):
         """Another observer formats it later, in the writer thread."""
         released, texts, value = Event(), [], ["{before}"]
-        buffered = BufferedObserver(
+        buffered = BufferedLogObserver(
             "twistd", lambda event: (released.wait(TIMEOUT_SECONDS), texts.append(formatEvent(event)))
         )
         buffered.buffer.start()

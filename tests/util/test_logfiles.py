@@ -8,7 +8,7 @@ import os
 from twisted.trial.unittest import SkipTest, SynchronousTestCase
 
 from twistedetcd.util import logfiles
-from twistedetcd.util.logfiles import LogFile, RotationSettings, parse_rotation
+from twistedetcd.util.logfiles import LogFile, RotationSettings, parse_rotation_settings
 
 LINE = "x" * 99 + "\n"
 
@@ -38,7 +38,7 @@ class LogFileTests(SynchronousTestCase):
         self.assertEqual(5000, os.path.getsize(self.path))
 
     def test_maxsize_zero_means_100_megabytes(self):
-        self.assertEqual([], self.write(1000, parse_rotation('{"maxsize": 0}')))
+        self.assertEqual([], self.write(1000, parse_rotation_settings('{"maxsize": 0}')))
         self.assertEqual(1, len(self.write(1, RotationSettings(maxsize=0))))
 
     def test_rotation_keeps_files_within_maxsize_without_losing_lines(self) -> None:
@@ -86,7 +86,8 @@ class LogFileTests(SynchronousTestCase):
 
     def test_rotation_json_is_case_insensitive_and_rejects_invalid_settings(self) -> None:
         self.assertEqual(
-            RotationSettings(maxsize=5, localtime=True), parse_rotation('{"maxSize": 5, "localtime": true}')
+            RotationSettings(maxsize=5, localtime=True),
+            parse_rotation_settings('{"maxSize": 5, "localtime": true}'),
         )
         for text in ("[]", "{", '{"size": 1}', '{"maxsize": "1"}', '{"maxsize": -1}', '{"compress": 1}'):
-            self.assertRaises(ValueError, parse_rotation, text)
+            self.assertRaises(ValueError, parse_rotation_settings, text)

@@ -24,7 +24,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from zope.interface.verify import verifyObject
 
 from twistedetcd.util.monotonic import (
-    OVERDUE_THRESHOLD_SECONDS,
+    TIMER_OVERDUE_SECONDS,
     WATCHDOG_INTERVAL_SECONDS,
     MonotonicTimers,
     monotonic_reactor,
@@ -113,7 +113,7 @@ class MonotonicTimersTests(TimersCase):
             self.advance(delay + 2 * WATCHDOG_INTERVAL_SECONDS)
             [(_, fired_at)] = self.fired
             self.assertTrue(
-                due <= fired_at <= due + WATCHDOG_INTERVAL_SECONDS + OVERDUE_THRESHOLD_SECONDS + 0.001,
+                due <= fired_at <= due + WATCHDOG_INTERVAL_SECONDS + TIMER_OVERDUE_SECONDS + 0.001,
                 (due, fired_at),
             )
 
@@ -208,12 +208,12 @@ class MonotonicTimersTests(TimersCase):
         for _ in range(1000):
             long_running.reset(60)
             self.timers.callLater(5, self.record, "b").cancel()
-        self.assertLess(len(self.timers._heap), STALE_HEAP_ENTRIES_MAX + 3)
+        self.assertLess(len(self.timers._timed_call_heap), STALE_HEAP_ENTRIES_MAX + 3)
 
     def test_resetting_wakeups_leaves_one_reactor_timer_for_the_next_pending_call(self) -> None:
         self.timers.callLater(5, self.record, "a").cancel()
         self.timers.callLater(7, self.record, "b")
-        self.timers.reset_wakeups()
+        self.timers.reschedule_reactor_wakeups()
         [wake] = self.reactor.getDelayedCalls()
         self.assertEqual(7.0, wake.getTime() - self.reactor.seconds())
 

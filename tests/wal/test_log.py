@@ -21,10 +21,10 @@ from twistedetcd.testing.simulated_files import SimulatedFiles
 from twistedetcd.testing.wal import entry
 from twistedetcd.util.latency import AVERAGE_WINDOW_SAMPLES
 from twistedetcd.wal.log import (
-    DISK_BUSY_FSYNC_SECONDS,
+    BUSY_DISK_FSYNC_THRESHOLD_SECONDS,
     DISK_BUSY_PERIOD_SECONDS,
-    SLOW_SYNC_SCORE_MAX,
-    THREADED_AFTER_STALL_SECONDS,
+    NET_SLOW_FSYNC_COUNT_MAX,
+    THREADED_FSYNC_AFTER_STALL_SECONDS,
     SegmentedWAL,
 )
 from twistedetcd.wal.opening import LogOptions, exists
@@ -291,11 +291,11 @@ class RotationTests(WALTestCase):
         )
 
         def assert_saved_inline(latency_factor: float) -> None:
-            set_fsync_latency(DISK_BUSY_FSYNC_SECONDS * latency_factor)
+            set_fsync_latency(BUSY_DISK_FSYNC_THRESHOLD_SECONDS * latency_factor)
             self.successResultOf(wal.save(None, [entry(next(index))]))
 
         def assert_saved_in_thread(latency_factor: float) -> None:
-            set_fsync_latency(DISK_BUSY_FSYNC_SECONDS * latency_factor)
+            set_fsync_latency(BUSY_DISK_FSYNC_THRESHOLD_SECONDS * latency_factor)
             saved = wal.save(None, [entry(next(index))])
             self.assertNoResult(saved)
             job, done = jobs.pop()
@@ -341,7 +341,7 @@ class RotationTests(WALTestCase):
 
     def test_millisecond_fsyncs_stay_off_the_reactor_until_the_disk_is_consistently_fast(self) -> None:
         """This is typical of a network volume.  Idle periods do not reset the choice."""
-        slow, quick, count = (100.0, 0.001), (0.0, 0.0002), SLOW_SYNC_SCORE_MAX
+        slow, quick, count = (100.0, 0.001), (0.0, 0.0002), NET_SLOW_FSYNC_COUNT_MAX
         used = self.saves_in_thread(*[slow] * count, *[quick, slow] * count, *[quick] * count)
         self.assertEqual({True}, set(used[count : 3 * count]))
         self.assertFalse(used[-1])
@@ -351,7 +351,7 @@ class RotationTests(WALTestCase):
 
     def test_one_stalled_fsync_keeps_later_fsyncs_off_the_reactor_for_a_long_time(self) -> None:
         used = self.saves_in_thread(
-            (0.0, 1.0), *[(5.0, 0.0)] * 20, (0.0, 1.0), (THREADED_AFTER_STALL_SECONDS, 0.0)
+            (0.0, 1.0), *[(5.0, 0.0)] * 20, (0.0, 1.0), (THREADED_FSYNC_AFTER_STALL_SECONDS, 0.0)
         )
         self.assertEqual([False, *[True] * 21, False], used)
 
@@ -653,10 +653,10 @@ class SlowDiskTests(WALTestCase):
             run_in_worker=execute,
             run_sync=run_sync,
             segment_bytes=4096,
-            seconds=lambda: self.disk.busy_seconds,
+            seconds=lambda: self.disk.total_latency_seconds,
         )
         wal = self.create(options)
-        self.disk.operation_latency = lambda operation, path: seconds if operation == "sync" else 0.25
+        self.disk.latency_function = lambda operation, path: seconds if operation == "sync" else 0.25
         with capturedLogs() as events:
             self.save(wal, entry(1))
             self.save(wal, state=HardState(3, 1, 0))

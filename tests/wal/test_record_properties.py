@@ -8,7 +8,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from tests.wal.test_record import scan
 from twistedetcd.errors import WALCorruptError
 from twistedetcd.pb.record_pb2 import Record
-from twistedetcd.testing.encodings import BOUNDARY_LENGTHS, BOUNDARY_NUMBERS, encoding_variants
+from twistedetcd.testing.encodings import VARINT_BOUNDARY_LENGTHS, VARINT_BOUNDARY_NUMBERS, encoding_variants
 from twistedetcd.util.checksum import crc32c
 from twistedetcd.wal.record import (
     CRC,
@@ -51,7 +51,7 @@ class RecordPropertyTests(SynchronousTestCase):
     def test_decoder_agrees_with_protobuf_at_each_length_boundary(self):
         """This covers the general path and the fast path for entries of equal size."""
         random = Random(1)
-        for size, kind in product(BOUNDARY_LENGTHS, (ENTRY, METADATA, STATE, SNAPSHOT)):
+        for size, kind in product(VARINT_BOUNDARY_LENGTHS, (ENTRY, METADATA, STATE, SNAPSHOT)):
             data = random.randbytes(size)
             before, crc = encode_segment_header(random.getrandbits(32), b"", [(kind, data)])
             record = Record(type=kind, crc=crc32c(data, crc), data=data)
@@ -60,7 +60,7 @@ class RecordPropertyTests(SynchronousTestCase):
 
     def test_decoder_agrees_with_protobuf_at_each_checksum_boundary(self):
         random = Random(2)
-        checksums = [2**32 - 1, *(number for number in BOUNDARY_NUMBERS if number < 2**32)]
+        checksums = [2**32 - 1, *(number for number in VARINT_BOUNDARY_NUMBERS if number < 2**32)]
         for crc, kind, data in product(checksums, (CRC, ENTRY), (None, b"")):
             before, _ = encode_segment_header(crc, b"", [(ENTRY, b"")])
             self.compare(random, before, Record(type=kind, crc=crc, data=data), 40)

@@ -11,7 +11,7 @@ from twisted.internet.defer import CancelledError, Deferred
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
-from twistedetcd.apply.request import PARSER_LIMITS_MESSAGE, canonical_encoding
+from twistedetcd.apply.request import PARSER_LIMITS_MESSAGE, encode_canonically
 from twistedetcd.errors import (
     AuthOldRevisionError,
     BackendError,
@@ -40,14 +40,14 @@ class CallMetadata(NamedTuple):
 
     Attributes:
         require_leader: Whether the call fails when the member has no leader.
-        bad_client_version: Whether the client version is invalid UTF-8.
+        has_invalid_client_version: Whether the client version is invalid UTF-8.
         token: The auth token, if any.
         is_from_gateway: Whether a gateway forwarded the call.
         user: The trusted user name of an in-process caller.
     """
 
     require_leader: bool
-    bad_client_version: bool
+    has_invalid_client_version: bool
     token: str | None = None
     is_from_gateway: bool = False
     user: str | None = None
@@ -72,7 +72,7 @@ def parse_call_metadata(request: Request) -> CallMetadata | None:
     return CallMetadata(require_leader, bad_version, token_text, is_from_gateway)
 
 
-class CallOrigin(NamedTuple):
+class NonGRPCClient(NamedTuple):
     """The client of a call that did not arrive over gRPC."""
 
     common_name: str | None = None
@@ -83,10 +83,10 @@ class CallOrigin(NamedTuple):
         return hash(repr(self.peer))
 
 
-class AdaptedCall(ServerCall):
+class NonGRPCCall(ServerCall):
     """Base class of the calls that do not arrive over gRPC: JSON, in-process and simulated ones."""
 
-    connection: Client = CallOrigin()
+    connection: Client = NonGRPCClient()
     queue: Backlog | None = None
     receiver: Receiver | None = None
     on_cancelled: Callable[[], None] | None = None
@@ -117,9 +117,9 @@ class AdaptedCall(ServerCall):
         """End the call without a response, because the client has gone, and notify its handler once."""
         if not self.done:
             self.done = True
-            self._notify_cancelled()
+            self._notify_handler_of_cancellation()
 
-    def _notify_cancelled(self) -> None:
+    def _notify_handler_of_cancellation(self) -> None:
         if self.receiver is not None:
             self.receiver.cancelled()
         elif self.on_cancelled is not None:
@@ -131,7 +131,7 @@ def fail_with_etcd_error(call: Rejectable, error: EtcdError) -> None:
     call.fail(error.code, error.message)
 
 
-def unary_method(
+def build_unary_method(
     member: EtcdServer, request_class: type[Message], handle: UnaryHandler, canonicalize: bool = True
 ) -> Method:
     """
@@ -145,9 +145,9 @@ def unary_method(
         try:
             message = parse(raw)
             if canonicalize:
-                raw = canonical_encoding(message)
+                raw = encode_canonically(message)
             if call.request.terms is not None:
-                check_metadata(member, call.request.terms)
+                check_call_metadata(member, call.request.terms)
             handle(call, raw, message)
         except EtcdError as error:
             fail_with_etcd_error(call, error)
@@ -159,9 +159,9 @@ def unary_method(
     return Method(unary=unary)
 
 
-def check_metadata(member: EtcdServer, metadata: CallMetadata) -> None:
+def check_call_metadata(member: EtcdServer, metadata: CallMetadata) -> None:
     """Reject a call whose client version is not UTF-8, or that requires a leader when there is none."""
-    if metadata.bad_client_version:
+    if metadata.has_invalid_client_version:
         raise InvalidClientAPIVersionError
     if metadata.require_leader:
         member.require_leader()
@@ -186,7 +186,7 @@ class _NullReceiver:
 NULL_RECEIVER: Receiver = _NullReceiver()
 
 
-def unsupported_method(path: str) -> Method:
+def build_unsupported_method(path: str) -> Method:
     """
     Build a method that rejects every call as unsupported.
 
@@ -225,7 +225,7 @@ def _fail_with_internal_error(call: ServerCall, failure: Failure | None = None) 
     call.fail(Code.INTERNAL, "internal error")
 
 
-def serve_read(
+def serve_sliced_read(
     member: EtcdServer,
     call: ServerCall,
     read: Callable[[], Work[list[bytes]]],
@@ -240,7 +240,7 @@ def serve_read(
     """
     if call.done:
         return  # cancelled while waiting
-    retry = serve_read if member.auth.enabled else _retry_unauthenticated_read
+    retry = serve_sliced_read if member.auth.enabled else _retry_unauthenticated_read
     call.again = partial(retry, member, call, read, requests, is_inspection)
     try:
         response = begin(read())
@@ -252,7 +252,7 @@ def serve_read(
         else:
             restart = read if member.auth.enabled else partial(_restart_unauthenticated_read, member, read)
             reading = member.continue_long_read(response, requests, call, restart, is_inspection)
-            call.on_cancelled = partial(_cancel_read, reading, call.on_cancelled)
+            call.on_cancelled = partial(_cancel_abandoned_read, reading, call.on_cancelled)
             respond_from_deferred(call, reading, call.reply_in_parts)
     if call.done:
         call.again = None  # a reference cycle would leave every request to the garbage collector
@@ -269,7 +269,7 @@ def _retry_unauthenticated_read(
     if member.auth.enabled:
         fail_with_etcd_error(call, AuthOldRevisionError())
     else:
-        serve_read(member, call, read, requests, is_inspection)
+        serve_sliced_read(member, call, read, requests, is_inspection)
 
 
 def _restart_unauthenticated_read(
@@ -281,7 +281,7 @@ def _restart_unauthenticated_read(
     return read()
 
 
-def _cancel_read(reading: Deferred[Any], previous_callback: Callable[[], None] | None) -> None:
+def _cancel_abandoned_read(reading: Deferred[Any], previous_callback: Callable[[], None] | None) -> None:
     """Cancel an abandoned read, then run the previous cancellation callback."""
     reading.cancel()
     if previous_callback is not None:

@@ -17,8 +17,8 @@ from twisted.internet.interfaces import IReactorTime
 from twisted.python.failure import Failure
 from zope.interface import implementer
 
-from twistedetcd.api.calls import AdaptedCall, CallMetadata
-from twistedetcd.api.inprocess import UnaryCall
+from twistedetcd.api.calls import CallMetadata, NonGRPCCall
+from twistedetcd.api.inprocess import InProcessUnaryCall
 from twistedetcd.apply.request import PUT
 from twistedetcd.auth.store import ROOT
 from twistedetcd.errors import Code, EtcdError, StoppedError
@@ -29,11 +29,11 @@ from twistedetcd.pb.services import METHODS
 from twistedetcd.protocols.grpc.calls import Method, Request
 from twistedetcd.server.member import EtcdServer
 
-_parse_key_value = KeyValue.FromString
+_parse_key_value_message = KeyValue.FromString
 DEADLINE_EXCEEDED_MESSAGE = "context deadline exceeded"
 
 
-_EMPTY_RPC_HANDLER = Method(unary=lambda call, message: None)
+_NO_OP_METHOD = Method(unary=lambda call, message: None)
 
 
 class _PausedResponseQueue:
@@ -55,12 +55,12 @@ class _FastPathCall(Deferred[Any]):
 
     def reply(self, message: bytes) -> None:
         """Fire with the store's current revision, which is the revision of the put just applied."""
-        self.channel.pending_calls.pop(self, None)
+        self.channel.calls_in_flight.pop(self, None)
         if not self.called:
             self.callback(self.channel.member.store.revision)  # type: ignore[union-attr]
 
     def fail(self, code: Code, message: str, *more: object) -> None:
-        self.channel.pending_calls.pop(self, None)
+        self.channel.calls_in_flight.pop(self, None)
         if not self.called:
             self.errback(EtcdError.told(code, message))
 
@@ -70,7 +70,7 @@ class _FastPathCall(Deferred[Any]):
             self.errback(StoppedError())
 
 
-class _ServerStreamCall(AdaptedCall):
+class _ServerStreamCall(NonGRPCCall):
     """The server side of an in-process streaming call; passes each response to ``on_response``."""
 
     queue: _PausedResponseQueue | None = None
@@ -78,7 +78,7 @@ class _ServerStreamCall(AdaptedCall):
     def __init__(self, request: Request, on_response: Callable[[bytes], None]) -> None:
         self.request = request
         self._on_response = on_response
-        self._finish_after_drain: Callable[[], None] | None = None
+        self._on_queue_drained: Callable[[], None] | None = None
         self.ended: Deferred[None] = Deferred(self.abandon)
 
     def send(self, message: bytes) -> int:
@@ -108,7 +108,7 @@ class _ServerStreamCall(AdaptedCall):
         if not self.done:
             self.done = True
             if self.queue is not None and self.queue.messages:
-                self._finish_after_drain = partial(self.ended.callback, outcome)
+                self._on_queue_drained = partial(self.ended.callback, outcome)
             else:
                 self.ended.callback(outcome)
 
@@ -124,8 +124,8 @@ class _ServerStreamCall(AdaptedCall):
             undelivered = [*queue.messages, *self.queue.messages]
             self.queue.messages = deque(undelivered)
             self.queue.bytes = sum(map(len, undelivered))
-        elif self._finish_after_drain is not None:
-            self._finish_after_drain()
+        elif self._on_queue_drained is not None:
+            self._on_queue_drained()
         elif self.receiver is not None:
             self.receiver.writable()
 
@@ -141,28 +141,28 @@ class _ClientStreamCall:
     """The client side of an in-process streaming call."""
 
     def __init__(self, server_call: _ServerStreamCall, method: Method) -> None:
-        self._server_call = server_call
-        self._method = method
+        self._server_side_call = server_call
+        self._grpc_method = method
         self.ended = server_call.ended
         if method.stream is not None:
             server_call.receiver = method.stream(server_call)
 
     def send(self, request: Message, lasts: bool = False) -> None:
-        server_call: Any = self._server_call
+        server_call: Any = self._server_side_call
         if server_call.done:
             return
-        if self._method.unary is not None:
-            self._method.unary(server_call, request.SerializeToString())
+        if self._grpc_method.unary is not None:
+            self._grpc_method.unary(server_call, request.SerializeToString())
             return
         server_call.receiver.message_received(request.SerializeToString())
         if not lasts and not server_call.done:
             server_call.receiver.half_closed()
 
     def pause(self) -> None:
-        self._server_call.queue = self._server_call.queue or _PausedResponseQueue()
+        self._server_side_call.queue = self._server_side_call.queue or _PausedResponseQueue()
 
     def resume(self) -> None:
-        self._server_call.deliver_queued_responses()
+        self._server_side_call.deliver_queued_responses()
 
 
 @implementer(IChannel)
@@ -177,7 +177,7 @@ class InProcessChannel:
         member: Enables the `get` and `put` fast paths. Omit it if there are interceptors.
 
     Attributes:
-        pending_calls: The unary calls in flight.
+        calls_in_flight: The unary calls in flight.
     """
 
     def __init__(
@@ -195,20 +195,20 @@ class InProcessChannel:
         self._call_metadata = Request(
             None, None, b"identity", (), None, CallMetadata(False, False, user=user)
         )
-        self.pending_calls: dict[UnaryCall | _FastPathCall, None] = {}
+        self.calls_in_flight: dict[InProcessUnaryCall | _FastPathCall, None] = {}
         self._open_streams: dict[_ServerStreamCall, None] = {}
         self.closed = False
 
     def _start_stream(self, path: str, on_response: Callable[[bytes], None]) -> _ClientStreamCall:
         server_call = _ServerStreamCall(self._call_metadata, on_response)
         self._open_streams[server_call] = None
-        server_call.ended.addBoth(self._remove_stream, server_call)
+        server_call.ended.addBoth(self._forget_ended_stream, server_call)
         if self.closed:
             server_call.abort(Failure(StoppedError()))
-            return _ClientStreamCall(server_call, _EMPTY_RPC_HANDLER)
+            return _ClientStreamCall(server_call, _NO_OP_METHOD)
         return _ClientStreamCall(server_call, self._parser_and_method_by_path[path][1])
 
-    def _remove_stream(self, result: Any, server_call: _ServerStreamCall) -> Any:
+    def _forget_ended_stream(self, result: Any, server_call: _ServerStreamCall) -> Any:
         self._open_streams.pop(server_call, None)
         return result
 
@@ -217,11 +217,11 @@ class InProcessChannel:
         parse, method = self._parser_and_method_by_path[path]
         result: Deferred[Any]
         if method.unary is not None and not self.closed:
-            result = call = UnaryCall(
-                self._call_metadata, parse, self.deliver_result, self._forget_abandoned_call
+            result = call = InProcessUnaryCall(
+                self._call_metadata, parse, self.deliver_call_result, self._forget_abandoned_call
             )
             method.unary(call, request.SerializeToString())
-            self.pending_calls[call] = None
+            self.calls_in_flight[call] = None
         else:
             responses: list[bytes] = []
             stream = self._start_stream(path, responses.append)
@@ -231,19 +231,19 @@ class InProcessChannel:
             result if seconds is None else result.addTimeout(seconds, self._clock, _deadline_exceeded_failure)
         )
 
-    def deliver_result(self, call: UnaryCall | _FastPathCall, result: Any) -> None:
+    def deliver_call_result(self, call: InProcessUnaryCall | _FastPathCall, result: Any) -> None:
         """Deliver a call's result, delaying a synchronous one so that loops cannot starve the reactor."""
-        if call in self.pending_calls:
-            del self.pending_calls[call]
+        if call in self.calls_in_flight:
+            del self.calls_in_flight[call]
             call.callback(result)
         else:
             self._clock.callLater(0, self._deliver_delayed_result, call, result)
 
-    def _forget_abandoned_call(self, call: UnaryCall) -> None:
-        self.pending_calls.pop(call, None)
+    def _forget_abandoned_call(self, call: InProcessUnaryCall) -> None:
+        self.calls_in_flight.pop(call, None)
 
-    def _deliver_delayed_result(self, call: UnaryCall | _FastPathCall, result: Any) -> None:
-        self.pending_calls.pop(call, None)
+    def _deliver_delayed_result(self, call: InProcessUnaryCall | _FastPathCall, result: Any) -> None:
+        self.calls_in_flight.pop(call, None)
         if not call.called:
             call.callback(result)
 
@@ -259,10 +259,10 @@ class InProcessChannel:
         call = _FastPathCall()
         call.channel = self
         try:
-            member.read(self._complete_fast_get, call, key)
+            member.read(self._complete_fast_path_get, call, key)
         except EtcdError as error:
-            self.deliver_result(call, Failure(error))
-        self.pending_calls[call] = None
+            self.deliver_call_result(call, Failure(error))
+        self.calls_in_flight[call] = None
         return call
 
     def put(self, key: bytes, value: bytes, lease: int) -> Deferred[int] | None:
@@ -276,16 +276,16 @@ class InProcessChannel:
         try:
             member.propose(PUT, request.SerializeToString(), request, call)
         except EtcdError as error:
-            self.deliver_result(call, Failure(error))
-        self.pending_calls[call] = None
+            self.deliver_call_result(call, Failure(error))
+        self.calls_in_flight[call] = None
         return call
 
-    def _complete_fast_get(self, call: _FastPathCall, key: bytes) -> None:
-        self.pending_calls.pop(call, None)
+    def _complete_fast_path_get(self, call: _FastPathCall, key: bytes) -> None:
+        self.calls_in_flight.pop(call, None)
         if not call.called:
             assert self.member is not None, "the channel must be attached to a member"
             record = self.member.store.get(key)
-            call.callback(None if record is None else _parse_key_value(record))
+            call.callback(None if record is None else _parse_key_value_message(record))
 
     def open(self, path: str, received: Callable[[Any], None]) -> _ClientStreamCall:
         """Open a streaming RPC that passes each response to ``received``."""
@@ -297,7 +297,7 @@ class InProcessChannel:
         self.closed = True
         for server_call in list(self._open_streams):
             server_call.abort(Failure(StoppedError()))
-        for call in list(self.pending_calls):
+        for call in list(self.calls_in_flight):
             call.fail_as_stopped()
         return succeed(None)
 

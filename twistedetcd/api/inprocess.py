@@ -11,11 +11,11 @@ from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 from zope.interface import implementer
 
-from twistedetcd.api.calls import AdaptedCall, UnaryHandler
+from twistedetcd.api.calls import NonGRPCCall, UnaryHandler
 from twistedetcd.api.rpc.kv import KV
 from twistedetcd.api.rpc.lease import LeaseAPI
 from twistedetcd.api.security.access import Access
-from twistedetcd.apply.request import canonical_encoding
+from twistedetcd.apply.request import encode_canonically
 from twistedetcd.errors import Code, EtcdError, StoppedError
 from twistedetcd.interfaces import IWatchReceiver
 from twistedetcd.mvcc.events import Options
@@ -31,11 +31,11 @@ from twistedetcd.protocols.grpc.calls import Request, ServerCall
 from twistedetcd.server.member import EtcdServer
 
 MessageT = TypeVar("MessageT", bound=Message)
-TXN_OPERATIONS_MAX = 10  # more than any transaction of a lock or an election has
+LOCAL_TXN_OPERATIONS_MAX = 10  # more than any transaction of a lock or an election has
 _WATCH_DELETES_ONLY = Options(puts=False)
 
 
-class UnaryCall(Deferred[Any], AdaptedCall):
+class InProcessUnaryCall(Deferred[Any], NonGRPCCall):
     """
     An in-process unary call that is also the Deferred for its response.
 
@@ -50,11 +50,11 @@ class UnaryCall(Deferred[Any], AdaptedCall):
         self,
         request: Request,
         parse: Callable[[bytes], Message],
-        deliver: Callable[[UnaryCall, Message | Failure], None] = Deferred.callback,
-        on_abandoned: Callable[[UnaryCall], None] = lambda call: None,
+        deliver: Callable[[InProcessUnaryCall, Message | Failure], None] = Deferred.callback,
+        on_abandoned: Callable[[InProcessUnaryCall], None] = lambda call: None,
     ) -> None:
-        Deferred.__init__(self, UnaryCall.abandon)  # type: ignore[arg-type]
-        self.request, self._parse_response, self._deliver_result, self._on_abandoned = (
+        Deferred.__init__(self, InProcessUnaryCall.abandon)  # type: ignore[arg-type]
+        self.request, self._parse_protobuf_response, self._deliver_result, self._on_abandoned = (
             request,
             parse,
             deliver,
@@ -64,7 +64,7 @@ class UnaryCall(Deferred[Any], AdaptedCall):
     def reply(self, message: bytes) -> None:
         if not self.done:
             self.done = True
-            self._deliver_result(self, self._parse_response(message))
+            self._deliver_result(self, self._parse_protobuf_response(message))
 
     def send(self, message: bytes) -> int:
         self.reply(message)
@@ -96,7 +96,7 @@ class LocalCalls:
 
     def __init__(self, member: EtcdServer, access: Access, lease: LeaseAPI) -> None:
         self.member = member
-        self._kv_api = KV(member, access, TXN_OPERATIONS_MAX)
+        self._kv_api = KV(member, access, LOCAL_TXN_OPERATIONS_MAX)
         self._lease_api = lease
 
     def on_behalf_of(self, call: ServerCall) -> LocalCalls:
@@ -107,14 +107,14 @@ class LocalCalls:
 
     def txn(self, request: TxnRequest) -> Deferred[TxnResponse]:
         """Execute a transaction; raise `EtcdError` if it is rejected."""
-        return self._invoke_handler(self._kv_api.txn, request, TxnResponse)
+        return self._call_unary_handler(self._kv_api.txn, request, TxnResponse)
 
-    def _invoke_handler(
+    def _call_unary_handler(
         self, handle: UnaryHandler, request: Message, response_class: type[MessageT]
     ) -> Deferred[MessageT]:
-        call = UnaryCall(self._originating_call.request, response_class.FromString)
+        call = InProcessUnaryCall(self._originating_call.request, response_class.FromString)
         call.connection = self._originating_call.connection
-        handle(call, canonical_encoding(request), request)
+        handle(call, encode_canonically(request), request)
         return call
 
     async def get(self, request: RangeRequest) -> TxnResponse:
@@ -124,7 +124,7 @@ class LocalCalls:
     async def grant(self, ttl_seconds: int) -> int:
         """Grant a lease and return its ID; raise `EtcdError` if it is rejected."""
         return (
-            await self._invoke_handler(
+            await self._call_unary_handler(
                 self._lease_api.grant, LeaseGrantRequest(TTL=ttl_seconds), LeaseGrantResponse
             )
         ).ID
@@ -135,7 +135,7 @@ class LocalCalls:
 
         It also fires if a compaction may have hidden the deletion, so the caller must read the key again.
         """
-        waiter = _DeletionWaiter()
+        waiter = _KeyDeletionWaiter()
         watches = self.member.watches
         watch = watches.watch(key, None, waiter, revision + 1, None, _WATCH_DELETES_ONLY)
         # However the wait ends, the watch is not needed any longer.
@@ -148,7 +148,7 @@ def _cancel_watch(result: Any, watches: Any, watch: Any) -> Any:
 
 
 @implementer(IWatchReceiver)
-class _DeletionWaiter:
+class _KeyDeletionWaiter:
     """Waits for one key to be deleted."""
 
     ready = True

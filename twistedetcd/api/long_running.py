@@ -15,7 +15,7 @@ from twisted.internet.defer import CancelledError, Deferred
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
-from twistedetcd.api.calls import NULL_RECEIVER, check_metadata, fail_with_etcd_error
+from twistedetcd.api.calls import NULL_RECEIVER, check_call_metadata, fail_with_etcd_error
 from twistedetcd.errors import Code, EtcdError
 from twistedetcd.protocols.grpc import Method, Receiver
 from twistedetcd.protocols.grpc.calls import ServerCall
@@ -50,46 +50,46 @@ class LongRunningCall:
         self._member = member
         self.call = call
         self._parse_request = request_class.FromString
-        self._handler = serve
-        self._keep_status_code = keep_status_code
-        self._request_received = False
+        self._rpc_handler = serve
+        self._keeps_error_status_code = keep_status_code
+        self._has_received_request = False
         self.on_abandoned: Callable[[], None] = _do_nothing
         self.on_writable: Callable[[], None] = _do_nothing
         member.streams.add(self.fail_with_error, "lasting", needs_leader)
 
     def message_received(self, message: bytes) -> None:
-        if self._request_received:
+        if self._has_received_request:
             self.fail(Code.INTERNAL, "grpc: this method takes one message, but the client sent more")
             return
-        self._request_received = True
+        self._has_received_request = True
         try:
             request = self._parse_request(message)
         except DecodeError as error:
             self.fail(Code.INTERNAL, f"grpc: error unmarshalling request: {error}")
             return
-        self.run_coroutine(self._handle_request(request))
+        self.run_handler_coroutine(self._handle_request(request))
 
     async def _handle_request(self, request: Any) -> None:
-        response = await self._handler(self, request)
+        response = await self._rpc_handler(self, request)
         if response is not None and not self.call.done:
             self._member.streams.remove(self.fail_with_error)
             self.call.send(response)
             self.call.finish()
 
-    def when_drained(self) -> Deferred[None]:
+    def when_send_queue_drained(self) -> Deferred[None]:
         """Return a Deferred that fires when the send queue has drained."""
         drained: Deferred[None] = Deferred()
         self.on_writable = lambda: None if drained.called else drained.callback(None)
         return drained
 
-    def run_coroutine(self, work: Coroutine[Deferred[Any], Any, None]) -> None:
+    def run_handler_coroutine(self, work: Coroutine[Deferred[Any], Any, None]) -> None:
         """Run ``work`` for the client; if it fails, the call ends with the error."""
         Deferred.fromCoroutine(work).addErrback(self._on_handler_failure)
 
     def _on_handler_failure(self, failure: Failure) -> None:
         error = failure.value
         if isinstance(error, EtcdError):
-            self.fail(error.code if self._keep_status_code else Code.UNKNOWN, error.message)
+            self.fail(error.code if self._keeps_error_status_code else Code.UNKNOWN, error.message)
         elif not isinstance(error, CancelledError):
             self._log.failure("request handler failed unexpectedly", failure)
             self.fail(Code.INTERNAL, "internal error")
@@ -97,28 +97,28 @@ class LongRunningCall:
     def finish(self) -> None:
         """End the call with status OK and no further response."""
         self.call.finish()
-        self._clean_up()
+        self._abandon_handler()
 
     def fail(self, code: Code, message: str) -> None:
         """End the call with a status."""
         self.call.fail(code, message)
-        self._clean_up()
+        self._abandon_handler()
 
     def fail_with_error(self, error: EtcdError) -> None:
         """End the call with the gRPC status for an error that the member raised."""
         self.fail(error.code, error.message)
 
     def half_closed(self) -> None:
-        if not self._request_received:
+        if not self._has_received_request:
             self.fail(Code.INTERNAL, "EOF")
 
     def cancelled(self) -> None:
-        self._clean_up()
+        self._abandon_handler()
 
     def writable(self) -> None:
         self.on_writable()
 
-    def _clean_up(self) -> None:
+    def _abandon_handler(self) -> None:
         self._member.streams.remove(self.fail_with_error)
         on_abandoned, self.on_abandoned = self.on_abandoned, _do_nothing
         on_abandoned()
@@ -133,7 +133,7 @@ def long_running(
         metadata = call.request.terms
         try:
             if metadata is not None:
-                check_metadata(member, metadata)
+                check_call_metadata(member, metadata)
         except EtcdError as error:
             fail_with_etcd_error(call, error)
             return NULL_RECEIVER

@@ -6,12 +6,12 @@ from collections.abc import Sequence
 
 from twisted.internet.defer import execute
 
-from twistedetcd.api.calls import reject_on_learner, unsupported_method
+from twistedetcd.api.calls import build_unsupported_method, reject_on_learner
 from twistedetcd.api.inprocess import LocalCalls
 from twistedetcd.api.inspect.cluster import ClusterInspectionAPI
 from twistedetcd.api.inspect.store import StoreInspectionAPI
 from twistedetcd.api.inspect.traffic import ClientTraffic
-from twistedetcd.api.interceptors.completion import isolate_handler
+from twistedetcd.api.interceptors.completion import shield_handler_from_wrappers
 from twistedetcd.api.rpc.auth import AuthAPI
 from twistedetcd.api.rpc.cluster import ClusterAPI
 from twistedetcd.api.rpc.election import ElectionAPI
@@ -64,7 +64,7 @@ def methods(
     services = {
         "etcdserverpb.KV": {
             **KV(member, access, txn_operations_max).methods(),
-            "RangeStream": RangeStreamAPI(member, access, options.fragment_bytes).method(),
+            "RangeStream": RangeStreamAPI(member, access, options.fragment_bytes).build_grpc_method(),
         },
         "etcdserverpb.Lease": lease.methods(),
         "etcdserverpb.Watch": WatchAPI(member, access, options, clients.traffic_of).methods(),
@@ -83,11 +83,11 @@ def methods(
     for path, spec in METHODS.items():
         handler = services.get(spec.service, {}).get(spec.name)
         if handler is None:
-            served = reject_on_learner(member, unsupported_method(path))
+            served = reject_on_learner(member, build_unsupported_method(path))
         else:
             served = guard(member, access, path, handler)
         if links:
-            served = isolate_handler(served, member.clock)
+            served = shield_handler_from_wrappers(served, member.clock)
         for interceptor in reversed(links):
             served = interceptor.around(path, served)
         table[path.encode()] = served

@@ -7,17 +7,17 @@ from typing import Any
 from zope.interface import implementer
 
 from twistedetcd.apply import request as kinds
-from twistedetcd.apply.costs import cost
+from twistedetcd.apply.costs import quota_cost_bytes
 from twistedetcd.apply.request import Request
 from twistedetcd.errors import CorruptError, NoSpaceError
 from twistedetcd.interfaces import IApplier
 
 
 @implementer(IApplier)
-class CorruptApplier:
+class CorruptAlarmApplier:
     """Rejects key and lease changes during a CORRUPT alarm, since any member's data may be wrong."""
 
-    rejected_kinds = frozenset(
+    rejected_request_kinds = frozenset(
         {
             kinds.PUT,
             kinds.DELETE_RANGE,
@@ -29,12 +29,12 @@ class CorruptApplier:
     )
 
     def __init__(self, next_applier: IApplier) -> None:
-        self._apply_next = next_applier.apply
+        self._delegate_to_next_applier = next_applier.apply
 
     def apply(self, request: Request, context: Any) -> Any:
-        if request.kind in self.rejected_kinds:
+        if request.kind in self.rejected_request_kinds:
             raise CorruptError
-        return self._apply_next(request, context)
+        return self._delegate_to_next_applier(request, context)
 
 
 @implementer(IApplier)
@@ -47,9 +47,9 @@ class NoSpaceApplier:
     """
 
     def __init__(self, next_applier: IApplier) -> None:
-        self._apply_next = next_applier.apply
+        self._delegate_to_next_applier = next_applier.apply
 
     def apply(self, request: Request, context: Any) -> Any:
-        if cost(request.kind, request.message):
+        if quota_cost_bytes(request.kind, request.message):
             raise NoSpaceError
-        return self._apply_next(request, context)
+        return self._delegate_to_next_applier(request, context)

@@ -25,11 +25,11 @@ class AuthApplier:
     """
 
     def __init__(self, next_applier: IApplier, permissions: Permissions) -> None:
-        self._apply_next = next_applier.apply
+        self._delegate_to_next_applier = next_applier.apply
         self._check_permissions = permissions.check
 
     def apply(self, request: Request, context: Any) -> Any:
         self._check_permissions(
             request.kind, Caller(request.username, request.auth_revision), request.message
         )
-        return self._apply_next(request, context)
+        return self._delegate_to_next_applier(request, context)

@@ -13,7 +13,7 @@ from typing import Any
 
 from zope.interface import implementer
 
-from twistedetcd.apply.alarmed import CorruptApplier, NoSpaceApplier
+from twistedetcd.apply.alarmed import CorruptAlarmApplier, NoSpaceApplier
 from twistedetcd.apply.auth import AuthApplier
 from twistedetcd.apply.permissions import Permissions
 from twistedetcd.auth.store import AuthStore
@@ -23,11 +23,11 @@ from twistedetcd.interfaces import IApplier, ILessor
 ApplierWrapper = Callable[[IApplier], IApplier]
 
 
-def enforcing_interceptors(alarms: Alarms, auth: AuthStore, lessor: ILessor) -> list[ApplierWrapper]:
+def alarm_and_auth_interceptors(alarms: Alarms, auth: AuthStore, lessor: ILessor) -> list[ApplierWrapper]:
     """Return the interceptors that enforce the active alarms and authentication, outermost first."""
     factories: list[ApplierWrapper] = []
     if alarms.is_active(CORRUPT):
-        factories.append(CorruptApplier)
+        factories.append(CorruptAlarmApplier)
     if alarms.is_active(NOSPACE):
         factories.append(NoSpaceApplier)
     if auth.enabled:
@@ -66,10 +66,10 @@ class ApplierChain:
     apply: Callable[[Any, Any], Any]
 
     def __init__(self, store: IApplier, active_interceptors: Callable[[], Sequence[ApplierWrapper]]) -> None:
-        self._store = store
-        self._active_interceptors = active_interceptors
+        self._store_applier = store
+        self._get_active_interceptors = active_interceptors
         self.rebuild()
 
     def rebuild(self) -> None:
         """Rebuild the chain from the active interceptors, effective from the next request."""
-        self.apply = chain(self._store, self._active_interceptors()).apply
+        self.apply = chain(self._store_applier, self._get_active_interceptors()).apply

@@ -7,20 +7,20 @@ from typing import Any
 
 from twistedetcd.apply import request as kinds
 from twistedetcd.apply import txn
-from twistedetcd.apply.txn import Operation, Transaction, as_transaction
+from twistedetcd.apply.txn import Operation, Transaction, ensure_unpacked_txn
 
 KEY_OVERHEAD_BYTES = 256  # overhead per key, in addition to the key and value
 LEASE_OVERHEAD_BYTES = 64
-COST_PER_BYTE_MAX = 40
+QUOTA_COST_PER_BYTE_MAX = 40
 """Upper bound on cost per byte of an entry; the shortest put in a transaction has seven bytes."""
 
 
-def cost(kind: str, request: Any) -> int:
+def quota_cost_bytes(kind: str, request: Any) -> int:
     """Return the bytes that a request may add to the store; 0 exempts it from the quota."""
     if kind == kinds.PUT:
         return _put_quota_bytes(request)
     if kind == kinds.TXN:
-        return _txn_quota_bytes(as_transaction(request))
+        return _txn_quota_bytes(ensure_unpacked_txn(request))
     return LEASE_OVERHEAD_BYTES if kind == kinds.LEASE_GRANT else 0
 
 

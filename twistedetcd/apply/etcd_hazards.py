@@ -36,13 +36,13 @@ def etcd_hazard_of_entry(data: bytes) -> EtcdHazard | None:
     if request.kind != kinds.TXN:
         return None
     transaction = unpack_txn(request.message)
-    puts = list(_puts_of_deleted_keys([(TXN, transaction)], []))
+    puts = list(_find_puts_of_deleted_keys([(TXN, transaction)], []))
     if any(put.ignore_value or put.ignore_lease for put in puts):
         return EtcdHazard.CRASH
     if kinds.is_encoded_by_go_etcd(data):
         return None
     # Permissions were checked before the proposal. If they have changed since, the writes fail on etcd too.
-    if has_fallible_range(transaction, auth_enabled=False):
+    if has_range_that_may_fail(transaction, auth_enabled=False):
         return EtcdHazard.UNCHECKED_RANGE
     return EtcdHazard.LOST_KEY if puts else None
 
@@ -54,10 +54,10 @@ def puts_deleted_key(transaction: Transaction) -> bool:
     Only an open end passes the duplicate key check. etcd panics if the put has ``ignore_value`` or
     ``ignore_lease``, and otherwise loses the key in a compaction at that revision.
     """
-    return next(_puts_of_deleted_keys([(TXN, transaction)], []), None) is not None
+    return next(_find_puts_of_deleted_keys([(TXN, transaction)], []), None) is not None
 
 
-def _puts_of_deleted_keys(operations: Sequence[Operation], deleted_from: list[bytes]) -> Iterator[Put]:
+def _find_puts_of_deleted_keys(operations: Sequence[Operation], deleted_from: list[bytes]) -> Iterator[Put]:
     """
     Yield the puts of keys that an earlier open-ended range delete covers.
 
@@ -70,12 +70,12 @@ def _puts_of_deleted_keys(operations: Sequence[Operation], deleted_from: list[by
             deleted_from[:] = [min([request.key, *deleted_from])]
         elif kind == TXN:
             in_failure = deleted_from.copy()
-            yield from _puts_of_deleted_keys(request.success, deleted_from)
-            yield from _puts_of_deleted_keys(request.failure, in_failure)
+            yield from _find_puts_of_deleted_keys(request.success, deleted_from)
+            yield from _find_puts_of_deleted_keys(request.failure, in_failure)
             deleted_from[:] = sorted(deleted_from + in_failure)[:1]
 
 
-def has_fallible_range(transaction: Transaction, auth_enabled: bool) -> bool:
+def has_range_that_may_fail(transaction: Transaction, auth_enabled: bool) -> bool:
     """Return whether a transaction has a top-level Range that could fail on its revision or permissions."""
     operations = (*transaction.success, *transaction.failure)
     return any(kind == RANGE and (auth_enabled or request.revision) for kind, request in operations)

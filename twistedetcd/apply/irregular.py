@@ -19,7 +19,7 @@ _LEGACY_MISPARSE_SIZES = range(16 * 1024, 64 * 1024)
 """A misread value has 16 to 32 KiB; the remainder allows for the key and the header."""
 
 
-def parse_misread_put(data: bytes) -> InternalRaftRequest | None:
+def parse_legacy_misread_put(data: bytes) -> InternalRaftRequest | None:
     """
     Reproduce release 0.1.0's misparsing of a put entry; return ``None`` if the entry is unaffected.
 
@@ -45,7 +45,7 @@ def parse_misread_put(data: bytes) -> InternalRaftRequest | None:
     return internal
 
 
-def parse_deeply_nested(data: bytes) -> InternalRaftRequest:
+def parse_deeply_nested_request(data: bytes) -> InternalRaftRequest:
     """
     Parse a log entry piece by piece, because as a whole it exceeds protobuf's nesting limit.
 

@@ -9,7 +9,7 @@ from typing import Any
 from twistedetcd.apply import request as kinds
 from twistedetcd.apply import txn
 from twistedetcd.apply.request import Put
-from twistedetcd.apply.txn import Operation, Transaction, as_transaction
+from twistedetcd.apply.txn import Operation, Transaction, ensure_unpacked_txn
 from twistedetcd.auth.permissions import Access
 from twistedetcd.auth.store import AuthStore, Caller
 from twistedetcd.errors import PermissionDeniedError
@@ -17,7 +17,7 @@ from twistedetcd.interfaces import ILessor
 from twistedetcd.pb.rpc_pb2 import DeleteRangeRequest, RangeRequest
 
 READ, WRITE = Access.READ, Access.WRITE
-ROOT_ONLY_KINDS = frozenset(
+ROOT_ONLY_REQUEST_KINDS = frozenset(
     {
         kinds.AUTH_ENABLE,
         kinds.AUTH_DISABLE,
@@ -51,11 +51,13 @@ class Permissions:
         self._checks_by_request_kind: dict[str, Callable[[Caller, Any], None]] = {
             kinds.PUT: self.check_put,
             kinds.DELETE_RANGE: self.check_delete_range,
-            kinds.TXN: lambda caller, request: self.check_txn(caller, as_transaction(request)),
-            kinds.LEASE_REVOKE: lambda caller, request: self.check_lease(caller, request.ID, WRITE),
+            kinds.TXN: lambda caller, request: self.check_txn(caller, ensure_unpacked_txn(request)),
+            kinds.LEASE_REVOKE: lambda caller, request: self.check_lease_key_access(
+                caller, request.ID, WRITE
+            ),
         }
         self._checks_by_request_kind |= dict.fromkeys(
-            ROOT_ONLY_KINDS, lambda caller, request: auth.check_root_role(caller)
+            ROOT_ONLY_REQUEST_KINDS, lambda caller, request: auth.check_root_role(caller)
         )
 
     def check(self, kind: str, caller: Caller, request: Any) -> None:
@@ -76,7 +78,7 @@ class Permissions:
         """Require write permission on the key and its lease's keys, and read permission for ``prev_kv``."""
         self._check_key_access(caller, WRITE, request.key)
         if request.lease:
-            self.check_lease(caller, request.lease, WRITE)
+            self.check_lease_key_access(caller, request.lease, WRITE)
         if request.prev_kv:
             self._check_key_access(caller, READ, request.key)
 
@@ -90,10 +92,10 @@ class Permissions:
         """Check permissions for all compares and both branches, including nested transactions."""
         for compare in transaction.compares:
             self._check_key_access(caller, READ, compare.key, compare.range_end)
-        self._check_operations(caller, transaction.success)
-        self._check_operations(caller, transaction.failure)
+        self._check_txn_operations(caller, transaction.success)
+        self._check_txn_operations(caller, transaction.failure)
 
-    def _check_operations(self, caller: Caller, operations: Sequence[Operation]) -> None:
+    def _check_txn_operations(self, caller: Caller, operations: Sequence[Operation]) -> None:
         for kind, request in operations:
             if kind == txn.PUT:
                 self.check_put(caller, request)
@@ -104,7 +106,7 @@ class Permissions:
             elif kind == txn.TXN:
                 self.check_txn(caller, request)
 
-    def check_lease(self, caller: Caller, lease_id: int, access: Access) -> None:
+    def check_lease_key_access(self, caller: Caller, lease_id: int, access: Access) -> None:
         """Require ``access`` to every key attached to a lease; a lease without keys is unrestricted."""
         has_key = self._lessor.has_key
         if self._auth_store.is_root(caller) or not has_key(lease_id, b"", None):

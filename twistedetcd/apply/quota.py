@@ -7,7 +7,7 @@ from typing import Any
 
 from zope.interface import implementer
 
-from twistedetcd.apply.costs import cost
+from twistedetcd.apply.costs import quota_cost_bytes
 from twistedetcd.apply.request import Request
 from twistedetcd.interfaces import IApplier
 
@@ -22,10 +22,10 @@ class QuotaApplier:
     """
 
     def __init__(self, next_applier: IApplier, spend: Callable[[int], None]) -> None:
-        self._apply_next = next_applier.apply
+        self._delegate_to_next_applier = next_applier.apply
         self._spend_quota = spend
 
     def apply(self, request: Request, context: Any) -> Any:
-        response = self._apply_next(request, context)
-        self._spend_quota(cost(request.kind, request.message))
+        response = self._delegate_to_next_applier(request, context)
+        self._spend_quota(quota_cost_bytes(request.kind, request.message))
         return response

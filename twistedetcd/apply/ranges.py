@@ -43,7 +43,7 @@ class RangeResult(NamedTuple):
     keys: int
 
 
-def interval_end(range_end: bytes) -> bytes | None:
+def range_end_to_store_end(range_end: bytes) -> bytes | None:
     """
     Convert a request's ``range_end`` to the store's ``end`` argument.
 
@@ -85,14 +85,16 @@ def execute_range(view: ITransaction, request: RangeRequest, pace: SliceBudget) 
     records: list[bytes] = []
     sort_keys: list[Any] = []
     count = 0
-    parts = view.scan(request.key, interval_end(request.range_end), request.revision, scan_limit)
+    parts = view.scan(request.key, range_end_to_store_end(request.range_end), request.revision, scan_limit)
     for part, keys, cost in parts:
         if pace.exhausted():
             yield
         pace.spend(cost)
         count += keys
         if filtered and not request.count_only:
-            part = [record for record in part if _passes_filters(request, KeyValue.FromString(record))]
+            part = [
+                record for record in part if _passes_revision_filters(request, KeyValue.FromString(record))
+            ]
         if sort_key is not None:
             sort_keys += [sort_key(KeyValue.FromString(record)) for record in part]
         records += part
@@ -108,7 +110,7 @@ def execute_range(view: ITransaction, request: RangeRequest, pace: SliceBudget) 
 
 def _find_by_create_revision(view: ITransaction, request: RangeRequest) -> RangeResult | None:
     """Return the oldest or newest key, a fast path for locks and elections; ``None`` if not applicable."""
-    end = interval_end(request.range_end)
+    end = range_end_to_store_end(request.range_end)
     has_other_filters = request.min_mod_revision or request.max_mod_revision or request.min_create_revision
     if (
         end is None
@@ -165,7 +167,7 @@ def _encode_kvs(records: list[bytes], keys_only: bool, pace: SliceBudget) -> Wor
     return fields
 
 
-def _passes_filters(request: RangeRequest, item: KeyValue) -> bool:
+def _passes_revision_filters(request: RangeRequest, item: KeyValue) -> bool:
     mod, created = item.mod_revision, item.create_revision
     return (
         (not request.min_mod_revision or mod >= request.min_mod_revision)

@@ -20,10 +20,10 @@ from twistedetcd.pb import etcdserver_pb2
 from twistedetcd.pb.raft_internal_pb2 import InternalRaftRequest, RequestHeader
 from twistedetcd.pb.rpc_pb2 import PutRequest, TxnRequest
 from twistedetcd.util.varint import (
-    LOW_14_BITS,
+    LOW_14_BITS_MASK,
     SMALL_VARINTS,
-    TWO_BYTE_PREFIXES,
     TWO_BYTE_VARINT_LIMIT,
+    TWO_BYTE_VARINT_PREFIXES,
     varint,
 )
 
@@ -108,7 +108,7 @@ ETCD_HASH_CAPABILITY = "etcd_hash"
 PARSER_LIMITS_MESSAGE = "names must be valid UTF-8, and transactions may be nested at most 49 levels deep"
 """What the protobuf library demands beyond etcd's parser."""
 
-TAG_BY_KIND = {
+FIELD_TAG_BY_KIND = {
     name: varint(number << 3 | _WIRE_TYPE_DELIMITED)
     for name, number in _FIELD_NUMBER_BY_NAME.items()
     if name not in _NON_REQUEST_FIELDS
@@ -168,7 +168,7 @@ def parse_put_request(raw: bytes) -> Put:
     return PutRequest.FromString(raw)
 
 
-def canonical_encoding(message: Message, is_flat: bool = False) -> bytes:
+def encode_canonically(message: Message, is_flat: bool = False) -> bytes:
     """
     Strip a parsed request of its unknown fields, in place, and return its canonical encoding.
 
@@ -217,13 +217,13 @@ class RequestEncoder:
     def __init__(self, next_id: int) -> None:
         # The ID is split because its high part rarely changes and PyPy is slow with 64-bit integers. Using
         # `&` instead of divmod would leave the low part a big integer on PyPy.
-        self._id_high_bits, self._id_low_bits = divmod(next_id, LOW_14_BITS + 1)
+        self._id_high_bits, self._id_low_bits = divmod(next_id, LOW_14_BITS_MASK + 1)
         self._id_high_varint = varint(self._id_high_bits)
 
     def _allocate_id_low_bits(self) -> int:
         """Allocate the next request ID and return its low 14 bits."""
         low = self._id_low_bits
-        if low > LOW_14_BITS:
+        if low > LOW_14_BITS_MASK:
             low = 0
             self._id_high_bits += 1
             self._id_high_varint = varint(self._id_high_bits)
@@ -237,18 +237,20 @@ class RequestEncoder:
 
     def encode(self, kind: str, raw: bytes, caller: Caller | None = None) -> bytes:
         """Return the entry data for a canonically encoded request and its caller, if authenticated."""
-        header = TWO_BYTE_PREFIXES[self._allocate_id_low_bits()] + self._id_high_varint
+        header = TWO_BYTE_VARINT_PREFIXES[self._allocate_id_low_bits()] + self._id_high_varint
         if caller is not None:
             header += _encode_caller_fields(caller)
             length = varint(len(header) + 1)
-            return b"".join((_HEADER_TAG, length, b"\x08", header, TAG_BY_KIND[kind], varint(len(raw)), raw))
+            return b"".join(
+                (_HEADER_TAG, length, b"\x08", header, FIELD_TAG_BY_KIND[kind], varint(len(raw)), raw)
+            )
         return b"".join(
             (
                 _HEADER_TAG,
                 _ONE_BYTE_VARINTS[len(header) + 1],
                 b"\x08",
                 header,
-                TAG_BY_KIND[kind],
+                FIELD_TAG_BY_KIND[kind],
                 varint(len(raw)),
                 raw,
             )
@@ -281,10 +283,10 @@ def request_id(data: bytes) -> int:
     return 0
 
 
-_HEADER_OFFSET = len(_HEADER_TAG) + 1
+_HEADER_CONTENT_OFFSET = len(_HEADER_TAG) + 1
 _match_small_put = re.compile(
     rb"%b[\x02-\x0b]\x08[\x80-\xff]*[\0-\x7f]%b([\x80-\xff]?[\0-\x7f])"
-    % (re.escape(_HEADER_TAG), re.escape(TAG_BY_KIND[PUT]))
+    % (re.escape(_HEADER_TAG), re.escape(FIELD_TAG_BY_KIND[PUT]))
 ).match
 """Matches the most common entry, a put below 16 KiB whose header has only an id; captures the put's size."""
 
@@ -300,7 +302,7 @@ def decode(data: bytes) -> Request:
     put = _match_small_put(data)
     if put is not None:
         size, start = put[1], put.end()
-        header_end = _HEADER_OFFSET + data[_HEADER_OFFSET - 1]
+        header_end = _HEADER_CONTENT_OFFSET + data[_HEADER_CONTENT_OFFSET - 1]
         if header_end + 1 + len(size) == start and size == varint(len(data) - start):
             return Request(PUT, parse_put_request(data[start:]))
     internal = _parse_raft_request(data)
@@ -316,9 +318,9 @@ def _parse_raft_request(data: bytes) -> InternalRaftRequest:
     if etcd_entries.is_bare_v2_request(data):
         return InternalRaftRequest(v2=etcdserver_pb2.Request.FromString(data))
     try:
-        return irregular.parse_misread_put(data) or InternalRaftRequest.FromString(data)
+        return irregular.parse_legacy_misread_put(data) or InternalRaftRequest.FromString(data)
     except DecodeError:
-        return irregular.parse_deeply_nested(data)
+        return irregular.parse_deeply_nested_request(data)
 
 
 def is_encoded_by_go_etcd(data: bytes) -> bool:
@@ -332,7 +334,7 @@ def is_encoded_by_go_etcd(data: bytes) -> bool:
     return not number or etcd_entries.is_etcd_request_id(number)
 
 
-def check_name_limits(kind: str, message: Any) -> None:
+def check_auth_name_limits(kind: str, message: Any) -> None:
     """
     Reject an overlong user or role name before its creation is proposed; etcd lacks this check.
 
@@ -358,12 +360,12 @@ def canonicalize_entry(data: bytes) -> bytes:
     if type(message) is PlainPut:
         return data
     if is_encoded_by_go_etcd(data):
-        check_name_limits(kind, message)
+        check_auth_name_limits(kind, message)
         return data
     if kind not in SUPPORTED_KINDS:
         raise ValueError(f"unsupported request kind {kind}")
-    if kind == PUT and irregular.parse_misread_put(data) is not None:
+    if kind == PUT and irregular.parse_legacy_misread_put(data) is not None:
         raise ValueError("malformed put request in a log entry")
     header = RequestHeader(ID=request_id(data), username=username, auth_revision=auth_revision)
-    head, raw = header.SerializeToString(), canonical_encoding(message)
-    return b"".join((_HEADER_TAG, varint(len(head)), head, TAG_BY_KIND[kind], varint(len(raw)), raw))
+    head, raw = header.SerializeToString(), encode_canonically(message)
+    return b"".join((_HEADER_TAG, varint(len(head)), head, FIELD_TAG_BY_KIND[kind], varint(len(raw)), raw))

@@ -14,7 +14,7 @@ _HEADER_TAG = b"\x0a"  # field 1 of every response
 _KVS_TAG = b"\x12"  # RangeResponse 2
 _PREV_KV_TAG = b"\x12"  # PutResponse 2
 _PREV_KVS_TAG = b"\x1a"  # DeleteRangeResponse 3
-_RESPONSES_TAG = b"\x1a"  # TxnResponse 3
+_TXN_RESPONSES_TAG = b"\x1a"  # TxnResponse 3
 
 # ResponseOp's members
 RESPONSE_RANGE_TAG = b"\x0a"
@@ -28,7 +28,7 @@ _PUT_OPERATION_PREFIXES = tuple(
 )
 
 _PUT_RESPONSE_PREFIXES = tuple(
-    _RESPONSES_TAG + varint(len(start) + length) + start
+    _TXN_RESPONSES_TAG + varint(len(start) + length) + start
     for length, start in enumerate(_PUT_OPERATION_PREFIXES)
 )
 """Encoded prefixes of a put response nested in a ``TxnResponse``, by length."""
@@ -37,7 +37,7 @@ _TXN_OP_HEADER_PREFIXES = tuple(_HEADER_TAG + varint(length + 1) + b"\x18" for l
 
 _UINT64_MASK = (1 << 64) - 1  # mask for two's complement encoding
 
-_LENGTH_VARINTS = tuple(varint(length) for length in range(1 << 12))
+_VARINT_BY_LENGTH = tuple(varint(length) for length in range(1 << 12))
 _KVS_PREFIX_TABLE_SIZE = 1 << 12
 _LARGE_RECORD_BYTES = 1 << 14
 _KVS_CHUNK_BYTES = 15_000
@@ -58,26 +58,26 @@ class Header:
         self._cluster_and_member_id_fields = (
             b"\x08" + varint(cluster_id) + b"\x10" + varint(member_id) + b"\x18"
         )
-        self._term = -1
-        self._term_field = b""
+        self._cached_term = -1
+        self._encoded_term_field = b""
         self._header_prefixes_by_length: list[bytes] = []
         self._cached_read_header = (-1, -1, b"")
 
     def field(self, revision: int, term: int) -> bytes:
         """Encode a response's header field from the store revision and the last applied entry's term."""
-        if term != self._term:
-            self._term = term
-            self._term_field = b"\x20" + varint(term)
+        if term != self._cached_term:
+            self._cached_term = term
+            self._encoded_term_field = b"\x20" + varint(term)
             # Header prefixes, indexed by the length of the encoded revision.
-            fixed = len(self._cluster_and_member_id_fields) + len(self._term_field)
+            fixed = len(self._cluster_and_member_id_fields) + len(self._encoded_term_field)
             self._header_prefixes_by_length = [
                 _HEADER_TAG + varint(fixed + length) + self._cluster_and_member_id_fields
                 for length in range(11)
             ]
         encoded = varint(revision)
-        return self._header_prefixes_by_length[len(encoded)] + encoded + self._term_field
+        return self._header_prefixes_by_length[len(encoded)] + encoded + self._encoded_term_field
 
-    def encode_cached(self, revision: int, term: int) -> bytes:
+    def encode_cached_read_header(self, revision: int, term: int) -> bytes:
         """Return the encoded header for a read, cached while the revision and term are unchanged."""
         last_revision, last_term, header = self._cached_read_header
         if revision != last_revision or term != last_term:
@@ -92,18 +92,20 @@ def encode_txn_op_header(revision: int) -> bytes:
     return _TXN_OP_HEADER_PREFIXES[len(encoded)] + encoded
 
 
-EMPTY_HEADER = b"\x0a\x00"  # used by nested transactions
+EMPTY_HEADER_FIELD = b"\x0a\x00"  # used by nested transactions
 
 
 def encode_get_response_op(revision: int, record: bytes | None) -> bytes:
     """Encode the ``ResponseOp`` of a single-key range."""
-    return length_delimited(RESPONSE_RANGE_TAG, encode_get_response(encode_txn_op_header(revision), record))
+    return encode_length_delimited(
+        RESPONSE_RANGE_TAG, encode_get_response(encode_txn_op_header(revision), record)
+    )
 
 
-def length_delimited(tag: bytes, payload: bytes) -> bytes:
+def encode_length_delimited(tag: bytes, payload: bytes) -> bytes:
     """Encode a length-delimited protobuf field."""
     length = len(payload)
-    return b"%b%b%b" % (tag, _LENGTH_VARINTS[length] if length < 4096 else varint(length), payload)
+    return b"%b%b%b" % (tag, _VARINT_BY_LENGTH[length] if length < 4096 else varint(length), payload)
 
 
 def encode_range_kvs(records: Sequence[bytes]) -> bytes:
@@ -132,7 +134,7 @@ def encode_kvs_chunks(records: Sequence[bytes]) -> list[bytes]:
     small: list[bytes] = []
     for record, length in zip(records, lengths, strict=True):
         if length < _LARGE_RECORD_BYTES:
-            small.append(length_delimited(_KVS_TAG, record))
+            small.append(encode_length_delimited(_KVS_TAG, record))
         else:
             pieces += (b"".join([*small, _KVS_TAG, varint(length)]), record)
             small = []
@@ -165,7 +167,7 @@ def range_response(header: bytes, kvs: Sequence[bytes], more: bool, count: int) 
 
 def put_response(header: bytes, previous: bytes | None) -> bytes:
     """Encode a ``PutResponse``, with ``previous`` as its ``prev_kv`` if given."""
-    return header if previous is None else header + length_delimited(_PREV_KV_TAG, previous)
+    return header if previous is None else header + encode_length_delimited(_PREV_KV_TAG, previous)
 
 
 def delete_range_response(header: bytes, deleted: int, previous: Sequence[bytes]) -> bytes:
@@ -173,7 +175,7 @@ def delete_range_response(header: bytes, deleted: int, previous: Sequence[bytes]
     parts = [header]
     if deleted:
         parts += (b"\x10", varint(deleted))
-    parts += [length_delimited(_PREV_KVS_TAG, record) for record in previous]
+    parts += [encode_length_delimited(_PREV_KVS_TAG, record) for record in previous]
     return b"".join(parts)
 
 
@@ -186,7 +188,7 @@ def lease_response(header: bytes, lease_id: int, ttl_seconds: int) -> bytes:
 def txn_response_chunks(header: bytes, succeeded: bool, responses: Sequence[bytes]) -> list[bytes]:
     """Encode a ``TxnResponse`` as a list of chunks, from encoded ``ResponseOp`` messages."""
     parts = [header, b"\x10\x01" if succeeded else b""]
-    parts += [length_delimited(_RESPONSES_TAG, response) for response in responses]
+    parts += [encode_length_delimited(_TXN_RESPONSES_TAG, response) for response in responses]
     return parts
 
 
@@ -204,6 +206,6 @@ def txn_response(header: bytes, succeeded: bool, responses: Sequence[bytes]) -> 
         return b"%b%b%b" % (
             header,
             b"\x10\x01" if succeeded else b"",
-            length_delimited(_RESPONSES_TAG, responses[0]),
+            encode_length_delimited(_TXN_RESPONSES_TAG, responses[0]),
         )
     return b"".join(txn_response_chunks(header, succeeded, responses))

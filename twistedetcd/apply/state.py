@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
-from twistedetcd.apply.chain import ApplierChain, ApplierWrapper, enforcing_interceptors
+from twistedetcd.apply.chain import ApplierChain, ApplierWrapper, alarm_and_auth_interceptors
 from twistedetcd.apply.responses import Header
 from twistedetcd.apply.store import StoreApplier
 from twistedetcd.auth.store import AuthStore
@@ -43,7 +43,7 @@ class ReplicatedState:
     cluster: Cluster
     auth: AuthStore
     alarms: Alarms
-    missing_leases: Sequence[int]
+    missing_lease_ids: Sequence[int]
     """For each key that was loaded with a lease that does not exist: that lease's ID."""
 
     def replace_with(self, other: ReplicatedState) -> None:
@@ -60,18 +60,18 @@ def load_state(pending: WriteBuffer, settings: StateSettings) -> Work[Replicated
     """Load the replicated state of a backend, in slices; raise `BackendError` if it is damaged."""
     lessor = Lessor(pending, settings.lease_ttl_min_seconds, settings.lease_checkpoint_seconds)
     lessor.restore()
-    store, missing_leases = Store(pending, settings.compaction_batch), []
+    store, missing_lease_ids = Store(pending, settings.compaction_batch), []
     lease_of = yield from store.restore()
     for count, (key, lease_id) in enumerate(lease_of.items(), 1):
         if not lessor.attach(key, lease_id):
-            missing_leases.append(lease_id)
+            missing_lease_ids.append(lease_id)
         if count % SLICE_KEYS == 0:
             yield
     cluster, auth, alarms = Cluster(pending, settings.learners_max), AuthStore(pending), Alarms(pending)
     cluster.restore()
     auth.restore()
     alarms.restore()
-    return ReplicatedState(pending, store, lessor, cluster, auth, alarms, missing_leases)
+    return ReplicatedState(pending, store, lessor, cluster, auth, alarms, missing_lease_ids)
 
 
 def build_applier_chain(
@@ -94,7 +94,7 @@ def build_applier_chain(
     store = StoreApplier(state.store, state.lessor, state.cluster, state.auth, state.alarms, header, compact)
 
     def interceptors() -> list[ApplierWrapper]:
-        enforcing = enforcing_interceptors(state.alarms, state.auth, state.lessor)
+        enforcing = alarm_and_auth_interceptors(state.alarms, state.auth, state.lessor)
         return [*enforcing, *observers(), *plugins(state.cluster.appliers)]
 
     chain = ApplierChain(store, interceptors)

@@ -11,10 +11,10 @@ from zope.interface import implementer
 from twistedetcd.apply import request as kinds
 from twistedetcd.apply import responses, txn
 from twistedetcd.apply.etcd_entries import NO_OP_REQUEST_KINDS
-from twistedetcd.apply.ranges import interval_end
+from twistedetcd.apply.ranges import range_end_to_store_end
 from twistedetcd.apply.request import Put, Request
-from twistedetcd.apply.txn import Transaction, as_transaction
-from twistedetcd.apply.users import AUTH_HANDLERS, etcd_password_hash, log_in
+from twistedetcd.apply.txn import Transaction, ensure_unpacked_txn
+from twistedetcd.apply.users import AUTH_HANDLERS_BY_KIND, log_in, password_hash_like_etcd
 from twistedetcd.auth.store import AuthStore
 from twistedetcd.cluster.alarms import Alarms
 from twistedetcd.cluster.members import Cluster
@@ -90,7 +90,7 @@ class StoreApplier:
             kinds.AUTHENTICATE: self._apply_authenticate,
         }
         self._handlers_by_kind |= {
-            kind: partial(self._apply_auth_change, change) for kind, change in AUTH_HANDLERS.items()
+            kind: partial(self._apply_auth_change, change) for kind, change in AUTH_HANDLERS_BY_KIND.items()
         }
 
     def apply(self, request: Request, context: Entry) -> bytes | Work[bytes]:
@@ -103,7 +103,7 @@ class StoreApplier:
         return handler(request.message, context)
 
     def _apply_put(self, request: Put, entry: Entry) -> bytes:
-        revision = self._try_fast_put(request)
+        revision = self._try_fast_path_put(request)
         if revision:
             return self._header_encoder.field(revision, entry.term)
         self._check_lease_exists(request)
@@ -114,7 +114,7 @@ class StoreApplier:
             revision = transaction.end()
         return responses.put_response(self._header_encoder.field(revision, entry.term), previous)
 
-    def _try_fast_put(self, request: Put) -> int:
+    def _try_fast_path_put(self, request: Put) -> int:
         """
         Apply a put on the fast path, unless it needs the previous record.
 
@@ -144,24 +144,24 @@ class StoreApplier:
         return responses.delete_range_response(header, deleted, previous)
 
     def _apply_txn(self, request: TxnRequest | Transaction, entry: Entry) -> bytes | Work[bytes]:
-        compares, success, failure = unpacked = as_transaction(request)
+        compares, success, failure = unpacked = ensure_unpacked_txn(request)
         succeeded = txn.try_evaluate_compares(self._store, compares)
         if succeeded is not None:
             operations = success if succeeded else failure
             if len(operations) == 1 and operations[0][0] == txn.PUT:
-                revision = self._try_fast_put(operations[0][1])
+                revision = self._try_fast_path_put(operations[0][1])
                 if revision:
                     return responses.txn_put_response(
                         self._header_encoder.field(revision, entry.term), succeeded, revision
                     )
             elif txn.are_single_key_gets(operations):
-                results = txn.execute_gets(self._store, operations)
-                return responses.txn_response(self._current_header(entry), succeeded, results)
+                results = txn.execute_single_key_gets(self._store, operations)
+                return responses.txn_response(self._encode_current_header(entry), succeeded, results)
             elif txn.are_plain_puts(operations):
-                return self._apply_plain_puts(operations, succeeded, entry)
+                return self._apply_put_only_txn(operations, succeeded, entry)
         return begin(self._apply_txn_in_slices(unpacked, succeeded, entry))
 
-    def _apply_plain_puts(self, puts: Sequence[txn.Operation], succeeded: bool, entry: Entry) -> bytes:
+    def _apply_put_only_txn(self, puts: Sequence[txn.Operation], succeeded: bool, entry: Entry) -> bytes:
         """Apply a transaction branch that has only puts without options; return the encoded response."""
         if self._lessor.lease_of:
             for _, put in puts:
@@ -192,7 +192,7 @@ class StoreApplier:
     def _apply_compaction(self, request: Any, entry: Entry) -> bytes:
         work = self._store.compact(request.revision)
         self._schedule_compaction(request.revision, work)
-        return self._current_header(entry)
+        return self._encode_current_header(entry)
 
     def _apply_alarm(self, request: AlarmRequest, entry: Entry) -> bytes:
         if request.action == AlarmRequest.GET:
@@ -203,14 +203,16 @@ class StoreApplier:
             alarms = list(filter(None, [self._alarms.deactivate(request.alarm, request.memberID)]))
         else:
             raise UnknownActionError
-        return self._current_header(entry) + AlarmResponse(alarms=alarms).SerializeToString()
+        return self._encode_current_header(entry) + AlarmResponse(alarms=alarms).SerializeToString()
 
     def _apply_auth_change(
         self, change: Callable[[AuthStore, Any], None], request: Any, entry: Entry
     ) -> bytes:
         from_etcd = kinds.is_encoded_by_go_etcd(entry.data)
         if from_etcd and hasattr(request, "hashedPassword"):
-            request.hashedPassword = etcd_password_hash(request.password, request.hashedPassword, entry.data)
+            request.hashedPassword = password_hash_like_etcd(
+                request.password, request.hashedPassword, entry.data
+            )
         try:
             change(self._auth_store, request)
         except NameTooLongError as error:
@@ -220,15 +222,15 @@ class StoreApplier:
                 f"cannot apply log entry {entry.index}, which etcd committed ({error}); delete that user or "
                 "role through an etcd member, then replace this member"
             ) from error
-        return self._current_header(entry)  # these responses contain only a header
+        return self._encode_current_header(entry)  # these responses contain only a header
 
     def _apply_authenticate(self, request: Any, entry: Entry) -> bytes:
         token = log_in(self._auth_store, request, entry.index)
-        return self._current_header(entry) + AuthenticateResponse(token=token).SerializeToString()
+        return self._encode_current_header(entry) + AuthenticateResponse(token=token).SerializeToString()
 
     def _apply_lease_grant(self, request: LeaseGrantRequest, entry: Entry) -> bytes:
         ttl = self._lessor.grant(request.ID, request.TTL)
-        return responses.lease_response(self._current_header(entry), request.ID, ttl)
+        return responses.lease_response(self._encode_current_header(entry), request.ID, ttl)
 
     def _apply_lease_revoke(self, request: LeaseRevokeRequest, entry: Entry) -> bytes | Work[bytes]:
         return begin(self._revoke_lease_in_slices(request.ID, entry))
@@ -252,9 +254,9 @@ class StoreApplier:
     def _apply_lease_checkpoint(self, request: LeaseCheckpointRequest, entry: Entry) -> bytes:
         for checkpoint in request.checkpoints:
             self._lessor.checkpoint(checkpoint.ID, checkpoint.remaining_TTL)
-        return self._current_header(entry)
+        return self._encode_current_header(entry)
 
-    def _current_header(self, entry: Entry) -> bytes:
+    def _encode_current_header(self, entry: Entry) -> bytes:
         return self._header_encoder.field(self._store.revision, entry.term)
 
     def _check_lease_exists(self, request: Put) -> None:
@@ -278,17 +280,18 @@ class StoreApplier:
     def _set_downgrade_target(self, request: Any, entry: Entry) -> bytes:
         self._cluster.set_downgrade(request.ver if request.enabled else "")
         return (
-            self._current_header(entry) + DowngradeResponse(version=self._cluster.series).SerializeToString()
+            self._encode_current_header(entry)
+            + DowngradeResponse(version=self._cluster.major_minor_version).SerializeToString()
         )
 
 
 class _LeaseAwareTransaction:
     """A write transaction wrapper that executes requests and keeps lease attachments up to date."""
 
-    __slots__ = ("_lease_id_by_key", "_lessor", "_transaction", "by_creation", "count", "range", "scan")
+    __slots__ = ("_lease_id_by_key", "_lessor", "_write_transaction", "by_creation", "count", "range", "scan")
 
     def __init__(self, transaction: IWriteView, lessor: ILessor) -> None:
-        self._transaction = transaction
+        self._write_transaction = transaction
         self._lessor = lessor
         self._lease_id_by_key = lessor.lease_of
         self.range = transaction.range
@@ -298,12 +301,12 @@ class _LeaseAwareTransaction:
 
     @property
     def revision(self) -> int:
-        revision: int = self._transaction.revision
+        revision: int = self._write_transaction.revision
         return revision
 
     def put(self, request: Put) -> bytes | None:
         """Write a key and return its previous record, if there is one and ``prev_kv`` is set."""
-        transaction = self._transaction
+        transaction = self._write_transaction
         key, value, lease = request.key, request.value, request.lease
         previous = None
         if request.prev_kv or request.ignore_value or request.ignore_lease:
@@ -322,8 +325,8 @@ class _LeaseAwareTransaction:
 
     def delete_range(self, request: DeleteRangeRequest, pace: SliceBudget) -> Work[tuple[int, list[bytes]]]:
         """Delete a key range; return the number deleted and, with ``prev_kv``, their records."""
-        transaction = self._transaction
-        start, end = request.key, interval_end(request.range_end)
+        transaction = self._write_transaction
+        start, end = request.key, range_end_to_store_end(request.range_end)
         deleted = 0
         previous: list[bytes] = []
         while keys := transaction.keys(start, end, SLICE_KEYS):

@@ -15,7 +15,7 @@ from typing import Any, NamedTuple
 from google.protobuf.message import Message
 
 from twistedetcd.apply import responses
-from twistedetcd.apply.ranges import execute_range, interval_end
+from twistedetcd.apply.ranges import execute_range, range_end_to_store_end
 from twistedetcd.apply.request import PlainPut, Put
 from twistedetcd.errors import CompactedError, FutureRevisionError, KeyNotFoundError
 from twistedetcd.interfaces import IKV, IReadView, ITransaction, Work
@@ -39,10 +39,10 @@ _COMPARE_OPERATORS: dict[int, Callable[[Any, Any], bool]] = {
     Compare.GREATER: gt,
     Compare.LESS: lt,
 }
-_MISSING_KEY_VALUE = KeyValue()
+_ABSENT_KEY_RECORD = KeyValue()
 
 
-def _always_true(actual: object, expected: object) -> bool:
+def _unknown_operator_holds(actual: object, expected: object) -> bool:
     """Treat a compare with an unknown operator as true, as etcd does."""
     return True
 
@@ -103,7 +103,7 @@ def is_flat(transaction: Transaction) -> bool:
     return TXN not in dict(transaction.success) and TXN not in dict(transaction.failure)
 
 
-def as_transaction(request: TxnRequest | Transaction) -> Transaction:
+def ensure_unpacked_txn(request: TxnRequest | Transaction) -> Transaction:
     """Return a request as a `Transaction`, unpacking it if necessary."""
     return request if isinstance(request, Transaction) else unpack_txn(request)
 
@@ -136,7 +136,7 @@ def requests_in(kind: str, message: Any) -> Iterator[Any]:
         kind: The request's field name in ``InternalRaftRequest``.
         message: The request, which may already be unpacked.
     """
-    return messages(as_transaction(message) if kind == "txn" else message)
+    return messages(ensure_unpacked_txn(message) if kind == "txn" else message)
 
 
 def _unpack_operations(operations: Sequence[RequestOp], operations_max: int) -> Sequence[Operation]:
@@ -218,7 +218,7 @@ def try_evaluate_compares(store: IKV, compares: Sequence[Compare]) -> bool | Non
             if field is None:
                 succeeded = _evaluate_key_compare(store, compare)
             else:
-                operator = _COMPARE_OPERATORS.get(compare.result, _always_true)
+                operator = _COMPARE_OPERATORS.get(compare.result, _unknown_operator_holds)
                 succeeded = operator(store.number(compare.key, field), getattr(compare, field))
     return succeeded
 
@@ -226,29 +226,31 @@ def try_evaluate_compares(store: IKV, compares: Sequence[Compare]) -> bool | Non
 def _evaluate_key_compare(view: IReadView, compare: Compare) -> bool:
     records, _ = view.range(compare.key, None)
     return (
-        _compare_holds(compare, KeyValue.FromString(records[0])) if records else _compare_missing_key(compare)
+        _compare_holds(compare, KeyValue.FromString(records[0]))
+        if records
+        else _evaluate_absent_key_compare(compare)
     )
 
 
 def _evaluate_range_compare(view: ITransaction, compare: Compare, pace: SliceBudget) -> Work[bool]:
     found = False
-    for records, _, cost in view.scan(compare.key, interval_end(compare.range_end)):
+    for records, _, cost in view.scan(compare.key, range_end_to_store_end(compare.range_end)):
         if pace.exhausted():
             yield
         pace.spend(cost)
         if not all(_compare_holds(compare, KeyValue.FromString(record)) for record in records):
             return False
         found = found or bool(records)
-    return found or _compare_missing_key(compare)
+    return found or _evaluate_absent_key_compare(compare)
 
 
-def _compare_missing_key(compare: Compare) -> bool:
+def _evaluate_absent_key_compare(compare: Compare) -> bool:
     """Evaluate a compare on a missing key: numeric fields are zero, and a value compare always fails."""
-    return compare.target != Compare.VALUE and _compare_holds(compare, _MISSING_KEY_VALUE)
+    return compare.target != Compare.VALUE and _compare_holds(compare, _ABSENT_KEY_RECORD)
 
 
 def _compare_holds(compare: Compare, item: KeyValue) -> bool:
-    operator = _COMPARE_OPERATORS.get(compare.result, _always_true)
+    operator = _COMPARE_OPERATORS.get(compare.result, _unknown_operator_holds)
     get = _COMPARE_FIELD_GETTERS.get(compare.target)
     # etcd treats the operands of an unknown target as equal.
     return operator(get(item), get(compare)) if get is not None else operator(0, 0)
@@ -283,7 +285,7 @@ def check(store: IReadView, path: ChosenBranch, check_put: Callable[[Put], None]
         else:
             if deleted is None:
                 deleted = Intervals()
-            end = interval_end(request.range_end)
+            end = range_end_to_store_end(request.range_end)
             deleted.add(request.key, request.key + b"\0" if end is None else end or None)
 
 
@@ -325,7 +327,7 @@ def are_single_key_gets(operations: Sequence[Operation]) -> bool:
     return len(operations) <= SLICE_KEYS // 2
 
 
-def execute_gets(store: IReadView, gets: Sequence[Operation]) -> list[bytes]:
+def execute_single_key_gets(store: IReadView, gets: Sequence[Operation]) -> list[bytes]:
     """Execute a transaction's single-key reads, and return their encoded ``ResponseOp`` messages."""
     results = []
     for _, request in gets:
@@ -358,20 +360,20 @@ def execute_branch(view: Any, path: ChosenBranch, pace: SliceBudget) -> Work[lis
         if kind == PUT:
             previous = view.put(request)
             response = responses.put_response(responses.encode_txn_op_header(view.revision), previous)
-            results.append(responses.length_delimited(responses.RESPONSE_PUT_TAG, response))
+            results.append(responses.encode_length_delimited(responses.RESPONSE_PUT_TAG, response))
         elif kind == RANGE:
             found = yield from execute_range(view, request, pace)
             response = responses.range_response(responses.encode_txn_op_header(view.revision), *found)
-            results.append(responses.length_delimited(responses.RESPONSE_RANGE_TAG, response))
+            results.append(responses.encode_length_delimited(responses.RESPONSE_RANGE_TAG, response))
         elif kind == DELETE_RANGE:
             deleted, previous_records = yield from view.delete_range(request, pace)
             header = responses.encode_txn_op_header(view.revision)
             response = responses.delete_range_response(header, deleted, previous_records)
-            results.append(responses.length_delimited(responses.RESPONSE_DELETE_RANGE_TAG, response))
+            results.append(responses.encode_length_delimited(responses.RESPONSE_DELETE_RANGE_TAG, response))
         else:
             inner = yield from execute_branch(view, request, pace)
-            response = responses.txn_response(responses.EMPTY_HEADER, request.succeeded, inner)
-            results.append(responses.length_delimited(responses.RESPONSE_TXN_TAG, response))
+            response = responses.txn_response(responses.EMPTY_HEADER_FIELD, request.succeeded, inner)
+            results.append(responses.encode_length_delimited(responses.RESPONSE_TXN_TAG, response))
     return results
 
 

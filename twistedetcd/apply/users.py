@@ -25,7 +25,7 @@ _INVALID_PASSWORD_HASH = "!"
 _PASSWORD_BYTES_MAX = 72  # bcrypt's limit
 
 
-def etcd_password_hash(password: str, hashed: str, entry: bytes = b"") -> str:
+def password_hash_like_etcd(password: str, hashed: str, entry: bytes = b"") -> str:
     """
     Return the base64 password hash that Go etcd derives from ``password`` and ``hashedPassword``.
 
@@ -65,7 +65,7 @@ def _decode_password_hash(request: Any) -> bytes:
         raise NoPasswordUserError from None  # the same error as etcd
 
 
-AUTH_HANDLERS: Mapping[str, Callable[[AuthStore, Any], None]] = {
+AUTH_HANDLERS_BY_KIND: Mapping[str, Callable[[AuthStore, Any], None]] = {
     kinds.AUTH_ENABLE: lambda auth, request: auth.enable(),
     kinds.AUTH_DISABLE: lambda auth, request: auth.disable(),
     kinds.AUTH_USER_ADD: _add_user,

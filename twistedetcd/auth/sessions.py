@@ -18,24 +18,24 @@ class TokenSessions:
 
     def __init__(self) -> None:
         self._user_by_token: dict[str, str] = {}
-        self._new_tokens: list[str] = []
+        self._newly_issued_tokens: list[str] = []
         self.user_by_token: Mapping[str, str] = self._user_by_token
 
     def begin(self, token: str, name: str) -> None:
         """Register a token for a user."""
         self._user_by_token[token] = name
-        self._new_tokens.append(token)
+        self._newly_issued_tokens.append(token)
 
     def take_new_tokens(self) -> list[str]:
         """Return the tokens registered since the last call, including any already invalidated."""
-        new, self._new_tokens = self._new_tokens, []
+        new, self._newly_issued_tokens = self._newly_issued_tokens, []
         return new
 
     def invalidate(self, token: str) -> None:
         """Invalidate a token, if it exists."""
         self._user_by_token.pop(token, None)
 
-    def end(self, name: str) -> None:
+    def invalidate_user_tokens(self, name: str) -> None:
         """Invalidate all of a user's tokens."""
         for token in [token for token, user in self._user_by_token.items() if user == name]:
             del self._user_by_token[token]

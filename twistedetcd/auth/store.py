@@ -71,8 +71,8 @@ class AuthStore:
 
     def __init__(self, overlay: IOverlay) -> None:
         self._write_buffer = overlay
-        self._users: dict[str, User] = {}
-        self._roles: dict[str, Role] = {}
+        self._users_by_name: dict[str, User] = {}
+        self._roles_by_name: dict[str, Role] = {}
         self._permissions_by_user: dict[str, KeyPermissions] = {}
         """Each user's effective permissions, cached until the next change."""
         self.enabled = False
@@ -91,25 +91,25 @@ class AuthStore:
         try:
             users = [User.FromString(data) for _, data in self._write_buffer.range(AUTH_USERS, b"", None)]
             roles = [Role.FromString(data) for _, data in self._write_buffer.range(AUTH_ROLES, b"", None)]
-            self._users = {user.name.decode(): user for user in users}
-            self._roles = {role.name.decode(): role for role in roles}
+            self._users_by_name = {user.name.decode(): user for user in users}
+            self._roles_by_name = {role.name.decode(): role for role in roles}
         except (DecodeError, UnicodeDecodeError) as error:
             raise BackendError(f"the store is damaged: cannot decode a user or role: {error}") from error
         self.enabled = get(AUTH, AUTH_ENABLED) == b"\x01"
         self.revision = int.from_bytes(get(AUTH, AUTH_REVISION) or b"", "big") or INITIAL_AUTH_REVISION
         self.sessions.clear()  # entries that this member skipped may have invalidated tokens
-        self._notify_observers()
+        self._run_change_callbacks()
 
-    def _notify_observers(self) -> None:
+    def _run_change_callbacks(self) -> None:
         self._permissions_by_user.clear()
         for callback in self.on_changed:
             callback()
 
-    def _bump_revision(self) -> None:
+    def _bump_auth_revision(self) -> None:
         """Increment the auth revision and notify observers."""
         self.revision += 1
         self._write_buffer.put(AUTH, AUTH_REVISION, self.revision.to_bytes(8, "big"))
-        self._notify_observers()
+        self._run_change_callbacks()
 
     # Enabling and disabling authentication.
 
@@ -123,22 +123,22 @@ class AuthStore:
         """
         if self.enabled:
             return
-        root = self._users.get(ROOT)
+        root = self._users_by_name.get(ROOT)
         if root is None:
             raise RootUserNotExistError
         if ROOT not in root.roles:
             raise RootRoleNotExistError
-        self._set_enabled(True)
-        self._notify_observers()
+        self._set_and_persist_enabled(True)
+        self._run_change_callbacks()
 
     def disable(self) -> None:
         """Disable authentication, if enabled, and invalidate all simple tokens."""
         if self.enabled:
-            self._set_enabled(False)
+            self._set_and_persist_enabled(False)
             self.sessions.clear()
-            self._bump_revision()
+            self._bump_auth_revision()
 
-    def _set_enabled(self, enabled: bool) -> None:
+    def _set_and_persist_enabled(self, enabled: bool) -> None:
         self.enabled = enabled
         self._write_buffer.put(AUTH, AUTH_ENABLED, b"\x01" if enabled else b"\x00")
 
@@ -152,13 +152,13 @@ class AuthStore:
             UserNotFoundError: There is no such user.
         """
         try:
-            return self._users[name]
+            return self._users_by_name[name]
         except KeyError:
             raise UserNotFoundError from None
 
     def users(self) -> list[str]:
         """Return all user names, sorted by their UTF-8 bytes."""
-        return sorted(self._users, key=str.encode)
+        return sorted(self._users_by_name, key=str.encode)
 
     def add_user(self, name: str, password: bytes, no_password: bool) -> None:
         """
@@ -176,13 +176,13 @@ class AuthStore:
         """
         if not name:
             raise UserEmptyError
-        if name in self._users:
+        if name in self._users_by_name:
             raise UserAlreadyExistError
         check_name_length(name)
         user = User(name=name.encode(), password=password)
         user.options.no_password = no_password
-        self._write_user(user)
-        self._bump_revision()
+        self._persist_user(user)
+        self._bump_auth_revision()
 
     def delete_user(self, name: str) -> None:
         """
@@ -195,10 +195,10 @@ class AuthStore:
         if self.enabled and name == ROOT:
             raise InvalidAuthManagementError
         self.user(name)
-        del self._users[name]
+        del self._users_by_name[name]
         self._write_buffer.delete(AUTH_USERS, name.encode())
-        self.sessions.end(name)
-        self._bump_revision()
+        self.sessions.invalidate_user_tokens(name)
+        self._bump_auth_revision()
 
     def change_password(self, name: str, password: bytes) -> None:
         """
@@ -209,9 +209,9 @@ class AuthStore:
         """
         user = User.FromString(self.user(name).SerializeToString())
         user.password = password
-        self._write_user(user)
-        self.sessions.end(name)
-        self._bump_revision()
+        self._persist_user(user)
+        self.sessions.invalidate_user_tokens(name)
+        self._bump_auth_revision()
 
     def grant_role(self, name: str, role: str) -> None:
         """
@@ -225,8 +225,8 @@ class AuthStore:
         if role != ROOT:
             self.role(role)
         if role not in user.roles:
-            self._write_user(_copy_user_with_roles(user, [*user.roles, role]))
-            self._bump_revision()
+            self._persist_user(_copy_user_with_roles(user, [*user.roles, role]))
+            self._bump_auth_revision()
 
     def revoke_role(self, name: str, role: str) -> None:
         """
@@ -242,11 +242,13 @@ class AuthStore:
         user = self.user(name)
         if role not in user.roles:
             raise RoleNotGrantedError
-        self._write_user(_copy_user_with_roles(user, [granted for granted in user.roles if granted != role]))
-        self._bump_revision()
+        self._persist_user(
+            _copy_user_with_roles(user, [granted for granted in user.roles if granted != role])
+        )
+        self._bump_auth_revision()
 
-    def _write_user(self, user: User) -> None:
-        self._users[user.name.decode()] = user
+    def _persist_user(self, user: User) -> None:
+        self._users_by_name[user.name.decode()] = user
         self._write_buffer.put(AUTH_USERS, user.name, user.SerializeToString())
 
     # Roles.
@@ -259,13 +261,13 @@ class AuthStore:
             RoleNotFoundError: There is no such role.
         """
         try:
-            return self._roles[name]
+            return self._roles_by_name[name]
         except KeyError:
             raise RoleNotFoundError from None
 
     def roles(self) -> list[str]:
         """Return all role names, sorted by their UTF-8 bytes."""
-        return sorted(self._roles, key=str.encode)
+        return sorted(self._roles_by_name, key=str.encode)
 
     def add_role(self, name: str) -> None:
         """
@@ -278,11 +280,11 @@ class AuthStore:
         """
         if not name:
             raise RoleEmptyError
-        if name in self._roles:
+        if name in self._roles_by_name:
             raise RoleAlreadyExistError
         check_name_length(name)
-        self._write_role(Role(name=name.encode()))
-        self._bump_revision()
+        self._persist_role(Role(name=name.encode()))
+        self._bump_auth_revision()
 
     def delete_role(self, name: str) -> None:
         """
@@ -295,13 +297,13 @@ class AuthStore:
         if self.enabled and name == ROOT:
             raise InvalidAuthManagementError
         self.role(name)
-        del self._roles[name]
+        del self._roles_by_name[name]
         self._write_buffer.delete(AUTH_ROLES, name.encode())
-        for user in [user for user in self._users.values() if name in user.roles]:
-            self._write_user(
+        for user in [user for user in self._users_by_name.values() if name in user.roles]:
+            self._persist_user(
                 _copy_user_with_roles(user, [granted for granted in user.roles if granted != name])
             )
-        self._bump_revision()
+        self._bump_auth_revision()
 
     def grant_permission(self, name: str, permission: Permission) -> None:
         """
@@ -324,8 +326,8 @@ class AuthStore:
         else:
             role.keyPermission.append(permission)
             role.keyPermission.sort(key=_permission_start_key)
-        self._write_role(role)
-        self._bump_revision()
+        self._persist_role(role)
+        self._bump_auth_revision()
 
     def revoke_permission(self, name: str, key: bytes, end: bytes) -> None:
         """
@@ -341,11 +343,11 @@ class AuthStore:
         ]
         if len(remaining) == len(role.keyPermission):
             raise PermissionNotGrantedError
-        self._write_role(Role(name=role.name, keyPermission=remaining))
-        self._bump_revision()
+        self._persist_role(Role(name=role.name, keyPermission=remaining))
+        self._bump_auth_revision()
 
-    def _write_role(self, role: Role) -> None:
-        self._roles[role.name.decode()] = role
+    def _persist_role(self, role: Role) -> None:
+        self._roles_by_name[role.name.decode()] = role
         self._write_buffer.put(AUTH_ROLES, role.name, role.SerializeToString())
 
     # Permission checks.
@@ -367,7 +369,7 @@ class AuthStore:
         """
         if not self.enabled:
             return
-        permissions = self._current_permissions(caller)
+        permissions = self._get_caller_permissions(caller)
         if permissions.is_root:
             return
         allowed = permissions.ranges_for_access(access)
@@ -381,7 +383,7 @@ class AuthStore:
         Raises:
             EtcdError: The caller is anonymous, unknown or has a stale auth revision; raised before iteration.
         """
-        permissions = self._current_permissions(caller)
+        permissions = self._get_caller_permissions(caller)
         return iter(()) if permissions.is_root else permissions.ranges_for_access(access).gaps()
 
     def permitted_ranges(self, caller: Caller | None, access: Access) -> Intervals:
@@ -390,13 +392,13 @@ class AuthStore:
 
         Raise `EtcdError` if the caller is anonymous, unknown or has a stale auth revision.
         """
-        if self.enabled and not (permissions := self._current_permissions(caller or ANONYMOUS)).is_root:
+        if self.enabled and not (permissions := self._get_caller_permissions(caller or ANONYMOUS)).is_root:
             return permissions.ranges_for_access(access)
         everything = Intervals()
         everything.add(b"", None)
         return everything
 
-    def _current_permissions(self, caller: Caller) -> KeyPermissions:
+    def _get_caller_permissions(self, caller: Caller) -> KeyPermissions:
         if not caller.revision:
             raise UserEmptyError
         if caller.revision < self.revision:
@@ -404,9 +406,11 @@ class AuthStore:
         name = caller.name
         permissions = self._permissions_by_user.get(name)
         if permissions is None:
-            if name not in self._users:
+            if name not in self._users_by_name:
                 raise PermissionDeniedError
-            permissions = self._permissions_by_user[name] = merge_permissions(self._users[name], self._roles)
+            permissions = self._permissions_by_user[name] = merge_permissions(
+                self._users_by_name[name], self._roles_by_name
+            )
         return permissions
 
     def check_root_role(self, caller: Caller) -> None:
@@ -427,12 +431,12 @@ class AuthStore:
 
     def is_root(self, caller: Caller) -> bool:
         """Return whether the caller has the root role, or authentication is disabled."""
-        user = self._users.get(caller.name)
+        user = self._users_by_name.get(caller.name)
         return not self.enabled or (user is not None and ROOT in user.roles)
 
     def has_role(self, name: str, role: str) -> bool:
         """Return whether the user exists and has the role."""
-        return name in self._users and role in self._users[name].roles
+        return name in self._users_by_name and role in self._users_by_name[name].roles
 
 
 def check_name_length(name: str) -> None:

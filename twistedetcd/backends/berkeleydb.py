@@ -38,12 +38,12 @@ try:
 except ImportError:
     db = None
 
-CACHE_BYTES = 64 << 20
+DEFAULT_CACHE_BYTES = 64 << 20
 CACHE_BYTES_MIN = 1 << 20
-LOG_FILE_BYTES = 16 << 20
+TRANSACTION_LOG_FILE_BYTES = 16 << 20
 """The size of a transaction log file, and the log volume between checkpoints, which delete older files."""
-_SCAN_RECORDS_MAX = 128  # limits on what a range reads while it holds the mutex
-_SCAN_BYTES_MAX = 256 << 10
+_RECORDS_PER_MUTEX_HOLD_MAX = 128  # limits on what a range reads while it holds the mutex
+_BYTES_PER_MUTEX_HOLD_MAX = 256 << 10
 _KEY_BYTES_MAX = 500
 _ENVIRONMENT_DIRECTORY = "db.berkeleydb"
 
@@ -54,30 +54,30 @@ class BerkeleyDBView:
 
     def __init__(self, backend: BerkeleyDBBackend) -> None:
         self._backend = backend
-        self._begin_read()
+        self._begin_read_transaction()
 
-    def _begin_read(self) -> None:
-        with self._backend.mutex:
+    def _begin_read_transaction(self) -> None:
+        with self._backend.environment_mutex:
             self._undo_log = self._backend.latest_undo_log()
-            self._undo_log.views.add(self)
+            self._undo_log.open_views.add(self)
 
     def get(self, bucket: bytes, key: bytes) -> bytes | None:
         found = self.get_many(bucket, (key,))
         return found[0] if found else None
 
     def get_many(self, bucket: bytes, keys: Sequence[bytes]) -> list[bytes]:
-        prefix, undo, get = _bucket_prefix(bucket), self._undo_log, self._backend.file.get
+        prefix, undo, get = _bucket_key_prefix(bucket), self._undo_log, self._backend.record_file.get
         end = undo.bucket_key_bounds.get(bucket, b"")
         names = [prefix + key for key in keys]
         try:
-            with self._backend.mutex:
+            with self._backend.environment_mutex:
                 found = [undo[name] if name in undo else get(name) for name in names if name < end]
         except (db.DBError, OSError) as error:
-            raise self._backend.make_read_error(error) from error
+            raise self._backend.translate_read_error(error) from error
         return [value for value in found if value is not None]
 
     def range(self, bucket: bytes, start: bytes, end: bytes | None) -> Iterator[tuple[bytes, bytes]]:
-        prefix = _bucket_prefix(bucket)
+        prefix = _bucket_key_prefix(bucket)
         position = prefix + (start or b"\0")  # The bare prefix only records that the bucket exists.
         stop = self._undo_log.bucket_key_bounds.get(bucket, b"")
         if end is not None:
@@ -95,23 +95,25 @@ class BerkeleyDBView:
         The result is either consecutive unmodified records from the file, or one old value from the undo log.
         """
         try:
-            with self._backend.mutex:
-                changed = self._undo_log.next_key(start, end)
-                records = self._backend.file.items(start, changed, _SCAN_RECORDS_MAX, _SCAN_BYTES_MAX)
+            with self._backend.environment_mutex:
+                changed = self._undo_log.next_changed_key(start, end)
+                records = self._backend.record_file.items(
+                    start, changed, _RECORDS_PER_MUTEX_HOLD_MAX, _BYTES_PER_MUTEX_HOLD_MAX
+                )
                 return records if records or changed == end else [(changed, self._undo_log[changed])]
         except (db.DBError, OSError) as error:
-            raise self._backend.make_read_error(error) from error
+            raise self._backend.translate_read_error(error) from error
 
     def buckets(self) -> list[bytes]:
         return sorted(self._undo_log.bucket_key_bounds)
 
     def renew(self) -> None:
         self.close()
-        self._begin_read()
+        self._begin_read_transaction()
 
     def close(self) -> None:
         # No lock is taken: the garbage collector may close a view in a thread that holds the mutex.
-        self._undo_log.views.discard(self)
+        self._undo_log.open_views.discard(self)
 
 
 @implementer(IBackend, IBoundedBatches)
@@ -126,36 +128,36 @@ class BerkeleyDBBackend:
     durable = True
     batch_operations_max = 2000
 
-    def __init__(self, directory: str, cache_bytes: int = CACHE_BYTES) -> None:
+    def __init__(self, directory: str, cache_bytes: int = DEFAULT_CACHE_BYTES) -> None:
         self.path = home = os.path.join(directory, _ENVIRONMENT_DIRECTORY)
         self._directory_lock = locked(os.path.join(directory, LOCK_FILE), home)
         self.environment = environment = db.DBEnv()
-        self.mutex = FairLock()
+        self.environment_mutex = FairLock()
         """Guards the file and the undo logs."""
         self._undo_logs: list[UndoLog] = []
         """Undo logs, oldest first.  The last is always maintained, for views opened during a write."""
         try:
-            _prepare_environment(home)
+            _prepare_environment_directory(home)
             environment.set_cachesize(cache_bytes >> 30, cache_bytes & (1 << 30) - 1)
-            environment.set_lg_max(LOG_FILE_BYTES)
+            environment.set_lg_max(TRANSACTION_LOG_FILE_BYTES)
             environment.log_set_config(db.DB_LOG_AUTO_REMOVE, 1)
             subsystems = db.DB_INIT_TXN | db.DB_INIT_LOG | db.DB_INIT_MPOOL
             environment.open(
                 home, subsystems | db.DB_CREATE | db.DB_RECOVER | db.DB_PRIVATE | db.DB_THREAD, mode=0o600
             )
-            self.file = RecordFile(environment)
-            self._undo_logs.append(UndoLog(home, _find_bucket_key_bounds(self.file)))
+            self.record_file = RecordFile(environment)
+            self._undo_logs.append(UndoLog(home, _find_bucket_key_bounds(self.record_file)))
         except db.DBRunRecoveryError as error:
             self.close()
             raise BackendError(
-                f"{home} cannot be recovered ({_error_text(error)}): if its disk is full, free space; "
-                f"if not, it is corrupt, perhaps from power loss on a disk without atomic "
+                f"{home} cannot be recovered ({_db_error_message(error)}): if its disk is full, "
+                f"free space; if not, it is corrupt, perhaps from power loss on a disk without atomic "
                 f"{PAGE_BYTES}-byte writes: "
                 "replace this member or restore a backup"
             ) from error
         except (db.DBError, OSError) as error:
             self.close()
-            raise BackendError(f"cannot open {home}: {_error_text(error)}") from error
+            raise BackendError(f"cannot open {home}: {_db_error_message(error)}") from error
 
     def read(self) -> BerkeleyDBView:
         return BerkeleyDBView(self)
@@ -167,8 +169,8 @@ class BerkeleyDBBackend:
     def _discard_unused_undo_logs(self) -> None:
         """Close the undo logs of earlier states that no view reads any more."""
         for undo in self._undo_logs[:-1]:
-            if not undo.views:
-                with self.mutex:
+            if not undo.open_views:
+                with self.environment_mutex:
                     self._undo_logs.remove(undo)
                 undo.close()
 
@@ -181,19 +183,19 @@ class BerkeleyDBBackend:
                 for bucket, values in batch.items():
                     ends[bucket] = self._write_bucket(transaction, bucket, values, ends.get(bucket))
             except BaseException:
-                with self.mutex, suppress(db.DBError):  # The first error is the one to report.
+                with self.environment_mutex, suppress(db.DBError):  # The first error is the one to report.
                     transaction.abort()
                 raise
             # A commit that fails rolls pages back, so it needs the mutex; the slow sync does not.
-            with self.mutex:
+            with self.environment_mutex:
                 transaction.commit(db.DB_TXN_NOSYNC)
             self.environment.log_flush()
-            with self.mutex:
+            with self.environment_mutex:
                 self._undo_logs.append(UndoLog(self.path, ends))
-            self.environment.txn_checkpoint(LOG_FILE_BYTES >> 10)
-            self.file.update_sizes()
+            self.environment.txn_checkpoint(TRANSACTION_LOG_FILE_BYTES >> 10)
+            self.record_file.update_file_sizes()
         except (db.DBError, OSError) as error:
-            raise BackendError(f"cannot write to {self.path}: {_error_text(error)}") from error
+            raise BackendError(f"cannot write to {self.path}: {_db_error_message(error)}") from error
 
     def _write_bucket(
         self, transaction: Any, bucket: bytes, values: Mapping[bytes, bytes | None], end: bytes | None
@@ -203,14 +205,14 @@ class BerkeleyDBBackend:
 
         ``end`` is the previous upper bound, or ``None`` for a new bucket.
         """
-        prefix, file = _bucket_prefix(bucket), self.file
+        prefix, file = _bucket_key_prefix(bucket), self.record_file
         if end is None:
             end = prefix + b"\0"
-            with self.mutex:
+            with self.environment_mutex:
                 file.put(transaction, prefix, b"")
         for name in sorted(values):
             key, value = prefix + name, values[name]
-            with self.mutex:
+            with self.environment_mutex:
                 if key < end:
                     old = file.get(key)
                     for undo in self._undo_logs:
@@ -224,14 +226,14 @@ class BerkeleyDBBackend:
         return end
 
     def size_bytes(self) -> int:
-        return self.file.size_bytes
+        return self.record_file.size_bytes
 
     def size_in_use_bytes(self) -> int:
-        return self.file.size_in_use_bytes
+        return self.record_file.size_in_use_bytes
 
-    def make_read_error(self, error: Exception) -> BackendError:
+    def translate_read_error(self, error: Exception) -> BackendError:
         """Return the error to raise when a read failed."""
-        return BackendError(f"cannot read {self.path}: {_error_text(error)}")
+        return BackendError(f"cannot read {self.path}: {_db_error_message(error)}")
 
     def close(self) -> None:
         for undo in self._undo_logs:
@@ -243,7 +245,7 @@ class BerkeleyDBBackend:
         os.close(self._directory_lock)
 
 
-def _bucket_prefix(bucket: bytes) -> bytes:
+def _bucket_key_prefix(bucket: bytes) -> bytes:
     """
     Return a bucket's key prefix.
 
@@ -259,11 +261,11 @@ def _find_bucket_key_bounds(file: RecordFile) -> dict[bytes, bytes]:
     while last is not None:
         bucket = last[1 : 256 - last[0]]
         ends[bucket] = last + b"\0"
-        last = file.key_before(_bucket_prefix(bucket))
+        last = file.key_before(_bucket_key_prefix(bucket))
     return ends
 
 
-def _prepare_environment(home: str) -> None:
+def _prepare_environment_directory(home: str) -> None:
     """
     Create the environment directory, fsync its files, and evict them from the page cache.
 
@@ -284,7 +286,7 @@ def _prepare_environment(home: str) -> None:
             os.close(descriptor)
 
 
-def _error_text(error: Exception) -> str:
+def _db_error_message(error: Exception) -> str:
     """Return the message of a Berkeley DB error without its error code."""
     return str(error.args[1]) if len(error.args) > 1 else str(error)
 

@@ -28,9 +28,9 @@ PAGE_BYTES = 4096
 FREE_PAGE_RECOUNT_RATIO = 16
 """Counting free pages reads at most this many bytes for each byte written or deleted."""
 _OVERFLOW_PAYLOAD_BYTES = PAGE_BYTES - 32  # an overflow page without its header and checksum
-_FRAGMENT_BYTES = 960  # four fit into a leaf page, with their keys
+_VALUE_FRAGMENT_BYTES = 960  # four fit into a leaf page, with their keys
 _FRAGMENTS_PER_VALUE_MAX = 3  # more would take as much space as the overflow page
-_FILE_NAME = "store"
+_DATABASE_FILE_NAME = "store"
 
 
 class RecordFile:
@@ -41,7 +41,7 @@ class RecordFile:
         environment: An open ``DBEnv``.  Closing it closes the file.
 
     Attributes:
-        size_bytes: The size of the file at the last call of `update_sizes`.
+        size_bytes: The size of the file at the last call of `update_file_sizes`.
         size_in_use_bytes: ``size_bytes`` minus the size of the free pages.
     """
 
@@ -55,12 +55,12 @@ class RecordFile:
             self._fragment_tree = _open_btree(environment, "fragments")
             self._btree_for_page_stats = _open_btree(environment, "empty")
         self._count_free_pages()
-        self.update_sizes()
+        self.update_file_sizes()
 
     def get(self, key: bytes) -> bytes | None:
         """Return the value of a key, or ``None``."""
         stored = self._record_tree.get(key)
-        return None if stored is None else self._join_fragments(key, stored)
+        return None if stored is None else self._join_value_fragments(key, stored)
 
     def items(self, start: bytes, end: bytes, count_max: int, bytes_max: int) -> list[tuple[bytes, bytes]]:
         """Return the records in [``start``, ``end``), stopping on reaching ``count_max`` or ``bytes_max``."""
@@ -68,7 +68,7 @@ class RecordFile:
         with closing(self._record_tree.cursor()) as cursor:
             record = cursor.set_range(start)
             while record is not None and record[0] < end:
-                value = self._join_fragments(*record)
+                value = self._join_value_fragments(*record)
                 found.append((record[0], value))
                 bytes_max -= len(value)
                 if len(found) == count_max or bytes_max <= 0:
@@ -82,7 +82,7 @@ class RecordFile:
             record = cursor.last() if cursor.set_range(end) is None else cursor.prev()
         return None if record is None else bytes(record[0])
 
-    def _join_fragments(self, key: bytes, stored: bytes) -> bytes:
+    def _join_value_fragments(self, key: bytes, stored: bytes) -> bytes:
         if self._fragment_tree is None:
             return stored
         value = stored[:-1]
@@ -99,33 +99,33 @@ class RecordFile:
             yield self._record_tree, key, value
             return
         pages, rest = divmod(len(value) + 1, _OVERFLOW_PAYLOAD_BYTES)
-        if rest > _FRAGMENTS_PER_VALUE_MAX * _FRAGMENT_BYTES:
+        if rest > _FRAGMENTS_PER_VALUE_MAX * _VALUE_FRAGMENT_BYTES:
             head = len(value)
         else:
-            head = (pages * _OVERFLOW_PAYLOAD_BYTES or _FRAGMENT_BYTES) - 1
-        offsets = range(head, len(value), _FRAGMENT_BYTES)
+            head = (pages * _OVERFLOW_PAYLOAD_BYTES or _VALUE_FRAGMENT_BYTES) - 1
+        offsets = range(head, len(value), _VALUE_FRAGMENT_BYTES)
         yield self._record_tree, key, value[:head] + bytes((len(offsets),))
         for number, offset in enumerate(offsets):
-            yield self._fragment_tree, key + bytes((number,)), value[offset : offset + _FRAGMENT_BYTES]
+            yield self._fragment_tree, key + bytes((number,)), value[offset : offset + _VALUE_FRAGMENT_BYTES]
 
     def put(self, transaction: Any, key: bytes, value: bytes) -> None:
         """Add a record whose key does not exist."""
         for tree, name, data in self._split_into_fragments(key, value):
             tree.put(name, data, transaction)
-            if self._free_bytes:
-                reused = min(self._free_bytes, _estimate_item_bytes(name, data))
-                self._free_bytes -= reused
-                self._churn_bytes_since_recount += reused
+            if self._free_page_bytes:
+                reused = min(self._free_page_bytes, _estimate_stored_pair_bytes(name, data))
+                self._free_page_bytes -= reused
+                self._bytes_changed_since_recount += reused
 
     def delete(self, transaction: Any, key: bytes, value: bytes) -> None:
         """Delete a record, given its current value."""
         for tree, name, data in self._split_into_fragments(key, value):
             tree.delete(name, transaction)
-            freed = _estimate_item_bytes(name, data)
-            self._free_bytes += freed
-            self._churn_bytes_since_recount += freed
+            freed = _estimate_stored_pair_bytes(name, data)
+            self._free_page_bytes += freed
+            self._bytes_changed_since_recount += freed
 
-    def update_sizes(self) -> None:
+    def update_file_sizes(self) -> None:
         """
         Update ``size_bytes`` and ``size_in_use_bytes`` after a commit.
 
@@ -133,18 +133,21 @@ class RecordFile:
         Between two counts, free space is therefore estimated from the records written and deleted.
         """
         size = self._btree_for_page_stats.stat(flags=db.DB_FAST_STAT)["pagecnt"] * PAGE_BYTES
-        cost_bytes = size if self._fragment_tree is None else self._free_bytes
-        if self._churn_bytes_since_recount * FREE_PAGE_RECOUNT_RATIO > cost_bytes or self._free_bytes >= size:
+        cost_bytes = size if self._fragment_tree is None else self._free_page_bytes
+        if (
+            self._bytes_changed_since_recount * FREE_PAGE_RECOUNT_RATIO > cost_bytes
+            or self._free_page_bytes >= size
+        ):
             self._count_free_pages()
         self.size_bytes: int = size
-        self.size_in_use_bytes: int = size - self._free_bytes
+        self.size_in_use_bytes: int = size - self._free_page_bytes
 
     def _count_free_pages(self) -> None:
-        self._free_bytes: int = self._btree_for_page_stats.stat()["free"] * PAGE_BYTES
-        self._churn_bytes_since_recount = 0
+        self._free_page_bytes: int = self._btree_for_page_stats.stat()["free"] * PAGE_BYTES
+        self._bytes_changed_since_recount = 0
 
 
-def _estimate_item_bytes(key: bytes, data: bytes) -> int:
+def _estimate_stored_pair_bytes(key: bytes, data: bytes) -> int:
     """Estimate the space that an item takes in the file."""
     if len(data) <= _OVERFLOW_PAYLOAD_BYTES // 4 - 10:  # Berkeley DB's threshold for overflow pages
         return len(key) + len(data)
@@ -156,5 +159,5 @@ def _open_btree(environment: Any, name: str | None) -> Any:
     tree.set_get_returns_none(2)
     tree.set_pagesize(PAGE_BYTES)
     tree.set_flags(db.DB_CHKSUM)
-    tree.open(_FILE_NAME, name, db.DB_BTREE, db.DB_CREATE | db.DB_THREAD | db.DB_AUTO_COMMIT, 0o600)
+    tree.open(_DATABASE_FILE_NAME, name, db.DB_BTREE, db.DB_CREATE | db.DB_THREAD | db.DB_AUTO_COMMIT, 0o600)
     return tree

@@ -27,25 +27,25 @@ from twistedetcd.errors import BackendError
 from twistedetcd.files.store_directory import DATABASE_FILE
 from twistedetcd.interfaces import Batch, IBackend, IBackendFactory, IReadTransaction, PluginOption
 
-MAP_BYTES = 1 << 40  # address space, not memory: 1 TiB
+DEFAULT_MAP_BYTES = 1 << 40  # address space, not memory: 1 TiB
 MAP_BYTES_MIN = 1 << 20
-WRITE_CHUNK_RECORDS = 10_000  # sorting or freeing more records at once would hold the GIL too long
+RECORDS_PER_WRITE_CHUNK = 10_000  # sorting or freeing more records at once would hold the GIL too long
 _BUCKETS_MAX = 64
 _READERS_MAX = 126
 _READER_TABLE_BYTES = 8192  # size of the reader table; LMDB extends the file if necessary
 _LOW_DISK_THRESHOLD_BYTES = 64 * 1024 * 1024  # the maximum batch size
-LMDB_FILE = "db.lmdb"
+LMDB_FILE_NAME = "db.lmdb"
 """The name of a new data file.  An LMDB file named `DATABASE_FILE` takes precedence."""
-_MAGIC = (0xBEEFC0DE).to_bytes(4, sys.byteorder)
-_MAGIC_OFFSET = struct.calcsize("P") + 8  # follows the page header, which starts with a page number
+_LMDB_MAGIC = (0xBEEFC0DE).to_bytes(4, sys.byteorder)
+_LMDB_MAGIC_OFFSET = struct.calcsize("P") + 8  # follows the page header, which starts with a page number
 
 
-def is_lmdb(path: str) -> bool:
+def is_lmdb_file(path: str) -> bool:
     """Return whether a path names an LMDB data file, judging by its content."""
     if not os.path.isfile(path):
         return False
     with open(path, "rb") as file:
-        return file.read(_MAGIC_OFFSET + len(_MAGIC))[_MAGIC_OFFSET:] == _MAGIC
+        return file.read(_LMDB_MAGIC_OFFSET + len(_LMDB_MAGIC))[_LMDB_MAGIC_OFFSET:] == _LMDB_MAGIC
 
 
 @implementer(IReadTransaction)
@@ -54,25 +54,25 @@ class LMDBView:
 
     def __init__(self, backend: LMDBBackend) -> None:
         self._backend = backend
-        self._closed = False
-        self._begin_read()
+        self._is_closed = False
+        self._begin_read_transaction()
 
-    def _begin_read(self) -> None:
+    def _begin_read_transaction(self) -> None:
         try:
-            self._transaction = self._backend.environment.begin(buffers=False)
+            self._read_transaction = self._backend.environment.begin(buffers=False)
         except lmdb.Error as error:
-            self._closed = True  # any previous transaction has ended
-            raise self._backend.make_read_error(error) from error
-        self._bucket_databases = self._backend.visible_databases(self._transaction)
+            self._is_closed = True  # any previous transaction has ended
+            raise self._backend.translate_read_error(error) from error
+        self._bucket_databases = self._backend.visible_bucket_databases(self._read_transaction)
 
     def get(self, bucket: bytes, key: bytes) -> bytes | None:
         database = self._bucket_databases.get(bucket)
         if database is None:
             return None
         try:
-            found: bytes | None = self._transaction.get(key, db=database)
+            found: bytes | None = self._read_transaction.get(key, db=database)
         except lmdb.Error as error:
-            raise self._backend.make_read_error(error) from error
+            raise self._backend.translate_read_error(error) from error
         return found
 
     def get_many(self, bucket: bytes, keys: Sequence[bytes]) -> list[bytes]:
@@ -80,17 +80,17 @@ class LMDBView:
         if database is None:
             return []
         try:
-            with self._transaction.cursor(database) as cursor:
+            with self._read_transaction.cursor(database) as cursor:
                 return [value for _, value in cursor.getmulti(keys)]
         except lmdb.Error as error:
-            raise self._backend.make_read_error(error) from error
+            raise self._backend.translate_read_error(error) from error
 
     def range(self, bucket: bytes, start: bytes, end: bytes | None) -> Iterator[tuple[bytes, bytes]]:
         database = self._bucket_databases.get(bucket)
         if database is None:
             return
         try:
-            with self._transaction.cursor(database) as cursor:
+            with self._read_transaction.cursor(database) as cursor:
                 if not (cursor.set_range(start) if start else cursor.first()):
                     return
                 if end is None:
@@ -101,19 +101,19 @@ class LMDBView:
                         return
                     yield key, value
         except lmdb.Error as error:
-            raise self._backend.make_read_error(error) from error
+            raise self._backend.translate_read_error(error) from error
 
     def buckets(self) -> list[bytes]:
         return sorted(self._bucket_databases)
 
     def renew(self) -> None:
-        self._transaction.abort()  # the binding keeps the reader's slot for the next one
-        self._begin_read()
+        self._read_transaction.abort()  # the binding keeps the reader's slot for the next one
+        self._begin_read_transaction()
 
     def close(self) -> None:
-        if not self._closed:
-            self._closed = True
-            self._transaction.abort()
+        if not self._is_closed:
+            self._is_closed = True
+            self._read_transaction.abort()
 
 
 class _BucketHandle(NamedTuple):
@@ -128,8 +128,8 @@ class LMDBBackend:
 
     Args:
         directory: The file's directory, which must exist.
-        map_bytes: Address space to reserve; the store cannot grow beyond it.  The default is `MAP_BYTES`,
-            or a share of the available address space if that is less.
+        map_bytes: Address space to reserve; the store cannot grow beyond it.  The default is
+            `DEFAULT_MAP_BYTES`, or a share of the available address space if that is less.
         read_only: Open an existing store without writing to any file.
         file_name: The data file; by default `DATABASE_FILE` if that is an LMDB file, otherwise ``db.lmdb``.
 
@@ -146,22 +146,24 @@ class LMDBBackend:
     def __init__(
         self, directory: str, map_bytes: int | None = None, read_only: bool = False, file_name: str = ""
     ) -> None:
-        default = DATABASE_FILE if is_lmdb(os.path.join(directory, DATABASE_FILE)) else LMDB_FILE
+        default = DATABASE_FILE if is_lmdb_file(os.path.join(directory, DATABASE_FILE)) else LMDB_FILE_NAME
         self.path = path = os.path.join(directory, file_name or default)
         self.reduced_map_bytes = None
         if read_only:
             map_bytes = MAP_BYTES_MIN  # LMDB raises this to the size of the store.
         elif map_bytes is None:
             map_bytes = _default_map_bytes(path)
-            self.reduced_map_bytes = map_bytes if map_bytes < MAP_BYTES else None
+            self.reduced_map_bytes = map_bytes if map_bytes < DEFAULT_MAP_BYTES else None
         with ExitStack() as locks:
-            if not file_name and default == LMDB_FILE:  # the lock that earlier releases take
+            if not file_name and default == LMDB_FILE_NAME:  # the lock that earlier releases take
                 locks.callback(os.close, locked(os.path.join(directory, LOCK_FILE), path, shared=read_only))
             locks.callback(os.close, locked(path, path, shared=read_only))  # the lock that etcd takes
             if not read_only:
                 _preallocate_lock_file(f"{path}-lock")
             self._file_locks = locks.pop_all()
-        self._buckets: dict[bytes, _BucketHandle] = {}  # copy-on-write, because views read it concurrently
+        self._bucket_handles: dict[
+            bytes, _BucketHandle
+        ] = {}  # copy-on-write, because views read it concurrently
         try:
             self.environment = lmdb.open(
                 path,
@@ -191,7 +193,7 @@ class LMDBBackend:
             with self.environment.begin() as transaction, transaction.cursor() as cursor:
                 names = [name for name, _ in cursor]
             for name in names:
-                self._buckets[name] = _BucketHandle(self.environment.open_db(name, create=False), -1)
+                self._bucket_handles[name] = _BucketHandle(self.environment.open_db(name, create=False), -1)
             if not read_only:
                 self._force_durable_commit()
             with self.environment.begin() as transaction:
@@ -210,7 +212,7 @@ class LMDBBackend:
 
         The commit made here writes the other meta page.
         """
-        for bucket in self._buckets.values():
+        for bucket in self._bucket_handles.values():
             with (
                 self.environment.begin(write=True) as transaction,
                 transaction.cursor(bucket.database) as cursor,
@@ -231,12 +233,12 @@ class LMDBBackend:
                 raise OSError("the file is shorter than its header says")
             os.truncate(path, length)
 
-    def visible_databases(self, transaction: lmdb.Transaction) -> dict[bytes, lmdb._Database]:
+    def visible_bucket_databases(self, transaction: lmdb.Transaction) -> dict[bytes, lmdb._Database]:
         """Return the handles of the buckets visible to a transaction, by name."""
         number = transaction.id()
         return {
             name: bucket.database
-            for name, bucket in self._buckets.items()
+            for name, bucket in self._bucket_handles.items()
             if bucket.creation_transaction_id < number
         }
 
@@ -247,22 +249,22 @@ class LMDBBackend:
         try:
             # Create new buckets empty, in a separate transaction, so that a view opened before their handles
             # are published misses no data.
-            new_names = [name for name in batch if name not in self._buckets]
+            new_names = [name for name in batch if name not in self._bucket_handles]
             if new_names:
                 with self.environment.begin(write=True) as transaction:
                     created_buckets = {
                         name: _BucketHandle(self.environment.open_db(name, txn=transaction), transaction.id())
                         for name in new_names
                     }
-                self._buckets = {**self._buckets, **created_buckets}
+                self._bucket_handles = {**self._bucket_handles, **created_buckets}
             with self.environment.begin(write=True) as transaction:
                 for name, values in batch.items():
-                    self._write_bucket(transaction, self._buckets[name].database, values)
+                    self._write_bucket(transaction, self._bucket_handles[name].database, values)
                 bucket_pages = self._count_bucket_pages(transaction)
             self._bucket_page_count = bucket_pages
         except lmdb.Error as error:
             raise BackendError(
-                f"cannot write to {self.path}: {error}{_low_space_hint(error, self.path)}"
+                f"cannot write to {self.path}: {error}{_low_disk_space_hint(error, self.path)}"
             ) from error
 
     @staticmethod
@@ -271,7 +273,7 @@ class LMDBBackend:
     ) -> None:
         items = iter(values.items())
         with transaction.cursor(database) as cursor:
-            while chunk := list(islice(items, WRITE_CHUNK_RECORDS)):
+            while chunk := list(islice(items, RECORDS_PER_WRITE_CHUNK)):
                 written = [(key, value) for key, value in chunk if value is not None]
                 if written:
                     # New revisions sort after existing ones, and append mode fills pages completely.
@@ -292,13 +294,16 @@ class LMDBBackend:
         # Count the two meta pages, the root database and the buckets.  Bucket pages are cached from the last
         # batch, because counting them needs a read transaction.
         stat = self.environment.stat()
-        size: int = (2 + _page_count(stat) + self._bucket_page_count) * stat["psize"]
+        size: int = (2 + _database_page_count(stat) + self._bucket_page_count) * stat["psize"]
         return size
 
     def _count_bucket_pages(self, transaction: lmdb.Transaction) -> int:
-        return sum(_page_count(transaction.stat(bucket.database)) for bucket in self._buckets.values())
+        return sum(
+            _database_page_count(transaction.stat(bucket.database))
+            for bucket in self._bucket_handles.values()
+        )
 
-    def make_read_error(self, error: lmdb.Error) -> BackendError:
+    def translate_read_error(self, error: lmdb.Error) -> BackendError:
         """Return the error to raise when a read failed."""
         return BackendError(f"cannot read {self.path}: {error}")
 
@@ -328,7 +333,7 @@ def _address_space_bytes_per_map() -> int:
 
 
 def _free_address_space_bytes() -> int:
-    """Estimate the size of the largest mapping that the system grants, up to three times `MAP_BYTES`."""
+    """Estimate the largest mapping that the system grants, up to three times `DEFAULT_MAP_BYTES`."""
 
     def is_map_size_refused(size: int) -> bool:
         try:
@@ -337,18 +342,18 @@ def _free_address_space_bytes() -> int:
             return True
         return False
 
-    limit = min(3 * MAP_BYTES, sys.maxsize)
+    limit = min(3 * DEFAULT_MAP_BYTES, sys.maxsize)
     # The steps are coarse because a probe that takes everything makes allocations in other threads fail.
     while limit > MAP_BYTES_MIN and is_map_size_refused(limit):
         limit -= limit // 8
     return limit
 
 
-def _page_count(stat: lmdb._StatDict) -> int:
+def _database_page_count(stat: lmdb._StatDict) -> int:
     return stat["branch_pages"] + stat["leaf_pages"] + stat["overflow_pages"]
 
 
-def _low_space_hint(error: lmdb.Error, path: str) -> str:
+def _low_disk_space_hint(error: lmdb.Error, path: str) -> str:
     """Return a hint if the disk is nearly full, since LMDB reports a short write as an I/O error."""
     if not str(error).endswith((os.strerror(errno.EIO), os.strerror(errno.ENOSPC))):
         return ""
@@ -392,7 +397,7 @@ class LMDBFactory:
             _parse_map_bytes, "address space to reserve, which limits the database size"
         ),
     }
-    files = (LMDB_FILE, f"{LMDB_FILE}-lock", LOCK_FILE)
+    files = (LMDB_FILE_NAME, f"{LMDB_FILE_NAME}-lock", LOCK_FILE)
 
     def open(self, directory: str, **options: Any) -> LMDBBackend:
         return LMDBBackend(directory, **options)

@@ -19,12 +19,12 @@ class FairLock:
     """
 
     def __init__(self) -> None:
-        self._turnstile = Lock()
-        self._lock = Lock()
+        self._next_waiter_lock = Lock()
+        self._owner_lock = Lock()
 
     def __enter__(self) -> None:
-        with self._turnstile:
-            self._lock.acquire()
+        with self._next_waiter_lock:
+            self._owner_lock.acquire()
 
     def __exit__(self, *exception: object) -> None:
-        self._lock.release()
+        self._owner_lock.release()

@@ -23,22 +23,22 @@ class MemoryView:
 
     def __init__(self, backend: MemoryBackend) -> None:
         self._backend = backend
-        self._old_values: dict[bytes, dict[bytes, bytes | None]] = {}
+        self._overwritten_values: dict[bytes, dict[bytes, bytes | None]] = {}
         self._bucket_names = sorted(backend.buckets)
-        backend.views.add(self)
+        backend.open_views.add(self)
 
     def save_old_values(
         self, bucket: bytes, tree: OOBTree[bytes, bytes], keys: Mapping[bytes, bytes | None]
     ) -> None:
         """Save the old values of ``keys`` before the writer, which holds the lock, changes them."""
-        before = self._old_values.setdefault(bucket, {})
+        before = self._overwritten_values.setdefault(bucket, {})
         for key in keys:
             if key not in before:
                 before[key] = tree.get(key)
 
     def get(self, bucket: bytes, key: bytes) -> bytes | None:
         with self._backend.lock:
-            before = self._old_values.get(bucket)
+            before = self._overwritten_values.get(bucket)
             if before is not None and key in before:
                 return before[key]
             tree = self._backend.buckets.get(bucket)
@@ -50,13 +50,13 @@ class MemoryView:
     def range(self, bucket: bytes, start: bytes, end: bytes | None) -> Iterator[tuple[bytes, bytes]]:
         exclude_start = False
         while True:
-            chunk = self._read_next_chunk(bucket, start, end, exclude_start)
+            chunk = self._read_next_pairs(bucket, start, end, exclude_start)
             yield from ((key, value) for key, value in chunk if value is not None)
             if len(chunk) < _PAIRS_PER_CHUNK:
                 return
             start, exclude_start = chunk[-1][0], True
 
-    def _read_next_chunk(
+    def _read_next_pairs(
         self, bucket: bytes, start: bytes, end: bytes | None, exclude_start: bool
     ) -> list[tuple[bytes, bytes | None]]:
         """Return the next chunk of pairs, with ``None`` values for keys invisible to this view."""
@@ -69,7 +69,7 @@ class MemoryView:
             )
             full = len(found) == _PAIRS_PER_CHUNK
             last = max(found) if full else end
-            for key, value in self._old_values.get(bucket, {}).items():
+            for key, value in self._overwritten_values.get(bucket, {}).items():
                 inside = key > start if exclude_start else key >= start
                 if inside and (last is None or key < last or (full and key == last)):
                     found[key] = value
@@ -80,12 +80,12 @@ class MemoryView:
 
     def renew(self) -> None:
         with self._backend.lock:
-            self._old_values.clear()
+            self._overwritten_values.clear()
             self._bucket_names = sorted(self._backend.buckets)
 
     def close(self) -> None:
         with self._backend.lock:  # the writer may be iterating over the views
-            self._backend.views.discard(self)
+            self._backend.open_views.discard(self)
 
 
 @implementer(IBackend)
@@ -97,7 +97,7 @@ class MemoryBackend:
     def __init__(self) -> None:
         self.lock = Lock()
         self.buckets: dict[bytes, OOBTree[bytes, bytes]] = {}
-        self.views: WeakSet[MemoryView] = WeakSet()
+        self.open_views: WeakSet[MemoryView] = WeakSet()
         self._size_bytes = 0
 
     def read(self) -> MemoryView:
@@ -108,7 +108,7 @@ class MemoryBackend:
         with self.lock:
             for bucket, values in batch.items():
                 tree = self.buckets.setdefault(bucket, OOBTree())
-                for view in self.views:
+                for view in self.open_views:
                     view.save_old_values(bucket, tree, values)
                 for key, value in values.items():
                     before = tree.pop(key, None)

@@ -20,19 +20,19 @@ class ReplaceableView:
     buckets: Callable[[], list[bytes]]
 
     def __init__(self, backend: ReplaceableBackend) -> None:
-        self._backend = backend
-        self._closed = False
+        self._replaceable_backend = backend
+        self._is_closed = False
         self._open_target_view()
 
     def _open_target_view(self) -> None:
-        self._target_backend = self._backend.target
+        self._target_backend = self._replaceable_backend.target
         self._target_view = view = self._target_backend.read()
         # Bind the methods directly, so that the proxy adds no overhead to reads.
         self.get, self.get_many, self.range, self.buckets = view.get, view.get_many, view.range, view.buckets
-        self._backend.on_view_opened(self._target_backend)
+        self._replaceable_backend.on_view_opened(self._target_backend)
 
     def renew(self) -> None:
-        if self._target_backend is self._backend.target:
+        if self._target_backend is self._replaceable_backend.target:
             self._target_view.renew()
         else:
             self._close_target_view()
@@ -40,11 +40,11 @@ class ReplaceableView:
 
     def _close_target_view(self) -> None:
         self._target_view.close()
-        self._backend.on_view_closed(self._target_backend)
+        self._replaceable_backend.on_view_closed(self._target_backend)
 
     def close(self) -> None:
-        if not self._closed:
-            self._closed = True
+        if not self._is_closed:
+            self._is_closed = True
             self._close_target_view()
 
 
@@ -58,7 +58,7 @@ class ReplaceableBackend:
         bounded = IBoundedBatches(target, None)
         self.batch_operations_max = sys.maxsize if bounded is None else bounded.batch_operations_max
         self._open_view_counts: dict[int, int] = {}  # number of open views, by id() of their backend
-        self._unused_backend_callbacks: dict[int, Callable[[], None]] = {}
+        self._on_unused_by_backend: dict[int, Callable[[], None]] = {}
         self._recorded_batches: list[Batch] | None = None
 
     def read(self) -> ReplaceableView:
@@ -98,7 +98,7 @@ class ReplaceableBackend:
         """Switch to an identical backend; call ``on_unused`` once the old one has no open views."""
         old, self.target = self.target, target
         if self._open_view_counts.get(id(old)):
-            self._unused_backend_callbacks[id(old)] = on_unused
+            self._on_unused_by_backend[id(old)] = on_unused
         else:
             on_unused()
 
@@ -111,6 +111,6 @@ class ReplaceableBackend:
         self._open_view_counts[id(target)] -= 1
         if not self._open_view_counts[id(target)]:
             del self._open_view_counts[id(target)]
-            on_unused = self._unused_backend_callbacks.pop(id(target), None)
+            on_unused = self._on_unused_by_backend.pop(id(target), None)
             if on_unused is not None:
                 on_unused()

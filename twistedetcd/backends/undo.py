@@ -9,7 +9,7 @@ from tempfile import SpooledTemporaryFile
 
 from twistedetcd.util.trees import OOBTree
 
-SPILL_THRESHOLD_BYTES = 4 << 20
+SPILL_TO_FILE_BYTES = 4 << 20
 
 
 class UndoLog:
@@ -19,19 +19,19 @@ class UndoLog:
     This class is not thread-safe.
 
     Args:
-        directory: Where values beyond `SPILL_THRESHOLD_BYTES` are kept, in a file without a name.
+        directory: Where values beyond `SPILL_TO_FILE_BYTES` are kept, in a file without a name.
         ends: For each bucket, an exclusive upper bound on its keys at that commit.
 
     Attributes:
         bucket_key_bounds: Readers ignore keys from these bounds on, so an appended record is not logged.
-        views: The open read transactions at that commit.
+        open_views: The open read transactions at that commit.
     """
 
     def __init__(self, directory: str, ends: Mapping[bytes, bytes]) -> None:
         self.bucket_key_bounds = ends
-        self.views: set[object] = set()
+        self.open_views: set[object] = set()
         self._file_extents_by_key: OOBTree[bytes, tuple[int, int] | None] = OOBTree()
-        self._old_values_file = SpooledTemporaryFile(SPILL_THRESHOLD_BYTES, dir=directory)  # noqa: SIM115
+        self._old_values_file = SpooledTemporaryFile(SPILL_TO_FILE_BYTES, dir=directory)  # noqa: SIM115
 
     def __contains__(self, key: bytes) -> bool:
         return key in self._file_extents_by_key
@@ -56,7 +56,7 @@ class UndoLog:
                 self._old_values_file.write(value),
             )
 
-    def next_key(self, start: bytes, end: bytes) -> bytes:
+    def next_changed_key(self, start: bytes, end: bytes) -> bytes:
         """Return the first changed key in [``start``, ``end``), or ``end`` if there is none."""
         return next((key for key, _ in self._file_extents_by_key.items(start, end, False, True)), end)
 

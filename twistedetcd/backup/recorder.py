@@ -8,7 +8,7 @@ from math import ceil
 from typing import NamedTuple
 
 from twistedetcd.backup.segments import Segment
-from twistedetcd.raft.sizes import payload_size
+from twistedetcd.raft.sizes import entries_payload_size
 from twistedetcd.raft.types import Entry
 from twistedetcd.server.member import EtcdServer
 
@@ -120,4 +120,4 @@ class EntryRecorder:
 
 
 def _entries_memory_bytes(entries: Sequence[Entry]) -> int:
-    return payload_size(entries) + _ENTRY_OVERHEAD_BYTES * len(entries)
+    return entries_payload_size(entries) + _ENTRY_OVERHEAD_BYTES * len(entries)

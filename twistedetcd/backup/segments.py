@@ -20,7 +20,7 @@ else:
 
 MAGIC = b"twistedetcd-archive "
 FORMAT_VERSION = b"1"
-_LOGIN_TAG = kinds.TAG_BY_KIND[kinds.AUTHENTICATE]
+_LOGIN_TAG = kinds.FIELD_TAG_BY_KIND[kinds.AUTHENTICATE]
 
 
 class Segment(NamedTuple):

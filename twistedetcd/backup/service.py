@@ -125,7 +125,7 @@ class BackupService(Service):
         self._timeline_writer = TimelineWriter(
             target,
             f"{member.cluster_id:x}/{member.identity.id:x}",
-            DataDirectory(config.data_dir).backup_timeline,
+            DataDirectory(config.data_dir).backup_timeline_path,
             log.last_index(),
         )
         first = max(log.first_index(), self._timeline_writer.archived_index + 1)

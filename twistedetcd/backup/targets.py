@@ -12,10 +12,10 @@ from importlib.util import find_spec
 from pathlib import Path
 from typing import IO, Any, Protocol
 
-from twistedetcd.config.backup import parse_location
+from twistedetcd.config.backup import parse_backup_location
 from twistedetcd.errors import BackupError
 from twistedetcd.files.directories import make_directory
-from twistedetcd.files.local import LocalFiles, errors_with_path
+from twistedetcd.files.local import LocalFiles, adding_path_to_errors
 from twistedetcd.files.space import WAL_RESERVE_BYTES, require_free_space
 
 CHUNK_BYTES = 1 << 20
@@ -40,7 +40,7 @@ class Target(Protocol):
 
 def open_target(location: str) -> Target:
     """Return the target at a location without connecting to it; raise ``MemberError`` if it is invalid."""
-    bucket, path = parse_location(location, "the backup location")
+    bucket, path = parse_backup_location(location, "the backup location")
     if bucket:
         if find_spec("boto3") is None:
             raise BackupError("backups in S3 need boto3: pip install '.[s3]' in a checkout")
@@ -75,7 +75,7 @@ class DirectoryTarget:
             make_directory(self._files, str(path.parent))
         self._require_free_space(str(path.parent), content)
         try:
-            with errors_with_path(str(path)), create_private_file(partial) as file:
+            with adding_path_to_errors(str(path)), create_private_file(partial) as file:
                 shutil.copyfileobj(content, file, CHUNK_BYTES)
                 file.flush()
                 os.fsync(file.fileno())
@@ -96,7 +96,7 @@ class DirectoryTarget:
 
     def read(self, name: str) -> Iterator[bytes]:
         with (
-            errors_with_path(str(self._root_directory / name)),
+            adding_path_to_errors(str(self._root_directory / name)),
             open(self._root_directory / name, "rb") as file,
         ):
             while chunk := file.read(CHUNK_BYTES):

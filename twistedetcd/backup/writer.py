@@ -33,7 +33,7 @@ from twistedetcd.errors import BackupError
 from twistedetcd.files.local import LocalFile, LocalFiles
 from twistedetcd.files.small import read_file, replace_file
 from twistedetcd.mvcc.revision import main_revision_of
-from twistedetcd.schema import FINISHED_COMPACT, KEY, META, SCHEDULED_COMPACT
+from twistedetcd.schema import FINISHED_COMPACTION_KEY, KEY, META, SCHEDULED_COMPACTION_KEY
 from twistedetcd.snap.bbolt.reading import DBSnapshotReader
 
 _match_state_file = re.compile(rb"([0-9a-f]{16}) ([0-9]+) ([0-9]+)\n").fullmatch
@@ -186,5 +186,9 @@ class TimelineWriter:
 def _snapshot_revision(image: DBSnapshotReader) -> int:
     """Return a snapshot's revision.  Reads every record, and so checks the file's structure."""
     last = {bucket: deque(image.pairs(bucket), maxlen=1) for bucket in image.buckets}
-    compactions = [value for key, value in image.pairs(META) if key in (SCHEDULED_COMPACT, FINISHED_COMPACT)]
+    compactions = [
+        value
+        for key, value in image.pairs(META)
+        if key in (SCHEDULED_COMPACTION_KEY, FINISHED_COMPACTION_KEY)
+    ]
     return max([1, *map(main_revision_of, compactions), *(main_revision_of(key) for key, _ in last[KEY])])

@@ -20,7 +20,7 @@ from twisted.python.failure import Failure
 from twistedetcd.bridge.session import ClientSession, PerProcessValue
 from twistedetcd.bridge.thread import ReactorJob, ReactorThread
 from twistedetcd.client.channel import CALL_TIMEOUT_SECONDS
-from twistedetcd.client.client import REVOKE_TIMEOUT_SECONDS
+from twistedetcd.client.client import LEASE_REVOKE_TIMEOUT_SECONDS
 from twistedetcd.client.election import Leadership
 from twistedetcd.client.lease import Lease
 from twistedetcd.client.lock import HeldLock
@@ -34,7 +34,7 @@ from twistedetcd.errors import CallTimeoutError, EtcdError, LockLostError
 from twistedetcd.pb.kv_pb2 import Event, KeyValue
 
 ItemT = TypeVar("ItemT")
-ObjectT = TypeVar("ObjectT")
+ReactorObjectT = TypeVar("ReactorObjectT")
 HolderT = TypeVar("HolderT", bound=Holder)
 
 
@@ -56,43 +56,45 @@ class CrossThreadBatchQueue(Generic[ItemT]):
     def __init__(self, thread: ReactorThread, batches: AsyncIterator[Sequence[ItemT]]) -> None:
         self.thread = thread
         self.items: deque[ItemT] = deque()
-        self._batch_source: AsyncIterator[Sequence[ItemT]] | None = batches
-        self._pending_read: Deferred[None] | None = None
-        self._source_failure: Failure | None = None
+        self._batch_iterator: AsyncIterator[Sequence[ItemT]] | None = batches
+        self._pending_batch_read: Deferred[None] | None = None
+        self._batch_iterator_failure: Failure | None = None
         self._item_waiters: Waiters[None] = Waiters()
 
     async def wait_for_items(self) -> bool:
         """Wait until the queue has items and return true, or return false if the source is exhausted."""
-        while not self.items and self._batch_source is not None:
+        while not self.items and self._batch_iterator is not None:
             filled = self._item_waiters.wait()
-            if self._pending_read is None:
-                self._pending_read = Deferred.fromCoroutine(self._read_next_batch(self._batch_source))
-                self._pending_read.addBoth(self._on_batch_read)
+            if self._pending_batch_read is None:
+                self._pending_batch_read = Deferred.fromCoroutine(self._read_next_batch(self._batch_iterator))
+                self._pending_batch_read.addBoth(self._on_batch_read)
             await filled
-        if self._source_failure is not None and not self.items:
-            self._source_failure.raiseException()
-        return self._batch_source is not None or bool(self.items)
+        if self._batch_iterator_failure is not None and not self.items:
+            self._batch_iterator_failure.raiseException()
+        return self._batch_iterator is not None or bool(self.items)
 
     async def _read_next_batch(self, batches: AsyncIterator[Sequence[ItemT]]) -> None:
         try:
             self.items += await anext(batches)
         except StopAsyncIteration:
-            self._batch_source = None
+            self._batch_iterator = None
 
     def _on_batch_read(self, failure: Failure | None) -> None:
-        self._pending_read = None
-        if failure is not None and self._batch_source is not None:
-            self._batch_source, self._source_failure = None, failure
+        self._pending_batch_read = None
+        if failure is not None and self._batch_iterator is not None:
+            self._batch_iterator, self._batch_iterator_failure = None, failure
         self._item_waiters.notify(None)
 
     def close(self) -> None:
         """Drop the iterator, cancelling any read in flight."""
-        self._batch_source = None
-        if self._pending_read is not None:
-            self._pending_read.cancel()
+        self._batch_iterator = None
+        if self._pending_batch_read is not None:
+            self._pending_batch_read.cancel()
 
 
-async def _single_item_batches(source: Callable[[], AsyncIterable[ItemT]]) -> AsyncIterator[Sequence[ItemT]]:
+async def _wrap_items_as_batches(
+    source: Callable[[], AsyncIterable[ItemT]],
+) -> AsyncIterator[Sequence[ItemT]]:
     async for item in source():
         yield [item]
 
@@ -102,15 +104,17 @@ async def _watch_event_batches(watch: Callable[[], Watch]) -> AsyncIterator[Sequ
         yield events
 
 
-def _build_object_in_reactor(thread: ReactorThread, create: Callable[[], ObjectT]) -> Callable[[], ObjectT]:
+def _build_object_in_reactor(
+    thread: ReactorThread, create: Callable[[], ReactorObjectT]
+) -> Callable[[], ReactorObjectT]:
     """Schedule ``create`` in the reactor's thread; return a getter of its result, for use in that thread."""
     get = cache(create)
 
-    def build_before_first_use() -> None:
+    def build_object_eagerly() -> None:
         with suppress(EtcdError, TypeError, ValueError):  # not cached, so the first use raises it again
             get()
 
-    thread.submit(build_before_first_use)
+    thread.submit(build_object_eagerly)
     return get
 
 
@@ -121,7 +125,7 @@ class BaseStream(Generic[ItemT]):
         self._item_queue = feed
         weakref.finalize(self, feed.thread.submit, feed.close).atexit = False
 
-    def _pop_item(self) -> ItemT | None:
+    def _pop_buffered_item(self) -> ItemT | None:
         try:
             return self._item_queue.items.popleft()
         except IndexError:
@@ -138,7 +142,7 @@ class BaseWatch(BaseStream[Event]):
         self, session: ClientSession, key: str | bytes, end: str | bytes | None, revision: int, prev_kv: bool
     ) -> None:
         range_of(key, end)  # raises TypeError in the caller's thread
-        self._get_watch = watch = _build_object_in_reactor(
+        self._get_reactor_watch = watch = _build_object_in_reactor(
             session.thread, lambda: session.client.watch(key, end, revision, prev_kv)
         )
         super().__init__(CrossThreadBatchQueue(session.thread, _watch_event_batches(watch)))
@@ -151,30 +155,32 @@ class BaseWatch(BaseStream[Event]):
         thread = self._item_queue.thread
         return ReactorJob(
             thread,
-            lambda: self._get_watch().begun.addTimeout(
+            lambda: self._get_reactor_watch().begun.addTimeout(
                 CALL_TIMEOUT_SECONDS, thread.reactor, on_creation_timeout
             ),
         )
 
     def cancel(self) -> None:
         """Cancel the watch.  Events that were already received are still delivered."""
-        self._item_queue.thread.submit(lambda: self._get_watch().cancel())
+        self._item_queue.thread.submit(lambda: self._get_reactor_watch().cancel())
 
 
-class _ProcessMirrorState:
+class _PerProcessMirrorState:
     """The state of a key range mirror in one process; a forked child creates its own."""
 
     def __init__(self, session: ClientSession, key: str | bytes, end: str | bytes | None) -> None:
         self.thread = session.thread
-        self.get_mirror = _build_object_in_reactor(session.thread, lambda: session.client.mirror(key, end))
+        self.get_reactor_mirror = _build_object_in_reactor(
+            session.thread, lambda: session.client.mirror(key, end)
+        )
         self.loaded_mirror: Mirror | None = None
         self.unread_events: deque[Event] = (
             deque()
         )  # shared by successive loops, so that leaving one loses nothing
 
     async def wait_until_loaded(self) -> None:
-        await self.get_mirror()._replica.loaded.wait()
-        self.loaded_mirror = self.get_mirror()
+        await self.get_reactor_mirror()._replica.loaded.wait()
+        self.loaded_mirror = self.get_reactor_mirror()
 
 
 class BaseMirror:
@@ -184,20 +190,22 @@ class BaseMirror:
         self, session: PerProcessValue[ClientSession], key: str | bytes, end: str | bytes | None
     ) -> None:
         range_of(key, end)  # raises TypeError in the caller's thread
-        self._per_process_state = PerProcessValue(lambda: _ProcessMirrorState(session(), key, end))
+        self._get_process_mirror_state = PerProcessValue(lambda: _PerProcessMirrorState(session(), key, end))
 
     def _records_if_loaded(self) -> Mapping[bytes, KeyValue] | None:
-        mirror = self._per_process_state().loaded_mirror
+        mirror = self._get_process_mirror_state().loaded_mirror
         return None if mirror is None else mirror.copy()
 
     def _make_wait_synced_job(self) -> ReactorJob[None]:
-        return ReactorJob(self._per_process_state().thread, self._per_process_state().wait_until_loaded)
+        return ReactorJob(
+            self._get_process_mirror_state().thread, self._get_process_mirror_state().wait_until_loaded
+        )
 
     def _create_event_queue(self) -> CrossThreadBatchQueue[Event]:
-        state = self._per_process_state()
+        state = self._get_process_mirror_state()
 
-        async def event_batches() -> AsyncIterator[Sequence[Event]]:
-            reader = aiter(state.get_mirror())
+        async def iterate_event_batches() -> AsyncIterator[Sequence[Event]]:
+            reader = aiter(state.get_reactor_mirror())
             try:
                 await state.wait_until_loaded()
                 async for event in reader:
@@ -205,14 +213,14 @@ class BaseMirror:
             finally:
                 del reader  # a traceback must not keep an abandoned loop alive
 
-        feed = CrossThreadBatchQueue(state.thread, event_batches())
+        feed = CrossThreadBatchQueue(state.thread, iterate_event_batches())
         feed.items = state.unread_events
         return feed
 
     def cancel(self) -> None:
         """Stop updating the copy and end the iteration."""
-        state = self._per_process_state()
-        state.thread.submit(lambda: state.get_mirror().cancel())
+        state = self._get_process_mirror_state()
+        state.thread.submit(lambda: state.get_reactor_mirror().cancel())
 
 
 class BaseLease:
@@ -221,7 +229,7 @@ class BaseLease:
     def __init__(self, thread: ReactorThread, lease: Lease) -> None:
         self.id = lease.id
         self.ttl_seconds = lease.ttl_seconds
-        self._thread = thread
+        self._reactor_thread = thread
         self._lease = lease
 
     @property
@@ -230,14 +238,14 @@ class BaseLease:
         return self._lease.is_over
 
 
-class BaseHolder(Generic[HolderT]):
+class BaseLockOrLeadershipHandle(Generic[HolderT]):
     """Base class of the asyncio and blocking handles for a held lock or an election's leadership."""
 
     def __init__(self, thread: ReactorThread, holder: HolderT) -> None:
         self.key = holder.key
         self.token = holder.token
         self.guard = holder.guard
-        self._thread = thread
+        self._reactor_thread = thread
         self._lock_or_leadership = holder
 
     @property
@@ -245,17 +253,17 @@ class BaseHolder(Generic[HolderT]):
         """Whether the lock or leadership is known to have been lost before it was released."""
         return self._lock_or_leadership.is_lost
 
-    def _release_with_timeout(self) -> ReactorJob[None]:
+    def _make_timed_release_job(self) -> ReactorJob[None]:
         """
-        Return a job that releases the lock or leadership, waiting at most ``REVOKE_TIMEOUT_SECONDS``.
+        Return a job that releases the lock or leadership, waiting at most ``LEASE_REVOKE_TIMEOUT_SECONDS``.
 
         The limit keeps a cluster outage from delaying the caller's exception or cancellation.
         """
-        clock = self._thread.reactor
+        clock = self._reactor_thread.reactor
         return ReactorJob(
-            self._thread,
+            self._reactor_thread,
             lambda: self._lock_or_leadership.release().addTimeout(
-                REVOKE_TIMEOUT_SECONDS, clock, lambda *_: None
+                LEASE_REVOKE_TIMEOUT_SECONDS, clock, lambda *_: None
             ),
         )
 
@@ -268,12 +276,12 @@ class BaseHolder(Generic[HolderT]):
         try:
             await holder.verify()
         except BaseException:
-            _release_in_background(holder)
+            _release_holder_in_background(holder)
             raise
         await holder.release()
 
 
-def _release_in_background(holder: Holder | None) -> None:
+def _release_holder_in_background(holder: Holder | None) -> None:
     if holder is not None:
         holder._mark_released()
         holder.lease.give_up()
@@ -283,26 +291,30 @@ class BaseLock:
     """Base class of the asyncio and blocking lock handles."""
 
     def __init__(self, session: PerProcessValue[ClientSession], name: str | bytes, ttl_seconds: int) -> None:
-        self._get_session = session
-        self._get_lock = PerProcessValue(lambda: session().client.lock(name, ttl_seconds))
+        self._get_client_session = session
+        self._get_reactor_lock = PerProcessValue(lambda: session().client.lock(name, ttl_seconds))
 
     @property
     def key(self) -> bytes:
         """The etcd key that represents ownership of the lock; empty while the lock is not held."""
-        return self._get_lock().key
+        return self._get_reactor_lock().key
 
     def _acquire(self) -> ReactorJob[HeldLock]:
-        lock = self._get_lock()
+        lock = self._get_reactor_lock()
         attempt = lock._record_acquire_attempt()
         return ReactorJob(
-            self._get_session().thread, lambda: lock._wait_until_held(attempt), _release_in_background
+            self._get_client_session().thread,
+            lambda: lock._wait_until_held(attempt),
+            _release_holder_in_background,
         )
 
     def _try_acquire(self) -> ReactorJob[HeldLock | None]:
-        lock = self._get_lock()
+        lock = self._get_reactor_lock()
         attempt = lock._record_acquire_attempt()
         return ReactorJob(
-            self._get_session().thread, lambda: lock._acquire(attempt, wait=False), _release_in_background
+            self._get_client_session().thread,
+            lambda: lock._acquire(attempt, wait=False),
+            _release_holder_in_background,
         )
 
 
@@ -310,18 +322,18 @@ class BaseElection:
     """Base class of the asyncio and blocking election handles."""
 
     def __init__(self, session: PerProcessValue[ClientSession], name: str | bytes, ttl_seconds: int) -> None:
-        self._get_session = session
-        self._get_election = PerProcessValue(lambda: session().client.election(name, ttl_seconds))
+        self._get_client_session = session
+        self._get_reactor_election = PerProcessValue(lambda: session().client.election(name, ttl_seconds))
 
     def _make_campaign_job(self, value: str | bytes) -> ReactorJob[Leadership]:
-        election = self._get_election()
+        election = self._get_reactor_election()
         return ReactorJob(
-            self._get_session().thread, lambda: election.campaign(value), _release_in_background
+            self._get_client_session().thread, lambda: election.campaign(value), _release_holder_in_background
         )
 
-    def _create_leader_queue(self) -> CrossThreadBatchQueue[KeyValue]:
+    def _create_leader_change_queue(self) -> CrossThreadBatchQueue[KeyValue]:
         return CrossThreadBatchQueue(
-            self._get_session().thread, _single_item_batches(self._get_election().observe)
+            self._get_client_session().thread, _wrap_items_as_batches(self._get_reactor_election().observe)
         )
 
 
@@ -329,7 +341,7 @@ class BaseTransaction:
     """One attempt at an optimistic transaction.  The application's function runs in the caller's thread."""
 
     def __init__(self, thread: ReactorThread, transaction: Transaction) -> None:
-        self._thread = thread
+        self._reactor_thread = thread
         self._transaction = transaction
 
     def put(self, key: str | bytes, value: str | bytes) -> None:
@@ -345,11 +357,11 @@ class BaseClient:
     """Base class of the asyncio and blocking clients, which run a Twisted client in a background thread."""
 
     def __init__(self, session: PerProcessValue[ClientSession]) -> None:
-        self._get_session = session
+        self._get_client_session = session
 
     def prefixed(self, start: str | bytes) -> Self:
         """Return a client that transparently prefixes all keys with ``start``.  It closes with this one."""
-        parent = self._get_session
+        parent = self._get_client_session
         return type(self)(
             PerProcessValue(lambda: ClientSession(parent().thread, parent().client.prefixed(start)))
         )

@@ -42,14 +42,16 @@ class ClientSession(NamedTuple):
 
     thread: ReactorThread
     client: EtcdClient
-    owns_thread: bool = False
+    owns_reactor_thread: bool = False
 
 
 def open_session(endpoints: str | Sequence[str], options: ConnectOptions) -> ClientSession:
     """Create a network client with a thread of its own."""
     thread = ReactorThread()
     try:
-        return ClientSession(thread, connect(endpoints, reactor=thread.reactor, **options), owns_thread=True)
+        return ClientSession(
+            thread, connect(endpoints, reactor=thread.reactor, **options), owns_reactor_thread=True
+        )
     except BaseException:
         thread.stop()
         raise
@@ -67,7 +69,7 @@ class EmbeddedMember:
         self.urls: tuple[str, ...] = ()
         self.thread = ReactorThread()
         self._fatal_failure: Failure | None = None
-        self._service = EtcdService(config, self.thread.reactor, on_fatal=self._on_fatal_failure)
+        self._etcd_service = EtcdService(config, self.thread.reactor, on_fatal=self._on_fatal_failure)
 
     def _on_fatal_failure(self, failure: Failure) -> None:
         if self.urls:  # a failure to start is raised by the start itself
@@ -75,23 +77,23 @@ class EmbeddedMember:
 
     def start(self) -> ReactorJob[PerProcessValue[ClientSession]]:
         """Return a job that starts the embedded member. Forked children connect to it over the network."""
-        return ReactorJob(self.thread, self._start_service)
+        return ReactorJob(self.thread, self._start_etcd_service)
 
-    async def _start_service(self) -> PerProcessValue[ClientSession]:
-        self._service.startService()
-        await self._service.ready
-        self.urls = self._service.client_urls
-        local = ClientSession(self.thread, self._service.client)
+    async def _start_etcd_service(self) -> PerProcessValue[ClientSession]:
+        self._etcd_service.startService()
+        await self._etcd_service.ready
+        self.urls = self._etcd_service.client_urls
+        local = ClientSession(self.thread, self._etcd_service.client)
         return PerProcessValue(
             lambda: open_session(self.urls, {}) if self.thread.is_in_forked_child else local
         )
 
     def stop(self) -> None:
         """Begin stopping the member and its thread; ``thread.join()`` raises the member's fatal error."""
-        self.thread.stop(self._stop_service)
+        self.thread.stop(self._stop_etcd_service)
 
-    async def _stop_service(self) -> None:
-        if self._service.running:
-            await self._service.stopService()
+    async def _stop_etcd_service(self) -> None:
+        if self._etcd_service.running:
+            await self._etcd_service.stopService()
         if self._fatal_failure is not None:
             self._fatal_failure.raiseException()

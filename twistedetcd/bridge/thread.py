@@ -28,7 +28,7 @@ ResultT = TypeVar("ResultT")
 USED_AFTER_FORK_MESSAGE = "this object belongs to the parent process: create a new one after the fork"
 
 
-class _PrivateReactor(_Base):
+class _IsolatedReactor(_Base):
     """A reactor on the monotonic clock that leaves the process's global state alone."""
 
     seconds = staticmethod(time.monotonic)
@@ -68,17 +68,17 @@ class ReactorThread:
     _log = Logger()
 
     def __init__(self) -> None:
-        self.reactor: Any = _PrivateReactor()
+        self.reactor: Any = _IsolatedReactor()
         self.running_jobs: set[ReactorJob[Any]] = set()
         self.finished: Future[None] = Future()
         self.finished.set_running_or_notify_cancel()  # a waiter that is cancelled must not cancel it
         self._owner_pid = os.getpid()
         self._submitted_calls: deque[Callable[[], object]] = deque()
-        self._lock = RLock()  # reentrant, because finalizers submit work from any point
+        self._submission_lock = RLock()  # reentrant, because finalizers submit work from any point
         self._is_wakeup_pending = self._is_closed = self._is_stopping = False
         self._cleanup_failure: Failure | None = None
-        self._thread = Thread(target=self._run_reactor, name="twistedetcd reactor", daemon=True)
-        self._thread.start()
+        self._os_thread = Thread(target=self._run_reactor, name="twistedetcd reactor", daemon=True)
+        self._os_thread.start()
 
     @property
     def is_in_forked_child(self) -> bool:
@@ -89,7 +89,7 @@ class ReactorThread:
         """Call a function in the thread, in order of submission.  Return false if the thread is gone."""
         if self.is_in_forked_child:
             return False
-        with self._lock:
+        with self._submission_lock:
             if self._is_closed:
                 return False
             self._submitted_calls.append(function)
@@ -118,26 +118,26 @@ class ReactorThread:
 
     def stop(self, cleanup: Callable[[], object] = lambda: None) -> None:
         """Stop the thread once ``cleanup``, which may return a Deferred, is done.  Idempotent."""
-        self.submit(partial(self._clean_up_and_stop, cleanup))
+        self.submit(partial(self._run_cleanup_and_stop_reactor, cleanup))
 
-    def _clean_up_and_stop(self, cleanup: Callable[[], object]) -> None:
-        def on_cleaned_up(result: object) -> None:
+    def _run_cleanup_and_stop_reactor(self, cleanup: Callable[[], object]) -> None:
+        def on_cleanup_finished(result: object) -> None:
             self._cleanup_failure = result if isinstance(result, Failure) else None
             self.reactor.stop()
 
         if not self._is_stopping:
             self._is_stopping = True
-            maybeDeferred(cleanup).addBoth(on_cleaned_up)
+            maybeDeferred(cleanup).addBoth(on_cleanup_finished)
 
     def join(self) -> None:
         """Wait until the thread has stopped, and raise the error of its cleanup, if any."""
         self.finished.result()
-        self._thread.join()
+        self._os_thread.join()
 
     def _run_reactor(self) -> None:
         self.reactor.thread_id = get_ident()
         self.reactor.run(installSignalHandlers=False)
-        with self._lock:
+        with self._submission_lock:
             self._is_closed = True
         self._run_submitted_calls()
         for job in list(self.running_jobs):
@@ -161,8 +161,8 @@ class ReactorJob(Generic[ResultT]):
         undo: Releases a result that the caller never takes, because it cancelled too late to prevent it.
     """
 
-    _running_deferred: Deferred[Any] | None = None
-    _outcome: ResultT | Failure
+    _function_deferred: Deferred[Any] | None = None
+    _result_or_failure: ResultT | Failure
 
     def __init__(
         self,
@@ -172,29 +172,29 @@ class ReactorJob(Generic[ResultT]):
     ) -> None:
         self.thread = thread
         self._async_function = function
-        self._undo_result = undo
+        self._undo_result_callback = undo
 
     def start(self, notify: Callable[[], object]) -> None:
         """Start the call.  ``notify`` is called in the reactor's thread once `result` is available."""
-        self._notify_caller = notify
-        if not self.thread.submit(self._start_in_reactor):
+        self._completion_callback = notify
+        if not self.thread.submit(self._start_function_in_reactor):
             raise ClientClosedError(USED_AFTER_FORK_MESSAGE if self.thread.is_in_forked_child else None)
 
-    def _start_in_reactor(self) -> None:
+    def _start_function_in_reactor(self) -> None:
         self.thread.running_jobs.add(self)
-        self._running_deferred = maybeDeferred(self._async_function)
-        self._running_deferred.addBoth(self.finish)
+        self._function_deferred = maybeDeferred(self._async_function)
+        self._function_deferred.addBoth(self.finish)
 
     def finish(self, outcome: ResultT | Failure) -> None:
         """Record the outcome and notify the caller."""
         if self in self.thread.running_jobs:
             self.thread.running_jobs.remove(self)
-            self._outcome = outcome
-            self._notify_caller()
+            self._result_or_failure = outcome
+            self._completion_callback()
 
     def result(self) -> ResultT:
         """Return the result of the finished call, or raise its error."""
-        outcome = self._outcome
+        outcome = self._result_or_failure
         if isinstance(outcome, Failure):
             if isinstance(outcome.value, EtcdError) and outcome.value.code is Code.DEADLINE_EXCEEDED:
                 raise CallTimeoutError(outcome.value.message) from outcome.value
@@ -206,10 +206,10 @@ class ReactorJob(Generic[ResultT]):
         self.thread.submit(self._cancel_in_reactor)
 
     def _cancel_in_reactor(self) -> None:
-        if self._running_deferred is not None:
-            self._running_deferred.cancel()
-            self._running_deferred.addCallback(self._undo_unclaimed_result)
+        if self._function_deferred is not None:
+            self._function_deferred.cancel()
+            self._function_deferred.addCallback(self._undo_unclaimed_result)
 
     def _undo_unclaimed_result(self, _: object) -> None:
-        if self._undo_result is not None and not isinstance(self._outcome, Failure):
-            self._undo_result(self._outcome)
+        if self._undo_result_callback is not None and not isinstance(self._result_or_failure, Failure):
+            self._undo_result_callback(self._result_or_failure)

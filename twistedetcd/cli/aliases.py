@@ -17,7 +17,7 @@ PROGRAM_BY_ALIAS: Mapping[str, str] = {
     "etcdutl": "twistedetcdutl",
 }
 """The twistedetcd program that replaces each etcd program."""
-USAGE = """\
+ALIASES_USAGE_TEXT = """\
 Usage: twistedetcd alias DIRECTORY
 
   Create symbolic links named etcd, etcdctl and etcdutl to the twistedetcd programs.
@@ -53,7 +53,7 @@ def create_aliases(arguments: Sequence[str], program: str) -> str:
     conflicts = [
         path
         for name in installed
-        if not _is_path_available(path := os.path.join(directory, name), PROGRAM_BY_ALIAS[name])
+        if not _is_alias_path_available(path := os.path.join(directory, name), PROGRAM_BY_ALIAS[name])
     ]
     if conflicts:
         raise ConfigError(f"cannot replace existing files; remove them first: {', '.join(conflicts)}")
@@ -75,7 +75,7 @@ def create_aliases(arguments: Sequence[str], program: str) -> str:
     return "\n".join(lines) + "\n"
 
 
-def _is_path_available(path: str, target_name: str) -> bool:
+def _is_alias_path_available(path: str, target_name: str) -> bool:
     """Return whether a path is unused, or is already a symbolic link to the program named ``target_name``."""
     return not os.path.lexists(path) or (
         os.path.islink(path) and os.path.basename(os.readlink(path)) == target_name

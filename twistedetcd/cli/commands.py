@@ -6,11 +6,11 @@ from collections.abc import Callable, Collection, Coroutine, Mapping, Sequence
 from typing import Any, NamedTuple
 
 from twistedetcd.cli.errors import CommandError
-from twistedetcd.cli.flags import SWITCH, Flag
+from twistedetcd.cli.flags import SWITCH_TYPE, Flag
 
 PROGRAM_PLACEHOLDER = "{program}"
 """Placeholder for the program name in help and error texts."""
-HELP_FLAG = Flag("help", SWITCH, "false", "Show this command's full help", "h")
+HELP_FLAG = Flag("help", SWITCH_TYPE, "false", "Show this command's full help", "h")
 
 
 class Command(NamedTuple):
@@ -44,21 +44,21 @@ class CommandLineTool(NamedTuple):
         summary: A one-line summary of the program.
         flags: The global flags.
         command_names: The top-level commands, in the order in which they are suggested for a mistyped one.
-        load_commands: Returns commands that include a given top-level command and its subcommands.
+        load_commands_by_name: Returns commands that include a given top-level command and its subcommands.
         flags_before_command: Boolean flags of single commands that may also precede the command name.
     """
 
     summary: str
     flags: tuple[Flag, ...]
     command_names: Collection[str]
-    load_commands: Callable[[str], Sequence[Command]]
+    load_commands_by_name: Callable[[str], Sequence[Command]]
     flags_before_command: tuple[Flag, ...] = ()
 
     def command_with_subcommands(self, top_level_name: str) -> Mapping[str, Command]:
         """Return a top-level command and its subcommands, keyed by full name."""
         return {
             command.name: command
-            for command in self.load_commands(top_level_name)
+            for command in self.load_commands_by_name(top_level_name)
             if command.name.partition(" ")[0] == top_level_name
         }
 
@@ -71,7 +71,7 @@ class CommandLineTool(NamedTuple):
         )
 
 
-class CommandMatch(NamedTuple):
+class CommandLookupResult(NamedTuple):
     """
     The result of looking up the command in a command line.
 
@@ -91,7 +91,7 @@ class CommandMatch(NamedTuple):
         return (*self.command.flags, HELP_FLAG, *self.inherited_flags)
 
 
-def find_command(tool: CommandLineTool, line: Sequence[str]) -> CommandMatch:
+def find_command(tool: CommandLineTool, line: Sequence[str]) -> CommandLookupResult:
     """
     Find the command that a command line names, accepting unambiguous abbreviations.
 
@@ -101,20 +101,22 @@ def find_command(tool: CommandLineTool, line: Sequence[str]) -> CommandMatch:
     rest = list(line)
     index = _first_positional_index(rest, (HELP_FLAG, *tool.flags, *tool.flags_before_command))
     if index is None:
-        return CommandMatch(Command("", "", tool.summary), tool.flags, rest)
+        return CommandLookupResult(Command("", "", tool.summary), tool.flags, rest)
     word = expand_abbreviation(rest.pop(index), tool.command_names)
     if word not in tool.command_names:
         raise CommandError(_unknown_command_message(word, tool.command_names))
     commands = tool.command_with_subcommands(word)
     command = commands[word]
-    found = CommandMatch(command, tool.flags, rest)
+    found = CommandLookupResult(command, tool.flags, rest)
     index = _first_positional_index(rest, (*found.flags, *tool.flags_before_command))
     if index is None or command.run is not None:
         return found
     name = expand_abbreviation(f"{word} {rest[index]}", commands)
     if name not in commands:
         return found
-    return CommandMatch(commands[name], (*command.flags, *tool.flags), rest[:index] + rest[index + 1 :])
+    return CommandLookupResult(
+        commands[name], (*command.flags, *tool.flags), rest[:index] + rest[index + 1 :]
+    )
 
 
 def _first_positional_index(line: Sequence[str], flags: Sequence[Flag]) -> int | None:

@@ -10,7 +10,7 @@ from twistedetcd.cli.errors import CommandError
 from twistedetcd.cli.flags import CommandLineError
 from twistedetcd.cli.numbers import quoted
 from twistedetcd.cli.shells import SCRIPT_GENERATOR_BY_SHELL
-from twistedetcd.cli.usage import API_VERSION, format_usage
+from twistedetcd.cli.usage import ETCD_API_VERSION, format_usage
 
 _COMPLETION_SETUP_HELP = """\
 Add the line for your shell to its startup file (for zsh, after compinit):
@@ -23,7 +23,7 @@ Add the line for your shell to its startup file (for zsh, after compinit):
 def _version_command(invocation: Any) -> str:
     from twistedetcd.config import ETCD_VERSION
 
-    return f"{invocation.program} version: {ETCD_VERSION}\nAPI version: {API_VERSION}"
+    return f"{invocation.program} version: {ETCD_VERSION}\nAPI version: {ETCD_API_VERSION}"
 
 
 def _help_command(tool: CommandLineTool, invocation: Any) -> str:
@@ -52,7 +52,7 @@ def _completion_command(tool: CommandLineTool, invocation: Any) -> str:
     return "\n".join(SCRIPT_GENERATOR_BY_SHELL[shell](tool, invocation.program))
 
 
-def standard_commands(tool: CommandLineTool) -> tuple[Command, ...]:
+def build_builtin_commands(tool: CommandLineTool) -> tuple[Command, ...]:
     """
     Return the ``version``, ``help`` and ``completion`` commands for a command-line tool.
 

@@ -9,7 +9,7 @@ from typing import Any
 _STATUS_MESSAGE_BYTES_MAX = 100  # twistd reads no more
 
 
-class StartupStatus:
+class StartupStatusReporter:
     """
     The exit status of the foreground command.  Only the first report counts.
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 EXIT_ERROR = 1
 EXIT_BAD_CONNECTION = 2
 EXIT_INVALID_INPUT = 3
-EXIT_BAD_FEATURE = 4
+EXIT_UNSUPPORTED_OPTION = 4
 """Exit status for a flag value that is unsupported or conflicts with another flag."""
 EXIT_INTERRUPTED = 5
 EXIT_BAD_ARGUMENTS = 128

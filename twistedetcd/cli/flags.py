@@ -19,7 +19,7 @@ class CommandLineError(Exception):
     """An invalid command line, for which the program prints the usage screen."""
 
 
-class ValueType(NamedTuple):
+class FlagValueType(NamedTuple):
     """
     The type of a flag's value.
 
@@ -45,12 +45,12 @@ def parse_list(text: str) -> tuple[str, ...]:
     return tuple(filter(None, map(str.strip, items)))
 
 
-TEXT = ValueType(str)
-SWITCH = ValueType(parse_bool, is_switch=True)
-INT = ValueType(lambda text: parse_int(text, 0))
-UINT = ValueType(lambda text: parse_int(text, 0, UINT64_RANGE))
-DURATION = ValueType(parse_duration)
-LIST = ValueType(parse_list, is_repeatable=True)
+TEXT_TYPE = FlagValueType(str)
+SWITCH_TYPE = FlagValueType(parse_bool, is_switch=True)
+INT_TYPE = FlagValueType(lambda text: parse_int(text, 0))
+UINT_TYPE = FlagValueType(lambda text: parse_int(text, 0, UINT64_RANGE))
+DURATION_TYPE = FlagValueType(parse_duration)
+LIST_TYPE = FlagValueType(parse_list, is_repeatable=True)
 
 
 class Flag(NamedTuple):
@@ -67,7 +67,7 @@ class Flag(NamedTuple):
     """
 
     name: str
-    kind: ValueType
+    kind: FlagValueType
     default: str
     summary: str
     short_name: str = ""

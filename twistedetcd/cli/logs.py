@@ -25,7 +25,7 @@ from twisted.logger import (
 from zope.interface import implementer
 
 from twistedetcd.util.log_buffer import LogBuffer, write_all
-from twistedetcd.util.log_events import MESSAGE_KEY
+from twistedetcd.util.log_events import ETCD_MESSAGE_EVENT_KEY
 
 _LOG_LEVEL_BY_NAME = {
     "debug": LogLevel.debug,
@@ -36,13 +36,17 @@ _LOG_LEVEL_BY_NAME = {
     "panic": LogLevel.critical,
     "fatal": LogLevel.critical,
 }
-_FATAL_LEVEL_NAMES = {"critical": "fatal"}  # an explicit critical event means that the member stops
-_FAILURE_LEVEL_NAMES = {"critical": "error"}  # Twisted logs every failure as critical, even a survivable one
+_EXPLICIT_EVENT_LEVEL_RENAMES = {
+    "critical": "fatal"
+}  # an explicit critical event means that the member stops
+_FAILURE_EVENT_LEVEL_RENAMES = {
+    "critical": "error"
+}  # Twisted logs every failure as critical, even a survivable one
 _TWISTED_NAMESPACE = "twisted"  # only its warnings and errors matter to operators
 _LISTENING_PORT_LOG_PATTERN = re.compile(r".* starting on .*|\(.* Port .* Closed\)")
 """Twisted's port messages, matched by text because legacy log events have no namespace."""
 _TWISTED_PLUGIN_MODULE_PATH = os.path.join("twisted", "plugin.py")
-_LEGACY_EVENT_KEYS = {
+_LEGACY_LOG_EVENT_KEYS = {
     "format",
     "isError",
     "system",
@@ -54,10 +58,10 @@ _CONTROL_CHARACTERS = re.compile(
 )  # except tab and newline
 
 
-_EVENT_OVERHEAD_BYTES = 1024  # the memory of an event, apart from its text
+_EVENT_MEMORY_OVERHEAD_BYTES = 1024  # the memory of an event, apart from its text
 
 
-class BufferedOutput:
+class BufferedLogOutput:
     """A text output that never blocks once its ``buffer`` has started.  ``out`` is a stream or a log file."""
 
     def __init__(self, name: str, out: Any) -> None:
@@ -81,7 +85,7 @@ class BufferedOutput:
 
 
 @implementer(ILogObserver)
-class BufferedObserver:
+class BufferedLogObserver:
     """Passes events to another observer through ``buffer``.  Twisted requires observers to be thread-safe."""
 
     def __init__(self, name: str, wrapped: ILogObserver) -> None:
@@ -96,24 +100,26 @@ class BufferedObserver:
         # The text is fixed now, because the objects that it describes may change or be unsafe in a thread.
         text = formatEvent(event)
         formatted = {**event, "log_format": text.replace("{", "{{").replace("}", "}}")}
-        self.buffer.put(formatted, _EVENT_OVERHEAD_BYTES + len(formatEventAsClassicLogText(formatted) or ""))
+        self.buffer.put(
+            formatted, _EVENT_MEMORY_OVERHEAD_BYTES + len(formatEventAsClassicLogText(formatted) or "")
+        )
 
 
 @implementer(ILogObserver)
 class _LineWritingObserver:
-    def __init__(self, out: TextIO | BufferedOutput, as_json: bool) -> None:
+    def __init__(self, out: TextIO | BufferedLogOutput, as_json: bool) -> None:
         self._output_stream = out
-        self._format_line = as_json_line if as_json else as_console_line
+        self._format_event_as_line = as_json_line if as_json else as_console_line
 
     def __call__(self, event: LogEvent) -> None:
-        self._output_stream.write(self._format_line(event))
+        self._output_stream.write(self._format_event_as_line(event))
         self._output_stream.flush()
 
 
 def as_json_line(event: LogEvent) -> str:
     """Format an event as etcd's logger would: level, ts, caller and msg, then the event's own fields."""
     standard = _standard_log_fields(event)
-    fields = {name: value for name, value in _structured_fields(event) if name not in standard}
+    fields = {name: value for name, value in _structured_log_fields(event) if name not in standard}
     return json.dumps(standard | fields, separators=(",", ":")) + "\n"
 
 
@@ -127,7 +133,7 @@ def as_console_line(event: LogEvent) -> str:
     text = _CONTROL_CHARACTERS.sub(lambda match: f"\\x{ord(match[0]):02x}", standard["msg"]).replace(
         "\n", "\n\t"
     )
-    fields = {name: value for name, value in _structured_fields(event) if name not in standard}
+    fields = {name: value for name, value in _structured_log_fields(event) if name not in standard}
     parts = [standard["ts"], standard["level"], standard["caller"], text]
     return "\t".join([*parts, json.dumps(fields)] if fields else parts) + "\n"
 
@@ -136,10 +142,12 @@ def _standard_log_fields(event: LogEvent) -> dict[str, str]:
     level = event.get("log_level", LogLevel.info).name
     if "log_failure" in event:
         message = eventAsText(event, includeTimestamp=False, includeSystem=False)  # with its traceback
-        level = _FAILURE_LEVEL_NAMES.get(level, level)
+        level = _FAILURE_EVENT_LEVEL_RENAMES.get(level, level)
     else:
-        message = event.get(MESSAGE_KEY) or formatEvent(event)
-        level = (_FAILURE_LEVEL_NAMES if event.get("isError") else _FATAL_LEVEL_NAMES).get(level, level)
+        message = event.get(ETCD_MESSAGE_EVENT_KEY) or formatEvent(event)
+        level = (_FAILURE_EVENT_LEVEL_RENAMES if event.get("isError") else _EXPLICIT_EVENT_LEVEL_RENAMES).get(
+            level, level
+        )
     return {
         "level": level,
         "ts": datetime.fromtimestamp(event["log_time"], UTC).strftime("%Y-%m-%dT%H:%M:%S.%fZ"),
@@ -148,12 +156,12 @@ def _standard_log_fields(event: LogEvent) -> dict[str, str]:
     }
 
 
-def _structured_fields(event: LogEvent) -> Iterator[tuple[str, object]]:
+def _structured_log_fields(event: LogEvent) -> Iterator[tuple[str, object]]:
     """Yield an event's structured fields, with hyphenated names as in etcd."""
     if event.get("log_namespace", "").startswith(_TWISTED_NAMESPACE + "."):
         return  # Twisted's own fields only repeat the message
     for name, value in event.items():
-        if name.startswith("log_") or name in _LEGACY_EVENT_KEYS or name == MESSAGE_KEY:
+        if name.startswith("log_") or name in _LEGACY_LOG_EVENT_KEYS or name == ETCD_MESSAGE_EVENT_KEY:
             continue
         is_string_list = isinstance(value, list) and all(isinstance(item, str) for item in value)
         if is_string_list or isinstance(value, str | int | float):
@@ -180,7 +188,7 @@ class _PluginErrorDeduplicator:
 
     def __init__(self, wrapped: ILogObserver) -> None:
         self._wrapped_observer = wrapped
-        self._reported_errors: set[str] = set()
+        self._logged_plugin_errors: set[str] = set()
 
     def __call__(self, event: LogEvent) -> None:
         failure = event.get("failure")  # set by the legacy logging API
@@ -189,13 +197,17 @@ class _PluginErrorDeduplicator:
             self._wrapped_observer(event)
             return
         text = f"skipped a plugin that cannot be loaded, {frames[-1][1]}: {failure.getErrorMessage()}"
-        if text not in self._reported_errors:
-            self._reported_errors.add(text)
-            warning = {"log_level": LogLevel.warn, "log_namespace": "twisted.plugin", MESSAGE_KEY: text}
+        if text not in self._logged_plugin_errors:
+            self._logged_plugin_errors.add(text)
+            warning = {
+                "log_level": LogLevel.warn,
+                "log_namespace": "twisted.plugin",
+                ETCD_MESSAGE_EVENT_KEY: text,
+            }
             self._wrapped_observer({"log_time": event["log_time"], **warning})
 
 
-def make_log_observer(out: TextIO | BufferedOutput, level: str, log_format: str) -> ILogObserver:
+def make_log_observer(out: TextIO | BufferedLogOutput, level: str, log_format: str) -> ILogObserver:
     """
     Return a log observer for the whole process.
 

@@ -15,7 +15,7 @@ from twisted.internet.interfaces import IDelayedCall, IReactorTime
 from twisted.internet.task import LoopingCall
 from twisted.logger import Logger
 
-SEND_RETRY_SECONDS = 0.5  # delay before retrying when the notification socket is full
+SEND_RETRY_DELAY_SECONDS = 0.5  # delay before retrying when the notification socket is full
 
 
 class SystemdNotifier:
@@ -34,7 +34,7 @@ class SystemdNotifier:
 
     def __init__(self, environment: Mapping[str, str], process_id: int) -> None:
         self._socket_path = environment.get("NOTIFY_SOCKET", "")
-        self._original_pid = process_id
+        self._main_process_id = process_id
         self.watchdog_seconds = 0.0
         if environment.get("WATCHDOG_PID", str(process_id)) == str(process_id):
             microseconds = environment.get("WATCHDOG_USEC", "")
@@ -42,8 +42,8 @@ class SystemdNotifier:
                 self.watchdog_seconds = int(microseconds) / 1_000_000
         self._unsent_notifications: dict[str, None] = {}
         """Notifications that have not been sent yet, in order."""
-        self._watchdog_loop: LoopingCall | None = None
-        self._retry_timer: IDelayedCall | None = None
+        self._watchdog_ping_loop: LoopingCall | None = None
+        self._send_retry_timer: IDelayedCall | None = None
         self._has_logged_send_failure = False
 
     def start(self, clock: IReactorTime) -> None:
@@ -54,21 +54,21 @@ class SystemdNotifier:
             clock: The reactor that the service runs on.
         """
         self._clock = clock
-        if os.getpid() != self._original_pid:
+        if os.getpid() != self._main_process_id:
             self.notify(f"MAINPID={os.getpid()}")
         if self._socket_path and self.watchdog_seconds:
-            self._watchdog_loop = LoopingCall(self.notify, "WATCHDOG=1")
-            self._watchdog_loop.clock = clock
-            self._watchdog_loop.start(self.watchdog_seconds / 2)
+            self._watchdog_ping_loop = LoopingCall(self.notify, "WATCHDOG=1")
+            self._watchdog_ping_loop.clock = clock
+            self._watchdog_ping_loop.start(self.watchdog_seconds / 2)
 
     def stop(self) -> None:
         """Stop sending watchdog keepalives and cancel any pending retry."""
-        if self._watchdog_loop is not None:
-            self._watchdog_loop.stop()
-            self._watchdog_loop = None
-        if self._retry_timer is not None:
-            self._retry_timer.cancel()
-            self._retry_timer = None
+        if self._watchdog_ping_loop is not None:
+            self._watchdog_ping_loop.stop()
+            self._watchdog_ping_loop = None
+        if self._send_retry_timer is not None:
+            self._send_retry_timer.cancel()
+            self._send_retry_timer = None
 
     def notify(self, state: str) -> None:
         """
@@ -79,11 +79,11 @@ class SystemdNotifier:
         """
         if self._socket_path:
             self._unsent_notifications[state] = None
-            if self._retry_timer is None:
+            if self._send_retry_timer is None:
                 self._send_pending_notifications()
 
     def _send_pending_notifications(self) -> None:
-        self._retry_timer = None
+        self._send_retry_timer = None
         # A leading @ stands for the NUL byte of an abstract socket address.
         address = os.fsencode(self._socket_path)
         address = b"\0" + address[1:] if address.startswith(b"@") else address
@@ -92,7 +92,9 @@ class SystemdNotifier:
                 manager.setblocking(False)
                 manager.sendto("\n".join(self._unsent_notifications).encode(), address)
         except BlockingIOError:
-            self._retry_timer = self._clock.callLater(SEND_RETRY_SECONDS, self._send_pending_notifications)
+            self._send_retry_timer = self._clock.callLater(
+                SEND_RETRY_DELAY_SECONDS, self._send_pending_notifications
+            )
             return
         except OSError as error:
             if not self._has_logged_send_failure:

@@ -7,7 +7,12 @@ The error messages match Go's exactly, because etcd's tools print them.
 from __future__ import annotations
 
 from twistedetcd.raft.describe import quoted as quoted_bytes
-from twistedetcd.util.numbers import NANOSECONDS_BY_UNIT, DurationError, parse_integer, parse_nanoseconds
+from twistedetcd.util.numbers import (
+    NANOSECONDS_BY_UNIT,
+    DurationError,
+    parse_duration_nanoseconds,
+    parse_integer,
+)
 
 INT64_RANGE = range(-(1 << 63), 1 << 63)
 UINT64_RANGE = range(1 << 64)
@@ -61,7 +66,7 @@ def parse_duration(text: str) -> float:
         ValueError: The text is malformed or out of range.
     """
     try:
-        nanoseconds = parse_nanoseconds(text)
+        nanoseconds = parse_duration_nanoseconds(text)
     except DurationError as error:
         problem = {None: "invalid", "": "missing unit in"}.get(error.unit)
         problem = problem or f"unknown unit {quoted(str(error.unit))} in"
@@ -76,14 +81,14 @@ def format_duration(seconds: float) -> str:
     nanoseconds = round(seconds * 10**9)
     for unit in ("ns", "µs", "ms"):
         if 0 < nanoseconds < 1000 * NANOSECONDS_BY_UNIT[unit]:
-            return f"{_format_decimal(nanoseconds, NANOSECONDS_BY_UNIT[unit])}{unit}"
+            return f"{_format_quotient_as_decimal(nanoseconds, NANOSECONDS_BY_UNIT[unit])}{unit}"
     minutes, rest = divmod(nanoseconds, NANOSECONDS_BY_UNIT["m"])
     hours, minutes = divmod(minutes, 60)
     text = f"{hours}h{minutes}m" if hours else f"{minutes}m" if minutes else ""
-    return f"{text}{_format_decimal(rest, NANOSECONDS_BY_UNIT['s'])}s"
+    return f"{text}{_format_quotient_as_decimal(rest, NANOSECONDS_BY_UNIT['s'])}s"
 
 
-def _format_decimal(number: int, unit: int) -> str:
+def _format_quotient_as_decimal(number: int, unit: int) -> str:
     whole, rest = divmod(number, unit)
     decimals = str(unit + rest)[1:].rstrip("0")
     return f"{whole}.{decimals}" if decimals else str(whole)

@@ -57,10 +57,10 @@ def _wrap_cell(cell: str) -> list[str]:
 
 def align_columns(text: str) -> str:
     """Insert tabs to align the second column of consecutive tab-separated lines."""
-    return "\n".join(_align_lines(text.split("\n")))
+    return "\n".join(_align_tab_separated_lines(text.split("\n")))
 
 
-def _align_lines(lines: Sequence[str]) -> Iterator[str]:
+def _align_tab_separated_lines(lines: Sequence[str]) -> Iterator[str]:
     index = 0
     while index < len(lines):
         end = index

@@ -8,17 +8,17 @@ from typing import TypeAlias
 
 ProgressCallback: TypeAlias = Callable[[float], None]
 """A callback that receives the completed fraction, from 0 to 1.  Report 1 only once, at the end."""
-INCOMPLETE_PROGRESS_MAX = 0.99
+UNFINISHED_FRACTION_MAX = 0.99
 """The highest fraction to report while work is still in progress."""
 _BAR_WIDTH = 40
 
 
 def make_progress_bar() -> ProgressCallback:
     """Return a callback that draws a progress bar on stderr, or does nothing if that is not a terminal."""
-    return _draw_bar if sys.stderr.isatty() else _ignore_progress
+    return _draw_progress_bar if sys.stderr.isatty() else _ignore_progress
 
 
-def _draw_bar(fraction: float) -> None:
+def _draw_progress_bar(fraction: float) -> None:
     """Redraw the progress bar in place."""
     bar = "#" * round(fraction * _BAR_WIDTH)
     print(

@@ -44,7 +44,7 @@ def _parent_command_name(command: Command) -> str:
     return command.name.rpartition(" ")[0]
 
 
-def _bash_script(tool: CommandLineTool, program: str) -> Iterator[str]:
+def _generate_bash_completion(tool: CommandLineTool, program: str) -> Iterator[str]:
     yield f"""\
 _{program}() {{
     local typed="" word skips="" found
@@ -66,7 +66,7 @@ _{program}() {{
 complete -o default -F _{program} {program}"""
 
 
-def _zsh_script(tool: CommandLineTool, program: str) -> Iterator[str]:
+def _generate_zsh_completion(tool: CommandLineTool, program: str) -> Iterator[str]:
     yield f"""\
 #compdef {program}
 compdef _{program} {program}
@@ -96,7 +96,7 @@ def _format_zsh_flags(flags: tuple[Flag, ...]) -> str:
     return " ".join(quote(f"--{flag.name}:{flag.summary}") for flag in flags)
 
 
-def _fish_script(tool: CommandLineTool, program: str) -> Iterator[str]:
+def _generate_fish_completion(tool: CommandLineTool, program: str) -> Iterator[str]:
     yield f"""\
 function __{program}_typed
     set -l typed (commandline -opc)
@@ -120,5 +120,9 @@ def _format_fish_flag(program: str, flag: Flag) -> str:
     return f"complete -c {program} -l {flag.name}{needs_value} -d {quote(flag.summary)}"
 
 
-SCRIPT_GENERATOR_BY_SHELL = {"bash": _bash_script, "fish": _fish_script, "zsh": _zsh_script}
+SCRIPT_GENERATOR_BY_SHELL = {
+    "bash": _generate_bash_completion,
+    "fish": _generate_fish_completion,
+    "zsh": _generate_zsh_completion,
+}
 """For each shell, a function of a tool and its program name that yields the script's lines."""

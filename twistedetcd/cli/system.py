@@ -33,13 +33,13 @@ def set_process_name(argv: Sequence[str]) -> None:
     setthreadtitle(name)  # the name that ``pgrep -x`` and ``killall`` match
 
 
-def choose_reactor() -> None:
+def avoid_select_reactor() -> None:
     """Avoid Twisted's default on macOS, ``select``, which is limited to 1,024 descriptors."""
     if platform.isMacOSX() and "twisted.internet.reactor" not in sys.modules:
         installReactor("kqueue" if hasattr(select, "kqueue") else "poll")
 
 
-def raise_file_limit() -> None:
+def increase_descriptor_limit() -> None:
     """Raise the soft limit on file descriptors as far as allowed, since each client needs one."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     if soft == hard:

@@ -27,22 +27,22 @@ from zope.interface import implementer
 
 from twistedetcd.cli.addresses import normalize_endpoint
 from twistedetcd.cli.flags import (
-    DURATION,
-    TEXT,
+    DURATION_TYPE,
+    TEXT_TYPE,
     CommandLineError,
     Flag,
-    ValueType,
+    FlagValueType,
     normalize_long_flags,
     parse_flags,
     parse_list,
 )
 from twistedetcd.cli.usage import format_options_section
 from twistedetcd.client.dialing import parse_endpoint
-from twistedetcd.config.kinds import to_bool
+from twistedetcd.config.kinds import parse_lenient_bool
 from twistedetcd.errors import ConfigError, UsageError
 from twistedetcd.protocols.tls import ClientTLS, TLSFileError, TLSOptions
 from twistedetcd.protocols.tls.verification import describe_tls_failure
-from twistedetcd.sockets.discovery import SRVEndpoint, discover_members, system_resolver
+from twistedetcd.sockets.discovery import SRVEndpoint, discover_client_endpoints, system_resolver
 from twistedetcd.sockets.endpoints import TLSClientEndpoint
 from twistedetcd.util.log_events import log_event
 
@@ -62,7 +62,7 @@ class GatewayConfig(NamedTuple):
 
 
 def _parse_member_endpoints(text: str) -> list[SRVEndpoint]:
-    members = parse_list(text or _DEFAULT_ENDPOINT)
+    members = parse_list(text or _DEFAULT_MEMBER_ENDPOINT)
     if not members:
         raise ValueError("the list has no endpoint")
     return [SRVEndpoint(*parse_endpoint(normalize_endpoint(member))) for member in members]
@@ -72,27 +72,34 @@ def _parse_listen_address(text: str) -> tuple[str, int]:
     return parse_endpoint(normalize_endpoint(text, "0.0.0.0"))[1:]
 
 
-_DEFAULT_ENDPOINT = "127.0.0.1:2379"
+_DEFAULT_MEMBER_ENDPOINT = "127.0.0.1:2379"
 _GATEWAY_FLAGS = (  # in the order of GatewayConfig's fields
     Flag(
         "endpoints",
-        ValueType(_parse_member_endpoints),
-        _DEFAULT_ENDPOINT,
+        FlagValueType(_parse_member_endpoints),
+        _DEFAULT_MEMBER_ENDPOINT,
         "Comma-separated client addresses of the members",
     ),
     Flag(
         "listen-addr",
-        ValueType(_parse_listen_address),
+        FlagValueType(_parse_listen_address),
         "127.0.0.1:23790",
         "Address on which to accept clients",
     ),
-    Flag("retry-delay", DURATION, "1m0s", "Time to avoid a member after a failed connection attempt"),
-    Flag("discovery-srv", TEXT, "", "Find members in this domain's SRV records; falls back to --endpoints"),
-    Flag("discovery-srv-name", TEXT, "", "Suffix of the SRV services _etcd-client-ssl and _etcd-client"),
-    Flag("insecure-discovery", ValueType(to_bool, True), "false", "Use all SRV records without verification"),
-    Flag("trusted-ca-file", TEXT, "", "PEM file of the CAs that must have certified discovered members"),
+    Flag("retry-delay", DURATION_TYPE, "1m0s", "Time to avoid a member after a failed connection attempt"),
+    Flag(
+        "discovery-srv", TEXT_TYPE, "", "Find members in this domain's SRV records; falls back to --endpoints"
+    ),
+    Flag("discovery-srv-name", TEXT_TYPE, "", "Suffix of the SRV services _etcd-client-ssl and _etcd-client"),
+    Flag(
+        "insecure-discovery",
+        FlagValueType(parse_lenient_bool, True),
+        "false",
+        "Use all SRV records without verification",
+    ),
+    Flag("trusted-ca-file", TEXT_TYPE, "", "PEM file of the CAs that must have certified discovered members"),
 )
-USAGE = f"""\
+GATEWAY_USAGE_TEXT = f"""\
 Usage: twistedetcd gateway start [--flag=value ...]
 
 Run a TCP proxy that forwards each client connection to a reachable cluster member.
@@ -139,8 +146,8 @@ class LoadBalancer:
         retry_seconds: float,
         random_below: Callable[[int], int] = randrange,
     ) -> None:
-        self._srv_endpoints = list(listed)
-        self._endpoints = list(endpoints)
+        self._member_srv_records = list(listed)
+        self._member_endpoints = list(endpoints)
         self._get_current_time = now
         self._retry_seconds = retry_seconds
         self._random_int_below = random_below
@@ -148,30 +155,30 @@ class LoadBalancer:
         """The time until which each unreachable member is avoided, by member index."""
         self._round_robin_position = 0
 
-    def connection_order(self) -> list[int]:
+    def member_indexes_to_try(self) -> list[int]:
         """Return all member indexes in the order to try them, with recently unreachable members last."""
-        count = len(self._srv_endpoints)
+        count = len(self._member_srv_records)
         indexes = [(self._round_robin_position + offset) % count for offset in range(count)]
         self._round_robin_position = (self._round_robin_position + 1) % count
         indexes.sort(key=self._member_sort_key)
         first = [
             index for index in indexes if self._member_sort_key(index) == self._member_sort_key(indexes[0])
         ]
-        chosen = self._pick_by_weight(first)
+        chosen = self._pick_member_by_weight(first)
         return sorted(indexes, key=lambda index: index != chosen)
 
     def _member_sort_key(self, index: int) -> tuple[bool, int]:
-        return self._retry_time_by_member.get(index, 0.0) > self._get_current_time(), self._srv_endpoints[
-            index
-        ].priority
+        return self._retry_time_by_member.get(
+            index, 0.0
+        ) > self._get_current_time(), self._member_srv_records[index].priority
 
-    def _pick_by_weight(self, indexes: Sequence[int]) -> int:
+    def _pick_member_by_weight(self, indexes: Sequence[int]) -> int:
         """Pick a member at random by SRV weight, or the first if all weights are zero."""
-        total = sum(self._srv_endpoints[index].weight for index in indexes)
+        total = sum(self._member_srv_records[index].weight for index in indexes)
         if total:
             remaining_weight = self._random_int_below(total)
             for index in indexes:
-                remaining_weight -= self._srv_endpoints[index].weight
+                remaining_weight -= self._member_srv_records[index].weight
                 if remaining_weight < 0:
                     return index
         return indexes[0]
@@ -183,12 +190,12 @@ class LoadBalancer:
         Raises:
             Exception: The last connection error, if no member is reachable.
         """
-        for index in self.connection_order():
+        for index in self.member_indexes_to_try():
             try:
-                return await self._endpoints[index].connect(factory)
+                return await self._member_endpoints[index].connect(factory)
             except Exception as error:
                 self._retry_time_by_member[index] = self._get_current_time() + self._retry_seconds
-                _, host, port, *_ = self._srv_endpoints[index]
+                _, host, port, *_ = self._member_srv_records[index]
                 self._log.warn(
                     "member {host}:{port} is unreachable: {reason}", host=host, port=port, reason=str(error)
                 )
@@ -196,25 +203,25 @@ class LoadBalancer:
         raise last_error
 
 
-class _Relay(Protocol):
+class _RelayProtocol(Protocol):
     """One side of a proxied connection, which relays data to the other side with backpressure."""
 
-    peer_relay: _Relay | None = None
+    opposite_relay: _RelayProtocol | None = None
     transport: Any
 
     def dataReceived(self, data: bytes) -> None:
-        assert self.peer_relay is not None, "data arrived before both sides were joined"
-        self.peer_relay.transport.write(data)
+        assert self.opposite_relay is not None, "data arrived before both sides were joined"
+        self.opposite_relay.transport.write(data)
 
-    def pair_with(self, other: _Relay) -> None:
+    def pair_with(self, other: _RelayProtocol) -> None:
         """Start relaying data in both directions between this connection and ``other``."""
         for source, destination in ((self, other), (other, self)):
-            source.peer_relay = destination
+            source.opposite_relay = destination
             destination.transport.registerProducer(source.transport, True)
             source.transport.resumeProducing()
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:
-        other, self.peer_relay = self.peer_relay, None
+        other, self.opposite_relay = self.opposite_relay, None
         if other is not None:
             self.transport.unregisterProducer()
             other.transport.unregisterProducer()
@@ -224,7 +231,7 @@ class _Relay(Protocol):
 class _RelayFactory(Factory):
     """The factory for outgoing connections to members."""
 
-    protocol = _Relay
+    protocol = _RelayProtocol
     noisy = False
 
 
@@ -240,7 +247,7 @@ class ProxyFactory(Factory):
         return _ClientRelay(self._load_balancer)
 
 
-class _ClientRelay(_Relay):
+class _ClientRelay(_RelayProtocol):
     def __init__(self, members: LoadBalancer) -> None:
         self._load_balancer = members
         self._is_disconnected = False
@@ -250,7 +257,7 @@ class _ClientRelay(_Relay):
         connecting = Deferred.fromCoroutine(self._load_balancer.connect(_RelayFactory()))
         connecting.addCallbacks(self._on_member_connected, lambda _: self.transport.loseConnection())
 
-    def _on_member_connected(self, member: _Relay) -> None:
+    def _on_member_connected(self, member: _RelayProtocol) -> None:
         if self._is_disconnected:
             member.transport.loseConnection()
         else:
@@ -262,21 +269,21 @@ class _ClientRelay(_Relay):
 
 
 @implementer(IHandshakeListener)
-class _HandshakeProbe(Protocol):
+class _TLSHandshakeProbe(Protocol):
     """A probe that completes a TLS handshake and then disconnects."""
 
     transport: Any
 
     def __init__(self) -> None:
-        self.handshake_done: Deferred[None] = Deferred(lambda _: self.transport.abortConnection())
+        self.handshake_deferred: Deferred[None] = Deferred(lambda _: self.transport.abortConnection())
 
     def handshakeCompleted(self) -> None:
-        self.handshake_done.callback(None)
+        self.handshake_deferred.callback(None)
         self.transport.abortConnection()
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:
-        if not self.handshake_done.called:
-            self.handshake_done.errback(ConfigError(describe_tls_failure(reason)))
+        if not self.handshake_deferred.called:
+            self.handshake_deferred.errback(ConfigError(describe_tls_failure(reason)))
 
 
 class GatewayService(Service):
@@ -349,7 +356,7 @@ class GatewayService(Service):
         """Return the members found in DNS SRV records, skipping any that fail verification."""
         config = self._config
         resolver = self._resolver or system_resolver(self._reactor)
-        listed = await discover_members(config.discovery_domain, config.srv_service_name, resolver)
+        listed = await discover_client_endpoints(config.discovery_domain, config.srv_service_name, resolver)
         if config.insecure_discovery:
             return listed
         try:
@@ -390,8 +397,8 @@ class GatewayService(Service):
             connection.transport.abortConnection()
             return
         secure = TLSClientEndpoint(tls.creator(self._config.discovery_domain), endpoint, self._reactor)
-        handshake: Any = await secure.connect(Factory.forProtocol(_HandshakeProbe))
-        await handshake.handshake_done.addTimeout(DIAL_TIMEOUT_SECONDS, self._reactor)
+        handshake: Any = await secure.connect(Factory.forProtocol(_TLSHandshakeProbe))
+        await handshake.handshake_deferred.addTimeout(DIAL_TIMEOUT_SECONDS, self._reactor)
 
     def _on_startup_failed(self, failure: Failure) -> None:
         if not self.running:

@@ -4,15 +4,21 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from twistedetcd.cli.commands import HELP_FLAG, PROGRAM_PLACEHOLDER, Command, CommandLineTool, CommandMatch
-from twistedetcd.cli.flags import LIST, TEXT, Flag
+from twistedetcd.cli.commands import (
+    HELP_FLAG,
+    PROGRAM_PLACEHOLDER,
+    Command,
+    CommandLineTool,
+    CommandLookupResult,
+)
+from twistedetcd.cli.flags import LIST_TYPE, TEXT_TYPE, Flag
 from twistedetcd.cli.numbers import quoted
 from twistedetcd.cli.printing import align_columns
 
-API_VERSION = "3.6"
+ETCD_API_VERSION = "3.6"
 
 
-def format_usage(tool: CommandLineTool, found: CommandMatch, program: str, is_help: bool) -> str:
+def format_usage(tool: CommandLineTool, found: CommandLookupResult, program: str, is_help: bool) -> str:
     """
     Return the usage screen of a command.
 
@@ -32,16 +38,16 @@ def format_usage(tool: CommandLineTool, found: CommandMatch, program: str, is_he
 
         sections["VERSION"] = [ETCD_VERSION]
     if command.run is None:
-        sections["API VERSION"] = [API_VERSION]
+        sections["API VERSION"] = [ETCD_API_VERSION]
         sections["COMMANDS"] = [
             f"{subcommand.name.removeprefix(command.name).strip()}\t{subcommand.summary}"
-            for subcommand in _runnable_commands(tool, command)
+            for subcommand in _subcommands_or_self(tool, command)
         ]
     if is_help and command.description:
         sections["DESCRIPTION"] = command.description.replace(PROGRAM_PLACEHOLDER, program).split("\n")
     if is_help and not is_root:
         sections["EXAMPLES"] = [
-            f"{program} {subcommand.example}" for subcommand in _runnable_commands(tool, command)
+            f"{program} {subcommand.example}" for subcommand in _subcommands_or_self(tool, command)
         ]
     own_flags = (*command.flags, HELP_FLAG)
     sections["OPTIONS"] = _format_options(
@@ -61,7 +67,7 @@ def _format_usage_section(title: str, lines: Sequence[str]) -> str:
     return align_columns("\n".join([f"{title}:", *(f"  {line}" for line in lines), ""]))
 
 
-def _runnable_commands(tool: CommandLineTool, command: Command) -> list[Command]:
+def _subcommands_or_self(tool: CommandLineTool, command: Command) -> list[Command]:
     """Return a group's subcommands in alphabetical order, or the command itself if it is not a group."""
     if command.run is not None:
         return [command]
@@ -79,9 +85,9 @@ def _format_options(flags: Sequence[Flag], is_help: bool) -> list[str]:
 def _format_option(flag: Flag) -> str:
     letter = f"-{flag.short_name}, " if flag.short_name else "    "
     default = flag.default
-    if flag.kind is TEXT:
+    if flag.kind is TEXT_TYPE:
         default = quoted(default)
-    elif flag.kind is LIST:
+    elif flag.kind is LIST_TYPE:
         default = f"[{default}]"
     value = f"[={default}]" if flag.kind.is_switch else f"={default}"
     return f"{letter}--{flag.name}{value}\t{flag.summary}"

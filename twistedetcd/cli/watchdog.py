@@ -18,7 +18,7 @@ from twisted.application.service import Service
 from twisted.internet.interfaces import IDelayedCall, ITCPTransport
 from twisted.logger import Logger
 
-CHECK_INTERVAL_SECONDS = 1.0
+HEARTBEAT_CHECK_SECONDS = 1.0
 
 
 class ReactorWatchdog(Service):
@@ -32,8 +32,8 @@ class ReactorWatchdog(Service):
 
     def __init__(self, reactor: Any, limit_seconds: float) -> None:
         self._reactor = reactor
-        self._missed_checks_max = round(limit_seconds / CHECK_INTERVAL_SECONDS)
-        self._missed_checks = 0
+        self._missed_heartbeats_max = round(limit_seconds / HEARTBEAT_CHECK_SECONDS)
+        self._missed_heartbeat_count = 0
         self._heartbeat_timer: IDelayedCall | None = None
         self._stop_event = Event()
 
@@ -43,7 +43,7 @@ class ReactorWatchdog(Service):
         self._record_reactor_heartbeat()
         # Startup may block for long, and has no clients yet.
         thread = Thread(
-            target=self._check_until_stopped,
+            target=self._monitor_heartbeat_until_stopped,
             args=(self._stop_event,),
             name="twistedetcd watchdog",
             daemon=True,
@@ -58,19 +58,19 @@ class ReactorWatchdog(Service):
             self._heartbeat_timer = None
 
     def _record_reactor_heartbeat(self) -> None:
-        self._missed_checks = 0
+        self._missed_heartbeat_count = 0
         self._heartbeat_timer = self._reactor.callLater(
-            CHECK_INTERVAL_SECONDS / 2, self._record_reactor_heartbeat
+            HEARTBEAT_CHECK_SECONDS / 2, self._record_reactor_heartbeat
         )
 
-    def _check_until_stopped(self, stopped: Event) -> None:
-        while not stopped.wait(CHECK_INTERVAL_SECONDS):
+    def _monitor_heartbeat_until_stopped(self, stopped: Event) -> None:
+        while not stopped.wait(HEARTBEAT_CHECK_SECONDS):
             self.check_heartbeat()
 
     def check_heartbeat(self) -> None:
         """Count one interval, and disconnect once if the reactor has missed too many. Runs in any thread."""
-        self._missed_checks += 1
-        if self._missed_checks != self._missed_checks_max:
+        self._missed_heartbeat_count += 1
+        if self._missed_heartbeat_count != self._missed_heartbeats_max:
             return
         selectables = {*self._reactor.getReaders(), *self._reactor.getWriters()}
         connections: list[Any] = [each for each in selectables if ITCPTransport.providedBy(each)]
@@ -81,6 +81,6 @@ class ReactorWatchdog(Service):
         self._log.error(
             "the member has been blocked for {seconds} s, probably by a stalled disk; "
             "closed {count} connections so that clients use another member",
-            seconds=round(self._missed_checks_max * CHECK_INTERVAL_SECONDS),
+            seconds=round(self._missed_heartbeats_max * HEARTBEAT_CHECK_SECONDS),
             count=len(connections),
         )

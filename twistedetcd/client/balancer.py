@@ -68,47 +68,47 @@ class Balancer:
     _log = Logger()
 
     def __init__(self, dial: DialFunction, clock: IReactorTime, jitter: Callable[[], float]) -> None:
-        self._dial = dial
+        self._dial_endpoint = dial
         self._clock = clock
         self._jitter_source = jitter
-        self._endpoints: list[EndpointState] = []  # least recently picked first
+        self._endpoint_states: list[EndpointState] = []  # least recently picked first
         self._reconnect_loops: dict[EndpointState, Deferred[None]] = {}
-        self._connections: set[Connection] = set()
+        self._open_connections: set[Connection] = set()
         """All open connections, including those that are draining."""
         self._connection_waiters: Waiters[None] = Waiters()
 
     def __len__(self) -> int:
-        return len(self._endpoints)
+        return len(self._endpoint_states)
 
     @property
     def endpoint_addresses(self) -> list[EndpointAddress]:
         """The addresses of the current endpoints."""
-        return [endpoint.target for endpoint in self._endpoints]
+        return [endpoint.target for endpoint in self._endpoint_states]
 
     @property
-    def connection_errors(self) -> str:
+    def connection_error_summary(self) -> str:
         """The connection errors of all disconnected endpoints, joined into one message."""
         return "; ".join(
-            endpoint.disconnect_reason for endpoint in self._endpoints if endpoint.connection is None
+            endpoint.disconnect_reason for endpoint in self._endpoint_states if endpoint.connection is None
         )
 
     def set_endpoints(self, targets: Iterable[EndpointAddress]) -> None:
         """Replace the set of endpoints.  RPCs in flight on removed endpoints are allowed to finish."""
         wanted = {str(target): target for target in targets}  # str() omits the http:// scheme
-        for endpoint in list(self._endpoints):
+        for endpoint in list(self._endpoint_states):
             if wanted.pop(str(endpoint.target), None) is None:
-                self._endpoints.remove(endpoint)
+                self._endpoint_states.remove(endpoint)
                 self._reconnect_loops[endpoint].cancel()
                 if endpoint.connection is not None:
                     endpoint.connection.retire()
         for target in wanted.values():
             endpoint = EndpointState(target)
-            self._endpoints.append(endpoint)
-            connecting = Deferred.fromCoroutine(self._keep_connected(endpoint))
+            self._endpoint_states.append(endpoint)
+            connecting = Deferred.fromCoroutine(self._run_reconnect_loop(endpoint))
             self._reconnect_loops[endpoint] = connecting
-            connecting.addErrback(self._reconnect_loop_ended, endpoint)
+            connecting.addErrback(self._on_reconnect_loop_ended, endpoint)
 
-    def _reconnect_loop_ended(self, failure: Failure, endpoint: EndpointState) -> None:
+    def _on_reconnect_loop_ended(self, failure: Failure, endpoint: EndpointState) -> None:
         del self._reconnect_loops[endpoint]
         if not failure.check(CancelledError, ConnectingCancelledError):
             endpoint.disconnect_reason = (
@@ -116,16 +116,16 @@ class Balancer:
             )
             self._log.failure("{fault}", failure, fault=endpoint.disconnect_reason)
 
-    async def _keep_connected(self, endpoint: EndpointState) -> None:
+    async def _run_reconnect_loop(self, endpoint: EndpointState) -> None:
         is_logged = False
         while True:
             started_at = self._clock.seconds()
             try:
-                connection = await self._dial(endpoint.target)
+                connection = await self._dial_endpoint(endpoint.target)
             except EtcdError as error:
                 endpoint.disconnect_reason = str(error)
             else:
-                self._connections.add(connection)
+                self._open_connections.add(connection)
                 connection.lost.addCallback(self._on_connection_lost, connection)
                 endpoint.connection = connection
                 # Notify in a later reactor iteration: a waiter may close the channel, cancelling this task.
@@ -144,7 +144,7 @@ class Balancer:
             await deferLater(self._clock, max(0.0, started_at + delay - self._clock.seconds()))
 
     def _on_connection_lost(self, _: None, connection: Connection) -> None:
-        self._connections.discard(connection)
+        self._open_connections.discard(connection)
 
     def pick_connection(self, avoid: Container[EndpointAddress]) -> tuple[EndpointAddress, Connection] | None:
         """
@@ -154,7 +154,7 @@ class Balancer:
             avoid: Endpoints to skip.
         """
         found: tuple[EndpointState, Connection] | None = None
-        for endpoint in self._endpoints:
+        for endpoint in self._endpoint_states:
             connection = endpoint.connection
             if connection is None or endpoint.target in avoid:
                 continue
@@ -164,8 +164,8 @@ class Balancer:
         if found is None:
             return None
         endpoint, connection = found
-        self._endpoints.remove(endpoint)
-        self._endpoints.append(endpoint)
+        self._endpoint_states.remove(endpoint)
+        self._endpoint_states.append(endpoint)
         return endpoint.target, connection
 
     def when_connected(self) -> Deferred[None]:
@@ -175,7 +175,7 @@ class Balancer:
     async def close(self) -> None:
         """Stop reconnecting, close all connections, and wait until they are closed."""
         self.set_endpoints(())
-        connections = list(self._connections)
+        connections = list(self._open_connections)
         for connection in connections:
             connection.close()
         for closing in [*self._reconnect_loops.values(), *[connection.lost for connection in connections]]:

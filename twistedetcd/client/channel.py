@@ -20,14 +20,14 @@ from zope.interface import implementer
 
 from twistedetcd.client.balancer import Balancer, DialFunction, add_jitter
 from twistedetcd.client.connection import MESSAGE_BYTES_MAX, Call, Connection
-from twistedetcd.client.dialing import Dialer, EndpointAddress, parse_any_endpoint
+from twistedetcd.client.dialing import Dialer, EndpointAddress, parse_tcp_or_unix_endpoint
 from twistedetcd.client.login import PasswordAuthenticator
 from twistedetcd.client.retry import (
-    UNEXECUTED_ERRORS,
+    NOT_EXECUTED_ERROR_ACTIONS,
     RetryAction,
     UnsentError,
+    choose_retry_action,
     is_read_only_rpc,
-    retry_action,
 )
 from twistedetcd.client.waiting import require_reactor_thread
 from twistedetcd.errors import (
@@ -51,7 +51,7 @@ INITIAL_BACKOFF_SECONDS = 0.025
 BACKOFF_DOUBLINGS_MAX = 5
 LOGINS_PER_CALL_MAX = 3
 """Maximum number of times that one RPC re-authenticates before it fails."""
-REPLAY_REQUESTS_MAX = 100_000
+REPLAY_BUFFER_REQUESTS_MAX = 100_000
 """Maximum number of requests that a stream buffers for replay while it awaits its first response."""
 DIAL_TIMEOUT_SECONDS = 5.0
 """Timeout for establishing a connection, including the TLS and HTTP/2 handshakes."""
@@ -76,7 +76,7 @@ def validate_rpc(path: str, request: Any = None) -> None:
         raise TypeError(f"the request for {path} must be a {method.request.__name__}, not {request!r}")
 
 
-class _RetryLoop:
+class _RpcRetryLoop:
     """
     The retry and failover state of one RPC.
 
@@ -97,12 +97,12 @@ class _RetryLoop:
         self._is_read_only = is_read_only
         self._timeout_seconds = seconds
         self._deadline = channel.clock.seconds() + seconds
-        self._learner_endpoints: set[EndpointAddress] = set()
-        self._failure_count = self._login_count = 0
-        self._last_error: EtcdError | None = None  # from the most recent attempt
+        self._excluded_learner_endpoints: set[EndpointAddress] = set()
+        self._failed_attempt_count = self._login_attempt_count = 0
+        self._last_attempt_error: EtcdError | None = None  # from the most recent attempt
         self._sent_auth_token: str | None = None
-        self._abort_error: EtcdError | None = None
-        self._attempts_deferred: Deferred[Any]
+        self._abort_reason_error: EtcdError | None = None
+        self._attempt_loop_deferred: Deferred[Any]
 
     @property
     def remaining_seconds(self) -> float:
@@ -116,50 +116,50 @@ class _RetryLoop:
         Args:
             attempt: Makes one attempt, given a connection and the authentication metadata.
         """
-        self._attempts_deferred = Deferred.fromCoroutine(self._attempt_until_done(attempt))
-        return self._attempts_deferred
+        self._attempt_loop_deferred = Deferred.fromCoroutine(self._attempt_rpc_until_done(attempt))
+        return self._attempt_loop_deferred
 
     def abort(self, error: EtcdError) -> None:
         """Abort the RPC with a client-side error."""
-        self._abort_error = error
-        self._attempts_deferred.cancel()
+        self._abort_reason_error = error
+        self._attempt_loop_deferred.cancel()
 
     def raise_if_token_stale(self, reason: str) -> None:
         """Raise ``InvalidAuthTokenError`` to log in again if a watch rejection suggests a stale token."""
         error_class = type(EtcdError.told(Code.UNKNOWN, reason.rpartition(" desc = ")[2]))
         # etcd 3.5.1 reports a stale token as a lack of permission.
-        is_stale = UNEXECUTED_ERRORS.get(error_class) is RetryAction.LOG_IN or (
-            error_class is PermissionDeniedError and not self._login_count
+        is_stale = NOT_EXECUTED_ERROR_ACTIONS.get(error_class) is RetryAction.LOG_IN or (
+            error_class is PermissionDeniedError and not self._login_attempt_count
         )
         if is_stale and self._channel.authenticator.has_password:
             raise InvalidAuthTokenError
 
-    async def _attempt_until_done(self, attempt: RpcAttemptFunction) -> Any:
+    async def _attempt_rpc_until_done(self, attempt: RpcAttemptFunction) -> Any:
         try:
             while True:
                 target, connection = await self._pick_connection()
                 try:
                     return await attempt(connection, await self._obtain_auth_metadata(connection))
                 except EtcdError as error:
-                    self._last_error = error
-                    await self._prepare_retry(error, target)
+                    self._last_attempt_error = error
+                    await self._prepare_retry_or_raise(error, target)
         except CancelledError:
-            if self._abort_error is not None:
-                raise self._abort_error from None
+            if self._abort_reason_error is not None:
+                raise self._abort_reason_error from None
             raise
 
     async def _pick_connection(self) -> tuple[EndpointAddress, Connection]:
         balancer = self._channel.balancer
-        while (picked := balancer.pick_connection(self._learner_endpoints)) is None:
+        while (picked := balancer.pick_connection(self._excluded_learner_endpoints)) is None:
             await balancer.when_connected().addTimeout(
                 self.remaining_seconds, self._channel.clock, self._on_connect_timeout
             )
         return picked
 
     def _on_connect_timeout(self, result: object, seconds: float) -> Failure:
-        fault = self._channel.balancer.connection_errors
+        fault = self._channel.balancer.connection_error_summary
         unsent = UnsentError(f"cannot connect to any endpoint within {self._timeout_seconds:g} s: {fault}")
-        return Failure(self._last_error or unsent)
+        return Failure(self._last_attempt_error or unsent)
 
     async def _obtain_auth_metadata(self, connection: Connection) -> list[Header]:
         login = self._channel.authenticator
@@ -168,27 +168,27 @@ class _RetryLoop:
         self._sent_auth_token = login.token
         return [(b"token", self._sent_auth_token.encode())] if self._sent_auth_token else []
 
-    async def _prepare_retry(self, error: EtcdError, target: EndpointAddress) -> None:
+    async def _prepare_retry_or_raise(self, error: EtcdError, target: EndpointAddress) -> None:
         """Prepare the next attempt, backing off if needed, or raise ``error`` if the RPC cannot retry."""
         channel = self._channel
-        action = retry_action(
+        action = choose_retry_action(
             error, self._method_path, self._is_read_only, channel.authenticator.has_password
         )
         if action is RetryAction.TRY_OTHER_ENDPOINT:
-            self._learner_endpoints.add(target)
+            self._excluded_learner_endpoints.add(target)
         elif action is RetryAction.LOG_IN:
-            self._login_count += 1
+            self._login_attempt_count += 1
             channel.authenticator.discard_token(self._sent_auth_token)
         if (
             action is RetryAction.FAIL
             or self.has_response
             or not self.remaining_seconds
-            or self._login_count > LOGINS_PER_CALL_MAX
-            or len(self._learner_endpoints) >= len(channel.balancer)
+            or self._login_attempt_count > LOGINS_PER_CALL_MAX
+            or len(self._excluded_learner_endpoints) >= len(channel.balancer)
         ):
             raise error
-        self._failure_count += 1
-        rounds, rest = divmod(self._failure_count, len(channel.balancer))
+        self._failed_attempt_count += 1
+        rounds, rest = divmod(self._failed_attempt_count, len(channel.balancer))
         if not rest:
             delay = add_jitter(
                 INITIAL_BACKOFF_SECONDS * 2 ** min(rounds - 1, BACKOFF_DOUBLINGS_MAX), channel.jitter
@@ -209,11 +209,11 @@ class _RetryingStreamCall:
 
     ended: Deferred[None]
 
-    def __init__(self, loop: _RetryLoop, path: str, received: Callable[[Any], None]) -> None:
+    def __init__(self, loop: _RpcRetryLoop, path: str, received: Callable[[Any], None]) -> None:
         self._retry_loop = loop
         self._method_path = path
         self._response_callback = received
-        self._current_call: Call | None = None
+        self._current_attempt_call: Call | None = None
         self._requests_to_replay: list[tuple[Any, bool]] = []  # kept for replay until the first response
         self._is_paused = False
 
@@ -222,29 +222,31 @@ class _RetryingStreamCall:
         if self.ended.called:
             return
         if not self._retry_loop.has_response:
-            if len(self._requests_to_replay) >= REPLAY_REQUESTS_MAX:
-                text = f"stream aborted: {REPLAY_REQUESTS_MAX} requests were sent without any response"
+            if len(self._requests_to_replay) >= REPLAY_BUFFER_REQUESTS_MAX:
+                text = f"stream aborted: {REPLAY_BUFFER_REQUESTS_MAX} requests were sent without any response"
                 self._retry_loop.abort(EtcdError.told(Code.RESOURCE_EXHAUSTED, text))
                 return
             self._requests_to_replay.append((request, lasts))
-        if self._current_call is not None:
-            self._current_call.send(request, lasts)
+        if self._current_attempt_call is not None:
+            self._current_attempt_call.send(request, lasts)
 
     def pause(self) -> None:
         """Apply backpressure to the server's responses until `resume`."""
         self._is_paused = True
-        if self._current_call is not None:
-            self._current_call.pause()
+        if self._current_attempt_call is not None:
+            self._current_attempt_call.pause()
 
     def resume(self) -> None:
         """Resume receiving responses after `pause`."""
         self._is_paused = False
-        if self._current_call is not None:
-            self._current_call.resume()
+        if self._current_attempt_call is not None:
+            self._current_attempt_call.resume()
 
-    async def run_attempt(self, connection: Connection, metadata: list[Header]) -> None:
+    async def run_stream_attempt(self, connection: Connection, metadata: list[Header]) -> None:
         """Open the stream on a connection, replay the buffered requests, and wait for the stream to end."""
-        call = self._current_call = connection.open(self._method_path, self._on_response, None, metadata)
+        call = self._current_attempt_call = connection.open(
+            self._method_path, self._on_response, None, metadata
+        )
         if self._is_paused:
             call.pause()
         for request, lasts in self._requests_to_replay:
@@ -252,7 +254,7 @@ class _RetryingStreamCall:
         try:
             await call.ended
         finally:
-            self._current_call = None
+            self._current_attempt_call = None
 
     def _on_response(self, response: Any) -> None:
         if self._method_path == WATCH_PATH and not self._retry_loop.has_response and response.canceled:
@@ -262,7 +264,7 @@ class _RetryingStreamCall:
         self._response_callback(response)
 
 
-class ChannelRuntime(NamedTuple):
+class ChannelDependencies(NamedTuple):
     """
     What a channel needs from its surroundings, real or simulated.
 
@@ -295,7 +297,7 @@ class NetworkChannel:
 
     Attributes:
         closed: Whether `close` was called.
-        stop_clock: Called to release the clock once the channel has closed.
+        release_clock_callback: Called to release the clock once the channel has closed.
 
     Raises:
         ValueError: ``endpoints`` is empty or contains an invalid endpoint.
@@ -306,7 +308,7 @@ class NetworkChannel:
     def __init__(
         self,
         endpoints: Sequence[str],
-        runtime: ChannelRuntime,
+        runtime: ChannelDependencies,
         *,
         user: str = "",
         password: str = "",
@@ -316,26 +318,26 @@ class NetworkChannel:
     ) -> None:
         dial, clock, jitter = runtime
         self.closed = False
-        self.stop_clock: Callable[[], None] = lambda: None
+        self.release_clock_callback: Callable[[], None] = lambda: None
         self.clock = clock
         self.jitter = jitter
         self.balancer = Balancer(dial, clock, jitter)
         self.authenticator = PasswordAuthenticator(user, password, clock)
         addresses = endpoints.split(",") if isinstance(endpoints, str) else endpoints
-        self._configured_endpoints = [parse_any_endpoint(endpoint) for endpoint in addresses]
+        self._configured_endpoints = [parse_tcp_or_unix_endpoint(endpoint) for endpoint in addresses]
         if not self._configured_endpoints:
             raise ValueError("at least one endpoint is required")
         self._call_timeout_seconds = call_seconds
         self._requires_leader = requires_leader
-        self._endpoint_sync_seconds = sync_seconds
+        self._endpoint_sync_interval_seconds = sync_seconds
         self._endpoint_sync_task: Deferred[None] | None = None
-        self._retry_loops: set[_RetryLoop] = set()
+        self._active_retry_loops: set[_RpcRetryLoop] = set()
 
     def call(self, path: str, request: Any, seconds: float | None = None) -> Deferred[Any]:
         """Make a unary RPC, retrying on other endpoints when that is safe.  See `IChannel.call`."""
         validate_rpc(path, request)
         seconds = self._call_timeout_seconds if seconds is None else seconds
-        loop = _RetryLoop(self, path, is_read_only_rpc(path, request), seconds)
+        loop = _RpcRetryLoop(self, path, is_read_only_rpc(path, request), seconds)
 
         async def attempt(connection: Connection, metadata: list[Header]) -> Any:
             return await connection.call(path, request, loop.remaining_seconds, metadata)
@@ -345,32 +347,33 @@ class NetworkChannel:
     def open(self, path: str, received: Callable[[Any], None]) -> _RetryingStreamCall:
         """Start a streaming RPC that passes each response to ``received``.  See `IChannel.open`."""
         validate_rpc(path)
-        loop = _RetryLoop(self, path, False, self._call_timeout_seconds)
+        loop = _RpcRetryLoop(self, path, False, self._call_timeout_seconds)
         call = _RetryingStreamCall(loop, path, received)
         requires_leader = path == WATCH_PATH if self._requires_leader is None else self._requires_leader
         extra_metadata = [REQUIRE_LEADER_HEADER] if requires_leader else []
         call.ended = self._start_retry_loop(
-            loop, lambda connection, metadata: call.run_attempt(connection, [*metadata, *extra_metadata])
+            loop,
+            lambda connection, metadata: call.run_stream_attempt(connection, [*metadata, *extra_metadata]),
         )
         return call
 
-    def _start_retry_loop(self, loop: _RetryLoop, attempt: RpcAttemptFunction) -> Deferred[Any]:
+    def _start_retry_loop(self, loop: _RpcRetryLoop, attempt: RpcAttemptFunction) -> Deferred[Any]:
         require_reactor_thread(self.clock)
         if self.closed:
             return fail(ClientClosedError())
         if not len(self.balancer):
             self.balancer.set_endpoints(self._configured_endpoints)
-            if self._endpoint_sync_seconds:
-                self._endpoint_sync_task = Deferred.fromCoroutine(self._sync_endpoints())
+            if self._endpoint_sync_interval_seconds:
+                self._endpoint_sync_task = Deferred.fromCoroutine(self._run_endpoint_sync_loop())
                 self._endpoint_sync_task.addErrback(lambda failure: failure.trap(CancelledError))
-        self._retry_loops.add(loop)
+        self._active_retry_loops.add(loop)
         return loop.start(attempt).addBoth(self._remove_retry_loop, loop)
 
-    def _remove_retry_loop(self, result: Any, loop: _RetryLoop) -> Any:
-        self._retry_loops.discard(loop)
+    def _remove_retry_loop(self, result: Any, loop: _RpcRetryLoop) -> Any:
+        self._active_retry_loops.discard(loop)
         return result
 
-    async def _sync_endpoints(self) -> None:
+    async def _run_endpoint_sync_loop(self) -> None:
         """Periodically update the endpoints from the cluster's member list."""
         while True:
             try:
@@ -382,14 +385,14 @@ class NetworkChannel:
                 # The advertised URLs may be unreachable from this host, so restore the configured ones too.
                 self.balancer.set_endpoints([*self.balancer.endpoint_addresses, *self._configured_endpoints])
             else:
-                self._update_endpoints(response.members)
-            await deferLater(self.clock, self._endpoint_sync_seconds)
+                self._set_endpoints_from_members(response.members)
+            await deferLater(self.clock, self._endpoint_sync_interval_seconds)
 
-    def _update_endpoints(self, members: Sequence[Any]) -> None:
+    def _set_endpoints_from_members(self, members: Sequence[Any]) -> None:
         # A member without a name was never started.
         urls = [url for one in members if one.name and not one.isLearner for url in one.clientURLs]
         try:
-            targets = [parse_any_endpoint(url) for url in urls]
+            targets = [parse_tcp_or_unix_endpoint(url) for url in urls]
         except ValueError as error:
             self._log.warn("endpoints not synced; a member has an invalid client URL: {error}", error=error)
             return
@@ -401,15 +404,15 @@ class NetworkChannel:
         self.closed = True
         if self._endpoint_sync_task is not None:
             self._endpoint_sync_task.cancel()
-        for loop in list(self._retry_loops):
+        for loop in list(self._active_retry_loops):
             loop.abort(ClientClosedError())
-        return Deferred.fromCoroutine(self._disconnect())
+        return Deferred.fromCoroutine(self._close_balancer_and_clock())
 
-    async def _disconnect(self) -> None:
+    async def _close_balancer_and_clock(self) -> None:
         try:
             await self.balancer.close()
         finally:
-            self.stop_clock()
+            self.release_clock_callback()
 
 
 def connect(
@@ -434,14 +437,14 @@ def connect(
         ValueError: ``endpoints`` is empty or contains an invalid endpoint.
         TLSFileError: A certificate or key file cannot be loaded.
     """
-    monotonic, stop_clock = monotonic_reactor(reactor, seconds_since_boot)
+    monotonic, release_clock_callback = monotonic_reactor(reactor, seconds_since_boot)
     try:
         dialer = Dialer(monotonic, tls, DIAL_TIMEOUT_SECONDS, message_bytes_max=message_bytes_max)
         channel = NetworkChannel(
-            endpoints, ChannelRuntime(dialer.connect, monotonic, random.random), **options
+            endpoints, ChannelDependencies(dialer.connect, monotonic, random.random), **options
         )
     except BaseException:
-        stop_clock()
+        release_clock_callback()
         raise
-    channel.stop_clock = stop_clock
+    channel.release_clock_callback = release_clock_callback
     return channel

@@ -19,7 +19,7 @@ from twistedetcd.client.lease import Lease
 from twistedetcd.client.lock import Lock
 from twistedetcd.client.mirror import Mirror, MirrorReplica
 from twistedetcd.client.prefixed import PrefixedChannel
-from twistedetcd.client.queue import DEFAULT_TTL_SECONDS
+from twistedetcd.client.queue import DEFAULT_LEASE_TTL_SECONDS
 from twistedetcd.client.stm import Transaction
 from twistedetcd.client.txn import as_bytes, as_number, check_parts, range_of
 from twistedetcd.client.waiting import require_reactor_thread
@@ -43,9 +43,9 @@ from twistedetcd.protocols.tls import TLSOptions
 
 KV_SERVICE = "/etcdserverpb.KV/"
 RANGE_PATH, PUT_PATH = KV_SERVICE + "Range", KV_SERVICE + "Put"
-RETRY_DELAY_SECONDS = 0.2
+RPC_RETRY_PAUSE_SECONDS = 0.2
 LEASE_REGRANT_TIMEOUT_SECONDS_MIN = 0.5
-REVOKE_TIMEOUT_SECONDS = 1.0
+LEASE_REVOKE_TIMEOUT_SECONDS = 1.0
 """Maximum time that closing a client waits for its leases to be revoked."""
 ResultT = TypeVar("ResultT")
 OpenResourceT = TypeVar("OpenResourceT", bound=Lease | WatchStream | MirrorReplica)
@@ -66,27 +66,27 @@ class EtcdClient(InspectionClient):
 
     def __init__(self, channel: IChannel, clock: IReactorTime) -> None:
         super().__init__(channel, clock)
-        self._fast_path_get = getattr(channel, "get", None)
-        self._fast_path_put = getattr(channel, "put", None)
+        self._fast_path_get_function = getattr(channel, "get", None)
+        self._fast_path_put_function = getattr(channel, "put", None)
         """Fast paths for single-key requests, which only the in-process channel provides."""
         self.jitter: Callable[[], float] = getattr(channel, "jitter", random.random)
-        self._open_resources: dict[Lease | WatchStream | MirrorReplica, None] = {}
+        self._resources_to_close: dict[Lease | WatchStream | MirrorReplica, None] = {}
         self._parent_client: EtcdClient | None = None
         """The client from which `prefixed` created this one."""
 
-    def _track_resource(self, resource: OpenResourceT) -> OpenResourceT:
+    def _register_for_close(self, resource: OpenResourceT) -> OpenResourceT:
         """Register a lease, watch or mirror so that closing the client stops it."""
-        self._open_resources[resource] = None
-        resource.ended.addCallback(lambda _: self._untrack_resource(resource))
+        self._resources_to_close[resource] = None
+        resource.ended.addCallback(lambda _: self._unregister_from_close(resource))
         if self._parent_client is not None:
-            self._parent_client._track_resource(resource)
+            self._parent_client._register_for_close(resource)
         return resource
 
-    def _untrack_resource(self, resource: Lease | WatchStream | MirrorReplica) -> None:
+    def _unregister_from_close(self, resource: Lease | WatchStream | MirrorReplica) -> None:
         if isinstance(resource, Lease) and resource.is_revoking:
-            resource.revoke().addCallback(lambda _: self._open_resources.pop(resource, None))
+            resource.revoke().addCallback(lambda _: self._resources_to_close.pop(resource, None))
         else:
-            self._open_resources.pop(resource, None)
+            self._resources_to_close.pop(resource, None)
 
     def get(
         self, key: str | bytes, revision: int = 0, serializable: bool = False
@@ -102,9 +102,9 @@ class EtcdClient(InspectionClient):
         Returns:
             The key's ``KeyValue``, or ``None`` if the key does not exist.
         """
-        if self._fast_path_get is not None and not (revision or serializable):
+        if self._fast_path_get_function is not None and not (revision or serializable):
             require_reactor_thread(self.clock)
-            found: Deferred[KeyValue | None] | None = self._fast_path_get(
+            found: Deferred[KeyValue | None] | None = self._fast_path_get_function(
                 key if type(key) is bytes else as_bytes(key, "a key")
             )
             if found is not None:
@@ -114,7 +114,7 @@ class EtcdClient(InspectionClient):
             request.revision = revision
         if serializable:
             request.serializable = True
-        return self.call(RANGE_PATH, request).addCallback(_first_key_value)
+        return self.call(RANGE_PATH, request).addCallback(_first_key_value_or_none)
 
     def range(
         self,
@@ -154,11 +154,11 @@ class EtcdClient(InspectionClient):
         Raises:
             CompactedError: The revision was compacted before the last page was read.
         """
-        async for page in self._scan_pages(key, end, revision, page_size):
+        async for page in self._iterate_range_pages(key, end, revision, page_size):
             for record in page:
                 yield record
 
-    async def _scan_pages(
+    async def _iterate_range_pages(
         self, key: str | bytes, end: str | bytes, revision: int, size: int
     ) -> AsyncIterator[Sequence[KeyValue]]:
         while True:
@@ -183,9 +183,9 @@ class EtcdClient(InspectionClient):
         key, value = as_bytes(key, "a key"), as_bytes(value, "a value")
         if lease:
             lease = as_number(lease, "a lease")
-        if self._fast_path_put is not None:
+        if self._fast_path_put_function is not None:
             require_reactor_thread(self.clock)
-            done: Deferred[int] | None = self._fast_path_put(key, value, lease)
+            done: Deferred[int] | None = self._fast_path_put_function(key, value, lease)
             if done is not None:
                 return done
         request = PutRequest(key=key, value=value, lease=lease)
@@ -245,7 +245,7 @@ class EtcdClient(InspectionClient):
         """
         request = WatchCreateRequest(**range_of(key, end), start_revision=revision, prev_kv=prev_kv)
         watch = Watch(self.channel, self.clock, request)
-        self._track_resource(watch._watch_stream)
+        self._register_for_close(watch._watch_stream)
         return watch
 
     def mirror(self, key: str | bytes, end: str | bytes | None = None) -> Mirror:
@@ -268,13 +268,15 @@ class EtcdClient(InspectionClient):
             granted = await self.channel.call(
                 path, request, max(LEASE_REGRANT_TIMEOUT_SECONDS_MIN, CALL_TIMEOUT_SECONDS - waited)
             )
-        return self._track_resource(Lease(self.channel, self.clock, granted.ID, granted.TTL, requested_at))
+        return self._register_for_close(
+            Lease(self.channel, self.clock, granted.ID, granted.TTL, requested_at)
+        )
 
-    def lock(self, name: str | bytes, ttl_seconds: int = DEFAULT_TTL_SECONDS) -> Lock:
+    def lock(self, name: str | bytes, ttl_seconds: int = DEFAULT_LEASE_TTL_SECONDS) -> Lock:
         """Return a distributed `Lock`, not yet acquired, that is backed by a lease of ``ttl_seconds``."""
         return Lock(self, as_bytes(name, "a name"), ttl_seconds)
 
-    def election(self, name: str | bytes, ttl_seconds: int = DEFAULT_TTL_SECONDS) -> Election:
+    def election(self, name: str | bytes, ttl_seconds: int = DEFAULT_LEASE_TTL_SECONDS) -> Election:
         """Return an `Election`, used to campaign for leadership under ``name`` or to observe the leader."""
         return Election(self, as_bytes(name, "a name"), ttl_seconds)
 
@@ -286,12 +288,12 @@ class EtcdClient(InspectionClient):
 
     def pause(self) -> Deferred[None]:
         """Wait briefly before retrying an RPC whose outcome is unknown."""
-        return deferLater(self.clock, RETRY_DELAY_SECONDS)
+        return deferLater(self.clock, RPC_RETRY_PAUSE_SECONDS)
 
     def close(self) -> Deferred[None]:
         """Revoke the client's leases, stop its watches, and close the channel."""
         require_reactor_thread(self.clock)
-        return Deferred.fromCoroutine(self._close())
+        return Deferred.fromCoroutine(self._release_resources_and_close())
 
     async def __aenter__(self) -> EtcdClient:
         return self
@@ -301,14 +303,14 @@ class EtcdClient(InspectionClient):
         if kind is not GeneratorExit:  # a coroutine that is being closed may not await
             await closing
 
-    async def _close(self) -> None:
-        leases = [resource for resource in self._open_resources if isinstance(resource, Lease)]
+    async def _release_resources_and_close(self) -> None:
+        leases = [resource for resource in self._resources_to_close if isinstance(resource, Lease)]
         if leases:
             # Leases that are not revoked in time expire on their own.
             revoking = DeferredList([lease.revoke() for lease in leases], consumeErrors=True)
-            await revoking.addTimeout(REVOKE_TIMEOUT_SECONDS, self.clock)
+            await revoking.addTimeout(LEASE_REVOKE_TIMEOUT_SECONDS, self.clock)
         closing = self.channel.close()
-        for resource in list(self._open_resources):
+        for resource in list(self._resources_to_close):
             resource.stop()
         await closing
 
@@ -351,7 +353,7 @@ def connect(
     return EtcdClient(connect_channel(reactor, endpoints, **options), reactor)
 
 
-def _first_key_value(response: RangeResponse) -> KeyValue | None:
+def _first_key_value_or_none(response: RangeResponse) -> KeyValue | None:
     return response.kvs[0] if response.kvs else None
 
 

@@ -19,7 +19,12 @@ from twisted.internet.interfaces import IDelayedCall, IReactorTime
 from twisted.internet.protocol import Protocol, connectionDone
 from twisted.python.failure import Failure
 
-from twistedetcd.client.headers import error_from_trailers, error_if_not_grpc, request_headers, timeout_header
+from twistedetcd.client.headers import (
+    error_from_trailers,
+    error_if_not_grpc,
+    grpc_timeout_header,
+    request_headers,
+)
 from twistedetcd.client.retry import UnansweredError, UnsentError
 from twistedetcd.errors import Code, EtcdError
 from twistedetcd.pb.services import METHODS
@@ -36,7 +41,7 @@ KEEPALIVE_CHECK_SECONDS_MIN = 0.001
 """Minimum delay between keepalive checks, so that a rounded-down deadline cannot cause a busy loop."""
 PING_INTERVAL_SECONDS_MIN = 10.0
 """Minimum keepalive ping interval, as in grpc-go.  etcd disconnects clients that ping too often."""
-MESSAGE_PREFIX_BYTES = 5
+GRPC_MESSAGE_PREFIX_BYTES = 5
 STREAM_ID_MAX = 2**31 - 1001
 """A connection is replaced once it has used this stream ID, shortly before HTTP/2's limit."""
 
@@ -58,7 +63,7 @@ class Call:
         self.stream: ClientStream | None = None
         self._connection = connection
         self._response_class = response
-        self._on_response = received
+        self._response_callback = received
         self._message_bytes_max = bytes_max
         self._receive_buffer = bytearray()
         self._sent_request_count = 0
@@ -91,8 +96,8 @@ class Call:
         """Buffer a chunk of the response body and deliver each gRPC message that it completes."""
         buffer = self._receive_buffer
         buffer += data
-        while len(buffer) >= MESSAGE_PREFIX_BYTES and self.stream is not None:
-            length = int.from_bytes(buffer[1:MESSAGE_PREFIX_BYTES], "big")
+        while len(buffer) >= GRPC_MESSAGE_PREFIX_BYTES and self.stream is not None:
+            length = int.from_bytes(buffer[1:GRPC_MESSAGE_PREFIX_BYTES], "big")
             if buffer[0]:
                 self._fail_with_status(
                     Code.INTERNAL, "the server sent a compressed response, which is not supported"
@@ -103,11 +108,11 @@ class Call:
                     f"response message of {length} bytes exceeds the limit of {self._message_bytes_max}: "
                     "request less data or raise the client's message size limit",
                 )
-            elif len(buffer) < MESSAGE_PREFIX_BYTES + length:
+            elif len(buffer) < GRPC_MESSAGE_PREFIX_BYTES + length:
                 break
             else:
-                message = bytes(buffer[MESSAGE_PREFIX_BYTES : MESSAGE_PREFIX_BYTES + length])
-                del buffer[: MESSAGE_PREFIX_BYTES + length]
+                message = bytes(buffer[GRPC_MESSAGE_PREFIX_BYTES : GRPC_MESSAGE_PREFIX_BYTES + length])
+                del buffer[: GRPC_MESSAGE_PREFIX_BYTES + length]
                 self._deliver_response(message)
         if self.stream is None:
             return
@@ -126,7 +131,7 @@ class Call:
             )
             return
         try:
-            self._on_response(response)
+            self._response_callback(response)
         except Exception:  # an error in the application's callback fails only this RPC
             self.fail(Failure())
 
@@ -196,7 +201,7 @@ class Connection(Protocol):
     """
 
     transport: Any
-    _probe_timeout_timer: IDelayedCall | None = None
+    _liveness_timeout_timer: IDelayedCall | None = None
     """The timer that closes the connection unless the server responds to a liveness ping."""
 
     def __init__(
@@ -213,11 +218,11 @@ class Connection(Protocol):
         self.lost: Deferred[None] = Deferred()
         self.retire_reason = ""
         self._clock = clock
-        self._scheme = scheme
+        self._url_scheme = scheme
         self._message_bytes_max = message_bytes_max
         self._http2_connection = ClientConnection()
-        self._header_cache: dict[str, bytes] = {}
-        self._keepalive_state = ConnectionLifetime(keepalive, clock.seconds())
+        self._encoded_headers_by_path: dict[str, bytes] = {}
+        self._keepalive_tracker = ConnectionLifetime(keepalive, clock.seconds())
         self._ping_timeout_seconds = keepalive.timeout_seconds
         self._next_liveness_probe_at = clock.seconds()
         self._keepalive_timer: IDelayedCall | None = None
@@ -233,7 +238,7 @@ class Connection(Protocol):
     @property
     def is_unresponsive(self) -> bool:
         """Whether an RPC timed out and nothing has arrived since, so other connections are preferable."""
-        return self._probe_timeout_timer is not None
+        return self._liveness_timeout_timer is not None
 
     def call(
         self, path: str, request: Message, seconds: float | None = None, metadata: Sequence[Header] = ()
@@ -267,7 +272,7 @@ class Connection(Protocol):
         if seconds is None:
             return result
         return result.addBoth(
-            _cancel_timer, self._clock.callLater(seconds, self._on_call_timeout, call, seconds)
+            _cancel_timer_passing_result, self._clock.callLater(seconds, self._on_call_timeout, call, seconds)
         )
 
     def _on_call_timeout(self, call: Call, seconds: float) -> None:
@@ -301,13 +306,15 @@ class Connection(Protocol):
             )
             return call
         if not self._http2_connection.streams:
-            self._keepalive_state.last_activity_at = (
+            self._keepalive_tracker.last_activity_at = (
                 self._clock.seconds()
             )  # keepalive ignores time without RPCs
-        headers = self._header_cache.get(path)
+        headers = self._encoded_headers_by_path.get(path)
         if headers is None:
-            headers = self._header_cache[path] = encode(request_headers(path, self.authority, self._scheme))
-        extra_headers = [*metadata] if seconds is None else [*metadata, timeout_header(seconds)]
+            headers = self._encoded_headers_by_path[path] = encode(
+                request_headers(path, self.authority, self._url_scheme)
+            )
+        extra_headers = [*metadata] if seconds is None else [*metadata, grpc_timeout_header(seconds)]
         call.stream = self._http2_connection.open(headers + encode(extra_headers), call)
         if call.stream.id >= STREAM_ID_MAX:
             self._stop_accepting_calls("the connection has used up its stream IDs")
@@ -351,11 +358,11 @@ class Connection(Protocol):
     def dataReceived(self, data: bytes) -> None:
         if self._is_closed:
             return
-        now = self._keepalive_state.last_activity_at = self._clock.seconds()
-        self._cancel_probe_timeout()
+        now = self._keepalive_tracker.last_activity_at = self._clock.seconds()
+        self._cancel_liveness_timeout()
         for kind, stream, argument in self._http2_connection.receive(data, now):
             if kind is EventKind.TERMINATED:
-                self._abort(f"HTTP/2 protocol error: {argument.reason}")
+                self._abort_connection(f"HTTP/2 protocol error: {argument.reason}")
                 return
             if stream.request.stream is not None:  # an earlier event's callback may have cancelled it
                 self._dispatch_stream_event(kind, stream.request, argument)
@@ -384,7 +391,7 @@ class Connection(Protocol):
         else:
             description = f"connection lost: {reason.getErrorMessage().rstrip('.')}"
         if not self._http2_connection.ready and "certificate" not in description:
-            alternative = "http://, without TLS" if self._scheme == "https" else "https://, with TLS"
+            alternative = "http://, without TLS" if self._url_scheme == "https" else "https://, with TLS"
             description += f" (before the HTTP/2 handshake; check whether the endpoint needs {alternative})"
         self._fail_all_calls(description)
         self.lost.callback(None)
@@ -415,16 +422,17 @@ class Connection(Protocol):
     def _check_keepalive(self) -> None:
         now = self._clock.seconds()
         if not self._http2_connection.streams:
-            self._keepalive_state.last_activity_at = now
-        verdict = self._keepalive_state.check(now, bool(self._http2_connection.streams))
+            self._keepalive_tracker.last_activity_at = now
+        verdict = self._keepalive_tracker.check(now, bool(self._http2_connection.streams))
         if verdict is KeepaliveAction.ABORT:
-            self._abort("keepalive ping timed out")
+            self._abort_connection("keepalive ping timed out")
             return
         if verdict is KeepaliveAction.PING:
             self._http2_connection.ping()
             self._flush_frames()
         self._keepalive_timer = self._clock.callLater(
-            max(self._keepalive_state.next_deadline - now, KEEPALIVE_CHECK_SECONDS_MIN), self._check_keepalive
+            max(self._keepalive_tracker.next_deadline - now, KEEPALIVE_CHECK_SECONDS_MIN),
+            self._check_keepalive,
         )
 
     def _send_liveness_probe(self) -> None:
@@ -432,18 +440,18 @@ class Connection(Protocol):
         now = self._clock.seconds()
         if now >= self._next_liveness_probe_at and not self._is_closed:
             self._next_liveness_probe_at = now + PING_INTERVAL_SECONDS_MIN
-            self._probe_timeout_timer = self._clock.callLater(
-                self._ping_timeout_seconds, self._abort, "ping timed out"
+            self._liveness_timeout_timer = self._clock.callLater(
+                self._ping_timeout_seconds, self._abort_connection, "ping timed out"
             )
             self._http2_connection.ping()
             self._flush_frames()
 
-    def _cancel_probe_timeout(self) -> None:
-        timer, self._probe_timeout_timer = self._probe_timeout_timer, None
+    def _cancel_liveness_timeout(self) -> None:
+        timer, self._liveness_timeout_timer = self._liveness_timeout_timer, None
         if timer is not None and timer.active():
             timer.cancel()
 
-    def _abort(self, reason: str) -> None:
+    def _abort_connection(self, reason: str) -> None:
         if not self._is_closed:
             self._fail_all_calls(reason)
             self.transport.abortConnection()
@@ -462,7 +470,7 @@ class Connection(Protocol):
         if self._is_closed:
             return
         self._is_closed = True
-        self._cancel_probe_timeout()
+        self._cancel_liveness_timeout()
         if self._keepalive_timer is not None and self._keepalive_timer.active():
             self._keepalive_timer.cancel()
         for stream in list(self._http2_connection.streams.values()):
@@ -470,7 +478,7 @@ class Connection(Protocol):
         self._http2_connection.streams.clear()
 
 
-def _cancel_timer(result: Any, timer: IDelayedCall) -> Any:
+def _cancel_timer_passing_result(result: Any, timer: IDelayedCall) -> Any:
     if timer.active():
         timer.cancel()
     return result

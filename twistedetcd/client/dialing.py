@@ -66,7 +66,7 @@ def parse_endpoint(text: str) -> EndpointAddress:
     return EndpointAddress(scheme, host.removeprefix("[").removesuffix("]"), int(port))
 
 
-def parse_any_endpoint(text: str) -> EndpointAddress:
+def parse_tcp_or_unix_endpoint(text: str) -> EndpointAddress:
     """
     Parse a TCP endpoint like `parse_endpoint`, or a Unix socket: ``unix://PATH`` or ``unixs://PATH`` (TLS).
 
@@ -107,11 +107,13 @@ class Dialer:
         message_bytes_max: int = MESSAGE_BYTES_MAX,
     ) -> None:
         self._reactor = reactor
-        self._resolver = HostResolver(reactor)
+        self._hostname_resolver = HostResolver(reactor)
         self._uses_tls_by_default = tls is not None
-        self._tls = ClientTLS(tls or TLSOptions(cert_file="", key_file="", protocols=(b"h2",)))
+        self._client_tls_contexts = ClientTLS(
+            tls or TLSOptions(cert_file="", key_file="", protocols=(b"h2",))
+        )
         if tls is not None:
-            self._tls.load()
+            self._client_tls_contexts.load()
         self._dial_timeout_seconds = dial_seconds
         self._message_bytes_max = message_bytes_max
         self._keepalive_policy = KeepalivePolicy(
@@ -125,14 +127,14 @@ class Dialer:
         Raises:
             UnsentError: The connection failed or timed out, or the server does not speak HTTP/2.
         """
-        connecting = Deferred.fromCoroutine(self._connect(target))
+        connecting = Deferred.fromCoroutine(self._open_http2_connection(target))
 
         def on_dial_timeout(result: object, seconds: float) -> Failure:
             return Failure(UnsentError(f"cannot connect to {target} within {seconds:g} s"))
 
         return await connecting.addTimeout(self._dial_timeout_seconds, self._reactor, on_dial_timeout)
 
-    async def _connect(self, target: EndpointAddress) -> Connection:
+    async def _open_http2_connection(self, target: EndpointAddress) -> Connection:
         is_secure = target.scheme in ("https", "unixs") or (not target.scheme and self._uses_tls_by_default)
         scheme = "https" if is_secure else "http"
         factory = _ConnectionFactory(
@@ -161,7 +163,9 @@ class Dialer:
         if target.scheme in _UNIX_SCHEMES:
             # Like etcd's clients, use the socket's file name as the server name.
             name = name.rpartition("/")[2].partition(":")[0]
-        return TLSClientEndpoint(self._tls.creator(name), self._plaintext_endpoint(target), self._reactor)
+        return TLSClientEndpoint(
+            self._client_tls_contexts.creator(name), self._plaintext_endpoint(target), self._reactor
+        )
 
     def _plaintext_endpoint(self, target: EndpointAddress) -> IStreamClientEndpoint:
         """Return the plaintext Twisted endpoint for a target."""
@@ -169,7 +173,7 @@ class Dialer:
             unix = UNIXClientEndpoint(self._reactor, target.host, self._dial_timeout_seconds)
             return CancellableEndpoint(self._reactor, unix)
         return ResolvingEndpoint(
-            self._reactor, self._resolver, target.host, target.port, self._dial_timeout_seconds
+            self._reactor, self._hostname_resolver, target.host, target.port, self._dial_timeout_seconds
         )
 
 
@@ -177,7 +181,7 @@ class _ConnectionFactory(Factory):
     noisy = False
 
     def __init__(self, *arguments: Any) -> None:
-        self._connection_arguments = arguments
+        self._connection_constructor_args = arguments
 
     def buildProtocol(self, addr: IAddress | None) -> Connection:
-        return Connection(*self._connection_arguments)
+        return Connection(*self._connection_constructor_args)

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 from twisted.internet.defer import Deferred
 
 from twistedetcd.client.queue import (
-    DEFAULT_TTL_SECONDS,
+    DEFAULT_LEASE_TTL_SECONDS,
     Holder,
     call_with_retries,
     enqueue_and_wait_until_first,
@@ -38,9 +38,9 @@ class Leadership(Holder):
             ElectionNotLeaderError: This candidate is no longer the leader.
             EtcdError: The request failed.
         """
-        return Deferred.fromCoroutine(self._proclaim(value))
+        return Deferred.fromCoroutine(self._update_leader_value(value))
 
-    async def _proclaim(self, value: str | bytes) -> None:
+    async def _update_leader_value(self, value: str | bytes) -> None:
         if not (await self._client.txn([self.guard], [put(self.key, value, self.lease.id)])).succeeded:
             raise ElectionNotLeaderError
 
@@ -62,10 +62,10 @@ class Election:
         ttl_seconds: The lease TTL, which is the failover time after a leader dies.
     """
 
-    def __init__(self, client: EtcdClient, name: bytes, ttl_seconds: int = DEFAULT_TTL_SECONDS) -> None:
+    def __init__(self, client: EtcdClient, name: bytes, ttl_seconds: int = DEFAULT_LEASE_TTL_SECONDS) -> None:
         self._client = client
-        self._name = name
-        self._ttl_seconds = ttl_seconds
+        self._election_name = name
+        self._lease_ttl_seconds = ttl_seconds
 
     def campaign(self, value: str | bytes) -> Deferred[Leadership]:
         """
@@ -75,13 +75,13 @@ class Election:
             SessionExpiredError: The candidate's lease expired while it was waiting.
             EtcdError: A request failed.
         """
-        return Deferred.fromCoroutine(self._campaign(as_bytes(value, "a value")))
+        return Deferred.fromCoroutine(self._campaign_until_elected(as_bytes(value, "a value")))
 
-    async def _campaign(self, value: bytes) -> Leadership:
-        lease = await self._client.lease(self._ttl_seconds)
+    async def _campaign_until_elected(self, value: bytes) -> Leadership:
+        lease = await self._client.lease(self._lease_ttl_seconds)
         try:
             position = await lease.during(
-                enqueue_and_wait_until_first(self._client, self._name, value, lease)
+                enqueue_and_wait_until_first(self._client, self._election_name, value, lease)
             )
         except BaseException:
             lease.give_up()
@@ -95,7 +95,7 @@ class Election:
         )
 
     def _read_first_candidate(self) -> Deferred[RangeResponse]:
-        return self._client.call("/etcdserverpb.KV/Range", first_candidate_request(self._name))
+        return self._client.call("/etcdserverpb.KV/Range", first_candidate_request(self._election_name))
 
     async def observe(self) -> AsyncIterator[KeyValue]:
         """Yield the current leader's key and value, and again whenever the leader or its value changes."""
@@ -106,7 +106,7 @@ class Election:
                 last_leader = response.kvs[0]
                 yield last_leader
             watch = self._client.watch(
-                *candidate_key_range(self._name), revision=response.header.revision + 1
+                *candidate_key_range(self._election_name), revision=response.header.revision + 1
             )
             try:
                 with suppress(CompactedError):  # the next read covers the missed events

@@ -10,7 +10,7 @@ from twistedetcd.protocols.grpc.metadata import header_text, is_grpc_content_typ
 from twistedetcd.protocols.http2.client import HeaderFields
 from twistedetcd.protocols.http2.hpack import Header
 
-_TIMEOUT_VALUE_MAX = 99_999_999  # grpc-timeout allows at most eight digits
+_GRPC_TIMEOUT_VALUE_MAX = 99_999_999  # grpc-timeout allows at most eight digits
 _GRPC_CODE_BY_HTTP_STATUS = {
     b"400": Code.INTERNAL,
     b"401": Code.UNAUTHENTICATED,
@@ -38,12 +38,12 @@ def request_headers(path: str, authority: str, scheme: str) -> list[Header]:
     ]
 
 
-def timeout_header(seconds: float) -> Header:
+def grpc_timeout_header(seconds: float) -> Header:
     """Return the ``grpc-timeout`` header for a timeout in seconds."""
     milliseconds = max(1, round(seconds * 1000))
-    if milliseconds <= _TIMEOUT_VALUE_MAX:
+    if milliseconds <= _GRPC_TIMEOUT_VALUE_MAX:
         return b"grpc-timeout", b"%dm" % milliseconds
-    return b"grpc-timeout", b"%dS" % min(milliseconds // 1000, _TIMEOUT_VALUE_MAX)
+    return b"grpc-timeout", b"%dS" % min(milliseconds // 1000, _GRPC_TIMEOUT_VALUE_MAX)
 
 
 def error_if_not_grpc(headers: HeaderFields) -> EtcdError | None:

@@ -18,12 +18,12 @@ from twistedetcd.pb.rpc_pb2 import LeaseKeepAliveRequest, LeaseKeepAliveResponse
 
 KEEPALIVE_TIMEOUT_SECONDS_MIN = 1.0
 """Minimum time to wait for a keepalive response before retrying."""
-LATE_TIMER_THRESHOLD_SECONDS = 0.25
+CLIENT_STALL_THRESHOLD_SECONDS = 0.25
 """A retry timer that fires later than this shows that the client, not the member, is behind."""
 REVOKE_RETRY_WINDOW_SECONDS = 5.0
 """A revocation that is interrupted within this time is retried once, with this timeout."""
-KEEP_ALIVE_PATH = "/etcdserverpb.Lease/LeaseKeepAlive"
-REVOKE_PATH = "/etcdserverpb.Lease/LeaseRevoke"
+LEASE_KEEPALIVE_RPC_PATH = "/etcdserverpb.Lease/LeaseKeepAlive"
+LEASE_REVOKE_RPC_PATH = "/etcdserverpb.Lease/LeaseRevoke"
 ResultT = TypeVar("ResultT")
 
 
@@ -61,8 +61,8 @@ class Lease:
     ) -> None:
         self.id = id
         self.ttl_seconds = ttl_seconds
-        self._end_signal = OneShotSignal()
-        self._is_stopped = False
+        self._lease_ended_signal = OneShotSignal()
+        self._is_keepalive_stopped = False
         self._channel = channel
         self._clock = clock
         self._expires_at = (clock.seconds() if requested_at is None else requested_at) + ttl_seconds
@@ -74,7 +74,7 @@ class Lease:
         self._tasks_to_cancel_on_loss: list[Deferred[Any]] = []
         self.is_revoking = False
         self._revoke_waiters: Waiters[None] = Waiters()
-        self._renew()
+        self._send_keepalive()
 
     @property
     def ended(self) -> Deferred[None]:
@@ -83,14 +83,14 @@ class Lease:
 
         If renewals fail, the lease expires when its TTL elapses locally: no later than on the servers.
         """
-        return self._end_signal.wait()
+        return self._lease_ended_signal.wait()
 
     @property
     def is_over(self) -> bool:
         """Whether the lease has ended.  After a stall this is true even before `ended` can fire."""
-        return self._is_stopped or self._clock.seconds() >= self._expires_at
+        return self._is_keepalive_stopped or self._clock.seconds() >= self._expires_at
 
-    def _renew(self) -> None:
+    def _send_keepalive(self) -> None:
         """Send a keepalive request, and schedule a retry in case no response arrives."""
         now = self._clock.seconds()
         if now >= self._expires_at:
@@ -100,8 +100,11 @@ class Lease:
         # would keep the client and the member too busy for any response to arrive in time.
         remaining = self._expires_at - now
         delay = min(max(KEEPALIVE_TIMEOUT_SECONDS_MIN, remaining / 4), self.ttl_seconds / 3, remaining)
-        is_busy = now - self._keepalive_retry_at > LATE_TIMER_THRESHOLD_SECONDS
-        self._renew_timer, self._keepalive_retry_at = self._clock.callLater(delay, self._renew), now + delay
+        is_busy = now - self._keepalive_retry_at > CLIENT_STALL_THRESHOLD_SECONDS
+        self._renew_timer, self._keepalive_retry_at = (
+            self._clock.callLater(delay, self._send_keepalive),
+            now + delay,
+        )
         if self._keepalive_sent_at is not None and self._keepalive_call is not None:
             if is_busy:
                 return  # the response may be waiting to be read
@@ -109,12 +112,14 @@ class Lease:
             unresponsive.ended.cancel()
         call = self._keepalive_call
         if call is None:
-            self._keepalive_call = call = self._channel.open(KEEP_ALIVE_PATH, self._on_renewed)
-            call.ended.addBoth(self._on_stream_closed, call)
+            self._keepalive_call = call = self._channel.open(
+                LEASE_KEEPALIVE_RPC_PATH, self._on_keepalive_response
+            )
+            call.ended.addBoth(self._on_keepalive_stream_closed, call)
         self._keepalive_sent_at = now
         call.send(LeaseKeepAliveRequest(ID=self.id), lasts=True)
 
-    def _on_renewed(self, response: LeaseKeepAliveResponse) -> None:
+    def _on_keepalive_response(self, response: LeaseKeepAliveResponse) -> None:
         sent_at, self._keepalive_sent_at = self._keepalive_sent_at, None
         if sent_at is None:
             return  # unsolicited response
@@ -125,7 +130,7 @@ class Lease:
             if self._renew_timer is not None:
                 self._renew_timer.reset(max(0.0, sent_at + self.ttl_seconds / 3 - self._clock.seconds()))
 
-    def _on_stream_closed(self, _: object, call: IOpenCall) -> None:
+    def _on_keepalive_stream_closed(self, _: object, call: IOpenCall) -> None:
         """Drop the closed keepalive stream so that the next renewal opens a new one."""
         if self._keepalive_call is call:
             self._keepalive_call = None
@@ -133,9 +138,9 @@ class Lease:
     def stop(self) -> None:
         """Stop renewing the lease without revoking it.  It expires when its TTL elapses."""
         require_reactor_thread(self._clock)
-        if self._is_stopped:
+        if self._is_keepalive_stopped:
             return
-        self._is_stopped = True
+        self._is_keepalive_stopped = True
         if self._renew_timer is not None and self._renew_timer.active():
             self._renew_timer.cancel()
         call, self._keepalive_call = self._keepalive_call, None
@@ -143,7 +148,7 @@ class Lease:
             call.ended.cancel()
         for dependent in list(self._tasks_to_cancel_on_loss):
             dependent.cancel()
-        self._end_signal.fire()
+        self._lease_ended_signal.fire()
 
     async def during(self, doing: Deferred[ResultT] | Coroutine[Any, Any, ResultT]) -> ResultT:
         """
@@ -189,15 +194,15 @@ class Lease:
             return succeed(None)
         self.is_revoking = True
         revoked = self._revoke_waiters.wait()
-        revoking = Deferred.fromCoroutine(self._revoke())
+        revoking = Deferred.fromCoroutine(self._revoke_with_retries())
         self.stop()
         revoking.addBoth(self._on_revoke_finished)
         return revoked
 
-    async def _revoke(self) -> None:
+    async def _revoke_with_retries(self) -> None:
         request, started_at = LeaseRevokeRequest(ID=self.id), self._clock.seconds()
         try:
-            await self._channel.call(REVOKE_PATH, request)
+            await self._channel.call(LEASE_REVOKE_RPC_PATH, request)
         except EtcdError as error:
             if (
                 not is_transient_error(error)
@@ -205,7 +210,7 @@ class Lease:
             ):
                 raise
             await self._channel.call(
-                REVOKE_PATH, request, REVOKE_RETRY_WINDOW_SECONDS
+                LEASE_REVOKE_RPC_PATH, request, REVOKE_RETRY_WINDOW_SECONDS
             )  # revoking twice is harmless
 
     def _on_revoke_finished(self, result: object) -> None:

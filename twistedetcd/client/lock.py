@@ -12,9 +12,9 @@ from twisted.internet.defer import Deferred, DeferredLock, succeed
 
 from twistedetcd.client.lease import Lease
 from twistedetcd.client.queue import (
-    DEFAULT_TTL_SECONDS,
+    DEFAULT_LEASE_TTL_SECONDS,
+    CandidateQueuePosition,
     Holder,
-    QueuePosition,
     acquire_lock_if_free,
     enqueue_and_wait_until_first,
 )
@@ -31,9 +31,11 @@ class HeldLock(Holder):
     Its ``key`` is empty after `release`.
     """
 
-    def __init__(self, client: EtcdClient, position: QueuePosition, lease: Lease, name: bytes) -> None:
+    def __init__(
+        self, client: EtcdClient, position: CandidateQueuePosition, lease: Lease, name: bytes
+    ) -> None:
         super().__init__(client, position, lease)
-        self._name = name
+        self._lock_name = name
 
     def _mark_released(self) -> None:
         super()._mark_released()
@@ -43,20 +45,20 @@ class HeldLock(Holder):
 
     def acquire(self) -> Deferred[HeldLock]:
         """Wait to acquire the lock again, and update this ``HeldLock`` with the new key and lease."""
-        return self._reacquire(wait=True).addCallback(lambda _: self)
+        return self._reacquire_released_lock(wait=True).addCallback(lambda _: self)
 
     def try_acquire(self) -> Deferred[bool]:
         """Acquire the lock again only if it is free, and return whether that succeeded."""
-        return self._reacquire(wait=False)
+        return self._reacquire_released_lock(wait=False)
 
-    def _reacquire(self, wait: bool) -> Deferred[bool]:
+    def _reacquire_released_lock(self, wait: bool) -> Deferred[bool]:
         def copy_reacquired_lock_state(held: HeldLock | None) -> bool:
             if held is not None:
                 vars(self).update(vars(held))
             return held is not None
 
-        lock = Lock(self._client, self._name, self.lease.ttl_seconds)
-        return Deferred.fromCoroutine(lock._acquire(AcquireAttempt(), wait)).addCallback(
+        lock = Lock(self._client, self._lock_name, self.lease.ttl_seconds)
+        return Deferred.fromCoroutine(lock._acquire(LockAcquireAttempt(), wait)).addCallback(
             copy_reacquired_lock_state
         )
 
@@ -65,7 +67,7 @@ class HeldLock(Holder):
 
 
 @dataclass
-class AcquireAttempt:
+class LockAcquireAttempt:
     """
     One task's attempt to acquire a lock.
 
@@ -75,7 +77,9 @@ class AcquireAttempt:
     held: HeldLock | None = None
 
 
-_acquire_attempts_of_task: ContextVar[WeakKeyDictionary[Lock, AcquireAttempt]] = ContextVar("attempts")
+_current_task_acquire_attempts: ContextVar[WeakKeyDictionary[Lock, LockAcquireAttempt]] = ContextVar(
+    "attempts"
+)
 """The running task's latest attempt on each lock.  Child tasks inherit the mapping, so it is copied."""
 
 
@@ -94,10 +98,10 @@ class Lock:
         ttl_seconds: The lease TTL, after which the lock is released if its holder dies.
     """
 
-    def __init__(self, client: EtcdClient, name: bytes, ttl_seconds: int = DEFAULT_TTL_SECONDS) -> None:
+    def __init__(self, client: EtcdClient, name: bytes, ttl_seconds: int = DEFAULT_LEASE_TTL_SECONDS) -> None:
         self._client = client
-        self._name = name
-        self._ttl_seconds = ttl_seconds
+        self._lock_name = name
+        self._lease_ttl_seconds = ttl_seconds
         self._latest_held_lock: HeldLock | None = None
         self._was_taken_over_after_loss = False  # whether a task has taken over from one that lost the lock
         self._in_process_lock = DeferredLock()  # tasks queue here, so that only one of them needs a lease
@@ -126,7 +130,7 @@ class Lock:
         return self.held.lease if self.held else None
 
     def _lock_held_by_current_task(self) -> HeldLock | None:
-        attempts = _acquire_attempts_of_task.get(None)
+        attempts = _current_task_acquire_attempts.get(None)
         return attempts[self].held if attempts and self in attempts else None
 
     def _held_lock_to_release(self, kind: type[BaseException] | None) -> HeldLock | None:
@@ -136,11 +140,11 @@ class Lock:
             return None  # the garbage collector closes a coroutine outside its task, so the owner is unknown
         return own or self._latest_held_lock
 
-    def _record_acquire_attempt(self) -> AcquireAttempt:
+    def _record_acquire_attempt(self) -> LockAcquireAttempt:
         """Record an attempt to acquire the lock. This must run in the acquiring task or thread."""
-        attempts = WeakKeyDictionary(_acquire_attempts_of_task.get(None) or {})
-        attempt = attempts[self] = AcquireAttempt(self._lock_held_by_current_task())
-        _acquire_attempts_of_task.set(attempts)
+        attempts = WeakKeyDictionary(_current_task_acquire_attempts.get(None) or {})
+        attempt = attempts[self] = LockAcquireAttempt(self._lock_held_by_current_task())
+        _current_task_acquire_attempts.set(attempts)
         return attempt
 
     def acquire(self) -> Deferred[HeldLock]:
@@ -161,22 +165,22 @@ class Lock:
             bool
         )
 
-    async def _wait_until_held(self, attempt: AcquireAttempt) -> HeldLock:
+    async def _wait_until_held(self, attempt: LockAcquireAttempt) -> HeldLock:
         held = await self._acquire(attempt, wait=True)
         assert held is not None, "waiting ends with the lock or an error"
         return held
 
-    async def _acquire(self, attempt: AcquireAttempt, wait: bool) -> HeldLock | None:
+    async def _acquire(self, attempt: LockAcquireAttempt, wait: bool) -> HeldLock | None:
         if self._in_process_lock.locked and not wait:
             return None
         await self._in_process_lock.acquire()
-        client, name, position = self._client, self._name, None
+        client, name, position = self._client, self._lock_name, None
         try:
-            lease = await client.lease(self._ttl_seconds)
+            lease = await client.lease(self._lease_ttl_seconds)
         except BaseException:
-            self._wake_next_waiter()
+            self._wake_next_local_waiter()
             raise
-        lease.ended.addCallback(self._wake_next_waiter)
+        lease.ended.addCallback(self._wake_next_local_waiter)
         try:
             position = await lease.during(
                 enqueue_and_wait_until_first(client, name, b"", lease)
@@ -194,7 +198,7 @@ class Lock:
         attempt.held = self._latest_held_lock = HeldLock(client, position, lease, name)
         return attempt.held
 
-    def _wake_next_waiter(self, _: object = None) -> None:
+    def _wake_next_local_waiter(self, _: object = None) -> None:
         if (
             self._in_process_lock.waiting
         ):  # waiters that all fail immediately would otherwise overflow the stack

@@ -14,8 +14,8 @@ from twistedetcd.client.waiting import Waiters
 from twistedetcd.errors import AuthNotEnabledError, Code, EtcdError
 from twistedetcd.pb.rpc_pb2 import AuthenticateRequest, AuthenticateResponse
 
-AUTHENTICATE_PATH = "/etcdserverpb.Auth/Authenticate"
-_NO_RESPONSE_CODES = (Code.UNAVAILABLE, Code.DEADLINE_EXCEEDED)
+AUTHENTICATE_RPC_PATH = "/etcdserverpb.Auth/Authenticate"
+_NO_RESPONSE_STATUS_CODES = (Code.UNAVAILABLE, Code.DEADLINE_EXCEEDED)
 
 
 class PasswordAuthenticator:
@@ -54,9 +54,9 @@ class PasswordAuthenticator:
         waiting = self._token_waiters.wait()
         if not self._is_login_in_flight:
             self._is_login_in_flight = True
-            authenticating = connection.call(AUTHENTICATE_PATH, self._authenticate_request, seconds)
+            authenticating = connection.call(AUTHENTICATE_RPC_PATH, self._authenticate_request, seconds)
             authenticating.addCallbacks(self._on_logged_in, self._on_login_failure)
-            authenticating.addBoth(self._notify_waiters)
+            authenticating.addBoth(self._notify_token_waiters)
         return waiting.addTimeout(seconds, self._clock, _on_login_timeout)  # each waiter has its own deadline
 
     def _on_logged_in(self, response: AuthenticateResponse) -> None:
@@ -67,12 +67,12 @@ class PasswordAuthenticator:
             self.token = ""
             return
         error = failure.value
-        if isinstance(error, EtcdError) and error.code in _NO_RESPONSE_CODES:
+        if isinstance(error, EtcdError) and error.code in _NO_RESPONSE_STATUS_CODES:
             # The RPCs waiting for the token were never sent, so they are safe to retry.
             raise UnsentError(f"cannot log in as {self._authenticate_request.name}: {error}") from error
         failure.raiseException()
 
-    def _notify_waiters(self, result: Any) -> None:
+    def _notify_token_waiters(self, result: Any) -> None:
         self._is_login_in_flight = False
         self._token_waiters.notify(result)
 

@@ -17,7 +17,7 @@ from twistedetcd.client.retry import is_transient_error
 from twistedetcd.client.waiting import (
     OneShotSignal,
     Waiters,
-    keep_referenced,
+    keep_alive_until_fired,
     require_reactor_thread,
     when_garbage_collected,
 )
@@ -50,8 +50,8 @@ class Mirror:
 
     def __init__(self, client: EtcdClient, key: bytes, end: bytes | None) -> None:
         self._clock = client.clock
-        self._replica = replica = client._track_resource(MirrorReplica(client, key, end))
-        self._default_iterator: AsyncIterator[Event] | None = None
+        self._replica = replica = client._register_for_close(MirrorReplica(client, key, end))
+        self._implicit_event_iterator: AsyncIterator[Event] | None = None
         self.records = replica.records
         finalizer = when_garbage_collected(self, self._clock, replica.end)
         replica.ended.addCallback(lambda _: finalizer.detach())
@@ -63,7 +63,7 @@ class Mirror:
 
         If an ``async for`` loop is iterating over the mirror, it receives those keys first.
         """
-        return keep_referenced(self, self._replica.synced.wait())
+        return keep_alive_until_fired(self, self._replica.synced.wait())
 
     @property
     def ended(self) -> Deferred[None]:
@@ -87,8 +87,8 @@ class Mirror:
         return reader
 
     async def __anext__(self) -> Event:
-        self._default_iterator = self._default_iterator or aiter(self)
-        return await anext(self._default_iterator)
+        self._implicit_event_iterator = self._implicit_event_iterator or aiter(self)
+        return await anext(self._implicit_event_iterator)
 
     async def __aenter__(self) -> Mirror:
         await self.synced
@@ -122,24 +122,24 @@ class MirrorReplica:
         self.synced = OneShotSignal()  # loaded, and seen by a running loop
         self.failure: Failure | None = None
         self._client = client
-        self._revision = 0
-        self._end_signal = OneShotSignal()
-        self._iterator_count = 0
-        self._unyielded_events: deque[Event] = deque()  # applied, but not yet yielded
+        self._last_applied_revision = 0
+        self._mirror_ended_signal = OneShotSignal()
+        self._attached_iterator_count = 0
+        self._events_pending_iteration: deque[Event] = deque()  # applied, but not yet yielded
         self._records_seen_by_iterators: RecordsByKey | None = (
             None  # what readers know, if records has advanced without them
         )
         self._event_waiters: Waiters[None] = Waiters()
         self._backpressure_waiters: Waiters[None] = Waiters()
-        self._cached_copy: Mapping[bytes, KeyValue] | None = None
-        self._copy_lock = Lock()
+        self._cached_records_copy: Mapping[bytes, KeyValue] | None = None
+        self._records_copy_lock = Lock()
         self._watch_task = Deferred.fromCoroutine(self._load_and_watch(key, end))
-        self._watch_task.addErrback(self._on_failure)
+        self._watch_task.addErrback(self._on_load_or_watch_failure)
 
     @property
     def ended(self) -> Deferred[None]:
         """A Deferred that fires when the mirror stops updating, for any reason."""
-        return self._end_signal.wait()
+        return self._mirror_ended_signal.wait()
 
     async def _load_and_watch(self, key: bytes, end: bytes | None) -> None:
         client = self._client
@@ -149,7 +149,9 @@ class MirrorReplica:
             except EtcdError as error:
                 if not is_transient_error(error) or client.channel.closed:
                     raise
-                if not self._revision:  # report an unreachable cluster to those who wait, and keep trying
+                if (
+                    not self._last_applied_revision
+                ):  # report an unreachable cluster to those who wait, and keep trying
                     for waiting in (self.loaded, self.synced, self._event_waiters):
                         waiting.notify(Failure(error))
                 self._raise_if_ended()
@@ -158,7 +160,9 @@ class MirrorReplica:
             revision, current = response.header.revision, {record.key: record for record in response.kvs}
             watch = client.watch(key, end, revision + 1)
             try:
-                await self._apply_events(revision, list(_diff_as_events(self.records, current, revision)))
+                await self._apply_events(
+                    revision, list(_diff_records_as_events(self.records, current, revision))
+                )
                 del response, current
                 while events := await watch.batch():
                     for revision, group in groupby(events, lambda event: event.kv.mod_revision):
@@ -170,14 +174,14 @@ class MirrorReplica:
 
     async def _apply_events(self, revision: int, events: Sequence[Event]) -> None:
         """Apply one revision's events to the mirror, first waiting for any iterator to request more."""
-        while self._revision and self._iterator_count and not self._event_waiters:
+        while self._last_applied_revision and self._attached_iterator_count and not self._event_waiters:
             await self._backpressure_waiters.wait()
-        if self._iterator_count:
-            self._unyielded_events += events
+        if self._attached_iterator_count:
+            self._events_pending_iteration += events
         elif self._records_seen_by_iterators is None:
             self._records_seen_by_iterators = dict(self.records)
-        with self._copy_lock:
-            self._revision, self._cached_copy = revision, None
+        with self._records_copy_lock:
+            self._last_applied_revision, self._cached_records_copy = revision, None
             for event in events:
                 if event.type == Event.PUT:
                     self.records[event.kv.key] = event.kv
@@ -191,41 +195,41 @@ class MirrorReplica:
 
     def _raise_if_ended(self) -> None:
         """Stop if a callback has just ended the mirror: Twisted cannot cancel a coroutine while it runs."""
-        if self._end_signal.has_fired:
+        if self._mirror_ended_signal.has_fired:
             raise CancelledError
 
     def copy(self) -> Mapping[bytes, KeyValue]:
         """Return a copy of the mirrored records, all at one revision. Thread-safe."""
         if self.failure is not None:
             self.failure.raiseException()
-        with self._copy_lock:
-            if self._cached_copy is None:
-                self._cached_copy = MappingProxyType(dict(self.records))
-            return self._cached_copy
+        with self._records_copy_lock:
+            if self._cached_records_copy is None:
+                self._cached_records_copy = MappingProxyType(dict(self.records))
+            return self._cached_records_copy
 
     def attach_iterator(self) -> None:
         """Register an iterator over the mirror, and queue the changes that earlier iterators missed."""
-        self._iterator_count += 1
+        self._attached_iterator_count += 1
         if self._records_seen_by_iterators is not None:
-            self._unyielded_events += _diff_as_events(
-                self._records_seen_by_iterators, self.records, self._revision
+            self._events_pending_iteration += _diff_records_as_events(
+                self._records_seen_by_iterators, self.records, self._last_applied_revision
             )
             self._records_seen_by_iterators = None
 
     def detach_iterator(self) -> None:
         """Unregister an iterator over the mirror, so that updates no longer wait for it."""
-        self._iterator_count -= 1
-        if self._revision:
+        self._attached_iterator_count -= 1
+        if self._last_applied_revision:
             self.synced.fire()
         self._backpressure_waiters.notify(None)
 
     async def next_event(self) -> Event:
         """Wait for the next event."""
-        while not self._end_signal.has_fired:
-            if self._unyielded_events:
-                return self._unyielded_events.popleft()
+        while not self._mirror_ended_signal.has_fired:
+            if self._events_pending_iteration:
+                return self._events_pending_iteration.popleft()
             event_ready = self._event_waiters.wait()
-            if self._revision:
+            if self._last_applied_revision:
                 self.synced.fire()
             self._backpressure_waiters.notify(None)
             await event_ready
@@ -233,8 +237,12 @@ class MirrorReplica:
             self.failure.raiseException()
         raise StopAsyncIteration
 
-    def _on_failure(self, failure: Failure) -> None:
-        if not (self._end_signal.has_fired or self._iterator_count or failure.check(StoppedError)):
+    def _on_load_or_watch_failure(self, failure: Failure) -> None:
+        if not (
+            self._mirror_ended_signal.has_fired
+            or self._attached_iterator_count
+            or failure.check(StoppedError)
+        ):
             self._log.warn("etcd mirror stopped updating: {error}", error=failure.value)
         self.end(failure)
 
@@ -244,16 +252,16 @@ class MirrorReplica:
 
     def end(self, failure: Failure | None = None) -> None:
         """Stop updating, and notify all waiters."""
-        if not self._end_signal.has_fired:
+        if not self._mirror_ended_signal.has_fired:
             self.failure = failure
-            self._end_signal.fire()
+            self._mirror_ended_signal.fire()
             self._watch_task.cancel()
             for signal in (self.loaded, self.synced):
                 signal.fire(failure or Failure(StoppedError("the mirror was cancelled before it was loaded")))
             self._event_waiters.notify(None)
 
 
-def _diff_as_events(old: RecordsByKey, new: RecordsByKey, revision: int) -> Iterator[Event]:
+def _diff_records_as_events(old: RecordsByKey, new: RecordsByKey, revision: int) -> Iterator[Event]:
     """Yield the events that turn ``old`` into ``new``, which is the state at ``revision``."""
     for key, record in old.items():
         if key not in new:

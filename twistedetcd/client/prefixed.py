@@ -8,7 +8,7 @@ from typing import Any
 from twisted.internet.defer import Deferred, fail, succeed
 from zope.interface import implementer
 
-from twistedetcd.client.txn import UNBOUNDED_KEY, prefix
+from twistedetcd.client.txn import UNBOUNDED_RANGE_END, prefix
 from twistedetcd.errors import ClientClosedError, EmptyKeyError
 from twistedetcd.interfaces import IChannel, IOpenCall
 from twistedetcd.pb.inspect_pb2 import UsageRequest, UsageResponse
@@ -50,14 +50,14 @@ class PrefixedChannel:
     """
 
     def __init__(self, channel: IChannel, start: bytes) -> None:
-        self._channel = channel
-        self._prefix = start
-        self._prefix_end = prefix(start)[1] or UNBOUNDED_KEY
-        self._closed = False
+        self._wrapped_channel = channel
+        self._key_prefix = start
+        self._prefix_range_end = prefix(start)[1] or UNBOUNDED_RANGE_END
+        self._is_closed = False
 
     @property
     def closed(self) -> bool:
-        return self._closed or bool(self._channel.closed)
+        return self._is_closed or bool(self._wrapped_channel.closed)
 
     def call(self, path: str, request: Any, seconds: float | None = None) -> Deferred[Any]:
         """Make a unary RPC within the prefix.  See `IChannel.call`."""
@@ -65,20 +65,20 @@ class PrefixedChannel:
             prefixed = self.add_prefix(request)
         except EmptyKeyError as error:
             return fail(error)
-        if self._closed:
+        if self._is_closed:
             return fail(ClientClosedError())
-        return self._channel.call(path, prefixed, seconds).addCallback(self._strip_prefix)
+        return self._wrapped_channel.call(path, prefixed, seconds).addCallback(self._strip_prefix)
 
     def open(self, path: str, received: Callable[[Any], None]) -> IOpenCall:
         """Start a streaming RPC within the prefix.  See `IChannel.open`."""
-        if self._closed:
-            return _ClosedCall()
-        call = self._channel.open(path, lambda response: received(self._strip_prefix(response)))
+        if self._is_closed:
+            return _AlreadyFailedStreamCall()
+        call = self._wrapped_channel.open(path, lambda response: received(self._strip_prefix(response)))
         return _PrefixedStreamCall(self, call)
 
     def close(self) -> Deferred[None]:
         """Mark this channel as closed, leaving the wrapped channel open."""
-        self._closed = True
+        self._is_closed = True
         return succeed(None)
 
     def add_prefix(self, request: Any) -> Any:
@@ -104,31 +104,33 @@ class PrefixedChannel:
             if message.HasField("create_request"):
                 self._add_prefix_in_place(message.create_request)
         elif isinstance(message, UsageRequest):
-            message.prefix = self._prefix + message.prefix
+            message.prefix = self._key_prefix + message.prefix
         elif isinstance(message, _MESSAGE_TYPES_WITH_KEY):
             if not message.key:
                 raise EmptyKeyError
-            message.key = self._prefix + message.key
+            message.key = self._key_prefix + message.key
             if not isinstance(message, PutRequest) and message.range_end:
-                is_unbounded = message.range_end == UNBOUNDED_KEY
-                message.range_end = self._prefix_end if is_unbounded else self._prefix + message.range_end
+                is_unbounded = message.range_end == UNBOUNDED_RANGE_END
+                message.range_end = (
+                    self._prefix_range_end if is_unbounded else self._key_prefix + message.range_end
+                )
 
     def _strip_prefix(self, response: Any) -> Any:
         """Strip the prefix from the keys in a response."""
-        length = len(self._prefix)
-        for record in _key_values_in(response):
+        length = len(self._key_prefix)
+        for record in _key_values_in_response(response):
             record.key = record.key[length:]
         if isinstance(response, UsageResponse):
             for row in (*response.rows, response.total):
                 row.prefix = row.prefix[length:]
         if isinstance(response, LeaseTimeToLiveResponse):
-            stripped_keys = [key[length:] for key in response.keys if key.startswith(self._prefix)]
+            stripped_keys = [key[length:] for key in response.keys if key.startswith(self._key_prefix)]
             del response.keys[:]
             response.keys.extend(stripped_keys)
         return response
 
 
-def _key_values_in(response: Any) -> Iterable[KeyValue]:
+def _key_values_in_response(response: Any) -> Iterable[KeyValue]:
     """Yield every ``KeyValue`` in a response, including those of nested transactions."""
     if isinstance(response, RangeResponse):
         yield from response.kvs
@@ -141,7 +143,7 @@ def _key_values_in(response: Any) -> Iterable[KeyValue]:
             yield response.prev_kv
     elif isinstance(response, TxnResponse):
         for part in response.responses:
-            yield from _key_values_in(getattr(part, part.WhichOneof("response") or "response_txn"))
+            yield from _key_values_in_response(getattr(part, part.WhichOneof("response") or "response_txn"))
     elif isinstance(response, WatchResponse):
         for event in response.events:
             yield event.kv
@@ -154,18 +156,18 @@ class _PrefixedStreamCall:
     """A streaming RPC that adds the key prefix to its requests."""
 
     def __init__(self, channel: PrefixedChannel, call: IOpenCall) -> None:
-        self._channel = channel
-        self._call = call
+        self._prefixed_channel = channel
+        self._wrapped_call = call
         self.ended = call.ended
         self.pause, self.resume = call.pause, call.resume
 
     def send(self, request: Any, lasts: bool = False) -> None:
         """Add the prefix to a request's keys and send it.  See `IOpenCall.send`."""
-        self._call.send(self._channel.add_prefix(request), lasts)
+        self._wrapped_call.send(self._prefixed_channel.add_prefix(request), lasts)
 
 
 @implementer(IOpenCall)
-class _ClosedCall:
+class _AlreadyFailedStreamCall:
     """A streaming RPC that was started after its channel was closed, and has already failed."""
 
     def __init__(self) -> None:

@@ -30,11 +30,11 @@ from twistedetcd.pb.rpc_pb2 import RequestOp
 if TYPE_CHECKING:
     from twistedetcd.client.client import EtcdClient
 
-DEFAULT_TTL_SECONDS = 60
+DEFAULT_LEASE_TTL_SECONDS = 60
 ResultT = TypeVar("ResultT")
 
 
-class QueuePosition(NamedTuple):
+class CandidateQueuePosition(NamedTuple):
     """
     A candidate's position in the queue of a lock or election.
 
@@ -59,18 +59,18 @@ class Holder:
         is_released: Whether the application has released it.
     """
 
-    def __init__(self, client: EtcdClient, position: QueuePosition, lease: Lease) -> None:
+    def __init__(self, client: EtcdClient, position: CandidateQueuePosition, lease: Lease) -> None:
         self.key, self.token = position
         self.lease = lease
         self.guard = create_revision_equals(*position)
         self.is_released = False
-        self._was_lost = False
+        self._was_ownership_lost = False
         self._client = client
 
     @property
     def is_lost(self) -> bool:
         """Whether the lock or leadership is known to have been lost before it was released."""
-        return self._was_lost or (self.lease.is_over and not self.is_released)
+        return self._was_ownership_lost or (self.lease.is_over and not self.is_released)
 
     async def verify(self) -> None:
         """Ask the cluster whether the lock or leadership is still held; raise `LockLostError` if not."""
@@ -80,7 +80,7 @@ class Holder:
         except SessionExpiredError:
             raise LockLostError from None
         if not response.succeeded:
-            self._was_lost = True
+            self._was_ownership_lost = True
             raise LockLostError
 
     def release(self) -> Deferred[None]:
@@ -90,7 +90,7 @@ class Holder:
         return self.lease.revoke()
 
     def _mark_released(self) -> None:
-        self._was_lost = self.is_lost
+        self._was_ownership_lost = self.is_lost
         self.is_released = True
 
     async def __aexit__(
@@ -100,16 +100,18 @@ class Holder:
         await self.lease.__aexit__(kind, error, trace)
 
 
-async def acquire_lock_if_free(client: EtcdClient, name: bytes, lease: Lease) -> QueuePosition | None:
+async def acquire_lock_if_free(
+    client: EtcdClient, name: bytes, lease: Lease
+) -> CandidateQueuePosition | None:
     """Acquire a lock only if it has no holder or waiters; return the queue position, or else `None`."""
     key = candidate_key(name, lease.id)
     response = await client.txn([Key(*candidate_key_range(name)).version == 0], [put(key, b"", lease.id)])
-    return QueuePosition(key, response.header.revision) if response.succeeded else None
+    return CandidateQueuePosition(key, response.header.revision) if response.succeeded else None
 
 
 async def enqueue_and_wait_until_first(
     client: EtcdClient, name: bytes, value: bytes, lease: Lease
-) -> QueuePosition:
+) -> CandidateQueuePosition:
     """
     Join the queue of a lock or election, and wait until all earlier candidates have left.
 
@@ -134,8 +136,8 @@ async def enqueue_and_wait_until_first(
             raise SessionExpiredError
         predecessors = response.responses[0].response_range.kvs
         if not predecessors:
-            return QueuePosition(key, revision)
-        await _wait_for_delete(client, predecessors[0].key, response.header.revision)
+            return CandidateQueuePosition(key, revision)
+        await _wait_for_key_deletion(client, predecessors[0].key, response.header.revision)
 
 
 async def call_with_retries(client: EtcdClient, make_request: Callable[[], Deferred[ResultT]]) -> ResultT:
@@ -149,7 +151,7 @@ async def call_with_retries(client: EtcdClient, make_request: Callable[[], Defer
         await client.pause()
 
 
-async def _wait_for_delete(client: EtcdClient, key: bytes, revision: int) -> None:
+async def _wait_for_key_deletion(client: EtcdClient, key: bytes, revision: int) -> None:
     """Wait until a key is deleted after ``revision``, or a compaction may have hidden its deletion."""
     watch = client.watch(key, revision=revision + 1)
     try:

@@ -2,8 +2,8 @@
 The client's retry policy: which failed RPCs may be sent again.
 
 A read is always safe to retry.  A write is retried only if it was certainly not applied, since it could
-otherwise be applied twice.  `UNEXECUTED_ERRORS` lists the errors that prove this, based on where etcd's
-server/etcdserver returns them.  An error that can follow partial execution must never be listed.
+otherwise be applied twice.  `NOT_EXECUTED_ERROR_ACTIONS` lists the errors that prove this, based on where
+etcd's server/etcdserver returns them.  An error that can follow partial execution must never be listed.
 
 etcd's Go client differs in three ways: it retries lease revocations like reads, it does not retry a write
 rejected with "no leader", and it does not retry after "too many requests".
@@ -37,7 +37,7 @@ class RetryAction(Enum):
     LOG_IN = "authenticate and retry"
 
 
-UNEXECUTED_ERRORS: dict[type[EtcdError], RetryAction] = {
+NOT_EXECUTED_ERROR_ACTIONS: dict[type[EtcdError], RetryAction] = {
     NotSupportedForLearnerError: RetryAction.TRY_OTHER_ENDPOINT,
     NoLeaderError: RetryAction.RETRY_WITH_BACKOFF,
     TooManyRequestsError: RetryAction.RETRY_WITH_BACKOFF,
@@ -74,7 +74,7 @@ READ_ONLY_METHODS = frozenset(
 )
 """Read-only RPC methods, which are always safe to retry."""
 
-_MULTI_STEP_RPC_PREFIXES = ("/v3lockpb.", "/v3electionpb.", "/etcdserverpb.Cluster/MemberPromote")
+_NON_ATOMIC_RPC_PATH_PREFIXES = ("/v3lockpb.", "/v3electionpb.", "/etcdserverpb.Cluster/MemberPromote")
 """Multi-step RPC methods, which may have been partly executed when they return an error."""
 
 
@@ -95,7 +95,7 @@ def _is_read_only_txn(txn: Any) -> bool:
     )
 
 
-def retry_action(error: EtcdError, path: str, is_read_only: bool, has_password: bool) -> RetryAction:
+def choose_retry_action(error: EtcdError, path: str, is_read_only: bool, has_password: bool) -> RetryAction:
     """
     Decide whether and how to retry a failed RPC.
 
@@ -107,14 +107,14 @@ def retry_action(error: EtcdError, path: str, is_read_only: bool, has_password: 
     """
     if isinstance(error, UnsentError):
         return RetryAction.RETRY_WITH_BACKOFF
-    action = UNEXECUTED_ERRORS.get(type(error))
+    action = NOT_EXECUTED_ERROR_ACTIONS.get(type(error))
     if action is None:
         return (
             RetryAction.RETRY_WITH_BACKOFF
             if is_read_only and error.code is Code.UNAVAILABLE
             else RetryAction.FAIL
         )
-    if not is_read_only and path.startswith(_MULTI_STEP_RPC_PREFIXES):
+    if not is_read_only and path.startswith(_NON_ATOMIC_RPC_PATH_PREFIXES):
         return RetryAction.FAIL
     if action is RetryAction.LOG_IN and not has_password:
         # With certificate authentication, a plain retry picks up the new auth revision.

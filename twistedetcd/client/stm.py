@@ -36,7 +36,7 @@ class Transaction:
         self._client = client
         self._read_revision = 0
         self._is_revision_compacted = False
-        self._backoff_seconds = INITIAL_BACKOFF_SECONDS
+        self._retry_backoff_seconds = INITIAL_BACKOFF_SECONDS
         self._read_set: dict[bytes, KeyValue | None] = {}
         self._write_set: dict[bytes, bytes | None] = {}
 
@@ -47,7 +47,7 @@ class Transaction:
         """Run ``function`` and commit its writes, retrying if any key that it read has since changed."""
         transaction = cls(client)
         while True:
-            with transaction._suppress_if_compacted():
+            with transaction._suppress_errors_if_compacted():
                 result = function(transaction)
                 if isinstance(result, Awaitable):
                     result = await result
@@ -56,7 +56,7 @@ class Transaction:
             transaction = await transaction._restart_after_backoff()
 
     @contextmanager
-    def _suppress_if_compacted(self) -> Iterator[None]:
+    def _suppress_errors_if_compacted(self) -> Iterator[None]:
         """Suppress any exception if this transaction's revision was compacted, so that it is retried."""
         try:
             yield
@@ -66,9 +66,9 @@ class Transaction:
 
     async def _restart_after_backoff(self) -> Transaction:
         """Back off for a random time, and return the transaction for the next attempt."""
-        await deferLater(self._client.clock, self._backoff_seconds * self._client.jitter())
+        await deferLater(self._client.clock, self._retry_backoff_seconds * self._client.jitter())
         next_attempt = type(self)(self._client)
-        next_attempt._backoff_seconds = min(2 * self._backoff_seconds, BACKOFF_SECONDS_MAX)
+        next_attempt._retry_backoff_seconds = min(2 * self._retry_backoff_seconds, BACKOFF_SECONDS_MAX)
         return next_attempt
 
     async def get(self, key: str | bytes) -> bytes | None:

@@ -15,7 +15,7 @@ from typing import Any
 
 from twistedetcd.pb.rpc_pb2 import Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp
 
-UNBOUNDED_KEY = b"\0"
+UNBOUNDED_RANGE_END = b"\0"
 """The range end that means "no upper bound" in etcd's API."""
 
 
@@ -28,7 +28,7 @@ def prefix(start: str | bytes) -> tuple[bytes, bytes]:
     """
     start = as_bytes(start, "a prefix")
     stem = start.rstrip(b"\xff")
-    return start or UNBOUNDED_KEY, stem[:-1] + bytes([stem[-1] + 1]) if stem else b""
+    return start or UNBOUNDED_RANGE_END, stem[:-1] + bytes([stem[-1] + 1]) if stem else b""
 
 
 def as_bytes(value: str | bytes, what: str) -> bytes:
@@ -71,7 +71,11 @@ def range_of(key: str | bytes, end: str | bytes | None) -> dict[str, Any]:
     key = as_bytes(key, "a key")
     if end is not None:
         end = as_bytes(end, "a key")
-    return {"key": key} if end is None else {"key": key or UNBOUNDED_KEY, "range_end": end or UNBOUNDED_KEY}
+    return (
+        {"key": key}
+        if end is None
+        else {"key": key or UNBOUNDED_RANGE_END, "range_end": end or UNBOUNDED_RANGE_END}
+    )
 
 
 def check_parts(conditions: Any, then: Any, otherwise: Any) -> None:
@@ -99,17 +103,17 @@ class _ComparableField:
     def __init__(self, keys: dict[str, Any], target: int, name: str) -> None:
         self._key_range = keys
         self._compare_target = target
-        self._field_name = name
+        self._compare_field_name = name
 
     def _build_comparison(self, result: int, value: Any) -> Compare:
         """Build a comparison with ``value``; raise `TypeError` if its type does not match the field."""
-        what = f"a {self._field_name.replace('_', ' ')}"
+        what = f"a {self._compare_field_name.replace('_', ' ')}"
         value = as_bytes(value, what) if self._compare_target == Compare.VALUE else as_number(value, what)
         return Compare(
             target=self._compare_target,  # type: ignore[arg-type]
             result=result,  # type: ignore[arg-type]
             **self._key_range,
-            **{self._field_name: value},
+            **{self._compare_field_name: value},
         )
 
     def __eq__(self, value: object) -> Compare:  # type: ignore[override]
@@ -125,16 +129,16 @@ class _ComparableField:
         return self._build_comparison(Compare.GREATER, value)
 
     def __le__(self, value: int) -> Compare:
-        return self < self._require_integer(value) + 1
+        return self < self._require_integer_operand(value) + 1
 
     def __ge__(self, value: int) -> Compare:
-        return self > self._require_integer(value) - 1
+        return self > self._require_integer_operand(value) - 1
 
-    def _require_integer(self, value: int) -> int:
+    def _require_integer_operand(self, value: int) -> int:
         """Require an integer for ``<=`` and ``>=``, which etcd lacks and which are emulated by an offset."""
         if self._compare_target == Compare.VALUE:
             raise TypeError("a key's value can only be compared with ==, !=, < or >")
-        return as_number(value, f"a {self._field_name.replace('_', ' ')}")
+        return as_number(value, f"a {self._compare_field_name.replace('_', ' ')}")
 
     __hash__ = None  # type: ignore[assignment]
 

@@ -21,24 +21,24 @@ class Waiters(Generic[ResultT]):
     """A set of Deferreds waiting for the same event, each of which can be cancelled independently."""
 
     def __init__(self) -> None:
-        self._deferreds: list[Deferred[ResultT]] = []
+        self._waiter_deferreds: list[Deferred[ResultT]] = []
 
     def __bool__(self) -> bool:
-        return bool(self._deferreds)
+        return bool(self._waiter_deferreds)
 
     def wait(self) -> Deferred[ResultT]:
         """Return a Deferred that fires with the next result passed to `notify`."""
         waiter: Deferred[ResultT] = Deferred(self._remove_waiter)
-        self._deferreds.append(waiter)
+        self._waiter_deferreds.append(waiter)
         return waiter
 
     def _remove_waiter(self, waiter: Deferred[ResultT]) -> None:
-        if waiter in self._deferreds:
-            self._deferreds.remove(waiter)
+        if waiter in self._waiter_deferreds:
+            self._waiter_deferreds.remove(waiter)
 
     def notify(self, result: ResultT | Failure) -> None:
         """Fire all currently waiting Deferreds with ``result``."""
-        waiters, self._deferreds = self._deferreds, []
+        waiters, self._waiter_deferreds = self._waiter_deferreds, []
         for waiter in waiters:
             if not waiter.called:  # an earlier waiter's callback may have cancelled it
                 waiter.callback(result)  # a Failure runs the errbacks
@@ -48,14 +48,14 @@ class OneShotSignal(Waiters[None]):
     """An event that happens once.  Each waiter has its own Deferred, so none can affect another."""
 
     has_fired = False
-    _failure: Failure | None = None
+    _fired_with_failure: Failure | None = None
 
     def wait(self) -> Deferred[None]:
         """Return a Deferred that fires with the event, immediately if it has already happened."""
         self._drop_unreferenced_waiter()
         waiter = super().wait()
         if self.has_fired:
-            self.notify(self._failure)
+            self.notify(self._fired_with_failure)
         return waiter
 
     def _drop_unreferenced_waiter(self) -> None:
@@ -64,21 +64,23 @@ class OneShotSignal(Waiters[None]):
 
         Otherwise a caller that polls ``wait().called`` would leak one Deferred per poll.
         """
-        if self._deferreds:
-            fields = vars(self._deferreds[-1])  # Twisted has renamed the list; under an unknown name, keep it
+        if self._waiter_deferreds:
+            fields = vars(
+                self._waiter_deferreds[-1]
+            )  # Twisted has renamed the list; under an unknown name, keep it
             if not fields.get("_callbacks", fields.get("callbacks", True)):
-                reference = weakref.ref(self._deferreds.pop())
+                reference = weakref.ref(self._waiter_deferreds.pop())
                 if (waiter := reference()) is not None:
-                    self._deferreds.append(waiter)
+                    self._waiter_deferreds.append(waiter)
 
     def fire(self, failure: Failure | None = None) -> None:
         """Notify present and future waiters.  Only the first call has an effect."""
         if not self.has_fired:
-            self.has_fired, self._failure = True, failure
+            self.has_fired, self._fired_with_failure = True, failure
             self.notify(failure)
 
 
-def keep_referenced(owner: object, waiting: Deferred[ResultT]) -> Deferred[ResultT]:
+def keep_alive_until_fired(owner: object, waiting: Deferred[ResultT]) -> Deferred[ResultT]:
     """Keep ``owner`` from being garbage-collected until ``waiting`` fires."""
     return waiting.addBoth(lambda result, _: result, owner)
 

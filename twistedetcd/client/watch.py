@@ -18,7 +18,7 @@ from twisted.python.failure import Failure
 
 from twistedetcd.client.waiting import (
     OneShotSignal,
-    keep_referenced,
+    keep_alive_until_fired,
     require_reactor_thread,
     when_garbage_collected,
 )
@@ -32,7 +32,7 @@ BUFFERED_EVENTS_MAX = 10_000
 """Number of buffered events above which a watch is suspended.  It resumes once half are consumed."""
 INITIAL_BACKOFF_SECONDS = 0.2
 BACKOFF_SECONDS_MAX = 5.0
-_PERMANENT_ERROR_CODES = {
+_NON_RETRYABLE_STATUS_CODES = {
     Code.INVALID_ARGUMENT,
     Code.PERMISSION_DENIED,
     Code.UNAUTHENTICATED,
@@ -68,7 +68,7 @@ class Watch:
     @property
     def begun(self) -> Deferred[None]:
         """Fires when a member has created the watch, or when the watch ends before that."""
-        return keep_referenced(self, self._watch_stream.begun.wait())
+        return keep_alive_until_fired(self, self._watch_stream.begun.wait())
 
     @property
     def ended(self) -> Deferred[None]:
@@ -101,7 +101,7 @@ class Watch:
             RuntimeError: Another task is already waiting for the next event.
         """
         require_reactor_thread(self._clock)
-        return keep_referenced(self, self._watch_stream.next())
+        return keep_alive_until_fired(self, self._watch_stream.next())
 
     def batch(self) -> Deferred[list[Event]]:
         """Wait for an event and return all that have arrived, in whole revisions; none after `cancel`."""
@@ -144,31 +144,31 @@ class WatchStream:
         self._watch_create_request = request
         self._buffered_events: deque[Event] = deque()
         self._event_waiter: Deferred[Event | None] | None = None
-        self._end_signal = OneShotSignal()
+        self._watch_ended_signal = OneShotSignal()
         self._watch_call: IOpenCall | None = None
-        self._retry_timer: IDelayedCall | None = None
-        self._backoff_seconds = INITIAL_BACKOFF_SECONDS
-        self._failure: Failure | None = None
+        self._stream_reopen_timer: IDelayedCall | None = None
+        self._reopen_backoff_seconds = INITIAL_BACKOFF_SECONDS
+        self._terminal_failure: Failure | None = None
         self._has_ended = False
-        self._received_revision = request.start_revision - 1
+        self._last_received_revision = request.start_revision - 1
         """The revision up to which all events have been received from the cluster."""
-        self.revision = self._received_revision
+        self.revision = self._last_received_revision
         self.begun = OneShotSignal()
         self._open_stream()
 
     @property
     def ended(self) -> Deferred[None]:
         """Fires when no more events will arrive."""
-        return self._end_signal.wait()
+        return self._watch_ended_signal.wait()
 
     # The watch stream.
 
     def _open_stream(self) -> None:
-        self._retry_timer = None
+        self._stream_reopen_timer = None
         request = WatchCreateRequest()
         request.CopyFrom(self._watch_create_request)
-        request.start_revision = self._received_revision + 1
-        # Progress notifications keep `_received_revision` ahead of compaction on an idle range.
+        request.start_revision = self._last_received_revision + 1
+        # Progress notifications keep `_last_received_revision` ahead of compaction on an idle range.
         request.progress_notify = True
         self._watch_call = call = self._channel.open(WATCH_PATH, self._on_response)
         call.ended.addCallbacks(
@@ -181,34 +181,34 @@ class WatchStream:
             return
         if response.canceled:
             if response.compact_revision:
-                self._fail(Failure(CompactedError()))
+                self._end_with_failure(Failure(CompactedError()))
             else:
                 # etcd formats the reason as grpc-go does: "rpc error: code = ... desc = MESSAGE".
                 message = response.cancel_reason.rpartition(" desc = ")[2]
-                self._fail(Failure(EtcdError.told(Code.PERMISSION_DENIED, message)))
+                self._end_with_failure(Failure(EtcdError.told(Code.PERMISSION_DENIED, message)))
             return
-        self._backoff_seconds = INITIAL_BACKOFF_SECONDS
+        self._reopen_backoff_seconds = INITIAL_BACKOFF_SECONDS
         if response.created:
-            if self._received_revision < 0:
-                self._received_revision = self.revision = response.header.revision
+            if self._last_received_revision < 0:
+                self._last_received_revision = self.revision = response.header.revision
             self.begun.fire()
         elif response.events:
             first, last = response.events[0].kv.mod_revision, response.events[-1].kv.mod_revision
-            if not self._received_revision < first <= last:
+            if not self._last_received_revision < first <= last:
                 text = (
                     f"watch events out of order: got revisions {first} to {last} "
-                    f"after {self._received_revision}"
+                    f"after {self._last_received_revision}"
                 )
-                self._fail(Failure(EtcdError.told(Code.INTERNAL, text)))
+                self._end_with_failure(Failure(EtcdError.told(Code.INTERNAL, text)))
                 return
-            self._received_revision = last
+            self._last_received_revision = last
             self._buffered_events += response.events
             self._deliver_next_event()
             if len(self._buffered_events) > BUFFERED_EVENTS_MAX:
                 self._close_stream()
         else:
             # A progress notification.
-            self._received_revision = max(self._received_revision, response.header.revision)
+            self._last_received_revision = max(self._last_received_revision, response.header.revision)
 
     def _close_stream(self) -> None:
         call, self._watch_call = self._watch_call, None
@@ -221,19 +221,23 @@ class WatchStream:
             return
         self._watch_call = None
         error = None if failure is None else failure.value
-        if failure is not None and (not isinstance(error, EtcdError) or error.code in _PERMANENT_ERROR_CODES):
-            self._fail(failure)
+        if failure is not None and (
+            not isinstance(error, EtcdError) or error.code in _NON_RETRYABLE_STATUS_CODES
+        ):
+            self._end_with_failure(failure)
         elif self._channel.closed:
-            self._fail(Failure(ClientClosedError()))
+            self._end_with_failure(Failure(ClientClosedError()))
         else:
-            self._retry_timer = self._clock.callLater(self._backoff_seconds, self._reopen_stream)
-            self._backoff_seconds = min(2 * self._backoff_seconds, BACKOFF_SECONDS_MAX)
+            self._stream_reopen_timer = self._clock.callLater(
+                self._reopen_backoff_seconds, self._reopen_stream
+            )
+            self._reopen_backoff_seconds = min(2 * self._reopen_backoff_seconds, BACKOFF_SECONDS_MAX)
 
     def _reopen_stream(self) -> None:
         try:
             self._open_stream()
         except Exception:  # the reactor would only log it, and leave the watch silent
-            self._fail(Failure())
+            self._end_with_failure(Failure())
 
     # Delivery to the application.
 
@@ -241,12 +245,12 @@ class WatchStream:
         """Wait for the next event; ``None`` after `cancel`."""
         if self._event_waiter is not None:
             raise RuntimeError("another task is already waiting on this watch: use one watch per task")
-        waiter: Deferred[Event | None] = Deferred(self._cancel_waiter)
+        waiter: Deferred[Event | None] = Deferred(self._on_event_waiter_cancelled)
         self._event_waiter = waiter
         self._deliver_next_event()
         return waiter
 
-    def _cancel_waiter(self, _: object) -> None:
+    def _on_event_waiter_cancelled(self, _: object) -> None:
         self._event_waiter = None
 
     def take_buffered_events(self) -> list[Event]:
@@ -255,7 +259,7 @@ class WatchStream:
         self._buffered_events.clear()
         if events:
             self.revision = events[-1].kv.mod_revision
-        self._resume_if_drained()
+        self._reopen_stream_if_drained()
         return events
 
     def _deliver_next_event(self) -> None:
@@ -267,18 +271,18 @@ class WatchStream:
             event = self._buffered_events.popleft()
             if not self._buffered_events or self._buffered_events[0].kv.mod_revision != event.kv.mod_revision:
                 self.revision = event.kv.mod_revision
-            self._resume_if_drained()
+            self._reopen_stream_if_drained()
             waiter.callback(event)
         elif self._has_ended:
             self._event_waiter = None
-            if self._failure is None:
+            if self._terminal_failure is None:
                 waiter.callback(None)
             else:
-                waiter.errback(self._failure)
+                waiter.errback(self._terminal_failure)
 
-    def _resume_if_drained(self) -> None:
+    def _reopen_stream_if_drained(self) -> None:
         """Reopen a stream that was suspended, once the buffer has drained by half."""
-        is_suspended = self._watch_call is None and self._retry_timer is None and not self._has_ended
+        is_suspended = self._watch_call is None and self._stream_reopen_timer is None and not self._has_ended
         if is_suspended and len(self._buffered_events) <= BUFFERED_EVENTS_MAX // 2:
             self._reopen_stream()
 
@@ -293,18 +297,18 @@ class WatchStream:
     def stop(self) -> None:
         """End the watch with `ClientClosedError`.  Called when the client is closed."""
         if not self._has_ended:
-            self._fail(Failure(ClientClosedError()))
+            self._end_with_failure(Failure(ClientClosedError()))
 
-    def _fail(self, failure: Failure) -> None:
-        self._failure = failure
+    def _end_with_failure(self, failure: Failure) -> None:
+        self._terminal_failure = failure
         self._mark_ended()
         self._deliver_next_event()
 
     def _mark_ended(self) -> None:
         self._has_ended = True
-        if self._retry_timer is not None:
-            self._retry_timer.cancel()
-            self._retry_timer = None
+        if self._stream_reopen_timer is not None:
+            self._stream_reopen_timer.cancel()
+            self._stream_reopen_timer = None
         self._close_stream()
         self.begun.fire()
-        self._end_signal.fire()
+        self._watch_ended_signal.fire()

@@ -22,7 +22,7 @@ from typing import Any, NamedTuple
 from twistedetcd.cluster.member import Member
 
 _GO_ZERO_TIMESTAMP = "0001-01-01T00:00:00Z"
-_FORMAT_VERSION = 2  # of the format
+_V2_STORE_FORMAT_VERSION = 2  # of the format
 
 V2Tree = dict[str, "str | V2Tree"]
 
@@ -48,27 +48,27 @@ def encode_membership(members: Sequence[Member], removed: Sequence[int], version
     dump = {
         "Root": _build_v2_node("/", {"0": tree, "1": {}}),
         "CurrentIndex": 0,
-        "CurrentVersion": _FORMAT_VERSION,
+        "CurrentVersion": _V2_STORE_FORMAT_VERSION,
     }
-    return _compact_json(dump).encode()
+    return _encode_compact_json(dump).encode()
 
 
 def _member_attributes_tree(member: Member) -> V2Tree:
     raft: dict[str, Any] = {"peerURLs": list(member.peer_urls)}
     if member.is_learner:
         raft["isLearner"] = True
-    tree: V2Tree = {"raftAttributes": _compact_json(raft)}
+    tree: V2Tree = {"raftAttributes": _encode_compact_json(raft)}
     published: dict[str, Any] = {}
     if member.name:
         published["name"] = member.name
     if member.client_urls:
         published["clientURLs"] = list(member.client_urls)
     if published:
-        tree["attributes"] = _compact_json(published)
+        tree["attributes"] = _encode_compact_json(published)
     return tree
 
 
-def _compact_json(value: object) -> str:
+def _encode_compact_json(value: object) -> str:
     return json.dumps(value, separators=(",", ":"))
 
 
@@ -99,8 +99,8 @@ def decode_membership(data: bytes) -> Membership:
         ValueError: The dump is malformed.
     """
     try:
-        top = _child_nodes(json.loads(data)["Root"])
-        tree = _child_nodes(top["0"]) if "0" in top else {}
+        top = _v2_child_nodes(json.loads(data)["Root"])
+        tree = _v2_child_nodes(top["0"]) if "0" in top else {}
         members = [_decode_member(name, node) for name, node in _subdirectory_nodes(tree, "members").items()]
         removed = sorted(int(name, 16) for name in _subdirectory_nodes(tree, "removed_members"))
         version = str(tree["version"]["Value"]) if "version" in tree else ""
@@ -109,7 +109,7 @@ def decode_membership(data: bytes) -> Membership:
     return Membership(sorted(members), removed, version)
 
 
-def _child_nodes(node: Mapping[str, Any]) -> Mapping[str, Any]:
+def _v2_child_nodes(node: Mapping[str, Any]) -> Mapping[str, Any]:
     children = node["Children"]
     if not isinstance(children, dict):
         raise ValueError(f"v2 store node {node['Path']} is not a directory")
@@ -117,12 +117,12 @@ def _child_nodes(node: Mapping[str, Any]) -> Mapping[str, Any]:
 
 
 def _subdirectory_nodes(tree: Mapping[str, Any], name: str) -> Mapping[str, Any]:
-    return _child_nodes(tree[name]) if name in tree else {}
+    return _v2_child_nodes(tree[name]) if name in tree else {}
 
 
 def _decode_member(name: str, node: Mapping[str, Any]) -> Member:
     """Decode a member's v2 store node; a partly removed or unstarted member lacks some attributes."""
     fields: dict[str, Any] = {"id": int(name, 16), "peerURLs": []}
-    for part in _child_nodes(node).values():
+    for part in _v2_child_nodes(node).values():
         fields |= json.loads(part["Value"])
     return Member.from_json_fields(fields)

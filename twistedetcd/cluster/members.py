@@ -11,14 +11,14 @@ from twistedetcd.cluster.version import Version
 from twistedetcd.errors import BackendError
 from twistedetcd.interfaces import IOverlay
 from twistedetcd.schema import (
-    APPLIERS,
     CLUSTER,
     CLUSTER_VERSION,
-    DOWNGRADE,
+    CURRENT_STORAGE_VERSION,
+    DOWNGRADE_INFO_KEY,
     MEMBERS,
     MEMBERS_REMOVED,
     META,
-    STORAGE_FORMAT,
+    REQUIRED_APPLIERS_KEY,
     STORAGE_VERSION,
 )
 
@@ -58,20 +58,24 @@ class Cluster(MemberRegistry):
         Raises:
             BackendError: A stored record is corrupt.
         """
-        self._members, self._removed_ids = {}, set()
+        self._members, self._removed_member_ids = {}, set()
         try:
             for _, data in self._write_buffer.range(MEMBERS, b"", None):
                 member = Member.from_json(data)
                 self._members[member.id] = member
             for name, _ in self._write_buffer.range(MEMBERS_REMOVED, b"", None):
-                self._removed_ids.add(int(name, 16))
-            self.downgrade = _decode_downgrade_target(self._write_buffer.get(CLUSTER, DOWNGRADE) or b"{}")
+                self._removed_member_ids.add(int(name, 16))
+            self.downgrade = _decode_downgrade_target(
+                self._write_buffer.get(CLUSTER, DOWNGRADE_INFO_KEY) or b"{}"
+            )
         except ValueError as error:
             raise BackendError(
                 f"the store is damaged: cannot decode the cluster membership: {error}"
             ) from error
         self.version = (self._write_buffer.get(CLUSTER, CLUSTER_VERSION) or b"").decode()
-        self._update_appliers((self._write_buffer.get(CLUSTER, APPLIERS) or b"").decode())
+        self._set_appliers_and_notify(
+            (self._write_buffer.get(CLUSTER, REQUIRED_APPLIERS_KEY) or b"").decode()
+        )
 
     def add(self, member: Member) -> None:
         """Add or overwrite a member without validation."""
@@ -92,10 +96,10 @@ class Cluster(MemberRegistry):
         if _is_version_older(version, OLDEST_RECORDED_STORAGE_VERSION):
             self._write_buffer.delete(META, STORAGE_VERSION)
         else:
-            self._write_buffer.put(META, STORAGE_VERSION, STORAGE_FORMAT)
+            self._write_buffer.put(META, STORAGE_VERSION, CURRENT_STORAGE_VERSION)
 
     @property
-    def series(self) -> str:
+    def major_minor_version(self) -> str:
         """The cluster's major and minor version, such as ``3.6``."""
         return self.version.rpartition(".")[0]
 
@@ -109,14 +113,16 @@ class Cluster(MemberRegistry):
         """Store the downgrade target version; an empty target ends the downgrade."""
         self.downgrade = target
         fields = {"target-version": target, "enabled": bool(target)}
-        self._write_buffer.put(CLUSTER, DOWNGRADE, json.dumps(fields, separators=(",", ":")).encode())
+        self._write_buffer.put(
+            CLUSTER, DOWNGRADE_INFO_KEY, json.dumps(fields, separators=(",", ":")).encode()
+        )
 
     def set_appliers(self, appliers: str) -> None:
         """Store the applier plugins that all members must run."""
-        self._write_buffer.put(CLUSTER, APPLIERS, appliers.encode())
-        self._update_appliers(appliers)
+        self._write_buffer.put(CLUSTER, REQUIRED_APPLIERS_KEY, appliers.encode())
+        self._set_appliers_and_notify(appliers)
 
-    def _update_appliers(self, appliers: str) -> None:
+    def _set_appliers_and_notify(self, appliers: str) -> None:
         if appliers != self.appliers:
             self.appliers = appliers
             for callback in self.on_appliers_changed:
@@ -124,12 +130,12 @@ class Cluster(MemberRegistry):
 
     def _store_member(self, member: Member) -> None:
         super()._store_member(member)
-        self._write_buffer.put(MEMBERS, _member_key(member.id), member.to_json())
+        self._write_buffer.put(MEMBERS, _member_backend_key(member.id), member.to_json())
 
     def _remove_member(self, node_id: int) -> None:
         super()._remove_member(node_id)
-        self._write_buffer.delete(MEMBERS, _member_key(node_id))
-        self._write_buffer.put(MEMBERS_REMOVED, _member_key(node_id), b"removed")
+        self._write_buffer.delete(MEMBERS, _member_backend_key(node_id))
+        self._write_buffer.put(MEMBERS_REMOVED, _member_backend_key(node_id), b"removed")
 
 
 def _is_version_older(version: str, than: Version) -> bool:
@@ -147,5 +153,5 @@ def _decode_downgrade_target(data: bytes) -> str:
     return str(fields.get("target-version") or "") if fields.get("enabled") else ""
 
 
-def _member_key(node_id: int) -> bytes:
+def _member_backend_key(node_id: int) -> bytes:
     return b"%x" % node_id

@@ -6,7 +6,7 @@ rejected up front if too few members have started or are connected.  The rules f
 ``membership.RaftCluster`` and ``etcdserver`` (3.6.11 and later).
 
 ``active`` holds the IDs of the members connected now, and ``stable`` those connected continuously for
-`STABLE_CONNECTION_SECONDS`.  Both sets include the local member.
+`PEER_CONNECTED_SECONDS_MIN`.  Both sets include the local member.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from collections.abc import Sequence, Set
 from twistedetcd.cluster.member import Member
 from twistedetcd.errors import EtcdError, LearnerNotReadyError, MemberNotEnoughStartedError, UnhealthyError
 
-STABLE_CONNECTION_SECONDS = 5.0
+PEER_CONNECTED_SECONDS_MIN = 5.0
 
 
 def quorum(count: int) -> int:
@@ -30,10 +30,10 @@ def check_add_member(members: Sequence[Member], stable: Set[int], learner: bool)
 
     Args:
         members: The current members.
-        stable: The IDs of the members connected for at least `STABLE_CONNECTION_SECONDS`.
+        stable: The IDs of the members connected for at least `PEER_CONNECTED_SECONDS_MIN`.
         learner: Whether the new member is a learner.
     """
-    voters = _voters(members)
+    voters = _voting_members(members)
     started = _count_started_members(voters)
     # A single-member cluster is exempt, or it could never grow.
     is_sole_voter = len(voters) == 1
@@ -54,11 +54,11 @@ def check_remove_member(
         member_id: The ID of the member to remove; whether it exists is not checked.
         members: The current members.
         active: The IDs of the members connected now.
-        stable: The IDs of the members connected for at least `STABLE_CONNECTION_SECONDS`.
+        stable: The IDs of the members connected for at least `PEER_CONNECTED_SECONDS_MIN`.
     """
     if any(member.id == member_id and member.is_learner for member in members):
         return None  # learners do not affect quorum
-    voters = _voters(members)
+    voters = _voting_members(members)
     remaining = [voter for voter in voters if voter.id != member_id]
     if _count_started_members(remaining) < quorum(len(remaining)):
         return MemberNotEnoughStartedError()
@@ -75,7 +75,7 @@ def check_promote_learner(members: Sequence[Member]) -> EtcdError | None:
 
     The learner itself counts as started, which `check_learner_caught_up` guarantees.
     """
-    voters = _voters(members)
+    voters = _voting_members(members)
     enough = _count_started_members(voters) + 1 >= quorum(len(voters) + 1)
     return None if enough else MemberNotEnoughStartedError()
 
@@ -93,7 +93,7 @@ def check_learner_caught_up(match: int, leader_match: int) -> EtcdError | None:
     return LearnerNotReadyError() if 10 * match < 9 * leader_match else None
 
 
-def _voters(members: Sequence[Member]) -> list[Member]:
+def _voting_members(members: Sequence[Member]) -> list[Member]:
     return [member for member in members if not member.is_learner]
 
 

@@ -24,7 +24,7 @@ from twistedetcd.raft.types import NO_MEMBER, ConfChange, ConfChangeType
 LEARNERS_MAX = 1
 
 
-def is_promotion(change: ConfChange) -> bool:
+def is_learner_promotion(change: ConfChange) -> bool:
     """
     Return whether a configuration change promotes a learner to a voter.
 
@@ -53,11 +53,11 @@ class MemberRegistry:
     ) -> None:
         self._learners_max = learners_max
         self._members = {member.id: member for member in members}
-        self._removed_ids = set(removed)
+        self._removed_member_ids = set(removed)
 
     def copy(self) -> MemberRegistry:
         """Return an independent, in-memory copy of the membership."""
-        return MemberRegistry(self.members, self._removed_ids, self._learners_max)
+        return MemberRegistry(self.members, self._removed_member_ids, self._learners_max)
 
     # Lookups.
 
@@ -79,11 +79,11 @@ class MemberRegistry:
     @property
     def removed(self) -> list[int]:
         """The ids of all members that ever were removed, ascending."""
-        return sorted(self._removed_ids)
+        return sorted(self._removed_member_ids)
 
     def is_removed(self, node_id: int) -> bool:
         """Return whether a member ID was removed; such an ID is never reused."""
-        return node_id in self._removed_ids
+        return node_id in self._removed_member_ids
 
     def member(self, node_id: int) -> Member | None:
         """Return the member with this ID, or ``None``."""
@@ -95,7 +95,7 @@ class MemberRegistry:
 
     # Changes of membership.
 
-    def validate_change(self, change: ConfChange) -> EtcdError | None:
+    def validate_conf_change(self, change: ConfChange) -> EtcdError | None:
         """
         Validate a committed membership change deterministically; return the error, or ``None`` if valid.
 
@@ -109,9 +109,9 @@ class MemberRegistry:
         if node_id == NO_MEMBER:
             return None
         member = self._members.get(node_id)
-        if node_id in self._removed_ids:
+        if node_id in self._removed_member_ids:
             return MemberNotFoundError()
-        if change.type == ConfChangeType.REMOVE_NODE or is_promotion(change):
+        if change.type == ConfChangeType.REMOVE_NODE or is_learner_promotion(change):
             if member is None:
                 return MemberNotFoundError()
             if change.type != ConfChangeType.REMOVE_NODE and not member.is_learner:
@@ -147,7 +147,7 @@ class MemberRegistry:
         Raises:
             ValueError: The change's context is malformed.
         """
-        error = self.validate_change(change)
+        error = self.validate_conf_change(change)
         if error is not None or change.node_id == NO_MEMBER:
             return error
         member = self._members.get(change.node_id)
@@ -164,7 +164,7 @@ class MemberRegistry:
 
     def _remove_member(self, node_id: int) -> None:
         del self._members[node_id]
-        self._removed_ids.add(node_id)
+        self._removed_member_ids.add(node_id)
 
     def _store_member(self, member: Member) -> None:
         self._members[member.id] = member

@@ -8,7 +8,7 @@ from ipaddress import ip_address
 
 from twistedetcd.config.kinds import normalize_url, parse_url
 from twistedetcd.errors import MemberBadURLsError
-from twistedetcd.util.go_urls import etcd_can_parse
+from twistedetcd.util.go_urls import is_valid_etcd_peer_url
 
 
 def parse_peer_urls(raw_urls: Sequence[str]) -> tuple[str, ...]:
@@ -25,7 +25,7 @@ def parse_peer_urls(raw_urls: Sequence[str]) -> tuple[str, ...]:
     # Normalizing removes tabs and line breaks from the middle of a URL, which would hide a mistake.
     if (
         not urls
-        or not all(map(etcd_can_parse, urls))
+        or not all(map(is_valid_etcd_peer_url, urls))
         or any(set(url.strip()) & set("\t\r\n") for url in raw_urls)
     ):
         raise MemberBadURLsError

@@ -92,7 +92,7 @@ def decide_cluster_version(
     return lowest if lowest is not None and lowest > current else None
 
 
-def is_downgraded(servers: Mapping[int, Version | None], target: Version) -> bool:
+def is_downgrade_complete(servers: Mapping[int, Version | None], target: Version) -> bool:
     """Return whether every member is known to run the downgrade's target version."""
     return all(version is not None and version.release == target for version in servers.values())
 

@@ -10,7 +10,7 @@ _S3_URL_PATTERN = re.compile(r"s3://([a-z0-9][a-z0-9._-]{1,61}[a-z0-9])((?:/[^/?
 _URL_SCHEME_PATTERN = re.compile(r"\s*(s3:|s3//|[a-z0-9+.-]*:/)", re.IGNORECASE)
 
 
-def parse_location(text: str, what: str) -> tuple[str, str]:
+def parse_backup_location(text: str, what: str) -> tuple[str, str]:
     """
     Return the bucket and key prefix of an S3 URL, or an empty bucket and the path of a directory.
 

@@ -14,12 +14,12 @@ from types import MappingProxyType
 from typing import Any
 from urllib.parse import urlsplit
 
-from twistedetcd.config.backup import parse_location
+from twistedetcd.config.backup import parse_backup_location
 from twistedetcd.config.kinds import normalize_url
-from twistedetcd.config.retention import parse_retention
-from twistedetcd.config.tlschecks import check_tls
+from twistedetcd.config.retention import parse_compaction_retention
+from twistedetcd.config.tlschecks import validate_tls_settings
 from twistedetcd.errors import ConfigError
-from twistedetcd.util.logfiles import parse_rotation
+from twistedetcd.util.logfiles import parse_rotation_settings
 
 ELECTION_TIMEOUT_MS_MAX = 50_000
 PROGRESS_NOTIFY_SECONDS_MIN = 0.1
@@ -45,7 +45,7 @@ def validate_config_fields(fields: dict[str, Any], warnings: list[str]) -> None:
     for role in ("peer", "client", "client_http", "metrics"):
         for url in fields[f"listen_{role}_urls"]:
             _check_listen_url(f"--listen-{role.replace('_', '-')}-urls", url)
-    check_tls(fields, warnings)
+    validate_tls_settings(fields, warnings)
     _check_raft_timing(fields["heartbeat_interval_ms"], fields["election_timeout_ms"])
     _check_log_flags(fields)
     _check_backup_flags(fields)
@@ -64,10 +64,10 @@ def validate_config_fields(fields: dict[str, Any], warnings: list[str]) -> None:
     if not BCRYPT_COST_MIN <= fields["bcrypt_cost"] <= BCRYPT_COST_MAX:
         warnings.append(f"use default bcrypt cost instead of the invalid given cost {fields['bcrypt_cost']}")
         fields["bcrypt_cost"] = 10
-    parse_retention(fields["auto_compaction_mode"], fields["auto_compaction_retention"])
+    parse_compaction_retention(fields["auto_compaction_mode"], fields["auto_compaction_retention"])
     fields["data_dir"] = fields["data_dir"] or f"{fields['name']}.etcd"
     fields["wal_dir"] = fields["wal_dir"] or None
-    fields["initial_cluster"] = MappingProxyType(_initial_members(fields, warnings))
+    fields["initial_cluster"] = MappingProxyType(_initial_peer_urls_by_name(fields, warnings))
 
 
 _CORS_ORIGIN_PATTERN = re.compile(r"[a-z][a-z0-9+.-]*://[^/\s]+", re.IGNORECASE)
@@ -75,7 +75,7 @@ _CORS_ORIGIN_PATTERN = re.compile(r"[a-z][a-z0-9+.-]*://[^/\s]+", re.IGNORECASE)
 
 def _check_backup_flags(fields: Mapping[str, Any]) -> None:
     if fields["backup_to"]:
-        parse_location(fields["backup_to"], "--backup-to")
+        parse_backup_location(fields["backup_to"], "--backup-to")
     if fields["backup_interval_seconds"] < 1:
         raise ConfigError("--backup-interval must be at least 1s")
     if fields["backup_keep"] < 1:
@@ -89,12 +89,14 @@ def _check_log_flags(fields: Mapping[str, Any]) -> None:
         if len(files) > 1 or (not files and len(outputs) == 1):
             raise ConfigError("--enable-log-rotation requires exactly one file path in --log-outputs")
         try:
-            parse_rotation(fields["log_rotation_config_json"])
+            parse_rotation_settings(fields["log_rotation_config_json"])
         except ValueError as error:
             raise ConfigError(f"--log-rotation-config-json: {error}") from error
 
 
-def _initial_members(fields: Mapping[str, Any], warnings: list[str]) -> Mapping[str, tuple[str, ...]]:
+def _initial_peer_urls_by_name(
+    fields: Mapping[str, Any], warnings: list[str]
+) -> Mapping[str, tuple[str, ...]]:
     """Return the initial members: ``--initial-cluster``, none if discovery is used, or just this member."""
     named = _parse_initial_cluster(fields["initial_cluster"])
     token, endpoints = fields["discovery_token"], fields["discovery_endpoints"]

@@ -14,8 +14,8 @@ from typing import IO, Any, NamedTuple
 
 import yaml
 
-from twistedetcd.config.flagtable import FLAGS, Flag
-from twistedetcd.config.kinds import DURATION, FlagValue
+from twistedetcd.config.flagtable import FLAG_BY_NAME, Flag
+from twistedetcd.config.kinds import DURATION_TYPE, FlagValue
 from twistedetcd.config.settings import FlagSetting, did_you_mean_hint, parse_flag_text
 from twistedetcd.errors import ConfigError
 
@@ -65,9 +65,13 @@ _COMMAND_LINE_ONLY_FLAGS = {
 _COMMAND_LINE_ONLY_FLAGS |= {"version", "config-file", *_FLAG_BY_DOTTED_KEY.values()}
 
 FILE_KEYS: Mapping[str, Flag] = MappingProxyType(
-    {name: flag for name, flag in FLAGS.items() if name not in _COMMAND_LINE_ONLY_FLAGS and not flag.ignored}
-    | {path: FLAGS[name] for path, name in _FLAG_BY_DOTTED_KEY.items()}
-    | {"experimental-snapshot-catch-up-entries": FLAGS["experimental-snapshot-catchup-entries"]}
+    {
+        name: flag
+        for name, flag in FLAG_BY_NAME.items()
+        if name not in _COMMAND_LINE_ONLY_FLAGS and not flag.ignored
+    }
+    | {path: FLAG_BY_NAME[name] for path, name in _FLAG_BY_DOTTED_KEY.items()}
+    | {"experimental-snapshot-catch-up-entries": FLAG_BY_NAME["experimental-snapshot-catchup-entries"]}
 )
 """The flag that each configuration file key sets.  Nested keys are joined with dots."""
 
@@ -135,7 +139,7 @@ def _load_yaml(path: str, read_file: ReadFileFunction, warnings: list[str]) -> A
                 content = getattr(content, "buffer", content).read()  # as bytes, to detect a byte-order mark
     except OSError as error:
         raise ConfigError(f"cannot read the config file {path}: {error.strerror or error}") from error
-    text = content if isinstance(content, str) else _decode_text(path, content)
+    text = content if isinstance(content, str) else _decode_file_content(path, content)
     if _YAML_LOADER is yaml.SafeLoader:
         # The pure-Python loader rejects tabs between words, which libyaml accepts.
         text = _NON_INDENT_WHITESPACE_PATTERN.sub(lambda blanks: " " * len(blanks[0]), text)
@@ -145,7 +149,7 @@ def _load_yaml(path: str, read_file: ReadFileFunction, warnings: list[str]) -> A
         if root is not None:
             if not isinstance(root, yaml.MappingNode):
                 raise ConfigError(f"the config file {path} must be a mapping of keys to values")
-            _resolve_merge_keys(loader, root)
+            _resolve_yaml_merge_keys(loader, root)
             if _has_more_yaml_documents(loader):
                 warnings.append(f"the config file {path} has several documents: only the first is used")
         else:
@@ -173,7 +177,7 @@ def _has_more_yaml_documents(loader: Any) -> bool:
     return False
 
 
-def _decode_text(path: str, content: bytes) -> str:
+def _decode_file_content(path: str, content: bytes) -> str:
     """Decode a file as UTF-8, or as UTF-16 if it starts with that byte-order mark."""
     codec = "utf-16" if content[:2] in (b"\xff\xfe", b"\xfe\xff") else "utf-8-sig"
     try:
@@ -198,12 +202,12 @@ def _describe_yaml_error(error: yaml.YAMLError, text: str) -> str:
     return f"line {mark.line + 1}: {problem}"
 
 
-def _resolve_merge_keys(loader: Any, node: Any) -> None:
+def _resolve_yaml_merge_keys(loader: Any, node: Any) -> None:
     """Resolve YAML merge keys (``<<``) recursively."""
     loader.flatten_mapping(node)
     for _, value in node.value:
         if isinstance(value, yaml.MappingNode):
-            _resolve_merge_keys(loader, value)
+            _resolve_yaml_merge_keys(loader, value)
 
 
 def _yaml_mapping_entries(node: Any, prefix: str) -> Iterator[_ConfigFileEntry]:
@@ -231,7 +235,7 @@ def _parse_flag_value(flag: Flag, node: Any, source: str, warnings: list[str]) -
         return flag.kind.parse(_scalar_as_string(node, source, warnings))
     if not text.strip():
         return None
-    if flag.kind is DURATION and text.lstrip("+-").isdecimal():
+    if flag.kind is DURATION_TYPE and text.lstrip("+-").isdecimal():
         text += "ns"  # etcd's files give durations only as integer nanoseconds
     return parse_flag_text(flag, text)
 

@@ -15,27 +15,27 @@ from types import MappingProxyType
 
 from twistedetcd.config.gates import FEATURE_GATES_TYPE
 from twistedetcd.config.kinds import (
-    BOOL,
-    DURATION,
+    BOOL_TYPE,
+    DURATION_TYPE,
     IGNORED_FLAG_TYPE,
-    INT,
-    LIST,
-    MILLISECONDS,
-    STRING,
-    UINT,
-    UINT32,
-    URLS,
+    INT_TYPE,
+    LIST_TYPE,
+    MILLISECONDS_TYPE,
+    STRING_TYPE,
+    UINT32_TYPE,
+    UINT_TYPE,
+    URLS_TYPE,
     FlagValue,
     ValueType,
-    choice_type,
-    integer_type,
+    make_choice_type,
+    make_integer_type,
     parse_duration,
     parse_url,
     parse_urls,
 )
 from twistedetcd.config.tokens import parse_auth_token
 
-__all__ = ["FLAGS", "FLAGS_WITHOUT_CONFIG_FIELD", "SUPPORTED_FLAGS", "Flag", "FlagValue", "ValueType"]
+__all__ = ["FLAGS_WITHOUT_CONFIG_FIELD", "FLAG_BY_NAME", "SUPPORTED_FLAGS", "Flag", "FlagValue", "ValueType"]
 __all__ += ["parse_duration", "parse_url", "parse_urls"]
 
 
@@ -49,9 +49,9 @@ class Flag:
         kind: The value type.
         default: The default value in command-line syntax.
         help: A self-contained description; empty if the flag is unsupported.
-        fallback_if_zero: The value to substitute when the flag is zero or empty, if any.
+        value_used_if_zero: The value to substitute when the flag is zero or empty, if any.
         ignored: Whether the flag is obsolete, and accepted only so that old scripts work.
-        replaced_by: For a deprecated name, the flag that replaces it.
+        replacement_flag: For a deprecated name, the flag that replaces it.
         feature_gate: For a deprecated boolean flag, the feature gate that replaces it.
         unsupported_reason: Why a non-default value is rejected, and what to use instead.
         no_effect_reason: Why a non-default value has no effect.
@@ -61,9 +61,9 @@ class Flag:
     kind: ValueType
     default: str = ""
     help: str = ""
-    fallback_if_zero: str | None = None
+    value_used_if_zero: str | None = None
     ignored: bool = False
-    replaced_by: str | None = None
+    replacement_flag: str | None = None
     feature_gate: str = ""
     unsupported_reason: str = ""
     no_effect_reason: str = ""
@@ -79,30 +79,30 @@ class Flag:
         return self.effective_value(self.kind.parse(self.default))
 
     def effective_value(self, value: FlagValue) -> FlagValue:
-        """Return the flag's effective value: ``value``, or ``Flag.fallback_if_zero`` if 0 or empty."""
-        return value if value or self.fallback_if_zero is None else self.kind.parse(self.fallback_if_zero)
+        """Return the flag's effective value: ``value``, or ``Flag.value_used_if_zero`` if 0 or empty."""
+        return value if value or self.value_used_if_zero is None else self.kind.parse(self.value_used_if_zero)
 
 
 DEFAULT_PEER_URL = "http://localhost:2380"
 DEFAULT_CLIENT_URL = "http://localhost:2379"
 
 
-def _type_allowing_empty(kind: ValueType, empty: FlagValue = "") -> ValueType:
+def _make_optional_type(kind: ValueType, empty: FlagValue = "") -> ValueType:
     """Return a variant of a value type that also accepts the empty string."""
     return replace(kind, parse=lambda text: kind.parse(text) if text else empty)
 
 
-LOG_LEVEL_TYPE = _type_allowing_empty(
-    choice_type("debug", "info", "warn", "error", "dpanic", "panic", "fatal")
+LOG_LEVEL_TYPE = _make_optional_type(
+    make_choice_type("debug", "info", "warn", "error", "dpanic", "panic", "fatal")
 )
-LOG_FORMAT_TYPE = _type_allowing_empty(choice_type("json", "console"))
-CLUSTER_STATE_TYPE = choice_type("new", "existing")
-FSYNC_MODE_TYPE = choice_type("auto", "reactor", "thread")
-OPTIONAL_URLS_TYPE = _type_allowing_empty(URLS, ())
-OPTIONAL_BOOL_TYPE = _type_allowing_empty(BOOL)
+LOG_FORMAT_TYPE = _make_optional_type(make_choice_type("json", "console"))
+CLUSTER_STATE_TYPE = make_choice_type("new", "existing")
+FSYNC_MODE_TYPE = make_choice_type("auto", "reactor", "thread")
+OPTIONAL_URLS_TYPE = _make_optional_type(URLS_TYPE, ())
+OPTIONAL_BOOL_TYPE = _make_optional_type(BOOL_TYPE)
 """A boolean type in which the empty string means "not set"."""
 TLS_VERSION_TYPE = ValueType("TEXT", str.upper, is_text=True)  # validated in `tlschecks`
-SIGNED_INT = replace(INT, is_signed=True)
+SIGNED_INT_TYPE = replace(INT_TYPE, is_signed=True)
 
 
 def _parse_auth_token(text: str) -> FlagValue:
@@ -113,22 +113,27 @@ def _parse_auth_token(text: str) -> FlagValue:
 
 AUTH_TOKEN_TYPE = ValueType("simple|jwt,...", _parse_auth_token)
 
-DEFAULT_LOG_ROTATION = '{"maxsize": 100, "maxage": 0, "maxbackups": 0, "localtime": false, "compress": false}'
+DEFAULT_LOG_ROTATION_JSON = (
+    '{"maxsize": 100, "maxage": 0, "maxbackups": 0, "localtime": false, "compress": false}'
+)
 
 SUPPORTED_FLAGS: Mapping[str, tuple[Flag, ...]] = MappingProxyType(
     {
         "Member": (
-            Flag("name", STRING, "default", "Name of this member, unique in the cluster."),
-            Flag("data-dir", STRING, "", "Directory for this member's data; NAME.etcd if empty."),
+            Flag("name", STRING_TYPE, "default", "Name of this member, unique in the cluster."),
+            Flag("data-dir", STRING_TYPE, "", "Directory for this member's data; NAME.etcd if empty."),
             Flag(
-                "wal-dir", STRING, "", "Directory for the write-ahead log (WAL); inside --data-dir if empty."
+                "wal-dir",
+                STRING_TYPE,
+                "",
+                "Directory for the write-ahead log (WAL); inside --data-dir if empty.",
             ),
             Flag(
                 "listen-peer-urls",
                 OPTIONAL_URLS_TYPE,
                 DEFAULT_PEER_URL,
                 "URLs on which to accept connections from other members.",
-                fallback_if_zero=DEFAULT_PEER_URL,
+                value_used_if_zero=DEFAULT_PEER_URL,
             ),
             Flag(
                 "listen-client-urls",
@@ -136,7 +141,7 @@ SUPPORTED_FLAGS: Mapping[str, tuple[Flag, ...]] = MappingProxyType(
                 DEFAULT_CLIENT_URL,
                 "URLs on which to accept clients; port 0 picks a free port. Requires "
                 "--advertise-client-urls.",
-                fallback_if_zero=DEFAULT_CLIENT_URL,
+                value_used_if_zero=DEFAULT_CLIENT_URL,
             ),
             Flag(
                 "listen-client-http-urls",
@@ -146,112 +151,125 @@ SUPPORTED_FLAGS: Mapping[str, tuple[Flag, ...]] = MappingProxyType(
                 "serves only gRPC.",
             ),
             Flag(
-                "socket-reuse-port", BOOL, "false", "Let other processes bind the same ports (SO_REUSEPORT)."
+                "socket-reuse-port",
+                BOOL_TYPE,
+                "false",
+                "Let other processes bind the same ports (SO_REUSEPORT).",
             ),
-            Flag("enable-grpc-gateway", BOOL, "true", "Serve the JSON API over HTTP under /v3/."),
-            Flag("heartbeat-interval", MILLISECONDS, "100", "Milliseconds between the leader's heartbeats."),
+            Flag("enable-grpc-gateway", BOOL_TYPE, "true", "Serve the JSON API over HTTP under /v3/."),
+            Flag(
+                "heartbeat-interval",
+                MILLISECONDS_TYPE,
+                "100",
+                "Milliseconds between the leader's heartbeats.",
+            ),
             Flag(
                 "election-timeout",
-                MILLISECONDS,
+                MILLISECONDS_TYPE,
                 "1000",
                 "Milliseconds a follower waits without hearing from the leader before starting an election.",
             ),
             Flag(
                 "initial-election-tick-advance",
-                BOOL,
+                BOOL_TYPE,
                 "true",
                 "Shorten the first election timeout after startup, to elect a leader sooner.",
             ),
             Flag(
                 "snapshot-count",
-                UINT,
+                UINT_TYPE,
                 "10000",
                 "Entries applied between Raft snapshots.",
-                fallback_if_zero="10000",
+                value_used_if_zero="10000",
             ),
             Flag(
                 "snapshot-catchup-entries",
-                UINT,
+                UINT_TYPE,
                 "5000",
                 "Applied entries kept in memory so that slow followers can catch up without a snapshot.",
-                fallback_if_zero="5000",
+                value_used_if_zero="5000",
             ),
-            Flag("max-snapshots", UINT, "5", "Number of Raft snapshot files to keep; 0 keeps all."),
-            Flag("max-wals", UINT, "5", "Number of WAL segment files to keep; 0 keeps all."),
-            Flag("max-txn-ops", UINT, "128", "Limit on the number of operations in one transaction."),
-            Flag("max-request-bytes", UINT, "1572864", "Size limit of one client request, in bytes."),
+            Flag("max-snapshots", UINT_TYPE, "5", "Number of Raft snapshot files to keep; 0 keeps all."),
+            Flag("max-wals", UINT_TYPE, "5", "Number of WAL segment files to keep; 0 keeps all."),
+            Flag("max-txn-ops", UINT_TYPE, "128", "Limit on the number of operations in one transaction."),
+            Flag("max-request-bytes", UINT_TYPE, "1572864", "Size limit of one client request, in bytes."),
             Flag(
                 "max-concurrent-streams",
-                UINT32,
+                UINT32_TYPE,
                 "0",
                 "Limit on concurrent RPCs per client connection.",
-                fallback_if_zero="4294967295",
+                value_used_if_zero="4294967295",
             ),
             Flag(
                 "grpc-keepalive-min-time",
-                DURATION,
+                DURATION_TYPE,
                 "5s",
                 "Shortest allowed interval between client pings; clients that ping faster are disconnected.",
-                fallback_if_zero="5m",
+                value_used_if_zero="5m",
             ),
             Flag(
                 "grpc-keepalive-interval",
-                DURATION,
+                DURATION_TYPE,
                 "2h",
                 "Idle time after which the server pings a client.",
-                fallback_if_zero="2h",
+                value_used_if_zero="2h",
             ),
             Flag(
                 "grpc-keepalive-timeout",
-                DURATION,
+                DURATION_TYPE,
                 "20s",
                 "Time to wait for a keepalive reply before closing a client connection.",
-                fallback_if_zero="20s",
+                value_used_if_zero="20s",
             ),
             Flag(
                 "watch-progress-notify-interval",
-                DURATION,
+                DURATION_TYPE,
                 "0",
                 "Interval between progress notifications to idle watches that request them.",
-                fallback_if_zero="10m",
+                value_used_if_zero="10m",
             ),
             Flag(
                 "backend-batch-interval",
-                DURATION,
+                DURATION_TYPE,
                 "0",
                 "Longest time that writes are batched before a backend commit.",
-                fallback_if_zero="100ms",
+                value_used_if_zero="100ms",
             ),
             Flag(
                 "backend-batch-limit",
-                INT,
+                INT_TYPE,
                 "0",
                 "Operations batched per backend commit.",
-                fallback_if_zero="10000",
+                value_used_if_zero="10000",
             ),
             Flag(
                 "v2-deprecation",
-                choice_type("write-only", "write-only-skip-check", "write-only-drop-data", "gone"),
+                make_choice_type("write-only", "write-only-skip-check", "write-only-drop-data", "gone"),
                 "write-only",
                 "`write-only-drop-data` or `write-only-skip-check` lets the conversion of an etcd data "
                 "directory discard its v2 keys; otherwise they prevent it.",
             ),
-            Flag("max-learners", INT, "1", "Limit on learners in the cluster; use one value on all members."),
+            Flag(
+                "max-learners",
+                INT_TYPE,
+                "1",
+                "Limit on learners in the cluster; use one value on all members.",
+            ),
             Flag(
                 "raft-read-timeout",
-                DURATION,
+                DURATION_TYPE,
                 "5s",
                 "Time after which a silent peer connection is closed. The lower of this and "
                 "--raft-write-timeout applies, but at least 5s.",
-                fallback_if_zero="5s",
+                value_used_if_zero="5s",
             ),
             Flag(
                 "raft-write-timeout",
-                DURATION,
+                DURATION_TYPE,
                 "5s",
                 "Time after which a stalled peer connection is closed. The lower of this and "
                 "--raft-read-timeout applies, but at least 5s.",
-                fallback_if_zero="5s",
+                value_used_if_zero="5s",
             ),
         ),
         "Clustering": (
@@ -260,67 +278,87 @@ SUPPORTED_FLAGS: Mapping[str, tuple[Flag, ...]] = MappingProxyType(
                 OPTIONAL_URLS_TYPE,
                 DEFAULT_PEER_URL,
                 "URLs that other members use to reach this member.",
-                fallback_if_zero=DEFAULT_PEER_URL,
+                value_used_if_zero=DEFAULT_PEER_URL,
             ),
             Flag(
                 "advertise-client-urls",
                 OPTIONAL_URLS_TYPE,
                 DEFAULT_CLIENT_URL,
                 "URLs that clients use to reach this member, as published in the member list.",
-                fallback_if_zero=DEFAULT_CLIENT_URL,
+                value_used_if_zero=DEFAULT_CLIENT_URL,
             ),
             Flag(
                 "initial-cluster",
-                STRING,
+                STRING_TYPE,
                 "",
                 "Initial members as comma-separated NAME=PEER_URL pairs; repeat a name to give it more URLs.",
             ),
-            Flag("discovery-srv", STRING, "", "Domain whose DNS SRV records list the initial members."),
-            Flag("discovery-srv-name", STRING, "", "Suffix of the SRV service names for --discovery-srv."),
+            Flag("discovery-srv", STRING_TYPE, "", "Domain whose DNS SRV records list the initial members."),
+            Flag(
+                "discovery-srv-name", STRING_TYPE, "", "Suffix of the SRV service names for --discovery-srv."
+            ),
             Flag(
                 "discovery-token",
-                STRING,
+                STRING_TYPE,
                 "",
                 "Token under which the initial members register with the discovery service.",
             ),
             Flag(
                 "discovery-endpoints",
-                LIST,
+                LIST_TYPE,
                 "",
                 "Addresses (HOST:PORT or URL) of the etcd cluster that acts as the discovery service.",
             ),
             Flag(
-                "discovery-dial-timeout", DURATION, "2s", "Time to wait for a discovery service connection."
+                "discovery-dial-timeout",
+                DURATION_TYPE,
+                "2s",
+                "Time to wait for a discovery service connection.",
             ),
             Flag(
-                "discovery-request-timeout", DURATION, "5s", "Time to wait for a discovery service response."
+                "discovery-request-timeout",
+                DURATION_TYPE,
+                "5s",
+                "Time to wait for a discovery service response.",
             ),
             Flag(
-                "discovery-keepalive-time", DURATION, "2s", "Idle time before pinging the discovery service."
+                "discovery-keepalive-time",
+                DURATION_TYPE,
+                "2s",
+                "Idle time before pinging the discovery service.",
             ),
             Flag(
                 "discovery-keepalive-timeout",
-                DURATION,
+                DURATION_TYPE,
                 "6s",
                 "Time to wait for a keepalive reply before trying another discovery endpoint.",
             ),
             Flag(
                 "discovery-insecure-transport",
-                BOOL,
+                BOOL_TYPE,
                 "true",
                 "Connect to the discovery service in plaintext, unless a discovery TLS flag is set.",
             ),
             Flag(
                 "discovery-insecure-skip-tls-verify",
-                BOOL,
+                BOOL_TYPE,
                 "false",
                 "Do not verify the discovery service's TLS certificate.",
             ),
-            Flag("discovery-cert", STRING, "", "Client certificate (PEM file) for the discovery service."),
-            Flag("discovery-key", STRING, "", "Private key (PEM file) for --discovery-cert."),
-            Flag("discovery-cacert", STRING, "", "CA bundle (PEM file) for verifying the discovery service."),
-            Flag("discovery-user", STRING, "", "Discovery service credentials, as NAME or NAME:PASSWORD."),
-            Flag("discovery-password", STRING, "", "Password, if not included in --discovery-user."),
+            Flag(
+                "discovery-cert", STRING_TYPE, "", "Client certificate (PEM file) for the discovery service."
+            ),
+            Flag("discovery-key", STRING_TYPE, "", "Private key (PEM file) for --discovery-cert."),
+            Flag(
+                "discovery-cacert",
+                STRING_TYPE,
+                "",
+                "CA bundle (PEM file) for verifying the discovery service.",
+            ),
+            Flag(
+                "discovery-user", STRING_TYPE, "", "Discovery service credentials, as NAME or NAME:PASSWORD."
+            ),
+            Flag("discovery-password", STRING_TYPE, "", "Password, if not included in --discovery-user."),
             Flag(
                 "initial-cluster-state",
                 CLUSTER_STATE_TYPE,
@@ -330,82 +368,110 @@ SUPPORTED_FLAGS: Mapping[str, tuple[Flag, ...]] = MappingProxyType(
             ),
             Flag(
                 "initial-cluster-token",
-                STRING,
+                STRING_TYPE,
                 "etcd-cluster",
                 "Token mixed into cluster and member IDs at bootstrap; use a different one for each cluster.",
             ),
-            Flag("strict-reconfig-check", BOOL, "true", "Reject membership changes that risk losing quorum."),
+            Flag(
+                "strict-reconfig-check",
+                BOOL_TYPE,
+                "true",
+                "Reject membership changes that risk losing quorum.",
+            ),
             Flag(
                 "pre-vote",
-                BOOL,
+                BOOL_TYPE,
                 "true",
                 "Use Raft pre-vote, so that a rejoining member does not force an election it cannot win.",
             ),
             Flag(
                 "downgrade-check-time",
-                DURATION,
+                DURATION_TYPE,
                 "5s",
                 "Interval between checks for whether a downgrade has finished; 0 disables them.",
             ),
         ),
         "Security": (
-            Flag("cert-file", STRING, "", "TLS certificate (PEM file) presented to clients."),
-            Flag("key-file", STRING, "", "Private key (PEM file) for --cert-file."),
+            Flag("cert-file", STRING_TYPE, "", "TLS certificate (PEM file) presented to clients."),
+            Flag("key-file", STRING_TYPE, "", "Private key (PEM file) for --cert-file."),
             Flag(
                 "client-cert-file",
-                STRING,
+                STRING_TYPE,
                 "",
                 "Certificate that etcd presents to its own client port. Accepted for compatibility: "
                 "twistedetcd makes no such connections.",
             ),
-            Flag("client-key-file", STRING, "", "Private key (PEM file) for --client-cert-file."),
+            Flag("client-key-file", STRING_TYPE, "", "Private key (PEM file) for --client-cert-file."),
             Flag(
                 "client-cert-auth",
-                BOOL,
+                BOOL_TYPE,
                 "false",
                 "Require clients to present a certificate signed by --trusted-ca-file (mutual TLS).",
             ),
-            Flag("client-crl-file", STRING, "", "Revocation list (CRL file) for client certificates."),
+            Flag("client-crl-file", STRING_TYPE, "", "Revocation list (CRL file) for client certificates."),
             Flag(
                 "client-cert-allowed-hostname",
-                LIST,
+                LIST_TYPE,
                 "",
                 "Accept only client certificates that are valid for one of these hostnames.",
             ),
-            Flag("trusted-ca-file", STRING, "", "CA bundle (PEM file) for verifying client certificates."),
+            Flag(
+                "trusted-ca-file", STRING_TYPE, "", "CA bundle (PEM file) for verifying client certificates."
+            ),
             Flag(
                 "cors",
-                LIST,
+                LIST_TYPE,
                 "*",
                 "Origins allowed to call the API from a browser (CORS), such as https://host:443.",
             ),
-            Flag("host-whitelist", LIST, "*", "Host header values accepted in HTTP requests without TLS."),
-            Flag("auto-tls", BOOL, "false", "Generate a self-signed certificate for client connections."),
-            Flag("peer-cert-file", STRING, "", "TLS certificate (PEM file) presented to other members."),
-            Flag("peer-key-file", STRING, "", "Private key (PEM file) for --peer-cert-file."),
+            Flag(
+                "host-whitelist", LIST_TYPE, "*", "Host header values accepted in HTTP requests without TLS."
+            ),
+            Flag(
+                "auto-tls", BOOL_TYPE, "false", "Generate a self-signed certificate for client connections."
+            ),
+            Flag("peer-cert-file", STRING_TYPE, "", "TLS certificate (PEM file) presented to other members."),
+            Flag("peer-key-file", STRING_TYPE, "", "Private key (PEM file) for --peer-cert-file."),
             Flag(
                 "peer-client-cert-file",
-                STRING,
+                STRING_TYPE,
                 "",
                 "Certificate (PEM file) for outgoing peer connections; --peer-cert-file if empty.",
             ),
-            Flag("peer-client-key-file", STRING, "", "Private key (PEM file) for --peer-client-cert-file."),
+            Flag(
+                "peer-client-key-file", STRING_TYPE, "", "Private key (PEM file) for --peer-client-cert-file."
+            ),
             Flag(
                 "peer-client-cert-auth",
-                BOOL,
+                BOOL_TYPE,
                 "false",
                 "Require peers to present a certificate signed by --peer-trusted-ca-file (mutual TLS).",
             ),
-            Flag("peer-crl-file", STRING, "", "Revocation list (CRL file) for peer certificates."),
-            Flag("peer-cert-allowed-cn", LIST, "", "Accept only peer certificates with these common names."),
+            Flag("peer-crl-file", STRING_TYPE, "", "Revocation list (CRL file) for peer certificates."),
+            Flag(
+                "peer-cert-allowed-cn",
+                LIST_TYPE,
+                "",
+                "Accept only peer certificates with these common names.",
+            ),
             Flag(
                 "peer-cert-allowed-hostname",
-                LIST,
+                LIST_TYPE,
                 "",
                 "Accept only peer certificates that are valid for one of these hostnames.",
             ),
-            Flag("peer-trusted-ca-file", STRING, "", "CA bundle (PEM file) for verifying peer certificates."),
-            Flag("peer-auto-tls", BOOL, "false", "Generate a self-signed certificate for peer connections."),
+            Flag(
+                "peer-trusted-ca-file",
+                STRING_TYPE,
+                "",
+                "CA bundle (PEM file) for verifying peer certificates.",
+            ),
+            Flag(
+                "peer-auto-tls",
+                BOOL_TYPE,
+                "false",
+                "Generate a self-signed certificate for peer connections.",
+            ),
             Flag(
                 "peer-skip-client-san-verification",
                 OPTIONAL_BOOL_TYPE,
@@ -413,8 +479,10 @@ SUPPORTED_FLAGS: Mapping[str, tuple[Flag, ...]] = MappingProxyType(
                 "Accept peers whose source address does not match their certificate's subject alternative "
                 "names (SANs).",
             ),
-            Flag("self-signed-cert-validity", UINT, "1", "Lifetime of generated certificates, in years."),
-            Flag("cipher-suites", LIST, "", "Allowed TLS 1.2 cipher suites, by their Go (IANA) names."),
+            Flag(
+                "self-signed-cert-validity", UINT_TYPE, "1", "Lifetime of generated certificates, in years."
+            ),
+            Flag("cipher-suites", LIST_TYPE, "", "Allowed TLS 1.2 cipher suites, by their Go (IANA) names."),
             Flag(
                 "tls-min-version", TLS_VERSION_TYPE, "TLS1.2", "Oldest TLS version allowed: TLS1.2 or TLS1.3."
             ),
@@ -427,18 +495,23 @@ SUPPORTED_FLAGS: Mapping[str, tuple[Flag, ...]] = MappingProxyType(
                 "simple",
                 "Type of authentication token: simple, or "
                 "jwt,sign-method=ALGORITHM,priv-key=FILE,pub-key=FILE,ttl=5m.",
-                fallback_if_zero="simple",
+                value_used_if_zero="simple",
             ),
             Flag(
                 "auth-token-ttl",
-                UINT,
+                UINT_TYPE,
                 "300",
                 "Seconds until an unused simple token expires.",
-                fallback_if_zero="300",
+                value_used_if_zero="300",
             ),
-            Flag("bcrypt-cost", UINT, "10", "Work factor for hashing passwords with bcrypt, 4 to 31."),
-            Flag("user-requests-per-second", UINT, "0", "Per-user rate limit on this member; 0 disables it."),
-            Flag("audit-log", STRING, "", "File that records each RPC's user, method, keys and result."),
+            Flag("bcrypt-cost", UINT_TYPE, "10", "Work factor for hashing passwords with bcrypt, 4 to 31."),
+            Flag(
+                "user-requests-per-second",
+                UINT_TYPE,
+                "0",
+                "Per-user rate limit on this member; 0 disables it.",
+            ),
+            Flag("audit-log", STRING_TYPE, "", "File that records each RPC's user, method, keys and result."),
         ),
         "Profiling and monitoring": (
             Flag(
@@ -447,21 +520,25 @@ SUPPORTED_FLAGS: Mapping[str, tuple[Flag, ...]] = MappingProxyType(
                 "",
                 "Additional URLs that serve /metrics and health probes, but not the key-value API.",
             ),
-            Flag("metrics", STRING, "basic", "Metrics detail: basic, or extensive to add RPC latencies."),
-            Flag("enable-console", BOOL, "false", "Serve the web console at /console/ on the client port."),
-            Flag("enable-pprof", BOOL, "false", "Serve plain-text profiling data under /debug/pprof/."),
+            Flag(
+                "metrics", STRING_TYPE, "basic", "Metrics detail: basic, or extensive to add RPC latencies."
+            ),
+            Flag(
+                "enable-console", BOOL_TYPE, "false", "Serve the web console at /console/ on the client port."
+            ),
+            Flag("enable-pprof", BOOL_TYPE, "false", "Serve plain-text profiling data under /debug/pprof/."),
             Flag(
                 "warning-apply-duration",
-                DURATION,
+                DURATION_TYPE,
                 "100ms",
                 "Log a warning for requests that take longer than this to apply.",
             ),
             Flag(
                 "warning-unary-request-duration",
-                DURATION,
+                DURATION_TYPE,
                 "0",
                 "Log a warning for unary RPCs whose total latency exceeds this.",
-                fallback_if_zero="300ms",
+                value_used_if_zero="300ms",
             ),
         ),
         "Logging": (
@@ -470,33 +547,33 @@ SUPPORTED_FLAGS: Mapping[str, tuple[Flag, ...]] = MappingProxyType(
                 LOG_LEVEL_TYPE,
                 "info",
                 "Lowest severity of messages to log.",
-                fallback_if_zero="info",
+                value_used_if_zero="info",
             ),
             Flag(
                 "log-format",
                 LOG_FORMAT_TYPE,
                 "json",
                 "Format of log lines: json or console.",
-                fallback_if_zero="json",
+                value_used_if_zero="json",
             ),
             Flag(
                 "log-outputs",
-                LIST,
+                LIST_TYPE,
                 "default",
                 "Log destinations: stderr, stdout or file paths. Both default and systemd/journal mean "
                 "stderr.",
-                fallback_if_zero="default",
+                value_used_if_zero="default",
             ),
             Flag(
                 "enable-log-rotation",
-                BOOL,
+                BOOL_TYPE,
                 "false",
                 "Rotate the log file by size. Requires exactly one file in --log-outputs.",
             ),
             Flag(
                 "log-rotation-config-json",
-                STRING,
-                DEFAULT_LOG_ROTATION,
+                STRING_TYPE,
+                DEFAULT_LOG_ROTATION_JSON,
                 "Log rotation settings as JSON: maxsize is in megabytes, maxage in days, maxbackups in "
                 "files.",
             ),
@@ -504,21 +581,21 @@ SUPPORTED_FLAGS: Mapping[str, tuple[Flag, ...]] = MappingProxyType(
         "Distributed tracing": (
             Flag(
                 "enable-distributed-tracing",
-                BOOL,
+                BOOL_TYPE,
                 "false",
                 "Export RPC traces to an OpenTelemetry collector.",
             ),
             Flag(
                 "distributed-tracing-address",
-                STRING,
+                STRING_TYPE,
                 "localhost:4317",
                 "HOST:PORT of the OpenTelemetry collector (OTLP over gRPC).",
             ),
-            Flag("distributed-tracing-service-name", STRING, "etcd", "Service name reported in traces."),
-            Flag("distributed-tracing-instance-id", STRING, "", "Unique ID of this member in traces."),
+            Flag("distributed-tracing-service-name", STRING_TYPE, "etcd", "Service name reported in traces."),
+            Flag("distributed-tracing-instance-id", STRING_TYPE, "", "Unique ID of this member in traces."),
             Flag(
                 "distributed-tracing-sampling-rate",
-                INT,
+                INT_TYPE,
                 "0",
                 "RPCs traced per million, in addition to those that the client already traces.",
             ),
@@ -526,42 +603,47 @@ SUPPORTED_FLAGS: Mapping[str, tuple[Flag, ...]] = MappingProxyType(
         "Storage": (
             Flag(
                 "quota-backend-bytes",
-                SIGNED_INT,
+                SIGNED_INT_TYPE,
                 "0",
                 "Database size at which the NOSPACE alarm is raised; 0 means 2 GiB, negative means no limit.",
             ),
             Flag(
-                "quota-auto-disarm", BOOL, "false", "Clear the NOSPACE alarm once 10% of the quota is free."
+                "quota-auto-disarm",
+                BOOL_TYPE,
+                "false",
+                "Clear the NOSPACE alarm once 10% of the quota is free.",
             ),
             Flag(
                 "auto-defrag-threshold",
-                integer_type(0, 99),
+                make_integer_type(0, 99),
                 "0",
                 "Defragment after a compaction if this percentage of the database is free; 0 disables it.",
             ),
             Flag(
                 "corrupt-check-time",
-                DURATION,
+                DURATION_TYPE,
                 "0",
                 "Interval at which the leader compares members' hashes to detect corruption; 0 disables it.",
             ),
             Flag(
                 "compact-hash-check-time",
-                DURATION,
+                DURATION_TYPE,
                 "1m",
                 "Interval at which the leader compares members' hashes from the last compaction. Requires "
                 "the CompactHashCheck feature gate.",
             ),
-            Flag("backend", STRING, "lmdb", "Storage backend plugin, as NAME or NAME:OPTION=VALUE."),
-            Flag("wal", STRING, "segments", "Write-ahead log plugin, as NAME or NAME:OPTION=VALUE."),
-            Flag("applier", STRING, "", "Space-separated plugins that intercept requests being applied."),
+            Flag("backend", STRING_TYPE, "lmdb", "Storage backend plugin, as NAME or NAME:OPTION=VALUE."),
+            Flag("wal", STRING_TYPE, "segments", "Write-ahead log plugin, as NAME or NAME:OPTION=VALUE."),
+            Flag(
+                "applier", STRING_TYPE, "", "Space-separated plugins that intercept requests being applied."
+            ),
             Flag(
                 "bootstrap-defrag-threshold-megabytes",
-                UINT,
+                UINT_TYPE,
                 "0",
                 "Defragment at startup if that frees at least this many megabytes; 0 disables it.",
             ),
-            Flag("peer-transport", STRING, "auto", "Plugin that carries traffic between members."),
+            Flag("peer-transport", STRING_TYPE, "auto", "Plugin that carries traffic between members."),
             Flag(
                 "fsync-in",
                 FSYNC_MODE_TYPE,
@@ -570,39 +652,44 @@ SUPPORTED_FLAGS: Mapping[str, tuple[Flag, ...]] = MappingProxyType(
             ),
             Flag(
                 "auto-compaction-retention",
-                STRING,
+                STRING_TYPE,
                 "0",
                 "History that automatic compaction keeps: a duration such as 8h, or a number of revisions "
                 "(see --auto-compaction-mode); 0 disables it.",
-                fallback_if_zero="0",
+                value_used_if_zero="0",
             ),
             Flag(
                 "auto-compaction-mode",
-                choice_type("periodic", "revision"),
+                make_choice_type("periodic", "revision"),
                 "periodic",
                 "Meaning of --auto-compaction-retention: periodic (a duration, in hours if it has no unit) "
                 "or revision (a number of revisions).",
             ),
             Flag(
                 "compaction-batch-limit",
-                INT,
+                INT_TYPE,
                 "0",
                 "Revisions deleted per compaction batch.",
-                fallback_if_zero="1000",
+                value_used_if_zero="1000",
             ),
             Flag(
                 "compaction-sleep-interval",
-                DURATION,
+                DURATION_TYPE,
                 "0",
                 "Pause between compaction batches.",
-                fallback_if_zero="10ms",
+                value_used_if_zero="10ms",
             ),
         ),
         "Backup": (
-            Flag("backup-to", STRING, "", "Directory or s3://bucket/prefix for continuous backups."),
-            Flag("backup-interval", DURATION, "6h", "Time between the snapshots of a continuous backup."),
+            Flag("backup-to", STRING_TYPE, "", "Directory or s3://bucket/prefix for continuous backups."),
             Flag(
-                "backup-keep", UINT, "8", "Number of backup snapshots to keep, with the entries after them."
+                "backup-interval", DURATION_TYPE, "6h", "Time between the snapshots of a continuous backup."
+            ),
+            Flag(
+                "backup-keep",
+                UINT_TYPE,
+                "8",
+                "Number of backup snapshots to keep, with the entries after them.",
             ),
         ),
         "Features": (
@@ -617,12 +704,12 @@ SUPPORTED_FLAGS: Mapping[str, tuple[Flag, ...]] = MappingProxyType(
         "Unsafe features": (
             Flag(
                 "force-new-cluster",
-                BOOL,
+                BOOL_TYPE,
                 "false",
                 "Remove all other members and restart as a single-member cluster. Only for disaster recovery "
                 "after quorum is permanently lost.",
             ),
-            Flag("unsafe-no-fsync", BOOL, "false", "Never fsync. A crash can lose acknowledged writes."),
+            Flag("unsafe-no-fsync", BOOL_TYPE, "false", "Never fsync. A crash can lose acknowledged writes."),
         ),
     }
 )
@@ -631,14 +718,16 @@ SUPPORTED_FLAGS: Mapping[str, tuple[Flag, ...]] = MappingProxyType(
 FLAGS_WITHOUT_CONFIG_FIELD = (
     Flag(
         "config-file",
-        STRING,
+        STRING_TYPE,
         "",
         "YAML configuration file. If set, other flags and environment variables are ignored.",
     ),
-    Flag("logger", STRING, "zap", "Logging library; accepted for etcd compatibility, and must be zap."),
-    Flag("socket-reuse-address", BOOL, "false", "Accepted for compatibility; SO_REUSEADDR is always set."),
-    Flag("version", BOOL, "false", "Print version information and exit."),
-    Flag("list-plugins", BOOL, "false", "Print the installed plugins and their options, and exit."),
+    Flag("logger", STRING_TYPE, "zap", "Logging library; accepted for etcd compatibility, and must be zap."),
+    Flag(
+        "socket-reuse-address", BOOL_TYPE, "false", "Accepted for compatibility; SO_REUSEADDR is always set."
+    ),
+    Flag("version", BOOL_TYPE, "false", "Print version information and exit."),
+    Flag("list-plugins", BOOL_TYPE, "false", "Print the installed plugins and their options, and exit."),
 )
 """The supported flags that have no `Config` field."""
 
@@ -646,40 +735,47 @@ FLAGS_WITHOUT_CONFIG_FIELD = (
 _UNSUPPORTED_FLAGS = (
     Flag(
         "discovery",
-        STRING,
+        STRING_TYPE,
         unsupported_reason="etcd 3.6 has no v2 discovery; use discovery-token and discovery-endpoints",
     ),
-    Flag("discovery-proxy", STRING, unsupported_reason="it applies only to v2 discovery; remove the flag"),
+    Flag(
+        "discovery-proxy", STRING_TYPE, unsupported_reason="it applies only to v2 discovery; remove the flag"
+    ),
     Flag(
         "discovery-fallback",
-        STRING,
+        STRING_TYPE,
         "exit",
         unsupported_reason="the only valid value is exit, as in etcd 3.6",
     ),
     Flag(
         "memory-mlock",
-        BOOL,
+        BOOL_TYPE,
         "false",
         unsupported_reason="disable swap for the service instead (systemd: MemorySwapMax=0)",
     ),
     Flag(
         "backend-bbolt-freelist-type",
-        STRING,
+        STRING_TYPE,
         "map",
-        fallback_if_zero="map",
+        value_used_if_zero="map",
         no_effect_reason="the backend is not bbolt",
     ),
     # Deprecated flags that were replaced by feature gates.
-    Flag("experimental-stop-grpc-service-on-defrag", BOOL, "false", feature_gate="StopGRPCServiceOnDefrag"),
-    Flag("experimental-initial-corrupt-check", BOOL, "false", feature_gate="InitialCorruptCheck"),
-    Flag("experimental-compact-hash-check-enabled", BOOL, "false", feature_gate="CompactHashCheck"),
-    Flag("experimental-enable-lease-checkpoint", BOOL, "false", feature_gate="LeaseCheckpoint"),
     Flag(
-        "experimental-enable-lease-checkpoint-persist", BOOL, "false", feature_gate="LeaseCheckpointPersist"
+        "experimental-stop-grpc-service-on-defrag", BOOL_TYPE, "false", feature_gate="StopGRPCServiceOnDefrag"
+    ),
+    Flag("experimental-initial-corrupt-check", BOOL_TYPE, "false", feature_gate="InitialCorruptCheck"),
+    Flag("experimental-compact-hash-check-enabled", BOOL_TYPE, "false", feature_gate="CompactHashCheck"),
+    Flag("experimental-enable-lease-checkpoint", BOOL_TYPE, "false", feature_gate="LeaseCheckpoint"),
+    Flag(
+        "experimental-enable-lease-checkpoint-persist",
+        BOOL_TYPE,
+        "false",
+        feature_gate="LeaseCheckpointPersist",
     ),
     Flag(
         "experimental-txn-mode-write-with-shared-buffer",
-        BOOL,
+        BOOL_TYPE,
         "true",
         feature_gate="TxnModeWriteWithSharedBuffer",
     ),
@@ -712,9 +808,9 @@ def _build_flag_table() -> Mapping[str, Flag]:
     table |= {name: Flag(name, IGNORED_FLAG_TYPE, ignored=True) for name in _IGNORED_FLAGS.split()}
     for name in _FORMERLY_EXPERIMENTAL_FLAGS.split():
         old = f"experimental-{name}"
-        table[old] = Flag(old, table[name].kind, table[name].default, replaced_by=name)
+        table[old] = Flag(old, table[name].kind, table[name].default, replacement_flag=name)
     return MappingProxyType(table)
 
 
-FLAGS = _build_flag_table()
+FLAG_BY_NAME = _build_flag_table()
 """Every recognized server flag, by name."""

@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from types import MappingProxyType
 from typing import NamedTuple
 
-from twistedetcd.config.kinds import FlagValue, ValueType, to_bool
+from twistedetcd.config.kinds import FlagValue, ValueType, parse_lenient_bool
 
 
 class FeatureGate(NamedTuple):
@@ -54,7 +54,7 @@ FEATURE_GATES: Mapping[str, FeatureGate] = MappingProxyType(
 )
 """The feature gates of etcd 3.6 and 3.7, by name."""
 
-_STAGE_BY_GROUP_GATE = {"AllAlpha": "ALPHA", "AllBeta": "BETA"}
+_MATURITY_BY_GROUP_GATE = {"AllAlpha": "ALPHA", "AllBeta": "BETA"}
 """The gates that set the default for all gates of a maturity stage."""
 
 
@@ -65,11 +65,11 @@ def _parse_feature_gates(text: str) -> FlagValue:
         name, _, setting = (part.strip() for part in item.partition("="))
         if name not in FEATURE_GATES:
             raise ValueError(f"unrecognized feature gate: {name}")
-        given[name] = to_bool(setting)
-    for stage_gate, stage in _STAGE_BY_GROUP_GATE.items():
+        given[name] = parse_lenient_bool(setting)
+    for stage_gate, stage in _MATURITY_BY_GROUP_GATE.items():
         if stage_gate in given:
             others = {name for name, gate in FEATURE_GATES.items() if gate.stage == stage} - {
-                *_STAGE_BY_GROUP_GATE
+                *_MATURITY_BY_GROUP_GATE
             }
             given = dict.fromkeys(others, given[stage_gate]) | given
     changed = {

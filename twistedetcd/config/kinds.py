@@ -13,13 +13,13 @@ from fractions import Fraction
 from typing import TypeAlias
 from urllib.parse import SplitResult, urlsplit
 
-from twistedetcd.util.numbers import parse_integer, parse_nanoseconds
+from twistedetcd.util.numbers import parse_duration_nanoseconds, parse_integer
 
 FlagValue: TypeAlias = str | int | bool | tuple[str, ...]
 """A parsed flag value.  Durations are integer nanoseconds."""
 
-INT_MAX = 2**63 - 1
-UINT_MAX = 2**64 - 1
+INT64_MAX = 2**63 - 1
+UINT64_MAX = 2**64 - 1
 UINT32_MAX = 2**32 - 1
 
 _DECIMAL_NUMBER_PATTERN = re.compile(r"[+-]?([0-9]{1,20})(\.[0-9]{1,20})?([eE]\+?([0-9]{1,2}))?", re.ASCII)
@@ -52,7 +52,7 @@ class ValueType:
     is_signed: bool = False
 
 
-def to_bool(text: str) -> bool:
+def parse_lenient_bool(text: str) -> bool:
     """Parse a boolean such as ``true``, ``no``, ``on`` or ``0``, ignoring case, or raise `ValueError`."""
     word = text.lower()
     if word in _TRUE_SPELLINGS:
@@ -81,7 +81,7 @@ def _parse_whole_number(text: str) -> int:
     return int(number)
 
 
-def integer_type(minimum: int, maximum: int, config_field_suffix: str = "") -> ValueType:
+def make_integer_type(minimum: int, maximum: int, config_field_suffix: str = "") -> ValueType:
     """Return the value type for integers from ``minimum`` to ``maximum`` inclusive."""
 
     def parse(text: str) -> FlagValue:
@@ -100,8 +100,8 @@ def parse_duration(text: str) -> int:
     Raises:
         ValueError: The text is malformed, or the duration exceeds 292 years.
     """
-    nanoseconds = parse_nanoseconds(text)
-    if abs(nanoseconds) > INT_MAX:
+    nanoseconds = parse_duration_nanoseconds(text)
+    if abs(nanoseconds) > INT64_MAX:
         raise ValueError("must be a duration of at most 292 years")
     return nanoseconds
 
@@ -155,7 +155,7 @@ def parse_urls(text: str) -> tuple[str, ...]:
     return tuple(sorted({normalize_url(url.strip()) for url in text.split(",")}))
 
 
-def choice_type(*words: str) -> ValueType:
+def make_choice_type(*words: str) -> ValueType:
     """Return the value type for a case-insensitive choice among ``words``."""
 
     def parse(text: str) -> FlagValue:
@@ -166,13 +166,13 @@ def choice_type(*words: str) -> ValueType:
     return ValueType("|".join(words), parse)
 
 
-STRING = ValueType("TEXT", str, is_text=True)
-BOOL = ValueType("true|false", to_bool, is_switch=True)
-INT = integer_type(-INT_MAX - 1, INT_MAX)
-UINT = integer_type(0, UINT_MAX)
-UINT32 = integer_type(0, UINT32_MAX)
-MILLISECONDS = integer_type(0, UINT_MAX, config_field_suffix="_ms")
-DURATION = ValueType("DURATION", parse_duration, config_field_suffix="_seconds")
-LIST = ValueType("A,B", _parse_list, is_list=True)
-URLS = ValueType("URL,URL", parse_urls, is_list=True)
+STRING_TYPE = ValueType("TEXT", str, is_text=True)
+BOOL_TYPE = ValueType("true|false", parse_lenient_bool, is_switch=True)
+INT_TYPE = make_integer_type(-INT64_MAX - 1, INT64_MAX)
+UINT_TYPE = make_integer_type(0, UINT64_MAX)
+UINT32_TYPE = make_integer_type(0, UINT32_MAX)
+MILLISECONDS_TYPE = make_integer_type(0, UINT64_MAX, config_field_suffix="_ms")
+DURATION_TYPE = ValueType("DURATION", parse_duration, config_field_suffix="_seconds")
+LIST_TYPE = ValueType("A,B", _parse_list, is_list=True)
+URLS_TYPE = ValueType("URL,URL", parse_urls, is_list=True)
 IGNORED_FLAG_TYPE = ValueType("TEXT", str, is_switch=True, is_text=True)

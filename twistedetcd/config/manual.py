@@ -9,7 +9,7 @@ from collections.abc import Iterable, Sequence
 from textwrap import wrap
 
 from twistedetcd import __version__
-from twistedetcd.config.flagtable import FLAGS, FLAGS_WITHOUT_CONFIG_FIELD, SUPPORTED_FLAGS, Flag
+from twistedetcd.config.flagtable import FLAG_BY_NAME, FLAGS_WITHOUT_CONFIG_FIELD, SUPPORTED_FLAGS, Flag
 from twistedetcd.config.gates import FEATURE_GATES
 from twistedetcd.config.plugins import PLUGIN_FLAGS, installed_plugins
 from twistedetcd.config.settings import env_var_name
@@ -27,7 +27,7 @@ def version_text() -> str:
     )
 
 
-def list_plugins_text() -> str:
+def format_plugin_list() -> str:
     """Return the ``--list-plugins`` output: the installed plugins and their options, grouped by flag."""
     lines = []
     for flag, (interface, kind) in PLUGIN_FLAGS.items():
@@ -66,7 +66,9 @@ def help_text() -> str:
         flag.name for flags in (*SUPPORTED_FLAGS.values(), FLAGS_WITHOUT_CONFIG_FIELD) for flag in flags
     }
     lines += ["", "Deprecated or unsupported etcd flags, recognized for compatibility (see docs/flags.md):"]
-    lines += [f"  --{name}" for name in sorted(FLAGS.keys() - documented) if not FLAGS[name].ignored]
+    lines += [
+        f"  --{name}" for name in sorted(FLAG_BY_NAME.keys() - documented) if not FLAG_BY_NAME[name].ignored
+    ]
     return "\n".join([*lines, ""])
 
 
@@ -94,7 +96,7 @@ def flags_markdown() -> str:
         for name, gate in FEATURE_GATES.items()
     ]
     lines += ["", "## Feature gates", "", *_markdown_table(("Gate", "Default", "Description"), gates)]
-    others = [flag for flag in FLAGS.values() if flag.unsupported_reason or flag.no_effect_reason]
+    others = [flag for flag in FLAG_BY_NAME.values() if flag.unsupported_reason or flag.no_effect_reason]
     rows = [
         (
             f"`--{flag.name}`",
@@ -105,18 +107,18 @@ def flags_markdown() -> str:
     ]
     lines += ["", "## Unsupported etcd flags", "", "These flags are accepted at their default values.", ""]
     lines += _markdown_table(("Flag", "Other values", "Notes"), rows)
-    deprecated = [flag for flag in FLAGS.values() if flag.replaced_by or flag.feature_gate]
+    deprecated = [flag for flag in FLAG_BY_NAME.values() if flag.replacement_flag or flag.feature_gate]
     names = [
-        (f"`--{flag.name}`", f"`{flag.replaced_by or f'feature-gates={flag.feature_gate}'}`")
+        (f"`--{flag.name}`", f"`{flag.replacement_flag or f'feature-gates={flag.feature_gate}'}`")
         for flag in deprecated
     ]
     lines += ["", "## Deprecated flags", "", *_markdown_table(("Flag", "Replacement"), names)]
-    ignored = ", ".join(f"`--{flag.name}`" for flag in FLAGS.values() if flag.ignored)
+    ignored = ", ".join(f"`--{flag.name}`" for flag in FLAG_BY_NAME.values() if flag.ignored)
     return "\n".join([*lines, "", f"These flags are accepted and ignored, as in etcd: {ignored}.", ""])
 
 
 def _default_shown_in_help(flag: Flag) -> str:
-    return flag.fallback_if_zero if flag.fallback_if_zero and flag.default == "0" else flag.default
+    return flag.value_used_if_zero if flag.value_used_if_zero and flag.default == "0" else flag.default
 
 
 def _as_inline_code(text: str) -> str:

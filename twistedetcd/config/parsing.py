@@ -14,15 +14,21 @@ from urllib.parse import urlsplit
 
 from twistedetcd.config.checks import validate_config_fields
 from twistedetcd.config.file import FILE_KEYS, ReadFileFunction, read_file_settings
-from twistedetcd.config.flagtable import DEFAULT_LOG_ROTATION, FLAGS, SUPPORTED_FLAGS, Flag, FlagValue
+from twistedetcd.config.flagtable import (
+    DEFAULT_LOG_ROTATION_JSON,
+    FLAG_BY_NAME,
+    SUPPORTED_FLAGS,
+    Flag,
+    FlagValue,
+)
 from twistedetcd.config.gates import FEATURE_GATES
-from twistedetcd.config.manual import ETCD_VERSION, help_text, list_plugins_text, version_text
+from twistedetcd.config.manual import ETCD_VERSION, format_plugin_list, help_text, version_text
 from twistedetcd.config.options import Options, options_to_arguments
 from twistedetcd.config.settings import (
     FlagSetting,
     did_you_mean_hint,
     env_var_name,
-    is_quoted,
+    has_enclosing_quotes,
     parse_flag_text,
 )
 from twistedetcd.config.tokens import SignedTokenOptions, parse_auth_token
@@ -97,7 +103,7 @@ class Config:
     cors: tuple[str, ...] = ("*",)
     host_whitelist: tuple[str, ...] = ("*",)
     enable_log_rotation: bool = False
-    log_rotation_config_json: str = DEFAULT_LOG_ROTATION
+    log_rotation_config_json: str = DEFAULT_LOG_ROTATION_JSON
     heartbeat_interval_ms: int
     election_timeout_ms: int
     initial_election_tick_advance: bool
@@ -304,11 +310,11 @@ def _parse_config(
 ) -> Config:
     warnings: list[str] = []
     settings = _settings_from_arguments(arguments)
-    if _setting_value(settings, "version"):
+    if _flag_value_or_empty(settings, "version"):
         raise EarlyExit(version_text())
-    if _setting_value(settings, "list-plugins"):
-        raise EarlyExit(list_plugins_text())
-    path = _setting_value(settings, "config-file") or environment.get(env_var_name("config-file"))
+    if _flag_value_or_empty(settings, "list-plugins"):
+        raise EarlyExit(format_plugin_list())
+    path = _flag_value_or_empty(settings, "config-file") or environment.get(env_var_name("config-file"))
     if path:
         settings = read_file_settings(str(path), read_file, warnings)
     else:
@@ -336,7 +342,7 @@ def address(url: str) -> Address:
     return Address(split.hostname, split.port, split.scheme == "https")
 
 
-def _setting_value(settings: _SettingsByFlag, name: str) -> FlagValue:
+def _flag_value_or_empty(settings: _SettingsByFlag, name: str) -> FlagValue:
     return settings[name].value if name in settings else ""
 
 
@@ -357,10 +363,10 @@ def _settings_from_arguments(arguments: Sequence[str]) -> _SettingsByFlag:
             raise UsageError(f"bad flag syntax: {argument}")
         if name in ("h", "help"):
             raise EarlyExit(help_text())
-        if name not in FLAGS:
-            hint = did_you_mean_hint(name, FLAGS, "--")
+        if name not in FLAG_BY_NAME:
+            hint = did_you_mean_hint(name, FLAG_BY_NAME, "--")
             raise UsageError(f"flag provided but not defined: -{name}{hint}")
-        flag = FLAGS[name]
+        flag = FLAG_BY_NAME[name]
         if not has_value and flag.kind.is_switch:
             text = "true"
         elif not has_value:
@@ -380,7 +386,7 @@ def _settings_from_environment(
     environment: Mapping[str, str], arguments: _SettingsByFlag, warnings: list[str]
 ) -> _SettingsByFlag:
     settings: _SettingsByFlag = {}
-    flags = {env_var_name(flag.name): flag for flag in FLAGS.values() if flag.name != "config-file"}
+    flags = {env_var_name(flag.name): flag for flag in FLAG_BY_NAME.values() if flag.name != "config-file"}
     for name, text in sorted(environment.items()):
         if not name.startswith("ETCD_") or not text or name == env_var_name("config-file"):
             continue
@@ -395,7 +401,7 @@ def _settings_from_environment(
                 f"{name} and --{flag.name}"
             )
         else:
-            if is_quoted(text):
+            if has_enclosing_quotes(text):
                 warnings.append(f"the value of {name} includes literal quotes; Docker does not strip them")
             try:
                 settings[flag.name] = FlagSetting(flag, parse_flag_text(flag, text), name)
@@ -414,14 +420,14 @@ def _build_config_fields(settings: _SettingsByFlag, warnings: list[str]) -> dict
         if flag.ignored:
             warnings.append(f"{setting.source} is no longer supported, and ignored")
             continue
-        if flag.replaced_by:
-            if flag.replaced_by in settings:
-                new = flag.replaced_by
+        if flag.replacement_flag:
+            if flag.replacement_flag in settings:
+                new = flag.replacement_flag
                 raise ConfigError(
                     f"cannot set --{name} and --{new} at the same time, please use --{new} only"
                 )
-            warnings.append(f"{setting.source} is deprecated: use {flag.replaced_by}")
-            flag = FLAGS[flag.replaced_by]
+            warnings.append(f"{setting.source} is deprecated: use {flag.replacement_flag}")
+            flag = FLAG_BY_NAME[flag.replacement_flag]
         if flag.name == "logger" and setting.value != "zap":
             raise ConfigError(f'unknown logger option "{setting.value}"')
         value = flag.effective_value(setting.value)
@@ -430,16 +436,16 @@ def _build_config_fields(settings: _SettingsByFlag, warnings: list[str]) -> dict
         elif value == flag.default_value or flag.help:
             continue
         elif flag.feature_gate:
-            gates += _deprecated_flag_to_gate(setting, settings, warnings)
+            gates += _deprecated_flag_to_feature_gate(setting, settings, warnings)
         elif flag.unsupported_reason:
             raise ConfigError(f"{setting.source} is not supported: {flag.unsupported_reason}")
         else:
             warnings.append(f"{setting.source} has no effect: {flag.no_effect_reason}")
     values["feature-gates"] = _effective_feature_gates(settings, gates, warnings)
-    return {flag.config_field: _convert_to_field_unit(flag, values[flag.name]) for flag in flags}
+    return {flag.config_field: _to_config_field_unit(flag, values[flag.name]) for flag in flags}
 
 
-def _deprecated_flag_to_gate(
+def _deprecated_flag_to_feature_gate(
     setting: FlagSetting, settings: _SettingsByFlag, warnings: list[str]
 ) -> tuple[str]:
     """Translate a deprecated boolean flag to its feature gate setting."""
@@ -455,7 +461,7 @@ def _deprecated_flag_to_gate(
 
 
 def _explicit_feature_gates(settings: _SettingsByFlag) -> tuple[str, ...]:
-    value = _setting_value(settings, "feature-gates")
+    value = _flag_value_or_empty(settings, "feature-gates")
     return value if isinstance(value, tuple) else ()
 
 
@@ -475,7 +481,7 @@ def _effective_feature_gates(
     return gates
 
 
-def _convert_to_field_unit(flag: Flag, value: FlagValue) -> FlagValue | float:
+def _to_config_field_unit(flag: Flag, value: FlagValue) -> FlagValue | float:
     if isinstance(value, int) and value < 0 and not flag.kind.is_signed:
         raise ConfigError(f"--{flag.name} must not be negative")
     return (

@@ -5,15 +5,15 @@ from __future__ import annotations
 from twistedetcd.config.kinds import parse_duration
 from twistedetcd.errors import ConfigError
 
-PERIODIC_MODE, REVISION_MODE = "periodic", "revision"
+PERIODIC_COMPACTION_MODE, REVISION_COMPACTION_MODE = "periodic", "revision"
 
 
-def parse_retention(mode: str, text: str) -> tuple[float, int]:
+def parse_compaction_retention(mode: str, text: str) -> tuple[float, int]:
     """
     Parse how much history automatic compaction retains.
 
     Args:
-        mode: `PERIODIC_MODE` or `REVISION_MODE`.
+        mode: `PERIODIC_COMPACTION_MODE` or `REVISION_COMPACTION_MODE`.
         text: A number of revisions or, in periodic mode, a number of hours or a duration such as ``30m``.
 
     Returns:
@@ -23,9 +23,9 @@ def parse_retention(mode: str, text: str) -> tuple[float, int]:
         ConfigError: The text is invalid for the mode.
     """
     if text.isascii() and text.isdigit():
-        return (int(text) * 3600.0, 0) if mode == PERIODIC_MODE else (0.0, int(text))
+        return (int(text) * 3600.0, 0) if mode == PERIODIC_COMPACTION_MODE else (0.0, int(text))
     try:
-        if mode == REVISION_MODE:
+        if mode == REVISION_COMPACTION_MODE:
             raise ValueError("must be a number of revisions")
         nanoseconds = parse_duration(text)
         if nanoseconds < 0:

@@ -44,7 +44,7 @@ def parse_flag_text(flag: Flag, text: str) -> FlagValue:
     return flag.kind.parse(text if flag.kind.is_text else text.strip())
 
 
-def is_quoted(text: str) -> bool:
+def has_enclosing_quotes(text: str) -> bool:
     """Return whether text is enclosed in quotes that a shell would have removed."""
     return len(text) > 1 and text[0] == text[-1] and text[0] in "'\""
 

@@ -17,7 +17,7 @@ from twistedetcd.errors import ConfigError
 TLS_VERSIONS = ("", "TLS1.2", "TLS1.3")
 
 
-def check_tls(fields: dict[str, Any], warnings: list[str]) -> None:
+def validate_tls_settings(fields: dict[str, Any], warnings: list[str]) -> None:
     """
     Validate the TLS fields of a `Config` against each other and against the listening URLs.
 
@@ -29,7 +29,7 @@ def check_tls(fields: dict[str, Any], warnings: list[str]) -> None:
     if fields["self_signed_cert_validity"] == 0 and (fields["auto_tls"] or fields["peer_auto_tls"]):
         raise ConfigError("--self-signed-cert-validity must be greater than 0")
     for role, prefix in (("client", ""), ("peer", "peer-")):
-        get_flag = _prefixed_flag_getter(fields, prefix)
+        get_flag = _make_prefixed_flag_getter(fields, prefix)
         _check_cert_key_pairs(get_flag, prefix)
         _require_trusted_ca(fields, role, prefix, get_flag)
         if get_flag("auto-tls") and get_flag("cert-file"):
@@ -42,7 +42,7 @@ def check_tls(fields: dict[str, Any], warnings: list[str]) -> None:
                 raise _missing_certificate_error(url)
 
 
-def _prefixed_flag_getter(fields: dict[str, Any], prefix: str) -> Callable[[str], Any]:
+def _make_prefixed_flag_getter(fields: dict[str, Any], prefix: str) -> Callable[[str], Any]:
     """Return a function that looks up a flag's value, prepending ``prefix`` to its name."""
     return lambda name: fields[f"{prefix}{name}".replace("-", "_")]
 

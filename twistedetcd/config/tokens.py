@@ -6,7 +6,7 @@ from dataclasses import dataclass
 
 from twistedetcd.config.kinds import parse_duration
 
-SIGNING_METHODS = (
+JWT_SIGNING_METHODS = (
     *("RS256", "RS384", "RS512", "PS256", "PS384", "PS512"),
     *("ES256", "ES384", "ES512", "EdDSA", "HS256", "HS384", "HS512"),
 )
@@ -20,7 +20,7 @@ class SignedTokenOptions:
     Signing options for JSON Web Tokens.  Each path names a PEM file or is empty.
 
     Attributes:
-        method: The signing algorithm, one of `SIGNING_METHODS`.
+        method: The signing algorithm, one of `JWT_SIGNING_METHODS`.
         private_key_file: The signing key.  For ``HS*`` algorithms, the file's raw bytes are the secret.
         public_key_file: The verification key.  Without a private key, tokens must be issued externally.
         ttl_seconds: The lifetime of a token.
@@ -53,10 +53,10 @@ def parse_auth_token(text: str) -> SignedTokenOptions | None:
             raise ValueError(f"the jwt token type needs one value for {name}")
         options[name] = value
     method = next(
-        (known for known in SIGNING_METHODS if known.lower() == options["sign-method"].lower()), None
+        (known for known in JWT_SIGNING_METHODS if known.lower() == options["sign-method"].lower()), None
     )
     if method is None:
-        raise ValueError(f"the jwt token type needs a sign-method, one of {', '.join(SIGNING_METHODS)}")
+        raise ValueError(f"the jwt token type needs a sign-method, one of {', '.join(JWT_SIGNING_METHODS)}")
     ttl = parse_duration(options["ttl"] or _DEFAULT_JWT_TTL)
     if ttl <= 0:
         raise ValueError("the jwt token type needs a ttl above zero")

@@ -13,16 +13,16 @@ from contextlib import AbstractContextManager, ExitStack, contextmanager
 from pathlib import Path
 
 from twistedetcd.errors import MemberError
-from twistedetcd.files.directories import make_directory, rename_durably, sync_tree
+from twistedetcd.files.directories import make_directory, rename_durably, sync_directory_tree
 from twistedetcd.files.local import LOCAL_FILES
 from twistedetcd.files.locks import holding_path_lock
 from twistedetcd.files.store_directory import StoreDirectory
 from twistedetcd.interfaces import IFiles
 
 _MEMBER_DIRECTORY = "member"
-STAGING_DIRECTORY = "member.unfinished"
+STAGING_DIRECTORY_NAME = "member.unfinished"
 """Where restore and import build a member inside the data directory, until they rename it to ``member``."""
-STAGING_MARKER = "unfinished.tmp"
+STAGING_MARKER_FILE_NAME = "unfinished.tmp"
 """Marks a separate WAL directory during a restore or import.  Opening a WAL removes all ``*.tmp`` files."""
 
 
@@ -40,11 +40,11 @@ class DataDirectory:
         member: The directory that holds everything below, except a separate WAL.
         wal: The directory of the WAL.
         store: The directory of the snapshots and the backend.
-        capabilities: The cache of the peers' capabilities.
-        revision_times: The time index.
-        backup_timeline: The state of the continuous backup.
+        capabilities_path: The cache of the peers' capabilities.
+        revision_times_path: The time index.
+        backup_timeline_path: The state of the continuous backup.
         peer_address_check_marker: Exists if peers must connect from an address in their certificate.
-        certificates: The directory of self-signed certificates.
+        auto_tls_directory: The directory of self-signed certificates.
     """
 
     def __init__(
@@ -60,11 +60,11 @@ class DataDirectory:
         self.member = member = os.path.join(path, member_name)
         self.wal = wal_dir or os.path.join(member, "wal")
         self.store = StoreDirectory(os.path.join(member, "snap"), files)
-        self.capabilities = os.path.join(member, "capabilities")
-        self.revision_times = os.path.join(member, "revision-times")
-        self.backup_timeline = os.path.join(member, "backup-timeline")
+        self.capabilities_path = os.path.join(member, "capabilities")
+        self.revision_times_path = os.path.join(member, "revision-times")
+        self.backup_timeline_path = os.path.join(member, "backup-timeline")
         self.peer_address_check_marker = os.path.join(member, "peer-addresses-checked")
-        self.certificates = os.path.join(path, "fixtures")
+        self.auto_tls_directory = os.path.join(path, "fixtures")
 
     @classmethod
     def is_database_path(cls, path: str) -> bool:
@@ -81,15 +81,15 @@ class DataDirectory:
         for path in (self.store.path, self.wal_parent_directory):
             make_directory(self.files, path)
 
-    def check_not_staged(self, has_wal: bool) -> None:
+    def reject_unfinished_restore(self, has_wal: bool) -> None:
         """Raise `MemberError` for a partly restored member, so that no empty one takes its place."""
-        paths = [os.path.join(self.path, STAGING_DIRECTORY)]
+        paths = [os.path.join(self.path, STAGING_DIRECTORY_NAME)]
         if not has_wal:
-            paths.append(os.path.join(self.wal, STAGING_MARKER))
+            paths.append(os.path.join(self.wal, STAGING_MARKER_FILE_NAME))
         for path in filter(self.files.exists, paths):
             raise MemberError(f"a restore or import has not finished: run it again, or remove {path}")
 
-    def locking_out_etcd(self) -> AbstractContextManager[None]:
+    def holding_etcd_database_lock(self) -> AbstractContextManager[None]:
         """Raise `MemberError` if a running etcd has locked the database, and keep etcd from opening it."""
         database = self.store.database
         return holding_path_lock(
@@ -97,12 +97,12 @@ class DataDirectory:
         )
 
     @contextmanager
-    def staging_member(self) -> Iterator[DataDirectory]:
+    def staging_member_directory(self) -> Iterator[DataDirectory]:
         """
         Fill this empty or missing directory atomically and durably, if the context ends without an error.
 
         The directory itself is never replaced: it may be a mount point or a symbolic link, have a prepared
-        owner and mode, or be in a read-only parent.  The member is built in `STAGING_DIRECTORY`, and one
+        owner and mode, or be in a read-only parent.  The member is built in `STAGING_DIRECTORY_NAME`, and one
         rename commits it.  After a crash, the server refuses to start and the next attempt cleans up.
 
         Yields:
@@ -113,25 +113,25 @@ class DataDirectory:
             OSError: A file operation failed.
         """
         files, data = self.files, Path(os.path.realpath(self.path))
-        member, staging = data / _MEMBER_DIRECTORY, data / STAGING_DIRECTORY
+        member, staging = data / _MEMBER_DIRECTORY, data / STAGING_DIRECTORY_NAME
         wal = Path(os.path.realpath(self._wal_dir) if self._wal_dir else DataDirectory(str(data)).wal)
         if data.is_relative_to(wal):
             raise MemberError(f'wal-dir "{self._wal_dir}" must not contain the data directory')
         is_wal_separate = not wal.is_relative_to(member)
         if not is_wal_separate:
             wal = staging / wal.relative_to(member)
-        staged = DataDirectory(str(data), str(wal), files, STAGING_DIRECTORY)
-        marker = os.path.join(wal, STAGING_MARKER)
+        staged = DataDirectory(str(data), str(wal), files, STAGING_DIRECTORY_NAME)
+        marker = os.path.join(wal, STAGING_MARKER_FILE_NAME)
 
         with ExitStack() as stack:
-            stack.enter_context(self._locked_directory(data, "data-dir", self.path))
+            stack.enter_context(self._create_and_lock_directory(data, "data-dir", self.path))
             if self._list_without_lost_found(data) - {staging, wal, *wal.parents}:
-                raise _not_empty_error("data-dir", self.path)
+                raise _directory_not_empty_error("data-dir", self.path)
             if is_wal_separate:
-                stack.enter_context(self._locked_directory(wal, "wal-dir", self._wal_dir))
+                stack.enter_context(self._create_and_lock_directory(wal, "wal-dir", self._wal_dir))
             staged._discard_staged_member()
             if is_wal_separate and self._list_without_lost_found(wal):
-                raise _not_empty_error("wal-dir", self._wal_dir)
+                raise _directory_not_empty_error("wal-dir", self._wal_dir)
             stack.callback(staged._discard_staged_member)
             files.make_directory(staged.member)
             files.sync_directory(staged.path)
@@ -141,18 +141,18 @@ class DataDirectory:
             files.make_directory(staged.store.path)
             files.make_directory(staged.wal_parent_directory)
             yield staged
-            sync_tree(files, staged.member)
+            sync_directory_tree(files, staged.member)
             rename_durably(files, staged.member, str(member))
             files.remove(marker)
 
     def _discard_staged_member(self) -> None:
         """Remove an uncommitted member, and its WAL if the staging marker shows that no member opened it."""
-        files, marker = self.files, os.path.join(self.wal, STAGING_MARKER)
+        files, marker = self.files, os.path.join(self.wal, STAGING_MARKER_FILE_NAME)
         if not files.exists(self.member):
             return
         if files.exists(marker):
             for name in files.list(self.wal):
-                if name.endswith((".wal", ".tmp")) and name != STAGING_MARKER:
+                if name.endswith((".wal", ".tmp")) and name != STAGING_MARKER_FILE_NAME:
                     files.remove(os.path.join(self.wal, name))
             files.sync_directory(self.wal)
             files.remove(marker)
@@ -161,14 +161,14 @@ class DataDirectory:
         files.remove_directory(self.member)
 
     @contextmanager
-    def _locked_directory(self, directory: Path, flag: str, flag_value: str) -> Iterator[None]:
+    def _create_and_lock_directory(self, directory: Path, flag: str, flag_value: str) -> Iterator[None]:
         """Create and lock a directory; remove it at the end if it is new and still empty."""
         files, path = self.files, str(directory)
         is_new = not files.exists(path)
         if is_new:
             make_directory(files, path)
         elif not directory.is_dir():
-            raise _not_empty_error(flag, flag_value)
+            raise _directory_not_empty_error(flag, flag_value)
         with holding_path_lock(path, f'{flag} "{flag_value}" is in use by another restore or import'):
             try:
                 yield
@@ -181,5 +181,5 @@ class DataDirectory:
         return {directory / name for name in self.files.list(str(directory)) if name != "lost+found"}
 
 
-def _not_empty_error(flag: str, flag_value: str) -> MemberError:
+def _directory_not_empty_error(flag: str, flag_value: str) -> MemberError:
     return MemberError(f'{flag} "{flag_value}" not empty or could not be read')

@@ -12,12 +12,12 @@ from twisted.logger import Logger
 from twistedetcd.util.log_events import log_event
 
 CHECK_INTERVAL_SECONDS = 600.0
-USAGE_WARNING_FRACTION = 0.8
+DESCRIPTOR_WARNING_FRACTION = 0.8
 """The fraction of the file descriptor limit at which a warning is logged."""
 _DESCRIPTOR_DIRECTORY = "/proc/self/fd"
 
 
-def descriptors_used() -> int | None:
+def open_descriptor_count() -> int | None:
     """Return the number of open file descriptors, or ``None`` if it is unavailable."""
     try:
         return len(os.listdir(_DESCRIPTOR_DIRECTORY))
@@ -25,7 +25,7 @@ def descriptors_used() -> int | None:
         return None
 
 
-def descriptors_max() -> int:
+def descriptor_soft_limit() -> int:
     """Return the soft limit on open file descriptors."""
     return resource.getrlimit(resource.RLIMIT_NOFILE)[0]
 
@@ -38,23 +38,27 @@ class DescriptorMonitor:
     def __init__(
         self,
         clock: IReactorTime,
-        used: Callable[[], int | None] = descriptors_used,
-        limit: Callable[[], int] = descriptors_max,
+        used: Callable[[], int | None] = open_descriptor_count,
+        limit: Callable[[], int] = descriptor_soft_limit,
     ) -> None:
         self._clock = clock
         self._count_open_descriptors = used
         self._get_descriptor_limit = limit
-        self._check_timer: IDelayedCall | None = None
+        self._usage_check_timer: IDelayedCall | None = None
 
     def start(self) -> None:
         """Check file descriptor usage now and at every interval."""
-        self._check_timer = self._clock.callLater(CHECK_INTERVAL_SECONDS, self.start)
+        self._usage_check_timer = self._clock.callLater(CHECK_INTERVAL_SECONDS, self.start)
         used, limit = self._count_open_descriptors(), self._get_descriptor_limit()
-        if used is not None and limit != resource.RLIM_INFINITY and used >= USAGE_WARNING_FRACTION * limit:
+        if (
+            used is not None
+            and limit != resource.RLIM_INFINITY
+            and used >= DESCRIPTOR_WARNING_FRACTION * limit
+        ):
             log_event(self._log.warn, "80% of file descriptors are used", used=used, limit=limit)
 
     def stop(self) -> None:
         """Stop the periodic check."""
-        if self._check_timer is not None:
-            self._check_timer.cancel()
-            self._check_timer = None
+        if self._usage_check_timer is not None:
+            self._usage_check_timer.cancel()
+            self._usage_check_timer = None

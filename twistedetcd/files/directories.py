@@ -32,10 +32,10 @@ def rename_durably(files: IFiles, source: str, target: str) -> None:
     files.sync_directory(os.path.dirname(target))
 
 
-def sync_tree(files: IFiles, directory: str) -> None:
+def sync_directory_tree(files: IFiles, directory: str) -> None:
     """Make all names below a directory durable.  The content of a file is its writer's responsibility."""
     for name in files.list(directory):
         # The entry may be a file, a dangling link, or something that an open backend has just removed.
         with suppress(NotADirectoryError, FileNotFoundError):
-            sync_tree(files, os.path.join(directory, name))
+            sync_directory_tree(files, os.path.join(directory, name))
     files.sync_directory(directory)

@@ -23,7 +23,7 @@ _FCNTL_WRITE_LOCK_STRUCT = struct.pack("h62x", fcntl.F_WRLCK)
 
 
 @contextmanager
-def errors_with_path(path: str) -> Iterator[None]:
+def adding_path_to_errors(path: str) -> Iterator[None]:
     """Add ``path`` to any `OSError` that lacks a file name, as errors from descriptor operations do."""
     try:
         yield
@@ -125,10 +125,10 @@ def _sync_descriptor(descriptor: int) -> None:
 class LocalFiles:
     """The local file system.  All methods may block, and may be called from any thread."""
 
-    _access_mode = os.O_RDWR
+    _open_access_flags = os.O_RDWR
 
     def open(self, path: str, create: bool = False) -> LocalFile:
-        flags = self._access_mode | os.O_CLOEXEC
+        flags = self._open_access_flags | os.O_CLOEXEC
         if create:
             flags |= os.O_CREAT | os.O_EXCL
         return LocalFile(path, os.open(path, flags, FILE_MODE))
@@ -173,7 +173,7 @@ class LocalFiles:
     def sync_directory(self, path: str) -> None:
         descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
         try:
-            with errors_with_path(path):
+            with adding_path_to_errors(path):
                 os.fsync(descriptor)
         finally:
             os.close(descriptor)
@@ -193,4 +193,4 @@ LOCAL_FILES = LocalFiles()
 class ReadOnlyFiles(LocalFiles):
     """Opens files without write access, so that they can be on a read-only file system."""
 
-    _access_mode = os.O_RDONLY
+    _open_access_flags = os.O_RDONLY

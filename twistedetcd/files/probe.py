@@ -12,7 +12,7 @@ FSYNC_SAMPLE_COUNT = 5
 _FSYNC_PROBE_DATA = bytes(4096)  # roughly one WAL write under load
 
 
-def median_sync_seconds(files: IFiles, directory: str, seconds: Callable[[], float]) -> float:
+def measure_median_fsync_seconds(files: IFiles, directory: str, seconds: Callable[[], float]) -> float:
     """
     Return the median latency of `FSYNC_SAMPLE_COUNT` fsyncs of a temporary file in ``directory``.  Blocks.
     """

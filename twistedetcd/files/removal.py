@@ -12,7 +12,7 @@ TRUNCATE_STEP_BYTES = 8 << 20
 TRUNCATE_PAUSE_SECONDS = 0.01
 
 
-def remove_gradually(path: str) -> None:
+def remove_path_gradually(path: str) -> None:
     """
     Remove a file or a directory tree, without following symbolic links.
 
@@ -23,7 +23,7 @@ def remove_gradually(path: str) -> None:
         os.remove(path)
     elif os.path.isdir(path):
         for name in os.listdir(path):
-            remove_gradually(os.path.join(path, name))
+            remove_path_gradually(os.path.join(path, name))
         os.rmdir(path)
     elif (size := os.path.getsize(path)) <= TRUNCATE_STEP_BYTES or not os.access(path, os.W_OK):
         os.remove(path)

@@ -9,7 +9,7 @@ from contextlib import contextmanager, suppress
 from itertools import count
 from typing import NamedTuple
 
-from twistedetcd.files.directories import rename_durably, sync_tree
+from twistedetcd.files.directories import rename_durably, sync_directory_tree
 from twistedetcd.files.local import LOCAL_FILES
 from twistedetcd.files.locks import lock_database
 from twistedetcd.files.small import replace_file
@@ -17,7 +17,7 @@ from twistedetcd.interfaces import IFiles
 
 DATABASE_FILE = "db"
 """The name of etcd's database file, and of the LMDB store."""
-MARKER = "backend"
+BACKEND_MARKER_FILE_NAME = "backend"
 """The name of the file that records the `StoreLocation` of the active store."""
 _SUBDIRECTORY_PATTERN = re.compile(r"store-([1-9][0-9]*)")
 
@@ -48,18 +48,18 @@ class StoreDirectory:
 
     Attributes:
         database: The path of the LMDB store, or of etcd's bbolt file.
-        staged_database: Where a bbolt file is written before it replaces ``database``.
-        staged_store: The directory in which the store converted from etcd's database is built.
-        marker: The path of the `MARKER` file.
+        staged_database_path: Where a bbolt file is written before it replaces ``database``.
+        staged_store_path: The directory in which the store converted from etcd's database is built.
+        backend_marker_path: The path of the `BACKEND_MARKER_FILE_NAME` file.
     """
 
     def __init__(self, path: str, files: IFiles = LOCAL_FILES) -> None:
         self.path = path
         self.files = files
         self.database = self.child(DATABASE_FILE)
-        self.staged_database = self.child(f"{DATABASE_FILE}.tmp")
-        self.staged_store = self.child("conversion.tmp")
-        self.marker = self.child(MARKER)
+        self.staged_database_path = self.child(f"{DATABASE_FILE}.tmp")
+        self.staged_store_path = self.child("conversion.tmp")
+        self.backend_marker_path = self.child(BACKEND_MARKER_FILE_NAME)
 
     def child(self, name: str) -> str:
         """Return the path of an entry."""
@@ -72,10 +72,10 @@ class StoreDirectory:
     def write_backend_marker(self, location: StoreLocation | None) -> None:
         """Durably record the active store, or remove the marker file if ``location`` is `None`."""
         if location is None:
-            self.files.remove(self.marker)
+            self.files.remove(self.backend_marker_path)
             self.sync()
         else:
-            replace_file(self.files, self.marker, f"{' '.join(location).strip()}\n".encode())
+            replace_file(self.files, self.backend_marker_path, f"{' '.join(location).strip()}\n".encode())
 
     def sync(self) -> None:
         """Make the entries of this directory durable."""
@@ -83,14 +83,14 @@ class StoreDirectory:
 
     def sync_subdirectory(self, path: str) -> None:
         """Make the name of a subdirectory durable, and all names below it."""
-        sync_tree(self.files, path)
+        sync_directory_tree(self.files, path)
         self.sync()
 
     def rename_into_directory(self, source: str, name: str) -> None:
         """Durably rename a path in or below this directory to the entry ``name``, replacing any file."""
         rename_durably(self.files, source, self.child(name))
 
-    def set_database_aside(self) -> str:
+    def move_etcd_database_aside(self) -> str:
         """Durably rename etcd's database to an unused name, and return its new path."""
         existing_names = self.files.list(self.path)
         names = (f"{DATABASE_FILE}.etcd-{number}" for number in count(1))
@@ -108,15 +108,15 @@ class StoreDirectory:
             os.close(descriptor)
 
     @contextmanager
-    def staging_store(self) -> Iterator[str]:
-        """Yield an empty ``staged_store``.  Afterwards its names are durable, or on an error it is gone."""
-        self.files.remove_directory(self.staged_store)
+    def staging_store_directory(self) -> Iterator[str]:
+        """Yield an empty ``staged_store_path``.  Its names are made durable, or on an error it is removed."""
+        self.files.remove_directory(self.staged_store_path)
         try:
-            self.files.make_directory(self.staged_store)
-            yield self.staged_store
-            self.sync_subdirectory(self.staged_store)
+            self.files.make_directory(self.staged_store_path)
+            yield self.staged_store_path
+            self.sync_subdirectory(self.staged_store_path)
         except BaseException:
-            self.discard(self.staged_store)  # On a full disk, etcd needs the space back.
+            self.discard(self.staged_store_path)  # On a full disk, etcd needs the space back.
             raise
 
     def discard(self, directory: str) -> None:

@@ -30,7 +30,7 @@ LEASES_TO_STAGGER_EXPIRY_MIN = (
     1000  # a new leader spreads out expiry times if it has at least this many leases
 )
 EXPIRIES_PER_SECOND_MAX = 750  # expiry rate after spreading; three quarters of the revocation rate limit
-_LEASES_PER_SLICE = 1000
+_LEASES_PER_WORK_SLICE = 1000
 _NO_PRIMARY_EPOCH: Final = 0  # the era of a lease whose expiry this member has never tracked
 
 
@@ -42,21 +42,21 @@ class _Lease:
         ttl: The granted TTL in seconds.
         remaining_ttl: The TTL left at the last checkpoint; 0 if there was none since the grant or renewal.
         has_checkpoint: Whether a checkpoint has been applied or proposed since the grant or renewal.
-        primary_epoch: The leadership period in which ``expiry``, ``queued_deadline`` and
+        primary_epoch: The leadership period in which ``expiry``, ``expiry_queue_deadline`` and
             ``checkpoint_deadline`` are valid; negated until a newly granted lease's countdown starts.
         expiry: When the lease expires.
-        queued_deadline: The lease's time in `DeadlineQueue`; it may precede ``expiry``, so a renewal need not
-            requeue it.
+        expiry_queue_deadline: The lease's time in `DeadlineQueue`; it may precede ``expiry``, so a renewal
+            need not requeue it.
         checkpoint_deadline: When to check whether it needs a checkpoint; ``None`` if it is too short for one.
     """
 
     __slots__ = (
         "checkpoint_deadline",
         "expiry",
+        "expiry_queue_deadline",
         "has_checkpoint",
         "id",
         "primary_epoch",
-        "queued_deadline",
         "remaining_ttl",
         "ttl",
     )
@@ -68,7 +68,7 @@ class _Lease:
         self.has_checkpoint = remaining_ttl != 0
         self.primary_epoch = _NO_PRIMARY_EPOCH
         self.expiry = math.inf
-        self.queued_deadline = math.inf
+        self.expiry_queue_deadline = math.inf
         self.checkpoint_deadline: float | None = None
 
 
@@ -88,10 +88,10 @@ class Lessor:
     ) -> None:
         self._write_buffer = overlay
         self._ttl_min_seconds = ttl_min_seconds
-        self._checkpoint_seconds = checkpoint_seconds
+        self._checkpoint_interval_seconds = checkpoint_seconds
         self._leases: dict[int, _Lease] = {}
-        self._attachments = KeyAttachments()
-        self.lease_of: Mapping[bytes, int] = self._attachments.lease_of
+        self._key_attachments = KeyAttachments()
+        self.lease_of: Mapping[bytes, int] = self._key_attachments.lease_of
         self.primary = False
         self._primary_epoch = _NO_PRIMARY_EPOCH + 1
         self._inherited_ttl_start_time = 0.0  # the TTLs of leases inherited at `promote` start at this time
@@ -109,7 +109,7 @@ class Lessor:
                 record = LeaseRecord.FromString(value)
             except DecodeError as error:
                 raise BackendError(f"the store is damaged at lease {key.hex()}: {error}") from error
-            if key != _lease_key(record.ID):
+            if key != _lease_backend_key(record.ID):
                 raise BackendError(f"the store is damaged: lease {key.hex()} has mismatched ID {record.ID:x}")
             ttl = max(record.TTL, self._ttl_min_seconds)
             self._leases[record.ID] = _Lease(record.ID, ttl, record.RemainingTTL)
@@ -118,7 +118,7 @@ class Lessor:
         """Replace this lessor's leases with those of ``other``, which must not be used afterwards."""
         assert not self.primary, "demote the lessor before replacing its leases"
         self._leases = other._leases
-        self._attachments = other._attachments
+        self._key_attachments = other._key_attachments
         self.lease_of = other.lease_of
         self.granted = []
 
@@ -144,14 +144,14 @@ class Lessor:
         return lease.ttl
 
     def revoke(self, lease_id: int) -> None:
-        lease = self._get_lease(lease_id)
-        assert not self._attachments.keys(lease_id, 1), "delete a lease's keys before revoking it"
+        lease = self._require_lease(lease_id)
+        assert not self._key_attachments.keys(lease_id, 1), "delete a lease's keys before revoking it"
         del self._leases[lease_id]
         if lease.primary_epoch == self._primary_epoch:
-            self._expiry_queue.remove(lease.queued_deadline, lease_id)
+            self._expiry_queue.remove(lease.expiry_queue_deadline, lease_id)
             if lease.checkpoint_deadline is not None:
                 self._checkpoint_queue.remove(lease.checkpoint_deadline, lease_id)
-        self._write_buffer.delete(LEASE, _lease_key(lease_id))
+        self._write_buffer.delete(LEASE, _lease_backend_key(lease_id))
 
     def checkpoint(self, lease_id: int, remaining_ttl_seconds: int) -> None:
         lease = self._leases.get(lease_id)
@@ -162,26 +162,26 @@ class Lessor:
 
     def _persist_lease(self, lease: _Lease) -> None:
         record = LeaseRecord(ID=lease.id, TTL=lease.ttl, RemainingTTL=lease.remaining_ttl)
-        self._write_buffer.put(LEASE, _lease_key(lease.id), record.SerializeToString())
+        self._write_buffer.put(LEASE, _lease_backend_key(lease.id), record.SerializeToString())
 
     def attach(self, key: bytes, lease_id: int) -> bool:
         if lease_id in self._leases:
-            self._attachments.attach(key, lease_id)
+            self._key_attachments.attach(key, lease_id)
             return True
-        self._attachments.detach(key)
+        self._key_attachments.detach(key)
         return not lease_id
 
     def detach(self, key: bytes) -> None:
-        self._attachments.detach(key)
+        self._key_attachments.detach(key)
 
     def keys(self, lease_id: int, limit: int, after: bytes | None = None) -> list[bytes]:
-        self._get_lease(lease_id)
-        return self._attachments.keys(lease_id, limit, after)
+        self._require_lease(lease_id)
+        return self._key_attachments.keys(lease_id, limit, after)
 
     def has_key(self, lease_id: int, start: bytes, end: bytes | None) -> bool:
-        return self._attachments.has_key(lease_id, start, end)
+        return self._key_attachments.has_key(lease_id, start, end)
 
-    def _get_lease(self, lease_id: int) -> _Lease:
+    def _require_lease(self, lease_id: int) -> _Lease:
         try:
             return self._leases[lease_id]
         except KeyError:
@@ -217,44 +217,44 @@ class Lessor:
                 return  # this member has lost its leadership since; it may have regained it
             lease = leases.get(lease_id)
             if limiter is not None:
-                expiry = limiter.postpone(expiry)
+                expiry = limiter.reserve_expiry_time(expiry)
             if lease is not None and abs(lease.primary_epoch) != era:
-                self._set_expiry(lease, expiry, now)
-            if number % _LEASES_PER_SLICE == 0:
+                self._set_lease_expiry(lease, expiry, now)
+            if number % _LEASES_PER_WORK_SLICE == 0:
                 yield
 
     def _inherited_lease_expiry(self, lease: _Lease) -> float:
         """Return when a lease inherited from the previous leader expires, unless it is renewed."""
         return self._inherited_ttl_start_time + (lease.remaining_ttl or lease.ttl)
 
-    def _set_expiry(self, lease: _Lease, expiry: float, now: float) -> None:
+    def _set_lease_expiry(self, lease: _Lease, expiry: float, now: float) -> None:
         """Set a lease's expiry time, which never decreases within one period of leadership."""
         if lease.primary_epoch != self._primary_epoch:
             lease.primary_epoch = self._primary_epoch
-            lease.queued_deadline = expiry
+            lease.expiry_queue_deadline = expiry
             lease.checkpoint_deadline = None
             self._expiry_queue.add(expiry, lease.id)
         lease.expiry = expiry
-        if self._checkpoint_seconds is not None and lease.checkpoint_deadline is None:
-            self._schedule_checkpoint(lease, now, now + self._checkpoint_seconds)
+        if self._checkpoint_interval_seconds is not None and lease.checkpoint_deadline is None:
+            self._schedule_checkpoint(lease, now, now + self._checkpoint_interval_seconds)
 
     def count_granted(self, now: float) -> None:
         for lease_id in self.granted:
             lease = self._leases.get(lease_id)
             if lease is not None and lease.primary_epoch == -self._primary_epoch:
-                self._set_expiry(lease, now + lease.ttl, now)
+                self._set_lease_expiry(lease, now + lease.ttl, now)
         self.granted.clear()
 
     def renew(self, lease_id: int, now: float) -> int | None:
         lease = self._leases.get(lease_id)
         if lease is None:
             return 0
-        if self._effective_expiry(lease) <= now:
+        if self._effective_lease_expiry(lease) <= now:
             return None
         if lease.has_checkpoint:
             self._postpone_checkpoint(lease, now)
             return None
-        self._set_expiry(lease, now + lease.ttl, now)
+        self._set_lease_expiry(lease, now + lease.ttl, now)
         self.renewed += 1
         return lease.ttl
 
@@ -262,18 +262,18 @@ class Lessor:
         """Postpone a lease's next checkpoint, which could otherwise undo the renewal in progress."""
         if lease.primary_epoch == self._primary_epoch and lease.checkpoint_deadline is not None:
             self._checkpoint_queue.remove(lease.checkpoint_deadline, lease.id)
-            self._schedule_checkpoint(lease, now, now + (self._checkpoint_seconds or 0.0))
+            self._schedule_checkpoint(lease, now, now + (self._checkpoint_interval_seconds or 0.0))
 
     def ended(self, lease_id: int, now: float) -> bool:
         lease = self._leases.get(lease_id)
-        return lease is None or self._effective_expiry(lease) <= now
+        return lease is None or self._effective_lease_expiry(lease) <= now
 
     def time_to_live(self, lease_id: int, now: float) -> tuple[float, int]:
-        lease = self._get_lease(lease_id)
-        remaining_seconds = self._effective_expiry(lease) - now
+        lease = self._require_lease(lease_id)
+        remaining_seconds = self._effective_lease_expiry(lease) - now
         return float(lease.ttl) if remaining_seconds == math.inf else remaining_seconds, lease.ttl
 
-    def _effective_expiry(self, lease: _Lease) -> float:
+    def _effective_lease_expiry(self, lease: _Lease) -> float:
         if lease.primary_epoch == self._primary_epoch:
             return lease.expiry
         return (
@@ -289,15 +289,15 @@ class Lessor:
             lease = self._leases[lease_id]
             if lease.expiry <= now:
                 expired.append(lease_id)
-                lease.queued_deadline = now + again_seconds
+                lease.expiry_queue_deadline = now + again_seconds
             else:
-                lease.queued_deadline = lease.expiry
+                lease.expiry_queue_deadline = lease.expiry
             self._expiry_queue.remove(deadline, lease_id)
-            self._expiry_queue.add(lease.queued_deadline, lease_id)
+            self._expiry_queue.add(lease.expiry_queue_deadline, lease_id)
         return expired, len(candidates) < EXPIRY_SCAN_LEASES_MAX or len(expired) == limit
 
     def checkpoints(self, now: float, limit: int) -> list[tuple[int, int]]:
-        interval = self._checkpoint_seconds
+        interval = self._checkpoint_interval_seconds
         if interval is None:
             return []
         found: list[tuple[int, int]] = []
@@ -316,7 +316,10 @@ class Lessor:
     def _schedule_checkpoint(self, lease: _Lease, now: float, deadline: float) -> None:
         lease.checkpoint_deadline = None
         # No checkpoint is needed near expiry: a leader change extends the lease by less than the interval.
-        if self._checkpoint_seconds is not None and lease.expiry - now > self._checkpoint_seconds:
+        if (
+            self._checkpoint_interval_seconds is not None
+            and lease.expiry - now > self._checkpoint_interval_seconds
+        ):
             lease.checkpoint_deadline = deadline
             self._checkpoint_queue.add(deadline, lease.id)
 
@@ -324,16 +327,18 @@ class Lessor:
         if not self.primary:
             return list(self._leases)
         leases = list(self._leases.values())
-        expiries = yield from sort_by_expiry((self._effective_expiry(lease), lease.id) for lease in leases)
+        expiries = yield from sort_by_expiry(
+            (self._effective_lease_expiry(lease), lease.id) for lease in leases
+        )
         found: list[int] = []
         for number, (_, lease_id) in enumerate(expiries, 1):
             if lease_id in self._leases:
                 found.append(lease_id)
-            if number % _LEASES_PER_SLICE == 0:
+            if number % _LEASES_PER_WORK_SLICE == 0:
                 yield
         return found
 
 
-def _lease_key(lease_id: int) -> bytes:
+def _lease_backend_key(lease_id: int) -> bytes:
     """Encode a lease ID as an 8-byte backend key; negative IDs sort last."""
     return lease_id.to_bytes(8, "big", signed=True)

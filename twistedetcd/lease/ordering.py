@@ -12,11 +12,11 @@ from twistedetcd.interfaces import Work
 LEASES_PER_SORT_SLICE = 5000
 """Number of leases sorted before yielding to the reactor; this takes a few milliseconds."""
 
-LeaseExpiry = tuple[float, int]
+ExpiryAndLeaseID = tuple[float, int]
 """A lease's expiry time and ID."""
 
 
-def sort_by_expiry(leases: Iterable[LeaseExpiry]) -> Work[Iterator[LeaseExpiry]]:
+def sort_by_expiry(leases: Iterable[ExpiryAndLeaseID]) -> Work[Iterator[ExpiryAndLeaseID]]:
     """
     Sort leases incrementally by expiry time, then by ID.
 
@@ -26,7 +26,7 @@ def sort_by_expiry(leases: Iterable[LeaseExpiry]) -> Work[Iterator[LeaseExpiry]]
     Returns:
         An iterator over the sorted leases; each step costs little.
     """
-    runs: list[list[LeaseExpiry]] = []
+    runs: list[list[ExpiryAndLeaseID]] = []
     rest = iter(leases)
     while run := list(islice(rest, LEASES_PER_SORT_SLICE)):
         runs.append(sorted(run))
@@ -47,7 +47,7 @@ class ExpiryRateLimiter:
     def __init__(self, per_second_max: int) -> None:
         self._recent_expiries: deque[float] = deque(maxlen=per_second_max)
 
-    def postpone(self, expiry: float) -> float:
+    def reserve_expiry_time(self, expiry: float) -> float:
         """Return the earliest time from ``expiry`` that the rate limit allows; pass ascending times."""
         recent = self._recent_expiries
         if len(recent) == recent.maxlen:

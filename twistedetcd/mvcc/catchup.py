@@ -17,9 +17,9 @@ CATCH_UP_REVISIONS_MAX: Final = 1000
 """Maximum revisions sent to a watch in one batch, as in etcd."""
 CATCH_UP_BATCH_BYTES_MAX: Final = 256 * 1024
 """Maximum record bytes per batch, exceeded only to complete a revision."""
-MERGE_CANDIDATES_MAX: Final = 5_000
+COHORT_MERGE_CANDIDATES_MAX: Final = 5_000
 """Maximum number of other cohorts examined for merging per read."""
-MERGED_WATCHES_MAX: Final = 300
+COHORT_MERGE_WATCHES_MAX: Final = 300
 """Maximum number of watches merged into a cohort per read."""
 
 EventsByGroup = dict[WatchGroup, tuple[list[int], list[bytes]]]
@@ -50,8 +50,8 @@ def find_past_events(
         main = last if complete else changes[-1].main
         if not first:
             first = changes[0].main if changes else last
-            _merge_cohorts(cohort, other_cohorts, main)
-        _collect_events(store, cohort, changes, found)
+            _merge_watch_cohorts(cohort, other_cohorts, main)
+        _collect_events_by_group(store, cohort, changes, found)
         if complete:
             return last, found
         if size >= CATCH_UP_BATCH_BYTES_MAX and main > first:
@@ -66,15 +66,17 @@ def find_past_events(
             return main, None
 
 
-def _merge_cohorts(cohort: WatchIndex, other_cohorts: dict[int, WatchIndex], last_read_revision: int) -> None:
+def _merge_watch_cohorts(
+    cohort: WatchIndex, other_cohorts: dict[int, WatchIndex], last_read_revision: int
+) -> None:
     """
     Merge other sets of lagging watches into ``cohort``, so that they share one read of past revisions.
 
     A set qualifies if its next revision is between ``cohort.next`` and ``last_read_revision``. At most
-    `MERGED_WATCHES_MAX` watches are moved.
+    `COHORT_MERGE_WATCHES_MAX` watches are moved.
     """
-    capacity = MERGED_WATCHES_MAX
-    for number, other in list(islice(other_cohorts.items(), MERGE_CANDIDATES_MAX)):
+    capacity = COHORT_MERGE_WATCHES_MAX
+    for number, other in list(islice(other_cohorts.items(), COHORT_MERGE_CANDIDATES_MAX)):
         if cohort.next <= other.next <= last_read_revision and other.count <= capacity:
             capacity -= other.count
             del other_cohorts[number]
@@ -82,7 +84,9 @@ def _merge_cohorts(cohort: WatchIndex, other_cohorts: dict[int, WatchIndex], las
                 cohort.bring(group)
 
 
-def _collect_events(store: Store, cohort: WatchIndex, changes: list[Change], found: EventsByGroup) -> None:
+def _collect_events_by_group(
+    store: Store, cohort: WatchIndex, changes: list[Change], found: EventsByGroup
+) -> None:
     """Add to ``found``, for each group of lagging watches, the events for the changes that it watches."""
     for group, matching in cohort.concerned(changes).items():
         event_revisions, events = found.setdefault(group, ([], []))

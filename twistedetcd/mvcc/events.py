@@ -9,15 +9,15 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import NamedTuple
 
-from twistedetcd.mvcc.revision import is_created_at
+from twistedetcd.mvcc.revision import is_record_created_at
 from twistedetcd.util.varint import varint
 
-_DELETE_TYPE_FIELD = b"\x08\x01"  # Event 1, the type; PUT is zero and omitted
-_KV_TAG = b"\x12"  # Event 2
-_PREV_KV_TAG = b"\x1a"  # Event 3
-_KEY_TAG = b"\x0a"  # KeyValue 1
-_MOD_REVISION_TAG = b"\x18"  # KeyValue 3
-_LENGTH_VARINTS = tuple(varint(length) for length in range(1 << 12))
+_ENCODED_DELETE_EVENT_TYPE = b"\x08\x01"  # Event 1, the type; PUT is zero and omitted
+_EVENT_KV_FIELD_TAG = b"\x12"  # Event 2
+_EVENT_PREV_KV_FIELD_TAG = b"\x1a"  # Event 3
+_KEY_FIELD_TAG = b"\x0a"  # KeyValue 1
+_MOD_REVISION_FIELD_TAG = b"\x18"  # KeyValue 3
+_VARINT_BY_LENGTH = tuple(varint(length) for length in range(1 << 12))
 
 PreviousRecordLookup = Callable[[bytes, int], "bytes | None"]
 """A function that returns a key's record before a revision, or ``None`` if absent or compacted."""
@@ -74,10 +74,14 @@ class Change:
         if event is None:
             record = self.record
             if record is None:
-                tombstone = _encode_field(_KEY_TAG, self.key) + _MOD_REVISION_TAG + varint(self.main)
-                event = _DELETE_TYPE_FIELD + _encode_field(_KV_TAG, tombstone)
+                tombstone = (
+                    _encode_protobuf_field(_KEY_FIELD_TAG, self.key)
+                    + _MOD_REVISION_FIELD_TAG
+                    + varint(self.main)
+                )
+                event = _ENCODED_DELETE_EVENT_TYPE + _encode_protobuf_field(_EVENT_KV_FIELD_TAG, tombstone)
             else:
-                event = _encode_field(_KV_TAG, record)
+                event = _encode_protobuf_field(_EVENT_KV_FIELD_TAG, record)
             self._encoded_event = event
         return event
 
@@ -87,15 +91,15 @@ class Change:
         if event is None:
             before = record_before(self.key, self.main)
             if before is None or (
-                self.record is not None and is_created_at(self.record, self.key, self.main)
+                self.record is not None and is_record_created_at(self.record, self.key, self.main)
             ):
                 event = self.event()  # One transaction may have deleted and recreated the key.
             else:
-                event = self.event() + _encode_field(_PREV_KV_TAG, before)
+                event = self.event() + _encode_protobuf_field(_EVENT_PREV_KV_FIELD_TAG, before)
             self._encoded_event_with_prev_kv = event
         return event
 
 
-def _encode_field(tag: bytes, payload: bytes) -> bytes:
+def _encode_protobuf_field(tag: bytes, payload: bytes) -> bytes:
     length = len(payload)
-    return b"%b%b%b" % (tag, _LENGTH_VARINTS[length] if length < 4096 else varint(length), payload)
+    return b"%b%b%b" % (tag, _VARINT_BY_LENGTH[length] if length < 4096 else varint(length), payload)

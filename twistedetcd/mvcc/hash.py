@@ -35,7 +35,7 @@ class KeyValueHash(NamedTuple):
         return self.hash
 
 
-class _HashWithLegacyValue(KeyValueHash):
+class _HashWithOlderReleaseVariant(KeyValueHash):
     """A hash for which releases up to 0.2.0 differ from etcd."""
 
     hash_of_older_releases = 0
@@ -56,14 +56,20 @@ def hash_records(
     releases up to 0.2.0, so their hash is computed too if all live keys are of that kind.
     """
     crc_of = partial(_crc_of_records, view, index, revision, compact_revision)
-    if (yield from _has_matching_key(index, lambda key: _is_key_live_in_etcd_index(index, key, revision))):
+    if (
+        yield from _index_has_matching_key(
+            index, lambda key: _is_key_live_in_etcd_index(index, key, revision)
+        )
+    ):
         return KeyValueHash((yield from crc_of(revision)), compact_revision, revision)
     crc = yield from crc_of(max(compact_revision, 0))
     if not (
-        yield from _has_matching_key(index, lambda key: index.get_at_revision(key, revision) is not None)
+        yield from _index_has_matching_key(
+            index, lambda key: index.get_at_revision(key, revision) is not None
+        )
     ):
         return KeyValueHash(crc, compact_revision, revision)
-    corrected = _HashWithLegacyValue(crc, compact_revision, revision)
+    corrected = _HashWithOlderReleaseVariant(crc, compact_revision, revision)
     corrected.hash_of_older_releases = yield from crc_of(revision)
     return corrected
 
@@ -116,7 +122,7 @@ def _is_key_live_in_etcd_index(index: KeyIndex, key: bytes, revision: int) -> bo
     record_key = index.get_at_revision(key, revision)
     if record_key is None:
         return False
-    earlier = index.versions(key, record_key, 1)
+    earlier = index.record_keys_before(key, record_key, 1)
     return (
         not earlier
         or len(earlier[0]) == len(record_key)
@@ -124,7 +130,7 @@ def _is_key_live_in_etcd_index(index: KeyIndex, key: bytes, revision: int) -> bo
     )
 
 
-def _has_matching_key(index: KeyIndex, matches: Callable[[bytes], bool]) -> Work[bool]:
+def _index_has_matching_key(index: KeyIndex, matches: Callable[[bytes], bool]) -> Work[bool]:
     """Return whether any key of the index matches.  Checking the first key usually suffices."""
     key, batch_size = b"", 1
     while names := index.keys_including_deleted(key, b"", batch_size):

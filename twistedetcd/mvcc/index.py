@@ -37,18 +37,18 @@ from twistedetcd.util.varint import decode_varint, varint
 _INT64_STRUCT = Struct(">q")  # signed, because PyPy packs unsigned values through slow big integers
 _PACKED_SMALL_VERSIONS = tuple(_INT64_STRUCT.pack(version) for version in range(0x80))
 _HISTORY_SLOT_BYTES = RECORD_KEY_BYTES + 1  # a record key, padded where there is no tombstone mark
-_RECORD_KEY_SLICE = slice(0, RECORD_KEY_BYTES)
+_SLOT_RECORD_KEY_SLICE = slice(0, RECORD_KEY_BYTES)
 _pack_history_slot = Struct(
     f"{RECORD_KEY_BYTES}sx"
 ).pack  # truncates an entry to its record key, and adds no mark
-_get_record_key = itemgetter(_RECORD_KEY_SLICE)
+_record_key_of_slot = itemgetter(_SLOT_RECORD_KEY_SLICE)
 _CREATE_REVISION_OFFSET = RECORD_KEY_BYTES + 8
 _MAIN_REVISION_BYTES_MAX = 9  # a main revision has 63 bits
 _ENCODED_VERSION_ONE = b"\x20\x01*"
 """The bytes in a record that encode version 1, followed by the tag of the value field."""
 _KEYS_PER_COMPACTION_SLICE = 5000  # keys scanned per compaction slice
-PAGE_RECENT_CHANGES_MAX = 1000
-RECENT_CHANGES_MAX = 20_000
+PAGE_REWIND_CHANGES_MAX = 1000
+KEY_COUNT_DELTAS_MAX = 20_000
 """The number of recent key creations and deletions to keep; scanning them takes 1-2 ms."""
 
 
@@ -59,13 +59,13 @@ class KeyIndex:
         self._live_keys: OOBTree[bytes, bytes] = OOBTree()
         """Maps a key to its record key, followed by version and create revision if it was overwritten."""
         self._history_by_key: OOBTree[bytes, bytearray] = OOBTree()  # key → slots, ascending
-        self._last_key_lookup: tuple[bytes, bytes | None] | None = None
+        self._cached_key_lookup: tuple[bytes, bytes | None] | None = None
         """
         The last key and entry that `number` looked up, cached until the next write.
 
         This saves a lookup, since a transaction usually puts the key that it compared.
         """
-        self._recent_key_count_deltas: deque[tuple[bytes, bytes, int]] = deque(maxlen=RECENT_CHANGES_MAX)
+        self._recent_key_count_deltas: deque[tuple[bytes, bytes, int]] = deque(maxlen=KEY_COUNT_DELTAS_MAX)
         """Recent creations (1) and deletions (-1) as (record key, key, delta), oldest first."""
         self._newest_restored_key = b""  # the newest record key loaded by restore()
         self.largest_restored_record_bytes = 0
@@ -79,7 +79,7 @@ class KeyIndex:
 
         ``created`` is the put's revision as a varint; it becomes the create revision if the key is new.
         """
-        last_lookup, self._last_key_lookup = self._last_key_lookup, None
+        last_lookup, self._cached_key_lookup = self._cached_key_lookup, None
         before = last_lookup[1] if last_lookup is not None and last_lookup[0] == key else None
         if before is None:
             before = self._live_keys.setdefault(key, record_key)  # a new key needs only this one search
@@ -107,11 +107,11 @@ class KeyIndex:
 
         ``record_key`` is the encoded revision of the deletion, without the tombstone suffix.
         """
-        self._last_key_lookup = None
+        self._cached_key_lookup = None
         before = self._live_keys.pop(key, None)
         if before is None:
             return False
-        self._append_history(key, _pack_history_slot(before) + record_key + TOMBSTONE_MARK)
+        self._append_history_slot(key, _pack_history_slot(before) + record_key + TOMBSTONE_MARK)
         self._recent_key_count_deltas.append((record_key, key, -1))
         return True
 
@@ -127,7 +127,7 @@ class KeyIndex:
         Raises:
             BackendError: A record is corrupt.
         """
-        self._last_key_lookup = None
+        self._cached_key_lookup = None
         insert, after_key, versions = (
             self._live_keys.insert,
             FIELDS_AFTER_KEY_PATTERN.match,
@@ -198,13 +198,13 @@ class KeyIndex:
             return  # the common case: a new key
         before = self._live_keys.pop(key, None)
         if before is not None:
-            self._append_history(key, _pack_history_slot(before))
+            self._append_history_slot(key, _pack_history_slot(before))
         if is_put:
             self._live_keys[key] = entry
         else:
-            self._append_history(key, record_key)
+            self._append_history_slot(key, record_key)
 
-    def _append_history(self, key: bytes, slot: bytes) -> None:
+    def _append_history_slot(self, key: bytes, slot: bytes) -> None:
         slots = self._history_by_key.get(key)
         if slots is None:
             self._history_by_key[key] = bytearray(slot)
@@ -221,7 +221,7 @@ class KeyIndex:
     def number(self, key: bytes, field: str) -> int:
         """Return a key's ``mod_revision``, ``version`` or ``create_revision``; 0 if it does not exist."""
         entry = self._live_keys.get(key)
-        self._last_key_lookup = key, entry
+        self._cached_key_lookup = key, entry
         if entry is None:
             return 0
         put_once = len(entry) == RECORD_KEY_BYTES
@@ -235,7 +235,7 @@ class KeyIndex:
     def range(self, key: bytes, end: bytes, limit: int = 0) -> list[bytes]:
         """Return the record keys for [``key``, ``end``) in key order.  An empty ``end`` is unbounded."""
         entries = self._live_keys.itervalues(key, end or None, False, end != b"")
-        return list(map(_get_record_key, islice(entries, limit) if limit else entries))
+        return list(map(_record_key_of_slot, islice(entries, limit) if limit else entries))
 
     def keys(self, key: bytes, end: bytes, limit: int) -> list[bytes]:
         """Return the first ``limit`` existing keys in [``key``, ``end``)."""
@@ -283,7 +283,7 @@ class KeyIndex:
         slots = self._history_by_key.get(key)
         if slots is None:
             return None
-        position = _newest_slot_offset(slots, packed_revision)
+        position = _newest_history_slot_offset(slots, packed_revision)
         if position < 0 or slots[position + RECORD_KEY_BYTES] != 0:
             return None
         return bytes(slots[position : position + RECORD_KEY_BYTES])
@@ -298,7 +298,7 @@ class KeyIndex:
         """Count a range's keys at a revision, or return ``None`` if it is too old to count without a scan."""
         packed_revision, recent = main.to_bytes(8, "big"), self._recent_key_count_deltas
         if packed_revision < self._newest_restored_key[:8] or (
-            len(recent) == RECENT_CHANGES_MAX and packed_revision < recent[0][0][:8]
+            len(recent) == KEY_COUNT_DELTAS_MAX and packed_revision < recent[0][0][:8]
         ):
             return None
         count = self.count(key, end)
@@ -309,7 +309,7 @@ class KeyIndex:
                 count -= change
         return count
 
-    def page_at_revision(
+    def range_page_at_revision(
         self, key: bytes, end: bytes, main: int, limit: int
     ) -> tuple[list[bytes], bytes | None] | None:
         """
@@ -324,10 +324,10 @@ class KeyIndex:
                 takewhile(
                     lambda change: change[0][:8] > packed_revision, reversed(self._recent_key_count_deltas)
                 ),
-                PAGE_RECENT_CHANGES_MAX,
+                PAGE_REWIND_CHANGES_MAX,
             )
         )
-        if packed_revision < self._newest_restored_key[:8] or len(since) == PAGE_RECENT_CHANGES_MAX:
+        if packed_revision < self._newest_restored_key[:8] or len(since) == PAGE_REWIND_CHANGES_MAX:
             return None
         items = list(islice(self._live_keys.iteritems(key, end or None, False, end != b""), limit + 1))
         next_key = items.pop()[0] if len(items) > limit else None
@@ -347,10 +347,14 @@ class KeyIndex:
         past = islice(self._history_by_key.keys(key, last, False, last is not None), limit)
         return sorted({*live, *past})[:limit]
 
-    def versions(self, key: bytes, before: bytes, limit: int) -> list[bytes]:
+    def record_keys_before(self, key: bytes, before: bytes, limit: int) -> list[bytes]:
         """Return up to ``limit`` of a key's record keys below ``before``, newest first, with tombstones."""
         entry, slots = self._live_keys.get(key), self._history_by_key.get(key)
-        found = [entry[_RECORD_KEY_SLICE]] if entry is not None and entry[_RECORD_KEY_SLICE] < before else []
+        found = (
+            [entry[_SLOT_RECORD_KEY_SLICE]]
+            if entry is not None and entry[_SLOT_RECORD_KEY_SLICE] < before
+            else []
+        )
         if slots is not None:
             offsets = range(0, len(slots), _HISTORY_SLOT_BYTES)
             end = bisect_left(
@@ -404,7 +408,7 @@ class KeyIndex:
         if entry is not None and entry[:8] <= packed_revision:
             keep = len(slots)
         else:
-            keep = _newest_slot_offset(slots, packed_revision)
+            keep = _newest_history_slot_offset(slots, packed_revision)
             if keep < 0:
                 return 0
             if slots[keep + RECORD_KEY_BYTES] != 0 and slots[keep : keep + 8] < packed_revision:
@@ -419,7 +423,7 @@ class KeyIndex:
         return keep
 
 
-def _newest_slot_offset(slots: bytearray, packed_revision: bytes) -> int:
+def _newest_history_slot_offset(slots: bytearray, packed_revision: bytes) -> int:
     """Return the offset of the newest revision <= ``packed_revision`` in ``slots``; negative if none."""
     if slots[-_HISTORY_SLOT_BYTES : 8 - _HISTORY_SLOT_BYTES] <= packed_revision:
         return len(slots) - _HISTORY_SLOT_BYTES  # the common case: prev_kv for a new event

@@ -17,12 +17,12 @@ from twistedetcd.util.work import SLICE_BYTES, SLICE_KEYS, SliceBudget, Work
 if TYPE_CHECKING:
     from twistedetcd.mvcc.store import Store
 
-KEY_SEPARATOR = b"/"
-PAGE_BYTES_MAX = 2 * 1024 * 1024
+KEY_PATH_SEPARATOR = b"/"
+RESPONSE_PAGE_BYTES_MAX = 2 * 1024 * 1024
 """The size of keys and values at which a response ends early."""
 CHANGE_SEARCH_SLICES_MAX = 50
 """The number of slices after which a search for a prefix's changes returns what it has found."""
-_BYTES_PER_BUDGET_UNIT = SLICE_BYTES // SLICE_KEYS
+_BYTES_PER_SLICE_BUDGET_KEY = SLICE_BYTES // SLICE_KEYS
 
 
 class StoreInspection:
@@ -36,10 +36,10 @@ class StoreInspection:
 
     def __init__(self, store: Store, index: KeyIndex, pending: WriteBuffer, readable: Intervals) -> None:
         self._store = store
-        self._index = index
+        self._key_index = index
         self._write_buffer = pending
         self._readable_ranges = readable
-        self._slice_budget = SliceBudget()
+        self._work_slice_budget = SliceBudget()
 
     def _readable_ranges_under(self, prefix: bytes, start: bytes = b"") -> Iterator[tuple[bytes, bytes]]:
         """
@@ -58,12 +58,12 @@ class StoreInspection:
     ) -> Work[BrowseResponse]:
         """List the keys and prefixes directly under a prefix, or else all keys that contain ``search``."""
         page, size = BrowseResponse(), 0
-        while key := (yield from self._next_matching_key(prefix, start, search, main)):
-            if len(page.entries) == limit or size >= PAGE_BYTES_MAX:
+        while key := (yield from self._next_key_containing(prefix, start, search, main)):
+            if len(page.entries) == limit or size >= RESPONSE_PAGE_BYTES_MAX:
                 page.next = key
                 break
             size += len(key)
-            child = None if search else _child_prefix(key, prefix)
+            child = None if search else _child_prefix_of_key(key, prefix)
             if child is None:
                 page.entries.add(key=key)
                 start = key + b"\0"
@@ -74,20 +74,22 @@ class StoreInspection:
                 start = _prefix_end(child)
         return page
 
-    def _next_matching_key(self, prefix: bytes, start: bytes, search: bytes, main: int) -> Work[bytes]:
+    def _next_key_containing(self, prefix: bytes, start: bytes, search: bytes, main: int) -> Work[bytes]:
         """
         Return the next readable key at revision ``main`` that contains ``search`` after ``prefix``.
 
         The search begins at the key ``start``, and returns empty bytes if no key matches.
         """
-        index, batch_size, skip = self._index, 1, len(prefix)
-        self._slice_budget.spend(self._readable_ranges.added_count)
+        index, batch_size, skip = self._key_index, 1, len(prefix)
+        self._work_slice_budget.spend(self._readable_ranges.added_interval_count)
         for first, end in self._readable_ranges_under(prefix, start):
             while names := (
                 index.keys if self._store.is_index_at_revision(main) else index.keys_including_deleted
             )(first, end, batch_size):
-                self._slice_budget.spend(len(names) + sum(map(len, names)) // _BYTES_PER_BUDGET_UNIT)
-                if self._slice_budget.exhausted():
+                self._work_slice_budget.spend(
+                    len(names) + sum(map(len, names)) // _BYTES_PER_SLICE_BUDGET_KEY
+                )
+                if self._work_slice_budget.exhausted():
                     yield
                 for name in names:
                     if name.find(search, skip) >= 0 and index.get_at_revision(name, main) is not None:
@@ -98,7 +100,7 @@ class StoreInspection:
     def _count_readable_keys(self, prefix: bytes, main: int) -> Work[int]:
         total = 0
         for first, end in self._readable_ranges_under(prefix):
-            count = self._index.count_at_revision(first, end, main)
+            count = self._key_index.count_at_revision(first, end, main)
             if count is None:
                 return 0
             total += count
@@ -109,8 +111,8 @@ class StoreInspection:
         """List a key's versions up to a revision, with their values."""
         page, size = ChangesResponse(), 0
         if key in self._readable_ranges:
-            for version in self._index.versions(key, record_key(main + 1, 0), limit + 1):
-                if len(page.changes) == limit or size >= PAGE_BYTES_MAX:
+            for version in self._key_index.record_keys_before(key, record_key(main + 1, 0), limit + 1):
+                if len(page.changes) == limit or size >= RESPONSE_PAGE_BYTES_MAX:
                     page.next = main_revision_of(version)
                     break
                 record = self._write_buffer.record(version)
@@ -141,7 +143,7 @@ class StoreInspection:
                 slices += 1
                 yield
             for change in reversed(found.values()):
-                if len(page.changes) == limit or size >= PAGE_BYTES_MAX:
+                if len(page.changes) == limit or size >= RESPONSE_PAGE_BYTES_MAX:
                     page.next = change.revision
                     return page
                 page.changes.append(change)
@@ -166,21 +168,21 @@ class StoreInspection:
         """Return the largest keys and prefixes up to ``depth`` levels under a prefix."""
         totals, after = _PrefixUsageTotals(prefix, depth, limit), record_key(self._store.revision + 1, 0)
         for first, end in self._readable_ranges_under(prefix):
-            while names := self._index.keys_including_deleted(first, end, SLICE_KEYS):
+            while names := self._key_index.keys_including_deleted(first, end, SLICE_KEYS):
                 for name in names:
-                    yield from self._measure_key_usage(name, after, totals.add)
+                    yield from self._measure_key_usage(name, after, totals.add_key_usage)
                 first = names[-1] + b"\0"
         return totals.response()
 
     def _measure_key_usage(
         self, key: bytes, before: bytes, add: Callable[[bytes, int, int], None]
     ) -> Work[None]:
-        budget, live, history, more = self._slice_budget, 0, 0, True
+        budget, live, history, more = self._work_slice_budget, 0, 0, True
         while more:
             if budget.exhausted():
                 yield
             # An earlier compaction may remove versions between slices, so they are looked up in each one.
-            versions = self._index.versions(key, before, SLICE_KEYS)
+            versions = self._key_index.record_keys_before(key, before, SLICE_KEYS)
             more, read = len(versions) == SLICE_KEYS, 0
             for before in versions:
                 size = len(self._write_buffer.record(before))
@@ -192,7 +194,7 @@ class StoreInspection:
                 if read >= SLICE_BYTES:
                     more = True
                     break
-            budget.spend(1 + len(versions) + read // _BYTES_PER_BUDGET_UNIT)
+            budget.spend(1 + len(versions) + read // _BYTES_PER_SLICE_BUDGET_KEY)
         if live or history:
             add(key, live, history)
 
@@ -213,21 +215,21 @@ class _PrefixUsageTotals:
     """
 
     def __init__(self, prefix: bytes, depth: int, limit: int) -> None:
-        self._depth_max = depth
-        self._rows_max = limit
-        self._open_prefix_rows = [_PrefixUsageRow(prefix)]
+        self._prefix_depth_max = depth
+        self._reported_rows_max = limit
+        self._unfinished_prefix_rows = [_PrefixUsageRow(prefix)]
         self._largest_rows: list[tuple[int, int, bytes, int, int]] = []
         self._row_count = self._row_name_bytes = 0
 
-    def add(self, key: bytes, live: int, history: int) -> None:
-        path = self._open_prefix_rows
+    def add_key_usage(self, key: bytes, live: int, history: int) -> None:
+        path = self._unfinished_prefix_rows
         while not key.startswith(path[-1].prefix):
             self._finish_prefix_row()
-        while len(path) <= self._depth_max:
-            child = _child_prefix(key, path[-1].prefix)
+        while len(path) <= self._prefix_depth_max:
+            child = _child_prefix_of_key(key, path[-1].prefix)
             if child is None:
                 if key != path[-1].prefix:
-                    self._add_row(key, int(live > 0), live, history)
+                    self._add_row_if_largest(key, int(live > 0), live, history)
                 break
             path.append(_PrefixUsageRow(child))
         row = path[-1]
@@ -236,27 +238,30 @@ class _PrefixUsageTotals:
         row.history_bytes += history
 
     def _finish_prefix_row(self) -> None:
-        row = self._open_prefix_rows.pop()
-        parent = self._open_prefix_rows[-1]
+        row = self._unfinished_prefix_rows.pop()
+        parent = self._unfinished_prefix_rows[-1]
         parent.keys += row.keys
         parent.live_bytes += row.live_bytes
         parent.history_bytes += row.history_bytes
-        self._add_row(row.prefix, row.keys, row.live_bytes, row.history_bytes)
+        self._add_row_if_largest(row.prefix, row.keys, row.live_bytes, row.history_bytes)
 
-    def _add_row(self, name: bytes, keys: int, live: int, history: int) -> None:
+    def _add_row_if_largest(self, name: bytes, keys: int, live: int, history: int) -> None:
         self._row_count += 1
         self._row_name_bytes += len(name)
         heappush(self._largest_rows, (live + history, -len(name), name, keys, live))
-        while len(self._largest_rows) > self._rows_max or self._row_name_bytes > PAGE_BYTES_MAX:
+        while (
+            len(self._largest_rows) > self._reported_rows_max
+            or self._row_name_bytes > RESPONSE_PAGE_BYTES_MAX
+        ):
             self._row_name_bytes -= len(heappop(self._largest_rows)[2])
 
     def response(self) -> UsageResponse:
-        while len(self._open_prefix_rows) > 1:
+        while len(self._unfinished_prefix_rows) > 1:
             self._finish_prefix_row()
         response = UsageResponse(omitted=self._row_count - len(self._largest_rows))
         for size, _, name, keys, live in sorted(self._largest_rows, key=lambda row: (-row[0], row[2])):
             response.rows.add(prefix=name, keys=keys, live_bytes=live, history_bytes=size - live)
-        total, root = response.total, self._open_prefix_rows[0]
+        total, root = response.total, self._unfinished_prefix_rows[0]
         total.prefix, total.keys = root.prefix, root.keys
         total.live_bytes, total.history_bytes = root.live_bytes, root.history_bytes
         return response
@@ -269,13 +274,13 @@ def _count_put_or_delete(change: RevisionChanges, version: bytes) -> None:
         change.puts += 1
 
 
-def _child_prefix(key: bytes, prefix: bytes) -> bytes | None:
+def _child_prefix_of_key(key: bytes, prefix: bytes) -> bytes | None:
     """
     Return the subdirectory of ``prefix`` that contains ``key``, or ``None`` if the key is a direct child.
 
     For example, ``/a/b/c`` under ``/a/`` gives ``/a/b/``. A separator right after the prefix does not count.
     """
-    position = key.find(KEY_SEPARATOR, len(prefix) + 1)
+    position = key.find(KEY_PATH_SEPARATOR, len(prefix) + 1)
     return None if position < 0 else key[: position + 1]
 
 

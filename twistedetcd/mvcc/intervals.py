@@ -110,7 +110,7 @@ def _insert_node(node: _IntervalNode[ValueT] | None, new: _IntervalNode[ValueT])
         node.left = _insert_node(node.left, new)
     else:
         node.right = _insert_node(node.right, new)
-    return _rebalance(node)
+    return _rebalance_subtree(node)
 
 
 def _remove_node(node: _IntervalNode[ValueT] | None, range: KeyRange) -> _IntervalNode[ValueT] | None:
@@ -128,7 +128,7 @@ def _remove_node(node: _IntervalNode[ValueT] | None, range: KeyRange) -> _Interv
         successor.right = _remove_node(node.right, successor.range)
         successor.left = node.left
         node = successor
-    return _rebalance(node)
+    return _rebalance_subtree(node)
 
 
 def _update_height_and_max_end(node: _IntervalNode[ValueT]) -> int:
@@ -151,7 +151,7 @@ def _update_height_and_max_end(node: _IntervalNode[ValueT]) -> int:
     return balance
 
 
-def _rebalance(node: _IntervalNode[ValueT]) -> _IntervalNode[ValueT]:
+def _rebalance_subtree(node: _IntervalNode[ValueT]) -> _IntervalNode[ValueT]:
     """Restore a subtree's AVL balance after one insertion or removal, and return its new root."""
     balance = _update_height_and_max_end(node)
     if balance > 1:

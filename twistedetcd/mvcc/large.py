@@ -35,7 +35,7 @@ class LargeRevisionTracker:
         self._lowest_key = self._highest_key = b""
         self._affected_groups: dict[WatchGroup, None] = {}
 
-    def match_changes(self, interests: WatchIndex, changes: Changes) -> None:
+    def record_affected_groups(self, interests: WatchIndex, changes: Changes) -> None:
         """Record which watch groups match a batch of key changes from a very large transaction."""
         self.last_revision = changes[0][0]
         if self.first_revision == NO_REVISION:
@@ -50,15 +50,15 @@ class LargeRevisionTracker:
             )
         self._affected_groups.update(dict.fromkeys(interests.touched(puts, deletes)))
 
-    def take_affected_groups(self, new_groups: list[WatchGroup]) -> Iterator[WatchGroup]:
+    def take_affected_groups(self, added_groups: list[WatchGroup]) -> Iterator[WatchGroup]:
         """
         Yield the watch groups affected by a very large transaction, and reset the recorded set.
 
-        ``new_groups`` lists groups added during the transaction; they count as affected if their range
+        ``added_groups`` lists groups added during the transaction; they count as affected if their range
         overlaps the span of changed keys.
         """
         affected, self._affected_groups = self._affected_groups, {}
         yield from affected
-        for group in new_groups:
+        for group in added_groups:
             if group not in affected and group.meets(self._lowest_key, self._highest_key):
                 yield group

@@ -50,13 +50,17 @@ def record(key: bytes, created: bytes, modified: bytes, version: int, value: byt
     """Encode a put's record exactly as protobuf would, but faster.  The revisions are given as varints."""
     length, size = len(key), len(value)
     key_prefix = (
-        _PROTOBUF_KEY_FIELD_HEADERS[length] if length < _PRECOMPUTED_FIELD_COUNT else b"\n" + varint(length)
+        _PROTOBUF_KEY_FIELD_HEADERS[length]
+        if length < _PRECOMPUTED_ENCODING_COUNT
+        else b"\n" + varint(length)
     )
     version_field = (
-        _ENCODED_VERSION_FIELDS[version] if version < _PRECOMPUTED_FIELD_COUNT else b"\x20" + varint(version)
+        _ENCODED_VERSION_FIELDS[version]
+        if version < _PRECOMPUTED_ENCODING_COUNT
+        else b"\x20" + varint(version)
     )
     value_prefix = (
-        _PROTOBUF_VALUE_FIELD_HEADERS[size] if size < _PRECOMPUTED_FIELD_COUNT else b"*" + varint(size)
+        _PROTOBUF_VALUE_FIELD_HEADERS[size] if size < _PRECOMPUTED_ENCODING_COUNT else b"*" + varint(size)
     )
     start = b"".join(
         (key_prefix, key, b"\x10", created, b"\x18", modified, version_field, value_prefix, value)
@@ -64,7 +68,7 @@ def record(key: bytes, created: bytes, modified: bytes, version: int, value: byt
     return start + b"\x30" + varint(lease & _UINT64_MASK) if lease else start
 
 
-def is_created_at(record: bytes, key: bytes, main: int) -> bool:
+def is_record_created_at(record: bytes, key: bytes, main: int) -> bool:
     """Return whether a record's create revision is ``main``."""
     return record.startswith(b"\x10%b\x18" % varint(main), 1 + len(varint(len(key))) + len(key))
 
@@ -77,11 +81,11 @@ def user_key_of(record: bytes) -> bytes:
     return key
 
 
-_PRECOMPUTED_FIELD_COUNT = 1024
-_PROTOBUF_KEY_FIELD_HEADERS = tuple(b"\n" + varint(length) for length in range(_PRECOMPUTED_FIELD_COUNT))
-_ENCODED_VERSION_FIELDS = tuple(b"\x20" + varint(version) for version in range(_PRECOMPUTED_FIELD_COUNT))
+_PRECOMPUTED_ENCODING_COUNT = 1024
+_PROTOBUF_KEY_FIELD_HEADERS = tuple(b"\n" + varint(length) for length in range(_PRECOMPUTED_ENCODING_COUNT))
+_ENCODED_VERSION_FIELDS = tuple(b"\x20" + varint(version) for version in range(_PRECOMPUTED_ENCODING_COUNT))
 _PROTOBUF_VALUE_FIELD_HEADERS = (
     b"",
-    *(b"*" + varint(size) for size in range(1, _PRECOMPUTED_FIELD_COUNT)),
+    *(b"*" + varint(size) for size in range(1, _PRECOMPUTED_ENCODING_COUNT)),
 )  # an empty value is omitted
 _UINT64_MASK = 2**64 - 1

@@ -8,7 +8,7 @@ from twistedetcd.mvcc.index import KeyIndex
 from twistedetcd.mvcc.write_buffer import WriteBuffer
 from twistedetcd.util.work import SLICE_KEYS
 
-BY_CREATION_KEYS_MAX = 10 * SLICE_KEYS
+CREATION_ORDER_SCAN_KEYS_MAX = 10 * SLICE_KEYS
 """The largest range searched by create revision without yielding; the search takes 1-2 ms."""
 
 ScanChunk = tuple[list[bytes], int, int]
@@ -52,7 +52,7 @@ def scan(
                 yield [], rest, 1
                 return
             batch_size = min(remaining or SLICE_KEYS, SLICE_KEYS)
-            page = index.page_at_revision(key, end, main, batch_size)
+            page = index.range_page_at_revision(key, end, main, batch_size)
             if page is not None:
                 record_keys, next_key = page
                 cost = len(record_keys)
@@ -84,7 +84,7 @@ def by_creation(
 ) -> tuple[bytes | None, int, int] | None:
     """Find the first or last created key in a range of the current index; see `ITransaction.by_creation`."""
     keys = index.count(key, end)
-    if keys > BY_CREATION_KEYS_MAX:
+    if keys > CREATION_ORDER_SCAN_KEYS_MAX:
         return None
     record_key, candidates = index.by_creation(key, end, last, created_max)
     return None if record_key is None else pending.record(record_key), candidates, keys

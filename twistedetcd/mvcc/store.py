@@ -15,14 +15,14 @@ from twistedetcd.mvcc.index import KeyIndex
 from twistedetcd.mvcc.inspection import StoreInspection
 from twistedetcd.mvcc.txn import ReadTransaction, WriteTransaction
 from twistedetcd.mvcc.write_buffer import PinnedRecords, WriteBuffer
-from twistedetcd.schema import FINISHED_COMPACT, KEY, META, SCHEDULED_COMPACT
+from twistedetcd.schema import FINISHED_COMPACTION_KEY, KEY, META, SCHEDULED_COMPACTION_KEY
 from twistedetcd.util.intervals import Intervals
 from twistedetcd.util.varint import varint
 
 _encode_record_key = revisions.record_key
 _encode_record = revisions.record
 COMPACTION_BATCH_SIZE = 1000  # revisions removed in one slice (upstream's default)
-_RESTORE_SLICE_RECORDS = 10_000  # records read in one slice (upstream's default)
+_RECORDS_PER_RESTORE_SLICE = 10_000  # records read in one slice (upstream's default)
 
 Changes = list[tuple[int, bytes, bytes | None]]
 """
@@ -54,7 +54,7 @@ class Store:
         self._index = KeyIndex()
         # The compact revision at which each open view and running hash began.
         self._reader_compact_revisions: list[int] = []
-        self._is_writing = False
+        self._has_open_write_transaction = False
         self.revision = 1
         self.compact_revision = -1
         self.ranges = self.puts = self.deletes = self.transactions = self.compacted = 0
@@ -68,15 +68,17 @@ class Store:
     def restore(self) -> Work[dict[bytes, int]]:
         """Rebuild the index and return each leased key's lease ID; raise `BackendError` on corruption."""
         compact_markers = [
-            self._write_buffer.get(META, name) for name in (FINISHED_COMPACT, SCHEDULED_COMPACT)
+            self._write_buffer.get(META, name) for name in (FINISHED_COMPACTION_KEY, SCHEDULED_COMPACTION_KEY)
         ]
         last = 1
         lease_of: dict[bytes, int] = {}
         records = self._write_buffer.range(KEY, b"", None)
-        while (reached := self._index.restore(islice(records, _RESTORE_SLICE_RECORDS), lease_of)) is not None:
+        while (
+            reached := self._index.restore(islice(records, _RECORDS_PER_RESTORE_SLICE), lease_of)
+        ) is not None:
             last = reached
             yield
-        self._write_buffer.record_bytes_max = self._index.largest_restored_record_bytes
+        self._write_buffer.record_size_upper_bound = self._index.largest_restored_record_bytes
         # Compaction may have deleted the newest record, a tombstone; the revision must not decrease.
         self.compact_revision = max(
             revisions.main_revision_of(marker) if marker else -1 for marker in compact_markers
@@ -92,7 +94,7 @@ class Store:
 
         No transaction, compaction or hash may be in progress.
         """
-        assert not self._reader_compact_revisions and not self._is_writing, (
+        assert not self._reader_compact_revisions and not self._has_open_write_transaction, (
             "a transaction or hash is still in progress"
         )
         self._index = other._index
@@ -101,8 +103,8 @@ class Store:
     @property
     def unfinished_compaction(self) -> int | None:
         """The revision of a scheduled but unfinished compaction, or ``None``."""
-        scheduled = self._write_buffer.get(META, SCHEDULED_COMPACT)
-        if scheduled is None or scheduled == self._write_buffer.get(META, FINISHED_COMPACT):
+        scheduled = self._write_buffer.get(META, SCHEDULED_COMPACTION_KEY)
+        if scheduled is None or scheduled == self._write_buffer.get(META, FINISHED_COMPACTION_KEY):
             return None
         return revisions.main_revision_of(scheduled)
 
@@ -112,9 +114,9 @@ class Store:
         self, key: bytes, end: bytes | None, revision: int = 0, limit: int = 0
     ) -> tuple[list[bytes], int]:
         self.ranges += 1
-        if self._is_writing or (revision > 0 and revision != self.revision):
+        if self._has_open_write_transaction or (revision > 0 and revision != self.revision):
             # An open write transaction is in the index already, and must not be visible yet.
-            self.check_revision(revision)
+            self.check_revision_readable(revision)
             return self.range_at_revision(key, end, revision if revision > 0 else self.revision, limit)
         return self.range_current(key, end, limit)
 
@@ -138,8 +140,8 @@ class Store:
         return self._write_buffer.records(found), count
 
     def count(self, key: bytes, end: bytes | None, revision: int = 0) -> int:
-        if self._is_writing or (revision > 0 and revision != self.revision):
-            self.check_revision(revision)
+        if self._has_open_write_transaction or (revision > 0 and revision != self.revision):
+            self.check_revision_readable(revision)
             main = revision if revision > 0 else self.revision
             if end is None:
                 return int(self._index.get_at_revision(key, main) is not None)
@@ -148,7 +150,7 @@ class Store:
         return self._index.count(key, end) if end is not None else int(self._index.get(key) is not None)
 
     def get(self, key: bytes) -> bytes | None:
-        if self._is_writing:
+        if self._has_open_write_transaction:
             records, _ = self.range(key, None)
             return records[0] if records else None
         self.ranges += 1
@@ -156,7 +158,7 @@ class Store:
         return None if record_key is None else self._write_buffer.record(record_key)
 
     def number(self, key: bytes, field: str) -> int:
-        assert not self._is_writing, "a write transaction is open"
+        assert not self._has_open_write_transaction, "a write transaction is open"
         self.ranges += 1
         return self._index.number(key, field)
 
@@ -174,7 +176,7 @@ class Store:
 
     def is_index_at_revision(self, revision: int) -> bool:
         """Return whether the index is at ``revision``, with no write transaction open."""
-        return revision == self.revision and not self._is_writing
+        return revision == self.revision and not self._has_open_write_transaction
 
     def register_reader(self, compact_revision: int) -> None:
         """Register a `ReadTransaction`, so that later compactions wait for it."""
@@ -184,7 +186,7 @@ class Store:
         """Unregister a `ReadTransaction`, unblocking the compactions that wait for it."""
         self._reader_compact_revisions.remove(compact_revision)
 
-    def check_revision(self, revision: int) -> None:
+    def check_revision_readable(self, revision: int) -> None:
         """Raise `CompactedError` or `FutureRevisionError` for an unreadable revision; <= 0 means current."""
         if revision > self.revision:
             raise FutureRevisionError
@@ -194,13 +196,13 @@ class Store:
     # Writing.
 
     def write(self) -> WriteTransaction:
-        assert not self._is_writing, "a write transaction is open"
-        self._is_writing = True
+        assert not self._has_open_write_transaction, "a write transaction is open"
+        self._has_open_write_transaction = True
         self._write_buffer.is_sealable = False
         return WriteTransaction(self, self._index, self._write_buffer)
 
     def put(self, key: bytes, value: bytes, lease: int = 0) -> int:
-        assert not self._is_writing, "a write transaction is open"
+        assert not self._has_open_write_transaction, "a write transaction is open"
         self.revision = revision = self.revision + 1
         self.puts += 1
         modified = varint(revision)
@@ -212,12 +214,12 @@ class Store:
             self.changes.append((revision, key, record))
         return revision
 
-    def finish_write(self, revision: int, puts: int, deletes: int) -> None:
+    def end_write_transaction(self, revision: int, puts: int, deletes: int) -> None:
         """End the write transaction; for `WriteTransaction` only."""
         self.puts += puts
         self.deletes += deletes
         self.transactions += puts + deletes > 1
-        self._is_writing = False
+        self._has_open_write_transaction = False
         self._write_buffer.is_sealable = True
         self.revision = revision
 
@@ -248,7 +250,7 @@ class Store:
         if revision > self.revision:
             raise FutureRevisionError
         self.compact_revision = revision
-        self._write_buffer.put(META, SCHEDULED_COMPACT, revisions.record_key(revision, 0))
+        self._write_buffer.put(META, SCHEDULED_COMPACTION_KEY, revisions.record_key(revision, 0))
         return self.resume_compaction(revision)
 
     def resume_compaction(self, revision: int) -> Work[None]:
@@ -269,14 +271,14 @@ class Store:
                 self._write_buffer.remove_record(record_key)
             self.compacted += len(dropped)
             yield
-        self._write_buffer.put(META, FINISHED_COMPACT, revisions.record_key(revision, 0))
+        self._write_buffer.put(META, FINISHED_COMPACTION_KEY, revisions.record_key(revision, 0))
 
     # Hashes.
 
     def hash(self, revision: int) -> Work[KeyValueHash]:
-        self.check_revision(revision)
+        self.check_revision_readable(revision)
         # Capture the revision, compact revision and view together, before any slice runs.
-        pinned = self._write_buffer.pin()
+        pinned = self._write_buffer.pin_records()
         self._reader_compact_revisions.append(self.compact_revision)
         hashing = self._hash_in_slices(
             revision if revision > 0 else self.revision, self.compact_revision, pinned

@@ -41,7 +41,7 @@ class ReadTransaction:
     def range(
         self, key: bytes, end: bytes | None, revision: int = 0, limit: int = 0
     ) -> tuple[list[bytes], int]:
-        main, store = self._resolve_revision(revision), self._store
+        main, store = self._resolve_read_revision(revision), self._store
         store.ranges += 1
         if store.is_index_at_revision(main):
             return store.range_current(key, end, limit)
@@ -53,7 +53,7 @@ class ReadTransaction:
     def scan(
         self, key: bytes, end: bytes | None, revision: int = 0, limit: int | None = None
     ) -> Iterator[ScanChunk]:
-        main = self._resolve_revision(revision)
+        main = self._resolve_read_revision(revision)
         if end is None:
             records, count = self.range(key, None, main)
             return iter([(records[:limit], count, 1)])
@@ -70,7 +70,7 @@ class ReadTransaction:
             return None
         return by_creation(self._index, self._write_buffer, key, end, last, created_max)
 
-    def _resolve_revision(self, revision: int) -> int:
+    def _resolve_read_revision(self, revision: int) -> int:
         """Resolve a requested revision, raising an error if it is compacted or in the future."""
         if revision > self.revision:
             raise FutureRevisionError
@@ -91,11 +91,11 @@ class WriteTransaction:
     """Writes one main revision.  Changes are indexed immediately, but hidden from readers until `end`."""
 
     __slots__ = (
+        "_changes_for_watches",
         "_delete_count",
         "_index",
         "_mod_revision_varint",
         "_store",
-        "_watch_changes",
         "_write_buffer",
         "begin",
         "changes",
@@ -108,7 +108,7 @@ class WriteTransaction:
         self.begin: int = store.revision
         self._mod_revision_varint = varint(self.begin + 1)
         self.changes = self._delete_count = 0
-        self._watch_changes: Changes | None = None if store.changes is None else []
+        self._changes_for_watches: Changes | None = None if store.changes is None else []
 
     def put(self, key: bytes, value: bytes, lease: int) -> int:
         revision, modified = self.begin + 1, self._mod_revision_varint
@@ -117,10 +117,10 @@ class WriteTransaction:
         record = _encode_record(key, created, modified, version, value, lease)
         self._write_buffer.put_record(record_key, record)
         self.changes += 1
-        if self._watch_changes is not None:
-            if len(self._watch_changes) == SLICE_KEYS:
-                self._flush_watch_changes()
-            self._watch_changes.append((revision, key, record))
+        if self._changes_for_watches is not None:
+            if len(self._changes_for_watches) == SLICE_KEYS:
+                self._flush_changes_to_watches()
+            self._changes_for_watches.append((revision, key, record))
         return revision
 
     def delete(self, key: bytes) -> bool:
@@ -132,17 +132,17 @@ class WriteTransaction:
         )
         self.changes += 1
         self._delete_count += 1
-        if self._watch_changes is not None:
-            if len(self._watch_changes) == SLICE_KEYS:
-                self._flush_watch_changes()
-            self._watch_changes.append((self.begin + 1, key, None))
+        if self._changes_for_watches is not None:
+            if len(self._changes_for_watches) == SLICE_KEYS:
+                self._flush_changes_to_watches()
+            self._changes_for_watches.append((self.begin + 1, key, None))
         return True
 
-    def _flush_watch_changes(self) -> None:
+    def _flush_changes_to_watches(self) -> None:
         """Pass the buffered key changes on for watch matching, to bound the memory of a large transaction."""
-        assert self._watch_changes is not None
-        self._store.on_large_revision_slice(self._watch_changes)
-        self._watch_changes.clear()
+        assert self._changes_for_watches is not None
+        self._store.on_large_revision_slice(self._changes_for_watches)
+        self._changes_for_watches.clear()
 
     def keys(self, key: bytes, end: bytes | None, limit: int) -> list[bytes]:
         if end is None:
@@ -162,7 +162,7 @@ class WriteTransaction:
     def range(
         self, key: bytes, end: bytes | None, revision: int = 0, limit: int = 0
     ) -> tuple[list[bytes], int]:
-        main = self._resolve_revision(revision)
+        main = self._resolve_read_revision(revision)
         self._store.ranges += 1
         if main == self.revision:
             return self._store.range_current(key, end, limit)
@@ -174,7 +174,7 @@ class WriteTransaction:
     def scan(
         self, key: bytes, end: bytes | None, revision: int = 0, limit: int | None = None
     ) -> Iterator[ScanChunk]:
-        main = self._resolve_revision(revision)
+        main = self._resolve_read_revision(revision)
         if end is None:
             records, count = self.range(key, None, main)
             return iter([(records[:limit], count, 1)])
@@ -187,7 +187,7 @@ class WriteTransaction:
     ) -> tuple[bytes | None, int, int] | None:
         return by_creation(self._index, self._write_buffer, key, end, last, created_max)
 
-    def _resolve_revision(self, revision: int) -> int:
+    def _resolve_read_revision(self, revision: int) -> int:
         """Resolve and validate a requested revision; the current one includes this transaction's changes."""
         if revision > self.revision:
             raise FutureRevisionError
@@ -201,9 +201,9 @@ class WriteTransaction:
         revision = self.revision
         if self.changes and self._store.changes is not None:
             # No changes were buffered if the first watch was added during this transaction.
-            watch_changes = self._watch_changes
+            watch_changes = self._changes_for_watches
             if watch_changes is not None and self.changes > SLICE_KEYS:
-                self._flush_watch_changes()
+                self._flush_changes_to_watches()
             self._store.changes += watch_changes or [(revision, b"", None)]
-        self._store.finish_write(revision, self.changes - self._delete_count, self._delete_count)
+        self._store.end_write_transaction(revision, self.changes - self._delete_count, self._delete_count)
         return revision

@@ -31,15 +31,15 @@ from twistedetcd.mvcc.store import Changes, Store
 from twistedetcd.mvcc.watch_index import Watch, WatchGroup, WatchIndex
 from twistedetcd.util.trees import OOBTree
 
-DELIVERIES_PER_SLICE: Final = 20_000
+EVENT_DELIVERIES_PER_SLICE: Final = 20_000
 """The work budget of one slice (a few milliseconds), in deliveries of one batch to one watch."""
-RECEIVER_CALL_COST: Final = 20
-"""The cost of calling a receiver, charged against `DELIVERIES_PER_SLICE`."""
-CHANGE_MATCH_COST: Final = 10
-"""The cost of matching one change to watches, charged against `DELIVERIES_PER_SLICE`."""
-SLICE_BYTES: Final = 4 * 1024 * 1024
+DELIVERIES_PER_RECEIVER_CALL: Final = 20
+"""The cost of calling a receiver, charged against `EVENT_DELIVERIES_PER_SLICE`."""
+DELIVERIES_PER_CHANGE_MATCH: Final = 10
+"""The cost of matching one change to watches, charged against `EVENT_DELIVERIES_PER_SLICE`."""
+DELIVERY_BYTES_PER_SLICE: Final = 4 * 1024 * 1024
 """Bytes of events delivered in one slice."""
-GROUPS_PER_SLICE: Final = 300
+WATCH_GROUPS_PER_SLICE: Final = 300
 """Maximum watch groups moved between states in one slice."""
 UNPUBLISHED_REVISIONS_MAX: Final = 10_000
 """Maximum revisions queued for synced watches; beyond this, they catch up from history instead."""
@@ -58,8 +58,8 @@ COHORT_REVISION_SPAN: Final = 100
 COHORT_GATHERING_SLICES_MAX: Final = 32
 """Maximum slices spent collecting lagging watches before a cohort reads, so that more share the read."""
 
-_DEFAULT_OPTIONS = Options()
-_DONE_SENTINEL: Final = object()
+_DEFAULT_WATCH_OPTIONS = Options()
+_WORK_DONE_SENTINEL: Final = object()
 
 
 @implementer(IWatchable)
@@ -85,7 +85,7 @@ class Watches:
         """Groups that match a large revision and have yet to be moved out of `_synced_watches`."""
         self._large_revision_cohort = WatchIndex(0)
         """The groups that have left `_synced_watches`; they wait for the other held groups."""
-        self._future_watches: OOBTree[tuple[int, int], Watch] = (
+        self._future_revision_watches: OOBTree[tuple[int, int], Watch] = (
             OOBTree()
         )  # by start revision and arrival order
         self._lagging_watches: dict[Watch, None] = {}  # lagging watches not yet in a cohort
@@ -94,8 +94,8 @@ class Watches:
         Waiting cohorts, oldest first.  The key is a sequence number or, while watches may still join,
         ``-(next // COHORT_REVISIONS)``.
         """
-        self._slow_watches: dict[Any, dict[Watch, None]] = {}  # by receiver
-        self._next_watch_sequence = 0
+        self._slow_watches_by_receiver: dict[Any, dict[Watch, None]] = {}  # by receiver
+        self._next_watch_sequence_number = 0
         self._removed_watch_count = 0
         self._unpublished_revisions: deque[tuple[int, Changes]] = deque()
         self._unpublished_bytes = 0
@@ -122,21 +122,26 @@ class Watches:
             store.changes = []
             self._advance_synced_revision(store.revision)
         watch = Watch(
-            key, end, IWatchReceiver(receiver), start or store.revision + 1, name, options or _DEFAULT_OPTIONS
+            key,
+            end,
+            IWatchReceiver(receiver),
+            start or store.revision + 1,
+            name,
+            options or _DEFAULT_WATCH_OPTIONS,
         )
         self.count += 1
-        self._place_watch(watch)
+        self._file_watch_by_revision(watch)
         return watch
 
-    def _place_watch(self, watch: Watch) -> None:
+    def _file_watch_by_revision(self, watch: Watch) -> None:
         """File a watch as up to date, lagging or starting in the future, according to its next revision."""
         next = watch.since
         if next == self.revision + 1:
             self._synced_watches.add(watch)
         elif next > self.revision:
-            self._next_watch_sequence += 1
-            watch.place = due = (next, self._next_watch_sequence)
-            self._future_watches[due] = watch
+            self._next_watch_sequence_number += 1
+            watch.place = due = (next, self._next_watch_sequence_number)
+            self._future_revision_watches[due] = watch
         else:
             watch.place = self._lagging_watches
             self._lagging_watches[watch] = None
@@ -160,19 +165,19 @@ class Watches:
             return
         watch.place = None
         if type(place) is tuple:
-            del self._future_watches[place]
+            del self._future_revision_watches[place]
             return
         del place[watch]
         if not place and place is not self._lagging_watches:
-            del self._slow_watches[watch.receiver]
+            del self._slow_watches_by_receiver[watch.receiver]
 
     def _mark_watch_slow(self, watch: Watch) -> None:
         self._remove_watch(watch)
-        watch.place = slow = self._slow_watches.setdefault(watch.receiver, {})
+        watch.place = slow = self._slow_watches_by_receiver.setdefault(watch.receiver, {})
         slow[watch] = None
 
     def resume(self, receiver: Any) -> None:
-        watches = self._slow_watches.pop(receiver, None)
+        watches = self._slow_watches_by_receiver.pop(receiver, None)
         if watches is not None:
             for watch in watches:
                 watch.place = self._lagging_watches
@@ -187,7 +192,7 @@ class Watches:
     @property
     def lagging_watch_count(self) -> int:
         """The number of watches that must catch up from history."""
-        return self.count - self._synced_watches.count - len(self._future_watches)
+        return self.count - self._synced_watches.count - len(self._future_revision_watches)
 
     # Publishing.
 
@@ -216,16 +221,16 @@ class Watches:
             self._mark_synced_as_lagging(unpublished[-1][0])
             unpublished.clear()
         sent = size = 0
-        while unpublished and sent < DELIVERIES_PER_SLICE and size < SLICE_BYTES:
+        while unpublished and sent < EVENT_DELIVERIES_PER_SLICE and size < DELIVERY_BYTES_PER_SLICE:
             main, revision_changes = unpublished.popleft()
             if not revision_changes[0][1]:  # too many changes to send within a turn
                 self._hold_groups_at_large_revision(main)
-                self._start_future_watches(main + 1)
+                self._start_future_revision_watches(main + 1)
                 continue
             self.revision = main
             deliveries = self._build_synced_deliveries(main, revision_changes)
-            sent += len(revision_changes) * CHANGE_MATCH_COST
-            self._start_future_watches(main + 1)
+            sent += len(revision_changes) * DELIVERIES_PER_CHANGE_MATCH
+            self._start_future_revision_watches(main + 1)
             removal_count = self._removed_watch_count
             for group, receiver, watches, batch in deliveries:
                 if self._removed_watch_count != removal_count:
@@ -233,7 +238,7 @@ class Watches:
                     watches = [watch for watch in watches if watch.place is group]
                 for watch in self._deliver_events(receiver, watches, batch):
                     self._mark_watch_slow(watch)
-                sent += len(watches) + RECEIVER_CALL_COST
+                sent += len(watches) + DELIVERIES_PER_RECEIVER_CALL
                 size += batch.bytes * len(watches)
             self._synced_watches.next = self.revision + 1
         if not unpublished:
@@ -245,12 +250,12 @@ class Watches:
         self._synced_watches.next = revision + 1
         if self._large_revision_tracker.last_revision <= revision:
             self._large_revision_tracker = LargeRevisionTracker()
-            self._synced_watches.new_groups = None
+            self._synced_watches.added_groups = None
 
-    def _start_future_watches(self, revision: int) -> None:
+    def _start_future_revision_watches(self, revision: int) -> None:
         """Move the future watches that start at ``revision`` to the synced set."""
-        if self._future_watches:
-            for watch in list(self._future_watches.values((revision, 0), (revision + 1, 0))):
+        if self._future_revision_watches:
+            for watch in list(self._future_revision_watches.values((revision, 0), (revision + 1, 0))):
                 self._remove_watch(watch)
                 self._synced_watches.add(watch)
 
@@ -283,20 +288,20 @@ class Watches:
             self._move_held_groups_to_lagging()
         cohort, self._synced_watches = self._synced_watches, WatchIndex(revision + 1, synced=True)
         cohort.synced = False
-        cohort.new_groups, self._synced_watches.new_groups = None, []
+        cohort.added_groups, self._synced_watches.added_groups = None, []
         self._advance_synced_revision(revision)
         self._queue_lagging_cohort(cohort)
-        for watch in list(self._future_watches.values((0, 0), (revision + 2, 0))):
+        for watch in list(self._future_revision_watches.values((0, 0), (revision + 2, 0))):
             self._remove_watch(watch)
-            self._place_watch(watch)
+            self._file_watch_by_revision(watch)
 
     # Large revisions.
 
     def _match_large_revision_slice(self, changes: Changes) -> None:
         """Record which synced watches match a batch of key changes from a very large, open transaction."""
-        if self._synced_watches.new_groups is None:
-            self._synced_watches.new_groups = []
-        self._large_revision_tracker.match_changes(self._synced_watches, changes)
+        if self._synced_watches.added_groups is None:
+            self._synced_watches.added_groups = []
+        self._large_revision_tracker.record_affected_groups(self._synced_watches, changes)
 
     def _hold_groups_at_large_revision(self, main: int) -> None:
         """Mark the watch groups affected by a very large revision to read its events from the store later."""
@@ -306,12 +311,12 @@ class Watches:
             self._mark_synced_as_lagging(main)
             return
         synced = self._synced_watches
-        assert synced.new_groups is not None, "newly added watch groups were not tracked"
-        for group in self._large_revision_tracker.take_affected_groups(synced.new_groups):
+        assert synced.added_groups is not None, "newly added watch groups were not tracked"
+        for group in self._large_revision_tracker.take_affected_groups(synced.added_groups):
             if group.home is synced and not group.held:
                 group.held = main
                 self._groups_held_at_large_revision.append(group)
-        synced.new_groups = []
+        synced.added_groups = []
         self._advance_synced_revision(main)
 
     def _deliver_events(self, receiver: Any, watches: Sequence[Watch], batch: Batch) -> list[Watch]:
@@ -321,12 +326,12 @@ class Watches:
         try:
             refused = receiver.changed(watches, batch)
         except Exception:
-            self._on_receiver_failed(watches)
+            self._cancel_failed_receiver_watches(watches)
             return []
         self.delivered_event_count += len(batch.events) * (len(watches) - len(refused))
         return [watch for watch in refused if watch.place is not None] if refused else []
 
-    def _on_receiver_failed(self, watches: Sequence[Watch]) -> None:
+    def _cancel_failed_receiver_watches(self, watches: Sequence[Watch]) -> None:
         """Cancel the watches whose receiver raised an exception.  Call this from the ``except`` clause."""
         for watch in watches:
             self.cancel(watch)
@@ -359,7 +364,7 @@ class Watches:
                 ):
                     catch_ups.append(self._catch_up_next_cohort())
                     gather_slices = 0
-                if catch_ups and next(catch_ups[0], _DONE_SENTINEL) is _DONE_SENTINEL:
+                if catch_ups and next(catch_ups[0], _WORK_DONE_SENTINEL) is _WORK_DONE_SENTINEL:
                     catch_ups.popleft()
                 catch_ups.rotate(-1)
                 yield
@@ -369,7 +374,7 @@ class Watches:
 
     def _group_lagging_watches(self) -> None:
         """Group a bounded number of lagging watches by next revision, so that they can share store reads."""
-        for watch in list(islice(self._lagging_watches, GROUPS_PER_SLICE)):
+        for watch in list(islice(self._lagging_watches, WATCH_GROUPS_PER_SLICE)):
             next = watch.since
             if watch.place is not self._lagging_watches:
                 continue  # cancelled by an earlier receiver
@@ -389,8 +394,8 @@ class Watches:
     def _queue_lagging_cohort(self, cohort: WatchIndex) -> None:
         """Queue a non-empty group of unsynced watches for its next history read."""
         if cohort.count:
-            self._next_watch_sequence += 1
-            self._lagging_cohorts[self._next_watch_sequence] = cohort
+            self._next_watch_sequence_number += 1
+            self._lagging_cohorts[self._next_watch_sequence_number] = cohort
             self.wake()
 
     def _move_held_groups_to_lagging(self) -> None:
@@ -398,7 +403,7 @@ class Watches:
         held, leaving = self._groups_held_at_large_revision, self._large_revision_cohort
         if not leaving.count:
             leaving.next = held[0].held
-        for _ in range(min(len(held), GROUPS_PER_SLICE)):
+        for _ in range(min(len(held), WATCH_GROUPS_PER_SLICE)):
             group = held.popleft()
             if group.receivers:
                 leaving.bring(group)
@@ -421,7 +426,7 @@ class Watches:
                 reached, found = yield from find_past_events(store, cohort, last, self._lagging_cohorts)
                 if found is None:
                     return  # compacted meanwhile
-                yield from self._deliver_history(cohort, found, reached)
+                yield from self._deliver_past_events(cohort, found, reached)
                 cohort.next = reached + 1
             if cohort.next > self.revision:
                 cohort = self._move_groups_to_synced(cohort)
@@ -433,7 +438,7 @@ class Watches:
         for count, watch in enumerate(list(cohort), 1):
             if watch.place is not None and watch.next < compacted:
                 self._cancel_compacted_watch(watch)
-            if count % GROUPS_PER_SLICE == 0:
+            if count % WATCH_GROUPS_PER_SLICE == 0:
                 yield
         cohort.next = compacted
 
@@ -442,24 +447,24 @@ class Watches:
         try:
             watch.receiver.compacted(watch, self._store.compact_revision)
         except Exception:
-            self._on_receiver_failed([watch])
+            self._cancel_failed_receiver_watches([watch])
 
     def _move_groups_to_synced(self, cohort: WatchIndex) -> WatchIndex:
         """Move a bounded number of caught-up watch groups to the synced set; return those still to move."""
         synced = self._synced_watches
         if (
-            synced.count < min(cohort.count, GROUPS_PER_SLICE)
-            and synced.new_groups is None
+            synced.count < min(cohort.count, WATCH_GROUPS_PER_SLICE)
+            and synced.added_groups is None
             and not self._groups_held_at_large_revision
         ):
             # Move the smaller set into the larger one.
             synced.synced, cohort.synced = False, True
             self._synced_watches, cohort = cohort, synced
-        for group in list(islice(cohort.groups(), GROUPS_PER_SLICE)):
+        for group in list(islice(cohort.groups(), WATCH_GROUPS_PER_SLICE)):
             self._synced_watches.bring(group)
         return cohort
 
-    def _deliver_history(self, cohort: WatchIndex, found: EventsByGroup, reached: int) -> Work[None]:
+    def _deliver_past_events(self, cohort: WatchIndex, found: EventsByGroup, reached: int) -> Work[None]:
         """Deliver historical events, up to revision ``reached``, to the matching watches."""
         sent = size = 0
         for group, (event_revisions, events) in found.items():
@@ -476,14 +481,14 @@ class Watches:
                         batch = batches[position] = Batch(
                             self.revision, events[position:] if position else events
                         )
-                    self._deliver_or_mark_slow(group, receiver, watches, batch, reached)
-                    sent += len(watches) + RECEIVER_CALL_COST
+                    self._deliver_or_mark_watches_slow(group, receiver, watches, batch, reached)
+                    sent += len(watches) + DELIVERIES_PER_RECEIVER_CALL
                     size += batch.bytes * len(watches)
-                if sent >= DELIVERIES_PER_SLICE or size >= SLICE_BYTES:
+                if sent >= EVENT_DELIVERIES_PER_SLICE or size >= DELIVERY_BYTES_PER_SLICE:
                     sent = size = 0
                     yield
 
-    def _deliver_or_mark_slow(
+    def _deliver_or_mark_watches_slow(
         self, group: WatchGroup, receiver: Any, watches: list[Watch], batch: Batch, reached: int
     ) -> None:
         """Deliver past events to a receiver; if its buffer is full, mark its watches as slow."""

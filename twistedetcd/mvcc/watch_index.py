@@ -123,20 +123,20 @@ class WatchIndex:
         next: The next revision to deliver.  Individual watches may start later.
         synced: Whether the watches receive changes as they are committed.
         count: The number of watches.
-        new_groups: If not ``None``, a list that collects newly added groups.
+        added_groups: If not ``None``, a list that collects newly added groups.
     """
 
     def __init__(self, next: int, synced: bool = False) -> None:
         self.next = next
         self.synced = synced
         self.count = 0
-        self.new_groups: list[WatchGroup] | None = None
-        self._tables_by_options: dict[Options, _WatchGroupTable] = {}
+        self.added_groups: list[WatchGroup] | None = None
+        self._group_tables_by_watch_options: dict[Options, _WatchGroupTable] = {}
 
     def add(self, watch: Watch) -> None:
         """Add a watch to the group for its range and options."""
         options = watch.options
-        table = self._tables_by_options.get(options)
+        table = self._group_tables_by_watch_options.get(options)
         group = None if table is None else table.get(watch.key, watch.end)
         if group is None:
             group = WatchGroup(self, watch.key, watch.end, options)
@@ -147,12 +147,12 @@ class WatchIndex:
 
     def _insert_group(self, group: WatchGroup) -> None:
         """Add a watch group to the lookup table, which must have none with the same key range and options."""
-        table = self._tables_by_options.get(group.options)
+        table = self._group_tables_by_watch_options.get(group.options)
         if table is None:
-            table = self._tables_by_options[group.options] = _WatchGroupTable()
+            table = self._group_tables_by_watch_options[group.options] = _WatchGroupTable()
         table.add(group)
-        if self.new_groups is not None:
-            self.new_groups.append(group)
+        if self.added_groups is not None:
+            self.added_groups.append(group)
 
     def remove(self, watch: Watch) -> None:
         """Remove a watch from this set, preserving its next revision."""
@@ -169,10 +169,10 @@ class WatchIndex:
                 self._remove_group(group)
 
     def _remove_group(self, group: WatchGroup) -> None:
-        table = self._tables_by_options[group.options]
+        table = self._group_tables_by_watch_options[group.options]
         table.remove(group)
         if not table.groups_by_key and not table.groups_by_range:
-            del self._tables_by_options[group.options]
+            del self._group_tables_by_watch_options[group.options]
 
     def bring(self, group: WatchGroup) -> None:
         """Move a watch group here from another set. Its watches must not need a revision below `next`."""
@@ -181,7 +181,7 @@ class WatchIndex:
         home._remove_group(group)
         home.count -= count
         self.count += count
-        table = self._tables_by_options.get(group.options)
+        table = self._group_tables_by_watch_options.get(group.options)
         existing = None if table is None else table.get(group.key, group.end)
         if next > (self.next if existing is None else existing.next):
             for watches in group.receivers.values():
@@ -199,7 +199,7 @@ class WatchIndex:
 
     def groups(self) -> Iterator[WatchGroup]:
         """Yield every watch group."""
-        for table in self._tables_by_options.values():
+        for table in self._group_tables_by_watch_options.values():
             yield from table.groups_by_key.values()
             yield from table.groups_by_range
 
@@ -211,7 +211,7 @@ class WatchIndex:
     def concerned(self, changes: Iterable[Change]) -> dict[WatchGroup, list[Change]]:
         """Map each watch group to the key changes that it watches, omitting groups with none."""
         found: dict[WatchGroup, list[Change]] = {}
-        for options, table in self._tables_by_options.items():
+        for options, table in self._group_tables_by_watch_options.items():
             for change in changes:
                 if not (options.deletes if change.record is None else options.puts):
                     continue
@@ -225,7 +225,7 @@ class WatchIndex:
 
     def touched(self, puts: list[bytes], deletes: list[bytes]) -> Iterator[WatchGroup]:
         """Yield the watch groups that match any of the sorted put or deleted keys, possibly repeatedly."""
-        for options, table in self._tables_by_options.items():
+        for options, table in self._group_tables_by_watch_options.items():
             for keys in (puts if options.puts else (), deletes if options.deletes else ()):
                 if keys:
                     yield from filter(None, map(table.groups_by_key.get, keys))

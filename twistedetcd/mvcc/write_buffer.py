@@ -22,10 +22,12 @@ from twistedetcd.util.work import SLICE_BYTES
 
 BUFFERED_OPERATIONS_MAX = 100_000
 BUFFERED_BYTES_MAX = 64 * 1024 * 1024
-RECORD_REMOVALS_MAX = 10_000  # far below BUFFERED_OPERATIONS_MAX, so compaction cannot block proposals
+BUFFERED_RECORD_REMOVALS_MAX = (
+    10_000  # far below BUFFERED_OPERATIONS_MAX, so compaction cannot block proposals
+)
 RECORDS_PER_CHUNK_MAX = 40_000  # resizing, copying or freeing a larger dictionary takes milliseconds
 RECORD_CACHE_BYTES_MAX = 32 * 1024 * 1024  # the record cache is cleared when it exceeds this
-READ_BYTES_MAX = 4 * SLICE_BYTES  # maximum size of the records read in one call
+RECORD_BYTES_PER_READ_MAX = 4 * SLICE_BYTES  # maximum size of the records read in one call
 
 BucketWrites = dict[bytes, bytes | None]
 
@@ -40,13 +42,13 @@ class WriteBuffer:
         operations_max: The number of writes at which the open batch is `is_full`.
         bytes: The size of the open batch's keys and values.
         is_sealable: Whether the open batch may be sealed; false during a write transaction.
-        record_bytes_max: An upper bound on record size, initialized when the store is restored.
+        record_size_upper_bound: An upper bound on record size, initialized when the store is restored.
     """
 
     def __init__(self, backend: IBackend) -> None:
         self._backend = backend
         self._backend_view: IReadTransaction = backend.read()
-        self._open_batch: dict[bytes, BucketWrites] = {}
+        self._unsealed_batch: dict[bytes, BucketWrites] = {}
         self._sealed_batch: Batch | None = None
         # Most writes are records, so they are buffered separately.  Each is written once, in ascending key
         # order, and deleted at most once.
@@ -58,7 +60,7 @@ class WriteBuffer:
         self._sealed_removed_records: BucketWrites = {}
         self._record_cache: dict[bytes, bytes] = {}  # records are immutable, so only deletion invalidates one
         self._record_cache_bytes = 0
-        self.record_bytes_max = 0
+        self.record_size_upper_bound = 0
         self.operations = 0
         self.operations_max = BUFFERED_OPERATIONS_MAX
         self.bytes = 0
@@ -78,7 +80,7 @@ class WriteBuffer:
     @property
     def has_removal_backlog(self) -> bool:
         """Whether so many deletions are buffered that compaction should wait for the commit in flight."""
-        return self._sealed_batch is not None and len(self._removed_records) >= RECORD_REMOVALS_MAX
+        return self._sealed_batch is not None and len(self._removed_records) >= BUFFERED_RECORD_REMOVALS_MAX
 
     # Writing.
 
@@ -88,8 +90,8 @@ class WriteBuffer:
         self.operations += 1
         size = len(record)
         self.bytes += size + 18
-        if size > self.record_bytes_max:
-            self.record_bytes_max = size
+        if size > self.record_size_upper_bound:
+            self.record_size_upper_bound = size
         if len(self._newest_record_chunk) >= RECORDS_PER_CHUNK_MAX:
             self._record_chunks.append(self._newest_record_chunk)
             self._newest_record_chunk = {}
@@ -104,15 +106,15 @@ class WriteBuffer:
 
     def put(self, bucket: bytes, key: bytes, value: bytes) -> None:
         """Set a value in any bucket except the ``key`` bucket."""
-        self._buffer_write(bucket, key, value)
+        self._add_write_to_batch(bucket, key, value)
 
     def delete(self, bucket: bytes, key: bytes) -> None:
         """Delete a value, if present, from any bucket except the ``key`` bucket."""
-        self._buffer_write(bucket, key, None)
+        self._add_write_to_batch(bucket, key, None)
 
-    def _buffer_write(self, bucket: bytes, key: bytes, value: bytes | None) -> None:
+    def _add_write_to_batch(self, bucket: bytes, key: bytes, value: bytes | None) -> None:
         assert bucket != KEY, "records are written with put_record() and remove_record()"
-        self._open_batch.setdefault(bucket, {})[key] = value
+        self._unsealed_batch.setdefault(bucket, {})[key] = value
         self.operations += 1
         self.bytes += len(key) + len(value or b"")
 
@@ -152,7 +154,7 @@ class WriteBuffer:
     def records_in_chunks(self, record_keys: list[bytes]) -> Iterator[list[bytes]]:
         """Yield the records for ``record_keys`` in chunks small enough not to stall the reactor."""
         # Most stores have only small records, which can be read at once without summing their sizes.
-        records_per_read = max(1, READ_BYTES_MAX // max(1, self.record_bytes_max))
+        records_per_read = max(1, RECORD_BYTES_PER_READ_MAX // max(1, self.record_size_upper_bound))
         if len(record_keys) <= records_per_read:
             yield self.records(record_keys)
             return
@@ -177,7 +179,7 @@ class WriteBuffer:
 
     def get(self, bucket: bytes, key: bytes) -> bytes | None:
         """Return a key's value, including pending writes, or ``None``."""
-        for values in reversed(self._uncommitted_layers(bucket)):
+        for values in reversed(self._uncommitted_bucket_writes(bucket)):
             if key in values:
                 return values[key]
         return self._backend_view.get(bucket, key)
@@ -189,10 +191,10 @@ class WriteBuffer:
     def range(self, bucket: bytes, start: bytes, end: bytes | None) -> Iterator[tuple[bytes, bytes]]:
         """Iterate over the pairs in [``start``, ``end``) in key order.  Finish before the next write."""
         return _overlay_buffered_writes(
-            self._backend_view, self._uncommitted_layers(bucket), bucket, start, end
+            self._backend_view, self._uncommitted_bucket_writes(bucket), bucket, start, end
         )
 
-    def _uncommitted_layers(self, bucket: bytes) -> list[Mapping[bytes, bytes | None]]:
+    def _uncommitted_bucket_writes(self, bucket: bytes) -> list[Mapping[bytes, bytes | None]]:
         """Return a bucket's uncommitted writes as a list of mappings; later ones take precedence."""
         if bucket == KEY:
             return [
@@ -202,7 +204,7 @@ class WriteBuffer:
                 self._removed_records,
             ]
         return [
-            batch[bucket] for batch in (self._sealed_batch, self._open_batch) if batch and bucket in batch
+            batch[bucket] for batch in (self._sealed_batch, self._unsealed_batch) if batch and bucket in batch
         ]
 
     def history(
@@ -219,14 +221,14 @@ class WriteBuffer:
             (*self._record_chunks, self._newest_record_chunk),
             (self._sealed_removed_records, self._removed_records),
         )
-        for item in _records_in_order(self._backend_view, parts, removed, start, end):
+        for item in _records_in_key_order(self._backend_view, parts, removed, start, end):
             if len(found) == limit or size >= bytes_max:
                 return found, False
             found.append(item)
             size += len(item[1])
         return found, True
 
-    def pin(self) -> PinnedRecords:
+    def pin_records(self) -> PinnedRecords:
         """Return a point-in-time view of the records, which the caller must close."""
         parts = (*self._record_chunks, self._newest_record_chunk.copy())
         return PinnedRecords(
@@ -251,16 +253,16 @@ class WriteBuffer:
             len(self._record_chunks),
             self._removed_records,
         )
-        self._sealed_batch = self._open_batch
+        self._sealed_batch = self._unsealed_batch
         if self._record_chunks or self._removed_records:
             single = len(self._record_chunks) == 1 and not self._removed_records
             records = (
                 self._record_chunks[0]
                 if single
-                else BatchRecords(tuple(self._record_chunks), self._removed_records)
+                else BatchRecordMapping(tuple(self._record_chunks), self._removed_records)
             )
-            self._sealed_batch = {KEY: records, **self._open_batch}
-        self._open_batch, self._newest_record_chunk, self._removed_records = {}, {}, {}
+            self._sealed_batch = {KEY: records, **self._unsealed_batch}
+        self._unsealed_batch, self._newest_record_chunk, self._removed_records = {}, {}, {}
         self._total_sealed_bytes += self.bytes
         self.operations = self.bytes = 0
         return self._sealed_batch
@@ -300,7 +302,7 @@ class WriteBuffer:
         return self._backend.size_in_use_bytes()
 
 
-class BatchRecords(Mapping[bytes, bytes | None]):
+class BatchRecordMapping(Mapping[bytes, bytes | None]):
     """A read-only mapping that combines a write batch's new and deleted records for the ``key`` bucket."""
 
     def __init__(self, parts: Sequence[BucketWrites], removed: BucketWrites) -> None:
@@ -323,9 +325,9 @@ class BatchRecords(Mapping[bytes, bytes | None]):
 
 
 class _RecordItemsView(ItemsView[bytes, bytes | None]):
-    """An items view of `BatchRecords` that avoids a lookup per key."""
+    """An items view of `BatchRecordMapping` that avoids a lookup per key."""
 
-    _mapping: BatchRecords
+    _mapping: BatchRecordMapping
 
     def __iter__(self) -> Iterator[tuple[bytes, bytes | None]]:
         parts, removed = self._mapping._record_chunks, self._mapping._removed_records
@@ -338,7 +340,7 @@ class _RecordItemsView(ItemsView[bytes, bytes | None]):
 
 
 class PinnedRecords:
-    """The records as they were when `WriteBuffer.pin` was called."""
+    """The records as they were when `WriteBuffer.pin_records` was called."""
 
     def __init__(
         self, view: IReadTransaction, parts: Sequence[BucketWrites], removed: Sequence[BucketWrites]
@@ -347,14 +349,16 @@ class PinnedRecords:
 
     def range(self, start: bytes, end: bytes) -> Iterator[tuple[bytes, bytes]]:
         """Iterate over the pairs in [``start``, ``end``) in key order."""
-        return _records_in_order(self._backend_view, self._record_chunks, self._removed_records, start, end)
+        return _records_in_key_order(
+            self._backend_view, self._record_chunks, self._removed_records, start, end
+        )
 
     def close(self) -> None:
         """Close the backend read transaction."""
         self._backend_view.close()
 
 
-def _records_in_order(
+def _records_in_key_order(
     view: IReadTransaction,
     parts: Sequence[BucketWrites],
     removed: Sequence[BucketWrites],

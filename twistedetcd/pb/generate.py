@@ -19,8 +19,8 @@ PB_DIRECTORY = Path(__file__).parent
 REPOSITORY_ROOT = PB_DIRECTORY.parent.parent
 BYTES_LITERAL_WIDTH = 100
 
-MODULE_HEADER = "# Made from {proto} by `make proto`: change that file, not this one.\n"
-STUB_HEADER = MODULE_HEADER + "# {protoc}\n"
+GENERATED_MODULE_HEADER = "# Made from {proto} by `make proto`: change that file, not this one.\n"
+TYPE_STUB_HEADER = GENERATED_MODULE_HEADER + "# {protoc}\n"
 
 
 def protoc(*arguments: str) -> str:
@@ -44,13 +44,13 @@ def generate(version: str) -> dict[str, str]:
         for file in files:
             stem = Path(file.name).stem
             proto = f"{stem}.proto"
-            texts[f"{stem}_pb2.py"] = MODULE_HEADER.format(proto=proto) + module_text(file)
+            texts[f"{stem}_pb2.py"] = GENERATED_MODULE_HEADER.format(proto=proto) + build_module_source(file)
             stub = Path(scratch, file.name).with_name(f"{stem}_pb2.pyi").read_text()
-            texts[f"{stem}_pb2.pyi"] = STUB_HEADER.format(proto=proto, protoc=version) + stub
+            texts[f"{stem}_pb2.pyi"] = TYPE_STUB_HEADER.format(proto=proto, protoc=version) + stub
     return texts
 
 
-def module_text(file: FileDescriptorProto) -> str:
+def build_module_source(file: FileDescriptorProto) -> str:
     """Return the source of a module that imports a file's dependencies and defines its messages."""
     for message in file.message_type:
         _clear_json_names(message)

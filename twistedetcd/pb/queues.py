@@ -21,7 +21,7 @@ def create_revision_equals(key: bytes, revision: int) -> Compare:
     return Compare(key=key, target=Compare.CREATE, result=Compare.EQUAL, create_revision=revision)
 
 
-def delete_candidate(key: bytes, revision: int) -> TxnRequest:
+def delete_candidate_request(key: bytes, revision: int) -> TxnRequest:
     """Build a request that deletes a lock or election candidate's key, unless it has been recreated."""
     delete = RequestOp(request_delete_range=DeleteRangeRequest(key=key))
     return TxnRequest(compare=[create_revision_equals(key, revision)], success=[delete])

@@ -24,7 +24,7 @@ from twistedetcd.peers.native.transport import PeerTransport
 from twistedetcd.peers.port import PeerNetwork
 from twistedetcd.peers.rafthttp.headers import AdvertisedMemberInfo
 from twistedetcd.peers.rafthttp.transport import RaftHTTPTransport
-from twistedetcd.protocols.yielding import YieldCPU, never_yield
+from twistedetcd.protocols.yielding import CPUYieldFunction, never_yield
 from twistedetcd.raft.types import Message, MessageType
 
 
@@ -42,7 +42,7 @@ class AutoTransport(PeerTransport):
         jitter: Callable[[], float],
         advertised: AdvertisedMemberInfo,
         limits: PeerConnectionLimits,
-        give_way: YieldCPU = never_yield,
+        give_way: CPUYieldFunction = never_yield,
     ) -> None:
         super().__init__(
             clock,
@@ -57,13 +57,13 @@ class AutoTransport(PeerTransport):
             clock, network, advertised._replace(speaks_native=True), limits
         )
         self._rafthttp_transport.on_peer_request = self._switch_peer_to_rafthttp
-        self._rafthttp_transport.on_native_peer = self._retry_native_later
+        self._rafthttp_transport.on_native_peer_seen = self._schedule_native_transport_retry
         self._members_retrying_native: set[int] = set()
 
     def start(self, receiver: IRaftReceiver) -> None:
         super().start(receiver)
         assert self._port_factory is not None, "not started"
-        self._rafthttp_transport.start_on_port(self._port_factory, receiver)
+        self._rafthttp_transport.start_on_shared_port(self._port_factory, receiver)
 
     def stop(self) -> Deferred[Any]:
         return DeferredList([super().stop(), self._rafthttp_transport.stop()])
@@ -92,13 +92,13 @@ class AutoTransport(PeerTransport):
         else:
             super().line_lost(member, line, why, was_open, dropped)
 
-    def _retry_native_later(self, member: int) -> None:
+    def _schedule_native_transport_retry(self, member: int) -> None:
         # The delay prevents a busy loop when a peer URL leads to an unrelated HTTP server.
         if member not in self._members_retrying_native:
             self._members_retrying_native.add(member)
-            self._call_later(self._retry_native, member, seconds=RECONNECT_DELAY_SECONDS_MAX)
+            self._call_later(self._switch_to_native_if_inactive, member, seconds=RECONNECT_DELAY_SECONDS_MAX)
 
-    def _retry_native(self, member: int) -> None:
+    def _switch_to_native_if_inactive(self, member: int) -> None:
         self._members_retrying_native.remove(member)
         if self.active_since(member) is None:
             self._switch_peer_to_native(member)
@@ -111,11 +111,11 @@ class AutoTransport(PeerTransport):
             self._rafthttp_transport.disconnect_peer(member)
 
     def _switch_peer_to_rafthttp(self, member: int) -> None:
-        peer = self._peers.get(member)
+        peer = self._peers_by_id.get(member)
         if peer is not None:
             super().remove_peer(member)
             self._rafthttp_transport.add_peer(member, peer.urls)
-            self._rpc.fail_requests_to(member)
+            self._peer_rpc.fail_requests_to(member)
 
     # Dispatching.
 

@@ -78,26 +78,26 @@ class ClockConvertingTransport:
     def __init__(
         self, transport: Any, transport_seconds: Callable[[], float], member_seconds: Callable[[], float]
     ) -> None:
-        self._transport = transport
+        self._wrapped_transport = transport
         self._read_transport_clock = transport_seconds
         self._read_member_clock = member_seconds
         directlyProvides(self, providedBy(transport))
 
     def __getattr__(self, name: str) -> Any:
-        return getattr(self._transport, name)
+        return getattr(self._wrapped_transport, name)
 
     @property
     def http(self) -> Any:
         """The wrapped transport's protocol factory for HTTP/1.1 connections on the peer port."""
-        return self._transport.http
+        return self._wrapped_transport.http
 
     @http.setter
     def http(self, factory: Any) -> None:
-        self._transport.http = factory
+        self._wrapped_transport.http = factory
 
     def active_since(self, member: int) -> float | None:
         """Return when a peer became active, on the member's clock, or ``None`` if it is inactive."""
-        since: float | None = self._transport.active_since(member)
+        since: float | None = self._wrapped_transport.active_since(member)
         return None if since is None else self._read_member_clock() - (self._read_transport_clock() - since)
 
 

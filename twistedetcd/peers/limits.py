@@ -6,7 +6,7 @@ from typing import NamedTuple
 
 HANDSHAKE_TIMEOUT_SECONDS = 5.0
 """Timeout for receiving the peer's handshake or first request, including the TLS handshake."""
-READ_TIMEOUT_SECONDS = 5.0
+PEER_READ_TIMEOUT_SECONDS = 5.0
 """Default read timeout of a peer connection; see ``--raft-read-timeout``."""
 RECONNECT_DELAY_SECONDS = 0.1
 """Initial reconnect delay; it doubles after each failure."""
@@ -37,5 +37,5 @@ class PeerConnectionLimits(NamedTuple):
 
     frame_bytes_max: int
     """Maximum frame size after the handshake."""
-    silence_seconds: float = READ_TIMEOUT_SECONDS
+    silence_seconds: float = PEER_READ_TIMEOUT_SECONDS
     """The connection is closed after receiving nothing for this long."""

@@ -25,7 +25,7 @@ from twistedetcd.peers.limits import HANDSHAKE_TIMEOUT_SECONDS
 from twistedetcd.protocols.log_limit import LogLimiter
 from twistedetcd.util.log_events import format_host_port, log_event
 
-CONNECTIONS_MAX = 256
+PEER_PORT_CONNECTIONS_MAX = 256
 """Maximum open connections on the peer port; a further one evicts the oldest that is not from a member."""
 _TLS_HANDSHAKE_BYTE = 0x16  # first byte of a TLS handshake
 _RAFT_REQUEST_PATTERN = re.compile(rb"[A-Z]+ /raft[/ ]")
@@ -63,7 +63,7 @@ class PeerPortProtocol(TwistedProtocol):
     def __init__(self, factory: PeerPortFactory) -> None:
         self._factory = factory
         self._inner_protocol: IProtocol | None = None
-        self._first_bytes = b""
+        self._protocol_detection_buffer = b""
         self._first_bytes_timer: IDelayedCall | None = None
 
     @property
@@ -73,17 +73,19 @@ class PeerPortProtocol(TwistedProtocol):
 
     def connectionMade(self) -> None:
         self._factory.connections[self] = None
-        self._first_bytes_timer = self._factory.clock.callLater(HANDSHAKE_TIMEOUT_SECONDS, self._on_timeout)
+        self._first_bytes_timer = self._factory.clock.callLater(
+            HANDSHAKE_TIMEOUT_SECONDS, self._on_first_bytes_timeout
+        )
 
     def dataReceived(self, data: bytes) -> None:
         factory = self._factory
-        data = self._first_bytes + data
+        data = self._protocol_detection_buffer + data
         if data[0] == 0:
             inner: IProtocol | None = factory.owner.accepted()
         elif factory.rafthttp is not None and _RAFT_REQUEST_PATTERN.match(data):
             inner = factory.rafthttp.accepted()
         elif factory.rafthttp is not None and data[:1].isupper() and len(data) < _RAFT_REQUEST_PREFIX_BYTES:
-            self._first_bytes = data
+            self._protocol_detection_buffer = data
             return
         elif data[0] != _TLS_HANDSHAKE_BYTE and factory.http is not None:
             inner = factory.http.buildProtocol(self.transport.getPeer())
@@ -94,23 +96,23 @@ class PeerPortProtocol(TwistedProtocol):
             self.transport.abortConnection()
             return
         assert inner is not None, "a protocol is built for every address"
-        self._cancel_timeout()
+        self._cancel_first_bytes_timer()
         self._inner_protocol = inner
         self.dataReceived = inner.dataReceived  # type: ignore[method-assign]
         inner.makeConnection(self.transport)
         inner.dataReceived(data)
 
-    def _on_timeout(self) -> None:
+    def _on_first_bytes_timeout(self) -> None:
         self.log_rejection(f"no data received within {HANDSHAKE_TIMEOUT_SECONDS:g} s of connecting")
         self.transport.abortConnection()
 
-    def _cancel_timeout(self) -> None:
+    def _cancel_first_bytes_timer(self) -> None:
         if self._first_bytes_timer is not None and self._first_bytes_timer.active():
             self._first_bytes_timer.cancel()
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:
         self._factory.remove_connection(self)
-        self._cancel_timeout()
+        self._cancel_first_bytes_timer()
         if self._inner_protocol is not None:
             self._inner_protocol.connectionLost(reason)
 
@@ -152,8 +154,8 @@ class PeerPortFactory(Factory):
         self._close_waiters: list[Deferred[None]] = []
 
     def buildProtocol(self, addr: IAddress | None) -> PeerPortProtocol | None:
-        if len(self.connections) >= CONNECTIONS_MAX:
-            self.log_rejection(addr, f"too many open connections (limit {CONNECTIONS_MAX})")
+        if len(self.connections) >= PEER_PORT_CONNECTIONS_MAX:
+            self.log_rejection(addr, f"too many open connections (limit {PEER_PORT_CONNECTIONS_MAX})")
             oldest = next((one for one in self.connections if not one.is_from_member), None)
             if oldest is None:
                 return None

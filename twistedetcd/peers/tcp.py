@@ -23,7 +23,7 @@ from twistedetcd.config import ETCD_VERSION, Config
 from twistedetcd.errors import MemberError
 from twistedetcd.interfaces import IPeerTransportFactory, PluginOption
 from twistedetcd.peers.auto import AutoTransport
-from twistedetcd.peers.limits import READ_TIMEOUT_SECONDS, PeerConnectionLimits
+from twistedetcd.peers.limits import PEER_READ_TIMEOUT_SECONDS, PeerConnectionLimits
 from twistedetcd.peers.native.transport import PeerTransport
 from twistedetcd.peers.rafthttp.headers import AdvertisedMemberInfo
 from twistedetcd.peers.rafthttp.transport import RaftHTTPTransport
@@ -64,8 +64,8 @@ class TCPNetwork:
         self._resolver = HostResolver(reactor)
         self._tls_options = peer_tls_options(config)
         self._client_tls = ClientTLS(self._tls_options or TLSOptions(cert_file="", key_file=""))
-        self._is_first_start = has_no_wal_directory(config)
-        self._source_address = (
+        self._is_first_member_start = has_no_wal_directory(config)
+        self._dial_source_address = (
             _advertised_source_address(config) if "SetMemberLocalAddr=true" in config.feature_gates else None
         )
 
@@ -82,14 +82,17 @@ class TCPNetwork:
             except TLSFileError as error:
                 raise MemberError(str(error)) from error
         secure = wrap_in_tls(
-            self._reactor, self._with_san_verification(factory), self._tls_options, self._log_rejection
+            self._reactor,
+            self._wrap_with_san_verification(factory),
+            self._tls_options,
+            self._log_rejected_connection,
         )
         return listen(self._reactor, self._config.peer_addresses, factory, secure, LISTEN_BACKLOG)
 
-    def _with_san_verification(self, factory: IProtocolFactory) -> IProtocolFactory:
+    def _wrap_with_san_verification(self, factory: IProtocolFactory) -> IProtocolFactory:
         """Wrap ``factory`` to verify each peer's source address against its certificate's SANs."""
         try:
-            closes_on_failed_check = enforces_peer_sans(self._config, self._is_first_start)
+            closes_on_failed_check = enforces_peer_sans(self._config, self._is_first_member_start)
         except OSError as error:
             raise MemberError(str(error)) from error
         if self._config.peer_skip_client_san_verification:
@@ -98,12 +101,12 @@ class TCPNetwork:
         return CertificateCheckFactory(
             factory,
             lambda certificate, host: find_address_mismatch(certificate, host, names),
-            self._log_rejection if closes_on_failed_check else self._warn_san_mismatch,
+            self._log_rejected_connection if closes_on_failed_check else self._warn_san_mismatch,
             self._reactor,
             closes_on_failed_check,
         )
 
-    def _log_rejection(self, address: str, reason: str) -> None:
+    def _log_rejected_connection(self, address: str, reason: str) -> None:
         log_event(self._log.warn, "rejected connection on peer endpoint", remote_addr=address, error=reason)
 
     def _warn_san_mismatch(self, address: str, reason: str) -> None:
@@ -137,8 +140,9 @@ class TCPNetwork:
         if isIPAddress(host) or isIPv6Address(host):
             endpoint_class = TCP6ClientEndpoint if ":" in host else TCP4ClientEndpoint
             local = (
-                self._source_address
-                if self._source_address is not None and (":" in self._source_address) == (":" in host)
+                self._dial_source_address
+                if self._dial_source_address is not None
+                and (":" in self._dial_source_address) == (":" in host)
                 else None
             )
             direct = endpoint_class(
@@ -146,7 +150,7 @@ class TCPNetwork:
             )
             return CancellableEndpoint(self._reactor, direct)
         return ResolvingEndpoint(
-            self._reactor, self._resolver, host, port, DIAL_TIMEOUT_SECONDS, self._source_address
+            self._reactor, self._resolver, host, port, DIAL_TIMEOUT_SECONDS, self._dial_source_address
         )
 
 
@@ -212,5 +216,8 @@ def _limits_from_config(config: Config) -> PeerConnectionLimits:
     return PeerConnectionLimits(
         max(FRAME_BYTES_MAX, 4 * config.max_request_bytes),
         # Write progress also counts as activity, so one timeout covers both directions.
-        max(READ_TIMEOUT_SECONDS, min(config.raft_read_timeout_seconds, config.raft_write_timeout_seconds)),
+        max(
+            PEER_READ_TIMEOUT_SECONDS,
+            min(config.raft_read_timeout_seconds, config.raft_write_timeout_seconds),
+        ),
     )

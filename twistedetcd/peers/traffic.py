@@ -8,7 +8,7 @@ from math import inf
 
 from twistedetcd.interfaces import PeerStatistics
 
-ROUND_TRIP_BUCKETS = (*(0.0001 * 2**number for number in range(16)), inf)
+ROUND_TRIP_BUCKET_BOUNDS_SECONDS = (*(0.0001 * 2**number for number in range(16)), inf)
 """Upper bounds, in seconds, of the round-trip time histogram's buckets; the same as etcd's."""
 UNREACHABLE_REPORT_INTERVAL_SECONDS = 1.0
 """Minimum interval between reports that a peer is unreachable."""
@@ -28,7 +28,7 @@ class PeerTraffic:
         self._sent_bytes = self._received_bytes = self._send_failure_count = 0
         self._disconnection_count = self._receive_failure_count = 0
         self._round_trip_seconds_sum = 0.0
-        self._round_trip_bucket_counts = [0] * len(ROUND_TRIP_BUCKETS)
+        self._round_trip_bucket_counts = [0] * len(ROUND_TRIP_BUCKET_BOUNDS_SECONDS)
 
     def set_active(self, is_active: bool, now: float) -> bool:
         """Record whether the peer is active; return whether that is a change."""
@@ -39,7 +39,7 @@ class PeerTraffic:
         self._disconnection_count += was_active
         return True
 
-    def record_sent(self, sent_bytes: int, succeeded: bool) -> None:
+    def record_sent_bytes(self, sent_bytes: int, succeeded: bool) -> None:
         """Count outgoing bytes, and a failure if some were dropped."""
         self._sent_bytes += sent_bytes
         self._send_failure_count += not succeeded
@@ -51,7 +51,7 @@ class PeerTraffic:
         self._unreachable_reported_at = now
         return True
 
-    def record_received(self, received_bytes: int) -> None:
+    def record_received_bytes(self, received_bytes: int) -> None:
         """Count received bytes."""
         self._received_bytes += received_bytes
 
@@ -62,7 +62,7 @@ class PeerTraffic:
     def record_round_trip(self, seconds: float) -> None:
         """Add a round-trip time to the peer's histogram."""
         self._round_trip_seconds_sum += seconds
-        self._round_trip_bucket_counts[bisect_left(ROUND_TRIP_BUCKETS, seconds)] += 1
+        self._round_trip_bucket_counts[bisect_left(ROUND_TRIP_BUCKET_BOUNDS_SECONDS, seconds)] += 1
 
     def statistics(self) -> PeerStatistics:
         """Return this peer's traffic counters and round-trip times."""
@@ -71,7 +71,9 @@ class PeerTraffic:
             self._sent_bytes,
             self._received_bytes,
             self._send_failure_count,
-            list(zip(ROUND_TRIP_BUCKETS, accumulate(self._round_trip_bucket_counts), strict=True)),
+            list(
+                zip(ROUND_TRIP_BUCKET_BOUNDS_SECONDS, accumulate(self._round_trip_bucket_counts), strict=True)
+            ),
             self._round_trip_seconds_sum,
             self._disconnection_count,
             self._receive_failure_count,

@@ -44,8 +44,8 @@ class GRPCProtocol(Protocol):
 
     def __init__(self, factory: ClientPortFactory) -> None:
         self._turn_scheduler = factory.turn
-        self._read_clock = factory.clock.seconds
-        self._factory = factory
+        self._get_current_seconds = factory.clock.seconds
+        self._port_factory = factory
         self.grpc = web.Connection(
             factory.methods,
             self._on_output_pending,
@@ -57,23 +57,27 @@ class GRPCProtocol(Protocol):
             factory.counters,
         )
         self._call_counters = factory.counters
-        self._lifetime = ConnectionLifetime(factory.keepalive, self._read_clock(), factory.connections_made)
+        self._keepalive_tracker = ConnectionLifetime(
+            factory.keepalive, self._get_current_seconds(), factory.connections_made
+        )
         self._drain_started_at: float | None = None
         self._is_write_blocked = False
-        self._queued_output: list[bytes | memoryview] = []
+        self._queued_output_chunks: list[bytes | memoryview] = []
         self._queued_output_bytes = 0
-        self._is_reading = True
+        self._is_reading_enabled = True
         self._is_closing = False
-        self._is_resume_scheduled = False  # postponed reads are scheduled for the next reactor iteration
-        self._write_to_transport: Callable[[bytes], bool]  # returns whether everything was sent
+        self._has_scheduled_postponed_reads = (
+            False  # postponed reads are scheduled for the next reactor iteration
+        )
+        self._selected_write_method: Callable[[bytes], bool]  # returns whether everything was sent
 
     def connectionMade(self) -> None:
         if can_write_now(self.transport):
-            self._write_to_transport = self._write_to_socket
+            self._selected_write_method = self._write_to_socket
         elif hasattr(self.transport, "write_now"):  # `UnbufferedTLSTransport`, or a wrapper around it
-            self._write_to_transport = self._write_tls
+            self._selected_write_method = self._write_to_tls_transport
         else:
-            self._write_to_transport = self._write_buffered
+            self._selected_write_method = self._write_to_transport_buffer
         disable_nagle(self.transport)
         self.grpc.peer = self.transport.getPeer()
         if ISSLTransport.providedBy(self.transport):
@@ -82,36 +86,36 @@ class GRPCProtocol(Protocol):
                 None if certificate is None else common_name(certificate.to_cryptography())
             )
         self.transport.registerProducer(self, True)
-        if self._factory.http is not None:
-            self.grpc.build_http_bridge = partial(self._build_http_bridge, self._factory.http)
-        self._factory.connection_made(self)
+        if self._port_factory.http is not None:
+            self.grpc.build_http_bridge = partial(self._build_http_bridge, self._port_factory.http)
+        self._port_factory.connection_made(self)
         self._turn_scheduler.write(self)
 
     def _build_http_bridge(self, http: IProtocolFactory, call: Call) -> web.HTTPBridge:
-        return web.HTTPBridge(call, http, self.transport, self._factory.clock)
+        return web.HTTPBridge(call, http, self.transport, self._port_factory.clock)
 
     def dataReceived(self, data: bytes) -> None:
         calls = 0
         if self.next_timeout_check_round is not None:
-            self._factory.wake(self)
+            self._port_factory.wake(self)
         self._turn_scheduler.receiving()
         self._call_counters.received_bytes += len(data)
-        now = self._lifetime.last_activity_at = self._read_clock()
+        now = self._keepalive_tracker.last_activity_at = self._get_current_seconds()
         try:
             calls = self.grpc.receive(data, now)
         except Exception:
-            self._abort_after_bug("stream handler failed; closing the connection")
+            self._abort_after_handler_error("stream handler failed; closing the connection")
         else:
-            if self.grpc.unary_calls_in_flight > CALLS_IN_FLIGHT_MAX:
+            if self.grpc.pending_unary_call_count > CALLS_IN_FLIGHT_MAX:
                 self._pause_reading()
         self._turn_scheduler.received(self, calls)
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:
-        self._factory.connection_lost(self)
+        self._port_factory.connection_lost(self)
         self._turn_scheduler.forget(self)
-        self._write_to_transport = _discard_output
+        self._selected_write_method = _discard_output
         self._is_closing = True
-        self._queued_output.clear()
+        self._queued_output_chunks.clear()
         try:
             self.grpc.connection_lost()
         except Exception:
@@ -120,10 +124,10 @@ class GRPCProtocol(Protocol):
     def _on_handler_failure(self) -> None:
         self._log.failure("unary call handler failed")
 
-    def _abort_after_bug(self, message: str) -> None:
+    def _abort_after_handler_error(self, message: str) -> None:
         """Close the connection after a handler's bug: its state can no longer be trusted."""
         self._log.failure(message)
-        self._write_to_transport = _discard_output
+        self._selected_write_method = _discard_output
         self._is_closing = True
         self.transport.abortConnection()
 
@@ -135,11 +139,13 @@ class GRPCProtocol(Protocol):
             The next deadline, or ``None`` if the connection must be checked in every round.
         """
         try:
-            self.grpc.check_timeouts(now, self._is_reading)
+            self.grpc.check_timeouts(now, self._is_reading_enabled)
         except Exception:
-            self._abort_after_bug("handler failed when its deadline expired; closing the connection")
+            self._abort_after_handler_error(
+                "handler failed when its deadline expired; closing the connection"
+            )
             return None
-        if self.grpc.postponed_reads:
+        if self.grpc.postponed_read_calls:
             self._schedule_postponed_reads()  # the client may have cancelled calls with unread responses
         draining = self._drain_started_at is not None and not self.grpc.http2.draining
         if (
@@ -148,9 +154,9 @@ class GRPCProtocol(Protocol):
             and now - self._drain_started_at > DRAIN_PING_TIMEOUT_SECONDS
         ):
             self.grpc.finish_draining()
-        if not self._is_reading and not self._is_write_blocked:
-            self._lifetime.last_activity_at = now  # the silence is ours: reading is paused
-        action = self._lifetime.check(now, bool(self.grpc.http2.streams))
+        if not self._is_reading_enabled and not self._is_write_blocked:
+            self._keepalive_tracker.last_activity_at = now  # the silence is ours: reading is paused
+        action = self._keepalive_tracker.check(now, bool(self.grpc.http2.streams))
         if action is KeepaliveAction.PING:
             self.grpc.ping()
         elif action is KeepaliveAction.DRAIN:
@@ -158,15 +164,15 @@ class GRPCProtocol(Protocol):
         elif action is KeepaliveAction.ABORT:
             self.transport.abortConnection()
         is_active = (
-            now - self._lifetime.last_activity_at < CHECK_INTERVAL_SECONDS
+            now - self._keepalive_tracker.last_activity_at < CHECK_INTERVAL_SECONDS
         )  # it would be woken again at once
-        if is_active or draining or not self._is_reading or self.grpc.has_pending_io:
+        if is_active or draining or not self._is_reading_enabled or self.grpc.has_pending_io:
             return None
-        return min(self.grpc.deadline, self._lifetime.next_deadline)
+        return min(self.grpc.deadline, self._keepalive_tracker.next_deadline)
 
     def _on_output_pending(self) -> None:
         if self.next_timeout_check_round is not None:
-            self._factory.wake(self)
+            self._port_factory.wake(self)
         self._turn_scheduler.write(self)
 
     def flush(self) -> bool:
@@ -175,7 +181,7 @@ class GRPCProtocol(Protocol):
         out = self.grpc.take_output()
         if self._is_write_blocked:
             length = sum(map(len, out))
-            self._queued_output += out
+            self._queued_output_chunks += out
             self._queued_output_bytes += length
             self.grpc.transport_buffered_bytes += length
             self._call_counters.sent_bytes += length
@@ -187,12 +193,12 @@ class GRPCProtocol(Protocol):
             data = b"".join(out)
             self._call_counters.sent_bytes += len(data)
             self.grpc.traffic.sent_bytes += len(data)
-            sent = self._write_to_transport(data)
-            if not self._is_reading:
+            sent = self._selected_write_method(data)
+            if not self._is_reading_enabled:
                 self._resume_reading()
             if self.grpc.http2.ready and not self._is_write_blocked:
-                self._resume_streams()
-        if self.grpc.postponed_reads:
+                self._resume_stream_output()
+        if self.grpc.postponed_read_calls:
             self._schedule_postponed_reads()
         if self.grpc.http2.closed or (self.grpc.http2.draining and not self.grpc.http2.streams):
             self._close_after_flush()
@@ -200,12 +206,12 @@ class GRPCProtocol(Protocol):
 
     def _schedule_postponed_reads(self) -> None:
         """Schedule postponed reads; running them now could interleave with applying entries."""
-        if not self._is_resume_scheduled:
-            self._is_resume_scheduled = True
-            self._factory.clock.callLater(0, self._resume_postponed_reads)
+        if not self._has_scheduled_postponed_reads:
+            self._has_scheduled_postponed_reads = True
+            self._port_factory.clock.callLater(0, self._resume_postponed_reads)
 
     def _resume_postponed_reads(self) -> None:
-        self._is_resume_scheduled = False
+        self._has_scheduled_postponed_reads = False
         self.grpc.resume()
 
     def _close_after_flush(self) -> None:
@@ -213,9 +219,9 @@ class GRPCProtocol(Protocol):
         if not self._is_closing:
             self._is_closing = True
             if self.grpc.http2.connection_error is not None:
-                self._factory.complain_of(self.grpc.peer, str(self.grpc.http2.connection_error))
-            self.transport.write(b"".join(self._queued_output))
-            self._queued_output.clear()
+                self._port_factory.complain_of(self.grpc.peer, str(self.grpc.http2.connection_error))
+            self.transport.write(b"".join(self._queued_output_chunks))
+            self._queued_output_chunks.clear()
             self.transport.unregisterProducer()
             self.transport.loseConnection()
 
@@ -226,13 +232,13 @@ class GRPCProtocol(Protocol):
             self.grpc.transport_buffered_bytes = held
         return not held
 
-    def _write_tls(self, data: bytes) -> bool:
+    def _write_to_tls_transport(self, data: bytes) -> bool:
         sent: bool = self.transport.write_now(data)
         if self._is_write_blocked:
             self.grpc.transport_buffered_bytes = len(data)  # or a little less
         return sent
 
-    def _write_buffered(self, data: bytes) -> bool:
+    def _write_to_transport_buffer(self, data: bytes) -> bool:
         self.transport.write(data)
         if self._is_write_blocked:
             self.grpc.transport_buffered_bytes = len(data)  # or a little less
@@ -243,20 +249,22 @@ class GRPCProtocol(Protocol):
 
     def resumeProducing(self) -> None:
         self._is_write_blocked = False
-        self._lifetime.last_activity_at = self._read_clock()  # the client took what was sent
+        self._keepalive_tracker.last_activity_at = (
+            self._get_current_seconds()
+        )  # the client took what was sent
         self.grpc.transport_buffered_bytes = 0
-        waiting, self._queued_output, self._queued_output_bytes = self._queued_output, [], 0
+        waiting, self._queued_output_chunks, self._queued_output_bytes = self._queued_output_chunks, [], 0
         if waiting:
-            self._write_to_transport(b"".join(waiting))
-        if self._resume_streams() and not self._is_reading:
+            self._selected_write_method(b"".join(waiting))
+        if self._resume_stream_output() and not self._is_reading_enabled:
             self._resume_reading()
 
-    def _resume_streams(self) -> bool:
+    def _resume_stream_output(self) -> bool:
         """Resume streams that were waiting for the transport; return false if a handler failed."""
         try:
             self.grpc.resume_output()
         except Exception:
-            self._abort_after_bug("handler failed when its stream resumed; closing the connection")
+            self._abort_after_handler_error("handler failed when its stream resumed; closing the connection")
             return False
         return True
 
@@ -264,23 +272,23 @@ class GRPCProtocol(Protocol):
         """Do nothing: the transport is closing, and ``connectionLost`` follows."""
 
     def _pause_reading(self) -> None:
-        if self._is_reading and not self._is_closing:
-            self._is_reading = False
+        if self._is_reading_enabled and not self._is_closing:
+            self._is_reading_enabled = False
             self.transport.pauseProducing()
 
     def _resume_reading(self) -> None:
         if (
             self._queued_output_bytes <= QUEUED_OUTPUT_BYTES_MAX
             and not self._is_closing
-            and self.grpc.unary_calls_in_flight <= CALLS_IN_FLIGHT_MAX
+            and self.grpc.pending_unary_call_count <= CALLS_IN_FLIGHT_MAX
         ):
-            self._is_reading = True
+            self._is_reading_enabled = True
             self.transport.resumeProducing()
 
     def drain(self) -> None:
         """Send GOAWAY, and close the connection when the calls in flight have finished."""
         if self._drain_started_at is None:
-            self._drain_started_at = self._read_clock()
+            self._drain_started_at = self._get_current_seconds()
             self.grpc.drain()
 
 

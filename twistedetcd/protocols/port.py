@@ -40,9 +40,9 @@ PROTOCOL_DETECTION_SECONDS = (
     10.0  # timeout for a TLS handshake, and for the rest of an incomplete HTTP/2 preface
 )
 TLS_HANDSHAKE_BYTE = b"\x16"  # the first byte of a TLS ClientHello record
-NOT_TLS_RESPONSE = b"HTTP/1.0 400 Bad Request\r\n\r\nThis is an https request to an http port.\n"
+TLS_ON_PLAINTEXT_RESPONSE = b"HTTP/1.0 400 Bad Request\r\n\r\nThis is an https request to an http port.\n"
 UNREAD_RESPONSE_BYTES_MAX = 512 << 20  # unread response bytes across all connections
-OVERLOADED_UNREAD_BYTES_MAX = 1 << 20  # the per-connection limit while that total is exceeded
+OVERLOAD_CONNECTION_UNREAD_MAX = 1 << 20  # the per-connection limit while that total is exceeded
 
 
 @implementer(IHalfCloseableProtocol, IHandshakeListener)
@@ -54,55 +54,55 @@ class ClientPortProtocol(Protocol):
     """Takes over a connection that starts with a TLS handshake."""
 
     def __init__(self, factory: ClientPortFactory) -> None:
-        self._factory = factory
-        self._address: IAddress | None = None
-        self._first_bytes = b""
+        self._port_factory = factory
+        self._peer_address: IAddress | None = None
+        self._sniffed_bytes = b""
         self._holds_connection_slot = True
         self._inner_protocol: IProtocol | None = None
-        self._sniff_timeout: IDelayedCall | None = None
+        self._protocol_detection_timer: IDelayedCall | None = None
 
     def connectionMade(self) -> None:
-        self._factory.open_connections += 1
+        self._port_factory.open_connections += 1
         enable_tcp_keepalive(self.transport)
-        self._factory.sniffing_connections[self] = None
+        self._port_factory.sniffing_connections[self] = None
         if ISSLTransport.providedBy(self.transport):
-            self._start_timeout()
+            self._start_detection_timer()
 
     def handshakeCompleted(self) -> None:
         """Cancel the timeout after the TLS handshake: pools and proxies connect long before any request."""
-        self._cancel_timeout()
+        self._cancel_detection_timer()
 
-    def _start_timeout(self) -> None:
-        if self._sniff_timeout is None:
-            self._sniff_timeout = self._factory.clock.callLater(
+    def _start_detection_timer(self) -> None:
+        if self._protocol_detection_timer is None:
+            self._protocol_detection_timer = self._port_factory.clock.callLater(
                 PROTOCOL_DETECTION_SECONDS, self.transport.abortConnection
             )
 
-    def _cancel_timeout(self) -> None:
-        timeout, self._sniff_timeout = self._sniff_timeout, None
+    def _cancel_detection_timer(self) -> None:
+        timeout, self._protocol_detection_timer = self._protocol_detection_timer, None
         if timeout is not None and timeout.active():
             timeout.cancel()
 
     def dataReceived(self, data: bytes) -> None:
-        self._start_timeout()
-        self._first_bytes += data
-        if self._first_bytes.startswith(PREFACE):
-            self._delegate_to_protocol(GRPCProtocol(self._factory))
-        elif self._first_bytes.startswith(TLS_HANDSHAKE_BYTE) and self.secure is not None:
+        self._start_detection_timer()
+        self._sniffed_bytes += data
+        if self._sniffed_bytes.startswith(PREFACE):
+            self._delegate_to_protocol(GRPCProtocol(self._port_factory))
+        elif self._sniffed_bytes.startswith(TLS_HANDSHAKE_BYTE) and self.secure is not None:
             self._release_connection_slot()  # the protocol inside TLS counts the connection
             if (tls := self.secure.buildProtocol(self.transport.getPeer())) is None:
                 self.transport.abortConnection()
             else:
                 self._delegate_to_protocol(tls)
-        elif self._first_bytes.startswith(TLS_HANDSHAKE_BYTE):
+        elif self._sniffed_bytes.startswith(TLS_HANDSHAKE_BYTE):
             self.dataReceived = _discard_input  # type: ignore[method-assign]
-            self.transport.write(NOT_TLS_RESPONSE)
+            self.transport.write(TLS_ON_PLAINTEXT_RESPONSE)
             self.transport.loseConnection()
-        elif not PREFACE.startswith(self._first_bytes):
-            if self._factory.http is None:
+        elif not PREFACE.startswith(self._sniffed_bytes):
+            if self._port_factory.http is None:
                 self.transport.abortConnection()
                 return
-            inner = self._factory.http.buildProtocol(self.transport.getPeer())
+            inner = self._port_factory.http.buildProtocol(self.transport.getPeer())
             assert inner is not None, "the HTTP factory builds a protocol for every address"
             self._delegate_to_protocol(inner)
 
@@ -111,17 +111,17 @@ class ClientPortProtocol(Protocol):
         self._inner_protocol = inner
         self.dataReceived = inner.dataReceived  # type: ignore[method-assign]
         inner.makeConnection(self.transport)
-        inner.dataReceived(self._first_bytes)
-        self._first_bytes = b""
+        inner.dataReceived(self._sniffed_bytes)
+        self._sniffed_bytes = b""
 
     def _stop_protocol_detection(self) -> None:
-        self._factory.sniffing_connections.pop(self, None)
-        self._cancel_timeout()
+        self._port_factory.sniffing_connections.pop(self, None)
+        self._cancel_detection_timer()
 
     def _release_connection_slot(self) -> None:
         if self._holds_connection_slot:
             self._holds_connection_slot = False
-            self._factory.open_connections -= 1
+            self._port_factory.open_connections -= 1
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:
         self._release_connection_slot()
@@ -203,7 +203,7 @@ class ClientPortFactory(Factory):
         self._timeout_check_timer: IDelayedCall | None = None
         self._timeout_scheduler = TimeoutScheduler(clock.seconds())
         self._log_limiter = LogLimiter(clock)
-        self._unread_bytes_max = QUEUED_RESPONSE_BYTES_MAX  # of each connection
+        self._connection_unread_bytes_max = QUEUED_RESPONSE_BYTES_MAX  # of each connection
 
     def buildProtocol(self, addr: IAddress | None) -> ClientPortProtocol | None:
         full = self.connections_max is not None and self.open_connections >= self.connections_max
@@ -216,7 +216,9 @@ class ClientPortFactory(Factory):
         super().doStart()
         self._is_listening = True
         if self._timeout_check_timer is None:
-            self._timeout_check_timer = self.clock.callLater(CHECK_INTERVAL_SECONDS, self._check_timeouts)
+            self._timeout_check_timer = self.clock.callLater(
+                CHECK_INTERVAL_SECONDS, self._check_connection_timeouts
+            )
         if self.http is not None:
             self.http.doStart()
 
@@ -224,7 +226,7 @@ class ClientPortFactory(Factory):
         super().doStop()
         if self.numPorts == 0:
             self._is_listening = False
-            self._stop_timeout_checks()
+            self._stop_timeout_checks_if_unused()
         if self.http is not None:
             self.http.doStop()
 
@@ -235,18 +237,18 @@ class ClientPortFactory(Factory):
         """Add a new gRPC connection."""
         self.connections[connection] = None
         self.connections_made += 1
-        self._timeout_scheduler.resume_checks(connection)
+        self._timeout_scheduler.resume_timeout_checks(connection)
 
     def wake(self, connection: GRPCProtocol) -> None:
         """Resume timeout checks for an idle connection that has become active."""
-        connection.grpc.unread_bytes_max = self._unread_bytes_max
-        self._timeout_scheduler.resume_checks(connection)
+        connection.grpc.unread_bytes_max = self._connection_unread_bytes_max
+        self._timeout_scheduler.resume_timeout_checks(connection)
 
     def connection_lost(self, connection: GRPCProtocol) -> None:
         """Remove a closed connection."""
         self.connections.pop(connection, None)
         self._timeout_scheduler.remove_connection(connection)
-        self._stop_timeout_checks()
+        self._stop_timeout_checks_if_unused()
 
     def complain_of(self, address: IAddress | None, reason: str) -> None:
         """Log a client's HTTP/2 protocol violation, with rate limiting."""
@@ -254,26 +256,30 @@ class ClientPortFactory(Factory):
             message = "closed connection on client endpoint"
             log_event(self._log.warn, message, remote_addr=format_address(address), error=reason)
 
-    def _stop_timeout_checks(self) -> None:
+    def _stop_timeout_checks_if_unused(self) -> None:
         """Stop timeout checks if the port is closed and no connections remain."""
         if not self._is_listening and not self.connections and self._timeout_check_timer is not None:
             self._timeout_check_timer.cancel()
             self._timeout_check_timer = None
 
-    def _check_timeouts(self) -> None:
-        self._timeout_check_timer = self.clock.callLater(CHECK_INTERVAL_SECONDS, self._check_timeouts)
+    def _check_connection_timeouts(self) -> None:
+        self._timeout_check_timer = self.clock.callLater(
+            CHECK_INTERVAL_SECONDS, self._check_connection_timeouts
+        )
         now = self.clock.seconds()
         self._timeout_scheduler.begin_check_round(now)
         awake = list(self._timeout_scheduler.connections_to_check)  # the others have nothing unread
-        unread = sum([connection.grpc.unread_bytes() for connection in awake])
-        self._unread_bytes_max = (
-            QUEUED_RESPONSE_BYTES_MAX if unread <= UNREAD_RESPONSE_BYTES_MAX else OVERLOADED_UNREAD_BYTES_MAX
+        unread = sum([connection.grpc.unread_response_bytes() for connection in awake])
+        self._connection_unread_bytes_max = (
+            QUEUED_RESPONSE_BYTES_MAX
+            if unread <= UNREAD_RESPONSE_BYTES_MAX
+            else OVERLOAD_CONNECTION_UNREAD_MAX
         )
         for connection in awake:
-            connection.grpc.unread_bytes_max = self._unread_bytes_max
+            connection.grpc.unread_bytes_max = self._connection_unread_bytes_max
             due = connection.check_timeouts(now)
             if due is not None:
-                self._timeout_scheduler.suspend_checks(connection, due)
+                self._timeout_scheduler.suspend_timeout_checks(connection, due)
 
     def drain(self) -> None:
         """Let gRPC connections finish their calls, and close connections whose protocol is still unknown."""

@@ -7,7 +7,7 @@ from typing import Any
 
 from twisted.internet.interfaces import ITCPTransport, IUNIXTransport
 
-KEEPALIVE_SECONDS = 30  # idle time before the first probe, and the interval between probes
+TCP_KEEPALIVE_INTERVAL_SECONDS = 30  # idle time before the first probe, and the interval between probes
 
 
 def _is_tcp(transport: Any) -> bool:
@@ -31,4 +31,4 @@ def enable_tcp_keepalive(transport: Any) -> None:
     for name in ("TCP_KEEPIDLE", "TCP_KEEPINTVL"):
         if hasattr(socket, name):
             option = getattr(socket, name)
-            transport.getHandle().setsockopt(socket.IPPROTO_TCP, option, KEEPALIVE_SECONDS)
+            transport.getHandle().setsockopt(socket.IPPROTO_TCP, option, TCP_KEEPALIVE_INTERVAL_SECONDS)

@@ -13,7 +13,7 @@ from typing import Protocol
 from twisted.internet.interfaces import IReactorTime
 from twisted.logger import Logger
 
-from twistedetcd.protocols.yielding import YieldCPU, never_yield
+from twistedetcd.protocols.yielding import CPUYieldFunction, never_yield
 
 
 class Flushable(Protocol):
@@ -35,19 +35,19 @@ class Turn:
 
     _log = Logger()
 
-    def __init__(self, clock: IReactorTime, polls: int = 0, give_way: YieldCPU = never_yield) -> None:
+    def __init__(self, clock: IReactorTime, polls: int = 0, give_way: CPUYieldFunction = never_yield) -> None:
         self._clock = clock
         self._yield_cpu = give_way
         self._end_of_turn_callbacks: list[Callable[[], None]] = []
         self._unflushed_connections: list[Flushable] = []
-        self._flushed_connections: set[Flushable] | None = None
+        self._eagerly_flushed_connections: set[Flushable] | None = None
         """The connections flushed since `write_soon` was called; ``None`` outside that mode."""
-        self._has_pending_work = False  # there is work to do before writing
+        self._are_turn_callbacks_due = False  # there is work to do before writing
         self._is_reading_or_flushing = (
             False  # a read or flush is in progress, and will schedule what is needed
         )
         self._is_flush_scheduled = False
-        self._last_calling_connection: object = None  # the connection that received the last call
+        self._last_call_connection: object = None  # the connection that received the last call
         self._batch_call_count = self._previous_batch_call_count = (
             0  # calls in the current batch and in the previous one
         )
@@ -58,7 +58,7 @@ class Turn:
 
     def wake(self) -> None:
         """Schedule the registered work for the end of this turn."""
-        self._has_pending_work = True
+        self._are_turn_callbacks_due = True
         if not self._is_reading_or_flushing:
             self._schedule_flush()
 
@@ -68,7 +68,7 @@ class Turn:
 
         It waits if a flush is already scheduled or the previous batch had several calls.
         """
-        self._has_pending_work = True
+        self._are_turn_callbacks_due = True
         if self._is_reading_or_flushing:
             return
         if self._is_flush_scheduled or self._previous_batch_call_count > 1:
@@ -82,11 +82,11 @@ class Turn:
 
         After `write_soon` it is flushed when the next holder has output, if that is earlier.
         """
-        if self._flushed_connections is not None:
-            if holder in self._flushed_connections:
-                self._flushed_connections = None
+        if self._eagerly_flushed_connections is not None:
+            if holder in self._eagerly_flushed_connections:
+                self._eagerly_flushed_connections = None
             elif self._unflushed_connections:
-                self._flushed_connections.update(self._unflushed_connections)
+                self._eagerly_flushed_connections.update(self._unflushed_connections)
                 self._flush_connections()
         self._unflushed_connections.append(holder)
         if not self._is_reading_or_flushing:
@@ -110,37 +110,37 @@ class Turn:
         self._is_reading_or_flushing = False
         self._batch_call_count += calls
         if calls:
-            single = calls == 1 and who is self._last_calling_connection and not self._is_flush_scheduled
-            self._last_calling_connection = who
+            single = calls == 1 and who is self._last_call_connection and not self._is_flush_scheduled
+            self._last_call_connection = who
             if single:
                 self.flush()
                 return
-        if self._has_pending_work or self._unflushed_connections:
+        if self._are_turn_callbacks_due or self._unflushed_connections:
             self._schedule_flush()
 
     def forget(self, who: object) -> None:
         """Drop the reference to a closed connection."""
-        if self._last_calling_connection is who:
-            self._last_calling_connection = None
+        if self._last_call_connection is who:
+            self._last_call_connection = None
 
     def flush(self) -> None:
         """Run the work scheduled for the end of the reactor turn and flush output now."""
         self._is_reading_or_flushing = True
-        self._has_pending_work = False
+        self._are_turn_callbacks_due = False
         self._previous_batch_call_count, self._batch_call_count = self._batch_call_count, 0
         for work in self._end_of_turn_callbacks:
             work()
         self._flush_connections()
-        self._flushed_connections = None
+        self._eagerly_flushed_connections = None
         self._is_reading_or_flushing = False
-        if self._has_pending_work or self._unflushed_connections:
+        if self._are_turn_callbacks_due or self._unflushed_connections:
             self._schedule_flush()
 
     def write_out(self) -> None:
         """Write the buffered responses now, before the rest of the turn's work."""
         if not self._unflushed_connections:
             return
-        single = len(self._unflushed_connections) == 1 and not self._flushed_connections
+        single = len(self._unflushed_connections) == 1 and not self._eagerly_flushed_connections
         if self._flush_connections() and single:
             self._yield_cpu()
 
@@ -158,7 +158,7 @@ class Turn:
         During watch fan-out, this lets early clients proceed while events for the others are encoded.  It
         stops when a holder has output a second time, since many small writes cost more than they save.
         """
-        self._flushed_connections = set()
+        self._eagerly_flushed_connections = set()
         if not self._is_reading_or_flushing:
             self._schedule_flush()  # the turn ends there
 
@@ -177,8 +177,8 @@ class Turn:
     def _schedule_flush(self) -> None:
         if not self._is_flush_scheduled:
             self._is_flush_scheduled = True
-            self._clock.callLater(0, self._end_turn)
+            self._clock.callLater(0, self._run_scheduled_flush)
 
-    def _end_turn(self) -> None:
+    def _run_scheduled_flush(self) -> None:
         self._is_flush_scheduled = False
         self.flush()

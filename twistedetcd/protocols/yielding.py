@@ -16,12 +16,12 @@ from twistedetcd.util.latency import LatencyTracker
 
 SLOW_YIELD_THRESHOLD_SECONDS = 0.001
 """If yields take longer than this on average, other processes are busy and use their whole time slice."""
-YIELD_PAUSE_SECONDS = 10.0
+YIELD_SUSPENSION_SECONDS = 10.0
 """How long yielding is suspended after it was found to be slow."""
 is_standalone_process = False
 """Whether the member has its own process (see `twistedetcd.tap`). An embedded one never yields the CPU."""
 
-YieldCPU: TypeAlias = Callable[[], None]
+CPUYieldFunction: TypeAlias = Callable[[], None]
 """A function that yields the CPU, called after sending a response and before background work."""
 
 
@@ -48,14 +48,14 @@ class CPUYielder:
         seconds: Callable[[], float] = time.monotonic,
         yield_cpu: Callable[[], object] = _yield_if_standalone,
     ) -> None:
-        self._read_clock = seconds
+        self._get_current_seconds = seconds
         self._yield_cpu = yield_cpu
-        self._yield_latency_tracker = LatencyTracker(SLOW_YIELD_THRESHOLD_SECONDS, YIELD_PAUSE_SECONDS)
+        self._yield_latency_tracker = LatencyTracker(SLOW_YIELD_THRESHOLD_SECONDS, YIELD_SUSPENSION_SECONDS)
 
     def __call__(self) -> None:
-        began = self._read_clock()
-        if began < self._yield_latency_tracker.slow_until:
+        began = self._get_current_seconds()
+        if began < self._yield_latency_tracker.considered_slow_until:
             return
         self._yield_cpu()
-        now = self._read_clock()
+        now = self._get_current_seconds()
         self._yield_latency_tracker.record(now - began, now)

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from twistedetcd.raft.describe import describe
 from twistedetcd.raft.errors import ProposalDroppedError
 from twistedetcd.raft.leader import propose
-from twistedetcd.raft.sizes import payload_size
+from twistedetcd.raft.sizes import entries_payload_size
 from twistedetcd.raft.state import Raft
 from twistedetcd.raft.types import Entry, EntryType, Message, MessageType, Role
 
@@ -37,17 +37,17 @@ def on_entries_applied(raft: Raft, entries: Sequence[Entry]) -> None:
         last = entries[-1].index
         _advance_applied_index(raft, last, acknowledged_through=last)
         if raft.uncommitted_bytes:
-            raft.uncommitted_bytes = max(0, raft.uncommitted_bytes - payload_size(entries))
+            raft.uncommitted_bytes = max(0, raft.uncommitted_bytes - entries_payload_size(entries))
 
 
 def _advance_applied_index(raft: Raft, index: int, acknowledged_through: int = 0) -> None:
     raft.log.applied_to(max(index, raft.log.applied), acknowledged_through)
     should_auto_leave = raft.tracker.configuration.auto_leave and raft.role is Role.LEADER
     if should_auto_leave and raft.log.applied >= raft.pending_conf_index:
-        _leave_joint(raft)
+        _propose_leave_joint(raft)
 
 
-def _leave_joint(raft: Raft) -> None:
+def _propose_leave_joint(raft: Raft) -> None:
     """Propose to leave the joint configuration.  If that is dropped, the next apply proposes it again."""
     configuration = describe(raft.tracker.configuration)
     entry = Entry(0, 0, b"", EntryType.CONF_CHANGE_V2)

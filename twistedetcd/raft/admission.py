@@ -12,7 +12,7 @@ from twistedetcd.raft.errors import LocalMessageError, MalformedMessageError, Pe
 from twistedetcd.raft.state import Raft
 from twistedetcd.raft.types import APPEND_THREAD, APPLY_THREAD, NO_MEMBER, Message, MessageType
 
-_STORAGE_THREADS = (APPEND_THREAD, APPLY_THREAD)
+_STORAGE_THREAD_IDS = (APPEND_THREAD, APPLY_THREAD)
 _LOCAL_MESSAGE_TYPES = frozenset(
     {
         MessageType.HUP,
@@ -26,7 +26,7 @@ _LOCAL_MESSAGE_TYPES = frozenset(
         MessageType.STORAGE_APPLY_RESP,
     }
 )
-_RESPONSE_TYPES = frozenset(
+_RESPONSE_MESSAGE_TYPES = frozenset(
     {
         MessageType.APP_RESP,
         MessageType.VOTE_RESP,
@@ -38,9 +38,9 @@ _RESPONSE_TYPES = frozenset(
         MessageType.STORAGE_APPLY_RESP,
     }
 )
-_TERMLESS_TYPES = frozenset({MessageType.PROP, MessageType.READ_INDEX})
-_TERM_OPTIONAL_TYPES = frozenset({MessageType.TRANSFER_LEADER, MessageType.FORGET_LEADER})
-_LEADER_MESSAGE_TYPES = frozenset({MessageType.APP, MessageType.HEARTBEAT, MessageType.SNAP})
+_MESSAGE_TYPES_WITHOUT_TERM = frozenset({MessageType.PROP, MessageType.READ_INDEX})
+_MESSAGE_TYPES_WITH_OPTIONAL_TERM = frozenset({MessageType.TRANSFER_LEADER, MessageType.FORGET_LEADER})
+_TYPES_SENT_BY_LEADER = frozenset({MessageType.APP, MessageType.HEARTBEAT, MessageType.SNAP})
 
 TERM_MAX = 2**63
 """The highest term accepted from a peer; it leaves room for further elections within 64 bits."""
@@ -55,36 +55,36 @@ def validate_peer_message(raft: Raft, message: Message) -> None:
         PeerNotFoundError: A response of a member outside the configuration.
         MalformedMessageError: No correct member would send this message.
     """
-    if message.sender in _STORAGE_THREADS:
+    if message.sender in _STORAGE_THREAD_IDS:
         return
     if message.type in _LOCAL_MESSAGE_TYPES:
         raise LocalMessageError
-    if message.type in _RESPONSE_TYPES and message.sender not in raft.tracker.members:
+    if message.type in _RESPONSE_MESSAGE_TYPES and message.sender not in raft.tracker.members:
         raise PeerNotFoundError
-    reason = _malformed_reason(raft, message)
+    reason = _malformed_message_reason(raft, message)
     if reason:
         raise MalformedMessageError(
             f"refused {message_type_name(message.type)} from {message.sender:x}: {reason}",
         )
 
 
-def _malformed_reason(raft: Raft, message: Message) -> str:
+def _malformed_message_reason(raft: Raft, message: Message) -> str:
     kind, entries = message.type, message.entries
     if message.term > TERM_MAX:
         return f"the message term is above {TERM_MAX}"
-    if kind in _TERMLESS_TYPES:
+    if kind in _MESSAGE_TYPES_WITHOUT_TERM:
         if message.term:
             return "this message type must not have a term"
         if not entries:
             return "the message has no entries"
         if kind is MessageType.READ_INDEX and len(entries) != 1:
             return "a ReadIndex request must have exactly one entry"
-    elif kind not in _TERM_OPTIONAL_TYPES:
+    elif kind not in _MESSAGE_TYPES_WITH_OPTIONAL_TERM:
         if not message.term:
             return "the message has no term"
         if message.sender == NO_MEMBER:
             return "the message has no sender"
-        if kind in _LEADER_MESSAGE_TYPES and message.sender == raft.id:
+        if kind in _TYPES_SENT_BY_LEADER and message.sender == raft.id:
             return "a leader's message names this member as its sender"
         expected_bounds = (message.index + 1, message.index + len(entries))
         if kind is MessageType.APP and entries and (entries[0].index, entries[-1].index) != expected_bounds:

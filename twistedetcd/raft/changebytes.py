@@ -16,19 +16,23 @@ _WIRE_TYPE_VARINT, _WIRE_TYPE_BYTES = 0, 2
 _UINT64_MASK = 2**64 - 1
 
 
-def encode_change(change: ConfChange | ConfChangeV2) -> tuple[EntryType, bytes]:
+def encode_conf_change(change: ConfChange | ConfChangeV2) -> tuple[EntryType, bytes]:
     """Encode a configuration change as a log entry's type and data."""
     if isinstance(change, ConfChange):
-        data = _varint_field(1, change.id) + _varint_field(2, change.type) + _varint_field(3, change.node_id)
-        return EntryType.CONF_CHANGE, data + _bytes_field(4, change.context)
-    data = _varint_field(1, change.transition)
+        data = (
+            _encode_varint_field(1, change.id)
+            + _encode_varint_field(2, change.type)
+            + _encode_varint_field(3, change.node_id)
+        )
+        return EntryType.CONF_CHANGE, data + _encode_bytes_field(4, change.context)
+    data = _encode_varint_field(1, change.transition)
     for single in change.changes:
-        body = _varint_field(1, single.type) + _varint_field(2, single.node_id)
-        data += _encode_tag(2, _WIRE_TYPE_BYTES) + _encode_varint(len(body)) + body
-    return EntryType.CONF_CHANGE_V2, data + _bytes_field(3, change.context)
+        body = _encode_varint_field(1, single.type) + _encode_varint_field(2, single.node_id)
+        data += _encode_field_tag(2, _WIRE_TYPE_BYTES) + _encode_varint(len(body)) + body
+    return EntryType.CONF_CHANGE_V2, data + _encode_bytes_field(3, change.context)
 
 
-def decode_change(entry: Entry) -> ConfChange | ConfChangeV2:
+def decode_conf_change(entry: Entry) -> ConfChange | ConfChangeV2:
     """
     Decode the configuration change in a log entry.
 
@@ -40,7 +44,7 @@ def decode_change(entry: Entry) -> ConfChange | ConfChangeV2:
     """
     varint_fields: dict[int, int] = {}
     bytes_fields: dict[int, list[bytes]] = {}
-    for field, value in _decode_fields(entry.data):
+    for field, value in _decode_protobuf_fields(entry.data):
         if isinstance(value, int):
             varint_fields[field] = value
         else:
@@ -50,12 +54,12 @@ def decode_change(entry: Entry) -> ConfChange | ConfChangeV2:
         return ConfChange(varint_fields.get(1, 0), varint_fields.get(2, 0), varint_fields.get(3, 0), context)
     if entry.type != EntryType.CONF_CHANGE_V2:
         raise ConfChangeError(f"entry {entry.index} is not a configuration change")
-    singles = tuple(_decode_single_change(body) for body in bytes_fields.get(2, ()))
+    singles = tuple(_decode_conf_change_single(body) for body in bytes_fields.get(2, ()))
     return ConfChangeV2(varint_fields.get(1, 0), singles, bytes_fields.get(3, [b""])[-1])
 
 
-def _decode_single_change(body: bytes) -> ConfChangeSingle:
-    varint_fields = {field: value for field, value in _decode_fields(body) if isinstance(value, int)}
+def _decode_conf_change_single(body: bytes) -> ConfChangeSingle:
+    varint_fields = {field: value for field, value in _decode_protobuf_fields(body) if isinstance(value, int)}
     return ConfChangeSingle(varint_fields.get(1, 0), varint_fields.get(2, 0))
 
 
@@ -68,16 +72,16 @@ def _encode_varint(value: int) -> bytes:
     return bytes(out)
 
 
-def _encode_tag(field: int, wire_type: int) -> bytes:
+def _encode_field_tag(field: int, wire_type: int) -> bytes:
     return _encode_varint(field << 3 | wire_type)
 
 
-def _varint_field(field: int, value: int) -> bytes:
-    return _encode_tag(field, _WIRE_TYPE_VARINT) + _encode_varint(value)
+def _encode_varint_field(field: int, value: int) -> bytes:
+    return _encode_field_tag(field, _WIRE_TYPE_VARINT) + _encode_varint(value)
 
 
-def _bytes_field(field: int, value: bytes) -> bytes:
-    return _encode_tag(field, _WIRE_TYPE_BYTES) + _encode_varint(len(value)) + value if value else b""
+def _encode_bytes_field(field: int, value: bytes) -> bytes:
+    return _encode_field_tag(field, _WIRE_TYPE_BYTES) + _encode_varint(len(value)) + value if value else b""
 
 
 def _read_varint(data: bytes, offset: int) -> tuple[int, int]:
@@ -93,7 +97,7 @@ def _read_varint(data: bytes, offset: int) -> tuple[int, int]:
         shift += 7
 
 
-def _decode_fields(data: bytes) -> Iterator[tuple[int, int | bytes]]:
+def _decode_protobuf_fields(data: bytes) -> Iterator[tuple[int, int | bytes]]:
     offset = 0
     while offset < len(data):
         tag, offset = _read_varint(data, offset)

@@ -85,20 +85,20 @@ class ConfChanger:
         self._voters_outgoing = set(configuration.voters_outgoing)
         self._learners = set(configuration.learners)
         self._learners_next = set(configuration.learners_next)
-        self._auto_leave = configuration.auto_leave
+        self._auto_leave_joint = configuration.auto_leave
         self._progress_by_member = {member: progress.copy() for member, progress in members.items()}
-        self._last_index, self._inflights_template = last_index, window
-        self._check_invariants()
+        self._last_index, self._empty_inflight_window = last_index, window
+        self._check_conf_invariants()
 
     def result(self) -> tuple[ConfState, ProgressMap]:
         """Return the new configuration and its members, ids ascending."""
-        self._check_invariants()
+        self._check_conf_invariants()
         configuration = ConfState(
             voters=tuple(sorted(self._voters)),
             learners=tuple(sorted(self._learners)),
             voters_outgoing=tuple(sorted(self._voters_outgoing)),
             learners_next=tuple(sorted(self._learners_next)),
-            auto_leave=self._auto_leave,
+            auto_leave=self._auto_leave_joint,
         )
         return configuration, {
             member: self._progress_by_member[member] for member in sorted(self._progress_by_member)
@@ -124,7 +124,7 @@ class ConfChanger:
         if self._voters_outgoing:
             raise ConfChangeError("can't apply simple config change in joint config")
         before = set(self._voters)
-        self._apply_changes(changes)
+        self._apply_single_conf_changes(changes)
         if len(before ^ self._voters) > 1:
             raise ConfChangeError("more than one voter changed without entering joint config")
 
@@ -135,8 +135,8 @@ class ConfChanger:
         if not self._voters:
             raise ConfChangeError("can't make a zero-voter config joint")
         self._voters_outgoing = set(self._voters)
-        self._apply_changes(changes)
-        self._auto_leave = auto_leave
+        self._apply_single_conf_changes(changes)
+        self._auto_leave_joint = auto_leave
 
     def leave_joint(self) -> None:
         """Leave joint consensus: drop the outgoing voters and turn ``learners_next`` into learners."""
@@ -149,9 +149,9 @@ class ConfChanger:
         for member in sorted(self._voters_outgoing - self._voters - self._learners):
             del self._progress_by_member[member]
         self._voters_outgoing = set()
-        self._auto_leave = False
+        self._auto_leave_joint = False
 
-    def _apply_changes(self, changes: Sequence[ConfChangeSingle]) -> None:
+    def _apply_single_conf_changes(self, changes: Sequence[ConfChangeSingle]) -> None:
         for single in changes:
             if single.node_id == NO_MEMBER:
                 continue
@@ -166,9 +166,9 @@ class ConfChanger:
         if not self._voters:
             raise ConfChangeError("removed all voters")
 
-    def _init_progress(self, member: int, *, is_learner: bool) -> None:
+    def _init_member_progress(self, member: int, *, is_learner: bool) -> None:
         # Active from the start: a quorum check right after the change must not depose the leader for it.
-        window = self._inflights_template.empty_copy()
+        window = self._empty_inflight_window.empty_copy()
         self._progress_by_member[member] = Progress(
             0, max(self._last_index, 1), window, recent_active=True, is_learner=is_learner
         )
@@ -179,13 +179,13 @@ class ConfChanger:
             self._learners.discard(member)
             self._learners_next.discard(member)
         else:
-            self._init_progress(member, is_learner=False)
+            self._init_member_progress(member, is_learner=False)
         self._voters.add(member)
 
     def _make_learner(self, member: int) -> None:
         progress = self._progress_by_member.get(member)
         if progress is None:
-            self._init_progress(member, is_learner=True)
+            self._init_member_progress(member, is_learner=True)
             self._learners.add(member)
         elif not progress.is_learner:
             self._voters.discard(member)
@@ -203,7 +203,7 @@ class ConfChanger:
         if member not in self._voters_outgoing:
             self._progress_by_member.pop(member, None)
 
-    def _check_invariants(self) -> None:
+    def _check_conf_invariants(self) -> None:
         """Check the configuration's invariants."""
         members = self._progress_by_member
         for member in sorted(self._voters | self._voters_outgoing | self._learners | self._learners_next):
@@ -223,5 +223,5 @@ class ConfChanger:
                 raise InvariantError(f"{member} is in Learners, but is not marked as learner")
         if not self._voters_outgoing and self._learners_next:
             raise InvariantError("cfg.LearnersNext must be nil when not joint")
-        if not self._voters_outgoing and self._auto_leave:
+        if not self._voters_outgoing and self._auto_leave_joint:
             raise InvariantError("AutoLeave must be false when not joint")

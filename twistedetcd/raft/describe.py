@@ -6,12 +6,12 @@ from collections.abc import Sequence
 
 from twistedetcd.raft.types import ConfChangeV2, ConfState, MessageType, Role
 
-_TRANSITION_NAMES = (
+_CONF_CHANGE_TRANSITION_NAMES = (
     "ConfChangeTransitionAuto",
     "ConfChangeTransitionJointImplicit",
     "ConfChangeTransitionJointExplicit",
 )
-_CHANGE_TYPE_NAMES = (
+_CONF_CHANGE_TYPE_NAMES = (
     "ConfChangeAddNode",
     "ConfChangeRemoveNode",
     "ConfChangeUpdateNode",
@@ -69,23 +69,23 @@ def _escape_character(character: str) -> str:
 
 def describe(configuration: ConfState) -> str:
     """Format a configuration for logging, with member IDs in hexadecimal."""
-    words = ["voters=" + _format_ids(configuration.voters)]
+    words = ["voters=" + _format_member_ids(configuration.voters)]
     if configuration.voters_outgoing:
-        words[0] += "&&" + _format_ids(configuration.voters_outgoing)
+        words[0] += "&&" + _format_member_ids(configuration.voters_outgoing)
     if configuration.learners:
-        words.append("learners=" + _format_ids(configuration.learners))
+        words.append("learners=" + _format_member_ids(configuration.learners))
     if configuration.learners_next:
-        words.append("learners_next=" + _format_ids(configuration.learners_next))
+        words.append("learners_next=" + _format_member_ids(configuration.learners_next))
     if configuration.auto_leave:
         words.append("autoleave")
     return " ".join(words)
 
 
-def describe_change(conf_change: ConfChangeV2) -> str:
+def describe_conf_change(conf_change: ConfChangeV2) -> str:
     """Format a configuration change for logging; unknown enum values appear as numbers."""
-    words = [f"transition:{_enum_name(_TRANSITION_NAMES, conf_change.transition)}"]
+    words = [f"transition:{_enum_name_or_number(_CONF_CHANGE_TRANSITION_NAMES, conf_change.transition)}"]
     words += [
-        f"changes:{{type:{_enum_name(_CHANGE_TYPE_NAMES, kind)} node_id:{member}}}"
+        f"changes:{{type:{_enum_name_or_number(_CONF_CHANGE_TYPE_NAMES, kind)} node_id:{member}}}"
         for kind, member in conf_change.changes
     ]
     if conf_change.context:
@@ -93,9 +93,9 @@ def describe_change(conf_change: ConfChangeV2) -> str:
     return " ".join(words)
 
 
-def _enum_name(names: Sequence[str], value: int) -> str:
+def _enum_name_or_number(names: Sequence[str], value: int) -> str:
     return names[value] if 0 <= value < len(names) else str(int(value))
 
 
-def _format_ids(members: Sequence[int]) -> str:
+def _format_member_ids(members: Sequence[int]) -> str:
     return "(" + " ".join(f"{member:x}" for member in members) + ")"

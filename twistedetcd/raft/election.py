@@ -10,7 +10,7 @@ from twistedetcd.raft.replication import append_as_leader, broadcast_append
 from twistedetcd.raft.state import Raft
 from twistedetcd.raft.types import NO_MEMBER, Entry, Message, MessageType, Role
 
-TRANSFER_CONTEXT = b"CampaignTransfer"
+LEADER_TRANSFER_CONTEXT = b"CampaignTransfer"
 """Marks vote requests in a leadership transfer, which may be granted even while the old leader is active."""
 
 
@@ -39,7 +39,7 @@ def start_election(raft: Raft, campaign: CampaignType) -> None:
         if raft.trace:
             raft.trace("DEBUG", "{id:x} ignoring MsgHup because already leader", id=raft.id)
         return
-    if not raft.promotable():
+    if not raft.can_campaign():
         if raft.trace:
             raft.trace("WARN", "{id:x} is unpromotable and can not campaign", id=raft.id)
         return
@@ -65,7 +65,7 @@ def _request_votes(raft: Raft, campaign: CampaignType) -> None:
         raft.become_candidate()
         request, term = MessageType.VOTE, raft.term
     last, last_term = raft.log.last_index(), raft.log.last_term()
-    context = TRANSFER_CONTEXT if campaign is CampaignType.TRANSFER else b""
+    context = LEADER_TRANSFER_CONTEXT if campaign is CampaignType.TRANSFER else b""
     for voter in raft.tracker.voters():
         if voter == raft.id:
             # Its own vote counts once it is saved, when this message comes back.

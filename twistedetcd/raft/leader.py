@@ -6,8 +6,8 @@ from collections.abc import Callable, Sequence
 from functools import wraps
 from typing import TypeAlias
 
-from twistedetcd.raft.changebytes import decode_change
-from twistedetcd.raft.describe import describe, describe_change
+from twistedetcd.raft.changebytes import decode_conf_change
+from twistedetcd.raft.describe import describe, describe_conf_change
 from twistedetcd.raft.errors import ConfChangeError, InvariantError, ProposalDroppedError
 from twistedetcd.raft.progress import Progress, ProgressState
 from twistedetcd.raft.reads import broadcast_heartbeat, respond_to_confirmed_reads
@@ -28,11 +28,11 @@ _CONF_CHANGE_TYPES = frozenset(ConfChangeType)
 MemberMessageHandler: TypeAlias = Callable[[Raft, Message, Progress], None]
 
 
-def ignore_non_members(handler: MemberMessageHandler) -> Callable[[Raft, Message], None]:
+def ignoring_non_member_senders(handler: MemberMessageHandler) -> Callable[[Raft, Message], None]:
     """Wrap a Raft message handler so that it ignores senders outside the cluster configuration."""
 
     @wraps(handler)
-    def handle_if_member(raft: Raft, message: Message) -> None:
+    def handle_if_sender_is_member(raft: Raft, message: Message) -> None:
         progress = raft.tracker.members.get(message.sender)
         if progress is not None:
             handler(raft, message, progress)
@@ -40,7 +40,7 @@ def ignore_non_members(handler: MemberMessageHandler) -> Callable[[Raft, Message
             text = "{id:x} no progress available for {sender:x}"
             raft.trace("DEBUG", text, id=raft.id, sender=message.sender)
 
-    return handle_if_member
+    return handle_if_sender_is_member
 
 
 # Proposals.
@@ -56,7 +56,7 @@ def propose_normal_entries(raft: Raft, datas: Sequence[bytes]) -> None:
     _check_accepts_proposals(raft)
     # `Entry(...)` would check and name its arguments, at twice the cost.
     new, term = tuple.__new__, raft.term
-    _append_and_broadcast(
+    _append_and_broadcast_entries(
         raft,
         [new(Entry, (term, index, data, 0)) for index, data in enumerate(datas, raft.log.last_index() + 1)],
     )
@@ -77,18 +77,18 @@ def propose(raft: Raft, message: Message) -> None:
     for index, proposed in enumerate(message.entries, raft.log.last_index() + 1):
         entry = Entry(raft.term, index, proposed.data, proposed.type)
         if entry.type != EntryType.NORMAL:
-            change = decode_change(entry).as_v2()
+            change = decode_conf_change(entry).as_v2()
             for single in change.changes:
                 if single.type not in _CONF_CHANGE_TYPES:
                     raise ConfChangeError(f"unexpected conf type {single.type}")
             reason = _conf_change_rejection_reason(raft, change, pending)
             if reason and not raft.config.disable_conf_change_validation:
-                _trace_ignored_change(raft, entry, reason)
+                _trace_ignored_conf_change(raft, entry, reason)
                 entry = Entry(raft.term, index)
             else:
                 pending = index
         entries.append(entry)
-    _append_and_broadcast(raft, entries)
+    _append_and_broadcast_entries(raft, entries)
     # Only now: a dropped proposal must not hold up the next change.
     raft.pending_conf_index = pending
 
@@ -103,7 +103,7 @@ def _check_accepts_proposals(raft: Raft) -> None:
         raise ProposalDroppedError
 
 
-def _append_and_broadcast(raft: Raft, entries: Sequence[Entry]) -> None:
+def _append_and_broadcast_entries(raft: Raft, entries: Sequence[Entry]) -> None:
     if not append_as_leader(raft, entries):
         raise ProposalDroppedError
     broadcast_append(raft)
@@ -122,13 +122,13 @@ def _conf_change_rejection_reason(raft: Raft, change: ConfChangeV2, pending: int
     return ""
 
 
-def _trace_ignored_change(raft: Raft, entry: Entry, why: str) -> None:
+def _trace_ignored_conf_change(raft: Raft, entry: Entry, why: str) -> None:
     if raft.trace:
         raft.trace(
             "INFO",
             "{id:x} ignoring conf change {change} at config {configuration}: {why}",
             id=raft.id,
-            change=describe_change(decode_change(entry).as_v2()),
+            change=describe_conf_change(decode_conf_change(entry).as_v2()),
             configuration=describe(raft.tracker.configuration),
             why=why,
         )
@@ -145,12 +145,12 @@ def on_append_response(raft: Raft, message: Message, progress: Progress) -> None
         return
     index, sender = message.index, message.sender
     probing = progress.state is ProgressState.PROBE
-    if not progress.maybe_update(index) and not (probing and progress.match == index):
+    if not progress.maybe_advance_match(index) and not (probing and progress.match == index):
         return
     if probing:
         progress.become_replicate()
     elif progress.state is ProgressState.REPLICATE:
-        progress.inflights.free_through(index)
+        progress.inflights.free_through_index(index)
     elif progress.match + 1 >= raft.log.first_index():
         # With or without the snapshot, the member's log now reaches this one.
         if raft.trace:
@@ -163,7 +163,7 @@ def on_append_response(raft: Raft, message: Message, progress: Progress) -> None
         progress.become_replicate()
     if index > raft.log.committed and maybe_commit(raft):
         broadcast_append(raft)
-    elif sender != raft.id and progress.can_bump_commit(raft.log.committed):
+    elif sender != raft.id and progress.can_advance_follower_commit(raft.log.committed):
         send_append(raft, sender, progress)
     if sender == raft.id:
         return
@@ -192,7 +192,7 @@ def _on_append_rejected(raft: Raft, message: Message, progress: Progress) -> Non
     if message.log_term > 0:
         # Skip what cannot match on this side too: at most one probe for each term of this log.
         probe, _ = raft.log.find_conflict_by_term(message.reject_hint, message.log_term)
-    if not progress.maybe_decrease(message.index, probe):
+    if not progress.maybe_decrease_next(message.index, probe):
         return
     if raft.trace:
         text = "{id:x} decreased progress of {sender:x} to [{progress}]"
@@ -246,7 +246,7 @@ def on_unreachable(raft: Raft, message: Message, progress: Progress) -> None:
 
 def on_beat(raft: Raft, message: Message) -> None:
     """Handle MsgBeat by sending a heartbeat to every other member."""
-    broadcast_heartbeat(raft, raft.read_only.heartbeat_context())
+    broadcast_heartbeat(raft, raft.read_index_queue.heartbeat_context())
 
 
 def check_quorum(raft: Raft, message: Message) -> None:
@@ -254,7 +254,7 @@ def check_quorum(raft: Raft, message: Message) -> None:
     own_progress = raft.tracker.members.get(raft.id)
     if own_progress is not None:
         own_progress.recent_active = True
-    if not raft.tracker.quorum_active():
+    if not raft.tracker.is_quorum_active():
         if raft.trace:
             text = "{id:x} stepped down to follower since quorum is not active"
             raft.trace("WARN", text, id=raft.id)

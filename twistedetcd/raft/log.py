@@ -16,7 +16,7 @@ from twistedetcd.raft.errors import (
     LogLostError,
     LogUnavailableError,
 )
-from twistedetcd.raft.sizes import encoded_size, limit_size
+from twistedetcd.raft.sizes import encoded_entries_size, limit_entries_by_size
 from twistedetcd.raft.storage import Storage
 from twistedetcd.raft.types import NO_LIMIT, Entry, EntryType, Snapshot, Trace
 from twistedetcd.raft.unstable import Unstable
@@ -39,9 +39,9 @@ class RaftLog:
         self.unstable = Unstable(storage.last_index() + 1, trace)
         self.committed = self.applying = self.applied = storage.first_index() - 1
         self._trace = trace
-        self._applying_bytes_max = applying_bytes_max
-        self._applying_bytes = 0
-        self._applying_batches: deque[tuple[int, int]] = deque()
+        self._bytes_being_applied_max = applying_bytes_max
+        self._bytes_being_applied = 0
+        self._batches_being_applied: deque[tuple[int, int]] = deque()
         self._is_applying_paused = False
 
     def __str__(self) -> str:
@@ -92,7 +92,7 @@ class RaftLog:
         except (LogCompactedError, LogUnavailableError):
             return 0
 
-    def matches(self, index: int, term: int) -> bool:
+    def has_term_at_index(self, index: int, term: int) -> bool:
         """Return whether the entry or snapshot at ``index`` has the given term."""
         try:
             return self.term(index) == term
@@ -108,7 +108,7 @@ class RaftLog:
         """Return the entries from index ``low``, limited to ``bytes_max`` but at least one if any exist."""
         offset = self.unstable.offset
         if low >= offset:
-            return limit_size(self.unstable.entries[low - offset :], bytes_max)
+            return limit_entries_by_size(self.unstable.entries[low - offset :], bytes_max)
         last = self.last_index()
         return self.slice(low, last + 1, bytes_max) if low <= last else ()
 
@@ -129,19 +129,19 @@ class RaftLog:
             return ()
         offset = self.unstable.offset
         if low >= offset:
-            return limit_size(self.unstable.slice(low, high), bytes_max)
-        stable = self._stable_entries(low, min(high, offset), bytes_max)
+            return limit_entries_by_size(self.unstable.slice(low, high), bytes_max)
+        stable = self._read_stable_entries(low, min(high, offset), bytes_max)
         if high <= offset or len(stable) < offset - low:
             return stable
-        bytes_left = NO_LIMIT if bytes_max >= NO_LIMIT else bytes_max - encoded_size(stable)
+        bytes_left = NO_LIMIT if bytes_max >= NO_LIMIT else bytes_max - encoded_entries_size(stable)
         if bytes_left <= 0:
             return stable
-        tail = limit_size(self.unstable.slice(offset, high), bytes_left)
-        if len(tail) == 1 and encoded_size(tail) > bytes_left:
+        tail = limit_entries_by_size(self.unstable.slice(offset, high), bytes_left)
+        if len(tail) == 1 and encoded_entries_size(tail) > bytes_left:
             return stable
         return [*stable, *tail]
 
-    def _stable_entries(self, low: int, high: int, bytes_max: int) -> Sequence[Entry]:
+    def _read_stable_entries(self, low: int, high: int, bytes_max: int) -> Sequence[Entry]:
         try:
             return self.storage.entries(low, high, bytes_max)
         except LogUnavailableError as error:
@@ -150,7 +150,7 @@ class RaftLog:
     def has_conf_change(self, low: int, high: int) -> bool:
         """Return whether a membership change lies in [``low``, ``high``)."""
         while low < high:
-            page = self._read_committed_entries(low, high, self._applying_bytes_max)
+            page = self._read_committed_entries(low, high, self._bytes_being_applied_max)
             if any(entry.type != EntryType.NORMAL for entry in page):
                 return True
             low += len(page)
@@ -178,11 +178,11 @@ class RaftLog:
         Returns:
             The last index of this message; ``None`` if the log does not match it.
         """
-        if not self.matches(index, term):
+        if not self.has_term_at_index(index, term):
             return None
         end = self.last_index()
         for position, entry in enumerate(entries):
-            if entry.index <= end and self.matches(entry.index, entry.term):
+            if entry.index <= end and self.has_term_at_index(entry.index, entry.term):
                 continue
             if entry.index <= end and self._trace:
                 self._trace(
@@ -261,13 +261,13 @@ class RaftLog:
         end = self._max_appliable_index(allow_unstable)
         if self.applying >= end:
             return ()
-        bytes_left = self._applying_bytes_max - self._applying_bytes
+        bytes_left = self._bytes_being_applied_max - self._bytes_being_applied
         return self._read_committed_entries(self.applying + 1, end + 1, bytes_left)
 
     def _read_committed_entries(self, low: int, high: int, bytes_max: int) -> Sequence[Entry]:
         try:
             if high <= self.unstable.offset and self.unstable.snapshot is None:
-                return self._stable_entries(low, high, bytes_max)
+                return self._read_stable_entries(low, high, bytes_max)
             return self.slice(low, high, bytes_max)
         except LogCompactedError as error:
             raise InvariantError(f"entries[{low},{high}) were compacted before they were applied") from error
@@ -277,15 +277,15 @@ class RaftLog:
             return 0
         return self.committed if allow_unstable else min(self.committed, self.unstable.offset - 1)
 
-    def accept_applying(self, entries: Sequence[Entry], allow_unstable: bool) -> None:
+    def mark_entries_applying(self, entries: Sequence[Entry], allow_unstable: bool) -> None:
         """Mark the entries returned by `next_committed_entries` as being applied."""
         appliable_index = self._max_appliable_index(allow_unstable)
         self.applying = entries[-1].index
-        size = encoded_size(entries)
-        self._applying_batches.append((self.applying, size))
-        self._applying_bytes += size
+        size = encoded_entries_size(entries)
+        self._batches_being_applied.append((self.applying, size))
+        self._bytes_being_applied += size
         self._is_applying_paused = (
-            self._applying_bytes >= self._applying_bytes_max or self.applying < appliable_index
+            self._bytes_being_applied >= self._bytes_being_applied_max or self.applying < appliable_index
         )
 
     def applied_to(self, index: int, acknowledged_through: int = 0) -> None:
@@ -301,6 +301,6 @@ class RaftLog:
             raise InvariantError(f"applied index {index} is not within [{self.applied}, {self.committed}]")
         self.applied = index
         self.applying = max(self.applying, index)
-        while self._applying_batches and self._applying_batches[0][0] <= acknowledged_through:
-            self._applying_bytes -= self._applying_batches.popleft()[1]
-        self._is_applying_paused = self._applying_bytes >= self._applying_bytes_max
+        while self._batches_being_applied and self._batches_being_applied[0][0] <= acknowledged_through:
+            self._bytes_being_applied -= self._batches_being_applied.popleft()[1]
+        self._is_applying_paused = self._bytes_being_applied >= self._bytes_being_applied_max

@@ -20,7 +20,7 @@ def apply_conf_change(raft: Raft, change: ConfChangeV2) -> ConfState:
     """
     tracker = raft.tracker
     changer = ConfChanger(
-        tracker.configuration, tracker.members, raft.log.last_index(), raft.inflights_template
+        tracker.configuration, tracker.members, raft.log.last_index(), raft.empty_inflight_window
     )
     try:
         changer.change(change)
@@ -54,12 +54,12 @@ def restore_snapshot(raft: Raft, snapshot: Snapshot) -> bool:
             )
             raft.trace("WARN", text, id=raft.id, configuration=describe(state))
         return False
-    if raft.log.matches(snapshot.index, snapshot.term):
+    if raft.log.has_term_at_index(snapshot.index, snapshot.term):
         _trace_snapshot(raft, snapshot, "fast-forwarded commit to snapshot")
         raft.log.commit_to(snapshot.index)
         return False
     # Before anything changes, as this may raise.
-    configuration, members = restore(state, snapshot.index, raft.inflights_template)
+    configuration, members = restore(state, snapshot.index, raft.empty_inflight_window)
     raft.log.restore(snapshot)
     _switch_configuration(raft, configuration, members)
     _trace_snapshot(raft, snapshot, "restored snapshot")

@@ -16,13 +16,13 @@ from collections.abc import Sequence
 
 from twistedetcd.raft.acknowledged import on_entries_applied
 from twistedetcd.raft.admission import validate_peer_message
-from twistedetcd.raft.changebytes import encode_change
+from twistedetcd.raft.changebytes import encode_conf_change
 from twistedetcd.raft.config import Config
 from twistedetcd.raft.errors import InvariantError
 from twistedetcd.raft.leader import propose_normal_entries
 from twistedetcd.raft.membership import apply_conf_change
 from twistedetcd.raft.roles import step, tick
-from twistedetcd.raft.single_member import append_and_commit, mark_applied
+from twistedetcd.raft.single_member import append_and_commit, mark_persisted_and_applied
 from twistedetcd.raft.state import Raft
 from twistedetcd.raft.status import Status, status_of
 from twistedetcd.raft.storagewrites import (
@@ -46,8 +46,8 @@ from twistedetcd.raft.types import (
     Snapshot,
 )
 
-_HEARTBEAT_TYPES = (MessageType.HEARTBEAT, MessageType.HEARTBEAT_RESP)
-_READ_INDEX_TYPES = (MessageType.READ_INDEX, MessageType.READ_INDEX_RESP)
+_HEARTBEAT_MESSAGE_TYPES = (MessageType.HEARTBEAT, MessageType.HEARTBEAT_RESP)
+_READ_INDEX_MESSAGE_TYPES = (MessageType.READ_INDEX, MessageType.READ_INDEX_RESP)
 
 
 class RawNode:
@@ -63,16 +63,16 @@ class RawNode:
             InvariantError: The storage contradicts itself.
         """
         self._raft = Raft(config)
-        self._async_storage_writes = config.async_storage_writes
-        self._soft_state = self._raft.soft_state()
-        self._hard_state = self._raft.hard_state()
-        self._awaiting_advance = False
+        self._has_async_storage_writes = config.async_storage_writes
+        self._last_reported_soft_state = self._raft.soft_state()
+        self._last_reported_hard_state = self._raft.hard_state()
+        self._is_awaiting_advance = False
         """Whether a Ready has been returned and `advance` has not been called yet."""
-        self._steps_on_advance: list[Message] = []
+        self._messages_to_step_on_advance: list[Message] = []
         """The outstanding Ready's self-addressed messages, which `advance` steps."""
         self._storage_append_response: Message | None = None
         """The acknowledgement that the outstanding Ready is persisted, which `advance` steps."""
-        self._ready_committed_entries: Sequence[Entry] = ()
+        self._committed_entries_in_ready: Sequence[Entry] = ()
         """The outstanding Ready's committed entries."""
         self._fast_path_ready: Ready | None = None
         """The Ready built by the single-member fast path, kept until `advance`."""
@@ -147,12 +147,12 @@ class RawNode:
             raise ValueError("must provide at least one peer to bootstrap")
         if raft.config.storage.last_index():
             raise ValueError("cannot bootstrap a nonempty storage")
-        self._hard_state = HardState()
+        self._last_reported_hard_state = HardState()
         raft.become_follower(1, NO_MEMBER)
         changes = [ConfChange(0, ConfChangeType.ADD_NODE, peer, context) for peer, context in peers]
         entries = []
         for index, change in enumerate(changes, 1):
-            kind, data = encode_change(change)
+            kind, data = encode_conf_change(change)
             entries.append(Entry(1, index, data, kind))
         raft.log.commit_to(raft.log.append(entries))
         # Apply now so that this member can campaign; applying the committed entries again is a no-op.
@@ -197,19 +197,19 @@ class RawNode:
         """
         raft = self._raft
         if (
-            self._async_storage_writes
-            or self._awaiting_advance
+            self._has_async_storage_writes
+            or self._is_awaiting_advance
             or not datas
             or raft.messages
             or raft.messages_after_append
             or raft.read_states
-            or (raft.lead, raft.role) != self._soft_state
+            or (raft.lead, raft.role) != self._last_reported_soft_state
         ):
             return False
-        self._fast_path_ready = append_and_commit(raft, datas, self._hard_state)
+        self._fast_path_ready = append_and_commit(raft, datas, self._last_reported_hard_state)
         if self._fast_path_ready is None:
             return False
-        self._hard_state = self._fast_path_ready.hard_state or self._hard_state
+        self._last_reported_hard_state = self._fast_path_ready.hard_state or self._last_reported_hard_state
         return True
 
     def propose_conf_change(self, change: ConfChange | ConfChangeV2) -> None:
@@ -222,7 +222,7 @@ class RawNode:
             ProposalDroppedError: There is no leader, a transfer is in progress, or too much is uncommitted.
             ConfChangeError: A type of change that does not exist.
         """
-        kind, data = encode_change(change)
+        kind, data = encode_conf_change(change)
         step(self._raft, Message(MessageType.PROP, entries=(Entry(0, 0, data, kind),)))
 
     def apply_conf_change(self, change: ConfChange | ConfChangeV2) -> ConfState:
@@ -230,8 +230,8 @@ class RawNode:
         Activate a committed configuration change; call this when applying its entry.
 
         Args:
-            change: The decoded entry (`changebytes.decode_change`).  To reject it, which all members must do
-                identically, pass a `ConfChange` with node ID 0.
+            change: The decoded entry (`changebytes.decode_conf_change`).  To reject it, which all members
+                must do identically, pass a `ConfChange` with node ID 0.
 
         Returns:
             The configuration from now on.
@@ -300,10 +300,10 @@ class RawNode:
             or raft.messages
             or raft.messages_after_append
             or unstable.offset_in_progress < unstable.offset + len(unstable.entries)
-            or log.has_next_committed_entries(not self._async_storage_writes)
+            or log.has_next_committed_entries(not self._has_async_storage_writes)
             or raft.read_states
-            or (raft.term, raft.vote, log.committed) != self._hard_state
-            or (raft.lead, raft.role) != self._soft_state
+            or (raft.term, raft.vote, log.committed) != self._last_reported_hard_state
+            or (raft.lead, raft.role) != self._last_reported_soft_state
             or (unstable.snapshot is not None and unstable.next_snapshot() is not None)
         )
 
@@ -314,30 +314,36 @@ class RawNode:
         Raises:
             InvariantError: `advance` was not called for the previous Ready.
         """
-        if self._awaiting_advance:
+        if self._is_awaiting_advance:
             raise InvariantError("a second Ready was requested before advance()")
         if self._fast_path_ready is not None:
-            self._awaiting_advance = True
+            self._is_awaiting_advance = True
             return self._fast_path_ready
         raft, log = self._raft, self._raft.log
         unstable = log.unstable
-        new_soft_state = None if (raft.lead, raft.role) == self._soft_state else raft.soft_state()
+        new_soft_state = (
+            None if (raft.lead, raft.role) == self._last_reported_soft_state else raft.soft_state()
+        )
         new_hard_state = (
-            None if (raft.term, raft.vote, log.committed) == self._hard_state else raft.hard_state()
+            None
+            if (raft.term, raft.vote, log.committed) == self._last_reported_hard_state
+            else raft.hard_state()
         )
         entries = unstable.next_entries() if unstable.entries else []
         snapshot = unstable.next_snapshot() if unstable.snapshot is not None else None
         committed = (
-            log.next_committed_entries(not self._async_storage_writes) if log.applying < log.committed else ()
+            log.next_committed_entries(not self._has_async_storage_writes)
+            if log.applying < log.committed
+            else ()
         )
-        if self._async_storage_writes:
+        if self._has_async_storage_writes:
             append = build_storage_append_message(raft, entries, new_hard_state, snapshot)
             raft.messages += [append] if append else []
             raft.messages += [build_storage_apply_message(raft, committed)] if committed else []
         else:
             self._queue_post_persist_responses(snapshot, committed)
         must_sync = bool(entries) or (
-            new_hard_state is not None and new_hard_state[:2] != self._hard_state[:2]
+            new_hard_state is not None and new_hard_state[:2] != self._last_reported_hard_state[:2]
         )
         ready: Ready = tuple.__new__(  # naming and checking the parts would cost as much as finding them
             Ready,
@@ -353,26 +359,26 @@ class RawNode:
             ),
         )
         if new_soft_state is not None:
-            self._soft_state = new_soft_state
+            self._last_reported_soft_state = new_soft_state
         if new_hard_state is not None:
-            self._hard_state = new_hard_state
+            self._last_reported_hard_state = new_hard_state
         raft.read_states, raft.messages, raft.messages_after_append = [], [], []
         if entries or snapshot is not None:
-            unstable.accept_in_progress()
+            unstable.mark_persist_in_progress()
         if committed:
-            log.accept_applying(committed, not self._async_storage_writes)
+            log.mark_entries_applying(committed, not self._has_async_storage_writes)
         return ready
 
     def _queue_post_persist_responses(self, snapshot: Snapshot | None, committed: Sequence[Entry]) -> None:
         """Queue the responses to send once a Ready is persisted; keep self-addressed ones for `advance`."""
         raft, unstable = self._raft, self._raft.log.unstable
         for message in raft.messages_after_append:
-            (self._steps_on_advance if message.to == raft.id else raft.messages).append(message)
+            (self._messages_to_step_on_advance if message.to == raft.id else raft.messages).append(message)
         self._storage_append_response = (
             storage_append_response(raft, snapshot) if unstable.entries or snapshot is not None else None
         )
-        self._ready_committed_entries = committed
-        self._awaiting_advance = True
+        self._committed_entries_in_ready = committed
+        self._is_awaiting_advance = True
 
     def take_heartbeats(self) -> list[Message]:
         """
@@ -381,9 +387,11 @@ class RawNode:
         Only messages of the last Ready's term are returned: once that term is persisted, they depend on no
         other pending work.
         """
-        raft, term = self._raft, self._hard_state.term
+        raft, term = self._raft, self._last_reported_hard_state.term
         taken = [
-            message for message in raft.messages if message.type in _HEARTBEAT_TYPES and message.term == term
+            message
+            for message in raft.messages
+            if message.type in _HEARTBEAT_MESSAGE_TYPES and message.term == term
         ]
         if taken:
             raft.messages = [message for message in raft.messages if message not in taken]
@@ -397,9 +405,11 @@ class RawNode:
         """
         raft = self._raft
         states, raft.read_states = raft.read_states, []
-        taken = [message for message in raft.messages if message.type in _READ_INDEX_TYPES]
+        taken = [message for message in raft.messages if message.type in _READ_INDEX_MESSAGE_TYPES]
         if taken:
-            raft.messages = [message for message in raft.messages if message.type not in _READ_INDEX_TYPES]
+            raft.messages = [
+                message for message in raft.messages if message.type not in _READ_INDEX_MESSAGE_TYPES
+            ]
         return states, taken
 
     def discard_messages(self) -> None:
@@ -421,23 +431,23 @@ class RawNode:
         Raises:
             InvariantError: Writes are asynchronous, or no Ready is outstanding.
         """
-        if self._async_storage_writes or not self._awaiting_advance:
+        if self._has_async_storage_writes or not self._is_awaiting_advance:
             raise InvariantError(
                 "advance() was called without a pending Ready, or with asynchronous storage writes"
             )
-        self._awaiting_advance = False
+        self._is_awaiting_advance = False
         if self._fast_path_ready is not None:
             taken, self._fast_path_ready = self._fast_path_ready, None
-            mark_applied(self._raft, taken.entries[-1])
+            mark_persisted_and_applied(self._raft, taken.entries[-1])
             return
         raft = self._raft
-        acknowledgements, self._steps_on_advance = self._steps_on_advance, []
+        acknowledgements, self._messages_to_step_on_advance = self._messages_to_step_on_advance, []
         for message in acknowledgements:
             step(raft, message)
         if self._storage_append_response is not None:
             step(raft, self._storage_append_response)
-        if self._ready_committed_entries:
-            on_entries_applied(raft, self._ready_committed_entries)
+        if self._committed_entries_in_ready:
+            on_entries_applied(raft, self._committed_entries_in_ready)
 
     # Status.
 

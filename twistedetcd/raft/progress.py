@@ -25,7 +25,12 @@ class ProgressState(IntEnum):
 class Inflights:
     """Appends sent and not acknowledged: the last index and the payload bytes of each, oldest first."""
 
-    __slots__ = ("_bytes_max", "_inflight_bytes", "_messages_max", "_unacknowledged_appends")
+    __slots__ = (
+        "_inflight_bytes",
+        "_inflight_bytes_max",
+        "_inflight_messages_max",
+        "_unacknowledged_appends",
+    )
 
     def __init__(self, count_max: int, bytes_max: int = 0) -> None:
         """
@@ -33,7 +38,7 @@ class Inflights:
             count_max: The maximum number of appends in flight.
             bytes_max: The maximum payload in flight; 0 is no limit.  The append that crosses it is sent.
         """
-        self._messages_max, self._bytes_max = count_max, bytes_max
+        self._inflight_messages_max, self._inflight_bytes_max = count_max, bytes_max
         self._unacknowledged_appends: deque[tuple[int, int]] = deque()
         self._inflight_bytes = 0
 
@@ -42,25 +47,25 @@ class Inflights:
 
     def empty_copy(self) -> Inflights:
         """Return an empty in-flight window with the same limits."""
-        return Inflights(self._messages_max, self._bytes_max)
+        return Inflights(self._inflight_messages_max, self._inflight_bytes_max)
 
     def add(self, index: int, size: int) -> None:
         """Record an in-flight append whose last entry is ``index``."""
-        if self.full():
+        if self.is_full():
             raise InvariantError("cannot add a message to a full in-flight window")
         self._unacknowledged_appends.append((index, size))
         self._inflight_bytes += size
 
-    def free_through(self, index: int) -> None:
+    def free_through_index(self, index: int) -> None:
         """Remove the acknowledged appends, which end at or below ``index``, from the in-flight window."""
         sent = self._unacknowledged_appends
         while sent and sent[0][0] <= index:
             self._inflight_bytes -= sent.popleft()[1]
 
-    def full(self) -> bool:
+    def is_full(self) -> bool:
         """Return whether the in-flight message or byte limit has been reached."""
-        return len(self._unacknowledged_appends) == self._messages_max or bool(
-            self._bytes_max and self._inflight_bytes >= self._bytes_max
+        return len(self._unacknowledged_appends) == self._inflight_messages_max or bool(
+            self._inflight_bytes_max and self._inflight_bytes >= self._inflight_bytes_max
         )
 
 
@@ -82,7 +87,7 @@ class Progress:
     append_flow_paused: bool = False
     """Whether appends are paused until the member responds."""
     is_learner: bool = False
-    sent_commit: int = 0
+    sent_commit_index: int = 0
     """The highest commit index sent to the member."""
 
     def copy(self) -> Progress:
@@ -102,7 +107,7 @@ class Progress:
             next_index = max(next_index, self.pending_snapshot + 1)
         self._reset_state(ProgressState.PROBE)
         self.next = next_index
-        self.sent_commit = min(self.sent_commit, self.next - 1)
+        self.sent_commit_index = min(self.sent_commit_index, self.next - 1)
 
     def become_replicate(self) -> None:
         """Enter the REPLICATE state, pipelining entries from ``match + 1``."""
@@ -114,7 +119,7 @@ class Progress:
         self._reset_state(ProgressState.SNAPSHOT)
         self.pending_snapshot = index
         self.next = index + 1
-        self.sent_commit = index
+        self.sent_commit_index = index
 
     def record_sent_entries(self, count: int, size: int) -> None:
         """Update flow control after sending the follower ``count`` entries with ``size`` payload bytes."""
@@ -122,18 +127,18 @@ class Progress:
             if count:
                 self.next += count
                 self.inflights.add(self.next - 1, size)
-            self.append_flow_paused = self.inflights.full()
+            self.append_flow_paused = self.inflights.is_full()
         elif self.state is ProgressState.PROBE:
             if count:
                 self.append_flow_paused = True
         else:
             raise InvariantError("sent an append to a member that is waiting for a snapshot")
 
-    def can_bump_commit(self, commit: int) -> bool:
+    def can_advance_follower_commit(self, commit: int) -> bool:
         """Return whether sending ``commit`` could advance the follower's commit index."""
-        return commit > self.sent_commit and self.sent_commit < self.next - 1
+        return commit > self.sent_commit_index and self.sent_commit_index < self.next - 1
 
-    def maybe_update(self, index: int) -> bool:
+    def maybe_advance_match(self, index: int) -> bool:
         """Record that the member acknowledged ``index``; return whether ``match`` advanced."""
         if index <= self.match:
             return False
@@ -142,7 +147,7 @@ class Progress:
         self.append_flow_paused = False
         return True
 
-    def maybe_decrease(self, rejected: int, hint: int) -> bool:
+    def maybe_decrease_next(self, rejected: int, hint: int) -> bool:
         """Lower ``next`` after a rejected append; return ``False`` if the rejection is stale."""
         if self.state is ProgressState.REPLICATE:
             if rejected <= self.match:
@@ -153,18 +158,18 @@ class Progress:
                 return False
             self.next = max(min(rejected, hint + 1), self.match + 1)
             self.append_flow_paused = False
-        self.sent_commit = min(self.sent_commit, self.next - 1)
+        self.sent_commit_index = min(self.sent_commit_index, self.next - 1)
         return True
 
-    def paused(self) -> bool:
+    def is_paused(self) -> bool:
         """Return whether replication to this member is paused."""
         return self.state is ProgressState.SNAPSHOT or self.append_flow_paused
 
     def __str__(self) -> str:
         words = [f"State{self.state.name.title()} match={self.match} next={self.next}"]
-        words += ["learner"] * self.is_learner + ["paused"] * self.paused()
+        words += ["learner"] * self.is_learner + ["paused"] * self.is_paused()
         words += [f"pendingSnap={self.pending_snapshot}"] * (self.pending_snapshot > 0)
         words += ["inactive"] * (not self.recent_active)
         if len(self.inflights):
-            words.append(f"inflight={len(self.inflights)}" + "[full]" * self.inflights.full())
+            words.append(f"inflight={len(self.inflights)}" + "[full]" * self.inflights.is_full())
         return " ".join(words)

@@ -18,7 +18,7 @@ PENDING_READS_MAX = 65_536
 
 def read_index(raft: Raft, message: Message) -> None:
     """Handle a ReadIndex request, deferring it until an entry of the current term is committed."""
-    if len(raft.deferred_reads) + len(raft.read_only) >= PENDING_READS_MAX:
+    if len(raft.deferred_reads) + len(raft.read_index_queue) >= PENDING_READS_MAX:
         if raft.trace:
             raft.trace("WARN", "{id:x} too many pending reads; dropping index reading msg", id=raft.id)
     elif raft.has_committed_in_term():
@@ -39,8 +39,10 @@ def respond_to_confirmed_reads(raft: Raft, message: Message) -> None:
     """Respond to the ReadIndex requests that a heartbeat response confirms."""
     if raft.config.lease_based_reads or not message.context:
         return
-    acknowledged = raft.read_only.record_heartbeat_ack(message.sender, message.context)
-    for read in raft.read_only.pop_confirmed_reads(raft.tracker.quorum_acknowledged_index(acknowledged)):
+    acknowledged = raft.read_index_queue.record_heartbeat_ack(message.sender, message.context)
+    for read in raft.read_index_queue.pop_confirmed_reads(
+        raft.tracker.quorum_acknowledged_index(acknowledged)
+    ):
         _respond_to_read(raft, read.request, read.index)
 
 
@@ -55,7 +57,7 @@ def _send_heartbeat(raft: Raft, to: int, progress: Progress, context: bytes) -> 
     # Not past `match`: the follower would commit the rest of its log, which may be another leader's.
     commit = min(progress.match, raft.log.committed)
     raft.send(Message(MessageType.HEARTBEAT, to=to, commit=commit, context=context))
-    progress.sent_commit = commit
+    progress.sent_commit_index = commit
 
 
 def _start_read(raft: Raft, message: Message) -> None:
@@ -64,7 +66,7 @@ def _start_read(raft: Raft, message: Message) -> None:
     if is_sole_voter or raft.config.lease_based_reads:
         _respond_to_read(raft, message, raft.log.committed)
         return
-    broadcast_heartbeat(raft, raft.read_only.add(raft.id, raft.log.committed, message))
+    broadcast_heartbeat(raft, raft.read_index_queue.add(raft.id, raft.log.committed, message))
 
 
 def _respond_to_read(raft: Raft, request: Message, index: int) -> None:

@@ -12,7 +12,7 @@ from twistedetcd.raft.errors import (
 )
 from twistedetcd.raft.progress import Progress, ProgressState
 from twistedetcd.raft.reads import start_deferred_reads
-from twistedetcd.raft.sizes import payload_size
+from twistedetcd.raft.sizes import entries_payload_size
 from twistedetcd.raft.state import Raft
 from twistedetcd.raft.types import Entry, Message, MessageType, Snapshot
 
@@ -41,7 +41,7 @@ def append_as_leader(raft: Raft, entries: Sequence[Entry]) -> bool:
 def _reserve_uncommitted_bytes(raft: Raft, entries: Sequence[Entry]) -> bool:
     bytes_max = raft.config.max_uncommitted_bytes
     if bytes_max:
-        size = payload_size(entries)
+        size = entries_payload_size(entries)
         # The first proposal passes whatever its size, and empty entries always do: a leader needs one.
         if raft.uncommitted_bytes and size and raft.uncommitted_bytes + size > bytes_max:
             return False
@@ -77,7 +77,7 @@ def send_append(raft: Raft, to: int, progress: Progress, *, send_if_empty: bool 
     Returns:
         Whether something was sent.
     """
-    if progress.paused() or (not send_if_empty and progress.next > raft.log.last_index()):
+    if progress.is_paused() or (not send_if_empty and progress.next > raft.log.last_index()):
         return False
     previous = progress.next - 1
     try:
@@ -86,7 +86,7 @@ def send_append(raft: Raft, to: int, progress: Progress, *, send_if_empty: bool 
         return _send_snapshot(raft, to, progress)
     entries: Sequence[Entry] = ()
     # With a full window an empty append is still sent: its response reveals lost entries.
-    if progress.state is not ProgressState.REPLICATE or not progress.inflights.full():
+    if progress.state is not ProgressState.REPLICATE or not progress.inflights.is_full():
         try:
             entries = raft.log.entries(progress.next, raft.config.max_bytes_per_message)
         except LogCompactedError:
@@ -98,8 +98,8 @@ def send_append(raft: Raft, to: int, progress: Progress, *, send_if_empty: bool 
     raft.messages.append(
         Message(MessageType.APP, to, raft.id, raft.term, previous_term, previous, entries, commit)
     )
-    progress.record_sent_entries(len(entries), payload_size(entries) if entries else 0)
-    progress.sent_commit = commit
+    progress.record_sent_entries(len(entries), entries_payload_size(entries) if entries else 0)
+    progress.sent_commit_index = commit
     return True
 
 

@@ -60,15 +60,15 @@ MESSAGE_HANDLERS_BY_ROLE: Mapping[Role, Mapping[MessageType, MessageHandler]] = 
         MessageType.CHECK_QUORUM: leader.check_quorum,
         MessageType.PROP: leader.propose,
         MessageType.READ_INDEX: reads.read_index,
-        MessageType.APP_RESP: leader.ignore_non_members(leader.on_append_response),
-        MessageType.HEARTBEAT_RESP: leader.ignore_non_members(leader.on_heartbeat_response),
-        MessageType.SNAP_STATUS: leader.ignore_non_members(leader.on_snapshot_status),
-        MessageType.UNREACHABLE: leader.ignore_non_members(leader.on_unreachable),
-        MessageType.TRANSFER_LEADER: leader.ignore_non_members(leader.transfer_leadership),
+        MessageType.APP_RESP: leader.ignoring_non_member_senders(leader.on_append_response),
+        MessageType.HEARTBEAT_RESP: leader.ignoring_non_member_senders(leader.on_heartbeat_response),
+        MessageType.SNAP_STATUS: leader.ignoring_non_member_senders(leader.on_snapshot_status),
+        MessageType.UNREACHABLE: leader.ignoring_non_member_senders(leader.on_unreachable),
+        MessageType.TRANSFER_LEADER: leader.ignoring_non_member_senders(leader.transfer_leadership),
     },
 }
 
-_LEADER_MESSAGE_TYPES = frozenset({MessageType.APP, MessageType.HEARTBEAT, MessageType.SNAP})
+_TYPES_SENT_BY_LEADER = frozenset({MessageType.APP, MessageType.HEARTBEAT, MessageType.SNAP})
 _VOTE_REQUEST_TYPES = frozenset({MessageType.VOTE, MessageType.PRE_VOTE})
 
 
@@ -95,7 +95,7 @@ def _handle_higher_term(raft: Raft, message: Message) -> bool:
             and raft.lead != NO_MEMBER
             and raft.election_elapsed < raft.config.election_ticks
         )
-        if in_leader_lease and message.context != election.TRANSFER_CONTEXT:
+        if in_leader_lease and message.context != election.LEADER_TRANSFER_CONTEXT:
             reason = ": lease is not expired (remaining ticks: {ticks})"
             ticks = raft.config.election_ticks - raft.election_elapsed
             election.trace_vote(raft, message, "ignored {type} from", reason, ticks=ticks)
@@ -116,7 +116,7 @@ def _handle_higher_term(raft: Raft, message: Message) -> bool:
             sender=message.sender,
             news=message.term,
         )
-    raft.become_follower(message.term, message.sender if message.type in _LEADER_MESSAGE_TYPES else NO_MEMBER)
+    raft.become_follower(message.term, message.sender if message.type in _TYPES_SENT_BY_LEADER else NO_MEMBER)
     return True
 
 
@@ -164,7 +164,7 @@ def tick(raft: Raft) -> None:
 
 def _tick_election(raft: Raft) -> None:
     raft.election_elapsed += 1
-    if raft.promotable() and raft.election_elapsed >= raft.randomized_election_ticks:
+    if raft.can_campaign() and raft.election_elapsed >= raft.randomized_election_ticks:
         raft.election_elapsed = 0
         step(raft, Message(MessageType.HUP, sender=raft.id))
 

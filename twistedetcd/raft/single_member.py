@@ -51,7 +51,7 @@ def append_and_commit(raft: Raft, datas: Sequence[bytes], saved: HardState) -> R
     return new(Ready, (None, (), None, entries, new(HardState, (term, vote, last)), True, (), entries))
 
 
-def mark_applied(raft: Raft, last: Entry) -> None:
+def mark_persisted_and_applied(raft: Raft, last: Entry) -> None:
     """Mark the entries of a fast-path Ready, up to ``last``, as persisted and applied."""
     raft.log.unstable.stable_to(last.term, last.index)
     raft.log.applied_to(last.index)

@@ -27,12 +27,12 @@ def varint_size(value: int) -> int:
     return _VARINT_SIZE_BY_BIT_LENGTH[value.bit_length()]
 
 
-def payload_size(entries: Sequence[Entry]) -> int:
+def entries_payload_size(entries: Sequence[Entry]) -> int:
     """Return the total size of the entries' data, in bytes."""
     return sum(map(len, map(_get_entry_data, entries)))
 
 
-def entry_size(entry: Entry) -> int:
+def encoded_entry_size(entry: Entry) -> int:
     """Return the protobuf-encoded size of an entry, in bytes."""
     term, index, data, kind = entry
     length = len(data)
@@ -45,7 +45,7 @@ def entry_size(entry: Entry) -> int:
     return header + _DATA_FIELD_OVERHEAD_BY_BIT_LENGTH[length.bit_length()] + length
 
 
-def encoded_size(entries: Sequence[Entry]) -> int:
+def encoded_entries_size(entries: Sequence[Entry]) -> int:
     """
     Return the total protobuf-encoded size of the entries, in bytes.
 
@@ -54,11 +54,11 @@ def encoded_size(entries: Sequence[Entry]) -> int:
             first and last entry also hold for all entries between them.
     """
     if len(entries) < 2:
-        return sum(map(entry_size, entries))
+        return sum(map(encoded_entry_size, entries))
     first, last = entries[0], entries[-1]
     term_and_index_bytes = varint_size(first.term) + varint_size(first.index)
     if term_and_index_bytes != varint_size(last.term) + varint_size(last.index):
-        return sum(map(entry_size, entries))
+        return sum(map(encoded_entry_size, entries))
     lengths = list(map(len, map(_get_entry_data, entries)))
     overhead = _DATA_FIELD_OVERHEAD_BY_BIT_LENGTH[min(lengths).bit_length()]
     if overhead == _DATA_FIELD_OVERHEAD_BY_BIT_LENGTH[max(lengths).bit_length()]:
@@ -68,15 +68,15 @@ def encoded_size(entries: Sequence[Entry]) -> int:
     return (4 + term_and_index_bytes) * len(lengths) + sum(lengths) + overheads
 
 
-def limit_size(entries: Sequence[Entry], bytes_max: int) -> Sequence[Entry]:
+def limit_entries_by_size(entries: Sequence[Entry], bytes_max: int) -> Sequence[Entry]:
     """Return the longest prefix of entries within ``bytes_max`` encoded bytes, always keeping the first."""
     if len(entries) < 2 or bytes_max >= NO_LIMIT:
         return entries
-    if payload_size(entries) + _ENTRY_OVERHEAD_BYTES_MAX * len(entries) <= bytes_max:
+    if entries_payload_size(entries) + _ENTRY_OVERHEAD_BYTES_MAX * len(entries) <= bytes_max:
         return entries
     size = 0
     for position, entry in enumerate(entries):
-        size += entry_size(entry)
+        size += encoded_entry_size(entry)
         if size > bytes_max:
             return entries[: max(position, 1)]
     return entries

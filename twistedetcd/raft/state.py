@@ -28,8 +28,10 @@ from twistedetcd.raft.types import (
 _VOTE_MESSAGE_TYPES = frozenset(
     {MessageType.VOTE, MessageType.VOTE_RESP, MessageType.PRE_VOTE, MessageType.PRE_VOTE_RESP}
 )
-_TERMLESS_TYPES = frozenset({MessageType.PROP, MessageType.READ_INDEX})
-_SENT_AFTER_APPEND_TYPES = frozenset({MessageType.APP_RESP, MessageType.VOTE_RESP, MessageType.PRE_VOTE_RESP})
+_MESSAGE_TYPES_WITHOUT_TERM = frozenset({MessageType.PROP, MessageType.READ_INDEX})
+_TYPES_SENT_AFTER_PERSIST = frozenset(
+    {MessageType.APP_RESP, MessageType.VOTE_RESP, MessageType.PRE_VOTE_RESP}
+)
 
 
 class Raft:
@@ -54,7 +56,7 @@ class Raft:
         self.pending_conf_index = 0
         """An upper bound on the last membership change's index; no other is accepted until it is applied."""
         self.uncommitted_bytes = 0
-        self.read_only = ReadIndexQueue()
+        self.read_index_queue = ReadIndexQueue()
         self.deferred_reads: list[Message] = []
         """Reads that came before the leader had committed anything in its term."""
         self.read_states: list[ReadState] = []
@@ -64,13 +66,13 @@ class Raft:
         """Messages to deliver after the Ready is persisted, including this member's own vote and ack."""
         self.election_elapsed = self.heartbeat_elapsed = 0
         self.randomized_election_ticks = 0
-        self.inflights_template = Inflights(config.max_inflight_messages, config.max_inflight_bytes)
+        self.empty_inflight_window = Inflights(config.max_inflight_messages, config.max_inflight_bytes)
         self._load_initial_state()
 
     def _load_initial_state(self) -> None:
         hard_state, conf_state = self.config.storage.initial_state()
         try:
-            configuration, members = restore(conf_state, self.log.last_index(), self.inflights_template)
+            configuration, members = restore(conf_state, self.log.last_index(), self.empty_inflight_window)
         except ConfChangeError as error:
             raise InvariantError(f"invalid stored configuration: {error}") from error
         self.tracker.configuration, self.tracker.members = configuration, members
@@ -112,7 +114,7 @@ class Raft:
         """Return the volatile state: the known leader and this member's role."""
         return SoftState(self.lead, self.role)
 
-    def promotable(self) -> bool:
+    def can_campaign(self) -> bool:
         """Return whether this member may campaign: it is a voter and has no pending snapshot."""
         own_progress = self.tracker.members.get(self.id)
         return own_progress is not None and not own_progress.is_learner and self.log.unstable.snapshot is None
@@ -128,10 +130,10 @@ class Raft:
                 raise InvariantError(f"{message.type.name} needs the term of its campaign")
         elif message.term:
             raise InvariantError(f"{message.type.name} must not have its term set before it is sent")
-        term = message.term or (0 if message.type in _TERMLESS_TYPES else self.term)
+        term = message.term or (0 if message.type in _MESSAGE_TYPES_WITHOUT_TERM else self.term)
         # `_replace` would take three times as long.
         message = Message(message.type, message.to, message.sender or self.id, term, *message[4:])
-        if message.type in _SENT_AFTER_APPEND_TYPES:
+        if message.type in _TYPES_SENT_AFTER_PERSIST:
             self.messages_after_append.append(message)
         elif message.to == self.id:
             raise InvariantError(f"{message.type.name} must not be addressed to its sender")
@@ -192,10 +194,10 @@ class Raft:
         last = self.log.last_index()
         for member, progress in self.tracker.members.items():
             match = last if member == self.id else 0
-            window = self.inflights_template.empty_copy()
+            window = self.empty_inflight_window.empty_copy()
             self.tracker.members[member] = Progress(match, last + 1, window, is_learner=progress.is_learner)
         self.pending_conf_index = self.uncommitted_bytes = 0
-        self.read_only = ReadIndexQueue()
+        self.read_index_queue = ReadIndexQueue()
         self.deferred_reads = []
 
     def _trace_role_change(self, role: str) -> None:

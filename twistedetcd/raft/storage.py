@@ -15,7 +15,7 @@ from twistedetcd.raft.errors import (
     LogUnavailableError,
     SnapshotOutOfDateError,
 )
-from twistedetcd.raft.sizes import limit_size
+from twistedetcd.raft.sizes import limit_entries_by_size
 from twistedetcd.raft.types import ConfState, Entry, HardState, Snapshot
 
 
@@ -91,7 +91,7 @@ class MemoryStorage:
             raise LogCompactedError
         if high > base + len(self._entries):
             raise LogUnavailableError
-        return limit_size(self._entries[low - base : high - base], bytes_max)
+        return limit_entries_by_size(self._entries[low - base : high - base], bytes_max)
 
     def term(self, index: int) -> int:
         """Return the term of the Raft log entry at an index."""

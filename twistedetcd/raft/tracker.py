@@ -48,7 +48,7 @@ class ProgressTracker:
         """Return whether ``votes`` win, lose or are still pending under the current configuration."""
         return joint_vote_result(self.configuration.voters, self.configuration.voters_outgoing, votes)
 
-    def quorum_active(self) -> bool:
+    def is_quorum_active(self) -> bool:
         """Return whether the leader has heard from a quorum of voters since the last CheckQuorum round."""
         active = {
             member: progress.recent_active

@@ -77,7 +77,7 @@ class Unstable:
         """Return the unstable snapshot, unless a Ready has already included it."""
         return None if self.snapshot_in_progress else self.snapshot
 
-    def accept_in_progress(self) -> None:
+    def mark_persist_in_progress(self) -> None:
         """Mark all unstable entries and the snapshot as being persisted."""
         self.offset_in_progress = self.offset + len(self.entries)
         self.snapshot_in_progress = self.snapshot is not None

@@ -51,7 +51,7 @@ class PostApplySteps:
         self.watches.publish()
         # Only then, because the callbacks of a member that becomes ready run application code.
         self.readiness.check()
-        self.committer.commit_if_full()
+        self.committer.commit_if_batch_full()
         if self.archive is not None:
             self.archive()
 

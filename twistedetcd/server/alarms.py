@@ -16,9 +16,9 @@ from twistedetcd.errors import Code, EtcdError, NotCapableError
 from twistedetcd.mvcc.write_buffer import WriteBuffer
 from twistedetcd.pb.rpc_pb2 import AlarmRequest
 from twistedetcd.raft.types import NO_MEMBER
-from twistedetcd.schema import FINISHED_COMPACT, META, SCHEDULED_COMPACT
+from twistedetcd.schema import FINISHED_COMPACTION_KEY, META, SCHEDULED_COMPACTION_KEY
 from twistedetcd.server.coordination.clustering import Clustering
-from twistedetcd.server.coordination.etcd_members import CHECK_HEADROOM_RPC
+from twistedetcd.server.coordination.etcd_members import QUOTA_HEADROOM_RPC
 from twistedetcd.server.storage.quota import Quota
 from twistedetcd.server.wait import Waiter
 from twistedetcd.util.log_events import log_event
@@ -28,7 +28,7 @@ QUOTA_WARNING_INTERVAL_SECONDS = 60.0  # minimum interval between a learner's wa
 
 _RAISE_QUOTA_ADVICE = "restart it with a higher --quota-backend-bytes, or delete keys and compact"
 
-_RECOVERY_STEPS: dict[int, str] = {
+_RECOVERY_STEPS_BY_ALARM: dict[int, str] = {
     NOSPACE: "delete keys that are not needed, compact, then run: etcdctl alarm disarm",
     CORRUPT: "replace that member with a new one, then run: etcdctl alarm disarm",
 }
@@ -62,22 +62,22 @@ class AlarmController:
     ) -> None:
         self._now = now
         self._local_id = local_id
-        self._alarms = alarms
+        self._alarm_store = alarms
         self._capabilities = clustering.capabilities
-        self._etcd_members = clustering.etcd_members
-        self._quota_warned_at = -inf
-        self._propose = propose
+        self._go_etcd_guard = clustering.go_etcd_guard
+        self._last_quota_warning_at = -inf
+        self._propose_request = propose
         self._quota = quota
         self._write_buffer = pending
         self._compact_revision_at_disarm = b""
         """The compact revision when NOSPACE was last disarmed, as stored: the encoding preserves order."""
-        self._auto_disarm = auto_disarm
-        self._logged_alarms = {(alarm.alarm, alarm.memberID) for alarm in alarms.active()}
-        self._retry_time_by_change: dict[_AlarmChange, float] = {}
+        self._is_auto_disarm_enabled = auto_disarm
+        self._last_logged_alarms = {(alarm.alarm, alarm.memberID) for alarm in alarms.active()}
+        self._retry_at_by_alarm_change: dict[_AlarmChange, float] = {}
         """Alarm requests already made, with the earliest time at which each may be repeated."""
         alarms.on_changed.append(self._log_alarm_changes)
-        quota.on_full.append(self._on_quota_exceeded)
-        clustering.peers.rpc_handlers[CHECK_HEADROOM_RPC] = self._handle_headroom_rpc
+        quota.on_quota_exceeded.append(self._on_quota_exceeded)
+        clustering.peers.rpc_handlers[QUOTA_HEADROOM_RPC] = self._handle_headroom_rpc
 
     def _handle_headroom_rpc(self, body: bytes) -> Deferred[bytes]:
         if not self._quota.has_headroom:
@@ -88,9 +88,9 @@ class AlarmController:
         return succeed(b"")
 
     def _on_quota_exceeded(self) -> None:
-        if self._etcd_members.is_learner_among_etcd_voters():
-            if self._now() >= self._quota_warned_at + QUOTA_WARNING_INTERVAL_SECONDS:
-                self._quota_warned_at = self._now()
+        if self._go_etcd_guard.is_learner_among_etcd_voters():
+            if self._now() >= self._last_quota_warning_at + QUOTA_WARNING_INTERVAL_SECONDS:
+                self._last_quota_warning_at = self._now()
                 self._log.warn(
                     "this learner exceeds its quota of {quota} bytes, and will raise NOSPACE for the cluster "
                     "if it is promoted: {remedy}",
@@ -101,47 +101,53 @@ class AlarmController:
         # Compact returns before the space is free.  A client that retries a write in that interval must not
         # bring back the alarm that the operator has just disarmed.
         if (
-            self._write_buffer.get_committed(META, FINISHED_COMPACT) or b""
+            self._write_buffer.get_committed(META, FINISHED_COMPACTION_KEY) or b""
         ) >= self._compact_revision_at_disarm:
             self.activate(NOSPACE, self._local_id)
 
     def activate(self, kind: int, member: int) -> None:
         """Raise an alarm unless it is active. A failed proposal is retried only by a later call."""
-        if not self._alarms.is_active(kind, member):
+        if not self._alarm_store.is_active(kind, member):
             self._propose_alarm_change(AlarmRequest.ACTIVATE, kind, member)
 
     def auto_disarm_nospace(self) -> None:
         """Disarm this member's NOSPACE alarm if auto-disarm is on and space is free."""
-        if self._auto_disarm and self._quota.has_headroom and self._alarms.is_active(NOSPACE, self._local_id):
+        if (
+            self._is_auto_disarm_enabled
+            and self._quota.has_headroom
+            and self._alarm_store.is_active(NOSPACE, self._local_id)
+        ):
             self._propose_alarm_change(AlarmRequest.DEACTIVATE, NOSPACE, self._local_id)
 
     def check_members_support_alarms(self, action: int) -> Deferred[None]:
         """Check that the other members' software versions support raising and disarming alarms."""
         # The first release ignores alarms and keeps writing, which matters only when the first one is raised.
-        is_first_alarm = action == AlarmRequest.ACTIVATE and not self._alarms.active()
+        is_first_alarm = action == AlarmRequest.ACTIVATE and not self._alarm_store.active()
         return self._capabilities.check(kinds.ALARM_CHANGE_CAPABILITY, silently_misapplied=is_first_alarm)
 
     def _propose_alarm_change(self, action: int, kind: int, member: int) -> None:
         change = (action, kind, member)
-        if self._retry_time_by_change.get(change, -inf) > self._now():
+        if self._retry_at_by_alarm_change.get(change, -inf) > self._now():
             return
-        self._retry_time_by_change[change] = inf
+        self._retry_at_by_alarm_change[change] = inf
         request = AlarmRequest(action=action, alarm=kind, memberID=member)  # type: ignore[arg-type]
         checked = self.check_members_support_alarms(action)
         checked.addCallback(
-            lambda _: self._propose(kinds.ALARM, request, _AlarmWaiter(self._retry_time_by_change, change))
+            lambda _: self._propose_request(
+                kinds.ALARM, request, _AlarmWaiter(self._retry_at_by_alarm_change, change)
+            )
         )
         checked.addErrback(self._on_proposal_failed, change)
 
     def _on_proposal_failed(self, failure: Failure, change: _AlarmChange) -> None:
         failure.trap(EtcdError)
-        self._retry_time_by_change[change] = self._now() + ALARM_RETRY_SECONDS
+        self._retry_at_by_alarm_change[change] = self._now() + ALARM_RETRY_SECONDS
         self._log.warn("failed to propose an alarm change: {reason}", reason=failure.getErrorMessage())
 
     def _log_alarm_changes(self) -> None:
         """Log the alarms that were raised or disarmed."""
-        active = {(alarm.alarm, alarm.memberID) for alarm in self._alarms.active()}
-        for kind, member in sorted(active - self._logged_alarms):
+        active = {(alarm.alarm, alarm.memberID) for alarm in self._alarm_store.active()}
+        for kind, member in sorted(active - self._last_logged_alarms):
             log_event(
                 self._log.warn,
                 "alarm raised",
@@ -149,28 +155,30 @@ class AlarmController:
                 member_id=f"{member:x}",
                 recovery=_recovery_advice(kind, member),
             )
-        for kind, member in sorted(self._logged_alarms - active):
+        for kind, member in sorted(self._last_logged_alarms - active):
             if kind == NOSPACE:
-                self._compact_revision_at_disarm = self._write_buffer.get(META, SCHEDULED_COMPACT) or b""
+                self._compact_revision_at_disarm = (
+                    self._write_buffer.get(META, SCHEDULED_COMPACTION_KEY) or b""
+                )
             log_event(self._log.info, "alarm disarmed", alarm=alarm_name(kind), member_id=f"{member:x}")
-        self._logged_alarms = active
+        self._last_logged_alarms = active
 
 
 def _recovery_advice(kind: int, member: int) -> str:
     if kind == CORRUPT and member == NO_MEMBER:
         return _NO_HASH_MAJORITY_ADVICE
-    return _RECOVERY_STEPS.get(kind, "run: etcdctl alarm disarm")
+    return _RECOVERY_STEPS_BY_ALARM.get(kind, "run: etcdctl alarm disarm")
 
 
 class _AlarmWaiter:
     """A `Waiter` that clears an alarm proposal's in-flight marker when the proposal succeeds or fails."""
 
     def __init__(self, retry_at: dict[_AlarmChange, float], change: _AlarmChange) -> None:
-        self._retry_time_by_change = retry_at
+        self._retry_at_by_alarm_change = retry_at
         self._alarm_change = change
 
     def reply(self, message: bytes) -> None:
-        self._retry_time_by_change.pop(self._alarm_change, None)
+        self._retry_at_by_alarm_change.pop(self._alarm_change, None)
 
     def fail(self, code: Code, message: str) -> None:
-        self._retry_time_by_change.pop(self._alarm_change, None)
+        self._retry_at_by_alarm_change.pop(self._alarm_change, None)

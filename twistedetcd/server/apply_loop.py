@@ -31,7 +31,7 @@ from twistedetcd.server.wait import Waiter
 BACKLOG_ENTRIES_MAX = 5000  # committed entries that wait to be applied, beyond which proposals wait
 BACKLOG_BYTES_MAX = 64 * 1024 * 1024  # likewise
 ENTRY_OVERHEAD_BYTES = 200  # an entry's memory besides its data
-_DELIVERY_FAILED_MESSAGE = "failed to deliver the response to an applied request"
+_REPLY_FAILED_MESSAGE = "failed to deliver the response to an applied request"
 
 
 class _MultiTurnEntry(NamedTuple):
@@ -60,7 +60,7 @@ class ApplyLoop:
         on_committed: Called with each batch of entries before it is applied or queued.
         on_raft_entry: Called with each entry that holds no request, even if the backend has applied it.
         on_batch_applied: Called after each batch of entries.
-        on_caught_up: Called with index and term after the backlog was applied.
+        on_backlog_applied: Called with index and term after the backlog was applied.
     """
 
     _log = Logger()
@@ -80,15 +80,15 @@ class ApplyLoop:
         self.on_committed: list[Callable[[Sequence[Entry]], None]] = []
         self.on_raft_entry: list[Callable[[Entry], None]] = []
         self.on_batch_applied: Callable[[], None] = lambda: None
-        self.on_caught_up: list[Callable[[int, int], None]] = []
-        self._on_failure = failed
+        self.on_backlog_applied: list[Callable[[int, int], None]] = []
+        self._on_fatal_error = failed
         self._applier = applier
         self._scheduler = Scheduler(clock)
-        self._backlog: deque[Entry] = deque()
+        self._unapplied_entries: deque[Entry] = deque()
         """Committed entries that wait for a slow entry or a snapshot installation."""
         self.backlog_bytes = 0
         self._multi_turn_entry: _MultiTurnEntry | None = None
-        self._is_paused = False
+        self._is_paused_for_snapshot = False
         """Whether the store is being replaced; until that is done, committed entries wait in the backlog."""
         self._stopped = False
         self.index, self.term = applied
@@ -104,21 +104,21 @@ class ApplyLoop:
     @property
     def is_blocked(self) -> bool:
         """Whether applying is blocked by a partly applied entry or a snapshot installation."""
-        return self._multi_turn_entry is not None or self._is_paused
+        return self._multi_turn_entry is not None or self._is_paused_for_snapshot
 
     @property
     def is_backlog_full(self) -> bool:
         """Whether the backlog is too long to accept more proposals."""
-        return len(self._backlog) >= BACKLOG_ENTRIES_MAX or self.backlog_bytes >= BACKLOG_BYTES_MAX
+        return len(self._unapplied_entries) >= BACKLOG_ENTRIES_MAX or self.backlog_bytes >= BACKLOG_BYTES_MAX
 
     def pause(self) -> None:
         """Pause applying until `resume`. No entry may be partly applied."""
         assert self._multi_turn_entry is None, "an entry is partly applied"
-        self._is_paused = True
+        self._is_paused_for_snapshot = True
 
     def resume(self, index: int, term: int) -> None:
         """Resume applying after the last entry of an installed snapshot."""
-        self._is_paused = False
+        self._is_paused_for_snapshot = False
         self.index, self.term = index, term
         self._proposals.applied_term = term
         self._apply_backlog()
@@ -131,18 +131,18 @@ class ApplyLoop:
         """
         for committed in self.on_committed:
             committed(entries)
-        if self._multi_turn_entry is None and not self._is_paused:
-            self._check_next_index(entries[0])
+        if self._multi_turn_entry is None and not self._is_paused_for_snapshot:
+            self._check_no_index_gap(entries[0])
             self._apply_entries(iter(entries))
         else:
             self._add_to_backlog(entries)
         return self.index
 
     def _add_to_backlog(self, entries: Sequence[Entry]) -> None:
-        self._backlog.extend(entries)
+        self._unapplied_entries.extend(entries)
         self.backlog_bytes += sum([len(entry.data) + ENTRY_OVERHEAD_BYTES for entry in entries])
 
-    def _check_next_index(self, entry: Entry) -> None:
+    def _check_no_index_gap(self, entry: Entry) -> None:
         """Raise `InvariantError` if applying ``entry`` would skip an index."""
         if entry.index > self.index + 1:
             raise InvariantError(f"entry {entry.index} is out of order: the last applied is {self.index}")
@@ -205,7 +205,7 @@ class ApplyLoop:
                     try:
                         waiter.reply(response)
                     except Exception:
-                        self._log.failure(_DELIVERY_FAILED_MESSAGE)
+                        self._log.failure(_REPLY_FAILED_MESSAGE)
         if count:
             times.add(kind, since, count)
         if slow_requests:
@@ -225,7 +225,7 @@ class ApplyLoop:
         try:
             notify(*outcome)
         except Exception:
-            self._log.failure(_DELIVERY_FAILED_MESSAGE)
+            self._log.failure(_REPLY_FAILED_MESSAGE)
 
     def time_out_current_request(self, now: float, error: EtcdError) -> None:
         """Time out the request of a partly applied entry if its deadline has passed. Applying continues."""
@@ -238,10 +238,10 @@ class ApplyLoop:
     def _start_multi_turn_entry(self, slow: _MultiTurnEntry, work: Work[bytes]) -> None:
         self._multi_turn_entry = slow
         self._scheduler.run(work).addCallbacks(
-            self._multi_turn_entry_applied, self._multi_turn_entry_failed
-        ).addErrback(self._on_failure)
+            self._on_multi_turn_applied, self._on_multi_turn_failed
+        ).addErrback(self._on_fatal_error)
 
-    def _multi_turn_entry_applied(self, response: bytes) -> None:
+    def _on_multi_turn_applied(self, response: bytes) -> None:
         assert self._multi_turn_entry is not None
         slow = self._multi_turn_entry
         request = _decode_request(slow.entry).message
@@ -252,7 +252,7 @@ class ApplyLoop:
             self._notify_waiter(slow.waiter.reply, response)
         self._apply_backlog()
 
-    def _multi_turn_entry_failed(self, failure: Failure) -> None:
+    def _on_multi_turn_failed(self, failure: Failure) -> None:
         assert self._multi_turn_entry is not None
         slow, error = self._multi_turn_entry, failure.value
         if not self._stopped and isinstance(error, EtcdError):
@@ -263,16 +263,16 @@ class ApplyLoop:
         if slow.waiter is not None:
             slow.waiter.fail(StoppedError.code, StoppedError.message)
         if not self._stopped:
-            self._on_failure(failure)
+            self._on_fatal_error(failure)
 
     def _apply_backlog(self) -> None:
         self._multi_turn_entry = None
         self.revoking_lease_id = None
-        backlog, self._backlog, self.backlog_bytes = self._backlog, deque(), 0
+        backlog, self._unapplied_entries, self.backlog_bytes = self._unapplied_entries, deque(), 0
         if backlog:
-            self._check_next_index(backlog[0])
+            self._check_no_index_gap(backlog[0])
         self._apply_entries(iter(backlog))
-        for caught_up in self.on_caught_up:
+        for caught_up in self.on_backlog_applied:
             caught_up(self.index, self.term)
 
 

@@ -9,12 +9,12 @@ from twistedetcd.cluster.members import Cluster, Member
 from twistedetcd.cluster.urls import are_equivalent_urls
 from twistedetcd.errors import BackendError, MemberError, MemberRemovedError
 from twistedetcd.interfaces import IOverlay
-from twistedetcd.raft.changebytes import decode_change
+from twistedetcd.raft.changebytes import decode_conf_change
 from twistedetcd.raft.config import Config
 from twistedetcd.raft.node import RawNode
 from twistedetcd.raft.storage import MemoryStorage
 from twistedetcd.raft.types import ConfChangeType, ConfState, Entry, HardState, Snapshot
-from twistedetcd.schema import CONF_STATE, CONSISTENT_INDEX, META, TERM
+from twistedetcd.schema import APPLIED_TERM_KEY, CONF_STATE, CONSISTENT_INDEX, META
 
 
 def new_raft(
@@ -98,16 +98,16 @@ class ConsistentIndex:
         if index == self.index:
             return
         self.index, self.term, self.conf_state = index, term, conf_state
-        for key, value in raft_position_records(index, term, conf_state).items():
+        for key, value in consistent_index_records(index, term, conf_state).items():
             self._overlay.put(META, key, value)
 
 
-def raft_position_records(index: int, term: int, conf_state: ConfState) -> dict[bytes, bytes]:
+def consistent_index_records(index: int, term: int, conf_state: ConfState) -> dict[bytes, bytes]:
     """Return the records of the ``meta`` bucket that describe the last applied entry."""
     fields = {name: value for name, value in conf_state._asdict().items() if value}
     return {
         CONSISTENT_INDEX: index.to_bytes(8, "big"),
-        TERM: term.to_bytes(8, "big"),
+        APPLIED_TERM_KEY: term.to_bytes(8, "big"),
         CONF_STATE: json.dumps(fields, separators=(",", ":")).encode(),
     }
 
@@ -120,7 +120,7 @@ def read_consistent_index(get: Callable[[bytes, bytes], bytes | None]) -> tuple[
         BackendError: The stored configuration is corrupt.
     """
     index = int.from_bytes(get(META, CONSISTENT_INDEX) or b"", "big")
-    term = int.from_bytes(get(META, TERM) or b"", "big")
+    term = int.from_bytes(get(META, APPLIED_TERM_KEY) or b"", "big")
     return index, term, _decode_conf_state(get(META, CONF_STATE) or b"{}")
 
 
@@ -164,7 +164,7 @@ def is_member_at_index(member_id: int, base: Snapshot, entries: Sequence[Entry],
     is_present = member_id in base.conf_state.voters + base.conf_state.learners
     for entry in entries:
         if entry.type and entry.index <= index:
-            for single in decode_change(entry).as_v2().changes:
+            for single in decode_conf_change(entry).as_v2().changes:
                 if single.node_id == member_id:
                     is_present = single.type != ConfChangeType.REMOVE_NODE
     return is_present

@@ -53,14 +53,14 @@ class CorruptionChecker:
     ) -> None:
         self._clock = clock
         self._local_id = peers.member_id
-        self._hash_store = hashes.hash
-        self._wait_until_caught_up = intake.wait_for_read_index
+        self._compute_store_hash = hashes.hash
+        self._wait_for_read_index = intake.wait_for_read_index
         self._peers = peers
-        self._peer_ids = others
-        self._raise_alarm = alarm
+        self._get_peer_ids = others
+        self._raise_corrupt_alarm = alarm
         self._get_compact_revision = compacted_to
         self._last_checked_revision = 0
-        self._periodic_checks: list[_PeriodicCheck] = []
+        self._periodic_checks: list[_PeriodicCorruptionCheck] = []
         for kind in (HASH_KV_RPC, ETCD_HASH_KV_RPC):
             peers.rpc_handlers[kind] = partial(self._handle_hash_rpc, kind)
 
@@ -68,7 +68,7 @@ class CorruptionChecker:
         self, interval_seconds: float, check: Callable[[], Coroutine[Any, Any, object]]
     ) -> None:
         """Register a check for the leader to repeat, pausing ``interval_seconds`` between runs."""
-        self._periodic_checks.append(_PeriodicCheck(self._clock, interval_seconds, check))
+        self._periodic_checks.append(_PeriodicCorruptionCheck(self._clock, interval_seconds, check))
 
     def start_as_leader(self) -> None:
         """Start the periodic corruption checks; called on becoming leader."""
@@ -93,13 +93,13 @@ class CorruptionChecker:
         Returns:
             Whether all members could be compared.
         """
-        local_hash, others = await self._collect_hashes(revision)
+        local_hash, others = await self._collect_peer_hashes(revision)
         hashes = {
             self._local_id: local_hash.hash,
             **{member: peer_hash.hash for member, peer_hash in others.items()},
         }
-        members = 1 + len(list(self._peer_ids()))
-        for member in mismatched_members(hashes, members):
+        members = 1 + len(list(self._get_peer_ids()))
+        for member in members_with_wrong_hash(hashes, members):
             log_event(
                 self._log.error,
                 "found hash mismatch",
@@ -107,7 +107,7 @@ class CorruptionChecker:
                 compact_revision=local_hash.compact_revision,
                 member_id=f"{member:x}",
             )
-            self._raise_alarm(CORRUPT, member)
+            self._raise_corrupt_alarm(CORRUPT, member)
         log_event(self._log.info, "finished peer corruption check", number_of_peers_checked=len(others))
         return len(hashes) == members
 
@@ -119,9 +119,9 @@ class CorruptionChecker:
             MemberError: This member's hash differs from a peer's and is not shared by a majority.
         """
         log_event(self._log.info, "starting initial corruption check", local_member_id=f"{self._local_id:x}")
-        local_hash, others = await self._collect_hashes(0)
+        local_hash, others = await self._collect_peer_hashes(0)
         matching = [member for member, peer_hash in others.items() if peer_hash.hash == local_hash.hash]
-        if len(matching) < len(others) and 2 * (1 + len(matching)) <= 1 + len(list(self._peer_ids())):
+        if len(matching) < len(others) and 2 * (1 + len(matching)) <= 1 + len(list(self._get_peer_ids())):
             raise MemberError(
                 f"{self._local_id:x} found data inconsistency with peers: its store differs at revision "
                 f"{local_hash.revision}; remove this member, and add it again with an empty data directory"
@@ -132,15 +132,18 @@ class CorruptionChecker:
             local_member_id=f"{self._local_id:x}",
         )
 
-    async def _collect_hashes(self, revision: int) -> tuple[KeyValueHash, Mapping[int, KeyValueHash]]:
+    async def _collect_peer_hashes(self, revision: int) -> tuple[KeyValueHash, Mapping[int, KeyValueHash]]:
         """Return this member's hash and the peers' hashes that have the same compact revision."""
-        local_hash: KeyValueHash = await self._hash_store(revision)
+        local_hash: KeyValueHash = await self._compute_store_hash(revision)
         connected = self._peers.connected()
-        members = [member for member in self._peer_ids() if member in connected]
+        members = [member for member in self._get_peer_ids() if member in connected]
         body = local_hash.revision.to_bytes(8, "big")
         queries = [self._peers.ask(member, HASH_KV_RPC, body, RPC_TIMEOUT_SECONDS) for member in members]
         responses = await DeferredList(
-            [response.addCallback(_parse_hash).addErrback(_skip_failed_peer) for response in queries]
+            [
+                response.addCallback(_parse_hash_response).addErrback(_ignore_peer_hash_failure)
+                for response in queries
+            ]
         )
         found = zip(members, (response for _, response in responses), strict=True)
         # etcd responds with its hash, and twistedetcd with that of the earlier releases.
@@ -154,8 +157,8 @@ class CorruptionChecker:
         return Deferred.fromCoroutine(self._build_hash_response(kind, decode_uint64(body)))
 
     async def _build_hash_response(self, kind: str, revision: int) -> bytes:
-        await self._wait_until_caught_up(for_learners=True)
-        found = await self._hash_store(revision)
+        await self._wait_for_read_index(for_learners=True)
+        found = await self._compute_store_hash(revision)
         return HashKVResponse(
             hash=found.hash if kind == ETCD_HASH_KV_RPC else found.hash_of_older_releases,
             compact_revision=found.compact_revision,
@@ -163,7 +166,7 @@ class CorruptionChecker:
         ).SerializeToString()
 
 
-def mismatched_members(hashes: Mapping[int, int], members: int) -> list[int]:
+def members_with_wrong_hash(hashes: Mapping[int, int], members: int) -> list[int]:
     """Return the member ids that get a CORRUPT alarm, given hashes by member and the cluster size."""
     if len(set(hashes.values())) < 2:
         return []
@@ -173,7 +176,7 @@ def mismatched_members(hashes: Mapping[int, int], members: int) -> list[int]:
     return sorted(member for member, found in hashes.items() if found != majority_hash)
 
 
-def _parse_hash(response: bytes) -> KeyValueHash:
+def _parse_hash_response(response: bytes) -> KeyValueHash:
     try:
         found = HashKVResponse.FromString(response)
     except DecodeError as error:
@@ -181,12 +184,12 @@ def _parse_hash(response: bytes) -> KeyValueHash:
     return KeyValueHash(found.hash, found.compact_revision, found.hash_revision)
 
 
-def _skip_failed_peer(failure: Failure) -> None:
+def _ignore_peer_hash_failure(failure: Failure) -> None:
     """Skip a peer that is unreachable, runs an older release, or has compacted the revision."""
     failure.trap(EtcdError)
 
 
-class _PeriodicCheck:
+class _PeriodicCorruptionCheck:
     """Runs a corruption check repeatedly, with a pause between runs."""
 
     _log = Logger()
@@ -200,30 +203,32 @@ class _PeriodicCheck:
         self._clock = clock
         self._interval_seconds = interval_seconds
         self._run_check = work
-        self._next_run_timer: IDelayedCall | None = None
-        self._enabled = self._is_running = False
+        self._next_check_timer: IDelayedCall | None = None
+        self._is_enabled = self._is_check_in_progress = False
 
     def start(self) -> None:
-        self._enabled = True
-        if self._next_run_timer is None and not self._is_running:
-            self._next_run_timer = self._clock.callLater(self._interval_seconds, self._start_run)
+        self._is_enabled = True
+        if self._next_check_timer is None and not self._is_check_in_progress:
+            self._next_check_timer = self._clock.callLater(self._interval_seconds, self._start_check)
 
     def stop(self) -> None:
         """Cancel future runs; a run in progress completes."""
-        self._enabled = False
-        if self._next_run_timer is not None:
-            self._next_run_timer.cancel()
-            self._next_run_timer = None
+        self._is_enabled = False
+        if self._next_check_timer is not None:
+            self._next_check_timer.cancel()
+            self._next_check_timer = None
 
-    def _start_run(self) -> None:
-        self._next_run_timer, self._is_running = None, True
-        Deferred.fromCoroutine(self._run_check()).addErrback(self._on_failure).addCallback(self._on_finished)
+    def _start_check(self) -> None:
+        self._next_check_timer, self._is_check_in_progress = None, True
+        Deferred.fromCoroutine(self._run_check()).addErrback(self._on_check_failed).addCallback(
+            self._on_check_finished
+        )
 
-    def _on_failure(self, failure: Failure) -> None:
+    def _on_check_failed(self, failure: Failure) -> None:
         failure.trap(EtcdError)
         self._log.warn("failed to run the corruption check: {reason}", reason=failure.getErrorMessage())
 
-    def _on_finished(self, _: object) -> None:
-        self._is_running = False
-        if self._enabled:
+    def _on_check_finished(self, _: object) -> None:
+        self._is_check_in_progress = False
+        if self._is_enabled:
             self.start()

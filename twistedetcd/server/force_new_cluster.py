@@ -12,7 +12,7 @@ from collections.abc import Sequence
 from twistedetcd.cluster.member import Member
 from twistedetcd.cluster.roster import MemberRegistry
 from twistedetcd.errors import MemberError
-from twistedetcd.raft.changebytes import decode_change, encode_change
+from twistedetcd.raft.changebytes import decode_conf_change, encode_conf_change
 from twistedetcd.raft.types import ConfChange, ConfChangeType, Entry, EntryType, HardState
 
 
@@ -37,7 +37,7 @@ def force_new_cluster(
     unapplied = [entry for entry in entries if entry.index > applied]
     for entry in unapplied:
         if entry.type:
-            change = decode_change(entry)
+            change = decode_conf_change(entry)
             if isinstance(change, ConfChange):  # other kinds are never proposed or applied
                 removes_local_member = (
                     change.type == ConfChangeType.REMOVE_NODE and change.node_id == local_member.id
@@ -56,7 +56,7 @@ def force_new_cluster(
         return state, []
     term = state.term + 1  # new entries must not share index and term with overwritten ones
     # Without a change, an empty entry overwrites the discarded ones.
-    written = [encode_change(change) for change in changes] or [(EntryType.NORMAL, b"")]
+    written = [encode_conf_change(change) for change in changes] or [(EntryType.NORMAL, b"")]
     forced = [Entry(term, index + 1 + n, data, kind) for n, (kind, data) in enumerate(written)]
     return HardState(term, 0, forced[-1].index), forced
 

@@ -22,27 +22,27 @@ class UnappliedLeaseChanges:
     def __init__(self, raft: RawNode, apply_loop: ApplyLoop) -> None:
         self._raft = raft
         self._apply_loop = apply_loop
-        self._scanned_term = 0
-        self._last_scanned_index = 0
+        self._term_at_last_scan = 0
+        self._last_scanned_log_index = 0
         self._last_change_index_by_lease: dict[int, int] = {}
         """For each changed lease: the index of its last change."""
 
     def __contains__(self, lease_id: int) -> bool:
         applied = self._apply_loop.index
-        if self._scanned_term != self._raft.term:  # another leader may have replaced the entries
-            self._scanned_term, self._last_scanned_index, self._last_change_index_by_lease = (
+        if self._term_at_last_scan != self._raft.term:  # another leader may have replaced the entries
+            self._term_at_last_scan, self._last_scanned_log_index, self._last_change_index_by_lease = (
                 self._raft.term,
                 0,
                 {},
             )
-        if entries := self._raft.entries_after(max(applied, self._last_scanned_index)):
+        if entries := self._raft.entries_after(max(applied, self._last_scanned_log_index)):
             self._last_change_index_by_lease = {
                 lease: index for lease, index in self._last_change_index_by_lease.items() if index > applied
             }
             for entry in entries:
                 if changed := _changed_lease_id(entry):
                     self._last_change_index_by_lease[changed] = entry.index
-            self._last_scanned_index = entries[-1].index
+            self._last_scanned_log_index = entries[-1].index
         return self._last_change_index_by_lease.get(lease_id, 0) > applied
 
 

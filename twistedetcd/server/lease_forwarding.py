@@ -36,7 +36,7 @@ RENEW_RPC = "lease-renew"
 """The peer RPC that takes a lease ID, renews the lease and returns its TTL (0 if gone); eight bytes each."""
 RENEW_BATCH_RPC = "lease-renew-batch"
 """`RENEW_RPC` for many leases. Neither etcd nor releases up to 0.2.0 support it."""
-RENEW_INDIVIDUALLY_SENTINEL = -1
+RENEW_INDIVIDUALLY_TTL = -1
 """The TTL in a `RENEW_BATCH_RPC` response for a lease that would delay others, and so needs `RENEW_RPC`."""
 
 LEASES_PER_BATCH_MAX = 1000
@@ -49,7 +49,7 @@ _TRANSIENT_ERRORS = {
 }
 
 
-class Renewal(Protocol):
+class RenewalWaiter(Protocol):
     """Receives the outcome of a lease renewal through exactly one method call."""
 
     def renewed(self, ttl_seconds: int) -> None:
@@ -76,7 +76,7 @@ class _PendingRenewals:
     """The renewals of one lease. A request that is sent after they all arrived serves them all."""
 
     deadline: float
-    renewals: dict[Renewal, None] = field(default_factory=dict)
+    renewals: dict[RenewalWaiter, None] = field(default_factory=dict)
 
     def fail(self, error: EtcdError) -> None:
         for renewal in list(self.renewals):
@@ -84,16 +84,16 @@ class _PendingRenewals:
 
 
 @dataclass(slots=True)
-class _RPCQueue:
+class _RenewalRPCQueue:
     """The queue for one kind of peer RPC."""
 
     kind: str
     leases_per_rpc: int
-    in_flight_max: int
-    in_flight: int = 0
+    rpcs_in_flight_max: int
+    rpcs_in_flight: int = 0
     is_backing_off: bool = False
     """Whether an RPC has failed since the last sweep."""
-    queued: OrderedDict[int, _PendingRenewals] = field(default_factory=OrderedDict)
+    renewals_by_lease: OrderedDict[int, _PendingRenewals] = field(default_factory=OrderedDict)
 
 
 class RenewalForwarder:
@@ -119,125 +119,133 @@ class RenewalForwarder:
         self._now = now
         self._peers = peers
         self._raft = raft
-        self._leases = leases
-        self._timeout_seconds = timeout_seconds
-        self._batch_queue = _RPCQueue(RENEW_BATCH_RPC, LEASES_PER_BATCH_MAX, BATCH_RPCS_IN_FLIGHT_MAX)
-        self._single_renewal_queue = _RPCQueue(RENEW_RPC, 1, SINGLE_RENEW_RPCS_MAX)
+        self._lessor = leases
+        self._renewal_timeout_seconds = timeout_seconds
+        self._batch_renewal_queue = _RenewalRPCQueue(
+            RENEW_BATCH_RPC, LEASES_PER_BATCH_MAX, BATCH_RPCS_IN_FLIGHT_MAX
+        )
+        self._single_renewal_queue = _RenewalRPCQueue(RENEW_RPC, 1, SINGLE_RENEW_RPCS_MAX)
         self._term_without_batch_support = 0
         """The last term whose leader did not support batches."""
-        self._leader_responded_at = -inf
-        self._is_sending = False
-        self._stop_error: EtcdError | None = None
+        self._last_leader_response_at = -inf
+        self._is_draining_queues = False
+        self._error_after_stop: EtcdError | None = None
 
-    def forward(self, lease_id: int, renewal: Renewal) -> None:
+    def forward(self, lease_id: int, renewal: RenewalWaiter) -> None:
         """Queue a renewal for the leader."""
-        waiters = _PendingRenewals(self._now() + self._timeout_seconds, {renewal: None})
-        self._enqueue_renewals(self._batch_queue, lease_id, waiters)
+        waiters = _PendingRenewals(self._now() + self._renewal_timeout_seconds, {renewal: None})
+        self._enqueue_renewals(self._batch_renewal_queue, lease_id, waiters)
         self._send_queued_renewals()
 
-    def abandon_renewal(self, lease_id: int, renewal: Renewal) -> None:
+    def abandon_renewal(self, lease_id: int, renewal: RenewalWaiter) -> None:
         """
         Forget a renewal whose client has gone.
 
         An existing lease keeps its place, or a client that retries impatiently would never reach the front.
         """
-        for rpc_queue in (self._batch_queue, self._single_renewal_queue):
-            waiters = rpc_queue.queued.get(lease_id)
+        for rpc_queue in (self._batch_renewal_queue, self._single_renewal_queue):
+            waiters = rpc_queue.renewals_by_lease.get(lease_id)
             if waiters is not None:
                 waiters.renewals.pop(renewal, None)
-                if not waiters.renewals and lease_id not in self._leases:
-                    del rpc_queue.queued[lease_id]
+                if not waiters.renewals and lease_id not in self._lessor:
+                    del rpc_queue.renewals_by_lease[lease_id]
 
     def expire_overdue_requests(self, now: float) -> None:
         """Retry after failures, and time out the queued renewals if no leader has responded for too long."""
-        if now - self._leader_responded_at >= self._timeout_seconds:
+        if now - self._last_leader_response_at >= self._renewal_timeout_seconds:
             self._fail_overdue_renewals(
                 now, NoLeaderError() if self._raft.lead == NO_MEMBER else TimeoutError()
             )
-        self._batch_queue.is_backing_off = self._single_renewal_queue.is_backing_off = False
+        self._batch_renewal_queue.is_backing_off = self._single_renewal_queue.is_backing_off = False
         self._send_queued_renewals()
 
     def stop(self, error: EtcdError) -> None:
         """Fail the queued renewals and all later ones."""
-        self._stop_error = error
+        self._error_after_stop = error
         self._fail_overdue_renewals(inf, error)
 
     def _fail_overdue_renewals(self, until: float, error: EtcdError) -> None:
         overdue = [
-            rpc_queue.queued.pop(lease_id)
-            for rpc_queue in (self._batch_queue, self._single_renewal_queue)
-            for lease_id in [key for key, waiters in rpc_queue.queued.items() if waiters.deadline <= until]
+            rpc_queue.renewals_by_lease.pop(lease_id)
+            for rpc_queue in (self._batch_renewal_queue, self._single_renewal_queue)
+            for lease_id in [
+                key for key, waiters in rpc_queue.renewals_by_lease.items() if waiters.deadline <= until
+            ]
         ]
         for waiters in overdue:
             waiters.fail(error)
 
-    def _enqueue_renewals(self, rpc_queue: _RPCQueue, lease_id: int, waiters: _PendingRenewals) -> None:
-        if self._stop_error is not None:
-            waiters.fail(self._stop_error)
+    def _enqueue_renewals(
+        self, rpc_queue: _RenewalRPCQueue, lease_id: int, waiters: _PendingRenewals
+    ) -> None:
+        if self._error_after_stop is not None:
+            waiters.fail(self._error_after_stop)
             return
         if self._term_without_batch_support == self._raft.term:
             rpc_queue = self._single_renewal_queue
-        queued = rpc_queue.queued.setdefault(lease_id, waiters)
+        queued = rpc_queue.renewals_by_lease.setdefault(lease_id, waiters)
         if queued is not waiters:
             # A lease that has no waiter left only keeps its place.
             queued.deadline = min(queued.deadline, waiters.deadline) if queued.renewals else waiters.deadline
             queued.renewals.update(waiters.renewals)
 
     def _send_queued_renewals(self) -> None:
-        if self._is_sending:
+        if self._is_draining_queues:
             return  # reentered by an RPC that completed synchronously
-        self._is_sending = True
+        self._is_draining_queues = True
         try:
-            for rpc_queue in (self._batch_queue, self._single_renewal_queue):
-                while rpc_queue.queued and rpc_queue.in_flight < rpc_queue.in_flight_max:
+            for rpc_queue in (self._batch_renewal_queue, self._single_renewal_queue):
+                while rpc_queue.renewals_by_lease and rpc_queue.rpcs_in_flight < rpc_queue.rpcs_in_flight_max:
                     if rpc_queue.is_backing_off or self._raft.lead == NO_MEMBER:
                         break
                     self._send_next_rpc(rpc_queue)
         finally:
-            self._is_sending = False
+            self._is_draining_queues = False
 
-    def _send_next_rpc(self, rpc_queue: _RPCQueue) -> None:
-        count = min(len(rpc_queue.queued), rpc_queue.leases_per_rpc)
-        sent = dict([rpc_queue.queued.popitem(last=False) for _ in range(count)])
-        rpc_queue.in_flight += 1
+    def _send_next_rpc(self, rpc_queue: _RenewalRPCQueue) -> None:
+        count = min(len(rpc_queue.renewals_by_lease), rpc_queue.leases_per_rpc)
+        sent = dict([rpc_queue.renewals_by_lease.popitem(last=False) for _ in range(count)])
+        rpc_queue.rpcs_in_flight += 1
         arguments = (rpc_queue, sent, self._raft.term)
         response = self._peers.ask(
             self._raft.lead, rpc_queue.kind, encode_int64s(list(sent)), RPC_TIMEOUT_SECONDS
         )
         response.addCallback(_decode_ttls, rpc_queue.kind, count)
-        response.addCallbacks(self._on_renewed, self._on_rpc_failure, arguments, errbackArgs=arguments)
+        response.addCallbacks(
+            self._on_renewal_response, self._on_rpc_failure, arguments, errbackArgs=arguments
+        )
 
-    def _on_renewed(
-        self, ttls: Sequence[int], rpc_queue: _RPCQueue, sent: dict[int, _PendingRenewals], term: int
+    def _on_renewal_response(
+        self, ttls: Sequence[int], rpc_queue: _RenewalRPCQueue, sent: dict[int, _PendingRenewals], term: int
     ) -> None:
-        self._leader_responded_at = self._now()
+        self._last_leader_response_at = self._now()
         for (lease_id, waiters), ttl in zip(sent.items(), ttls, strict=True):
-            if ttl == RENEW_INDIVIDUALLY_SENTINEL:
+            if ttl == RENEW_INDIVIDUALLY_TTL:
                 self._enqueue_renewals(self._single_renewal_queue, lease_id, waiters)
             else:
                 for renewal in waiters.renewals:
                     renewal.renewed(ttl)
-        rpc_queue.in_flight -= (
+        rpc_queue.rpcs_in_flight -= (
             1  # only now, so that the renewals which those responses release form one batch
         )
         self._send_queued_renewals()
 
     def _on_rpc_failure(
-        self, failure: Failure, rpc_queue: _RPCQueue, sent: dict[int, _PendingRenewals], term: int
+        self, failure: Failure, rpc_queue: _RenewalRPCQueue, sent: dict[int, _PendingRenewals], term: int
     ) -> None:
-        rpc_queue.in_flight -= 1
+        rpc_queue.rpcs_in_flight -= 1
         error = failure.value
         if not isinstance(error, EtcdError):
             failure.raiseException()
         now = self._now()
-        is_unsupported = rpc_queue is self._batch_queue and error.code is Code.UNIMPLEMENTED
+        is_unsupported = rpc_queue is self._batch_renewal_queue and error.code is Code.UNIMPLEMENTED
         is_overloaded = error.message == TooManyRequestsError.message
         if is_unsupported:
             self._term_without_batch_support = term
         else:
             rpc_queue.is_backing_off = True
         if is_overloaded:
-            self._leader_responded_at = now
+            self._last_leader_response_at = now
         for lease_id, waiters in sent.items():
             if (
                 is_unsupported
@@ -252,6 +260,6 @@ class RenewalForwarder:
 
 def _decode_ttls(response: bytes, kind: str, count: int) -> Sequence[int]:
     ttls = decode_int64s(response)
-    if len(ttls) != count or min(ttls) < (RENEW_INDIVIDUALLY_SENTINEL if kind == RENEW_BATCH_RPC else 0):
+    if len(ttls) != count or min(ttls) < (RENEW_INDIVIDUALLY_TTL if kind == RENEW_BATCH_RPC else 0):
         raise BadAnswerError
     return ttls

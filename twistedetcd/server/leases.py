@@ -38,16 +38,16 @@ from twistedetcd.raft.node import RawNode
 from twistedetcd.raft.types import Role
 from twistedetcd.server.apply_loop import ApplyLoop
 from twistedetcd.server.consensus.intake import RequestIntake
-from twistedetcd.server.consensus.readindex import run_when_confirmed
+from twistedetcd.server.consensus.readindex import run_after_read_index
 from twistedetcd.server.coordination.clustering import Clustering
 from twistedetcd.server.coordination.peers import decode_uint64
 from twistedetcd.server.lease_changes import UnappliedLeaseChanges
 from twistedetcd.server.lease_forwarding import (
     RENEW_BATCH_RPC,
-    RENEW_INDIVIDUALLY_SENTINEL,
+    RENEW_INDIVIDUALLY_TTL,
     RENEW_RPC,
-    Renewal,
     RenewalForwarder,
+    RenewalWaiter,
     decode_int64s,
     encode_int64s,
 )
@@ -105,22 +105,22 @@ class Leases:
         peers = member.clustering.peers
         peers.rpc_handlers[RENEW_RPC] = self.handle_renewal
         peers.rpc_handlers[RENEW_BATCH_RPC] = self._handle_renewal_batch
-        self._forwarder = RenewalForwarder(clock.seconds, peers, member.raft, lessor, retry_seconds)
-        self.abandon_renewal = self._forwarder.abandon_renewal
-        self._unapplied_changes = UnappliedLeaseChanges(member.raft, member.apply_loop)
+        self._renewal_forwarder = RenewalForwarder(clock.seconds, peers, member.raft, lessor, retry_seconds)
+        self.abandon_renewal = self._renewal_forwarder.abandon_renewal
+        self._unapplied_lease_changes = UnappliedLeaseChanges(member.raft, member.apply_loop)
         self._ttl_extension_seconds = extend_seconds
-        self._retry_seconds = retry_seconds
-        self._expiry_timer: IDelayedCall | None = None
-        self._expired_queue: deque[int] = deque()
+        self._revoke_retry_seconds = retry_seconds
+        self._expiry_poll_timer: IDelayedCall | None = None
+        self._lease_ids_to_revoke: deque[int] = deque()
         """Expired leases whose revoke is not yet proposed; at most `EXPIRED_LEASES_PER_POLL_MAX`."""
         self._revokes_in_flight = 0
         self.expired_count = 0
-        self._confirming_leadership = False
+        self._is_confirming_leadership = False
         self._requests_awaiting_apply: deque[
             tuple[float, Callable[[], None], Callable[[EtcdError], None]]
         ] = deque()
         """Requests that wait for the apply loop: deadline, callback and error callback."""
-        self._renewals_awaiting_revoke: dict[int, list[Renewal]] = {}
+        self._renewals_awaiting_revoke: dict[int, list[RenewalWaiter]] = {}
         """Renewals of expired leases, by lease id; each completes when the lease is revoked."""
 
     # Lifecycle.
@@ -129,30 +129,30 @@ class Leases:
         """Start expiring leases; called once a new leader has applied all earlier entries."""
         work = begin(self.lessor.promote(self._now(), self._ttl_extension_seconds))
         if work is not None:
-            self._dependencies.scheduler.run(work).addErrback(self._lessor_promotion_failed)
-        if self._expiry_timer is None:
-            self._expiry_timer = self._clock.callLater(EXPIRY_POLL_SECONDS, self._poll_expired_leases)
+            self._dependencies.scheduler.run(work).addErrback(self._on_lessor_promotion_failed)
+        if self._expiry_poll_timer is None:
+            self._expiry_poll_timer = self._clock.callLater(EXPIRY_POLL_SECONDS, self._poll_expired_leases)
 
     def become_follower(self) -> None:
         """Stop expiring leases, because this member is not the leader."""
         self.lessor.demote()
-        self._stop_polling()
+        self._stop_expiry_polling()
         self._fail_waiting_renewals(NotPrimaryError())
 
     def stop(self, error: EtcdError) -> None:
         """Stop expiring leases and fail the pending requests, for shutdown."""
-        self._stop_polling()
+        self._stop_expiry_polling()
         self._fail_waiting_renewals(error)
-        self._forwarder.stop(error)
+        self._renewal_forwarder.stop(error)
         waiting, self._requests_awaiting_apply = self._requests_awaiting_apply, deque()
         for _, _, refuse in waiting:
             refuse(error)
 
-    def _stop_polling(self) -> None:
-        self._expired_queue.clear()
-        if self._expiry_timer is not None:
-            self._expiry_timer.cancel()
-            self._expiry_timer = None
+    def _stop_expiry_polling(self) -> None:
+        self._lease_ids_to_revoke.clear()
+        if self._expiry_poll_timer is not None:
+            self._expiry_poll_timer.cancel()
+            self._expiry_poll_timer = None
 
     def _fail_waiting_renewals(self, error: EtcdError) -> None:
         awaiting, self._renewals_awaiting_revoke = self._renewals_awaiting_revoke, {}
@@ -160,7 +160,7 @@ class Leases:
             for renewal in renewals:
                 renewal.fail(error.code, error.message)
 
-    def _lessor_promotion_failed(self, failure: Failure) -> None:
+    def _on_lessor_promotion_failed(self, failure: Failure) -> None:
         if not failure.check(StoppedError):
             self._dependencies.on_fatal_error(failure)
 
@@ -179,14 +179,14 @@ class Leases:
 
     def expire_overdue_requests(self, now: float) -> None:
         """Time out the requests that have waited too long for the apply loop or the leader."""
-        self._forwarder.expire_overdue_requests(now)
+        self._renewal_forwarder.expire_overdue_requests(now)
         while self._requests_awaiting_apply and self._requests_awaiting_apply[0][0] <= now:
             self._requests_awaiting_apply.popleft()[2](AppliedTooSlowlyError())
 
     # Called for clients.
 
     @property
-    def is_handled_locally(self) -> bool:
+    def handles_leases_locally(self) -> bool:
         """Whether this member handles lease requests itself instead of forwarding them."""
         return self._is_leader or self._dependencies.clustering.role.is_sole_voter
 
@@ -195,7 +195,9 @@ class Leases:
         # The lessor is demoted only after a WAL save, which may be stalled.
         return self.lessor.primary and self._dependencies.raft.role is Role.LEADER
 
-    def when_applied(self, callback: Callable[[], None], refuse: Callable[[EtcdError], None]) -> None:
+    def call_when_leader_caught_up(
+        self, callback: Callable[[], None], refuse: Callable[[EtcdError], None]
+    ) -> None:
         """
         Call ``callback`` once leadership is confirmed and all committed entries are applied.
 
@@ -207,7 +209,7 @@ class Leases:
         if not self._is_leader:
             raise NoLeaderError
         if not self._dependencies.clustering.role.is_sole_voter:
-            self._dependencies.intake.read(_run_callback, _ErrbackWaiter(refuse), callback)
+            self._dependencies.intake.read(_run_callback_as_read, _ErrbackWaiter(refuse), callback)
         elif self._dependencies.apply_loop.is_blocked:
             self._requests_awaiting_apply.append(
                 (self._clock.seconds() + APPLY_WAIT_SECONDS_MAX, callback, refuse)
@@ -215,7 +217,7 @@ class Leases:
         else:
             callback()
 
-    def _when_leadership_confirmed(
+    def _confirm_leadership_then_call(
         self, callback: Callable[[], None], refuse: Callable[[EtcdError], None]
     ) -> None:
         """Call ``callback`` once a quorum confirms leadership; raise `NoLeaderError` on a follower."""
@@ -224,41 +226,41 @@ class Leases:
         if self._dependencies.clustering.role.is_sole_voter:
             callback()
         else:
-            self._dependencies.intake.read(run_when_confirmed, _ErrbackWaiter(refuse), callback)
+            self._dependencies.intake.read(run_after_read_index, _ErrbackWaiter(refuse), callback)
 
-    def try_renew_fast(self, lease_id: int) -> int | None:
+    def try_fast_path_renewal(self, lease_id: int) -> int | None:
         """Renew a lease on the single-member fast path; return its TTL, or ``None`` if `renew` is needed."""
         member = self._dependencies
         if self.lessor.primary and member.clustering.role.is_sole_voter and not member.apply_loop.is_blocked:
             return self.lessor.renew(lease_id, self._now())
         return None
 
-    def renew(self, lease_id: int, renewal: Renewal) -> None:
+    def renew(self, lease_id: int, renewal: RenewalWaiter) -> None:
         """
         Renew a lease, through the leader if necessary; raise `NoLeaderError` on an unelected sole voter.
         """
-        ttl = self.try_renew_fast(lease_id)
+        ttl = self.try_fast_path_renewal(lease_id)
         if ttl is not None:
             renewal.renewed(ttl)
-        elif self.is_handled_locally:
+        elif self.handles_leases_locally:
             refuse = partial(self._on_renewal_unconfirmed, lease_id, renewal)
-            self._when_leadership_confirmed(
+            self._confirm_leadership_then_call(
                 partial(self._renew_as_confirmed_leader, lease_id, renewal), refuse
             )
         else:
-            self._forwarder.forward(lease_id, renewal)
+            self._renewal_forwarder.forward(lease_id, renewal)
 
-    def _on_renewal_unconfirmed(self, lease_id: int, renewal: Renewal, error: EtcdError) -> None:
+    def _on_renewal_unconfirmed(self, lease_id: int, renewal: RenewalWaiter, error: EtcdError) -> None:
         """Handle a renewal for which leadership was not confirmed: a deposed leader passes it on."""
-        if self.is_handled_locally:
+        if self.handles_leases_locally:
             _fail_renewal(renewal, error)
         else:
-            self._forwarder.forward(lease_id, renewal)
+            self._renewal_forwarder.forward(lease_id, renewal)
 
     def handle_renewal(self, body: bytes) -> Deferred[bytes]:
         """Handle a renewal forwarded by a peer; raise `NoLeaderError` unless this member is the leader."""
         lease_id, renewal = _to_int64(decode_uint64(body)), _ForwardedRenewal()
-        self._when_leadership_confirmed(
+        self._confirm_leadership_then_call(
             partial(self._renew_as_confirmed_leader, lease_id, renewal), renewal.done.errback
         )
         return renewal.done
@@ -266,7 +268,7 @@ class Leases:
     def _handle_renewal_batch(self, body: bytes) -> Deferred[bytes]:
         lease_ids = decode_int64s(body)
         confirmed: Deferred[None] = Deferred()
-        self._when_leadership_confirmed(lambda: confirmed.callback(None), confirmed.errback)
+        self._confirm_leadership_then_call(lambda: confirmed.callback(None), confirmed.errback)
         return confirmed.addCallback(lambda _: self._renew_batch(lease_ids))
 
     def _renew_batch(self, lease_ids: Sequence[int]) -> bytes:
@@ -274,29 +276,29 @@ class Leases:
             raise NotPrimaryError
         now = self._now()
         ttls = [
-            None if lease_id in self._unapplied_changes else self.lessor.renew(lease_id, now)
+            None if lease_id in self._unapplied_lease_changes else self.lessor.renew(lease_id, now)
             for lease_id in lease_ids
         ]
-        return encode_int64s([RENEW_INDIVIDUALLY_SENTINEL if ttl is None else ttl for ttl in ttls])
+        return encode_int64s([RENEW_INDIVIDUALLY_TTL if ttl is None else ttl for ttl in ttls])
 
-    def _renew_as_confirmed_leader(self, lease_id: int, renewal: Renewal) -> None:
+    def _renew_as_confirmed_leader(self, lease_id: int, renewal: RenewalWaiter) -> None:
         """
         Renew a lease, now that leadership is confirmed.
 
         Saving or applying an entry may take longer than a lease lasts, so only the renewal of a lease that is
         being granted or revoked waits for it.
         """
-        if not self._is_leader or lease_id not in self._unapplied_changes:
+        if not self._is_leader or lease_id not in self._unapplied_lease_changes:
             self._renew_locally(lease_id, renewal)
             return
         try:
-            self.when_applied(
+            self.call_when_leader_caught_up(
                 partial(self._renew_locally, lease_id, renewal), partial(_fail_renewal, renewal)
             )
         except EtcdError as error:
             _fail_renewal(renewal, error)
 
-    def _renew_locally(self, lease_id: int, renewal: Renewal) -> None:
+    def _renew_locally(self, lease_id: int, renewal: RenewalWaiter) -> None:
         lessor, now = self.lessor, self._now()
         if not self._is_leader:
             _fail_renewal(renewal, NotPrimaryError())
@@ -313,7 +315,7 @@ class Leases:
             # Clear the checkpoint, or the next leader would use it. The lease may expire meanwhile.
             clearing = LeaseCheckpointRequest(checkpoints=[LeaseCheckpoint(ID=lease_id)])
             try:
-                self._propose_checkpoint(
+                self._propose_ttl_checkpoint(
                     clearing, _CallbackWaiter(lambda: self._renew_locally(lease_id, renewal), renewal.fail)
                 )
             except EtcdError as error:
@@ -337,58 +339,60 @@ class Leases:
     # Expiry.
 
     def _poll_expired_leases(self) -> None:
-        self._expiry_timer = None
+        self._expiry_poll_timer = None
         seconds = EXPIRY_POLL_SECONDS
         now = self._now()
-        if not self._expired_queue:
-            due, complete = self.lessor.due(now, EXPIRED_LEASES_PER_POLL_MAX, self._retry_seconds)
-            self._expired_queue.extend(due)
+        if not self._lease_ids_to_revoke:
+            due, complete = self.lessor.due(now, EXPIRED_LEASES_PER_POLL_MAX, self._revoke_retry_seconds)
+            self._lease_ids_to_revoke.extend(due)
             seconds = EXPIRY_POLL_SECONDS if complete else 0.0
-        self._expiry_timer = self._clock.callLater(seconds, self._poll_expired_leases)
-        self._revoke_if_leading()
+        self._expiry_poll_timer = self._clock.callLater(seconds, self._poll_expired_leases)
+        self._revoke_expired_if_leader()
         self._checkpoint_remaining_ttls(now)
 
-    def _revoke_if_leading(self) -> None:
-        if self._expired_queue and not self._confirming_leadership:
-            self._confirming_leadership = True
+    def _revoke_expired_if_leader(self) -> None:
+        if self._lease_ids_to_revoke and not self._is_confirming_leadership:
+            self._is_confirming_leadership = True
             try:
-                self._when_leadership_confirmed(self._leadership_confirmed, self._leadership_unconfirmed)
+                self._confirm_leadership_then_call(
+                    self._on_leadership_confirmed, self._on_leadership_unconfirmed
+                )
             except EtcdError as error:
-                self._leadership_unconfirmed(error)
+                self._on_leadership_unconfirmed(error)
 
-    def _leadership_confirmed(self) -> None:
+    def _on_leadership_confirmed(self) -> None:
         """Revoke expired leases, now that a quorum has confirmed leadership."""
-        self._confirming_leadership = False
+        self._is_confirming_leadership = False
         if self._is_leader:
             self._revoke_expired_leases()
 
-    def _leadership_unconfirmed(self, error: EtcdError) -> None:
-        self._confirming_leadership = False
+    def _on_leadership_unconfirmed(self, error: EtcdError) -> None:
+        self._is_confirming_leadership = False
         self._log.debug("lease expiry postponed; leadership is unconfirmed: {error}", error=error)
 
     def _revoke_expired_leases(self) -> None:
-        while self._expired_queue and self._revokes_in_flight < REVOKES_IN_FLIGHT_MAX:
-            lease_id = self._expired_queue.popleft()
+        while self._lease_ids_to_revoke and self._revokes_in_flight < REVOKES_IN_FLIGHT_MAX:
+            lease_id = self._lease_ids_to_revoke.popleft()
             # A client may have revoked it already, and granted another one with the same id.
             if lease_id not in self.lessor or not self.lessor.ended(lease_id, self._now()):
                 continue
-            if lease_id in self._unapplied_changes:
+            if lease_id in self._unapplied_lease_changes:
                 continue  # likewise, but not applied yet; if that entry fails, the lease is due again
             request = LeaseRevokeRequest(ID=lease_id)
-            waiter = _CallbackWaiter(self._on_revoked, self._revoke_failed)
+            waiter = _CallbackWaiter(self._on_lease_revoked, self._on_revoke_failed)
             try:
                 self._dependencies.intake.propose_as_leader(kinds.LEASE_REVOKE, request, waiter)
             except EtcdError:
-                self._expired_queue.appendleft(lease_id)  # retried at the next poll
+                self._lease_ids_to_revoke.appendleft(lease_id)  # retried at the next poll
                 return
             self._revokes_in_flight += 1
 
-    def _on_revoked(self) -> None:
+    def _on_lease_revoked(self) -> None:
         self._revokes_in_flight -= 1
         self.expired_count += 1
-        self._revoke_if_leading()
+        self._revoke_expired_if_leader()
 
-    def _revoke_failed(self, code: Code, message: str) -> None:
+    def _on_revoke_failed(self, code: Code, message: str) -> None:
         # A client revoked it, or it will be due again.
         self._log.debug("failed to revoke an expired lease: {reason}", reason=message)
         self._revokes_in_flight -= 1
@@ -402,12 +406,12 @@ class Leases:
                 checkpoints=[LeaseCheckpoint(ID=lease_id, remaining_TTL=left) for lease_id, left in found]
             )
             try:
-                self._propose_checkpoint(request, None)
+                self._propose_ttl_checkpoint(request, None)
             except EtcdError as error:
                 self._log.debug("failed to propose lease checkpoints: {error}", error=error)
                 return
 
-    def _propose_checkpoint(self, request: LeaseCheckpointRequest, waiter: Waiter | None) -> None:
+    def _propose_ttl_checkpoint(self, request: LeaseCheckpointRequest, waiter: Waiter | None) -> None:
         self._dependencies.intake.propose_as_leader(kinds.LEASE_CHECKPOINT, request, waiter)
 
 
@@ -422,7 +426,7 @@ class _CallbackWaiter:
         self._on_reply()
 
 
-def _fail_renewal(renewal: Renewal, error: EtcdError) -> None:
+def _fail_renewal(renewal: RenewalWaiter, error: EtcdError) -> None:
     renewal.fail(error.code, error.message)
 
 
@@ -431,7 +435,7 @@ def _to_int64(number: int) -> int:
 
 
 class _ForwardedRenewal:
-    """A `Renewal` that encodes its outcome as a peer RPC response."""
+    """A `RenewalWaiter` that encodes its outcome as a peer RPC response."""
 
     def __init__(self) -> None:
         self.done: Deferred[bytes] = Deferred()
@@ -453,5 +457,5 @@ class _ErrbackWaiter:
         self._errback(EtcdError.told(code, message))
 
 
-def _run_callback(call: Any, callback: Callable[[], None]) -> None:
+def _run_callback_as_read(call: Any, callback: Callable[[], None]) -> None:
     callback()

@@ -19,7 +19,7 @@ from twistedetcd.interfaces import IImage, Work
 from twistedetcd.mvcc.store import Store
 from twistedetcd.mvcc.watch import Watches
 from twistedetcd.mvcc.write_buffer import WriteBuffer
-from twistedetcd.raft.changebytes import decode_change
+from twistedetcd.raft.changebytes import decode_conf_change
 from twistedetcd.raft.types import ConfChange, Entry, Snapshot
 from twistedetcd.server.after_apply import ClientOutput, PostApplySteps
 from twistedetcd.server.alarms import AlarmController
@@ -158,7 +158,7 @@ class EtcdServer:
             controllers.overload_rejections,
         )
         self.revision_times = controllers.revision_sampler.revision_times
-        self._controllers = controllers
+        self._background_controllers = controllers
         # Bound methods instead of wrappers, because every request passes through one of them.
         self.propose, self.read = self.intake.propose, self.intake.read
         self.wait_for_read_index, self.new_request_id = (
@@ -184,7 +184,7 @@ class EtcdServer:
         self.apply_loop.on_batch_applied = self.after_apply.publish_changes
         self.node.after_apply = self.after_apply.run_maintenance
         self.apply_loop.on_raft_entry.append(self._apply_raft_entry)
-        self.apply_loop.on_caught_up.append(self.node.applied_to)
+        self.apply_loop.on_backlog_applied.append(self.node.applied_to)
         self.committer.on_committed.append(self._on_backend_commit)
         self.snapshot_transfer.on_snapshot_loaded.append(self.replace_store)
         controllers.failure_signal.listeners.append(self.failed)
@@ -200,8 +200,8 @@ class EtcdServer:
             StoppedError: The member was stopped before it was ready.
             Exception: The failure that stopped the member before it was ready.
         """
-        self._resume_compaction()
-        self._sweep_deadlines()
+        self._resume_interrupted_compaction()
+        self._expire_overdue_requests()
         self.committer.start()
         self.snapshots.start()
         try:
@@ -210,11 +210,13 @@ class EtcdServer:
             self.failed(Failure())
         else:
             self.node.start()
-        if self.intake.close_error is None:
-            for task in self._controllers.periodic_tasks:
+        if self.intake.error_after_close is None:
+            for task in self._background_controllers.periodic_tasks:
                 task.start()
         # The first write has a time only if a sample precedes it.
-        ready = self._readiness.wait().addCallback(lambda _: self._controllers.revision_sampler.sample())
+        ready = self._readiness.wait().addCallback(
+            lambda _: self._background_controllers.revision_sampler.sample()
+        )
         return ready.addCallback(lambda _: self.clustering.log_attributes_published())
 
     def stop(self) -> Deferred[None]:
@@ -227,15 +229,15 @@ class EtcdServer:
         Raises:
             BackendError: The backend rejected the last writes.
         """
-        if self.intake.close_error is not None:
-            return self._stop_and_commit()
-        return self.clustering.transfer_before_stop().addCallback(lambda _: self._stop_and_commit())
+        if self.intake.error_after_close is not None:
+            return self._stop_and_commit_backend()
+        return self.clustering.transfer_before_stop().addCallback(lambda _: self._stop_and_commit_backend())
 
-    def _stop_and_commit(self) -> Deferred[None]:
+    def _stop_and_commit_backend(self) -> Deferred[None]:
         if self.apply_loop.is_blocked:
             # The open batch may hold half of an entry. The next start replays all of it from the WAL.
             self.committer.abort(Failure(StoppedError()))
-        self._halt_components()
+        self._stop_components()
         stopping = [
             self.node.stop(),
             self.snapshots.stop(),
@@ -251,7 +253,7 @@ class EtcdServer:
             self._readiness.fail(Failure(StoppedError()))
         return committed
 
-    def _halt_components(self) -> None:
+    def _stop_components(self) -> None:
         error = StoppedError()
         self.intake.close(error)
         self.snapshots.stop()
@@ -259,10 +261,10 @@ class EtcdServer:
         if self._deadline_sweep_timer is not None:
             self._deadline_sweep_timer.cancel()
             self._deadline_sweep_timer = None
-        for task in self._controllers.periodic_tasks:
+        for task in self._background_controllers.periodic_tasks:
             task.stop()
         self.streams.close_all(error)
-        self._controllers.watch_driver.stop()
+        self._background_controllers.watch_driver.stop()
         self._slow_read_scheduler.stop()
         self.apply_loop.stop()
         self.compactions.stop()
@@ -275,13 +277,13 @@ class EtcdServer:
 
     def failed(self, failure: Failure) -> None:
         """Stop at once because the WAL, an applier or the backend failed, so memory and disk may differ."""
-        if self.intake.close_error is not None:
+        if self.intake.error_after_close is not None:
             return  # already stopping; stop() reports a backend failure
         self.intake.close(StoppedError())  # first, because the committer's callbacks may call this again
         self.committer.abort(failure)
-        self._halt_components()
+        self._stop_components()
         if self._readiness.is_ready_or_failed:
-            self._controllers.on_fatal_error(failure)
+            self._background_controllers.on_fatal_error(failure)
         else:
             self._readiness.fail(failure)
 
@@ -353,8 +355,8 @@ class EtcdServer:
             StoppedError: The member is stopping.
             BackendError: The backend failed.
         """
-        if self.intake.close_error is not None:
-            return fail(self.intake.close_error)
+        if self.intake.error_after_close is not None:
+            return fail(self.intake.error_after_close)
         return self.snapshot_transfer.create_db_snapshot()
 
     def replace_store(self, activate: Callable[[], tuple[int, int]]) -> None:
@@ -371,15 +373,17 @@ class EtcdServer:
         self.watches.reset()
         self._readiness.check()
         self.apply_loop.resume(index, term)
-        self._resume_compaction()
+        self._resume_interrupted_compaction()
 
-    def _resume_compaction(self) -> None:
+    def _resume_interrupted_compaction(self) -> None:
         unfinished = self.store.unfinished_compaction
         if unfinished is not None:
             self.compactions.add(unfinished, self.store.resume_compaction(unfinished))
 
-    def _sweep_deadlines(self) -> None:
-        self._deadline_sweep_timer = self.clock.callLater(DEADLINE_SWEEP_SECONDS, self._sweep_deadlines)
+    def _expire_overdue_requests(self) -> None:
+        self._deadline_sweep_timer = self.clock.callLater(
+            DEADLINE_SWEEP_SECONDS, self._expire_overdue_requests
+        )
         now = self.clock.seconds()
         self.leases.expire_overdue_requests(now)
         self.intake.expire(now, self.clustering.error_for_missed_deadline, self.slow_request_log)
@@ -391,7 +395,7 @@ class EtcdServer:
     def _apply_raft_entry(self, entry: Entry) -> None:
         """Apply a membership change, or the empty entry that begins a leader's term."""
         if entry.type:
-            change = decode_change(entry)
+            change = decode_conf_change(entry)
             if isinstance(change, ConfChange):
                 self.clustering.membership.apply(change)
             else:
@@ -401,7 +405,7 @@ class EtcdServer:
             self.leases.start_as_leader()
 
     def _on_backend_commit(self) -> None:
-        if self.intake.close_error is None:
+        if self.intake.error_after_close is None:
             self.quota.refresh_free_bytes()
 
     def _not_ready_reason(self) -> str:

@@ -28,36 +28,40 @@ class Readiness:
 
     def __init__(self, clock: IReactorTime, not_ready_reason: Callable[[], str]) -> None:
         self._clock = clock
-        self._not_ready_reason = not_ready_reason
+        self._get_not_ready_reason = not_ready_reason
         self._warning_delay_seconds = NOT_READY_WARNING_DELAY_SECONDS
-        self._warning_timer: IDelayedCall | None = None
+        self._not_ready_warning_timer: IDelayedCall | None = None
         self._ready_deferred: Deferred[None] = Deferred()
         self.is_ready_or_failed = False
 
     def wait(self) -> Deferred[None]:
         """Return a Deferred that fires once clients can be served, and log warnings until then."""
         if not self.is_ready_or_failed:
-            self._warning_timer = self._clock.callLater(self._warning_delay_seconds, self._warn_not_ready)
+            self._not_ready_warning_timer = self._clock.callLater(
+                self._warning_delay_seconds, self._warn_not_ready
+            )
         return self._ready_deferred
 
     def check(self) -> None:
         """Fire the Deferred from `wait` if the member has become ready."""
-        if not self.is_ready_or_failed and not self._not_ready_reason():
-            self._stop_waiting()
+        if not self.is_ready_or_failed and not self._get_not_ready_reason():
+            self._mark_wait_finished()
             self._ready_deferred.callback(None)
 
     def fail(self, failure: Failure) -> None:
         """Fail the Deferred from `wait`, because the member is stopping."""
-        self._stop_waiting()
+        self._mark_wait_finished()
         self._ready_deferred.errback(failure)
 
-    def _stop_waiting(self) -> None:
+    def _mark_wait_finished(self) -> None:
         self.is_ready_or_failed = True
-        if self._warning_timer is not None:
-            self._warning_timer.cancel()
-            self._warning_timer = None
+        if self._not_ready_warning_timer is not None:
+            self._not_ready_warning_timer.cancel()
+            self._not_ready_warning_timer = None
 
     def _warn_not_ready(self) -> None:
-        self._log.warn("member is not ready to serve clients: {reason}", reason=self._not_ready_reason())
+        self._log.warn("member is not ready to serve clients: {reason}", reason=self._get_not_ready_reason())
         self._warning_delay_seconds *= 2
-        self._warning_timer = self._clock.callLater(self._warning_delay_seconds, self._warn_not_ready)
+        self._not_ready_warning_timer = self._clock.callLater(
+            self._warning_delay_seconds, self._warn_not_ready
+        )

@@ -10,7 +10,7 @@ from twisted.logger import Logger
 
 from twistedetcd.errors import TooManyRequestsError
 
-LOG_INTERVAL_SECONDS = 10.0
+REJECTION_LOG_INTERVAL_SECONDS = 10.0
 """Minimum interval between the warnings about one limit."""
 
 
@@ -29,15 +29,15 @@ class OverloadRejections:
 
     def __init__(self, now: Callable[[], float]) -> None:
         self._now = now
-        self._last_logged_by_limit: dict[str, float] = {}
+        self._last_log_time_by_limit: dict[str, float] = {}
         self.counts: Counter[str] = Counter()
 
     def refuse(self, limit: str, count: int = 1) -> TooManyRequestsError:
         """Record that ``count`` requests were refused at the named limit, and return their error."""
         self.counts[limit] += count
         now = self._now()
-        if now - self._last_logged_by_limit.get(limit, -inf) >= LOG_INTERVAL_SECONDS:
-            self._last_logged_by_limit[limit] = now
+        if now - self._last_log_time_by_limit.get(limit, -inf) >= REJECTION_LOG_INTERVAL_SECONDS:
+            self._last_log_time_by_limit[limit] = now
             self._log.warn(
                 "too many requests: the limit on {limit} is reached; {total} refused since startup",
                 limit=limit,

@@ -52,9 +52,9 @@ class ApplyLatency:
         share = (now - since) / (succeeded + refused)
         try:
             if succeeded:
-                self._histogram_for_kind(kind, True).add(share, succeeded)
+                self._histogram_for_request_kind(kind, True).add(share, succeeded)
             if refused:
-                self._histogram_for_kind(kind, False).add(share, refused)
+                self._histogram_for_request_kind(kind, False).add(share, refused)
             if share > self.slow_threshold_seconds:
                 self.slow_request_count += succeeded + refused
                 self._log_slow_request(kind, share, () if request is None else messages(request))
@@ -85,7 +85,7 @@ class ApplyLatency:
             **{"remote": remote} if (remote := client_address(call)) else {},
         )
 
-    def _histogram_for_kind(self, kind: str, succeeded: bool) -> Histogram:
+    def _histogram_for_request_kind(self, kind: str, succeeded: bool) -> Histogram:
         found = self.histograms.get((kind, succeeded))
         if found is None:
             found = self.histograms[kind, succeeded] = memory_latency_histogram()
@@ -106,12 +106,12 @@ class SlowRequestLog:
     _log = Logger()
 
     def __init__(self, timeout_seconds: float, threshold_seconds: float = SLOW_REQUEST_SECONDS) -> None:
-        self._timeout_seconds = timeout_seconds
+        self._request_timeout_seconds = timeout_seconds
         self.threshold_seconds = threshold_seconds
 
     def slow_deadline_cutoff(self, now: float) -> float:
         """Return the threshold for slow requests: one that completes now with an earlier deadline is slow."""
-        return now + self._timeout_seconds - self.threshold_seconds
+        return now + self._request_timeout_seconds - self.threshold_seconds
 
     def report(self, now: float, requests: Iterable[tuple[float, Any, object]]) -> None:
         """Log the slow client requests among ``(deadline, request, call)`` that complete at ``now``."""
@@ -124,7 +124,9 @@ class SlowRequestLog:
                     self._log.warn,
                     "request stats",
                     time_spent=seconds(
-                        now + self._timeout_seconds - min(deadline for deadline, _, _ in slow_requests)
+                        now
+                        + self._request_timeout_seconds
+                        - min(deadline for deadline, _, _ in slow_requests)
                     ),
                     expected_duration=seconds(self.threshold_seconds),
                     remote=",".join(remote for remote, _ in remotes.most_common(LOGGED_CLIENT_ADDRESSES_MAX)),

@@ -24,14 +24,14 @@ from twistedetcd.server.consensus.raftnode import RaftNode
 from twistedetcd.server.coordination.peers import Peers, decode_uint64
 
 SAMPLE_INTERVAL_SECONDS = 0.5
-SAMPLE_RPC_SECONDS_MAX = 1.0
+SAMPLE_RPC_TIMEOUT_SECONDS_MAX = 1.0
 SAMPLE_GAP_MS_MAX = 2000
 """Revisions that appear between samples further apart than this have no time."""
 INDEXED_REVISIONS_MAX = 131_072
 """Maximum revisions in the time index: 18 hours of continuous writes. Idle periods take no space."""
 JOURNAL_RECORD_STRUCT = Struct(">4q")
 """The on-disk record: two consecutive (revision, time) samples, so losing one gives no wrong time."""
-REVISION_RPC = "revision"
+CURRENT_REVISION_RPC = "revision"
 """The peer RPC that returns the leader's revision in eight bytes.  Older releases reject it."""
 
 
@@ -58,10 +58,14 @@ class RevisionTimes:
         save: Callable[[bytes], Deferred[Any]],
     ) -> None:
         self._wall_clock = wall
-        self.local_revision = revision
+        self.get_local_revision = revision
         self._append_to_journal = save
-        self._is_save_failing = False
-        self._revisions, self._first_seen_ms, self._last_seen_ms = array("q"), array("q"), array("q")
+        self._is_journal_failing = False
+        self._sampled_revisions, self._revision_first_seen_ms, self._revision_last_seen_ms = (
+            array("q"),
+            array("q"),
+            array("q"),
+        )
         try:
             for earlier, earlier_ms, later, later_ms in map(JOURNAL_RECORD_STRUCT.unpack, saved):
                 self._add_sample(earlier, earlier_ms)
@@ -76,33 +80,41 @@ class RevisionTimes:
     @property
     def oldest_sample_time_ms(self) -> int:
         """The time of the oldest sample."""
-        return self._first_seen_ms[0] if self._first_seen_ms else 0
+        return self._revision_first_seen_ms[0] if self._revision_first_seen_ms else 0
 
     def observe(self, revision: int) -> None:
         """Record that ``revision`` is the cluster's current one."""
         sample = revision, self.now_ms()
-        previous = (self._revisions[-1], self._last_seen_ms[-1]) if self._revisions else sample
+        previous = (
+            (self._sampled_revisions[-1], self._revision_last_seen_ms[-1])
+            if self._sampled_revisions
+            else sample
+        )
         if self._add_sample(*sample):
             self._append_to_journal(JOURNAL_RECORD_STRUCT.pack(*previous, *sample)).addCallbacks(
-                self._on_saved, self._save_failed
+                self._on_journal_saved, self._on_journal_save_failed
             )
 
     def close(self) -> None:
         """Record the revisions that were applied since the last sample."""
-        if self._has_recent_sample() and self.local_revision() > self._revisions[-1]:
-            self.observe(self.local_revision())
+        if self._has_recent_sample() and self.get_local_revision() > self._sampled_revisions[-1]:
+            self.observe(self.get_local_revision())
 
-    def _on_saved(self, _: object) -> None:
-        self._is_save_failing = False
+    def _on_journal_saved(self, _: object) -> None:
+        self._is_journal_failing = False
 
-    def _save_failed(self, failure: Failure) -> None:
-        if not self._is_save_failing:
+    def _on_journal_save_failed(self, failure: Failure) -> None:
+        if not self._is_journal_failing:
             self._log.warn("cannot save revision times: {error}", error=failure.getErrorMessage())
-        self._is_save_failing = True
+        self._is_journal_failing = True
 
     def _add_sample(self, revision: int, ms: int) -> bool:
         """Record that ``revision`` was current at time ``ms``; return whether it is new to the index."""
-        revisions, first, last = self._revisions, self._first_seen_ms, self._last_seen_ms
+        revisions, first, last = (
+            self._sampled_revisions,
+            self._revision_first_seen_ms,
+            self._revision_last_seen_ms,
+        )
         if (
             revisions and ms < last[-1] - SAMPLE_GAP_MS_MAX
         ):  # the clock was set back, so later times are ambiguous
@@ -122,10 +134,17 @@ class RevisionTimes:
         return True
 
     def _delete_samples(self, entries: slice) -> None:
-        del self._revisions[entries], self._first_seen_ms[entries], self._last_seen_ms[entries]
+        del (
+            self._sampled_revisions[entries],
+            self._revision_first_seen_ms[entries],
+            self._revision_last_seen_ms[entries],
+        )
 
     def _has_recent_sample(self) -> bool:
-        return bool(self._last_seen_ms) and 0 <= self.now_ms() - self._last_seen_ms[-1] <= SAMPLE_GAP_MS_MAX
+        return (
+            bool(self._revision_last_seen_ms)
+            and 0 <= self.now_ms() - self._revision_last_seen_ms[-1] <= SAMPLE_GAP_MS_MAX
+        )
 
     def _has_no_sample_gap_before(self, position: int) -> bool:
         """
@@ -133,29 +152,34 @@ class RevisionTimes:
 
         For the position past the end, return whether the last sample is recent.
         """
-        if position == len(self._first_seen_ms):
+        if position == len(self._revision_first_seen_ms):
             return self._has_recent_sample()
         return (
             position > 0
-            and self._first_seen_ms[position] - self._last_seen_ms[position - 1] <= SAMPLE_GAP_MS_MAX
+            and self._revision_first_seen_ms[position] - self._revision_last_seen_ms[position - 1]
+            <= SAMPLE_GAP_MS_MAX
         )
 
     def write_time_ms(self, revision: int) -> int:
         """Return when a revision was written."""
-        position = bisect_left(self._revisions, revision)
-        if revision > self.local_revision() or not self._has_no_sample_gap_before(position):
+        position = bisect_left(self._sampled_revisions, revision)
+        if revision > self.get_local_revision() or not self._has_no_sample_gap_before(position):
             return 0
-        return self._first_seen_ms[position] if position < len(self._first_seen_ms) else self.now_ms()
+        return (
+            self._revision_first_seen_ms[position]
+            if position < len(self._revision_first_seen_ms)
+            else self.now_ms()
+        )
 
     def revision_at(self, ms: int) -> int:
         """Return the revision that was current at a time, or 0.  The member must have caught up."""
         if (ahead := ms - self.now_ms()) >= 0:
-            return self.local_revision() if ahead <= SAMPLE_GAP_MS_MAX else 0
-        position = bisect_right(self._first_seen_ms, ms)
+            return self.get_local_revision() if ahead <= SAMPLE_GAP_MS_MAX else 0
+        position = bisect_right(self._revision_first_seen_ms, ms)
         return (
-            self._revisions[position - 1]
+            self._sampled_revisions[position - 1]
             if position
-            and (ms <= self._last_seen_ms[position - 1] or self._has_no_sample_gap_before(position))
+            and (ms <= self._revision_last_seen_ms[position - 1] or self._has_no_sample_gap_before(position))
             else 0
         )
 
@@ -168,18 +192,18 @@ class RevisionSampler:
     ) -> None:
         self._clock = clock
         self.revision_times = times
-        self._node = node
+        self._raft_node = node
         self._peers = peers
         self._election_timeout_seconds = election_seconds
         self._sample_timer: IDelayedCall | None = None
-        self._last_tick_ms = times.now_ms()
-        self._leadership_trusted_from = clock.seconds()
-        peers.rpc_handlers[REVISION_RPC] = self._handle_revision_rpc
+        self._last_timer_fired_ms = times.now_ms()
+        self._trust_own_leadership_after = clock.seconds()
+        peers.rpc_handlers[CURRENT_REVISION_RPC] = self._handle_revision_rpc
 
     def start(self) -> None:
         """Start sampling the leader's revision periodically."""
-        self._last_tick_ms = self.revision_times.now_ms()
-        self._sample_timer = self._clock.callLater(SAMPLE_INTERVAL_SECONDS, self._tick)
+        self._last_timer_fired_ms = self.revision_times.now_ms()
+        self._sample_timer = self._clock.callLater(SAMPLE_INTERVAL_SECONDS, self._on_sample_timer)
 
     def stop(self) -> None:
         """Stop sampling the leader's revision."""
@@ -188,7 +212,7 @@ class RevisionSampler:
             self._sample_timer = None
             self.revision_times.close()
 
-    def _tick(self) -> None:
+    def _on_sample_timer(self) -> None:
         self._detect_process_pause()
         self.start()
         self.sample()
@@ -200,29 +224,31 @@ class RevisionSampler:
         It can take that long to learn that another leader was elected.
         """
         if (
-            self.revision_times.now_ms() - self._last_tick_ms > SAMPLE_GAP_MS_MAX
-            and not self._node.raft.is_sole_voter
+            self.revision_times.now_ms() - self._last_timer_fired_ms > SAMPLE_GAP_MS_MAX
+            and not self._raft_node.raft.is_sole_voter
         ):
-            self._leadership_trusted_from = self._clock.seconds() + 2 * self._election_timeout_seconds
+            self._trust_own_leadership_after = self._clock.seconds() + 2 * self._election_timeout_seconds
 
     def _handle_revision_rpc(self, body: bytes) -> Deferred[bytes]:
         self._detect_process_pause()
-        node = self._node
+        node = self._raft_node
         is_current = node.is_leader and node.applied_term == node.raft.term
-        if not is_current or self._clock.seconds() < self._leadership_trusted_from:
+        if not is_current or self._clock.seconds() < self._trust_own_leadership_after:
             raise NotLeaderError
-        return succeed(self.revision_times.local_revision().to_bytes(8, "big"))
+        return succeed(self.revision_times.get_local_revision().to_bytes(8, "big"))
 
     def sample(self) -> None:
         """Record the leader's current revision and the time; record nothing if no leader responds."""
-        if self._node.raft.lead and self._sample_timer is not None:
-            response = self._peers.ask(self._node.raft.lead, REVISION_RPC, b"", SAMPLE_RPC_SECONDS_MAX)
+        if self._raft_node.raft.lead and self._sample_timer is not None:
+            response = self._peers.ask(
+                self._raft_node.raft.lead, CURRENT_REVISION_RPC, b"", SAMPLE_RPC_TIMEOUT_SECONDS_MAX
+            )
             sampled = response.addCallback(self._on_sample_response, self.revision_times.now_ms())
             sampled.addErrback(lambda failure: failure.trap(EtcdError))
 
     def _on_sample_response(self, response: bytes, requested_ms: int) -> None:
         if (
             self._sample_timer is not None
-            and self.revision_times.now_ms() - requested_ms <= SAMPLE_RPC_SECONDS_MAX * 1000
+            and self.revision_times.now_ms() - requested_ms <= SAMPLE_RPC_TIMEOUT_SECONDS_MAX * 1000
         ):
             self.revision_times.observe(decode_uint64(response))

@@ -56,48 +56,48 @@ class _TaskQueue:
     """
 
     def __init__(self, running_max: int, per_connection_max: int, is_inspection: bool = False) -> None:
-        self._running_max = running_max
-        self._per_connection_max = per_connection_max
+        self._running_tasks_max = running_max
+        self._tasks_per_connection_max = per_connection_max
         self.is_inspection = is_inspection
-        self.running: dict[Hashable, deque[_ScheduledTask]] = {}
-        self._waiting_by_connection: dict[Hashable, dict[_ScheduledTask, None]] = {}
-        self._running_count = 0
+        self.running_by_connection: dict[Hashable, deque[_ScheduledTask]] = {}
+        self._waiting_tasks_by_connection: dict[Hashable, dict[_ScheduledTask, None]] = {}
+        self._running_task_count = 0
         self._running_restartable_count = 0
 
     @property
-    def _is_full(self) -> bool:
+    def _is_at_running_limit(self) -> bool:
         # One restartable task may always run, or a steady supply of the others would starve them.
-        return self._running_count >= self._running_max and self._running_restartable_count > 0
+        return self._running_task_count >= self._running_tasks_max and self._running_restartable_count > 0
 
     def may_start(self, task: _ScheduledTask) -> bool:
         """Return whether a slot is free for a task."""
-        has_share = len(self.running.get(task.connection, ())) < self._per_connection_max
-        return has_share and (task.restart is None or not self._is_full)
+        has_share = len(self.running_by_connection.get(task.connection, ())) < self._tasks_per_connection_max
+        return has_share and (task.restart is None or not self._is_at_running_limit)
 
     def add(self, task: _ScheduledTask) -> bool:
         """Start or queue a task; return whether it started."""
         task.queue = self
         starts = self.may_start(task)
         if starts:
-            self.running.setdefault(task.connection, deque()).append(task)
-            self._running_count += 1
+            self.running_by_connection.setdefault(task.connection, deque()).append(task)
+            self._running_task_count += 1
             self._running_restartable_count += task.restart is not None
         else:
-            self._waiting_by_connection.setdefault(task.connection, {})[task] = None
+            self._waiting_tasks_by_connection.setdefault(task.connection, {})[task] = None
         return starts
 
     def remove(self, task: _ScheduledTask) -> None:
         """Remove a task.  Call `start_waiting_tasks` to fill its slot."""
         connection = task.connection
-        if task in self._waiting_by_connection.get(connection, ()):
-            del self._waiting_by_connection[connection][task]
-            if not self._waiting_by_connection[connection]:
-                del self._waiting_by_connection[connection]
+        if task in self._waiting_tasks_by_connection.get(connection, ()):
+            del self._waiting_tasks_by_connection[connection][task]
+            if not self._waiting_tasks_by_connection[connection]:
+                del self._waiting_tasks_by_connection[connection]
             return
-        self.running[connection].remove(task)
-        if not self.running[connection]:
-            del self.running[connection]
-        self._running_count -= 1
+        self.running_by_connection[connection].remove(task)
+        if not self.running_by_connection[connection]:
+            del self.running_by_connection[connection]
+        self._running_task_count -= 1
         self._running_restartable_count -= task.restart is not None
 
     def start_waiting_tasks(self, connection: Hashable) -> list[_ScheduledTask]:
@@ -105,8 +105,8 @@ class _TaskQueue:
         started = []
         while (task := self._next_startable_task(connection)) is not None:
             self.remove(task)
-            if task.connection in self._waiting_by_connection:
-                self._waiting_by_connection[task.connection] = self._waiting_by_connection.pop(
+            if task.connection in self._waiting_tasks_by_connection:
+                self._waiting_tasks_by_connection[task.connection] = self._waiting_tasks_by_connection.pop(
                     task.connection
                 )
             self.add(task)
@@ -114,16 +114,16 @@ class _TaskQueue:
         return started
 
     def _next_startable_task(self, changed: Hashable) -> _ScheduledTask | None:
-        for connection in (changed,) if self._is_full else self._waiting_by_connection:
-            task = next(iter(self._waiting_by_connection.get(connection, ())), None)
+        for connection in (changed,) if self._is_at_running_limit else self._waiting_tasks_by_connection:
+            task = next(iter(self._waiting_tasks_by_connection.get(connection, ())), None)
             if task is not None and self.may_start(task):
                 return task
         return None
 
     def next_running_task(self) -> _ScheduledTask:
         """Return the running task whose turn it is."""
-        connection = next(iter(self.running))
-        tasks = self.running[connection] = self.running.pop(connection)
+        connection = next(iter(self.running_by_connection))
+        tasks = self.running_by_connection[connection] = self.running_by_connection.pop(connection)
         tasks.rotate(-1)
         return tasks[-1]
 
@@ -134,17 +134,17 @@ class Scheduler:
     def __init__(self, clock: IReactorTime, pause_seconds: float = 0.0, running_max: int = 4) -> None:
         self._clock = clock
         self._pause_seconds = pause_seconds
-        self._internal_queue = _TaskQueue(running_max, running_max)
+        self._internal_task_queue = _TaskQueue(running_max, running_max)
         self._read_queues = _TaskQueue(RUNNING_READS_MAX, READS_PER_CONNECTION_MAX), _TaskQueue(1, 1)
         self._inspection_queues = (
             _TaskQueue(RUNNING_INSPECTIONS_MAX, READS_PER_CONNECTION_MAX, True),
             _TaskQueue(1, 1, True),
         )
-        self._queues = [self._internal_queue, *self._read_queues, *self._inspection_queues]
-        self._tasks: dict[_ScheduledTask, None] = {}
+        self._all_task_queues = [self._internal_task_queue, *self._read_queues, *self._inspection_queues]
+        self._unfinished_tasks: dict[_ScheduledTask, None] = {}
         self._paused_tasks: set[_ScheduledTask] = set()
         self._turns_since_inspection = 0
-        self._step_timer: IDelayedCall | None = None
+        self._next_slice_timer: IDelayedCall | None = None
         self.stopped = False
 
     def run(self, work: Work[Any], group: Hashable = None) -> Deferred[Any]:
@@ -153,7 +153,7 @@ class Scheduler:
 
         Work waits only for work of the same ``group``.  `stop` causes `StoppedError`.
         """
-        return self._submit_task(_ScheduledTask(work, group, None, self._internal_queue))
+        return self._submit_task(_ScheduledTask(work, group, None, self._internal_task_queue))
 
     def read(
         self,
@@ -186,9 +186,9 @@ class Scheduler:
             task.work.close()
             return fail(StoppedError())
         task.done = Deferred(lambda _: self._cancel_task(task))
-        self._tasks[task] = None
+        self._unfinished_tasks[task] = None
         self._enqueue_task(task, task.queue)
-        self._arm_step_timer()
+        self._arm_slice_timer()
         return task.done
 
     def _enqueue_task(self, task: _ScheduledTask, queue: _TaskQueue) -> None:
@@ -203,21 +203,23 @@ class Scheduler:
     def _start_waiting_tasks(self, queue: _TaskQueue, connection: Hashable) -> None:
         self._paused_tasks.difference_update(queue.start_waiting_tasks(connection))
 
-    def _arm_step_timer(self) -> None:
-        if self._step_timer is None and any(queue.running for queue in self._queues):
-            self._step_timer = self._clock.callLater(self._pause_seconds, self._run_next_slice)
+    def _arm_slice_timer(self) -> None:
+        if self._next_slice_timer is None and any(
+            queue.running_by_connection for queue in self._all_task_queues
+        ):
+            self._next_slice_timer = self._clock.callLater(self._pause_seconds, self._run_next_slice)
 
     def _choose_next_queue(self) -> _TaskQueue:
-        busy = [queue for queue in self._queues if queue.running]
+        busy = [queue for queue in self._all_task_queues if queue.running_by_connection]
         is_due = self._turns_since_inspection + 1 >= TURNS_PER_INSPECTION
         queue = next((queue for queue in busy if queue.is_inspection == is_due), busy[0])
         self._turns_since_inspection = 0 if queue.is_inspection else self._turns_since_inspection + 1
-        self._queues.remove(queue)
-        self._queues.append(queue)
+        self._all_task_queues.remove(queue)
+        self._all_task_queues.append(queue)
         return queue
 
     def _run_next_slice(self) -> None:
-        self._step_timer = None
+        self._next_slice_timer = None
         queue = self._choose_next_queue()
         task = queue.next_running_task()
         try:
@@ -227,11 +229,11 @@ class Scheduler:
         except Exception:
             self._finish_task(task, Failure())
         else:
-            if task.queue_after_trial is not None and task in self._tasks:
+            if task.queue_after_trial is not None and task in self._unfinished_tasks:
                 self._count_trial_slice(task, task.queue_after_trial)
         # After the callbacks, so that the encoding of a response takes over the slot of its read.
         self._start_waiting_tasks(queue, task.connection)
-        self._arm_step_timer()
+        self._arm_slice_timer()
 
     def _count_trial_slice(self, task: _ScheduledTask, next_queue: _TaskQueue) -> None:
         task.trial_slices_used += 1
@@ -245,23 +247,23 @@ class Scheduler:
         task.done.callback(result)  # a Failure runs the errbacks
 
     def _remove_task(self, task: _ScheduledTask) -> None:
-        del self._tasks[task]
+        del self._unfinished_tasks[task]
         self._paused_tasks.discard(task)
         task.queue.remove(task)
 
     def _cancel_task(self, task: _ScheduledTask) -> None:
-        if task not in self._tasks:
+        if task not in self._unfinished_tasks:
             return  # `abort` is failing it
         self._remove_task(task)
         task.work.close()
         self._start_waiting_tasks(task.queue, task.connection)
-        if not any(queue.running for queue in self._queues):
-            self._cancel_step_timer()
+        if not any(queue.running_by_connection for queue in self._all_task_queues):
+            self._cancel_slice_timer()
 
-    def _cancel_step_timer(self) -> None:
-        if self._step_timer is not None:
-            self._step_timer.cancel()
-            self._step_timer = None
+    def _cancel_slice_timer(self) -> None:
+        if self._next_slice_timer is not None:
+            self._next_slice_timer.cancel()
+            self._next_slice_timer = None
 
     def stop(self) -> None:
         """Abort unfinished work and reject new work."""
@@ -270,8 +272,8 @@ class Scheduler:
 
     def abort(self, error: EtcdError) -> None:
         """Abort unfinished work, failing its Deferreds with ``error``."""
-        self._cancel_step_timer()
-        tasks = list(self._tasks)
+        self._cancel_slice_timer()
+        tasks = list(self._unfinished_tasks)
         for task in tasks:
             self._remove_task(task)
         for task in tasks:
@@ -313,9 +315,9 @@ class StoreHasher:
         else:
             hashing = _start_work_lazily(lambda: self._store.hash(revision))
         self._hashes_in_flight += 1
-        return self._scheduler.run(hashing, self).addBoth(self._on_hashed, self._now())
+        return self._scheduler.run(hashing, self).addBoth(self._on_hash_finished, self._now())
 
-    def _on_hashed(self, result: Any, began: float) -> Any:
+    def _on_hash_finished(self, result: Any, began: float) -> Any:
         self._hashes_in_flight -= 1
         self.duration_histogram.add(self._now() - began)
         return result
@@ -346,7 +348,7 @@ class CompactionQueue:
         self, slices: Scheduler, failed: Callable[[Failure], None], now: Callable[[], float]
     ) -> None:
         self._scheduler = slices
-        self._on_failure = failed
+        self._on_fatal_error = failed
         self._now = now
         self.slice_ms_histogram = Histogram(1, 2, 13)
         self.duration_ms_histogram = Histogram(100, 2, 14)
@@ -354,7 +356,7 @@ class CompactionQueue:
         self._pending_compactions: deque[Work[None]] = deque()
         self._idle_waiters: list[Deferred[None]] = []
         self._is_compacting = False
-        self._stopped = False
+        self._is_stopped = False
 
     def add(self, revision: int, work: Work[None]) -> None:
         """Queue the work of a compaction; its revision is above all earlier ones."""
@@ -378,7 +380,7 @@ class CompactionQueue:
 
     def when_idle(self) -> Deferred[None]:
         """Wait for the queued compactions; fails with `StoppedError` if the member stops first."""
-        if self._stopped:
+        if self._is_stopped:
             return fail(StoppedError())
         if not self._is_compacting:
             return succeed(None)
@@ -410,12 +412,12 @@ class CompactionQueue:
         if failure.check(_CompactionObsoleteError):
             self._start_next_compaction()
             return
-        self._stopped = True
+        self._is_stopped = True
         idle, self._idle_waiters = self._idle_waiters, []
         for done in idle:
             done.errback(StoppedError())
         if not failure.check(StoppedError):
-            self._on_failure(failure)
+            self._on_fatal_error(failure)
 
 
 class _CompactionObsoleteError(EtcdError):

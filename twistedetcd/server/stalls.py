@@ -30,7 +30,7 @@ STALL_THRESHOLD_SECONDS_MIN = 5.0
 """Below the request timeout, so that a new leader is in place before the waiting clients give up."""
 UNCOMMITTED_BYTES_MAX = 64 * 1024 * 1024
 """What a leader that cannot commit holds in its log."""
-BACKLOG_BYTES_MAX = 256 * 1024 * 1024
+APPLY_BACKLOG_BYTES_MAX = 256 * 1024 * 1024
 """Committed entries that wait to be applied. As much as a leader keeps for a follower after a snapshot."""
 
 STORAGE_DELAY_RPC = "storage-delay"
@@ -58,12 +58,14 @@ class _UnchangedTickCounter:
     """Counts the consecutive ticks at which a value other than ``None`` was the same."""
 
     def __init__(self) -> None:
-        self._value: object = None
-        self.ticks = 0
+        self._last_observed_value: object = None
+        self.unchanged_tick_count = 0
 
     def observe(self, value: object) -> None:
-        self.ticks = self.ticks + 1 if value is not None and value == self._value else 0
-        self._value = value
+        self.unchanged_tick_count = (
+            self.unchanged_tick_count + 1 if value is not None and value == self._last_observed_value else 0
+        )
+        self._last_observed_value = value
 
 
 class StallMonitor:
@@ -78,22 +80,22 @@ class StallMonitor:
     _log = Logger()
 
     def __init__(self, member: MonitoredComponents, tick_seconds: float) -> None:
-        self._node, self._apply_loop, self._committer, self._write_buffer, self._clustering = member
+        self._raft_node, self._apply_loop, self._committer, self._write_buffer, self._clustering = member
         self._raft = member.node.raft
-        self._tick_seconds = tick_seconds
+        self._tick_interval_seconds = tick_seconds
         self._election_ticks = self._raft.config.election_ticks
         self._stall_threshold_seconds = stall_threshold_seconds(self._election_ticks * tick_seconds)
         self._stall_threshold_ticks = round(self._stall_threshold_seconds / tick_seconds)
-        self._backend_write_age, self._commit_index_age, self._follower_lag_age = (
+        self._backend_stall_counter, self._commit_stall_counter, self._follower_lag_counter = (
             _UnchangedTickCounter(),
             _UnchangedTickCounter(),
             _UnchangedTickCounter(),
         )
-        self._ticks_until_transfer = 0
+        self._transfer_cooldown_ticks = 0
         self._is_transferring_leadership = False
         self.stalled_resources: tuple[str, ...] = ()
         self.leader_transfer_count = 0
-        member.node.on_tick.append(self._tick)
+        member.node.on_tick.append(self._check_for_stalls)
         member.clustering.peers.rpc_handlers[STORAGE_DELAY_RPC] = self._handle_storage_delay_rpc
 
     def reason(self) -> str:
@@ -108,23 +110,26 @@ class StallMonitor:
         return (
             bool(self._raft.lead)
             and WAL_STALL not in self.stalled_resources
-            and self._follower_lag_age.ticks < self._stall_threshold_ticks
+            and self._follower_lag_counter.unchanged_tick_count < self._stall_threshold_ticks
         )
 
-    def _tick(self) -> None:
-        node, raft = self._node, self._raft
-        self._backend_write_age.observe(self._committer.commit_pending_since)
-        self._commit_index_age.observe(raft.committed if node.is_leader else None)
-        delays = {WAL_STALL: node.wal_save_elapsed_ticks, BACKEND_STALL: self._backend_write_age.ticks}
+    def _check_for_stalls(self) -> None:
+        node, raft = self._raft_node, self._raft
+        self._backend_stall_counter.observe(self._committer.commit_pending_since)
+        self._commit_stall_counter.observe(raft.committed if node.is_leader else None)
+        delays = {
+            WAL_STALL: node.wal_save_elapsed_ticks,
+            BACKEND_STALL: self._backend_stall_counter.unchanged_tick_count,
+        }
         self._set_stalled_resources(
             tuple(name for name, ticks in delays.items() if ticks >= self._stall_threshold_ticks)
         )
-        node.intake.is_log_full = is_full = self._is_backlog_full()
+        node.intake.is_log_full = is_full = self._is_raft_backlog_full()
         is_blocked = is_full or (BACKEND_STALL in self.stalled_resources and self._apply_loop.is_blocked)
-        self._follower_lag_age.observe(True if is_blocked and not node.is_leader else None)
+        self._follower_lag_counter.observe(True if is_blocked and not node.is_leader else None)
         if WAL_STALL in self.stalled_resources:
             raft.discard_messages()
-        self._ticks_until_transfer -= 1
+        self._transfer_cooldown_ticks -= 1
         if self.stalled_resources == (BACKEND_STALL,) and node.is_leader and not raft.is_sole_voter:
             self._begin_leader_transfer()
 
@@ -141,31 +146,34 @@ class StallMonitor:
             elif resource in before and resource not in stalled:
                 self._log.info("storage has recovered: the {resource} responds again", resource=resource)
 
-    def _is_backlog_full(self) -> bool:
+    def _is_raft_backlog_full(self) -> bool:
         """Return whether further entries would only accumulate in memory."""
-        if WAL_STALL in self.stalled_resources or self._apply_loop.backlog_bytes >= BACKLOG_BYTES_MAX:
+        if WAL_STALL in self.stalled_resources or self._apply_loop.backlog_bytes >= APPLY_BACKLOG_BYTES_MAX:
             return True
         # A buffer that is full only briefly is normal under load.
-        if self._backend_write_age.ticks >= self._election_ticks and self._write_buffer.is_full:
+        if (
+            self._backend_stall_counter.unchanged_tick_count >= self._election_ticks
+            and self._write_buffer.is_full
+        ):
             return True
-        if self._commit_index_age.ticks < self._election_ticks:
+        if self._commit_stall_counter.unchanged_tick_count < self._election_ticks:
             return False
         uncommitted = self._raft.entries_after(self._raft.committed)
         return sum(len(entry.data) for entry in uncommitted) >= UNCOMMITTED_BYTES_MAX
 
     def _handle_storage_delay_rpc(self, body: bytes) -> Deferred[bytes]:
-        ticks = max(self._node.wal_save_elapsed_ticks, self._backend_write_age.ticks)
-        seconds = max(ticks * self._tick_seconds, self._committer.last_commit_seconds)
+        ticks = max(self._raft_node.wal_save_elapsed_ticks, self._backend_stall_counter.unchanged_tick_count)
+        seconds = max(ticks * self._tick_interval_seconds, self._committer.last_commit_duration_seconds)
         return succeed(round(seconds * 1000).to_bytes(8))
 
     def _begin_leader_transfer(self) -> None:
-        if self._ticks_until_transfer <= 0 and not self._is_transferring_leadership:
+        if self._transfer_cooldown_ticks <= 0 and not self._is_transferring_leadership:
             self._is_transferring_leadership = True
-            Deferred.fromCoroutine(self._transfer_leadership()).addBoth(self._leader_transfer_ended)
+            Deferred.fromCoroutine(self._transfer_leadership()).addBoth(self._on_leader_transfer_ended)
 
-    def _leader_transfer_ended(self, result: object) -> object:
+    def _on_leader_transfer_ended(self, result: object) -> object:
         # A transfer that fails holds up writes for an election timeout, so leave time between attempts.
-        self._is_transferring_leadership, self._ticks_until_transfer = False, self._stall_threshold_ticks
+        self._is_transferring_leadership, self._transfer_cooldown_ticks = False, self._stall_threshold_ticks
         return result
 
     async def _transfer_leadership(self) -> None:
@@ -175,7 +183,7 @@ class StallMonitor:
         for voter in sorted(voters, key=lambda voter: -status.progress[voter].match):
             if not await self._has_healthy_storage(voter):
                 continue
-            if BACKEND_STALL not in self.stalled_resources or not self._node.is_leader:
+            if BACKEND_STALL not in self.stalled_resources or not self._raft_node.is_leader:
                 return
             self._log.warn("transferring leadership to member {to}: the backend is stalled", to=f"{voter:x}")
             try:

@@ -11,7 +11,7 @@ from twistedetcd.errors import EtcdError, NoLeaderError
 
 LEADERLESS_CHECKS_MAX = 3  # consecutive checks without a leader before require-leader streams are closed
 
-CloseStream = Callable[[EtcdError], Any]
+StreamCloser = Callable[[EtcdError], Any]
 """Closes a stream, sending the error to its client."""
 
 
@@ -21,13 +21,13 @@ class StreamRegistry:
     def __init__(self, clock: IReactorTime, has_leader: Callable[[], bool], check_seconds: float) -> None:
         self._clock = clock
         self.has_leader = has_leader
-        self._leader_check_seconds = check_seconds
-        self._streams: dict[CloseStream, str] = {}
-        self._streams_requiring_leader: dict[CloseStream, None] = {}
+        self._leader_check_interval_seconds = check_seconds
+        self._streams: dict[StreamCloser, str] = {}
+        self._streams_requiring_leader: dict[StreamCloser, None] = {}
         self._leaderless_check_count = 0
         self._leader_check_timer: IDelayedCall | None = None
 
-    def add(self, end: CloseStream, kind: str, needs_leader: bool) -> None:
+    def add(self, end: StreamCloser, kind: str, needs_leader: bool) -> None:
         """Register a stream by its close function; with ``needs_leader``, a lost leader closes it."""
         self._streams[end] = kind
         if needs_leader:
@@ -35,10 +35,10 @@ class StreamRegistry:
             if self._leader_check_timer is None:
                 self._leaderless_check_count = 0
                 self._leader_check_timer = self._clock.callLater(
-                    self._leader_check_seconds, self._check_for_leader
+                    self._leader_check_interval_seconds, self._close_streams_if_leaderless
                 )
 
-    def remove(self, end: CloseStream) -> None:
+    def remove(self, end: StreamCloser) -> None:
         """Unregister a stream, if it is registered."""
         self._streams.pop(end, None)
         self._streams_requiring_leader.pop(end, None)
@@ -50,8 +50,10 @@ class StreamRegistry:
         """Return the number of open streams of a kind."""
         return list(self._streams.values()).count(kind)
 
-    def _check_for_leader(self) -> None:
-        self._leader_check_timer = self._clock.callLater(self._leader_check_seconds, self._check_for_leader)
+    def _close_streams_if_leaderless(self) -> None:
+        self._leader_check_timer = self._clock.callLater(
+            self._leader_check_interval_seconds, self._close_streams_if_leaderless
+        )
         self._leaderless_check_count = 0 if self.has_leader() else self._leaderless_check_count + 1
         if self._leaderless_check_count >= LEADERLESS_CHECKS_MAX:
             for end in list(self._streams_requiring_leader):
@@ -62,6 +64,6 @@ class StreamRegistry:
         for end in list(self._streams):
             self._close_stream(end, error)
 
-    def _close_stream(self, end: CloseStream, error: EtcdError) -> None:
+    def _close_stream(self, end: StreamCloser, error: EtcdError) -> None:
         self.remove(end)
         end(error)

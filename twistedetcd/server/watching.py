@@ -18,24 +18,24 @@ class WatchDriver:
     def __init__(self, clock: IReactorTime, watches: Watches, failed: Callable[[Failure], None]) -> None:
         self._scheduler = Scheduler(clock)
         self._watches = watches
-        self._on_failure = failed
-        self._is_delivering = False
+        self._on_fatal_error = failed
+        self._is_delivering_events = False
         watches.wake = self.wake
 
     def wake(self) -> None:
         """Start delivering pending events, unless delivery is in progress."""
-        if not self._is_delivering:
-            self._is_delivering = True
+        if not self._is_delivering_events:
+            self._is_delivering_events = True
             self._scheduler.run(self._watches.work()).addCallbacks(
-                self._on_delivery_finished, self._delivery_failed
+                self._on_delivery_finished, self._on_delivery_failed
             )
 
     def _on_delivery_finished(self, _: None) -> None:
-        self._is_delivering = False
+        self._is_delivering_events = False
 
-    def _delivery_failed(self, failure: Failure) -> None:
+    def _on_delivery_failed(self, failure: Failure) -> None:
         if not failure.check(StoppedError):
-            self._on_failure(failure)
+            self._on_fatal_error(failure)
 
     def stop(self) -> None:
         """Stop delivering events; clients request the rest when they reconnect."""

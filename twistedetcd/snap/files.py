@@ -36,25 +36,27 @@ class SnapshotFiles:
     _log = Logger()
 
     def __init__(self, files: IFiles, directory: str, sync: bool = True) -> None:
-        self._files = files
+        self._file_system = files
         self._directory = directory
-        self._sync_enabled = sync
+        self._is_fsync_enabled = sync
 
     def save(self, snapshot: Snapshot) -> None:
         """Write a snapshot to a temporary file and rename it into place."""
         data = encode_snapshot(snapshot)
         temporary = self._snapshot_path(_TEMPORARY_FILE_NAME)
-        self._files.remove(temporary)
-        file = self._files.open(temporary, create=True)
+        self._file_system.remove(temporary)
+        file = self._file_system.open(temporary, create=True)
         try:
             file.write(0, encode_snapshot_envelope(SnapshotEnvelope(crc32c(data), data)))
-            if self._sync_enabled:
+            if self._is_fsync_enabled:
                 file.sync()
         finally:
             file.close()
-        self._files.rename(temporary, self._snapshot_path(_snapshot_file_name(snapshot.index, snapshot.term)))
-        if self._sync_enabled:
-            self._files.sync_directory(self._directory)
+        self._file_system.rename(
+            temporary, self._snapshot_path(_snapshot_file_name(snapshot.index, snapshot.term))
+        )
+        if self._is_fsync_enabled:
+            self._file_system.sync_directory(self._directory)
 
     def load(self) -> Iterator[Snapshot]:
         """
@@ -73,13 +75,13 @@ class SnapshotFiles:
                         "match its file name"
                     )
             except ValueError as error:
-                self._files.rename(path, f"{path}.broken")
+                self._file_system.rename(path, f"{path}.broken")
                 self._log.warn(
                     "Renamed corrupt snapshot file {path} to {path}.broken: {error}", path=path, error=error
                 )
             else:
-                if self._sync_enabled:
-                    self._rewrite_durably(path)
+                if self._is_fsync_enabled:
+                    self._rewrite_and_fsync_file(path)
                 yield snapshot
 
     def read(self, index: int, term: int) -> Snapshot:
@@ -87,7 +89,7 @@ class SnapshotFiles:
         return self._read_snapshot_file(self._snapshot_path(_snapshot_file_name(index, term)))
 
     def _read_snapshot_file(self, path: str) -> Snapshot:
-        file = self._files.open(path)
+        file = self._file_system.open(path)
         try:
             content = file.read(0, file.size())
         finally:
@@ -99,18 +101,18 @@ class SnapshotFiles:
             raise ValueError("the checksum does not match")
         return decode_snapshot(envelope.data)
 
-    def _rewrite_durably(self, path: str) -> None:
+    def _rewrite_and_fsync_file(self, path: str) -> None:
         """Rewrite and fsync a file in place, which works even on a full disk."""
-        file = self._files.open(path)
+        file = self._file_system.open(path)
         try:
             file.write(0, file.read(0, file.size()))
             file.sync()
         finally:
             file.close()
-        self._files.sync_directory(self._directory)
+        self._file_system.sync_directory(self._directory)
 
     def list(self) -> list[tuple[int, int]]:
-        found = filter(None, map(_FILE_NAME_PATTERN.fullmatch, self._files.list(self._directory)))
+        found = filter(None, map(_FILE_NAME_PATTERN.fullmatch, self._file_system.list(self._directory)))
         by_name = sorted(((int(match[1], 16), int(match[2], 16)) for match in found), reverse=True)
         return [(index, term) for term, index in by_name]
 
@@ -119,7 +121,7 @@ class SnapshotFiles:
         counted = [name for name in self.list() if name[0] <= index]
         surplus = counted[keep:] if keep else []
         for name in reversed(surplus):
-            self._files.remove(self._snapshot_path(_snapshot_file_name(*name)))
+            self._file_system.remove(self._snapshot_path(_snapshot_file_name(*name)))
         return len(surplus)
 
     def _snapshot_path(self, name: str) -> str:

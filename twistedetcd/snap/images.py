@@ -26,35 +26,35 @@ class DBSnapshotFiles:
     """
 
     def __init__(self, files: IFiles, directory: str, sync: bool = True) -> None:
-        self._files = files
+        self._file_system = files
         self._directory = directory
-        self._sync_enabled = sync
-        self._transfer_count = 0
+        self._is_fsync_enabled = sync
+        self._started_transfer_count = 0
 
     def clear(self) -> None:
         """Delete the partially received snapshots that an earlier process left."""
-        for name in self._files.list(self._directory):
+        for name in self._file_system.list(self._directory):
             if name.endswith(_TEMPORARY_SUFFIX):
-                self._files.remove(os.path.join(self._directory, name))
+                self._file_system.remove(os.path.join(self._directory, name))
 
     def receive(self, index: int, bytes_max: int) -> IncomingSnapshot:
         """
         Start receiving the snapshot at raft index ``index``.  Transfers may overlap, even for one index.
         """
-        self._transfer_count += 1
-        temporary = os.path.join(self._directory, f"{self._transfer_count}{_TEMPORARY_SUFFIX}")
+        self._started_transfer_count += 1
+        temporary = os.path.join(self._directory, f"{self._started_transfer_count}{_TEMPORARY_SUFFIX}")
         return IncomingSnapshot(
-            self._files, temporary, self._snapshot_path(index), index, bytes_max, self._sync_enabled
+            self._file_system, temporary, self._snapshot_path(index), index, bytes_max, self._is_fsync_enabled
         )
 
     def list(self) -> list[int]:
         """Return the indexes of the stored snapshots, newest first."""
-        found = filter(None, map(_FILE_NAME_PATTERN.fullmatch, self._files.list(self._directory)))
+        found = filter(None, map(_FILE_NAME_PATTERN.fullmatch, self._file_system.list(self._directory)))
         return sorted((int(match[1], 16) for match in found), reverse=True)
 
     def open(self, index: int) -> IFile:
         """Open the snapshot at ``index`` for `DBSnapshotReader`, or raise `FileNotFoundError`."""
-        return self._files.open(self._snapshot_path(index))
+        return self._file_system.open(self._snapshot_path(index))
 
     def purge(self, index: int) -> int:
         """
@@ -64,7 +64,7 @@ class DBSnapshotFiles:
         """
         surplus = [stored_index for stored_index in self.list() if stored_index < index]
         for stored_index in reversed(surplus):
-            self._files.remove(self._snapshot_path(stored_index))
+            self._file_system.remove(self._snapshot_path(stored_index))
         return len(surplus)
 
     def _snapshot_path(self, index: int) -> str:
@@ -81,26 +81,26 @@ class IncomingSnapshot:
     def __init__(
         self, files: IFiles, temporary: str, path: str, index: int, bytes_max: int, sync: bool
     ) -> None:
-        self._files = files
+        self._file_system = files
         self._temporary_path = temporary
         self._final_path = path
-        self._index = index
-        self._bytes_max = bytes_max
-        self._sync_enabled = sync
+        self._snapshot_index = index
+        self._snapshot_bytes_max = bytes_max
+        self._is_fsync_enabled = sync
         files.remove(temporary)
-        self._file: IFile | None = files.open(temporary, create=True)
+        self._temporary_file: IFile | None = files.open(temporary, create=True)
         self.size_bytes = 0
         """Bytes received so far."""
 
     def write(self, chunk: bytes) -> None:
         """Append a chunk; raise `SnapshotImageError` if the snapshot would exceed ``bytes_max``."""
-        assert self._file is not None, "the snapshot transfer has already ended"
+        assert self._temporary_file is not None, "the snapshot transfer has already ended"
         try:
-            if self.size_bytes + len(chunk) > self._bytes_max:
+            if self.size_bytes + len(chunk) > self._snapshot_bytes_max:
                 raise SnapshotImageError(
-                    f"snapshot {self._final_path} is longer than {self._bytes_max} bytes"
+                    f"snapshot {self._final_path} is longer than {self._snapshot_bytes_max} bytes"
                 )
-            self._file.write(self.size_bytes, chunk)
+            self._temporary_file.write(self.size_bytes, chunk)
         except BaseException:
             self.abort()
             raise
@@ -113,29 +113,30 @@ class IncomingSnapshot:
         Raises:
             SnapshotImageError: The snapshot is corrupt, incomplete, or has the wrong index.
         """
-        file = self._file
+        file = self._temporary_file
         assert file is not None, "the snapshot transfer has already ended"
         try:
             db_snapshot = DBSnapshotReader(file)
-            if db_snapshot.consistent_index != self._index:
+            if db_snapshot.consistent_index != self._snapshot_index:
                 raise SnapshotImageError(
-                    f"snapshot {file.name} has index {db_snapshot.consistent_index}, expected {self._index}"
+                    f"snapshot {file.name} has index {db_snapshot.consistent_index}, "
+                    f"expected {self._snapshot_index}"
                 )
             db_snapshot.check()
-            if self._sync_enabled:
+            if self._is_fsync_enabled:
                 file.sync()
-            self._files.rename(self._temporary_path, self._final_path)
+            self._file_system.rename(self._temporary_path, self._final_path)
         except BaseException:
             self.abort()
             raise
-        self._file = None
+        self._temporary_file = None
         file.close()
-        if self._sync_enabled:
-            self._files.sync_directory(os.path.dirname(self._final_path))
+        if self._is_fsync_enabled:
+            self._file_system.sync_directory(os.path.dirname(self._final_path))
 
     def abort(self) -> None:
         """Cancel the transfer and delete its file.  If deletion fails, `DBSnapshotFiles.clear` retries it."""
-        if self._file is not None:
-            self._file.close()
-            self._file = None
-            self._files.remove(self._temporary_path)
+        if self._temporary_file is not None:
+            self._temporary_file.close()
+            self._temporary_file = None
+            self._file_system.remove(self._temporary_path)

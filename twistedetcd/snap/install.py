@@ -14,11 +14,11 @@ from typing import Final
 from twistedetcd.errors import BackendError, SnapshotImageError
 from twistedetcd.interfaces import Batch, IBackend, IReadTransaction, Work
 from twistedetcd.schema import INSTALLING_SNAPSHOT_INDEX, META
-from twistedetcd.snap.bbolt.pages import Pair
+from twistedetcd.snap.bbolt.pages import KeyValuePair
 from twistedetcd.snap.bbolt.reading import DBSnapshotReader
 
-BATCH_OPERATIONS_MAX: Final = 10_000  # per batch
-BATCH_BYTES_MAX: Final = 4 * 1024 * 1024  # per batch; a larger value gets its own batch
+WRITE_BATCH_OPERATIONS_MAX: Final = 10_000  # per batch
+WRITE_BATCH_BYTES_MAX: Final = 4 * 1024 * 1024  # per batch; a larger value gets its own batch
 
 
 def partially_installed_index(view: IReadTransaction) -> int | None:
@@ -41,8 +41,8 @@ def partially_installed_index(view: IReadTransaction) -> int | None:
 def install(
     backend: IBackend,
     db_snapshot: DBSnapshotReader,
-    operations_max: int = BATCH_OPERATIONS_MAX,
-    bytes_max: int = BATCH_BYTES_MAX,
+    operations_max: int = WRITE_BATCH_OPERATIONS_MAX,
+    bytes_max: int = WRITE_BATCH_BYTES_MAX,
     *,
     corrections: Batch | None = None,
 ) -> Work[None]:
@@ -79,9 +79,9 @@ def install(
 
 
 def _generate_write_batches(
-    pairs: Iterable[Pair], operations_max: int, bytes_max: int
-) -> Iterator[list[Pair]]:
-    batch: list[Pair] = []
+    pairs: Iterable[KeyValuePair], operations_max: int, bytes_max: int
+) -> Iterator[list[KeyValuePair]]:
+    batch: list[KeyValuePair] = []
     size = 0
     for pair in pairs:
         pair_bytes = len(pair[0]) + len(pair[1])

@@ -115,12 +115,12 @@ class OutgoingSnapshot:
     """An outgoing database snapshot, which keeps a read transaction open until it is closed."""
 
     def __init__(self, db_snapshot: DBSnapshotWriter, view: IReadTransaction) -> None:
-        self._writer = db_snapshot
+        self._db_snapshot_writer = db_snapshot
         self._backend_view = view
         self.size_bytes = db_snapshot.size_bytes
 
     def chunks(self) -> Iterator[bytes]:
-        return self._writer.chunks()
+        return self._db_snapshot_writer.chunks()
 
     def close(self) -> None:
         self._backend_view.close()

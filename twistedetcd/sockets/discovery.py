@@ -39,16 +39,16 @@ PEER_SRV_SERVICES = (("etcd-server-ssl", "https"), ("etcd-server", "http"))
 """The SRV service names for peers, each with its URL scheme."""
 CLIENT_SRV_SERVICES = (("etcd-client-ssl", "https"), ("etcd-client", "http"))
 """The SRV service names for clients, each with its URL scheme."""
-RESOLV_CONF = "/etc/resolv.conf"
-LOOKUP_TIMEOUTS_SECONDS = (1, 3, 6)  # for successive attempts of one lookup
+RESOLV_CONF_PATH = "/etc/resolv.conf"
+DNS_ATTEMPT_TIMEOUTS_SECONDS = (1, 3, 6)  # for successive attempts of one lookup
 
 _ADDRESS_RECORD_TYPES: Mapping[int, tuple[Any, int]] = {
     dns.A: (dns.Record_A, 4),
     dns.AAAA: (dns.Record_AAAA, 6),
 }
-_DNS_ERRORS = (DomainError, ResolverError)
+_DNS_ERROR_TYPES = (DomainError, ResolverError)
 _NDOTS_PATTERN = re.compile("ndots:[0-9]{1,2}")
-_NO_SUCH_NAME_ERRORS = (DNSNameError, AuthoritativeDomainError)
+_NXDOMAIN_ERROR_TYPES = (DNSNameError, AuthoritativeDomainError)
 
 
 class HostPort(NamedTuple):
@@ -75,11 +75,11 @@ class SRVEndpoint(NamedTuple):
     weight: int = 0
 
 
-class _LookupError(Exception):
+class _DNSQueryError(Exception):
     """A DNS lookup failed."""
 
 
-class _NoRecordsError(_LookupError):
+class _NoRecordsError(_DNSQueryError):
     """A DNS name does not exist, or has no records of the requested type."""
 
 
@@ -105,7 +105,7 @@ async def discover(config: Config, resolver: IResolver) -> Config:
     return await _SRVDiscovery(config, resolver).run()
 
 
-async def discover_members(domain: str, name: str, resolver: IResolver) -> list[SRVEndpoint]:
+async def discover_client_endpoints(domain: str, name: str, resolver: IResolver) -> list[SRVEndpoint]:
     """
     Discover a cluster's client endpoints from SRV records.
 
@@ -122,8 +122,8 @@ async def discover_members(domain: str, name: str, resolver: IResolver) -> list[
     problems: list[str] = []
     for service, scheme in CLIENT_SRV_SERVICES:
         try:
-            services = await records.look_up_srv_records(_srv_name(service, name, domain))
-        except _LookupError as error:
+            services = await records.look_up_srv_records(_build_srv_query_name(service, name, domain))
+        except _DNSQueryError as error:
             problems.append(str(error))
         else:
             found += [
@@ -142,13 +142,13 @@ def system_resolver(reactor: Any) -> IResolver:
         ConfigError: resolv.conf is unreadable or lists no name server.
     """
     try:
-        with open(RESOLV_CONF, encoding="ascii", errors="replace") as file:
+        with open(RESOLV_CONF_PATH, encoding="ascii", errors="replace") as file:
             lines = [line.split() for line in file]
     except OSError as error:
-        raise ConfigError(f"cannot read {RESOLV_CONF}: {error.strerror}") from error
+        raise ConfigError(f"cannot read {RESOLV_CONF_PATH}: {error.strerror}") from error
     servers = [(words[1], dns.PORT) for words in lines if words[:1] == ["nameserver"] and len(words) > 1]
     if not servers:
-        raise ConfigError(f"{RESOLV_CONF} lists no name server; SRV discovery needs a nameserver line")
+        raise ConfigError(f"{RESOLV_CONF_PATH} lists no name server; SRV discovery needs a nameserver line")
     # Pass the servers explicitly: Twisted would otherwise reread the file every minute.
     return SystemResolver(
         reactor, HostResolver(reactor), Resolver(servers=servers, reactor=reactor), SearchDomains(lines)
@@ -164,11 +164,11 @@ class SearchDomains:
     """
 
     def __init__(self, lines: Iterable[Sequence[str]]) -> None:
-        self._domains: Sequence[str] = ()
+        self._domain_suffixes: Sequence[str] = ()
         self._ndots = 1
         for key, *words in filter(None, lines):
             if key in ("search", "domain"):
-                self._domains = words
+                self._domain_suffixes = words
             elif key == "options":
                 self._ndots = next(
                     (int(one[6:]) for one in words if _NDOTS_PATTERN.fullmatch(one)), self._ndots
@@ -178,7 +178,7 @@ class SearchDomains:
         """Return the candidate DNS names for ``name``, in query order."""
         if name.endswith("."):
             return [name]
-        qualified = [f"{name}.{domain.strip('.')}" for domain in self._domains if domain.strip(".")]
+        qualified = [f"{name}.{domain.strip('.')}" for domain in self._domain_suffixes if domain.strip(".")]
         return [name, *qualified] if name.count(".") >= self._ndots else [*qualified, name]
 
 
@@ -204,16 +204,16 @@ class SystemResolver(ResolverBase):
         self._search_domains = search
 
     def lookupAddress(self, name: str, timeout: Sequence[int] | None = None) -> Deferred[Any]:
-        return self._resolve(name, dns.A, timeout)
+        return self._look_up_by_type(name, dns.A, timeout)
 
     def lookupIPV6Address(self, name: str, timeout: Sequence[int] | None = None) -> Deferred[Any]:
-        return self._resolve(name, dns.AAAA, timeout)
+        return self._look_up_by_type(name, dns.AAAA, timeout)
 
     def lookupService(self, name: str, timeout: Sequence[int] | None = None) -> Deferred[Any]:
-        return self._resolve(name, dns.SRV, timeout)
+        return self._look_up_by_type(name, dns.SRV, timeout)
 
-    def _resolve(self, name: str, type: int, timeout: Sequence[int] | None) -> Deferred[Any]:
-        name, seconds = dns.domainString(name).decode(), timeout or LOOKUP_TIMEOUTS_SECONDS
+    def _look_up_by_type(self, name: str, type: int, timeout: Sequence[int] | None) -> Deferred[Any]:
+        name, seconds = dns.domainString(name).decode(), timeout or DNS_ATTEMPT_TIMEOUTS_SECONDS
         if type not in _ADDRESS_RECORD_TYPES:
             return Deferred.fromCoroutine(self._query_name_servers(name, dns.IN, type, seconds))
         return Deferred.fromCoroutine(self._resolve_addresses(name, type)).addTimeout(
@@ -231,7 +231,7 @@ class SystemResolver(ResolverBase):
         for candidate in self._search_domains.candidate_names(name):
             try:
                 response = await self._name_server_resolver.query(dns.Query(candidate, type, cls), seconds)
-            except _NO_SUCH_NAME_ERRORS as error:
+            except _NXDOMAIN_ERROR_TYPES as error:
                 missing = missing or error
             else:
                 if response[0]:
@@ -243,36 +243,36 @@ class SystemResolver(ResolverBase):
 
 class _SRVDiscovery:
     def __init__(self, config: Config, resolver: IResolver) -> None:
-        self._config = config
+        self._member_config = config
         self._record_resolver = _RecordResolver(resolver)
         self._advertised_urls_by_address: dict[HostPort, str] = {}
         """This member's advertised URLs, keyed by each address that they resolve to."""
         self._srv_urls_by_advertised_url: dict[str, str] = {}
         """Maps an advertised URL to its spelling in the matching SRV record."""
-        self._peer_urls_by_name: dict[str, list[str]] = {}
-        self._placeholder_names = (name for number in count() if (name := str(number)) != config.name)
+        self._peer_urls_by_member_name: dict[str, list[str]] = {}
+        self._placeholder_member_names = (name for number in count() if (name := str(number)) != config.name)
         """Placeholder names for the other members, until they publish their own."""
         self._missing_service_errors: list[str] = []
         """Errors for SRV services that the domain lacks; only one of the two is required."""
-        self._error_messages: list[str] = []
+        self._discovery_warnings: list[str] = []
 
     async def run(self) -> Config:
-        config = self._config
+        config = self._member_config
         for url in config.initial_advertise_peer_urls:
             if urlsplit(url).scheme not in ("http", "https"):
                 raise ConfigError(f"--initial-advertise-peer-urls {url}: SRV discovery needs an http(s) URL")
             try:
                 host_ports = await self._record_resolver.resolve_host_port(HostPort(*address(url)[:2]))
-            except _LookupError as error:
+            except _DNSQueryError as error:
                 raise ConfigError(f"--initial-advertise-peer-urls {url}: {error}") from error
             self._advertised_urls_by_address |= dict.fromkeys(host_ports, url)
         for service, scheme in PEER_SRV_SERVICES:
-            await self._add_members(service, scheme)
-        if not self._peer_urls_by_name:
-            reasons = "; ".join(self._missing_service_errors + self._error_messages)
+            await self._add_members_from_srv(service, scheme)
+        if not self._peer_urls_by_member_name:
+            reasons = "; ".join(self._missing_service_errors + self._discovery_warnings)
             raise ConfigError(f"no members found by --discovery-srv: {reasons}")
-        if config.name not in self._peer_urls_by_name:
-            problems = "".join(f"; {problem}" for problem in self._error_messages)
+        if config.name not in self._peer_urls_by_member_name:
+            problems = "".join(f"; {problem}" for problem in self._discovery_warnings)
             raise ConfigError(f'cannot find local etcd member "{config.name}" in SRV records{problems}')
         own_urls = {
             self._srv_urls_by_advertised_url.get(url, url) for url in config.initial_advertise_peer_urls
@@ -280,29 +280,29 @@ class _SRVDiscovery:
         return dataclasses.replace(
             config,
             initial_cluster=MappingProxyType(
-                {name: tuple(sorted(urls)) for name, urls in sorted(self._peer_urls_by_name.items())}
+                {name: tuple(sorted(urls)) for name, urls in sorted(self._peer_urls_by_member_name.items())}
             ),
             initial_advertise_peer_urls=tuple(sorted(own_urls)),
-            warnings=(*config.warnings, *self._error_messages),
+            warnings=(*config.warnings, *self._discovery_warnings),
         )
 
-    async def _add_members(self, service: str, scheme: str) -> None:
+    async def _add_members_from_srv(self, service: str, scheme: str) -> None:
         """Add the members listed in one service's SRV records, if there are any."""
-        config = self._config
-        name = _srv_name(service, config.discovery_srv_name, config.discovery_srv)
+        config = self._member_config
+        name = _build_srv_query_name(service, config.discovery_srv_name, config.discovery_srv)
         try:
             services = await self._record_resolver.look_up_srv_records(name)
         except _NoRecordsError as error:
             self._missing_service_errors.append(str(error))
             return
-        except _LookupError as error:
-            self._error_messages.append(str(error))
+        except _DNSQueryError as error:
+            self._discovery_warnings.append(str(error))
             return
         for target in dict.fromkeys(host_port for _, host_port, _ in services):
             try:
                 host_ports = await self._record_resolver.resolve_host_port(target)
-            except _LookupError as error:
-                self._error_messages.append(f"skipping an SRV record of {name}: {error}")
+            except _DNSQueryError as error:
+                self._discovery_warnings.append(f"skipping an SRV record of {name}: {error}")
                 continue
             self._add_peer_url(name, _format_url(scheme, target), host_ports)
 
@@ -317,25 +317,25 @@ class _SRVDiscovery:
             None,
         )
         if advertised is None:
-            self._peer_urls_by_name[next(self._placeholder_names)] = [url]
+            self._peer_urls_by_member_name[next(self._placeholder_member_names)] = [url]
         elif urlsplit(advertised).scheme != urlsplit(url).scheme:
-            self._error_messages.append(
+            self._discovery_warnings.append(
                 f"bootstrap at {url} from DNS for {name} has scheme mismatch with expected peer {advertised}"
             )
         else:
             self._srv_urls_by_advertised_url[advertised] = url
-            self._peer_urls_by_name.setdefault(self._config.name, []).append(url)
+            self._peer_urls_by_member_name.setdefault(self._member_config.name, []).append(url)
 
 
 class _RecordResolver:
     """SRV and address lookups on a resolver, with uniform errors."""
 
     def __init__(self, resolver: IResolver) -> None:
-        self._resolver: Any = IResolver(resolver)
+        self._dns_resolver: Any = IResolver(resolver)
 
     async def look_up_srv_records(self, name: str) -> list[tuple[int, HostPort, int]]:
         """Return the priority, target and weight of each SRV record, in a deterministic order."""
-        records = await self._look_up_records(self._resolver.lookupService, name, dns.SRV)
+        records = await self._look_up_records(self._dns_resolver.lookupService, name, dns.SRV)
         found = {
             (record.priority, HostPort(str(record.target).rstrip("."), record.port), record.weight)
             for record in records
@@ -352,14 +352,14 @@ class _RecordResolver:
         except ValueError:
             pass  # a hostname, not an IP address
         host_ports: list[HostPort] = []
-        problems: list[_LookupError] = []
+        problems: list[_DNSQueryError] = []
         for look_up, kind in (
-            (self._resolver.lookupAddress, dns.A),
-            (self._resolver.lookupIPV6Address, dns.AAAA),
+            (self._dns_resolver.lookupAddress, dns.A),
+            (self._dns_resolver.lookupIPV6Address, dns.AAAA),
         ):
             try:
                 records = await self._look_up_records(look_up, host_port.host, kind)
-            except _LookupError as error:
+            except _DNSQueryError as error:
                 problems.append(error)
             else:
                 host_ports += [
@@ -372,20 +372,20 @@ class _RecordResolver:
     async def _look_up_records(self, look_up: Any, name: str, kind: int) -> list[Any]:
         """Return a name's DNS records of one type, including those reached through a CNAME."""
         try:
-            answers, _, _ = await look_up(name, LOOKUP_TIMEOUTS_SECONDS)
-        except _NO_SUCH_NAME_ERRORS as error:
+            answers, _, _ = await look_up(name, DNS_ATTEMPT_TIMEOUTS_SECONDS)
+        except _NXDOMAIN_ERROR_TYPES as error:
             raise _NoRecordsError(f"error looking up {name}: no such name") from error
         except TimeoutError as error:
-            raise _LookupError(f"error looking up {name}: timed out") from error
+            raise _DNSQueryError(f"error looking up {name}: timed out") from error
         except DNSLookupError as error:
-            raise _LookupError(f"error looking up {name}: {' '.join(error.args)}") from error
-        except _DNS_ERRORS as error:
+            raise _DNSQueryError(f"error looking up {name}: {' '.join(error.args)}") from error
+        except _DNS_ERROR_TYPES as error:
             answer = type(error).__name__
-            raise _LookupError(f"error looking up {name}: the server responded with {answer}") from error
+            raise _DNSQueryError(f"error looking up {name}: the server responded with {answer}") from error
         return [answer.payload for answer in answers if answer.type == kind]
 
 
-def _srv_name(service: str, name: str, domain: str) -> str:
+def _build_srv_query_name(service: str, name: str, domain: str) -> str:
     return f"_{service}{f'-{name}' if name else ''}._tcp.{domain}"
 
 

@@ -29,15 +29,15 @@ class ClosedListenerMonitor:
         listeners: Mapping[str, Callable[[], Iterable[IListeningPort]]],
         failed: Callable[[Failure], None],
     ) -> None:
-        self._listeners = listeners
-        self._on_failure = failed
+        self._listener_getters_by_kind = listeners
+        self._on_listener_closed = failed
         self._clock = clock
         self._poll_timer: IDelayedCall | None = None
 
     def start(self) -> None:
         """Start checking the listeners."""
         # Not a LoopingCall, whose constructor installs the global reactor.
-        self._poll_timer = self._clock.callLater(POLL_INTERVAL_SECONDS, self._check_listeners)
+        self._poll_timer = self._clock.callLater(POLL_INTERVAL_SECONDS, self._check_for_closed_listeners)
 
     def stop(self) -> None:
         """Stop checking the listeners."""
@@ -45,11 +45,11 @@ class ClosedListenerMonitor:
             self._poll_timer.cancel()
             self._poll_timer = None
 
-    def _check_listeners(self) -> None:
+    def _check_for_closed_listeners(self) -> None:
         self.start()
-        for kind, ports in self._listeners.items():
+        for kind, ports in self._listener_getters_by_kind.items():
             if not all(getattr(port, "connected", True) or was_port_stopped(port) for port in ports()):
                 self.stop()
                 reason = f"a {kind} listener was closed unexpectedly; restart the member to reopen it"
-                self._on_failure(Failure(MemberError(reason)))
+                self._on_listener_closed(Failure(MemberError(reason)))
                 return

@@ -18,13 +18,13 @@ from twistedetcd.errors import MemberError
 from twistedetcd.protocols.port import ClientPortFactory, OptionalTLSFactory
 from twistedetcd.protocols.tls import ServerTLS, TLSFileError, TLSOptions
 from twistedetcd.protocols.tls.handshakes import SecureFactory
-from twistedetcd.sockets.reuse import ignore_stale_events
+from twistedetcd.sockets.reuse import ignore_stale_poll_events
 
 UNIX_SOCKET_MODE = 0o755
 """File mode of Unix sockets: only the owner may connect, as with etcd under the usual umask."""
 
 _NO_IPV6_ERRNOS = (errno.EAFNOSUPPORT, errno.EADDRNOTAVAIL)
-_OTHER_FAMILY_WILDCARD = {"0.0.0.0": "::", "::": "0.0.0.0"}
+_OPPOSITE_IP_FAMILY_WILDCARD = {"0.0.0.0": "::", "::": "0.0.0.0"}
 
 
 def wrap_in_tls(
@@ -95,7 +95,7 @@ def listen(
         bound_port = port
         try:
             if address.path:
-                _remove_stale_socket(host)
+                _remove_stale_unix_socket(host)
                 ports.append(reactor.listenUNIX(host, address_factory, backlog, UNIX_SOCKET_MODE))
                 continue
             for interface in _interfaces_to_bind(host, port, addresses):
@@ -117,7 +117,7 @@ def listen(
                 f"cannot listen on {location}: {getattr(error, 'socketError', error)}"
             ) from error
     for opened in ports:
-        ignore_stale_events(reactor, opened)
+        ignore_stale_poll_events(reactor, opened)
     return ports
 
 
@@ -140,13 +140,13 @@ def check_addresses_available(groups: Sequence[tuple[Sequence[Address], bool]]) 
         for addresses, reuse_port in groups:
             for address in addresses:
                 try:
-                    _reserve_address(stack, address, addresses, reuse_port)
+                    _bind_address_temporarily(stack, address, addresses, reuse_port)
                 except OSError as error:
                     location = address.path or f"{address.host}:{address.port}"
                     raise MemberError(f"cannot listen on {location}: {error.strerror or error}") from error
 
 
-def _reserve_address(
+def _bind_address_temporarily(
     stack: ExitStack, address: Address, addresses: Sequence[Address], reuse_port: bool
 ) -> None:
     """Keep a socket bound to an address until ``stack`` is closed."""
@@ -154,7 +154,7 @@ def _reserve_address(
     if tls and _serves_plaintext_and_tls(address, addresses):
         return
     if address.path:
-        _remove_stale_socket(host)
+        _remove_stale_unix_socket(host)
         stack.enter_context(socket.create_server(host, family=socket.AF_UNIX))
         if not host.startswith("\0"):
             stack.callback(os.unlink, host)
@@ -172,7 +172,7 @@ def _reserve_address(
                 raise
 
 
-def _remove_stale_socket(path: str) -> None:
+def _remove_stale_unix_socket(path: str) -> None:
     """Remove a stale Unix socket left by a killed process."""
     try:
         if not stat.S_ISSOCK(os.stat(path).st_mode):
@@ -204,9 +204,9 @@ def _interfaces_to_bind(host: str, port: int, addresses: Sequence[Address]) -> l
 
     A wildcard covers both IP families, unless ``addresses`` lists the other family for the same port.
     """
-    if host not in _OTHER_FAMILY_WILDCARD:
+    if host not in _OPPOSITE_IP_FAMILY_WILDCARD:
         return ["127.0.0.1" if host == "localhost" else host]
-    other = _OTHER_FAMILY_WILDCARD[host]
+    other = _OPPOSITE_IP_FAMILY_WILDCARD[host]
     is_other_listed = any(one.port == port and (":" in one.host) == (":" in other) for one in addresses)
     return [host] if is_other_listed else ["0.0.0.0", "::"]
 

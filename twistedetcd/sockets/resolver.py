@@ -79,12 +79,12 @@ class HostResolver:
         else:
             self._waiters_by_host[host] = [waiter]
             try:
-                self._run_in_thread(lambda: self._resolve(host))
+                self._run_in_thread(lambda: self._resolve_host_blocking(host))
             except RuntimeError as error:
                 self._on_resolved(host, Failure(DNSLookupError(str(error))))
         return waiter
 
-    def _resolve(self, host: str) -> None:
+    def _resolve_host_blocking(self, host: str) -> None:
         """Resolve a hostname; runs in a daemon thread."""
         result: Sequence[str] | Failure
         try:
@@ -123,19 +123,19 @@ class ResolvingEndpoint:
         source_address: str | None = None,
     ) -> None:
         self._reactor = reactor
-        self._resolver = resolver
+        self._host_resolver = resolver
         self._host = host
         self._port = port
-        self._timeout_seconds = timeout_seconds
+        self._connect_timeout_seconds = timeout_seconds
         self._source_address = source_address
 
     def connect(self, protocolFactory: IProtocolFactory) -> Deferred[IProtocol]:
         """Resolve the hostname and connect to the first of its addresses that accepts."""
-        return Deferred.fromCoroutine(self._connect(protocolFactory))
+        return Deferred.fromCoroutine(self._resolve_and_connect(protocolFactory))
 
-    async def _connect(self, factory: IProtocolFactory) -> IProtocol:
+    async def _resolve_and_connect(self, factory: IProtocolFactory) -> IProtocol:
         hosts, source_address, bind_address = (
-            await self._resolver.look_up(self._host),
+            await self._host_resolver.look_up(self._host),
             self._source_address,
             None,
         )
@@ -151,7 +151,7 @@ class ResolvingEndpoint:
                 await deferLater(self._reactor, index * CONNECT_ATTEMPT_DELAY_SECONDS)
             # This endpoint only calls connectTCP, which also accepts IPv6 addresses.
             endpoint = TCP4ClientEndpoint(
-                self._reactor, host, self._port, self._timeout_seconds, bind_address
+                self._reactor, host, self._port, self._connect_timeout_seconds, bind_address
             )
             protocol: IProtocol = await CancellableEndpoint(self._reactor, endpoint).connect(factory)
             return protocol

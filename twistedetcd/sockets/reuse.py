@@ -29,7 +29,7 @@ from twisted.internet.tcp import Port
 from zope.interface import implementer
 
 
-def ignore_stale_events(clock: IReactorTime, port: IListeningPort) -> None:
+def ignore_stale_poll_events(clock: IReactorTime, port: IListeningPort) -> None:
     """Keep a new listener out of the current batch of events.  The kernel queues connections meanwhile."""
     if not isinstance(port, Port):
         return
@@ -48,12 +48,12 @@ class CancellableEndpoint:
 
     def __init__(self, clock: IReactorTime, endpoint: IStreamClientEndpoint) -> None:
         self._clock = clock
-        self._endpoint = endpoint
+        self._wrapped_endpoint = endpoint
 
     def connect(self, protocolFactory: IProtocolFactory) -> Deferred[Any]:
         """Connect.  No protocol is built after a cancellation, even if the attempt still succeeds."""
         factory = _CancellableFactory(protocolFactory)
-        attempt = self._endpoint.connect(factory)
+        attempt = self._wrapped_endpoint.connect(factory)
 
         def cancel(_: Deferred[Any]) -> None:
             factory.is_cancelled = True
@@ -67,14 +67,14 @@ class CancellableEndpoint:
 @implementer(IProtocolFactory)
 class _CancellableFactory:
     def __init__(self, factory: IProtocolFactory) -> None:
-        self._factory = factory
+        self._wrapped_factory = factory
         self.is_cancelled = False
 
     def doStart(self) -> None:
-        self._factory.doStart()
+        self._wrapped_factory.doStart()
 
     def doStop(self) -> None:
-        self._factory.doStop()
+        self._wrapped_factory.doStop()
 
     def buildProtocol(self, addr: IAddress) -> Any:
-        return None if self.is_cancelled else self._factory.buildProtocol(addr)
+        return None if self.is_cancelled else self._wrapped_factory.buildProtocol(addr)

@@ -21,7 +21,7 @@ from twistedetcd.protocols.tls import TLSOptions
 from twistedetcd.protocols.tls.certificates import TLSFileError, read_certificates, read_key
 
 DAYS_PER_YEAR = 365
-LATEST_CERTIFICATE_EXPIRY = datetime.max  # the latest possible certificate expiry
+CERTIFICATE_EXPIRY_MAX = datetime.max  # the latest possible certificate expiry
 ALPN_PROTOCOLS = (b"h2", b"http/1.1")
 """The ALPN protocols of a client port.  gRPC requires HTTP/2; everything else is served over both."""
 
@@ -37,7 +37,7 @@ def client_tls_options(config: Config) -> TLSOptions | None:
         return None
     cert_file, key_file = config.cert_file, config.key_file
     if not cert_file:
-        cert_file, key_file = _self_signed_paths(config, "client")
+        cert_file, key_file = _self_signed_file_paths(config, "client")
     return TLSOptions(
         cert_file=cert_file,
         key_file=key_file,
@@ -49,7 +49,7 @@ def client_tls_options(config: Config) -> TLSOptions | None:
         crl_file=config.client_crl_file,
         min_version=config.tls_min_version,
         max_version=config.tls_max_version,
-        cipher_suites=_cipher_suites(config),
+        cipher_suites=_openssl_cipher_names(config),
         protocols=ALPN_PROTOCOLS,
     )
 
@@ -65,7 +65,7 @@ def peer_tls_options(config: Config) -> TLSOptions | None:
         return None
     cert_file, key_file = config.peer_cert_file, config.peer_key_file
     if self_signed:
-        cert_file, key_file = _self_signed_paths(config, "peer")
+        cert_file, key_file = _self_signed_file_paths(config, "peer")
     return TLSOptions(
         cert_file=cert_file,
         key_file=key_file,
@@ -78,18 +78,18 @@ def peer_tls_options(config: Config) -> TLSOptions | None:
         crl_file=config.peer_crl_file,
         min_version=config.tls_min_version,
         max_version=config.tls_max_version,
-        cipher_suites=_cipher_suites(config),
+        cipher_suites=_openssl_cipher_names(config),
         skip_verify=self_signed,
     )
 
 
-def _cipher_suites(config: Config) -> tuple[str, ...]:
+def _openssl_cipher_names(config: Config) -> tuple[str, ...]:
     return tuple(filter(None, (CIPHER_SUITES[suite] for suite in config.cipher_suites)))
 
 
-def _self_signed_paths(config: Config, role: str) -> tuple[str, str]:
+def _self_signed_file_paths(config: Config, role: str) -> tuple[str, str]:
     """Return the paths of the self-signed certificate and its key."""
-    directory = os.path.abspath(os.path.join(DataDirectory(config.data_dir).certificates, role))
+    directory = os.path.abspath(os.path.join(DataDirectory(config.data_dir).auto_tls_directory, role))
     return os.path.join(directory, "cert.pem"), os.path.join(directory, "key.pem")
 
 
@@ -114,7 +114,7 @@ def enforces_peer_sans(config: Config, is_first_start: bool) -> bool:
     """
     path = DataDirectory(config.data_dir).peer_address_check_marker
     if is_first_start:
-        _write_private_file(path, b"Members must dial from an address that their certificate is for.\n")
+        _write_owner_only_file(path, b"Members must dial from an address that their certificate is for.\n")
     skipped = config.peer_skip_client_san_verification
     return os.path.exists(path) if skipped == "" else not skipped
 
@@ -138,10 +138,12 @@ def ensure_auto_tls_certificates(config: Config, now: datetime) -> None:
         ),
         ("peer", config.peer_auto_tls and not config.peer_cert_file, config.peer_addresses),
     ):
-        cert_file, key_file = _self_signed_paths(config, role)
+        cert_file, key_file = _self_signed_file_paths(config, role)
         if is_wanted and not _is_key_pair_usable(cert_file, key_file, now):
             os.makedirs(os.path.dirname(cert_file), mode=0o700, exist_ok=True)
-            _generate_self_signed(cert_file, key_file, addresses, config.self_signed_cert_validity, now)
+            _generate_self_signed_certificate(
+                cert_file, key_file, addresses, config.self_signed_cert_validity, now
+            )
 
 
 def _is_key_pair_usable(cert_file: str, key_file: str, now: datetime) -> bool:
@@ -156,13 +158,13 @@ def _is_key_pair_usable(cert_file: str, key_file: str, now: datetime) -> bool:
     return now < certificate.not_valid_after_utc and key.public_key() == certificate.public_key()
 
 
-def _generate_self_signed(
+def _generate_self_signed_certificate(
     cert_file: str, key_file: str, addresses: Sequence[Address], years: int, now: datetime
 ) -> None:
     key = ec.generate_private_key(ec.SECP256R1())
     name = x509.Name([x509.NameAttribute(NameOID.ORGANIZATION_NAME, "etcd")])
     end = now + timedelta(
-        days=min(DAYS_PER_YEAR * years, (LATEST_CERTIFICATE_EXPIRY - now.replace(tzinfo=None)).days)
+        days=min(DAYS_PER_YEAR * years, (CERTIFICATE_EXPIRY_MAX - now.replace(tzinfo=None)).days)
     )
     certificate = (
         x509.CertificateBuilder(name, name, key.public_key())
@@ -176,10 +178,10 @@ def _generate_self_signed(
     )
     _log.warn("automatically generate certificates: {file}, valid until {end}", file=cert_file, end=end)
     # Write the certificate last: after a crash, a key without a certificate is regenerated.
-    _write_private_file(
+    _write_owner_only_file(
         key_file, key.private_bytes(Encoding.PEM, PrivateFormat.TraditionalOpenSSL, NoEncryption())
     )
-    _write_private_file(cert_file, certificate.public_bytes(Encoding.PEM))
+    _write_owner_only_file(cert_file, certificate.public_bytes(Encoding.PEM))
 
 
 def _subject_alt_names(addresses: Sequence[Address]) -> list[x509.GeneralName]:
@@ -197,7 +199,7 @@ def _subject_alt_name(host: str) -> x509.GeneralName:
         return x509.DNSName(host)
 
 
-def _write_private_file(path: str, data: bytes) -> None:
+def _write_owner_only_file(path: str, data: bytes) -> None:
     """Write a file that only its owner may read, atomically."""
     temporary_path = f"{path}.tmp"
     with open(os.open(temporary_path, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600), "wb") as file:

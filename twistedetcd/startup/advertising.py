@@ -24,7 +24,9 @@ from twistedetcd.util.log_events import log_event
 ROUTE_TABLE_PATH = "/proc/net/route"
 """Linux's IPv4 routing table; addresses are hexadecimal, in host byte order."""
 _SIOCGIFADDR = 0x8915  # netdevice(7)
-_IFREQ = struct.Struct("16sH2x4s16x")  # a name; then the family, the port and the address of a sockaddr_in
+_INTERFACE_REQUEST_STRUCT = struct.Struct(
+    "16sH2x4s16x"
+)  # a name; then the family, the port and the address of a sockaddr_in
 _log = Logger()
 
 
@@ -70,13 +72,13 @@ def default_route_address() -> str:
         open(ROUTE_TABLE_PATH, encoding="ascii") as table,
         socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as any_socket,
     ):
-        interface = default_interface(table)
-        request = _IFREQ.pack(interface.encode(), socket.AF_INET, bytes(4))
-        _, _, packed_address = _IFREQ.unpack(ioctl(any_socket, _SIOCGIFADDR, request))
+        interface = default_route_interface(table)
+        request = _INTERFACE_REQUEST_STRUCT.pack(interface.encode(), socket.AF_INET, bytes(4))
+        _, _, packed_address = _INTERFACE_REQUEST_STRUCT.unpack(ioctl(any_socket, _SIOCGIFADDR, request))
     return str(IPv4Address(packed_address))
 
 
-def default_interface(table: Iterable[str]) -> str:
+def default_route_interface(table: Iterable[str]) -> str:
     """
     Return the interface of the default route with the lowest metric.
 

@@ -69,7 +69,7 @@ class _PluginApplier:
 
     def __init__(self, name: str, applier: IApplier) -> None:
         self._name = name
-        self._apply = applier.apply
+        self._apply_with_plugin = applier.apply
 
     def apply(self, request: Request, context: Entry) -> Any:
         message = request.message
@@ -78,14 +78,16 @@ class _PluginApplier:
         elif isinstance(message, PlainPut):
             request = request._replace(message=message.message())
         try:
-            result = self._apply(request, context)
+            result = self._apply_with_plugin(request, context)
         except (EtcdError, BackendError, MemberError):
             raise
         except Exception as error:
             raise self._wrap_plugin_exception(request, context, error) from error
-        return result if isinstance(result, bytes) else self._finish_slow_apply(result, request, context)
+        return (
+            result if isinstance(result, bytes) else self._finish_incremental_apply(result, request, context)
+        )
 
-    def _finish_slow_apply(self, work: Work[bytes], request: Request, entry: Entry) -> Work[bytes]:
+    def _finish_incremental_apply(self, work: Work[bytes], request: Request, entry: Entry) -> Work[bytes]:
         try:
             return (yield from work)
         except (EtcdError, BackendError, MemberError):

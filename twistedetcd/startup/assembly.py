@@ -30,10 +30,10 @@ from twistedetcd.apply.state import build_applier_chain
 from twistedetcd.cluster.legacytree import encode_membership
 from twistedetcd.cluster.members import Cluster
 from twistedetcd.config import ETCD_VERSION, Config
-from twistedetcd.config.retention import parse_retention
+from twistedetcd.config.retention import parse_compaction_retention
 from twistedetcd.errors import MemberError, MemberRemovedError, StoppedError
 from twistedetcd.files.data_directory import DataDirectory
-from twistedetcd.files.journal import Journal
+from twistedetcd.files.journal import RotatingRecordFile
 from twistedetcd.files.small import read_file, replace_file
 from twistedetcd.files.space import free_space_reserve_bytes, require_free_space
 from twistedetcd.interfaces import (
@@ -97,7 +97,7 @@ from twistedetcd.startup.applier_plugins import ApplierPlugins
 from twistedetcd.startup.disk import MemberDisk
 from twistedetcd.startup.host import HostEnvironment
 
-FIRST_REQUEST_ID_LIMIT = 1 << 47  # bound on the first request id, leaving half of the range for counting up
+INITIAL_REQUEST_ID_BOUND = 1 << 47  # bound on the first request id, leaving half of the range for counting up
 GRPC_OVERHEAD_BYTES = 512 * 1024  # how much larger than an entry a gRPC request may be
 FORWARDED_ENTRY_BYTES_MAX = 15 * 1024 * 1024
 """Maximum size of a forwarded proposal: what fits a peer frame. The sender enforces --max-request-bytes."""
@@ -126,7 +126,7 @@ class MemberAssembly:
 
     def __init__(self, config: Config, host: HostEnvironment, closers: list[Callable[[], object]]) -> None:
         self._config = config
-        self._host = host
+        self._host_environment = host
         self._applier_plugins = ApplierPlugins(config.applier)
         self._refused_request_counts = OverloadRejections(host.clock.seconds)
         self._failure_signal = FailureSignal()
@@ -136,12 +136,12 @@ class MemberAssembly:
             config,
             host.files,
             host.open_backend,
-            lambda directory: host.log_options(directory, lambda: activity.is_busy),
+            lambda directory: host.build_wal_options(directory, lambda: activity.is_busy),
             closers,
             host.join_info,
         )
         state = self._build_member_state()
-        quota, compactions = self._build_quota(), self._build_compaction_queue()
+        quota, compactions = self._build_backend_quota(), self._build_compaction_queue()
         raft, self.raft_log = self.disk.raft(host.randrange)
         role = LocalRole(raft, state.cluster)
         proposals = Proposals(raft)
@@ -151,21 +151,21 @@ class MemberAssembly:
         apply_loop = self._build_apply_loop(
             proposals, self._build_applier_chain(state, quota, compactions), slow_log
         )
-        committer = self._build_committer(apply_loop, role, activity)
-        storage = self._build_storage(committer, apply_loop, quota, compactions)
-        intake = self._build_intake(
+        committer = self._build_backend_committer(apply_loop, role, activity)
+        storage = self._build_storage_components(committer, apply_loop, quota, compactions)
+        intake = self._build_request_intake(
             raft, proposals, self._build_admission_conditions(quota, role, apply_loop), slow_log
         )
         peers = self._build_peers(raft, storage.snapshot_transfer)
         node = self._build_raft_node(
-            raft, intake, apply_loop, _RaftPeers(peers, storage.snapshot_transfer, apply_loop)
+            raft, intake, apply_loop, _RaftNodePeerAdapter(peers, storage.snapshot_transfer, apply_loop)
         )
         clustering = Clustering(
             host.clock, state.cluster, node, peers, role, self._build_clustering_options(state)
         )
         snapshots = self._build_snapshot_manager(node, role, storage)
         consensus = ConsensusComponents(intake, node, apply_loop, snapshots, clustering, slow_log, self.turn)
-        controllers = self._build_controllers(state, storage, consensus)
+        controllers = self._build_background_controllers(state, storage, consensus)
         self.member: EtcdServer = EtcdServer(host.clock, state, storage, consensus, controllers)
         self.tokens = tokens = self._build_token_provider()
         closers.append(tokens.stop)
@@ -203,39 +203,39 @@ class MemberAssembly:
         )
 
     def _build_compaction_queue(self) -> CompactionQueue:
-        clock = self._host.clock
+        clock = self._host_environment.clock
         slices = Scheduler(clock, self._config.compaction_sleep_interval_seconds)
         return CompactionQueue(slices, self._failure_signal, clock.seconds)
 
     def _build_apply_loop(
         self, proposals: Proposals, chain: ApplierChain, slow_log: SlowRequestLog
     ) -> ApplyLoop:
-        clock, mark = self._host.clock, self.disk.consistent_index
+        clock, mark = self._host_environment.clock, self.disk.consistent_index
         times = ApplyLatency(clock.seconds, self._config.warning_apply_duration_seconds)
         return ApplyLoop(
             clock, proposals, chain, (mark.index, mark.term), times, self._failure_signal, slow_log
         )
 
-    def _build_committer(
+    def _build_backend_committer(
         self, apply_loop: ApplyLoop, role: LocalRole, activity: BackendActivity
     ) -> Committer:
         disk = self.disk
         return Committer(
-            clock=self._host.clock,
+            clock=self._host_environment.clock,
             pending=disk.pending,
             backend=disk.backend,
-            run_in_writer=self._host.run_in_writer,
+            run_in_writer=self._host_environment.run_in_backend_writer,
             stamp=lambda: disk.consistent_index.write(apply_loop.index, apply_loop.term, role.configuration),
             failed=self._failure_signal,
             limits=BatchLimits(self._config.backend_batch_interval_seconds, self._backend_batch_limit()),
             activity=activity,
         )
 
-    def _build_storage(
+    def _build_storage_components(
         self, committer: Committer, apply_loop: ApplyLoop, quota: Quota, compactions: CompactionQueue
     ) -> StorageComponents:
-        host = self._host
-        writers = BackendWriters(committer, host.run_in_writer, host.run_in_worker)
+        host = self._host_environment
+        writers = BackendWriters(committer, host.run_in_backend_writer, host.run_in_worker)
         snapshot_transfer, slow_reads = (
             self._build_snapshot_transfer(writers, apply_loop),
             Scheduler(host.clock),
@@ -251,7 +251,7 @@ class MemberAssembly:
         )
 
     def _build_snapshot_transfer(self, writers: BackendWriters, apply_loop: ApplyLoop) -> SnapshotTransfer:
-        host, disk = self._host, self.disk
+        host, disk = self._host_environment, self.disk
         return SnapshotTransfer(
             clock=host.clock,
             backend=disk.backend,
@@ -273,12 +273,12 @@ class MemberAssembly:
         )
 
     def _build_raft_node(
-        self, raft: RawNode, intake: RequestIntake, apply_loop: ApplyLoop, peers: _RaftPeers
+        self, raft: RawNode, intake: RequestIntake, apply_loop: ApplyLoop, peers: _RaftNodePeerAdapter
     ) -> RaftNode:
         config, disk = self._config, self.disk
         applied = disk.consistent_index.index, disk.consistent_index.term
         node = RaftNode(
-            clock=self._host.clock,
+            clock=self._host_environment.clock,
             raft=raft,
             log=RaftLog(self.raft_log, disk.wal, config.snapshot_catchup_entries, applied),
             tick_seconds=config.tick_seconds,
@@ -293,7 +293,7 @@ class MemberAssembly:
     def _build_admission_conditions(
         self, quota: Quota, role: LocalRole, apply_loop: ApplyLoop
     ) -> AdmissionConditions:
-        now, timeout_seconds = self._host.clock.seconds, request_timeout_seconds(self._config)
+        now, timeout_seconds = self._host_environment.clock.seconds, request_timeout_seconds(self._config)
         pending = self.disk.pending
         return AdmissionConditions(
             quota=quota,
@@ -304,12 +304,12 @@ class MemberAssembly:
             deadline=lambda: now() + timeout_seconds,
         )
 
-    def _build_intake(
+    def _build_request_intake(
         self, raft: RawNode, proposals: Proposals, conditions: AdmissionConditions, slow_log: SlowRequestLog
     ) -> RequestIntake:
         # Random, not the time of day: with a clock set back, an old entry could be taken for a new request.
-        first_id = (raft.id & 0xFFFF) << 48 | self._host.randrange(FIRST_REQUEST_ID_LIMIT)
-        reads = ReadIndex(first_id, raft.read_index, self._host.clock.seconds, slow_log)
+        first_id = (raft.id & 0xFFFF) << 48 | self._host_environment.randrange(INITIAL_REQUEST_ID_BOUND)
+        reads = ReadIndex(first_id, raft.read_index, self._host_environment.clock.seconds, slow_log)
         return RequestIntake(proposals, reads, RequestEncoder(first_id), conditions, self.turn.wake)
 
     def _build_applier_chain(
@@ -326,7 +326,7 @@ class MemberAssembly:
         chain = build_applier_chain(
             self.disk.state, state.header, compactions.add, plugins, build_quota_appliers
         )
-        quota.on_nearly_full.append(chain.rebuild)
+        quota.on_quota_nearly_full.append(chain.rebuild)
         return chain
 
     def _build_peers(self, raft: RawNode, snapshot_transfer: SnapshotTransfer) -> Peers:
@@ -341,8 +341,8 @@ class MemberAssembly:
             ),
         )
         return Peers(
-            clock=self._host.clock,
-            transport=self._host.transport,
+            clock=self._host_environment.clock,
+            transport=self._host_environment.transport,
             identity=self.disk.identity,
             cluster=cluster,
             snapshot_transfer=snapshot_transfer,
@@ -371,7 +371,7 @@ class MemberAssembly:
         config, disk = self._config, self.disk
         source = SnapshotSource(
             get_applied_index=lambda: node.applied_index,
-            get_wal_entry_bytes=_wal_entry_bytes_getter(disk.wal),
+            get_wal_entry_bytes=_make_wal_bytes_getter(disk.wal),
             build_snapshot=lambda: Snapshot(
                 node.applied_index,
                 node.applied_term,
@@ -379,25 +379,25 @@ class MemberAssembly:
                 _encode_cluster_membership(disk.cluster),
             ),
             commit_backend=lambda: storage.committer.flush(stamp_index=True),
-            record_in_wal=node.record_snapshot,
+            record_snapshot_in_wal=node.record_snapshot,
             purge_db_snapshots=storage.snapshot_transfer.purge,
         )
         snapshot_interval = config.snapshot_count if disk.backend.durable else None
         return RaftSnapshotManager(
-            clock=self._host.clock,
+            clock=self._host_environment.clock,
             snapshotter=disk.snapshots,
             wal=disk.wal,
-            run_in_worker=self._host.run_in_worker,
+            run_in_worker=self._host_environment.run_in_worker,
             source=source,
             failed=self._failure_signal,
             policy=SnapshotPolicy(snapshot_interval, config.max_wals, config.max_snapshots),
             recorded=disk.snapshot.index,
         )
 
-    def _build_controllers(
+    def _build_background_controllers(
         self, state: MemberState, storage: StorageComponents, consensus: ConsensusComponents
     ) -> BackgroundControllers:
-        config, clock = self._config, self._host.clock
+        config, clock = self._config, self._host_environment.clock
         intake, clustering = consensus.intake, consensus.clustering
         election_seconds = config.election_timeout_ms / 1000
         context = LeaseDependencies(
@@ -419,14 +419,14 @@ class MemberAssembly:
             config.quota_auto_disarm,
         )
         periodic: list[PeriodicTask] = [
-            ClockDriftMonitor(clock, self._host.wall_clock, clustering.peers, clustering.peer_ids)
+            ClockDriftMonitor(clock, self._host_environment.wall_clock, clustering.peers, clustering.peer_ids)
         ]
         sampler = RevisionSampler(
             clock, self._load_revision_times(), consensus.node, clustering.peers, election_seconds
         )
         periodic.append(sampler)
         retention = CompactionRetention(
-            *parse_retention(config.auto_compaction_mode, config.auto_compaction_retention)
+            *parse_compaction_retention(config.auto_compaction_mode, config.auto_compaction_retention)
         )
         if any(retention):
             periodic.append(
@@ -453,7 +453,7 @@ class MemberAssembly:
             revision_sampler=sampler,
             periodic_tasks=periodic,
             failure_signal=self._failure_signal,
-            on_fatal_error=self._host.on_failure,
+            on_fatal_error=self._host_environment.on_failure,
         )
 
     def _build_corruption_checker(
@@ -461,7 +461,7 @@ class MemberAssembly:
     ) -> CorruptionChecker:
         config, clustering = self._config, consensus.clustering
         corruption = CorruptionChecker(
-            self._host.clock,
+            self._host_environment.clock,
             hashes,
             consensus.intake,
             clustering.peers,
@@ -478,7 +478,7 @@ class MemberAssembly:
         return corruption
 
     def _build_grpc_methods(self, identity: Identity, links: Sequence[ICallLink]) -> Mapping[bytes, Method]:
-        config, host = self._config, self._host
+        config, host = self._config, self._host_environment
         fragment_bytes = config.max_request_bytes + GRPC_OVERHEAD_BYTES
         return methods(
             self.member,
@@ -487,7 +487,7 @@ class MemberAssembly:
             allow_membership_changes=not isinstance(host.transport, NullPeerTransport),
             identity=identity,
             passwords=Passwords(
-                host.run_in_hasher,
+                host.run_in_password_thread,
                 config.bcrypt_cost,
                 host.randrange,
                 lambda: self._refused_request_counts.refuse("passwords"),
@@ -497,24 +497,24 @@ class MemberAssembly:
         )
 
     def _load_saved_capabilities(self) -> SavedCapabilities:
-        host, path = self._host, DataDirectory(self._config.data_dir).capabilities
+        host, path = self._host_environment, DataDirectory(self._config.data_dir).capabilities_path
         # The writer is a single thread, which keeps successive saves in order.
         return SavedCapabilities(
             read_file(host.files, path),
-            lambda content: host.run_in_writer(lambda: replace_file(host.files, path, content)),
+            lambda content: host.run_in_backend_writer(lambda: replace_file(host.files, path, content)),
         )
 
     def _load_revision_times(self) -> RevisionTimes:
-        host, path = self._host, DataDirectory(self._config.data_dir).revision_times
-        journal = Journal(host.files, path, JOURNAL_RECORD_STRUCT.size, INDEXED_REVISIONS_MAX)
+        host, path = self._host_environment, DataDirectory(self._config.data_dir).revision_times_path
+        journal = RotatingRecordFile(host.files, path, JOURNAL_RECORD_STRUCT.size, INDEXED_REVISIONS_MAX)
         return RevisionTimes(
             host.wall_clock,
             lambda: self.disk.store.revision,
             journal.read(),
-            lambda record: host.run_in_writer(lambda: journal.append(record)),
+            lambda record: host.run_in_backend_writer(lambda: journal.append(record)),
         )
 
-    def _build_quota(self) -> Quota:
+    def _build_backend_quota(self) -> Quota:
         """
         Build the backend quota.
 
@@ -545,7 +545,7 @@ class MemberAssembly:
     def _build_defragmentation(
         self, writers: BackendWriters, snapshot_transfer: SnapshotTransfer, compactions: CompactionQueue
     ) -> Defragmentation | None:
-        host, disk = self._host, self.disk
+        host, disk = self._host_environment, self.disk
         make_replacement = host.create_replacement_store
         if make_replacement is None:
             return None
@@ -555,7 +555,7 @@ class MemberAssembly:
             writers=writers,
             compacted=compactions.when_idle,
             replacement=lambda: make_replacement(disk.backend_directory),
-            exclusive=snapshot_transfer.run_exclusively,
+            exclusive=snapshot_transfer.run_under_snapshot_lock,
             now=host.clock.seconds,
             failed=self._failure_signal,
         )
@@ -568,12 +568,12 @@ class MemberAssembly:
     def _build_token_provider(self) -> Tokens:
         signed = self._config.signed_tokens
         if signed is None:
-            return SimpleTokens(self.member, self._config.auth_token_ttl, self._host.randrange)
-        return SignedTokens(self.member, signed, self._host.wall_clock)
+            return SimpleTokens(self.member, self._config.auth_token_ttl, self._host_environment.randrange)
+        return SignedTokens(self.member, signed, self._host_environment.wall_clock)
 
     def _build_call_interceptors(self, identity: Identity) -> list[ICallLink]:
         """Return the call interceptors, outermost first, so that rate-limited calls are audited too."""
-        host, per_second = self._host, self._config.user_requests_per_second
+        host, per_second = self._host_environment, self._config.user_requests_per_second
         links = [factory(self.member, identity) for factory in host.call_interceptors]
         if host.audit is not None:
             links.append(Audit(JSONLines(host.audit), identity, host.wall_clock, host.clock.seconds))
@@ -591,7 +591,7 @@ class MemberAssembly:
         failure.raiseException()
 
 
-class _RaftPeers:
+class _RaftNodePeerAdapter:
     """The raft node's interface for sending messages to peers and installing the snapshots they send."""
 
     def __init__(self, peers: Peers, snapshot_transfer: SnapshotTransfer, apply_loop: ApplyLoop) -> None:
@@ -612,7 +612,7 @@ class _RaftPeers:
         return self._snapshot_transfer.install(snapshot)
 
 
-def _wal_entry_bytes_getter(wal: IWAL) -> Callable[[], int]:
+def _make_wal_bytes_getter(wal: IWAL) -> Callable[[], int]:
     """Return a getter for the WAL's count of entry bytes, which is 0 if the WAL has no counter."""
     bounded = IBoundedWAL(wal, None)
     return lambda: 0 if bounded is None else int(bounded.entry_bytes)

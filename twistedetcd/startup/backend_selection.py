@@ -7,7 +7,7 @@ from contextlib import closing
 
 from twisted.logger import Logger
 
-from twistedetcd.backends.lmdb import LMDB_FILE
+from twistedetcd.backends.lmdb import LMDB_FILE_NAME
 from twistedetcd.config.plugins import installed_plugins, select_plugin
 from twistedetcd.errors import BackendError, MemberError
 from twistedetcd.files.store_directory import (
@@ -17,13 +17,13 @@ from twistedetcd.files.store_directory import (
 from twistedetcd.interfaces import IBackend, IBackendFactory
 from twistedetcd.server.bootstrap import read_consistent_index
 from twistedetcd.startup.store_detection import (
-    check_no_unmarked_store,
+    check_store_marker_not_missing,
     has_etcd_database,
-    has_lmdb,
-    read_store_marker,
+    has_top_level_lmdb_store,
+    read_active_store_marker,
     store_path,
 )
-from twistedetcd.startup.store_reading import read_backend
+from twistedetcd.startup.store_reading import open_backend_for_reading
 from twistedetcd.startup.store_replacement import ReplacementStore, defragment_offline
 from twistedetcd.util.log_events import log_event
 
@@ -45,7 +45,7 @@ def open_backend(spec: str, snap_dir: str, free_bytes_max: int = 0) -> IBackend:
     """
     factory, options = select_plugin("--backend", spec)
     directory = StoreDirectory(snap_dir)
-    location = active_store(directory)
+    location = find_active_store(directory)
     if location is not None and location.name != factory.name and getattr(factory, "durable", True):
         raise MemberError(
             f"the store in {directory.path} uses the backend {location.name}: start the member with "
@@ -59,13 +59,17 @@ def open_backend(spec: str, snap_dir: str, free_bytes_max: int = 0) -> IBackend:
     path = directory.child("") if location is None else store_path(directory, location)
     try:
         if location is None and getattr(factory, "durable", True):
-            check_no_unmarked_store(directory)
-        if factory.name == "lmdb" and location in (None, StoreLocation("lmdb")) and not has_lmdb(directory):
+            check_store_marker_not_missing(directory)
+        if (
+            factory.name == "lmdb"
+            and location in (None, StoreLocation("lmdb"))
+            and not has_top_level_lmdb_store(directory)
+        ):
             _create_lmdb(spec, directory)
             location = StoreLocation("lmdb")
         backend = IBackend(factory.open(path, **options))
         try:
-            if location != read_store_marker(directory) or (location is None and backend.durable):
+            if location != read_active_store_marker(directory) or (location is None and backend.durable):
                 directory.write_backend_marker(location or StoreLocation(factory.name))
             free = backend.size_bytes() - backend.size_in_use_bytes()
             if backend.durable and free_bytes_max and free >= free_bytes_max:
@@ -102,30 +106,30 @@ def _create_lmdb(spec: str, directory: StoreDirectory) -> None:
         replacement.discard()
 
 
-def active_store(directory: StoreDirectory) -> StoreLocation | None:
+def find_active_store(directory: StoreDirectory) -> StoreLocation | None:
     """
     Return the backend name and location of a directory's active store, or ``None``.
 
     The first release ignores the marker and keeps an LMDB store in the directory itself. After a rollback
     to that release, its store is ahead of the marked one and takes precedence.
     """
-    marked, legacy_location = read_store_marker(directory), StoreLocation("lmdb")
+    marked, legacy_location = read_active_store_marker(directory), StoreLocation("lmdb")
     if (
         marked is not None
         and marked.subdirectory
-        and os.path.exists(directory.child(LMDB_FILE))
+        and os.path.exists(directory.child(LMDB_FILE_NAME))
         and marked.name in installed_plugins(IBackendFactory)
-        and _consistent_index(directory, legacy_location) > _consistent_index(directory, marked)
+        and _read_consistent_index(directory, legacy_location) > _read_consistent_index(directory, marked)
     ):
         return legacy_location
     return marked
 
 
-def _consistent_index(directory: StoreDirectory, location: StoreLocation) -> int:
+def _read_consistent_index(directory: StoreDirectory, location: StoreLocation) -> int:
     """Return a store's consistent index, or 0 if the store is missing."""
     path = directory.child(location.subdirectory)
     if not os.path.isdir(path):
         return 0
-    with read_backend(directory, location) as backend, closing(backend.read()) as view:
+    with open_backend_for_reading(directory, location) as backend, closing(backend.read()) as view:
         index, _, _ = read_consistent_index(view.get)
         return index

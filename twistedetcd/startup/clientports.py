@@ -19,12 +19,12 @@ from twisted.web.resource import IResource
 from zope.interface import implementer
 
 from twistedetcd.api.calls import parse_call_metadata
-from twistedetcd.api.http.console import Console
+from twistedetcd.api.http.console import WebConsolePage
 from twistedetcd.api.http.cors import OriginPolicy
 from twistedetcd.api.http.gateway.resource import Gateway
 from twistedetcd.api.http.routes import metrics_site, site
 from twistedetcd.api.metrics.calls import label
-from twistedetcd.api.metrics.logs import LogCollector
+from twistedetcd.api.metrics.logs import DroppedLogLinesCollector
 from twistedetcd.config import Config
 from twistedetcd.errors import MemberError, StoppedError
 from twistedetcd.protocols.grpc.calls import Method
@@ -33,13 +33,13 @@ from twistedetcd.protocols.http2.keepalive import KeepalivePolicy
 from twistedetcd.protocols.port import ClientPortFactory
 from twistedetcd.protocols.writing import close_underlying_socket
 from twistedetcd.sockets.listening import listen, wrap_in_tls
-from twistedetcd.sockets.reuse import ignore_stale_events
+from twistedetcd.sockets.reuse import ignore_stale_poll_events
 from twistedetcd.sockets.security import client_tls_options
 from twistedetcd.startup.assembly import GRPC_OVERHEAD_BYTES, MemberAssembly, request_timeout_seconds
 from twistedetcd.util.log_events import format_host_port, log_event
 
 RESERVED_FILE_DESCRIPTORS = 150  # file descriptors reserved for the WAL, the backend and peers
-DRAIN_POLL_SECONDS = 0.05
+CONNECTION_DRAIN_POLL_SECONDS = 0.05
 LISTEN_BACKLOG = 1024
 METRICS_CONNECTIONS_MAX = 50  # connections to ``--listen-metrics-urls``
 UNLIMITED_STREAMS = 2**32 - 1  # the flag's default, which is not announced
@@ -107,7 +107,7 @@ class ClientPorts(Service):
         self._reactor = reactor
         self._config = config
         self._member = member = assembly.member
-        collectors = [*collectors, LogCollector()]
+        collectors = [*collectors, DroppedLogLinesCollector()]
         counters = CallCounters(label, assembly.client_traffic.traffic_of)
         message_bytes_max = config.max_request_bytes + GRPC_OVERHEAD_BYTES
         gateway = None
@@ -120,13 +120,13 @@ class ClientPorts(Service):
                 assembly.client_traffic.traffic_of,
             )
         origin_policy = OriginPolicy(config.cors, config.host_whitelist)
-        self._has_console = config.enable_console and gateway is not None
-        if self._has_console:
+        self._is_web_console_enabled = config.enable_console and gateway is not None
+        if self._is_web_console_enabled:
             if b"console" in pages:
                 raise MemberError(
                     "HTTP endpoint 'console' conflicts with --enable-console; choose another path"
                 )
-            pages = {**pages, b"console": Console(member, origin_policy)}
+            pages = {**pages, b"console": WebConsolePage(member, origin_policy)}
         elif config.enable_console:
             self._log.warn("--enable-console has no effect without --enable-grpc-gateway")
         client_site = site(
@@ -142,7 +142,7 @@ class ClientPorts(Service):
             message_bytes_max,
         )
         scrape_site = metrics_site(member, reactor, counters, config.feature_gates, collectors)
-        self.sites = [_track_connections(one) for one in (client_site, scrape_site)]
+        self.sites = [_wrap_with_connection_tracking(one) for one in (client_site, scrape_site)]
         has_http_urls = bool(config.listen_client_http_urls)
         self.factory = ClientPortFactory(
             reactor,
@@ -160,7 +160,7 @@ class ClientPorts(Service):
             ),
             counters,
         )
-        self._tls_factory = self._with_tls(self.factory)
+        self._tls_factory = self._wrap_factory_in_tls(self.factory)
         self.metrics_factory = ClientPortFactory(
             reactor, assembly.turn, {}, self.sites[1], connections_max=METRICS_CONNECTIONS_MAX
         )
@@ -171,12 +171,15 @@ class ClientPorts(Service):
     def startService(self) -> None:
         super().startService()
         if self._config.listen_metrics_urls:
-            addresses, secure = self._config.metrics_addresses, self._with_tls(self.metrics_factory)
+            addresses, secure = (
+                self._config.metrics_addresses,
+                self._wrap_factory_in_tls(self.metrics_factory),
+            )
             self.metrics = listen(self._reactor, addresses, self.metrics_factory, secure, LISTEN_BACKLOG)
             for url in self._config.listen_metrics_urls:
                 log_event(self._log.info, "serving metrics", address=url)
 
-    def _with_tls(self, factory: IProtocolFactory) -> IProtocolFactory | None:
+    def _wrap_factory_in_tls(self, factory: IProtocolFactory) -> IProtocolFactory | None:
         return wrap_in_tls(
             self._reactor, factory, client_tls_options(self._config), self._log_rejected_connection
         )
@@ -198,7 +201,7 @@ class ClientPorts(Service):
             config.socket_reuse_port,
         )
         if config.listen_client_http_urls:
-            secure = self._with_tls(self.http_factory)
+            secure = self._wrap_factory_in_tls(self.http_factory)
             self.listening_ports += listen(
                 self._reactor, config.http_addresses, self.http_factory, secure, LISTEN_BACKLOG
             )
@@ -216,7 +219,7 @@ class ClientPorts(Service):
                 traffic="grpc+http",
                 address=logged_address,
             )
-        if self._has_console:
+        if self._is_web_console_enabled:
             for url in config.listen_client_http_urls or config.listen_client_urls:
                 self._log.info("serving the web console at {url}/console/", url=url)
 
@@ -227,7 +230,7 @@ class ClientPorts(Service):
                 port = await serverFromString(self._reactor, endpoint).listen(self.factory)
             except Exception as error:  # each kind of endpoint has errors of its own
                 raise MemberError(f"cannot listen on {endpoint}: {error}") from error
-            ignore_stale_events(self._reactor, port)
+            ignore_stale_poll_events(self._reactor, port)
             self.listening_ports.append(port)
             self._log.info("ready to serve client requests on {address}", address=endpoint)
 
@@ -261,11 +264,13 @@ class ClientPorts(Service):
             close_underlying_socket(client.transport)
             if self._reactor.seconds() >= deadline:
                 client.transport.abortConnection()
-        return deferLater(self._reactor, DRAIN_POLL_SECONDS, self._wait_until_connections_close, deadline)
+        return deferLater(
+            self._reactor, CONNECTION_DRAIN_POLL_SECONDS, self._wait_until_connections_close, deadline
+        )
 
 
 @implementer(IHalfCloseableProtocol)
-class _HalfCloseable(ProtocolWrapper):
+class _HalfCloseForwardingWrapper(ProtocolWrapper):
     """A protocol wrapper that also forwards half-close events."""
 
     wrappedProtocol: Any
@@ -277,9 +282,9 @@ class _HalfCloseable(ProtocolWrapper):
         self.wrappedProtocol.writeConnectionLost()
 
 
-def _track_connections(pages: IProtocolFactory) -> WrappingFactory:
+def _wrap_with_connection_tracking(pages: IProtocolFactory) -> WrappingFactory:
     """Wrap a factory to track its open connections."""
     wrapping = WrappingFactory(pages)
-    wrapping.protocol = _HalfCloseable
+    wrapping.protocol = _HalfCloseForwardingWrapper
     wrapping.noisy = False
     return wrapping

@@ -27,7 +27,7 @@ from twistedetcd.config import ETCD_VERSION, Config
 from twistedetcd.config.flagtable import DEFAULT_PEER_URL
 from twistedetcd.errors import MemberError, WALSnapshotError
 from twistedetcd.files.data_directory import DataDirectory
-from twistedetcd.files.probe import median_sync_seconds
+from twistedetcd.files.probe import measure_median_fsync_seconds
 from twistedetcd.interfaces import IWAL, Batch, IBackend, IBoundedWAL, IFiles, Recovered, RunInThread, Work
 from twistedetcd.mvcc.write_buffer import WriteBuffer
 from twistedetcd.raft.errors import ConfChangeError, InvariantError
@@ -40,9 +40,9 @@ from twistedetcd.server.bootstrap import (
     check_advertised_urls,
     check_backend_lists_member,
     check_wal_covers_backend,
+    consistent_index_records,
     is_member_at_index,
     new_raft,
-    raft_position_records,
     read_consistent_index,
     restore_raft,
 )
@@ -50,15 +50,15 @@ from twistedetcd.server.force_new_cluster import force_new_cluster
 from twistedetcd.snap.bbolt.reading import DBSnapshotReader
 from twistedetcd.snap.files import SnapshotFiles
 from twistedetcd.snap.stores import DBSnapshotStore
-from twistedetcd.startup.initial_cluster import JoinInfo, initial_cluster_of
+from twistedetcd.startup.initial_cluster import JoinInfo, compute_bootstrap_join_info
 from twistedetcd.startup.voters import (
+    build_membership_repair_batch,
     check_conf_state_repairable,
     conf_state_from_membership,
     conf_state_matches_membership,
     describe_conf_state_mismatch,
-    snapshot_membership_repairs,
 )
-from twistedetcd.startup.wal_selection import configured_wal
+from twistedetcd.startup.wal_selection import select_configured_wal
 from twistedetcd.util.work import run_to_completion
 from twistedetcd.wal.log import DISK_BUSY_PERIOD_SECONDS, INLINE_FSYNC_SECONDS_MAX
 from twistedetcd.wal.opening import LogOptions
@@ -103,14 +103,14 @@ class MemberDisk:
         joined: JoinInfo | None = None,
     ) -> None:
         self._config = config
-        self._files = files
+        self._file_system = files
         self._cleanup_callbacks = closers
-        self._selected_wal = log = configured_wal(config, files)
+        self._configured_wal_plugin = log = select_configured_wal(config, files)
         self._wal_dir = log.directory
         self.directory = directory = DataDirectory(config.data_dir, config.wal_dir, files)
         self._snap_dir = directory.store.path
         # A new member that must not start is refused before anything is created.
-        directory.check_not_staged(has_wal=log.exists())
+        directory.reject_unfinished_restore(has_wal=log.exists())
         join_info = None if log.exists() else _resolve_join_info(config, joined)
         if join_info is None:
             log.factory.check_free(files, self._wal_dir)
@@ -124,21 +124,21 @@ class MemberDisk:
         self.snapshots = SnapshotFiles(files, self._snap_dir, sync=not config.unsafe_no_fsync)
         self.snapshot = Snapshot()
         # The WAL is opened first and closed last: its lock also protects the backend.
-        self._recovered_wal: Recovered | None = None
+        self._recovered_wal_contents: Recovered | None = None
         self._wal: IWAL | None = None
         closers.append(self._close_wal)
         if join_info is None:
-            self._recovered_wal = self._open_wal(lambda: self._open_backend(open_backend))
+            self._recovered_wal_contents = self._open_wal(lambda: self._open_backend(open_backend))
         else:
             self.identity = Metadata(join_info.local_member.id, join_info.cluster_id)
             self._open_backend(open_backend)
         self._load_backend_state()
-        if self._recovered_wal is not None:
-            self._check_wal_matches_backend(self._recovered_wal)
+        if self._recovered_wal_contents is not None:
+            self._check_wal_matches_backend(self._recovered_wal_contents)
             if config.force_new_cluster:
-                self._force_new_cluster(self._recovered_wal)
+                self._force_new_cluster(self._recovered_wal_contents)
             # Last, because a forced repair is safe only once the other members' removal is durable.
-            self._repair_raft_configuration(self._recovered_wal)
+            self._repair_raft_configuration(self._recovered_wal_contents)
         else:
             self._create_wal()
 
@@ -156,8 +156,8 @@ class MemberDisk:
     @property
     def recovered(self) -> Recovered:
         """The content of an existing WAL; available until `raft` is called."""
-        assert self._recovered_wal is not None, "the WAL is new, or raft has taken its entries"
-        return self._recovered_wal
+        assert self._recovered_wal_contents is not None, "the WAL is new, or raft has taken its entries"
+        return self._recovered_wal_contents
 
     def _close_wal(self) -> None:
         if self._wal is not None:
@@ -175,7 +175,9 @@ class MemberDisk:
             ):
                 continue
             try:
-                self._wal = wal = self._selected_wal.open(snapshot.index, snapshot.term, self._wal_options)
+                self._wal = wal = self._configured_wal_plugin.open(
+                    snapshot.index, snapshot.term, self._wal_options
+                )
                 applied_index = applied() if applied_index is None else applied_index
                 bounded = IBoundedWAL(wal, None)
                 recovered = wal.read_all() if bounded is None else bounded.read_all(applied_index)
@@ -189,7 +191,9 @@ class MemberDisk:
                 _log.info("skipped snapshot at index {index}: {error}", index=snapshot.index, error=error)
                 # The newest snapshot nearly always matches, so scan the WAL's records only now.
                 if recorded_snapshots is None:
-                    recorded_snapshots = self._selected_wal.factory.snapshots(self._files, self._wal_dir)
+                    recorded_snapshots = self._configured_wal_plugin.factory.snapshots(
+                        self._file_system, self._wal_dir
+                    )
                 continue
             self.snapshot = snapshot
             break
@@ -208,7 +212,7 @@ class MemberDisk:
                 f"{self._snap_dir} holds a store, but {self._wal_dir} holds no WAL; "
                 "check --wal-dir, or replace this member"
             )
-        self._wal = self._selected_wal.create(encode_metadata(self.identity), self._wal_options)
+        self._wal = self._configured_wal_plugin.create(encode_metadata(self.identity), self._wal_options)
 
     def _check_wal_matches_backend(self, recovered: Recovered) -> None:
         """Check that the WAL and backend belong to the same member, and that it was not removed."""
@@ -260,7 +264,7 @@ class MemberDisk:
                 self.snapshot = snapshot._replace(conf_state=required_conf_state)
                 self.snapshots.save(self.snapshot)
         if (mark.term, mark.conf_state) != (last.term, required_conf_state):
-            for key, value in raft_position_records(last.index, last.term, required_conf_state).items():
+            for key, value in consistent_index_records(last.index, last.term, required_conf_state).items():
                 self.pending.put(META, key, value)
             batch = self.pending.seal()
             assert batch is not None, "the open batch has operations"
@@ -273,7 +277,7 @@ class MemberDisk:
         try:
             for index, term in self.snapshots.list():
                 if index == image.consistent_index:
-                    return snapshot_membership_repairs(self.snapshots.read(index, term), image.pairs)
+                    return build_membership_repair_batch(self.snapshots.read(index, term), image.pairs)
         except ValueError as error:
             raise MemberError(
                 f"the snapshot at index {image.consistent_index} in {self._snap_dir} is damaged: {error}; "
@@ -300,7 +304,7 @@ class MemberDisk:
         self.wal.close()
         inline_options = replace(self._wal_options, run_sync=None, run_in_worker=execute)
         snapshot = self.snapshot
-        wal = self._selected_wal.open(snapshot.index, snapshot.term, inline_options)
+        wal = self._configured_wal_plugin.open(snapshot.index, snapshot.term, inline_options)
         failures: list[Failure] = []
         try:
             wal.read_all()
@@ -315,7 +319,7 @@ class MemberDisk:
             index=entries[0].index,
         )
         # Reading the WAL also makes it durable.
-        self._recovered_wal = self._open_wal(lambda: self.consistent_index.index)
+        self._recovered_wal_contents = self._open_wal(lambda: self.consistent_index.index)
 
     def _inconsistent_wal_error(self, error: Exception) -> MemberError:
         return MemberError(f"the WAL in {self._wal_dir} is inconsistent: {error}")
@@ -332,16 +336,19 @@ class MemberDisk:
     def _load_backend_state(self) -> None:
         backend = self.backend
         self.db_snapshots = DBSnapshotStore(
-            self._files, self._snap_dir, not self._config.unsafe_no_fsync, self._snapshot_membership_repairs
+            self._file_system,
+            self._snap_dir,
+            not self._config.unsafe_no_fsync,
+            self._snapshot_membership_repairs,
         )
         self.db_snapshots.recover(backend, self.snapshot.index, self._applied_index)
         self.pending = pending = WriteBuffer(backend)
         self._cleanup_callbacks.append(pending.close)
         self.consistent_index = ConsistentIndex(pending)
         try:
-            self.state = state = run_to_completion(load_state(pending, self._state_settings))
+            self.state = state = run_to_completion(load_state(pending, self._build_state_settings))
             self.store, self.lessor, self.cluster = state.store, state.lessor, state.cluster
-            _report_missing_leases(state.missing_leases)
+            _report_missing_leases(state.missing_lease_ids)
             if self.cluster.version:
                 check_version_not_older(Version.parse(ETCD_VERSION), Version.parse(self.cluster.version))
         except (ValueError, DecodeError) as error:
@@ -361,7 +368,7 @@ class MemberDisk:
         pending = WriteBuffer(self.backend)
         try:
             _check_received_snapshot(pending)
-            loaded = yield from load_state(pending, self._state_settings)
+            loaded = yield from load_state(pending, self._build_state_settings)
         except BaseException:
             pending.close()
             raise
@@ -374,7 +381,7 @@ class MemberDisk:
         return activate
 
     @property
-    def _state_settings(self) -> StateSettings:
+    def _build_state_settings(self) -> StateSettings:
         config = self._config
         checkpoint_seconds = LEASE_CHECKPOINT_SECONDS if config.lease_checkpoint else None
         return StateSettings(
@@ -387,12 +394,12 @@ class MemberDisk:
     def raft(self, randrange: Callable[[int], int]) -> tuple[RawNode, MemoryStorage]:
         """Create or restore the raft state machine; ``randrange`` behaves like `random.randrange`."""
         ticks, pre_vote = self._config.election_ticks, self._config.pre_vote
-        recovered, node_id = self._recovered_wal, self.identity.node_id
+        recovered, node_id = self._recovered_wal_contents, self.identity.node_id
         if self._config.initial_cluster_state == "new" and (
             recovered is None or not recovered.hard_state.term
         ):
             # An initial member's first save has a term; without it, bootstrapping again is safe.
-            initial_cluster = initial_cluster_of(self._config)
+            initial_cluster = compute_bootstrap_join_info(self._config)
             if self.identity != (initial_cluster.local_member.id, initial_cluster.cluster_id):
                 raise MemberError(
                     f"the WAL in {self._wal_dir} is empty and belongs to member {node_id:x}, which the flags "
@@ -403,7 +410,7 @@ class MemberDisk:
         start_snapshot = self.snapshot
         if recovered is not None and recovered.left_out is not None:
             start_snapshot = Snapshot(*recovered.left_out, self.consistent_index.conf_state)
-        self._recovered_wal = None  # raft keeps what it needs
+        self._recovered_wal_contents = None  # raft keeps what it needs
         try:
             return restore_raft(
                 node_id, start_snapshot, state, entries, self.consistent_index, ticks, pre_vote, randrange
@@ -434,14 +441,14 @@ def _check_received_snapshot(pending: WriteBuffer) -> None:
         )
 
 
-def is_lock_error(error: MemberError) -> bool:
+def is_data_locked_error(error: MemberError) -> bool:
     """Return whether `MemberDisk` failed because the WAL or the backend is locked."""
     return isinstance(error.__cause__, BlockingIOError)
 
 
 def is_first_start(config: Config, files: IFiles) -> bool:
     """Return whether the member has no WAL yet."""
-    return not configured_wal(config, files).exists()
+    return not select_configured_wal(config, files).exists()
 
 
 def must_join_cluster(config: Config, files: IFiles) -> bool:
@@ -451,7 +458,7 @@ def must_join_cluster(config: Config, files: IFiles) -> bool:
 
 def _resolve_join_info(config: Config, joined: JoinInfo | None) -> JoinInfo:
     if config.initial_cluster_state == "new":
-        return initial_cluster_of(config)
+        return compute_bootstrap_join_info(config)
     if joined is None:
         raise MemberError(
             "cannot join with --initial-cluster-state=existing: no member list was fetched from the "
@@ -485,18 +492,18 @@ def log_options(
         run_in_worker=run_in_worker,
         run_sync=None if config.fsync_in == "reactor" or config.unsafe_no_fsync else run_sync,
         disk_busy=disk_busy,
-        busy_until=_threaded_fsync_deadline(config, files, clock, directory),
+        busy_until=_force_threaded_fsync_until(config, files, clock, directory),
         unsafe_no_sync=config.unsafe_no_fsync,
         seconds=clock.seconds,
     )
 
 
-def _threaded_fsync_deadline(config: Config, files: IFiles, clock: IReactorTime, directory: str) -> float:
+def _force_threaded_fsync_until(config: Config, files: IFiles, clock: IReactorTime, directory: str) -> float:
     """Return the time until which all fsyncs use a thread; afterwards measured latency decides."""
     if config.fsync_in != "auto" or config.unsafe_no_fsync:
         return inf if config.fsync_in == "thread" else -inf
     try:
-        seconds = median_sync_seconds(files, directory, clock.seconds)
+        seconds = measure_median_fsync_seconds(files, directory, clock.seconds)
     except OSError:
         return -inf  # the WAL will hit the same error and report the file
     is_slow = seconds > INLINE_FSYNC_SECONDS_MAX

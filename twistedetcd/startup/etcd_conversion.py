@@ -21,7 +21,7 @@ from twistedetcd.config import Config
 from twistedetcd.errors import MemberError
 from twistedetcd.files.data_directory import DataDirectory
 from twistedetcd.sockets.security import enforces_peer_sans
-from twistedetcd.startup.backend_selection import active_store
+from twistedetcd.startup.backend_selection import find_active_store
 from twistedetcd.startup.etcd_data import (
     OUTDATED_PEERS_MESSAGE,
     STALE_MEMBERS_MESSAGE,
@@ -31,11 +31,11 @@ from twistedetcd.startup.etcd_data import (
     open_bbolt_file,
     read_etcd_data,
 )
-from twistedetcd.startup.store_cleanup import remove_stores
+from twistedetcd.startup.store_cleanup import remove_leftover_twistedetcd_stores
 from twistedetcd.startup.store_detection import has_etcd_database
 from twistedetcd.startup.store_replacement import activate_staged_store
 from twistedetcd.startup.v2_keys import describe_v2_keys
-from twistedetcd.startup.wal_selection import configured_wal
+from twistedetcd.startup.wal_selection import select_configured_wal
 from twistedetcd.util.log_events import log_event
 from twistedetcd.wal.segments import list_segments, lock_segment
 
@@ -52,26 +52,26 @@ def convert_from_etcd(config: Config) -> None:
     """
     directory = DataDirectory(config.data_dir, config.wal_dir)
     files, store = directory.files, directory.store
-    if not has_etcd_database(store) and not files.exists(store.staged_store):
+    if not has_etcd_database(store) and not files.exists(store.staged_store_path):
         return
-    wal = configured_wal(config, files)
+    wal = select_configured_wal(config, files)
     with ExitStack() as locks:
         if files.exists(store.database):
             locks.enter_context(store.holding_database_lock())
         for name in list_segments(files, wal.directory)[-1:]:
             lock_segment(locks.enter_context(closing(files.open(os.path.join(wal.directory, str(name))))))
-        if has_etcd_database(store) and active_store(store) is None:
+        if has_etcd_database(store) and find_active_store(store) is None:
             if wal.exists():
                 _stage_converted_store(config, directory)
             else:
                 wal.check_wal_plugin()
                 _check_database_is_empty(store.database, wal.directory)
-                files.remove_directory(store.staged_store)
-            log_event(_log.info, "kept the original etcd database", path=store.set_database_aside())
-        if files.exists(store.staged_store) and not files.exists(store.database):
+                files.remove_directory(store.staged_store_path)
+            log_event(_log.info, "kept the original etcd database", path=store.move_etcd_database_aside())
+        if files.exists(store.staged_store_path) and not files.exists(store.database):
             activate_staged_store(store)
             _log.info("converted etcd database")
-        files.remove_directory(store.staged_store)
+        files.remove_directory(store.staged_store_path)
 
 
 def _check_database_is_empty(database: str, wal_dir: str) -> None:
@@ -89,10 +89,10 @@ def _stage_converted_store(config: Config, directory: DataDirectory) -> None:
     files, store = directory.files, directory.store
     log_event(_log.info, "converting etcd database", path=store.database, backend=config.backend)
     data = read_etcd_data(store.path, directory.wal, forced=config.force_new_cluster)
-    _check_convertible(data, config)
+    _check_etcd_data_convertible(data, config)
     with open_bbolt_file(data.database) as image:
-        remove_stores(store)
-        with store.staging_store() as staging:
+        remove_leftover_twistedetcd_stores(store)
+        with store.staging_store_directory() as staging:
             with closing(
                 copy_bbolt_to_backend(image, config.backend, staging, _make_progress_logger())
             ) as backend:
@@ -107,7 +107,7 @@ def _stage_converted_store(config: Config, directory: DataDirectory) -> None:
         files.rename(data.database, store.database)  # as etcd would have done next
 
 
-def _check_convertible(data: EtcdData, config: Config) -> None:
+def _check_etcd_data_convertible(data: EtcdData, config: Config) -> None:
     if data.may_have_outdated_peers and not config.force_new_cluster:
         raise MemberError(
             f"cannot convert {data.database}: {OUTDATED_PEERS_MESSAGE}; upgrade all members to etcd "

@@ -10,7 +10,12 @@ from typing import NamedTuple
 
 from google.protobuf.message import DecodeError
 
-from twistedetcd.apply.request import CLUSTER_VERSION_SET, PARSER_LIMITS_MESSAGE, check_name_limits, decode
+from twistedetcd.apply.request import (
+    CLUSTER_VERSION_SET,
+    PARSER_LIMITS_MESSAGE,
+    check_auth_name_limits,
+    decode,
+)
 from twistedetcd.auth.store import NAME_BYTES_MAX, check_name_length
 from twistedetcd.cluster.roster import MemberRegistry
 from twistedetcd.cluster.version import (
@@ -22,22 +27,22 @@ from twistedetcd.cluster.version import (
 )
 from twistedetcd.config import ETCD_VERSION
 from twistedetcd.errors import MemberError, NameTooLongError, WALSnapshotError
-from twistedetcd.files.local import LocalFiles, ReadOnlyFiles, errors_with_path
+from twistedetcd.files.local import LocalFiles, ReadOnlyFiles, adding_path_to_errors
 from twistedetcd.files.space import require_free_space
 from twistedetcd.files.store_directory import StoreDirectory
 from twistedetcd.interfaces import Batch, IBackend, IReadTransaction, Recovered
-from twistedetcd.raft.changebytes import decode_change
+from twistedetcd.raft.changebytes import decode_conf_change
 from twistedetcd.raft.types import ConfChange, ConfChangeType, ConfState, Entry, Snapshot
 from twistedetcd.schema import (
+    APPLIED_TERM_KEY,
     AUTH_ROLES,
     AUTH_USERS,
     CLUSTER,
     CLUSTER_VERSION,
     META,
     STORAGE_VERSION,
-    TERM,
 )
-from twistedetcd.server.bootstrap import raft_position_records
+from twistedetcd.server.bootstrap import consistent_index_records
 from twistedetcd.server.storage.quota import DEFAULT_QUOTA_BYTES
 from twistedetcd.snap.bbolt.reading import DBSnapshotReader
 from twistedetcd.snap.files import SnapshotFiles
@@ -46,11 +51,11 @@ from twistedetcd.startup.backend_selection import open_backend
 from twistedetcd.startup.v2_keys import is_v2_request, v2_keys
 from twistedetcd.startup.voters import (
     BucketRecordsReader,
+    build_membership_batch,
     check_conf_state_repairable,
     conf_state_from_membership,
     conf_state_matches_membership,
     membership_in_snapshot,
-    membership_records,
     stored_membership,
 )
 from twistedetcd.util.checksum import crc32c
@@ -100,7 +105,7 @@ def open_bbolt_file(path: str, lenient: bool = False) -> Iterator[DBSnapshotRead
         OSError: Disk I/O failed.
     """
     with closing(ReadOnlyFiles().open(path)) as file:
-        with errors_with_path(path):
+        with adding_path_to_errors(path):
             image = DBSnapshotReader(file, lenient)
         yield image
 
@@ -122,7 +127,7 @@ def read_etcd_data(snap_dir: str, wal_dir: str, keep_applied: bool = False, forc
     path = StoreDirectory(snap_dir).database
     with open_bbolt_file(path) as image:
         index = image.consistent_index
-    snapshot, log = _read_wal(snap_dir, wal_dir, 0 if keep_applied else index)
+    snapshot, log = _read_wal_from_snapshot(snap_dir, wal_dir, 0 if keep_applied else index)
     if index > (log.entries[-1].index if log.entries else snapshot.index):
         raise MemberError(
             f"the database {path} is ahead of the WAL in {wal_dir}: entries are missing; "
@@ -135,19 +140,19 @@ def read_etcd_data(snap_dir: str, wal_dir: str, keep_applied: bool = False, forc
                 f"etcd's database is older than its last snapshot, and {path} is missing; "
                 "use another member's data or a backup"
             )
-    check_auth_names(path)
+    check_user_and_role_names(path)
     for entry in log.entries:
         if entry.index > index and entry.data and not entry.type:
             _check_entry_is_supported(entry, wal_dir)
     with open_bbolt_file(path) as image:
         try:
             check_database_version(image.pairs, path)
-            return _derive_etcd_data(path, image, index, snapshot, log, forced)
+            return _derive_position_and_membership(path, image, index, snapshot, log, forced)
         except ValueError as error:
             raise MemberError(f"cannot use the etcd database {path}: {error}") from error
 
 
-def _read_wal(snap_dir: str, wal_dir: str, applied: int) -> tuple[Snapshot, Recovered]:
+def _read_wal_from_snapshot(snap_dir: str, wal_dir: str, applied: int) -> tuple[Snapshot, Recovered]:
     """Read a WAL from the newest usable snapshot that it records."""
     files = ReadOnlyFiles()
     recorded_snapshots = committed_snapshots(files, wal_dir)
@@ -161,7 +166,7 @@ def _read_wal(snap_dir: str, wal_dir: str, applied: int) -> tuple[Snapshot, Reco
     raise MemberError(f"no usable snapshot in {snap_dir}: {reason}")
 
 
-def check_auth_names(path: str) -> None:
+def check_user_and_role_names(path: str) -> None:
     """Raise `MemberError` if a bbolt file has a user or role whose name this server cannot store."""
     with open_bbolt_file(path, lenient=True) as image:
         for kind, bucket in (("user", AUTH_USERS), ("role", AUTH_ROLES)):
@@ -170,7 +175,7 @@ def check_auth_names(path: str) -> None:
                     check_name_length(name.decode())
                 except (UnicodeDecodeError, NameTooLongError) as error:
                     raise MemberError(
-                        f"{path} has the {kind} {_quote_name(name)}, but names must be valid UTF-8 "
+                        f"{path} has the {kind} {_quote_truncated_name(name)}, but names must be valid UTF-8 "
                         f"of at most {NAME_BYTES_MAX} bytes: delete the {kind} with etcd first"
                     ) from error
 
@@ -200,7 +205,7 @@ def _is_cluster_version_too_old(image: DBSnapshotReader) -> bool:
     version = Version.parse(stored.decode())
     # A cluster of any release has the lowest version until all members have started. 3.5 added the term.
     return (
-        TERM not in dict(image.pairs(META))
+        APPLIED_TERM_KEY not in dict(image.pairs(META))
         if version == OLDEST_CLUSTER_VERSION
         else version < OLDEST_PEER_VERSION
     )
@@ -209,9 +214,9 @@ def _is_cluster_version_too_old(image: DBSnapshotReader) -> bool:
 def _check_entry_is_supported(entry: Entry, wal_dir: str) -> None:
     try:
         request = decode(entry.data)
-        check_name_limits(request.kind, request.message)
+        check_auth_name_limits(request.kind, request.message)
     except NameTooLongError:
-        name = _quote_name(request.message.name.encode())
+        name = _quote_truncated_name(request.message.name.encode())
         reason = f"the name {name} is longer than {NAME_BYTES_MAX} bytes"
     except (DecodeError, ValueError):
         reason = PARSER_LIMITS_MESSAGE
@@ -225,11 +230,11 @@ def _check_entry_is_supported(entry: Entry, wal_dir: str) -> None:
     )
 
 
-def _quote_name(name: bytes) -> str:
+def _quote_truncated_name(name: bytes) -> str:
     return repr(name[:_QUOTED_NAME_BYTES_MAX])[1:] + ("..." if len(name) > _QUOTED_NAME_BYTES_MAX else "")
 
 
-def _derive_etcd_data(
+def _derive_position_and_membership(
     path: str, image: DBSnapshotReader, index: int, snapshot: Snapshot, log: Recovered, forced: bool
 ) -> EtcdData:
     """Derive the raft position and the membership at the last applied entry, ``index``."""
@@ -242,8 +247,8 @@ def _derive_etcd_data(
     uses_buckets = STORAGE_VERSION in dict(image.pairs(META))
     roster = stored if uses_buckets and conf_state_matches_membership(configuration, stored) else replayed
     batch = {
-        META: raft_position_records(index, term, configuration),
-        **membership_records(roster, image.pairs),
+        META: consistent_index_records(index, term, configuration),
+        **build_membership_batch(roster, image.pairs),
     }
     if not conf_state_matches_membership(configuration, roster) and not forced:
         try:
@@ -275,7 +280,7 @@ def _replay_membership(
     known = {*(one.id for one in stored.members), *stored.removed}
     roster = membership_in_snapshot(snapshot, sys.maxsize)
     voters, learners = set(snapshot.conf_state.voters), set(snapshot.conf_state.learners)
-    for change in map(decode_change, changes):
+    for change in map(decode_conf_change, changes):
         if not isinstance(change, ConfChange):
             raise ValueError("its WAL has a joint configuration change")
         node_id, kind = change.node_id, change.type

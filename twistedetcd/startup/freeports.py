@@ -10,7 +10,7 @@ from twistedetcd.config import Config, address
 from twistedetcd.errors import MemberError
 
 
-def with_free_ports(config: Config) -> tuple[Config, list[socket.socket]]:
+def allocate_free_client_ports(config: Config) -> tuple[Config, list[socket.socket]]:
     """
     Allocate a free port for each ``--listen-client-urls`` entry with port 0.
 
@@ -39,27 +39,31 @@ def with_free_ports(config: Config) -> tuple[Config, list[socket.socket]]:
                 reserved.close()
             raise MemberError(f"cannot listen on {host}:0: {error.strerror}") from error
         ports.append(holder.getsockname()[1])
-        allocated_urls[url] = _with_port(url, ports[-1])
+        allocated_urls[url] = _replace_url_port(url, ports[-1])
     if not allocated_urls:
         return config, reserved_sockets
 
-    def with_chosen_port(url: str) -> str:
+    def url_with_allocated_port(url: str) -> str:
         if url in allocated_urls:
             return allocated_urls[url]
         needs_port = not address(url).port and not address(url).path
-        return _with_port(url, ports[0]) if needs_port else url
+        return _replace_url_port(url, ports[0]) if needs_port else url
 
     return dataclasses.replace(
         config,
-        listen_client_urls=_sorted_unique(allocated_urls.get(url, url) for url in config.listen_client_urls),
-        advertise_client_urls=_sorted_unique(with_chosen_port(url) for url in config.advertise_client_urls),
+        listen_client_urls=_sorted_unique_urls(
+            allocated_urls.get(url, url) for url in config.listen_client_urls
+        ),
+        advertise_client_urls=_sorted_unique_urls(
+            url_with_allocated_port(url) for url in config.advertise_client_urls
+        ),
     ), reserved_sockets
 
 
-def _with_port(url: str, port: int) -> str:
+def _replace_url_port(url: str, port: int) -> str:
     return f"{url.removesuffix('/').removesuffix(':0')}:{port}"
 
 
-def _sorted_unique(urls: Iterable[str]) -> tuple[str, ...]:
+def _sorted_unique_urls(urls: Iterable[str]) -> tuple[str, ...]:
     """Return the URLs sorted and deduplicated, as ``Config`` stores them."""
     return tuple(sorted(set(urls)))

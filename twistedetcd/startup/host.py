@@ -18,7 +18,7 @@ from twistedetcd.interfaces import (
     IPeerTransport,
     RunInThread,
 )
-from twistedetcd.protocols.yielding import YieldCPU, never_yield
+from twistedetcd.protocols.yielding import CPUYieldFunction, never_yield
 from twistedetcd.server.member import EtcdServer
 from twistedetcd.server.storage.defragmentation import ReplacementStore
 from twistedetcd.startup.initial_cluster import JoinInfo
@@ -37,9 +37,9 @@ class HostEnvironment:
     """The file system that holds the WAL and snapshots."""
     open_backend: Callable[[str], IBackend]
     """Opens the backend in an existing directory."""
-    log_options: Callable[[str, Callable[[], bool]], LogOptions]
+    build_wal_options: Callable[[str, Callable[[], bool]], LogOptions]
     """Returns WAL options, given a directory on its disk and a check for heavy backend writes."""
-    run_in_writer: RunInThread
+    run_in_backend_writer: RunInThread
     """Runs a function in the single thread that writes to the backend."""
     run_in_worker: RunInThread
     """Runs other blocking work in a thread."""
@@ -55,11 +55,11 @@ class HostEnvironment:
     """The member's identity in the cluster it joins; see `twistedetcd.startup.disk.must_join_cluster`."""
     create_replacement_store: Callable[[str], ReplacementStore] | None = None
     """Creates a replacement for the backend in a directory, for defragmentation."""
-    run_in_hasher: RunInThread = execute
+    run_in_password_thread: RunInThread = execute
     """Runs CPU-intensive password hashing."""
     audit: Log | None = None
     """The audit log's output, if enabled."""
     call_interceptors: Sequence[Callable[[EtcdServer, Identity], ICallLink]] = ()
     """Factories of additional interceptors, which run before the built-in ones."""
-    yield_cpu: YieldCPU = never_yield
+    yield_cpu: CPUYieldFunction = never_yield
     """Yields the CPU after a response to a single client."""

@@ -14,7 +14,7 @@ from twistedetcd.cluster.member import Member, cluster_id, member_id
 from twistedetcd.cluster.urls import are_equivalent_urls
 from twistedetcd.config import Config
 from twistedetcd.errors import ConfigError, MemberError
-from twistedetcd.util.go_urls import etcd_can_parse
+from twistedetcd.util.go_urls import is_valid_etcd_peer_url
 
 
 class JoinInfo(NamedTuple):
@@ -27,16 +27,16 @@ class JoinInfo(NamedTuple):
     cluster_id: int
 
 
-def initial_cluster_of(config: Config) -> JoinInfo:
+def compute_bootstrap_join_info(config: Config) -> JoinInfo:
     """
     Compute the member and cluster IDs for bootstrapping the cluster given by ``--initial-cluster``.
 
     Raises:
         ConfigError: This member is not listed with its advertised URLs, or a URL is invalid or shared.
     """
-    _check_name_is_listed(config)
+    _check_local_name_listed(config)
     _check_advertised_urls_listed(config)
-    _check_distinct_urls(config)
+    _check_peer_urls_distinct(config)
     _check_peer_urls_parse(config)
     members = [
         Member(member_id(urls, config.initial_cluster_token), urls, name=name)
@@ -52,7 +52,7 @@ def check_not_bootstrapped(join_info: JoinInfo, members: Sequence[Member]) -> No
     Refuse to bootstrap a member again after it has lost its data, because it may already have voted.
 
     Args:
-        join_info: This member's identity, from `initial_cluster_of` or `join`.
+        join_info: This member's identity, from `compute_bootstrap_join_info` or `join`.
         members: The membership reported by a running member.
 
     Raises:
@@ -71,7 +71,7 @@ def check_same_cluster(join_info: JoinInfo, members: Sequence[Member], peer_clus
     Check that the listed peers belong to the same cluster; any others reject this member.
 
     Args:
-        join_info: This member's identity, from `initial_cluster_of`.
+        join_info: This member's identity, from `compute_bootstrap_join_info`.
         members: The members of the running cluster.
         peer_cluster_id: The running cluster's ID.
 
@@ -101,9 +101,9 @@ def join(config: Config, members: Sequence[Member], peer_cluster_id: int) -> Joi
         ConfigError: ``--initial-cluster`` omits this member or lists a URL twice.
         MemberError: ``--initial-cluster`` does not match the cluster, or this member has started before.
     """
-    _check_name_is_listed(config)
-    _check_distinct_urls(config)
-    names = {member.id: _listed_member_name(member, config.initial_cluster) for member in members}
+    _check_local_name_listed(config)
+    _check_peer_urls_distinct(config)
+    names = {member.id: _name_in_initial_cluster(member, config.initial_cluster) for member in members}
     unnamed = [member for member in members if not names[member.id]]
     extra_count = len(members) - len(config.initial_cluster)
     if extra_count and (extra_count != len(unnamed) or any(member.name for member in unnamed)):
@@ -129,25 +129,27 @@ def join(config: Config, members: Sequence[Member], peer_cluster_id: int) -> Joi
     return join_info
 
 
-def _listed_member_name(member: Member, cluster: Mapping[str, tuple[str, ...]]) -> str:
+def _name_in_initial_cluster(member: Member, cluster: Mapping[str, tuple[str, ...]]) -> str:
     return next((name for name, urls in cluster.items() if are_equivalent_urls(urls, member.peer_urls)), "")
 
 
-def _check_name_is_listed(config: Config) -> None:
+def _check_local_name_listed(config: Config) -> None:
     if config.name not in config.initial_cluster:
         raise ConfigError(f'couldn\'t find local name "{config.name}" in the initial cluster configuration')
 
 
-def _check_distinct_urls(config: Config) -> None:
+def _check_peer_urls_distinct(config: Config) -> None:
     urls = [url for urls in config.initial_cluster.values() for url in urls]
     if len(set(urls)) < len(urls):
-        raise ConfigError(f"initial cluster {_format_cluster(config.initial_cluster)} has duplicate url")
+        raise ConfigError(
+            f"initial cluster {_format_initial_cluster(config.initial_cluster)} has duplicate url"
+        )
 
 
 def _check_peer_urls_parse(config: Config) -> None:
     for name, urls in config.initial_cluster.items():
         for url in urls:
-            if not etcd_can_parse(url):
+            if not is_valid_etcd_peer_url(url):
                 raise ConfigError(
                     f"the peer URL {url!r} of member {name} is invalid: check --initial-cluster and "
                     "--initial-advertise-peer-urls for spaces and unexpanded variables"
@@ -161,15 +163,15 @@ def _check_advertised_urls_listed(config: Config) -> None:
     only_listed = {config.name: tuple(url for url in listed if url not in advertised)}
     if only_listed[config.name]:
         raise ConfigError(
-            f"--initial-cluster has {_format_cluster(only_listed)} but missing from "
+            f"--initial-cluster has {_format_initial_cluster(only_listed)} but missing from "
             f"--initial-advertise-peer-urls={','.join(advertised)}"
         )
     only_advertised = ",".join(url for url in advertised if url not in listed)
     raise ConfigError(
         f"--initial-advertise-peer-urls has {only_advertised} but missing from "
-        f"--initial-cluster={_format_cluster({config.name: listed})}"
+        f"--initial-cluster={_format_initial_cluster({config.name: listed})}"
     )
 
 
-def _format_cluster(cluster: Mapping[str, tuple[str, ...]]) -> str:
+def _format_initial_cluster(cluster: Mapping[str, tuple[str, ...]]) -> str:
     return ",".join(f"{name}={url}" for name, urls in cluster.items() for url in urls)

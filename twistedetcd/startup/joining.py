@@ -34,7 +34,7 @@ from twistedetcd.startup.initial_cluster import (
     JoinInfo,
     check_not_bootstrapped,
     check_same_cluster,
-    initial_cluster_of,
+    compute_bootstrap_join_info,
     join,
 )
 
@@ -44,16 +44,16 @@ Timeout for optional peer queries, since a proxy may accept connections for a me
 A distant member needs two seconds: four round trips of half a second for TCP, TLS and HTTP.
 """
 CLUSTER_ID_HEADER = "x-etcd-cluster-id"
-RESPONSE_MEMBERS_MAX = 1000
+FETCHED_MEMBER_COUNT_MAX = 1000
 """Maximum number of members accepted in a peer's ``/members`` response."""
 _log = Logger()
 
-_QueryResult = TypeVar("_QueryResult")
+_QueryResultT = TypeVar("_QueryResultT")
 HTTPGetFunction = Callable[[str], Coroutine[Any, Any, HTTPResponse]]
 """Performs an HTTP GET of a URL; raises `HTTPRequestError` on failure."""
 
 
-def needs_discovery_or_peers(config: Config, files: IFiles) -> bool:
+def first_start_needs_network(config: Config, files: IFiles) -> bool:
     """Return whether a member is new and needs peer queries, discovery or address detection to start."""
     joins, others = config.initial_cluster_state == "existing", len(config.initial_cluster) > 1
     discovers = bool(config.discovery_srv or config.discovery_token)
@@ -85,10 +85,10 @@ async def prepare_first_start(config: Config, get: HTTPGetFunction, clock: IReac
 
 async def _check_may_bootstrap(config: Config, get: HTTPGetFunction, clock: IReactorTime) -> None:
     """Refuse to bootstrap if a peer knows this member as already started."""
-    initial_cluster = initial_cluster_of(config)
-    get = _with_timeout(get, clock)
+    initial_cluster = compute_bootstrap_join_info(config)
+    get = _wrap_get_with_timeout(get, clock)
 
-    async def query(urls: Sequence[str]) -> None:
+    async def check_peer_member_list(urls: Sequence[str]) -> None:
         try:
             members, cluster_id = await _fetch_members(urls, get)
         except HTTPRequestError as error:  # not running yet, which is normal during bootstrap
@@ -100,13 +100,13 @@ async def _check_may_bootstrap(config: Config, get: HTTPGetFunction, clock: IRea
         except MemberError as error:  # the peers of an old cluster may be about to be replaced
             _log.warn("waiting for the members of the new cluster: {reason}", reason=str(error))
 
-    await _run_concurrently([query(urls) for urls in _other_peer_urls(config)])
+    await _run_concurrently([check_peer_member_list(urls) for urls in _other_members_peer_urls(config)])
 
 
 async def _join_existing_cluster(config: Config, get: HTTPGetFunction, clock: IReactorTime) -> JoinInfo:
     try:
         members, cluster_id = await _fetch_members(
-            [url for urls in _other_peer_urls(config) for url in urls], get
+            [url for urls in _other_members_peer_urls(config) for url in urls], get
         )
     except HTTPRequestError as error:
         raise MemberError(
@@ -115,7 +115,7 @@ async def _join_existing_cluster(config: Config, get: HTTPGetFunction, clock: IR
         ) from error
     join_info = join(config, members, cluster_id)
     cluster_versions: list[Version | None] = []
-    get = _with_timeout(get, clock)
+    get = _wrap_get_with_timeout(get, clock)
 
     async def query(urls: Sequence[str]) -> None:
         cluster_versions.append(await _fetch_cluster_version(urls, get))
@@ -126,19 +126,21 @@ async def _join_existing_cluster(config: Config, get: HTTPGetFunction, clock: IR
     return join_info
 
 
-def _other_peer_urls(config: Config) -> list[Sequence[str]]:
+def _other_members_peer_urls(config: Config) -> list[Sequence[str]]:
     """Return the peer URLs of each other member in ``--initial-cluster``."""
     return [urls for name, urls in sorted(config.initial_cluster.items()) if name != config.name]
 
 
-def _with_timeout(get: HTTPGetFunction, clock: IReactorTime) -> HTTPGetFunction:
+def _wrap_get_with_timeout(get: HTTPGetFunction, clock: IReactorTime) -> HTTPGetFunction:
     """Wrap an HTTP GET function with a timeout of `PEER_QUERY_TIMEOUT_SECONDS`."""
 
-    def timed_out(result: object, seconds: float) -> Failure:
+    def build_timeout_failure(result: object, seconds: float) -> Failure:
         return Failure(HTTPRequestError(f"no response within {seconds:g} s"))
 
     async def get_with_timeout(url: str) -> HTTPResponse:
-        return await Deferred.fromCoroutine(get(url)).addTimeout(PEER_QUERY_TIMEOUT_SECONDS, clock, timed_out)
+        return await Deferred.fromCoroutine(get(url)).addTimeout(
+            PEER_QUERY_TIMEOUT_SECONDS, clock, build_timeout_failure
+        )
 
     return get_with_timeout
 
@@ -155,9 +157,9 @@ async def _run_concurrently(coroutines: Sequence[Coroutine[Any, Any, None]]) -> 
             task.cancel()
 
 
-async def _first_response(
-    urls: Sequence[str], query: Callable[[str], Coroutine[Any, Any, _QueryResult]]
-) -> _QueryResult:
+async def _first_successful_response(
+    urls: Sequence[str], query: Callable[[str], Coroutine[Any, Any, _QueryResultT]]
+) -> _QueryResultT:
     """
     Query several URLs concurrently and return the first successful response.
 
@@ -184,7 +186,7 @@ async def _fetch_members(urls: Sequence[str], get: HTTPGetFunction) -> tuple[lis
     async def query(url: str) -> tuple[list[Member], int]:
         return _parse_members(await get(f"{url}/members"))
 
-    return await _first_response(urls, query)
+    return await _first_successful_response(urls, query)
 
 
 def _parse_members(response: HTTPResponse) -> tuple[list[Member], int]:
@@ -194,9 +196,9 @@ def _parse_members(response: HTTPResponse) -> tuple[list[Member], int]:
         cluster_id = int(response.headers.get(CLUSTER_ID_HEADER, ""), 16)
     except (ValueError, TypeError, RecursionError) as error:
         raise HTTPRequestError(f"the /members response is not a list of members: {error!a}") from error
-    if not 0 < len(members) <= RESPONSE_MEMBERS_MAX:
+    if not 0 < len(members) <= FETCHED_MEMBER_COUNT_MAX:
         raise HTTPRequestError(
-            f"the /members response lists {len(members)} members, not 1 to {RESPONSE_MEMBERS_MAX}"
+            f"the /members response lists {len(members)} members, not 1 to {FETCHED_MEMBER_COUNT_MAX}"
         )
     return members, cluster_id
 
@@ -220,7 +222,7 @@ async def _fetch_cluster_version(urls: Sequence[str], get: HTTPGetFunction) -> V
             ) from error
 
     try:
-        cluster, server = await _first_response(urls, query)
+        cluster, server = await _first_successful_response(urls, query)
     except HTTPRequestError as error:
         _log.info("could not fetch the cluster version from a peer: {reason}", reason=str(error))
         return None

@@ -41,19 +41,19 @@ class ThreadPoolService(Service):
         self.setName(name)
         self.in_flight = 0
         self._reactor = reactor
-        self._jobs: SimpleQueue[tuple[Callable[[], Any], Deferred[Any]] | None] = SimpleQueue()
+        self._job_queue: SimpleQueue[tuple[Callable[[], Any], Deferred[Any]] | None] = SimpleQueue()
         self._threads: list[Thread] = []
         self._threads_max = threads
 
     def startService(self) -> None:
         super().startService()
-        self._start_needed_threads()
+        self._start_threads_for_jobs()
 
     def stopService(self) -> Any:
         """Block until the queued jobs have run."""
         super().stopService()
         for _ in self._threads:
-            self._jobs.put(None)
+            self._job_queue.put(None)
         while self._threads:
             self._threads.pop().join()
 
@@ -61,18 +61,18 @@ class ThreadPoolService(Service):
         """Run ``work`` in a thread and return its result."""
         done: Deferred[Any] = Deferred()
         self.in_flight += 1
-        self._start_needed_threads()
-        self._jobs.put((work, done))
+        self._start_threads_for_jobs()
+        self._job_queue.put((work, done))
         return done
 
-    def _start_needed_threads(self) -> None:
+    def _start_threads_for_jobs(self) -> None:
         while self.running and len(self._threads) < min(self.in_flight, self._threads_max):
             thread = Thread(target=self._run_queued_jobs, name=f"twistedetcd {self.name}", daemon=True)
             thread.start()
             self._threads.append(thread)
 
     def _run_queued_jobs(self) -> None:
-        for work, done in iter(self._jobs.get, None):
+        for work, done in iter(self._job_queue.get, None):
             try:
                 result = work()
             except BaseException:
@@ -94,15 +94,15 @@ class TracingService(ThreadPoolService):
     def __init__(self, reactor: Any, config: Config) -> None:
         super().__init__(reactor, "span sender")
         try:
-            from twistedetcd.api.interceptors.spans import Collector, SpanQueue
+            from twistedetcd.api.interceptors.spans import SpanQueue, TraceCollectorClient
             from twistedetcd.api.interceptors.tracing import Tracing, build_tracer
         except ModuleNotFoundError as error:
             message = (
                 "--enable-distributed-tracing needs OpenTelemetry: pip install '.[tracing]' in a checkout"
             )
             raise MemberError(message) from error
-        self._collector = Collector(config.distributed_tracing_address)
-        self._span_queue = SpanQueue(self._collector.export, reactor, self.run)
+        self._span_collector = TraceCollectorClient(config.distributed_tracing_address)
+        self._span_queue = SpanQueue(self._span_collector.export, reactor, self.run)
         self.interceptor = Tracing(build_tracer(config, self._span_queue))
 
     def stopService(self) -> Deferred[None]:
@@ -110,6 +110,6 @@ class TracingService(ThreadPoolService):
 
     def _close_exporter(self, result: Any) -> Any:
         self._span_queue.close()
-        self._collector.close()
+        self._span_collector.close()
         super().stopService()
         return result

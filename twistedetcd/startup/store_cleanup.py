@@ -12,19 +12,19 @@ from collections.abc import Iterable
 from twisted.logger import Logger
 
 from twistedetcd.config.plugins import installed_plugins
-from twistedetcd.files.removal import remove_gradually
+from twistedetcd.files.removal import remove_path_gradually
 from twistedetcd.files.store_directory import (
+    BACKEND_MARKER_FILE_NAME,
     DATABASE_FILE,
-    MARKER,
     StoreDirectory,
     StoreLocation,
 )
 from twistedetcd.interfaces import IBackendFactory
 from twistedetcd.startup.store_detection import (
-    check_no_unmarked_store,
+    check_store_marker_not_missing,
     database_is_lmdb,
     has_etcd_database,
-    read_store_marker,
+    read_active_store_marker,
 )
 from twistedetcd.util.log_events import log_event
 
@@ -38,34 +38,34 @@ def remove_inactive_stores(directory: StoreDirectory) -> None:
     Raises:
         OSError: The marker file could not be made durable.
     """
-    location = read_store_marker(directory)
+    location = read_active_store_marker(directory)
     if location is None:
         return
-    set_stray_database_aside(directory)
+    move_stray_bbolt_aside(directory)
     if others := _inactive_stores(directory, location):
         directory.write_backend_marker(location)  # rewritten because its last fsync may have failed
         remove_paths_logging_errors(others)
 
 
-def remove_stores(directory: StoreDirectory) -> None:
+def remove_leftover_twistedetcd_stores(directory: StoreDirectory) -> None:
     """Remove what is left of this server's stores from a directory whose database is etcd's."""
-    if not os.path.exists(directory.marker):
-        check_no_unmarked_store(directory)
-    elif read_store_marker(directory) is None:
-        for path in [*map(directory.child, directory.subdirectories()), *backend_files(directory, "")]:
-            remove_gradually(path)
+    if not os.path.exists(directory.backend_marker_path):
+        check_store_marker_not_missing(directory)
+    elif read_active_store_marker(directory) is None:
+        for path in [*map(directory.child, directory.subdirectories()), *backend_file_paths(directory, "")]:
+            remove_path_gradually(path)
         directory.files.remove(directory.child(f"{DATABASE_FILE}-lock"))
         directory.sync()
         directory.write_backend_marker(None)
 
 
-def set_stray_database_aside(directory: StoreDirectory) -> None:
+def move_stray_bbolt_aside(directory: StoreDirectory) -> None:
     """Move aside a bbolt database that Go etcd left when started on a twistedetcd data directory."""
     if has_etcd_database(directory):
         log_event(
             _log.warn,
             "ignored an etcd database beside this member's store",
-            path=directory.set_database_aside(),
+            path=directory.move_etcd_database_aside(),
         )
 
 
@@ -75,16 +75,18 @@ def _inactive_stores(directory: StoreDirectory, location: StoreLocation) -> list
         location.name == "lmdb" and database_is_lmdb(directory)
     )
     others = [directory.child(name) for name in directory.subdirectories() if name != location.subdirectory]
-    return others + ([] if owns_backend_files else backend_files(directory, location.subdirectory))
+    return others + ([] if owns_backend_files else backend_file_paths(directory, location.subdirectory))
 
 
-def backend_files(directory: StoreDirectory, subdirectory: str) -> list[str]:
+def backend_file_paths(directory: StoreDirectory, subdirectory: str) -> list[str]:
     """
     Return the paths of the backend files that are directly in ``directory``.
 
     A file counts if a backend plugin lists its name, or ``subdirectory`` has a file of that name.
     """
-    names = set(os.listdir(directory.child(subdirectory))) - {MARKER} if subdirectory else set()
+    names = (
+        set(os.listdir(directory.child(subdirectory))) - {BACKEND_MARKER_FILE_NAME} if subdirectory else set()
+    )
     if subdirectory and database_is_lmdb(directory):
         names.update((DATABASE_FILE, f"{DATABASE_FILE}-lock"))
     for factory in installed_plugins(IBackendFactory).values():
@@ -96,6 +98,6 @@ def remove_paths_logging_errors(paths: Iterable[str]) -> None:
     """Remove files and directories; what cannot be removed is logged."""
     for path in paths:
         try:
-            remove_gradually(path)
+            remove_path_gradually(path)
         except OSError as error:
             _log.warn("failed to remove an unused store: {error}", error=error)

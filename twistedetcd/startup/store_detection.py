@@ -10,10 +10,10 @@ from __future__ import annotations
 
 import os
 
-from twistedetcd.backends.lmdb import LMDB_FILE, is_lmdb
+from twistedetcd.backends.lmdb import LMDB_FILE_NAME, is_lmdb_file
 from twistedetcd.errors import MemberError
 from twistedetcd.files.store_directory import (
-    MARKER,
+    BACKEND_MARKER_FILE_NAME,
     StoreDirectory,
     StoreLocation,
 )
@@ -22,14 +22,19 @@ ETCD_STORE_NAME = "etcd"
 """The value in the backend marker file meaning that ``db`` is Go etcd's and all other stores are obsolete."""
 
 
-def read_store_marker(directory: StoreDirectory) -> StoreLocation | None:
+def read_active_store_marker(directory: StoreDirectory) -> StoreLocation | None:
     """Return the store that the marker file names or implies; `None` if there is none, or only etcd's."""
     try:
-        with open(directory.marker) as file:
+        with open(directory.backend_marker_path) as file:
             name, _, subdirectory = file.read().strip().partition(" ")
     except FileNotFoundError:
-        return StoreLocation("lmdb") if has_lmdb(directory) else None
-    if name == "lmdb" and not subdirectory and not has_lmdb(directory) and has_etcd_database(directory):
+        return StoreLocation("lmdb") if has_top_level_lmdb_store(directory) else None
+    if (
+        name == "lmdb"
+        and not subdirectory
+        and not has_top_level_lmdb_store(directory)
+        and has_etcd_database(directory)
+    ):
         return None  # etcd's database has replaced the store
     return None if name == ETCD_STORE_NAME else StoreLocation(name, subdirectory)
 
@@ -39,13 +44,13 @@ def store_path(directory: StoreDirectory, location: StoreLocation) -> str:
     path = directory.child(location.subdirectory)
     if not os.path.isdir(path):
         raise MemberError(
-            f"{directory.marker} names the store in {path}, which is missing; "
+            f"{directory.backend_marker_path} names the store in {path}, which is missing; "
             "put the store back, or replace this member"
         )
     return path
 
 
-def check_no_unmarked_store(directory: StoreDirectory) -> None:
+def check_store_marker_not_missing(directory: StoreDirectory) -> None:
     """
     Raise ``MemberError`` if a store subdirectory exists although the ``backend`` marker file is missing.
 
@@ -53,19 +58,20 @@ def check_no_unmarked_store(directory: StoreDirectory) -> None:
     """
     for name in directory.subdirectories():
         raise MemberError(
-            f"{directory.path} has a store in {name}, but no file {MARKER} naming its backend; create it "
+            f"{directory.path} has a store in {name}, but no file {BACKEND_MARKER_FILE_NAME} "
+            "naming its backend; create it "
             f"with a line such as: lmdb {name}"
         )
 
 
-def has_lmdb(directory: StoreDirectory) -> bool:
+def has_top_level_lmdb_store(directory: StoreDirectory) -> bool:
     """Return whether an LMDB store is directly in the directory, under either of its names."""
-    return database_is_lmdb(directory) or os.path.exists(directory.child(LMDB_FILE))
+    return database_is_lmdb(directory) or os.path.exists(directory.child(LMDB_FILE_NAME))
 
 
 def database_is_lmdb(directory: StoreDirectory) -> bool:
     """Return whether ``db`` is an LMDB store."""
-    return is_lmdb(directory.database)
+    return is_lmdb_file(directory.database)
 
 
 def has_etcd_database(directory: StoreDirectory) -> bool:

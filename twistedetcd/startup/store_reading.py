@@ -29,7 +29,7 @@ from twistedetcd.startup.store_detection import (
 
 
 @contextmanager
-def read_backend(directory: StoreDirectory, location: StoreLocation) -> Iterator[IBackend]:
+def open_backend_for_reading(directory: StoreDirectory, location: StoreLocation) -> Iterator[IBackend]:
     """
     Open the store of a stopped member for reading.  This needs no write access to the directory.
 
@@ -49,9 +49,9 @@ def read_backend(directory: StoreDirectory, location: StoreLocation) -> Iterator
     path = store_path(directory, location)
     with ExitStack() as stack:
         try:
-            backend = _open_read_only(factory, path)
+            backend = _try_open_backend_read_only(factory, path)
             if backend is None:
-                if not _is_writable(path):
+                if not _is_tree_writable(path):
                     path = stack.enter_context(_temporary_store_copy(path))
                 backend = IBackend(factory.open(path))
         except OSError as error:
@@ -61,7 +61,7 @@ def read_backend(directory: StoreDirectory, location: StoreLocation) -> Iterator
         yield stack.enter_context(closing(backend))
 
 
-def _open_read_only(factory: Any, path: str) -> IBackend | None:
+def _try_open_backend_read_only(factory: Any, path: str) -> IBackend | None:
     if not hasattr(factory, "open_read_only"):
         return None
     try:
@@ -70,7 +70,7 @@ def _open_read_only(factory: Any, path: str) -> IBackend | None:
         return None  # An ordinary open either recovers the store or reports the error again.
 
 
-def _is_writable(path: str) -> bool:
+def _is_tree_writable(path: str) -> bool:
     return all(
         os.access(os.path.join(parent, name), os.W_OK)
         for parent, _, names in os.walk(path)

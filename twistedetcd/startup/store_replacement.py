@@ -13,7 +13,7 @@ from contextlib import contextmanager, suppress
 from itertools import count
 from threading import current_thread, main_thread
 
-from twistedetcd.backends.lmdb import LMDB_FILE, LMDBBackend
+from twistedetcd.backends.lmdb import LMDB_FILE_NAME, LMDBBackend
 from twistedetcd.config.plugins import select_plugin
 from twistedetcd.errors import MemberError, StoreInDoubtError
 from twistedetcd.files.space import free_space_reserve_bytes, require_free_space
@@ -27,16 +27,16 @@ from twistedetcd.files.store_directory import (
 from twistedetcd.interfaces import IBackend
 from twistedetcd.server.storage.defragmentation import read_in_batches
 from twistedetcd.startup.store_cleanup import (
-    backend_files,
+    backend_file_paths,
+    move_stray_bbolt_aside,
     remove_inactive_stores,
     remove_paths_logging_errors,
-    set_stray_database_aside,
 )
 from twistedetcd.startup.store_detection import (
     ETCD_STORE_NAME,
     database_is_lmdb,
-    has_lmdb,
-    read_store_marker,
+    has_top_level_lmdb_store,
+    read_active_store_marker,
 )
 
 _subdirectory_number_counter = count(1)
@@ -47,30 +47,37 @@ class ReplacementStore:
 
     def __init__(self, spec: str, path: str) -> None:
         self._backend_factory, self._backend_options = select_plugin("--backend", spec)
-        self._directory = directory = StoreDirectory(path)
-        self._old_store = read_store_marker(directory)
-        old_number = subdirectory_number(self._old_store.subdirectory) if self._old_store is not None else 0
-        self._subdirectory = subdirectory_name(old_number + 1)
-        is_old_layout = (
-            self._old_store is not None
-            and self._old_store.name == "lmdb"
-            and (self._old_store.subdirectory or (has_lmdb(directory) and not database_is_lmdb(directory)))
+        self._store_directory = directory = StoreDirectory(path)
+        self._old_store_location = read_active_store_marker(directory)
+        old_number = (
+            subdirectory_number(self._old_store_location.subdirectory)
+            if self._old_store_location is not None
+            else 0
         )
-        self._will_rename_to_db = self._backend_factory.name == "lmdb" and not is_old_layout
-        if self._will_rename_to_db and not old_number:
+        self._new_store_subdirectory = subdirectory_name(old_number + 1)
+        is_old_layout = (
+            self._old_store_location is not None
+            and self._old_store_location.name == "lmdb"
+            and (
+                self._old_store_location.subdirectory
+                or (has_top_level_lmdb_store(directory) and not database_is_lmdb(directory))
+            )
+        )
+        self._will_move_to_db_path = self._backend_factory.name == "lmdb" and not is_old_layout
+        if self._will_move_to_db_path and not old_number:
             # The active store may still be open under the path at which it was created.
-            self._subdirectory = subdirectory_name(next(_subdirectory_number_counter))
+            self._new_store_subdirectory = subdirectory_name(next(_subdirectory_number_counter))
         self._new_backend: IBackend | None = None
-        self._is_durable = getattr(self._backend_factory, "durable", True)
+        self._is_backend_durable = getattr(self._backend_factory, "durable", True)
         self._is_swap_outcome_unknown = False
 
     def require_space(self, store_bytes: int, part_bytes: int | None = None) -> None:
         """Raise `MemberError` unless a store, or its next part, can be copied without endangering the WAL."""
-        if self._is_durable:
+        if self._is_backend_durable:
             size = store_bytes if part_bytes is None else part_bytes
             require_free_space(
-                self._directory.files,
-                self._directory.path,
+                self._store_directory.files,
+                self._store_directory.path,
                 size,
                 "copy the database",
                 free_space_reserve_bytes(store_bytes),
@@ -78,8 +85,8 @@ class ReplacementStore:
 
     def open(self) -> IBackend:
         """Create and open the new backend; raise `BackendError` or `OSError` on failure."""
-        path = self._directory.child(self._subdirectory)
-        self._directory.discard(path)  # left by an interrupted defragmentation
+        path = self._store_directory.child(self._new_store_subdirectory)
+        self._store_directory.discard(path)  # left by an interrupted defragmentation
         os.mkdir(path, 0o700)  # fails if something is left, which must not become part of the copy
         self._new_backend = IBackend(self._backend_factory.open(path, **self._backend_options))
         return self._new_backend
@@ -92,64 +99,69 @@ class ReplacementStore:
             OSError: The switch failed and was rolled back.
             StoreInDoubtError: The rollback failed too.
         """
-        if not self._is_durable:
+        if not self._is_backend_durable:
             return  # a non-durable backend does not survive a restart
-        if self._will_rename_to_db:
-            self._rename_to_db()
+        if self._will_move_to_db_path:
+            self._move_to_db_path()
             return
         # The marker must not outlive the names that it leads to, and a backend need not sync them.
-        self._directory.sync_subdirectory(self._directory.child(self._subdirectory))
+        self._store_directory.sync_subdirectory(self._store_directory.child(self._new_store_subdirectory))
         try:
-            self._directory.write_backend_marker(
-                StoreLocation(self._backend_factory.name, self._subdirectory)
+            self._store_directory.write_backend_marker(
+                StoreLocation(self._backend_factory.name, self._new_store_subdirectory)
             )
         except BaseException as error:
             try:
-                self._directory.write_backend_marker(self._old_store)
+                self._store_directory.write_backend_marker(self._old_store_location)
             except OSError:
                 self._is_swap_outcome_unknown = True
                 raise StoreInDoubtError(
-                    f"failed to switch to the new database in {self._directory.path} or to roll back: "
+                    f"failed to switch to the new database in {self._store_directory.path} or to roll back: "
                     f"{error}; check the disk, then restart the member"
                 ) from error
             raise
 
-    def _rename_to_db(self) -> None:
-        database, subdirectory = self._directory.database, self._directory.child(self._subdirectory)
-        set_stray_database_aside(self._directory)
+    def _move_to_db_path(self) -> None:
+        database, subdirectory = (
+            self._store_directory.database,
+            self._store_directory.child(self._new_store_subdirectory),
+        )
+        move_stray_bbolt_aside(self._store_directory)
         with suppress(OSError):  # The link only lets `remove_old_store` free the old file gradually.
             os.link(database, os.path.join(subdirectory, "old"))
-        self._directory.files.rename(os.path.join(subdirectory, LMDB_FILE), database)
+        self._store_directory.files.rename(os.path.join(subdirectory, LMDB_FILE_NAME), database)
         if isinstance(self._new_backend, LMDBBackend):
             self._new_backend.path = database
         try:
-            self._directory.sync()
-            if self._old_store != StoreLocation("lmdb"):
-                self._directory.write_backend_marker(StoreLocation("lmdb"))
+            self._store_directory.sync()
+            if self._old_store_location != StoreLocation("lmdb"):
+                self._store_directory.write_backend_marker(StoreLocation("lmdb"))
         except OSError as error:
             self._is_swap_outcome_unknown = True
             raise StoreInDoubtError(
-                f"failed to switch to the new database in {self._directory.path}: {error}; "
+                f"failed to switch to the new database in {self._store_directory.path}: {error}; "
                 "check the disk, then restart the member"
             ) from error
 
     def remove_old_store(self) -> None:
         """Remove the files of the old backend, which must be closed."""
-        if self._will_rename_to_db:
-            remove_paths_logging_errors([self._directory.child(self._subdirectory)])
-        if not self._is_durable:
+        if self._will_move_to_db_path:
+            remove_paths_logging_errors([self._store_directory.child(self._new_store_subdirectory)])
+        if not self._is_backend_durable:
             self.discard()  # only an empty directory exists
-        elif self._old_store is not None and self._old_store.subdirectory:
-            remove_paths_logging_errors([self._directory.child(self._old_store.subdirectory)])
+        elif self._old_store_location is not None and self._old_store_location.subdirectory:
+            remove_paths_logging_errors([self._store_directory.child(self._old_store_location.subdirectory)])
         else:
             remove_paths_logging_errors(
-                backend_files(self._directory, "" if self._will_rename_to_db else self._subdirectory)
+                backend_file_paths(
+                    self._store_directory, "" if self._will_move_to_db_path else self._new_store_subdirectory
+                )
             )
 
     def discard(self) -> None:
         """Remove the new backend's files, unless a restart might open them."""
         if not self._is_swap_outcome_unknown:
-            self._directory.discard(self._directory.child(self._subdirectory))
+            self._store_directory.discard(self._store_directory.child(self._new_store_subdirectory))
 
 
 def defragment_offline(backend: IBackend, replacement: ReplacementStore) -> IBackend:
@@ -193,9 +205,9 @@ def _ignoring_sigint() -> Iterator[None]:
 
 
 def activate_staged_store(directory: StoreDirectory) -> None:
-    """Make the closed store in ``directory.staged_store`` the active one."""
-    staging = StoreDirectory(directory.staged_store, directory.files)
-    location = read_store_marker(staging)
+    """Make the closed store in ``directory.staged_store_path`` the active one."""
+    staging = StoreDirectory(directory.staged_store_path, directory.files)
+    location = read_active_store_marker(staging)
     if location is None:
         raise MemberError(
             f"cannot finish converting the etcd database: {directory.path} has no database, and "
@@ -210,8 +222,8 @@ def activate_staged_store(directory: StoreDirectory) -> None:
 
 
 def activate_staged_etcd_database(directory: StoreDirectory) -> None:
-    """Replace the active store with the synced bbolt file ``directory.staged_database``."""
+    """Replace the active store with the synced bbolt file ``directory.staged_database_path``."""
     remove_inactive_stores(directory)
-    directory.write_backend_marker(read_store_marker(directory))
-    directory.rename_into_directory(directory.staged_database, DATABASE_FILE)
+    directory.write_backend_marker(read_active_store_marker(directory))
+    directory.rename_into_directory(directory.staged_database_path, DATABASE_FILE)
     directory.write_backend_marker(StoreLocation(ETCD_STORE_NAME))

@@ -30,7 +30,7 @@ def v2_keys(snapshot: Snapshot, entries: Iterable[Entry]) -> list[str]:
         ValueError: The snapshot or a request is malformed.
     """
     try:
-        paths = set(_leaf_paths(json.loads(snapshot.data)["Root"])) if snapshot.data else set()
+        paths = set(_v2_leaf_key_paths(json.loads(snapshot.data)["Root"])) if snapshot.data else set()
         for entry in filter(is_v2_request, entries):
             request = Request.FromString(entry.data)
             path = str(request.Path)
@@ -49,12 +49,12 @@ def v2_keys(snapshot: Snapshot, entries: Iterable[Entry]) -> list[str]:
     )
 
 
-def _leaf_paths(node: Any) -> Iterator[str]:
+def _v2_leaf_key_paths(node: Any) -> Iterator[str]:
     if node["Children"] is None:
         yield node["Path"]
     else:
         for child in node["Children"].values():
-            yield from _leaf_paths(child)
+            yield from _v2_leaf_key_paths(child)
 
 
 def describe_v2_keys(keys: list[str]) -> str:

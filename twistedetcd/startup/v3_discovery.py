@@ -23,7 +23,7 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from twistedetcd.client.balancer import DialFunction
-from twistedetcd.client.channel import ChannelRuntime, NetworkChannel
+from twistedetcd.client.channel import ChannelDependencies, NetworkChannel
 from twistedetcd.client.dialing import Dialer
 from twistedetcd.cluster.member import member_id
 from twistedetcd.config import Config
@@ -70,7 +70,7 @@ async def register(config: Config, dial: DialFunction, clock: IReactorTime) -> C
     try:
         channel = NetworkChannel(
             config.discovery_endpoints,
-            ChannelRuntime(dial, clock, lambda: 0.5),  # so few clients need no jitter
+            ChannelDependencies(dial, clock, lambda: 0.5),  # so few clients need no jitter
             user=user,
             password=config.discovery_password or password,
             call_seconds=config.discovery_request_timeout_seconds,
@@ -118,7 +118,7 @@ def discovery_dialer(config: Config, reactor: Any) -> Dialer:
 class _DiscoveryRegistration:
     def __init__(self, config: Config, channel: IChannel, clock: IReactorTime) -> None:
         self._config = config
-        self._channel = channel
+        self._discovery_channel = channel
         self._clock = clock
         token_prefix = normpath(
             f"{REGISTRY_KEY_PREFIX}/{config.discovery_token}"
@@ -129,40 +129,42 @@ class _DiscoveryRegistration:
             f"{token_prefix}/members0".encode(),
         )  # 0 follows the slash
         local_id = member_id(config.initial_advertise_peer_urls, config.discovery_token)
-        self._member_key = f"{token_prefix}/members/{local_id:x}"
+        self._local_registration_key = f"{token_prefix}/members/{local_id:x}"
         self._member_peer_urls = ",".join(
             f"{config.name}={url}" for url in config.initial_advertise_peer_urls
         )
         self._is_registered = False
         """Whether this process has registered; repeating it lets members sharing a URL overwrite forever."""
-        self._failure_count = 0  # consecutive failures
+        self._consecutive_failure_count = 0  # consecutive failures
 
     async def discover_cluster(self) -> Config:
         """Query the discovery service, retrying with backoff, until all initial members are known."""
         while True:
             try:
-                return self._config_with_members(await self._register_and_wait())
+                return self._config_with_discovered_members(await self._register_and_await_members())
             except AuthFailedError as error:
-                raise _discovery_error(error.message) from error
+                raise _build_discovery_error(error.message) from error
             except EtcdError as error:
                 log_event(_log.warn, "failed to query the discovery service", error=str(error))
-            self._failure_count += 1
-            backoff_seconds = 2.0 ** min(self._failure_count, BACKOFF_EXPONENT_MAX)
+            self._consecutive_failure_count += 1
+            backoff_seconds = 2.0 ** min(self._consecutive_failure_count, BACKOFF_EXPONENT_MAX)
             log_event(_log.warn, "retry connecting to discovery service", backoff=f"{backoff_seconds:g}s")
             await deferLater(self._clock, backoff_seconds)
 
-    async def _register_and_wait(self) -> list[str]:
+    async def _register_and_await_members(self) -> list[str]:
         """Register this member if needed, wait for the others, and return all registrations in order."""
         size = await self._fetch_cluster_size()
         while True:
             registered, revision = await self._fetch_registrations()
-            self._failure_count = 0
+            self._consecutive_failure_count = 0
             first = dict(islice(registered.items(), size))
-            if self._member_key not in first and len(first) == size:
-                raise _discovery_error("discovery: cluster is full")
+            if self._local_registration_key not in first and len(first) == size:
+                raise _build_discovery_error("discovery: cluster is full")
             if not self._is_registered:
-                request = PutRequest(key=self._member_key.encode(), value=self._member_peer_urls.encode())
-                await self._channel.call("/etcdserverpb.KV/Put", request)
+                request = PutRequest(
+                    key=self._local_registration_key.encode(), value=self._member_peer_urls.encode()
+                )
+                await self._discovery_channel.call("/etcdserverpb.KV/Put", request)
                 self._is_registered = True
                 continue
             if len(first) == size:
@@ -173,18 +175,18 @@ class _DiscoveryRegistration:
                 cluster_size=size,
                 found_peers=list(first.values()),
             )
-            await self._wait_for_change(revision + 1)
+            await self._wait_for_registration_change(revision + 1)
 
     async def _fetch_cluster_size(self) -> int:
         request = RangeRequest(key=self._size_key.encode())
-        response = await self._channel.call("/etcdserverpb.KV/Range", request)
+        response = await self._discovery_channel.call("/etcdserverpb.KV/Range", request)
         if not response.kvs:
-            raise _discovery_error(
+            raise _build_discovery_error(
                 f"discovery: size key not found: put the cluster size at {self._size_key}, using a new token"
             )
         size = _CLUSTER_SIZE_PATTERN.fullmatch(response.kvs[0].value.decode(errors="replace"))
         if size is None:
-            raise _discovery_error(
+            raise _build_discovery_error(
                 f"discovery: size key is bad: {self._size_key} must hold a positive integer"
             )
         return int(size[1])
@@ -193,7 +195,7 @@ class _DiscoveryRegistration:
         """Return the registrations by key, in creation order, and the revision at which they were read."""
         start, end = self._members_key_range
         request = RangeRequest(key=start, range_end=end)
-        response = await self._channel.call("/etcdserverpb.KV/Range", request)
+        response = await self._discovery_channel.call("/etcdserverpb.KV/Range", request)
         pairs = sorted(response.kvs, key=lambda pair: int(pair.create_revision))
         registrations = {
             pair.key.decode(errors="replace"): pair.value.decode(errors="replace") for pair in pairs
@@ -203,22 +205,24 @@ class _DiscoveryRegistration:
             key: value.strip() for key, value in registrations.items() if "=" in value
         }, response.header.revision
 
-    async def _wait_for_change(self, revision: int) -> None:
+    async def _wait_for_registration_change(self, revision: int) -> None:
         """Wait until a registration changes at or after ``revision``, or that revision is compacted."""
         changed: Deferred[object] = Deferred()
 
-        def finish_waiting(result: object) -> None:
+        def on_change_or_failure(result: object) -> None:
             if not changed.called:
                 changed.callback(result)  # a Failure runs the errbacks
 
         def on_watch_response(response: Any) -> None:
             if response.events or response.compact_revision:
-                finish_waiting(None)
+                on_change_or_failure(None)
             elif response.canceled:
-                finish_waiting(Failure(_watch_ended_error(response.cancel_reason)))
+                on_change_or_failure(Failure(_build_watch_ended_error(response.cancel_reason)))
 
-        watch = self._channel.open("/etcdserverpb.Watch/Watch", on_watch_response)
-        watch.ended.addCallback(lambda _: Failure(_watch_ended_error("no reason"))).addBoth(finish_waiting)
+        watch = self._discovery_channel.open("/etcdserverpb.Watch/Watch", on_watch_response)
+        watch.ended.addCallback(lambda _: Failure(_build_watch_ended_error("no reason"))).addBoth(
+            on_change_or_failure
+        )
         start, end = self._members_key_range
         create = WatchCreateRequest(key=start, range_end=end, start_revision=revision)
         watch.send(WatchRequest(create_request=create), lasts=True)
@@ -227,7 +231,7 @@ class _DiscoveryRegistration:
         finally:
             watch.ended.cancel()
 
-    def _config_with_members(self, values: Sequence[str]) -> Config:
+    def _config_with_discovered_members(self, values: Sequence[str]) -> Config:
         """Return the configuration with ``initial_cluster`` built from the members' registrations."""
         urls_by_name: dict[str, list[str]] = {}
         for value in values:
@@ -237,9 +241,9 @@ class _DiscoveryRegistration:
                 try:
                     registered_urls.setdefault(name, []).append(normalize_url(url))
                 except ValueError as error:
-                    raise _discovery_error(f"discovery: invalid peer URL: {error}") from error
+                    raise _build_discovery_error(f"discovery: invalid peer URL: {error}") from error
             if duplicates := urls_by_name.keys() & registered_urls.keys():
-                raise _discovery_error(
+                raise _build_discovery_error(
                     f"discovery: found two members with the same name: {min(duplicates)}; use a new token"
                 )
             urls_by_name |= registered_urls
@@ -253,9 +257,9 @@ class _DiscoveryRegistration:
         )
 
 
-def _discovery_error(reason: str) -> MemberError:
+def _build_discovery_error(reason: str) -> MemberError:
     return MemberError(f"failed to join discovery cluster ({reason})")
 
 
-def _watch_ended_error(reason: str) -> EtcdError:
+def _build_watch_ended_error(reason: str) -> EtcdError:
     return EtcdError.told(Code.UNAVAILABLE, f"the discovery watch has ended: {reason}")

@@ -15,15 +15,15 @@ from twistedetcd.cluster.member import Member
 from twistedetcd.cluster.roster import MemberRegistry
 from twistedetcd.errors import MemberError
 from twistedetcd.interfaces import Batch
-from twistedetcd.raft.changebytes import decode_change
+from twistedetcd.raft.changebytes import decode_conf_change
 from twistedetcd.raft.types import ConfChangeType, ConfState, Entry, Snapshot
 from twistedetcd.schema import MEMBERS, MEMBERS_REMOVED, META
-from twistedetcd.server.bootstrap import raft_position_records
+from twistedetcd.server.bootstrap import consistent_index_records
 
 BucketRecordsReader = Callable[[bytes], Iterable[tuple[bytes, bytes]]]
 """Returns the records of one bucket of a database."""
 
-_ADD_CHANGE_TYPES = (ConfChangeType.ADD_NODE, ConfChangeType.ADD_LEARNER_NODE)
+_ADD_MEMBER_CHANGE_TYPES = (ConfChangeType.ADD_NODE, ConfChangeType.ADD_LEARNER_NODE)
 
 
 def conf_state_from_membership(roster: MemberRegistry) -> ConfState:
@@ -40,12 +40,12 @@ def conf_state_matches_membership(configuration: ConfState, roster: MemberRegist
 def describe_conf_state_mismatch(configuration: ConfState, roster: MemberRegistry) -> str:
     """Describe both sides of a mismatch, for a message."""
     return (
-        f"raft has {_format_ids(configuration)}, "
-        f"but the member list has {_format_ids(conf_state_from_membership(roster))}"
+        f"raft has {_format_voters_and_learners(configuration)}, "
+        f"but the member list has {_format_voters_and_learners(conf_state_from_membership(roster))}"
     )
 
 
-def _format_ids(configuration: ConfState) -> str:
+def _format_voters_and_learners(configuration: ConfState) -> str:
     voters, learners = (", ".join(f"{node_id:x}" for node_id in sorted(ids)) for ids in configuration[:2])
     return f"the voters [{voters}]" + (f" and the learners [{learners}]" if learners else "")
 
@@ -92,7 +92,7 @@ def check_conf_state_repairable(
     configured, voters = set(configuration.voters), set(required.voters)
     foreign = configured - voters
     at_risk = min(len(voters & configured), len(voters - configured)) + len(roster.removed)
-    is_stale = not foreign & {*required.learners, *_ever_added_ids(snapshot, applied)}
+    is_stale = not foreign & {*required.learners, *_ever_added_member_ids(snapshot, applied)}
     if configured == voters or (voters and is_stale and at_risk <= len(foreign)):
         return
     raise MemberError(
@@ -105,9 +105,9 @@ def check_conf_state_repairable(
     )
 
 
-def _ever_added_ids(snapshot: Snapshot, entries: Sequence[Entry]) -> set[int]:
-    changes = [one for entry in entries if entry.type for one in decode_change(entry).as_v2().changes]
-    added = {one.node_id for one in changes if one.type in _ADD_CHANGE_TYPES}
+def _ever_added_member_ids(snapshot: Snapshot, entries: Sequence[Entry]) -> set[int]:
+    changes = [one for entry in entries if entry.type for one in decode_conf_change(entry).as_v2().changes]
+    added = {one.node_id for one in changes if one.type in _ADD_MEMBER_CHANGE_TYPES}
     return added | {one.id for one in membership_in_snapshot(snapshot).members}
 
 
@@ -123,7 +123,7 @@ def stored_membership(pairs: BucketRecordsReader) -> MemberRegistry:
     return MemberRegistry(members, [int(key, 16) for key, _ in pairs(MEMBERS_REMOVED)])
 
 
-def membership_records(roster: MemberRegistry, pairs: BucketRecordsReader) -> Batch:
+def build_membership_batch(roster: MemberRegistry, pairs: BucketRecordsReader) -> Batch:
     """Return the batch that replaces a database's membership with ``roster``."""
     members: dict[bytes, bytes | None] = {key: None for key, _ in pairs(MEMBERS)}
     removed: dict[bytes, bytes | None] = {key: None for key, _ in pairs(MEMBERS_REMOVED)}
@@ -133,7 +133,7 @@ def membership_records(roster: MemberRegistry, pairs: BucketRecordsReader) -> Ba
     }
 
 
-def snapshot_membership_repairs(snapshot: Snapshot, pairs: BucketRecordsReader) -> Batch:
+def build_membership_repair_batch(snapshot: Snapshot, pairs: BucketRecordsReader) -> Batch:
     """
     Return the batch that makes a received database agree with the raft snapshot that came with it.
 
@@ -142,9 +142,9 @@ def snapshot_membership_repairs(snapshot: Snapshot, pairs: BucketRecordsReader) 
     Raises:
         ValueError: A membership is malformed.
     """
-    position = {META: raft_position_records(snapshot.index, snapshot.term, snapshot.conf_state)}
+    position = {META: consistent_index_records(snapshot.index, snapshot.term, snapshot.conf_state)}
     if not conf_state_matches_membership(snapshot.conf_state, stored_membership(pairs)):
         roster = membership_in_snapshot(snapshot)
         if conf_state_matches_membership(snapshot.conf_state, roster):
-            return {**position, **membership_records(roster, pairs)}
+            return {**position, **build_membership_batch(roster, pairs)}
     return position

@@ -47,7 +47,7 @@ class SelectedWAL(NamedTuple):
         return IWAL(self.factory.open(self.files, self.directory, index, term, log_options, **self.options))
 
 
-def configured_wal(config: Config, files: IFiles) -> SelectedWAL:
+def select_configured_wal(config: Config, files: IFiles) -> SelectedWAL:
     """Return the configured WAL; raise `ConfigError` for an invalid plugin name, option or value."""
     directory = DataDirectory(config.data_dir, config.wal_dir).wal
     if config.wal == SegmentsFactory.name:  # skip slow plugin discovery for the default

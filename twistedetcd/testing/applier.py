@@ -162,13 +162,13 @@ class ApplierKit(_TestCaseBase):
     def test_store_failure(self) -> None:
         """An unexpected error of the store must stop the member, which would otherwise diverge."""
 
-        class BrokenStore(RecordingApplier):
+        class FailingApplier(RecordingApplier):
             def apply(self, request: Any, context: Any) -> bytes:
                 super().apply(request, context)
                 raise OSError("the disk has failed")
 
         for request in self.requests():
-            store = BrokenStore()
+            store = FailingApplier()
             try:
                 with contextlib.suppress(EtcdError):
                     self.make(store).apply(request, Entry(1, 1, b""))

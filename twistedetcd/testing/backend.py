@@ -33,7 +33,7 @@ else:
     _TestCaseBase = object  # keeps trial from collecting the mixin as a test case
 
 KeyValuePairs = list[tuple[bytes, bytes]]
-BUCKET = b"key"
+TEST_BUCKET_NAME = b"key"
 KEY_BYTES_MAX = 500
 _MULTI_CHUNK_KEY_COUNT = 2500  # more keys than a backend reads in one chunk
 
@@ -93,10 +93,16 @@ class BackendKit(_TestCaseBase):
     def write(self, **keys: str | None) -> None:
         """Write the keyword arguments as keys and values to the test bucket; ``None`` deletes a key."""
         self.backend.write(
-            {BUCKET: {key.encode(): None if value is None else value.encode() for key, value in keys.items()}}
+            {
+                TEST_BUCKET_NAME: {
+                    key.encode(): None if value is None else value.encode() for key, value in keys.items()
+                }
+            }
         )
 
-    def content(self, view: IReadTransaction | None = None, bucket: bytes = BUCKET) -> KeyValuePairs:
+    def content(
+        self, view: IReadTransaction | None = None, bucket: bytes = TEST_BUCKET_NAME
+    ) -> KeyValuePairs:
         """Return all pairs in a bucket, read from ``view`` or from a new read transaction."""
         if view is not None:
             return list(view.range(bucket, b"", None))
@@ -122,9 +128,9 @@ class BackendKit(_TestCaseBase):
     def test_empty_bucket(self) -> None:
         """A bucket that was never written to reads as empty."""
         view = self.view()
-        self.assertIsNone(view.get(BUCKET, b"a"))
-        self.assertEqual([], view.get_many(BUCKET, [b"a", b"b"]))
-        self.assertEqual([], list(view.range(BUCKET, b"", None)))
+        self.assertIsNone(view.get(TEST_BUCKET_NAME, b"a"))
+        self.assertEqual([], view.get_many(TEST_BUCKET_NAME, [b"a", b"b"]))
+        self.assertEqual([], list(view.range(TEST_BUCKET_NAME, b"", None)))
         self.assertEqual([], view.buckets())
 
     def test_put_overwrite_delete(self) -> None:
@@ -132,8 +138,8 @@ class BackendKit(_TestCaseBase):
         self.write(a="1", b="1")
         self.write(a="2", b=None)
         view = self.view()
-        self.assertEqual(b"2", view.get(BUCKET, b"a"))
-        self.assertIsNone(view.get(BUCKET, b"b"))
+        self.assertEqual(b"2", view.get(TEST_BUCKET_NAME, b"a"))
+        self.assertIsNone(view.get(TEST_BUCKET_NAME, b"b"))
         self.assertEqual([(b"a", b"2")], self.content(view))
 
     def test_delete_what_is_not_there(self) -> None:
@@ -182,42 +188,42 @@ class BackendKit(_TestCaseBase):
         keys += [b"\xff" * length for length in range(2, KEY_BYTES_MAX + 1)]
         keys += [b"\0" * length for length in (2, 3, KEY_BYTES_MAX)]
         values = {key: b"%d" % number for number, key in enumerate(keys)}
-        self.backend.write({BUCKET: dict(values)})
+        self.backend.write({TEST_BUCKET_NAME: dict(values)})
         view = self.view()
         self.assertEqual(sorted(values.items()), self.content(view))
-        self.assertEqual([values[key] for key in keys], view.get_many(BUCKET, keys))
-        self.assertEqual(values[keys[-1]], view.get(BUCKET, keys[-1]))
+        self.assertEqual([values[key] for key in keys], view.get_many(TEST_BUCKET_NAME, keys))
+        self.assertEqual(values[keys[-1]], view.get(TEST_BUCKET_NAME, keys[-1]))
         longest = b"\xff" * KEY_BYTES_MAX
-        self.assertEqual([(longest, values[longest])], list(view.range(BUCKET, longest, None)))
+        self.assertEqual([(longest, values[longest])], list(view.range(TEST_BUCKET_NAME, longest, None)))
 
     def test_values_of_every_length(self) -> None:
         """Values may range from empty to several megabytes."""
         values = {b"empty": b"", b"page": b"p" * 4096, b"zeros": b"\0" * 5, b"big": b"b" * (3 << 20)}
-        self.backend.write({BUCKET: dict(values)})
+        self.backend.write({TEST_BUCKET_NAME: dict(values)})
         view = self.view()
         for key, value in values.items():
-            self.assertEqual(value, view.get(BUCKET, key))
-        self.assertEqual([b""], view.get_many(BUCKET, [b"empty"]))
+            self.assertEqual(value, view.get(TEST_BUCKET_NAME, key))
+        self.assertEqual([b""], view.get_many(TEST_BUCKET_NAME, [b"empty"]))
         self.assertEqual(sorted(values.items()), self.content(view))
 
     def test_range_bounds(self) -> None:
         """A range includes its start and excludes its end; without an end it reaches the last key."""
         keys = [b"a", b"b", b"ba", b"c", b"\xff", b"\xff\xff"]
-        self.backend.write({BUCKET: {key: b"v" + key for key in keys}, b"zzz": {b"z": b"other"}})
+        self.backend.write({TEST_BUCKET_NAME: {key: b"v" + key for key in keys}, b"zzz": {b"z": b"other"}})
         view = self.view()
         bounds = [b"\0", b"a", b"a\0", b"b", b"b\xff", b"d", b"\xff", b"\xff\xff", b"\xff\xff\0"]
         for start in [b"", *bounds]:
             for end in [None, *bounds]:
                 expected = [(key, b"v" + key) for key in keys if start <= key and (end is None or key < end)]
-                self.assertEqual(expected, list(view.range(BUCKET, start, end)), (start, end))
+                self.assertEqual(expected, list(view.range(TEST_BUCKET_NAME, start, end)), (start, end))
 
     def test_get_many(self) -> None:
         """``get_many`` returns values in the requested order and omits missing keys."""
         self.write(a="1", b="2", c="3")
         view = self.view()
-        self.assertEqual([b"3", b"1", b"2"], view.get_many(BUCKET, [b"c", b"a", b"b"]))
-        self.assertEqual([b"2"], view.get_many(BUCKET, [b"A", b"b", b"bb", b"z"]))
-        self.assertEqual([], view.get_many(BUCKET, []))
+        self.assertEqual([b"3", b"1", b"2"], view.get_many(TEST_BUCKET_NAME, [b"c", b"a", b"b"]))
+        self.assertEqual([b"2"], view.get_many(TEST_BUCKET_NAME, [b"A", b"b", b"bb", b"z"]))
+        self.assertEqual([], view.get_many(TEST_BUCKET_NAME, []))
 
     # Views.
 
@@ -227,23 +233,23 @@ class BackendKit(_TestCaseBase):
         view = self.view()
         self.write(a="2", b=None, c="2")
         self.assertEqual([(b"a", b"1"), (b"b", b"1"), (b"d", b"1")], self.content(view))
-        self.assertEqual(b"1", view.get(BUCKET, b"a"))
-        self.assertEqual(b"1", view.get(BUCKET, b"b"))
-        self.assertIsNone(view.get(BUCKET, b"c"))
-        self.assertEqual([b"1", b"1"], view.get_many(BUCKET, [b"b", b"c", b"a"]))
+        self.assertEqual(b"1", view.get(TEST_BUCKET_NAME, b"a"))
+        self.assertEqual(b"1", view.get(TEST_BUCKET_NAME, b"b"))
+        self.assertIsNone(view.get(TEST_BUCKET_NAME, b"c"))
+        self.assertEqual([b"1", b"1"], view.get_many(TEST_BUCKET_NAME, [b"b", b"c", b"a"]))
         self.assertEqual([(b"a", b"2"), (b"c", b"2"), (b"d", b"1")], self.content())
 
     def test_view_of_before_a_bucket(self) -> None:
         """A bucket created after a view was opened is unlisted and reads as empty in that view."""
         view = self.view()
         self.write(a="1")
-        self.assertIsNone(view.get(BUCKET, b"a"))
-        self.assertEqual([], view.get_many(BUCKET, [b"a"]))
-        self.assertEqual([], list(view.range(BUCKET, b"", None)))
+        self.assertIsNone(view.get(TEST_BUCKET_NAME, b"a"))
+        self.assertEqual([], view.get_many(TEST_BUCKET_NAME, [b"a"]))
+        self.assertEqual([], list(view.range(TEST_BUCKET_NAME, b"", None)))
         self.assertEqual([], view.buckets())
         view.renew()
-        self.assertEqual(b"1", view.get(BUCKET, b"a"))
-        self.assertEqual([BUCKET], view.buckets())
+        self.assertEqual(b"1", view.get(TEST_BUCKET_NAME, b"a"))
+        self.assertEqual([TEST_BUCKET_NAME], view.buckets())
 
     def test_view_outlives_many_writes(self) -> None:
         """Concurrent views each keep their own state while keys are deleted and recreated."""
@@ -273,21 +279,21 @@ class BackendKit(_TestCaseBase):
     def test_iterating_while_writing(self) -> None:
         """An open iterator is unaffected by writes before or after its position."""
         names = [b"%06d" % number for number in range(_MULTI_CHUNK_KEY_COUNT)]
-        self.backend.write({BUCKET: dict.fromkeys(names, b"old")})
+        self.backend.write({TEST_BUCKET_NAME: dict.fromkeys(names, b"old")})
         view = self.view()
-        iterator = view.range(BUCKET, b"", None)
+        iterator = view.range(TEST_BUCKET_NAME, b"", None)
         seen = [next(iterator) for _ in range(10)]
         self.backend.write(
             {
-                BUCKET: dict.fromkeys(names[::2])
+                TEST_BUCKET_NAME: dict.fromkeys(names[::2])
                 | {b"%06d+" % n: b"new" for n in range(0, _MULTI_CHUNK_KEY_COUNT, 3)}
             }
         )
         seen += [next(iterator) for _ in range(_MULTI_CHUNK_KEY_COUNT // 2)]
-        self.backend.write({BUCKET: dict.fromkeys(names, b"newer") | {b"9": b"new"}})
+        self.backend.write({TEST_BUCKET_NAME: dict.fromkeys(names, b"newer") | {b"9": b"new"}})
         seen += iterator
         self.assertEqual([(name, b"old") for name in names], seen)
-        bounded = view.range(BUCKET, names[5], names[-5])
+        bounded = view.range(TEST_BUCKET_NAME, names[5], names[-5])
         self.assertEqual(names[5:-5], [key for key, _ in bounded])
 
     def test_two_iterators(self) -> None:
@@ -295,9 +301,9 @@ class BackendKit(_TestCaseBase):
         self.write(a="1", b="2", c="3")
         view = self.view()
         seen = []
-        for pair in view.range(BUCKET, b"", None):
-            self.assertEqual(pair[1], view.get(BUCKET, pair[0]))
-            seen.append((pair, list(view.range(BUCKET, b"b", None))))
+        for pair in view.range(TEST_BUCKET_NAME, b"", None):
+            self.assertEqual(pair[1], view.get(TEST_BUCKET_NAME, pair[0]))
+            seen.append((pair, list(view.range(TEST_BUCKET_NAME, b"b", None))))
         self.assertEqual(3, len(seen))
         self.assertEqual([(b"b", b"2"), (b"c", b"3")], seen[0][1])
 
@@ -305,13 +311,13 @@ class BackendKit(_TestCaseBase):
         """An iterator may be abandoned before or after its view is renewed or closed."""
         self.write(a="1", b="2")
         view = self.view()
-        started, forgotten = view.range(BUCKET, b"", None), view.range(BUCKET, b"", None)
+        started, forgotten = view.range(TEST_BUCKET_NAME, b"", None), view.range(TEST_BUCKET_NAME, b"", None)
         next(started)
         next(forgotten)
         del forgotten
         view.renew()
         del started
-        again = view.range(BUCKET, b"", None)
+        again = view.range(TEST_BUCKET_NAME, b"", None)
         next(again)
         view.close()
         del again
@@ -331,7 +337,7 @@ class BackendKit(_TestCaseBase):
         """Closing a view releases its resources."""
         for step in range(300):
             view = self.backend.read()
-            view.get(BUCKET, b"a")
+            view.get(TEST_BUCKET_NAME, b"a")
             view.close()
             if step % 100 == 0:
                 self.write(a=str(step))
@@ -421,11 +427,11 @@ class BackendKit(_TestCaseBase):
         empty = self.backend.size_in_use_bytes()
         self.assertLessEqual(empty, self.backend.size_bytes())
         names = [b"%04d" % number for number in range(500)]
-        self.backend.write({BUCKET: dict.fromkeys(names, b"v" * 2000)})
+        self.backend.write({TEST_BUCKET_NAME: dict.fromkeys(names, b"v" * 2000)})
         full = self.backend.size_in_use_bytes()
         self.assertGreaterEqual(full - empty, 500 * 2000)
         self.assertLessEqual(full, self.backend.size_bytes())
-        self.backend.write({BUCKET: dict.fromkeys(names)})
+        self.backend.write({TEST_BUCKET_NAME: dict.fromkeys(names)})
         self.backend.write({b"other": {b"a": b"1"}})
         self.assertLess(self.backend.size_in_use_bytes(), full // 10 + empty + 1)
         self.assertLessEqual(self.backend.size_in_use_bytes(), self.backend.size_bytes())
@@ -434,7 +440,7 @@ class BackendKit(_TestCaseBase):
         """Repeatedly overwriting the same keys reuses space, so the database size stays bounded."""
         names = [b"%04d" % number for number in range(100)]
         for step in range(30):
-            self.backend.write({BUCKET: dict.fromkeys(names, b"%d" % (step % 10) * 1000)})
+            self.backend.write({TEST_BUCKET_NAME: dict.fromkeys(names, b"%d" % (step % 10) * 1000)})
         self.assertLess(self.backend.size_bytes(), 10 * 100 * 1000)
 
     def test_reused_space_counts_as_used(self) -> None:
@@ -443,26 +449,28 @@ class BackendKit(_TestCaseBase):
             names = [b"%d/%06d" % (turn, number) for number in range(1_000_000 // length)]
             step = len(names) // 8
             for first in range(0, len(names), step):
-                self.backend.write({BUCKET: _random_values(names[first : first + step], length)})
+                self.backend.write(
+                    {TEST_BUCKET_NAME: _incompressible_values_by_key(names[first : first + step], length)}
+                )
                 in_use = self.backend.size_in_use_bytes()
                 self.assertGreaterEqual(in_use, first * length * 3 // 4)
                 self.assertLessEqual(in_use, self.backend.size_bytes())
             # The last record stays, so that the backend cannot simply truncate its file.
-            self.backend.write({BUCKET: dict.fromkeys(names[:-1])})
+            self.backend.write({TEST_BUCKET_NAME: dict.fromkeys(names[:-1])})
             self.backend.write({b"other": {b"a": b"1"}})
 
     def test_deleting_few_large_values_frees_space(self) -> None:
         """The size in use follows the bytes that are deleted, however small their share of the keys is."""
         large = [b"large%d" % number for number in range(4)]
-        self.backend.write({BUCKET: _random_values(large, 500_000)})
+        self.backend.write({TEST_BUCKET_NAME: _incompressible_values_by_key(large, 500_000)})
         self.backend.write(
-            {BUCKET: {b"small%04d" % number: b"v" for number in range(_MULTI_CHUNK_KEY_COUNT)}}
+            {TEST_BUCKET_NAME: {b"small%04d" % number: b"v" for number in range(_MULTI_CHUNK_KEY_COUNT)}}
         )
         if self.durable:
             self.reopen()
         before = self.backend.size_in_use_bytes()
         self.assertGreaterEqual(before, 2_000_000)
-        self.backend.write({BUCKET: dict.fromkeys(large)})
+        self.backend.write({TEST_BUCKET_NAME: dict.fromkeys(large)})
         self.backend.write({b"other": {b"a": b"1"}})
         self.assertLess(self.backend.size_in_use_bytes(), before - 1_000_000)
 
@@ -472,15 +480,17 @@ class BackendKit(_TestCaseBase):
         names = [b"%09d" % number for number in range(10 * self.cache_bytes // length + 1)]
         batches = [names[first : first + step] for first in range(0, len(names), step)]
         for batch in batches:
-            self.backend.write({BUCKET: _random_values(batch, length)})
+            self.backend.write({TEST_BUCKET_NAME: _incompressible_values_by_key(batch, length)})
         full = self.backend.size_in_use_bytes()
         self.assertGreaterEqual(full, len(names) * length)
         view = self.view()
         for batch in batches:
-            self.backend.write({BUCKET: dict.fromkeys(batch)})
+            self.backend.write({TEST_BUCKET_NAME: dict.fromkeys(batch)})
         for batch in batches:
-            found = dict(view.range(BUCKET, batch[0], batch[-1] + b"\0"))
-            self.assertTrue(found == _random_values(batch, length), f"the view changed after {batch[0]!r}")
+            found = dict(view.range(TEST_BUCKET_NAME, batch[0], batch[-1] + b"\0"))
+            self.assertTrue(
+                found == _incompressible_values_by_key(batch, length), f"the view changed after {batch[0]!r}"
+            )
         view.close()
         self.backend.write({b"other": {b"a": b"1"}})
         self.assertEqual([], self.content())
@@ -491,12 +501,12 @@ class BackendKit(_TestCaseBase):
     def test_reopen(self) -> None:
         """After reopening, a durable backend has all its data and a non-durable one is empty."""
         self.write(b="1", a="2", c="3")
-        self.backend.write({b"other": {b"x": b"y"}, BUCKET: {b"c": None}})
+        self.backend.write({b"other": {b"x": b"y"}, TEST_BUCKET_NAME: {b"c": None}})
         self.reopen()
         expected = [(b"a", b"2"), (b"b", b"1")] if self.durable else []
         self.assertEqual(expected, self.content())
         self.assertEqual([(b"x", b"y")] if self.durable else [], self.content(bucket=b"other"))
-        self.assertEqual([BUCKET, b"other"] if self.durable else [], self.view().buckets())
+        self.assertEqual([TEST_BUCKET_NAME, b"other"] if self.durable else [], self.view().buckets())
         self.write(d="4")
         self.assertEqual([*expected, (b"d", b"4")], self.content())
 
@@ -512,6 +522,6 @@ class BackendKit(_TestCaseBase):
         self.assertEqual([(b"a", b"2")], self.content())
 
 
-def _random_values(keys: list[bytes], length: int) -> dict[bytes, bytes | None]:
+def _incompressible_values_by_key(keys: list[bytes], length: int) -> dict[bytes, bytes | None]:
     """Return an incompressible value for each key; the same key always gets the same one."""
     return {key: shake_128(key).digest(length) for key in keys}

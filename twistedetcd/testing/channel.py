@@ -58,9 +58,9 @@ CLOCK_STEP_SECONDS = 0.01
 WAIT_TIMEOUT_SECONDS = 5.0
 """Simulated time after which waiting for a condition fails the test."""
 RPC_TIMEOUT_SECONDS = 2.0
-FLOOD_BYTES = 24 << 20
+BACKPRESSURE_FLOOD_BYTES = 24 << 20
 """More data than a channel may buffer for a paused client."""
-CHUNK_BYTES = 32 << 10
+FLOOD_CHUNK_BYTES = 32 << 10
 LARGE_MESSAGE_BYTES = 3 << 20
 """Larger than an HTTP/2 flow-control window, but within a member's message size limit."""
 
@@ -110,7 +110,7 @@ class ChannelKit(_TestCaseBase):
 
     def setUp(self) -> None:
         self.served: list[Served] = []
-        self.channel = self.make({path.encode(): self._method(path) for path in METHODS})
+        self.channel = self.make({path.encode(): self._build_recording_rpc_method(path) for path in METHODS})
 
     def tearDown(self) -> None:
         self.wait_for(self.channel.close())
@@ -127,7 +127,7 @@ class ChannelKit(_TestCaseBase):
 
     # Helpers.
 
-    def _method(self, path: str) -> Method:
+    def _build_recording_rpc_method(self, path: str) -> Method:
         def unary(call: ServerCall, message: bytes) -> None:
             served = stream(call)
             served.message_received(message)
@@ -307,9 +307,9 @@ class ChannelKit(_TestCaseBase):
 
         def send_flood_responses() -> None:
             nonlocal sent
-            while sent * CHUNK_BYTES < FLOOD_BYTES:
+            while sent * FLOOD_CHUNK_BYTES < BACKPRESSURE_FLOOD_BYTES:
                 sent += 1
-                response = WatchResponse(watch_id=sent, cancel_reason="x" * CHUNK_BYTES)
+                response = WatchResponse(watch_id=sent, cancel_reason="x" * FLOOD_CHUNK_BYTES)
                 if served.call.send(response.SerializeToString()):
                     return  # the send buffer is full
 
@@ -317,9 +317,9 @@ class ChannelKit(_TestCaseBase):
         call.pause()
         send_flood_responses()
         self.advance(1.0)
-        self.assertLess(sent * CHUNK_BYTES, FLOOD_BYTES)
+        self.assertLess(sent * FLOOD_CHUNK_BYTES, BACKPRESSURE_FLOOD_BYTES)
         call.resume()
-        self.until(lambda: len(responses) * CHUNK_BYTES >= FLOOD_BYTES, "all responses")
+        self.until(lambda: len(responses) * FLOOD_CHUNK_BYTES >= BACKPRESSURE_FLOOD_BYTES, "all responses")
         self.assertEqual(list(range(1, sent + 1)), responses)
         call.ended.addErrback(lambda failure: failure.trap(StoppedError))
 

@@ -32,14 +32,14 @@ class SimulatedClock(Timers):
 
     def __init__(self) -> None:
         super().__init__()
-        self._now = 0.0
+        self._current_time_seconds = 0.0
 
     def seconds(self) -> float:
-        return self._now
+        return self._current_time_seconds
 
     def advance(self, seconds: float) -> None:
         """Advance the clock, running each scheduled call at its due time."""
-        self.run_until(self._now + seconds)
+        self.run_until(self._current_time_seconds + seconds)
 
     def run_until(self, until: float, done: Callable[[], bool] | None = None) -> bool:
         """
@@ -53,12 +53,12 @@ class SimulatedClock(Timers):
             Whether ``done`` returned true.
         """
         while (call := self.take(until)) is not None:
-            if call.time > self._now:
-                self._now = call.time
+            if call.time > self._current_time_seconds:
+                self._current_time_seconds = call.time
             call.function(*call.arguments, **call.keywords)
             if done is not None and done():
                 return True
-        self._now = max(self._now, until)
+        self._current_time_seconds = max(self._current_time_seconds, until)
         return False
 
     def pump(self, timings: list[float]) -> None:
@@ -87,19 +87,22 @@ class MachineClock(Timers):
 
     def __init__(self, world: SimulatedClock, rate: float = 1.0, shown: float = 0.0) -> None:
         super().__init__()
-        self._global_clock = world
-        self._nominal_rate = self._current_rate = rate
-        self._offset_seconds = shown - world.seconds() * rate
-        self._wakeup_call: TimedCall | None = None
-        self._is_running_calls = self._stopped = False
+        self._simulation_clock = world
+        self._nominal_clock_rate = self._current_clock_rate = rate
+        self._offset_from_global_seconds = shown - world.seconds() * rate
+        self._simulation_wakeup_timer: TimedCall | None = None
+        self._is_running_callbacks = self._is_stopped = False
         # Lower bound on the reading, so that rounding never lets a call observe a time before it was due.
-        self._minimum_reading = -inf
+        self._reading_floor_seconds = -inf
         self.paused = False
         self.failed: Callable[[], None] | None = None
 
     def seconds(self) -> float:
-        now = self._global_clock._now * self._current_rate + self._offset_seconds
-        return now if now > self._minimum_reading else self._minimum_reading
+        now = (
+            self._simulation_clock._current_time_seconds * self._current_clock_rate
+            + self._offset_from_global_seconds
+        )
+        return now if now > self._reading_floor_seconds else self._reading_floor_seconds
 
     def pause(self) -> None:
         """Hold back scheduled calls until `resume`, while the clock keeps running."""
@@ -108,84 +111,90 @@ class MachineClock(Timers):
     def suspend(self) -> None:
         """Hold back scheduled calls and freeze the clock until `resume`."""
         self.paused = True
-        self._offset_seconds, self._current_rate = self.seconds(), 0.0
+        self._offset_from_global_seconds, self._current_clock_rate = self.seconds(), 0.0
 
     def resume(self) -> None:
         """End a pause or suspension and schedule the overdue calls."""
         self.paused = False
-        if not self._current_rate:
-            self._current_rate = self._nominal_rate
-            self._offset_seconds -= self._global_clock.seconds() * self._nominal_rate
+        if not self._current_clock_rate:
+            self._current_clock_rate = self._nominal_clock_rate
+            self._offset_from_global_seconds -= self._simulation_clock.seconds() * self._nominal_clock_rate
         self._schedule_wakeup()
 
     def stop(self) -> None:
         """Discard all pending calls and ignore any that are scheduled later."""
-        self._stopped = True
+        self._is_stopped = True
         self.clear()
-        if self._wakeup_call is not None:
-            self._wakeup_call.cancel()
-            self._wakeup_call = None
+        if self._simulation_wakeup_timer is not None:
+            self._simulation_wakeup_timer.cancel()
+            self._simulation_wakeup_timer = None
 
     def soon(self, function: Callable[..., object], *arguments: Any) -> None:
         """Run the handler of an external event now, or queue it if the machine is busy or paused."""
-        if self._is_running_calls or self._stopped or self.paused:
+        if self._is_running_callbacks or self._is_stopped or self.paused:
             self.callLater(0, function, *arguments)
             return
         # Fast path for most events: bypass the timer queue.
-        self._is_running_calls = True
+        self._is_running_callbacks = True
         try:
-            self._run_callback(function, arguments, {})
+            self._run_and_report_exceptions(function, arguments, {})
             self._run_due_calls()
         finally:
-            self._is_running_calls = False
+            self._is_running_callbacks = False
         self._schedule_wakeup()
 
     def push(self, call: TimedCall) -> None:
-        if self._stopped:
+        if self._is_stopped:
             return
         super().push(call)
-        if self._is_running_calls or self.paused:
+        if self._is_running_callbacks or self.paused:
             return
         if (
-            self._wakeup_call is None
-            or (call.time - self._offset_seconds) / self._current_rate < self._wakeup_call.time
+            self._simulation_wakeup_timer is None
+            or (call.time - self._offset_from_global_seconds) / self._current_clock_rate
+            < self._simulation_wakeup_timer.time
         ):
             self._schedule_wakeup()
 
     def _schedule_wakeup(self) -> None:
         """Schedule a wakeup on the global clock for the earliest pending call."""
-        armed, time = self._wakeup_call, self.next_deadline
+        armed, time = self._simulation_wakeup_timer, self.next_deadline
         if time is None or self.paused:
             if armed is not None:
                 armed.cancel()
-                self._wakeup_call = None
+                self._simulation_wakeup_timer = None
             return
-        true_time = max((time - self._offset_seconds) / self._current_rate, self._global_clock._now)
+        true_time = max(
+            (time - self._offset_from_global_seconds) / self._current_clock_rate,
+            self._simulation_clock._current_time_seconds,
+        )
         if armed is not None:
             if armed.time == true_time and armed.arguments[0] == time:
                 return
             armed.cancel()
-        self._wakeup_call = TimedCall(self._global_clock, true_time, self._on_wakeup, (time,), {})
-        self._global_clock.push(self._wakeup_call)
+        self._simulation_wakeup_timer = TimedCall(
+            self._simulation_clock, true_time, self._on_wakeup, (time,), {}
+        )
+        self._simulation_clock.push(self._simulation_wakeup_timer)
 
     def _on_wakeup(self, due: float) -> None:
         """Run the scheduled calls that are due, even if rounding left the clock just short of ``due``."""
-        self._wakeup_call = None
-        self._is_running_calls = True
+        self._simulation_wakeup_timer = None
+        self._is_running_callbacks = True
         try:
             if due - self.seconds() < ROUNDING_ERROR_SECONDS:
-                self._minimum_reading = max(self._minimum_reading, due)
+                self._reading_floor_seconds = max(self._reading_floor_seconds, due)
             self._run_due_calls()
         finally:
-            self._is_running_calls = False
+            self._is_running_callbacks = False
         self._schedule_wakeup()
 
     def _run_due_calls(self) -> None:
         now = self.seconds()
         while not self.paused and (call := self.take(now)) is not None:
-            self._run_callback(call.function, call.arguments, call.keywords)
+            self._run_and_report_exceptions(call.function, call.arguments, call.keywords)
 
-    def _run_callback(
+    def _run_and_report_exceptions(
         self, function: Callable[..., Any], arguments: tuple[Any, ...], keywords: dict[str, Any]
     ) -> None:
         try:

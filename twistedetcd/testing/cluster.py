@@ -26,7 +26,7 @@ from twisted.internet.protocol import Factory, Protocol, connectionDone
 from twisted.python.failure import Failure
 
 from twistedetcd.api.calls import parse_call_metadata
-from twistedetcd.client.channel import ChannelRuntime, NetworkChannel
+from twistedetcd.client.channel import ChannelDependencies, NetworkChannel
 from twistedetcd.client.client import EtcdClient
 from twistedetcd.client.connection import Connection
 from twistedetcd.client.dialing import Dialer, EndpointAddress
@@ -41,10 +41,10 @@ from twistedetcd.testing.simulation.process import MemberProcess
 from twistedetcd.testing.simulation.world import World
 
 ResultT = TypeVar("ResultT")
-APPLICATION = "application"
+CLIENT_SIDE_NAME = "application"
 """The name that stands for the clients in a side passed to `SimulatedCluster.partition`."""
-START_TIMEOUT_SECONDS = 60.0
-RESULT_TIMEOUT_SECONDS = 60.0
+CLUSTER_START_TIMEOUT_SECONDS = 60.0
+DEFERRED_RESULT_TIMEOUT_SECONDS = 60.0
 
 
 class SimulatedCluster:
@@ -65,20 +65,22 @@ class SimulatedCluster:
     def __init__(self, members: int = 1, flags: Sequence[str] = (), seed: int = 0) -> None:
         self.world = World(seed)
         self.clock = self.world.clock
-        self._cluster = Cluster(self.world, founding_configs(members, *flags))
-        self._machines = {machine.name: machine for machine in self._cluster.machines}
-        self.names = list(self._machines)
-        self._network = _ClientNetwork(self.clock)
-        for number, machine in enumerate(self._cluster.machines, 1):
-            self._network.listen(number, _ClientListener(machine, self._network))
+        self._simulation_cluster = Cluster(self.world, founding_configs(members, *flags))
+        self._machines_by_name = {machine.name: machine for machine in self._simulation_cluster.machines}
+        self.names = list(self._machines_by_name)
+        self._client_network = _ClientToMemberNetwork(self.clock)
+        for number, machine in enumerate(self._simulation_cluster.machines, 1):
+            self._client_network.listen(number, _ClientPortListener(machine, self._client_network))
         self._clients: list[EtcdClient] = []
-        self._cluster.start()
+        self._simulation_cluster.start()
         self.wait()
 
     def wait(self) -> None:
         """Advance time until every member is serving and a leader is elected."""
-        if not self._cluster.wait_until(self._cluster.recovered, START_TIMEOUT_SECONDS):
-            raise AssertionError(f"the cluster did not become ready: {self._cluster.machines}")
+        if not self._simulation_cluster.wait_until(
+            self._simulation_cluster.recovered, CLUSTER_START_TIMEOUT_SECONDS
+        ):
+            raise AssertionError(f"the cluster did not become ready: {self._simulation_cluster.machines}")
 
     def client(
         self, user: str = "", password: str = "", clock: MachineClock | None = None, **options: Any
@@ -93,9 +95,9 @@ class SimulatedCluster:
             options: Further keyword arguments for `twistedetcd.client.channel.NetworkChannel`.
         """
         channel = NetworkChannel(
-            [f"{APPLICATION}:{number}" for number in range(1, len(self.names) + 1)],
-            ChannelRuntime(
-                _MemoryDialer(self._network, clock).connect,
+            [f"{CLIENT_SIDE_NAME}:{number}" for number in range(1, len(self.names) + 1)],
+            ChannelDependencies(
+                _MemoryDialer(self._client_network, clock).connect,
                 clock or self.clock,
                 self.world.random(f"client {len(self._clients)}").random,
             ),
@@ -112,7 +114,9 @@ class SimulatedCluster:
         self.clock.advance(seconds)
 
     def result(
-        self, doing: Deferred[ResultT] | Coroutine[Any, Any, ResultT], seconds: float = RESULT_TIMEOUT_SECONDS
+        self,
+        doing: Deferred[ResultT] | Coroutine[Any, Any, ResultT],
+        seconds: float = DEFERRED_RESULT_TIMEOUT_SECONDS,
     ) -> ResultT:
         """
         Advance time until an operation completes, then return its result or raise its exception.
@@ -136,16 +140,18 @@ class SimulatedCluster:
     @property
     def leader(self) -> str:
         """The leader's name.  Reading it advances time until a leader is elected."""
-        if not self._cluster.wait_until(lambda: self._cluster.leader() is not None, START_TIMEOUT_SECONDS):
-            raise AssertionError(f"no leader was elected within {START_TIMEOUT_SECONDS:g} s")
-        leader = self._cluster.leader()
+        if not self._simulation_cluster.wait_until(
+            lambda: self._simulation_cluster.leader() is not None, CLUSTER_START_TIMEOUT_SECONDS
+        ):
+            raise AssertionError(f"no leader was elected within {CLUSTER_START_TIMEOUT_SECONDS:g} s")
+        leader = self._simulation_cluster.leader()
         assert leader is not None, "the wait above found a leader"
         return leader.name
 
     def _machine_named(self, name: str) -> Machine:
-        if name not in self._machines:
+        if name not in self._machines_by_name:
             raise ValueError(f"there is no member {name!r}; choose one of {', '.join(self.names)}")
-        return self._machines[name]
+        return self._machines_by_name[name]
 
     def crash(self, name: str) -> None:
         """Simulate a power failure on a member, which stays down until `start` or `heal`."""
@@ -169,21 +175,21 @@ class SimulatedCluster:
 
         Args:
             sides: The member names on each side.  Unlisted members form one more side.  Clients reach all
-                members unless a side includes `APPLICATION`.
+                members unless a side includes `CLIENT_SIDE_NAME`.
         """
         rest = [name for name in self.names if not any(name in side for side in sides)]
         all_sides = [*sides, rest] if rest else [*sides]
         ids = [
-            [self._machine_named(name).member_id for name in side if name != APPLICATION]
+            [self._machine_named(name).member_id for name in side if name != CLIENT_SIDE_NAME]
             for side in all_sides
         ]
         for inside, outside in combinations(ids, 2):
             self.world.network.partition(inside, outside)
-        if any(APPLICATION in side for side in all_sides):
+        if any(CLIENT_SIDE_NAME in side for side in all_sides):
             for side in all_sides:
-                if APPLICATION not in side:
+                if CLIENT_SIDE_NAME not in side:
                     for name in side:
-                        self._network.cut(0, self.names.index(name) + 1)
+                        self._client_network.cut(0, self.names.index(name) + 1)
 
     def heal(self) -> None:
         """Clear all faults and advance time until every member is serving."""
@@ -193,8 +199,8 @@ class SimulatedCluster:
     def mend(self) -> None:
         """Clear all faults and start crashed members, without waiting for them to become ready."""
         self.world.network.heal()
-        for number, machine in enumerate(self._machines.values(), 1):
-            self._network.mend(0, number)
+        for number, machine in enumerate(self._machines_by_name.values(), 1):
+            self._client_network.mend(0, number)
             machine.resume()
             self.start(machine.name)
 
@@ -207,7 +213,7 @@ class SimulatedCluster:
         """
         for client in self._clients:
             self.result(client.close())
-        for machine in self._machines.values():
+        for machine in self._machines_by_name.values():
             machine.is_restart_disabled = True
             machine.crash()
         assert not self.world.problems, "\n".join(self.world.problems)
@@ -235,11 +241,11 @@ class ClusterMixin:
         self.addCleanup(self.cluster.close)  # type: ignore[attr-defined]
 
 
-class _ClientNetwork(MemoryNetwork):
+class _ClientToMemberNetwork(MemoryNetwork):
     """The client network, on which a member that is down refuses connections."""
 
     def connect(self, member: int, to: int, factory: Any) -> Deferred[Any]:
-        if not self.listener(to).is_open:
+        if not self.listener(to).is_member_serving:
             return fail(ConnectionRefusedError())
         return super().connect(member, to, factory)
 
@@ -250,7 +256,7 @@ class _MemoryDialer(Dialer):
     def __init__(self, network: MemoryNetwork, clock: MachineClock | None = None) -> None:
         super().__init__(clock or network.clock)
         self._clock = clock
-        self._network = network
+        self._client_network = network
 
     async def connect(self, target: EndpointAddress) -> Connection:
         connection = await super().connect(target)
@@ -260,22 +266,22 @@ class _MemoryDialer(Dialer):
         return connection
 
     def _plaintext_endpoint(self, target: EndpointAddress) -> IStreamClientEndpoint:
-        return MemoryEndpoint(self._network, 0, target.port)
+        return MemoryEndpoint(self._client_network, 0, target.port)
 
 
-class _ClientListener(Factory):
+class _ClientPortListener(Factory):
     """A machine's client port, which outlives restarts of the member process."""
 
     noisy = False
 
     def __init__(self, machine: Machine, network: MemoryNetwork) -> None:
         self._machine = machine
-        self._network = network
-        self._process: MemberProcess | None = None
-        self._port_factory: ClientPortFactory | None = None
+        self._client_network = network
+        self._member_process: MemberProcess | None = None
+        self._client_port_factory: ClientPortFactory | None = None
 
     @property
-    def is_open(self) -> bool:
+    def is_member_serving(self) -> bool:
         """Whether the machine's member is serving clients."""
         return self._machine.is_serving
 
@@ -283,10 +289,10 @@ class _ClientListener(Factory):
         process = self._machine.process
         if process is None or not process.is_serving or process.assembly is None:
             return None
-        if process is not self._process:
-            self._process = process
+        if process is not self._member_process:
+            self._member_process = process
             ping_min_seconds = self._machine.config.grpc_keepalive_min_time_seconds
-            self._port_factory = ClientPortFactory(
+            self._client_port_factory = ClientPortFactory(
                 process.clock,
                 process.assembly.turn,
                 process.assembly.methods,
@@ -294,30 +300,30 @@ class _ClientListener(Factory):
                 counters=CallCounters(traffic_of=process.assembly.client_traffic.traffic_of),
                 keepalive=KeepalivePolicy(ping_min_seconds=ping_min_seconds),
             )
-            process.clock.soon(self._port_factory.doStart)
-        assert self._port_factory is not None, "the factory is created for each new process"
-        return _ServerConnection(process, self._port_factory.buildProtocol(addr))
+            process.clock.soon(self._client_port_factory.doStart)
+        assert self._client_port_factory is not None, "the factory is created for each new process"
+        return _MemberSideConnection(process, self._client_port_factory.buildProtocol(addr))
 
 
-class _ServerConnection(Protocol):
+class _MemberSideConnection(Protocol):
     """The server side of a client connection; its events run on the machine's clock, so pauses delay them."""
 
     transport: Any
 
     def __init__(self, process: MemberProcess, protocol: Any) -> None:
-        self._process = process
-        self._protocol = protocol
+        self._member_process = process
+        self._wrapped_protocol = protocol
 
     def connectionMade(self) -> None:
-        self._process.connected_clients[self] = None
-        self._process.clock.soon(self._protocol.makeConnection, self.transport)
+        self._member_process.connected_clients[self] = None
+        self._member_process.clock.soon(self._wrapped_protocol.makeConnection, self.transport)
 
     def dataReceived(self, data: bytes) -> None:
-        self._process.clock.soon(self._protocol.dataReceived, data)
+        self._member_process.clock.soon(self._wrapped_protocol.dataReceived, data)
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:
-        self._process.connected_clients.pop(self, None)
-        self._process.clock.soon(self._protocol.connectionLost, reason)
+        self._member_process.connected_clients.pop(self, None)
+        self._member_process.clock.soon(self._wrapped_protocol.connectionLost, reason)
 
     def member_exited(self) -> None:
         """Abort the connection because the member process has exited."""

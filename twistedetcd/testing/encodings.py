@@ -15,9 +15,20 @@ from twistedetcd.util.varint import varint
 
 MessageT = TypeVar("MessageT", bound=Message)
 
-BOUNDARY_LENGTHS = (0, 1, 2, *(2**bits + offset for bits in (7, 8, 14, 15, 21) for offset in (-1, 0, 1)))
+VARINT_BOUNDARY_LENGTHS = (
+    0,
+    1,
+    2,
+    *(2**bits + offset for bits in (7, 8, 14, 15, 21) for offset in (-1, 0, 1)),
+)
 """Lengths on both sides of each varint boundary, up to 2 MiB."""
-BOUNDARY_NUMBERS = (0, 1, 2, 2**64 - 1, *(2**bits + offset for bits in range(7, 64, 7) for offset in (-1, 0)))
+VARINT_BOUNDARY_NUMBERS = (
+    0,
+    1,
+    2,
+    2**64 - 1,
+    *(2**bits + offset for bits in range(7, 64, 7) for offset in (-1, 0)),
+)
 """Unsigned numbers on both sides of each varint boundary."""
 
 _WIRE_TYPE_VARINT, _WIRE_TYPE_FIXED64, _WIRE_TYPE_DELIMITED, _WIRE_TYPE_FIXED32 = 0, 1, 2, 5
@@ -38,7 +49,9 @@ def random_message(
         depth: The maximum number of nested levels.
     """
     message = message_class()
-    _fill_random_fields(random, message, [size for size in BOUNDARY_LENGTHS if size <= bytes_max], depth)
+    _fill_random_fields(
+        random, message, [size for size in VARINT_BOUNDARY_LENGTHS if size <= bytes_max], depth
+    )
     return message
 
 
@@ -61,7 +74,7 @@ def _fill_random_fields(random: Random, message: Any, sizes: list[int], depth: i
 
 
 def _random_scalar(random: Random, field: Any, sizes: list[int]) -> object:
-    number = random.choice(random.choice((BOUNDARY_NUMBERS, (0, 1, 2))))
+    number = random.choice(random.choice((VARINT_BOUNDARY_NUMBERS, (0, 1, 2))))
     match field.type:
         case FieldDescriptor.TYPE_BYTES:
             return random.choice((b"\0", b"\x12", b"\xff")) * random.choice(random.choice((sizes, [1])))
@@ -92,15 +105,17 @@ def noncanonical_encoding(random: Random, message: Message) -> bytes:
 
 
 def _encode_noncanonically(random: Random, data: bytes, descriptor: Any, probability: float) -> bytes:
-    def should_deviate() -> bool:
+    def should_encode_noncanonically() -> bool:
         return random.random() < probability
 
     def encode(number: int, value: int | bytes) -> bytes:
         if isinstance(value, int):
-            return padded_varint(number << 3, should_deviate()) + padded_varint(value, should_deviate())
+            return padded_varint(number << 3, should_encode_noncanonically()) + padded_varint(
+                value, should_encode_noncanonically()
+            )
         return (
-            padded_varint(number << 3 | _WIRE_TYPE_DELIMITED, should_deviate())
-            + padded_varint(len(value), should_deviate())
+            padded_varint(number << 3 | _WIRE_TYPE_DELIMITED, should_encode_noncanonically())
+            + padded_varint(len(value), should_encode_noncanonically())
             + value
         )
 
@@ -114,23 +129,23 @@ def _encode_noncanonically(random: Random, data: bytes, descriptor: Any, probabi
         if known.message_type:
             value = _encode_noncanonically(random, value, known.message_type, probability)
         singular = not hasattr(getattr(defaults, known.name), "extend")
-        if singular and should_deviate():
+        if singular and should_encode_noncanonically():
             # The last occurrence of a scalar wins; occurrences of a message are merged.
             parts.append(encode(number, 1 if isinstance(value, int) else b"" if known.message_type else b"x"))
         parts.append(encode(number, value))
-        if singular and known.message_type and should_deviate():
+        if singular and known.message_type and should_encode_noncanonically():
             parts.append(encode(number, b""))
-        if singular and should_deviate():
-            parts.append(_field_of_wrong_type(random, number, field.wire_type))
+        if singular and should_encode_noncanonically():
+            parts.append(_encode_wrong_type_field(random, number, field.wire_type))
     groups = [b"".join(parts) for parts in by_number.values()]
-    if should_deviate():
-        groups.append(_field_of_wrong_type(random, random.choice(_UNKNOWN_FIELD_NUMBERS), None))
-    if should_deviate():
+    if should_encode_noncanonically():
+        groups.append(_encode_wrong_type_field(random, random.choice(_UNKNOWN_FIELD_NUMBERS), None))
+    if should_encode_noncanonically():
         random.shuffle(groups)
     return b"".join(groups)
 
 
-def _field_of_wrong_type(random: Random, number: int, excluded_type: int | None) -> bytes:
+def _encode_wrong_type_field(random: Random, number: int, excluded_type: int | None) -> bytes:
     """Encode a protobuf field with this number and a random wire type other than ``excluded_type``."""
     bodies = {
         _WIRE_TYPE_VARINT: b"\x01",

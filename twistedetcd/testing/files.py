@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 else:
     _TestCaseBase = object  # keeps trial from collecting the suite itself
 
-_LARGE_CHUNK = bytes(range(256)) * 1000  # larger than a sector, a page and a pipe buffer
+_LARGE_WRITE_PAYLOAD = bytes(range(256)) * 1000  # larger than a sector, a page and a pipe buffer
 
 
 class FilesKit(_TestCaseBase):
@@ -83,10 +83,10 @@ class FilesKit(_TestCaseBase):
     def test_large(self) -> None:
         """A large write at an unaligned offset must read back unchanged."""
         file = self.opened("file", create=True)
-        file.write(700, _LARGE_CHUNK)
+        file.write(700, _LARGE_WRITE_PAYLOAD)
         file.write(100, b"z")
-        self.assertEqual(_LARGE_CHUNK[5000:60000], file.read(5700, 55000))
-        self.assertEqual(700 + len(_LARGE_CHUNK), file.size())
+        self.assertEqual(_LARGE_WRITE_PAYLOAD[5000:60000], file.read(5700, 55000))
+        self.assertEqual(700 + len(_LARGE_WRITE_PAYLOAD), file.size())
 
     def test_truncate(self) -> None:
         """Shrinking a file discards its tail, and extending it appends zeros."""

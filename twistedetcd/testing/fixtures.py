@@ -27,11 +27,11 @@ def etcd_cluster() -> Iterator[Any]:
 
     made: list[SimulatedCluster] = []
 
-    def make(*arguments: Any, **options: Any) -> SimulatedCluster:
+    def make_cluster(*arguments: Any, **options: Any) -> SimulatedCluster:
         made.append(SimulatedCluster(*arguments, **options))
         return made[-1]
 
-    yield make
+    yield make_cluster
     for cluster in made:
         cluster.close()
 

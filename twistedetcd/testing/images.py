@@ -24,10 +24,10 @@ from twistedetcd.wire import decode_message, encode_message
 if TYPE_CHECKING:
     from twistedetcd.testing.peers import SimulatedTransport
 
-IDLE_TIMEOUT_SECONDS = 5.0
+TRANSFER_IDLE_TIMEOUT_SECONDS = 5.0
 """Idle timeout after which either side aborts a snapshot transfer."""
 
-FINISH_TIMEOUT_SECONDS = 30.0
+SNAPSHOT_SAVE_TIMEOUT_SECONDS = 30.0
 """Time allowed for the receiver to make a complete snapshot durable."""
 
 
@@ -42,8 +42,8 @@ class OutgoingSnapshots:
 
     def __init__(self, transport: SimulatedTransport, receiver: IRaftReceiver) -> None:
         self._transport = transport
-        self._receiver = receiver
-        self._transfers_by_peer: dict[int, _OutgoingTransfer] = {}
+        self._raft_receiver = receiver
+        self._transfers_by_peer: dict[int, _OutgoingSnapshotTransfer] = {}
         self._last_transfer_id = 0
 
     def send(self, message: Message, image: IImage) -> None:
@@ -51,22 +51,22 @@ class OutgoingSnapshots:
         transport = self._transport
         if message.to in self._transfers_by_peer or message.to not in transport.peers:
             image.close()
-            transport.clock.callLater(0, self._report_outcome, message.to, False)
+            transport.clock.callLater(0, self._report_snapshot_outcome, message.to, False)
             return
         self._last_transfer_id += 1
         # Transfer numbers must be unique across restarts, or the peer would treat them as duplicates.
         number = (int(transport.network.clock.seconds() * 1000) << 20) + self._last_transfer_id
-        self._transfers_by_peer[message.to] = _OutgoingTransfer(
+        self._transfers_by_peer[message.to] = _OutgoingSnapshotTransfer(
             transport, message, image, number, self._on_transfer_ended
         )
 
-    def _on_transfer_ended(self, outgoing: _OutgoingTransfer, delivered: bool) -> None:
+    def _on_transfer_ended(self, outgoing: _OutgoingSnapshotTransfer, delivered: bool) -> None:
         del self._transfers_by_peer[outgoing.recipient]
-        self._transport.clock.callLater(0, self._report_outcome, outgoing.recipient, delivered)
+        self._transport.clock.callLater(0, self._report_snapshot_outcome, outgoing.recipient, delivered)
 
-    def _report_outcome(self, member: int, delivered: bool) -> None:
+    def _report_snapshot_outcome(self, member: int, delivered: bool) -> None:
         if self._transport.running:
-            self._receiver.snapshot_sent(member, delivered)
+            self._raft_receiver.snapshot_sent(member, delivered)
 
     def handle_packet(self, packet: Packet) -> None:
         """Dispatch a response from the receiving peer to its transfer."""
@@ -86,7 +86,7 @@ class OutgoingSnapshots:
             outgoing.release_resources()
 
 
-class _OutgoingTransfer:
+class _OutgoingSnapshotTransfer:
     """One outgoing snapshot transfer."""
 
     def __init__(
@@ -95,16 +95,16 @@ class _OutgoingTransfer:
         message: Message,
         image: IImage,
         number: int,
-        on_end: Callable[[_OutgoingTransfer, bool], None],
+        on_end: Callable[[_OutgoingSnapshotTransfer, bool], None],
     ) -> None:
         self.recipient = message.to
         self.transfer_id = number
         self._transport = transport
         self._db_snapshot = image
-        self._chunks: Iterator[bytes] | None = None
-        self._on_end = on_end
-        self._chunk_number = 0
-        self._idle_timer = transport.clock.callLater(IDLE_TIMEOUT_SECONDS, self.end, False)
+        self._chunk_iterator: Iterator[bytes] | None = None
+        self._transfer_ended_callback = on_end
+        self._current_chunk_number = 0
+        self._idle_timer = transport.clock.callLater(TRANSFER_IDLE_TIMEOUT_SECONDS, self.end, False)
         transport.send_packet(self.recipient, Lane.STREAM, "image begins", encode_message(message), number)
 
     def handle_packet(self, packet: Packet) -> None:
@@ -113,28 +113,28 @@ class _OutgoingTransfer:
             self.end(False, notify=False)
         elif packet.kind == "image taken":
             self.end(True, notify=False)
-        elif packet.kind == "image wanted" and packet.chunk_number == self._chunk_number + 1:
-            self._chunk_number = packet.chunk_number
+        elif packet.kind == "image wanted" and packet.chunk_number == self._current_chunk_number + 1:
+            self._current_chunk_number = packet.chunk_number
             self._send_next_chunk()
 
     def _send_next_chunk(self) -> None:
         try:
-            if self._chunks is None:
-                self._chunks = self._db_snapshot.chunks()
-            chunk = next(self._chunks, None)
+            if self._chunk_iterator is None:
+                self._chunk_iterator = self._db_snapshot.chunks()
+            chunk = next(self._chunk_iterator, None)
         except (EtcdError, MemberError, OSError):
             self.end(False)
             return
         if chunk is None:
-            self._idle_timer.reset(FINISH_TIMEOUT_SECONDS)
+            self._idle_timer.reset(SNAPSHOT_SAVE_TIMEOUT_SECONDS)
             self._send_packet("image ends")
         else:
-            self._idle_timer.reset(IDLE_TIMEOUT_SECONDS)
+            self._idle_timer.reset(TRANSFER_IDLE_TIMEOUT_SECONDS)
             self._send_packet("image part", chunk)
 
     def _send_packet(self, kind: str, body: bytes = b"") -> None:
         self._transport.send_packet(
-            self.recipient, Lane.STREAM, kind, body, self.transfer_id, self._chunk_number
+            self.recipient, Lane.STREAM, kind, body, self.transfer_id, self._current_chunk_number
         )
 
     def end(self, delivered: bool, notify: bool = True) -> None:
@@ -142,13 +142,13 @@ class _OutgoingTransfer:
         if notify:
             self._send_packet("image given up")
         self.release_resources()
-        self._on_end(self, delivered)
+        self._transfer_ended_callback(self, delivered)
 
     def release_resources(self) -> None:
         """Cancel the idle timer and close the snapshot."""
         if self._idle_timer.active():
             self._idle_timer.cancel()
-        self._chunks = None
+        self._chunk_iterator = None
         self._db_snapshot.close()
 
 
@@ -163,8 +163,8 @@ class IncomingSnapshots:
 
     def __init__(self, transport: SimulatedTransport, receiver: IRaftReceiver) -> None:
         self._transport = transport
-        self._receiver = receiver
-        self._transfers_by_sender: dict[int, _IncomingTransfer] = {}
+        self._raft_receiver = receiver
+        self._transfers_by_sender: dict[int, _IncomingSnapshotTransfer] = {}
 
     def handle_packet(self, packet: Packet) -> bool:
         """Handle a packet from a snapshot's sender; return false for any other kind of packet."""
@@ -183,14 +183,14 @@ class IncomingSnapshots:
         if before is not None:
             before.abort()  # a new transfer means that the peer abandoned the previous one
         try:
-            sink = self._receiver.receive_snapshot(decode_message(packet.body))
+            sink = self._raft_receiver.receive_snapshot(decode_message(packet.body))
         except (EtcdError, MemberError, OSError):
             self._transport.send_packet(packet.sender, Lane.STREAM, "image refused", b"", packet.number)
         else:
-            incoming = _IncomingTransfer(self._transport, packet, sink, self._on_transfer_ended)
+            incoming = _IncomingSnapshotTransfer(self._transport, packet, sink, self._on_transfer_ended)
             self._transfers_by_sender[packet.sender] = incoming
 
-    def _on_transfer_ended(self, incoming: _IncomingTransfer) -> None:
+    def _on_transfer_ended(self, incoming: _IncomingSnapshotTransfer) -> None:
         if self._transfers_by_sender.get(incoming.sender) is incoming:
             del self._transfers_by_sender[incoming.sender]
 
@@ -205,7 +205,7 @@ class IncomingSnapshots:
             incoming.abort()
 
 
-class _IncomingTransfer:
+class _IncomingSnapshotTransfer:
     """One incoming snapshot transfer."""
 
     _log = Logger()
@@ -215,46 +215,50 @@ class _IncomingTransfer:
         transport: SimulatedTransport,
         packet: Packet,
         sink: IImageSink,
-        on_end: Callable[[_IncomingTransfer], None],
+        on_end: Callable[[_IncomingSnapshotTransfer], None],
     ) -> None:
         self.sender = packet.sender
         self.transfer_id = packet.number
         self._transport = transport
-        self._sink = sink
-        self._on_end = on_end
-        self._chunk_number = 0
-        self._is_finishing = False
-        self._idle_timer: IDelayedCall = transport.clock.callLater(IDLE_TIMEOUT_SECONDS, self.abort)
+        self._snapshot_sink = sink
+        self._transfer_ended_callback = on_end
+        self._current_chunk_number = 0
+        self._is_saving_snapshot = False
+        self._idle_timer: IDelayedCall = transport.clock.callLater(TRANSFER_IDLE_TIMEOUT_SECONDS, self.abort)
         self._request_next_chunk()
 
     def _request_next_chunk(self) -> None:
-        self._chunk_number += 1
+        self._current_chunk_number += 1
         self._send_packet("image wanted")
 
     def _send_packet(self, kind: str) -> None:
-        self._transport.send_packet(self.sender, Lane.STREAM, kind, b"", self.transfer_id, self._chunk_number)
+        self._transport.send_packet(
+            self.sender, Lane.STREAM, kind, b"", self.transfer_id, self._current_chunk_number
+        )
 
     def handle_packet(self, packet: Packet) -> None:
         """Handle a chunk, the end marker or an abort from the sender."""
         if packet.kind == "image given up":
             self.abort()
-        elif self._is_finishing or packet.chunk_number != self._chunk_number:
+        elif self._is_saving_snapshot or packet.chunk_number != self._current_chunk_number:
             return
         elif packet.kind == "image ends":
-            self._is_finishing = True
+            self._is_saving_snapshot = True
             self._idle_timer.cancel()
-            maybeDeferred(self._sink.finish).addCallbacks(self._on_snapshot_saved, self._on_sink_failure)
+            maybeDeferred(self._snapshot_sink.finish).addCallbacks(
+                self._on_snapshot_saved, self._on_sink_failure
+            )
         else:
-            self._idle_timer.reset(IDLE_TIMEOUT_SECONDS)
+            self._idle_timer.reset(TRANSFER_IDLE_TIMEOUT_SECONDS)
             try:
-                self._sink.write(packet.body)
+                self._snapshot_sink.write(packet.body)
             except (MemberError, OSError):
                 self._on_sink_failure(Failure())
             else:
                 self._request_next_chunk()
 
     def _on_snapshot_saved(self, _: None) -> None:
-        self._on_end(self)
+        self._transfer_ended_callback(self)
         self._send_packet("image taken")
 
     def _on_sink_failure(self, failure: Failure) -> None:
@@ -262,13 +266,13 @@ class _IncomingTransfer:
             self._log.failure("failed to receive database snapshot", failure)
         if self._idle_timer.active():
             self._idle_timer.cancel()
-        self._on_end(self)
+        self._transfer_ended_callback(self)
         self._send_packet("image refused")
 
     def abort(self) -> None:
         """Abort the transfer, unless the whole snapshot has already arrived."""
-        if not self._is_finishing:
+        if not self._is_saving_snapshot:
             if self._idle_timer.active():
                 self._idle_timer.cancel()
-            self._on_end(self)
-            self._sink.abort()
+            self._transfer_ended_callback(self)
+            self._snapshot_sink.abort()

@@ -20,23 +20,23 @@ class MemoryWAL:
     An in-memory `IWAL` that records its calls.
 
     Attributes:
-        save_calls: The arguments of each `save` call, in order.
+        recorded_save_calls: The arguments of each `save` call, in order.
         entries: The entries that a restart would read.
         hard_state: The most recently saved hard state.
         snapshots: The records of `save_snapshot`, in order.
-        released_index: The last index passed to `release_to`.
-        cut_count: Number of `cut` calls.
+        last_released_index: The last index passed to `release_to`.
+        segment_cut_count: Number of `cut` calls.
         closed: Whether `close` was called.
     """
 
     def __init__(self) -> None:
-        self.save_calls: list[tuple[HardState | None, tuple[Entry, ...]]] = []
+        self.recorded_save_calls: list[tuple[HardState | None, tuple[Entry, ...]]] = []
         self.entries: list[Entry] = []
         self.hard_state = HardState()
         self.snapshots: list[SnapshotRecord] = []
-        self.released_index = self.cut_count = 0
+        self.last_released_index = self.segment_cut_count = 0
         self.closed = False
-        self._start_snapshot = SnapshotRecord(0, 0)
+        self._opened_at_snapshot = SnapshotRecord(0, 0)
         self._written_bytes = 0
 
     @property
@@ -48,7 +48,7 @@ class MemoryWAL:
         """Store Raft entries and hard state in memory, completing synchronously."""
         if self.closed:
             return fail(WALClosedError("in-memory WAL is closed"))
-        self.save_calls.append((state, tuple(entries)))
+        self.recorded_save_calls.append((state, tuple(entries)))
         if entries:
             first = entries[0].index
             while self.entries and self.entries[-1].index >= first:
@@ -74,13 +74,13 @@ class MemoryWAL:
         """Record the index without discarding entries; see `IWAL.release_to`."""
         if self.closed:
             raise WALClosedError("in-memory WAL is closed")
-        self.released_index = index
+        self.last_released_index = index
 
     def cut(self) -> Deferred[None]:
         """Count the call without starting a segment; see `IWAL.cut`."""
         if self.closed:
             return fail(WALClosedError("in-memory WAL is closed"))
-        self.cut_count += 1
+        self.segment_cut_count += 1
         return succeed(None)
 
     def purge(self, keep: int) -> Deferred[int]:
@@ -92,12 +92,12 @@ class MemoryWAL:
         again = type(self)()
         again.entries, again.hard_state = list(self.entries), self.hard_state
         again.snapshots, again._written_bytes = list(self.snapshots), self._written_bytes
-        again._start_snapshot = SnapshotRecord(snapshot_index, snapshot_term)
+        again._opened_at_snapshot = SnapshotRecord(snapshot_index, snapshot_term)
         return again
 
     def read_all(self) -> Recovered:
         """Return the WAL's state and the entries after the snapshot at which it was opened."""
-        index, term, _ = self._start_snapshot
+        index, term, _ = self._opened_at_snapshot
         known = {snapshot[:2] for snapshot in self.snapshots if snapshot.index <= self.hard_state.commit}
         if index and (index, term) not in known:
             self.close()

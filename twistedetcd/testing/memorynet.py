@@ -13,9 +13,9 @@ from zope.interface import implementer
 
 from twistedetcd.testing.clock import SimulatedClock
 
-LATENCY_SECONDS = 0.001
+DELIVERY_LATENCY_SECONDS = 0.001
 DIAL_TIMEOUT_SECONDS = 2.0
-BUFFER_BYTES = 64 * 1024
+SEND_BUFFER_BYTES = 64 * 1024
 
 
 @implementer(IAddress)
@@ -35,21 +35,21 @@ class MemoryNetwork:
         clock: The clock that schedules all deliveries.
 
     Attributes:
-        cut_resets_connections: Whether cutting a link resets its connections instead of silencing them.
+        should_reset_on_partition: Whether cutting a link resets its connections instead of silencing them.
         ends: Both ends of each connection.
     """
 
     def __init__(self, clock: SimulatedClock) -> None:
         self.clock = clock
-        self.cut_resets_connections = False
+        self.should_reset_on_partition = False
         self.ends: list[MemoryTransport] = []
         self._listeners: dict[int, Any] = {}
-        self._cut_pairs: set[frozenset[int]] = set()
+        self._partitioned_member_pairs: set[frozenset[int]] = set()
         self._stalled_members: set[int] = set()
 
-    def at(self, member: int) -> MemberInterface:
+    def at(self, member: int) -> MemberNetworkInterface:
         """Return the interface through which a member listens and dials."""
-        return MemberInterface(self, member)
+        return MemberNetworkInterface(self, member)
 
     def listen(self, member: int, factory: Any) -> IListeningPort:
         self._listeners[member] = factory
@@ -64,16 +64,16 @@ class MemoryNetwork:
         self._listeners.pop(member).doStop()
 
     def cut(self, one: int, other: int) -> None:
-        self._cut_pairs.add(frozenset((one, other)))
+        self._partitioned_member_pairs.add(frozenset((one, other)))
         for end in list(self.ends):
-            if self.cut_resets_connections and self.is_cut(end):
+            if self.should_reset_on_partition and self.is_partitioned(end):
                 end.lost(ConnectionAborted())
 
     def mend(self, one: int, other: int) -> None:
-        self._cut_pairs.discard(frozenset((one, other)))
+        self._partitioned_member_pairs.discard(frozenset((one, other)))
 
-    def is_cut(self, end: MemoryTransport) -> bool:
-        return frozenset((end.member, end.remote_member)) in self._cut_pairs
+    def is_partitioned(self, end: MemoryTransport) -> bool:
+        return frozenset((end.member, end.remote_member)) in self._partitioned_member_pairs
 
     def stall(self, member: int) -> None:
         self._stalled_members.add(member)
@@ -87,7 +87,7 @@ class MemoryNetwork:
         return member in self._stalled_members
 
     def connect(self, member: int, to: int, factory: Any) -> Deferred[IProtocol]:
-        if frozenset((member, to)) in self._cut_pairs:
+        if frozenset((member, to)) in self._partitioned_member_pairs:
             pending: Deferred[IProtocol] = Deferred()
             self.clock.callLater(DIAL_TIMEOUT_SECONDS, _time_out_dial, pending)
             return pending
@@ -97,7 +97,7 @@ class MemoryNetwork:
         accepted = listener.buildProtocol(Address(f"{member:x}"))
         ours = factory.buildProtocol(Address(f"{to:x}"))
         one, other = MemoryTransport(self, member, to), MemoryTransport(self, to, member)
-        one.remote_end, other.remote_end = other, one
+        one.remote_transport, other.remote_transport = other, one
         self.ends += [one, other]
         one.protocol, other.protocol = ours, accepted
         if accepted is None:
@@ -115,7 +115,7 @@ def _time_out_dial(pending: Deferred[IProtocol]) -> None:
 
 
 @dataclass
-class MemberInterface:
+class MemberNetworkInterface:
     """One member's view of the in-memory network; implements `twistedetcd.peers.port.Network`."""
 
     network: MemoryNetwork
@@ -165,14 +165,14 @@ class MemoryTransport:
     network: MemoryNetwork
     member: int
     remote_member: int
-    remote_end: MemoryTransport = field(init=False)
+    remote_transport: MemoryTransport = field(init=False)
     protocol: Any = None
     is_closed: bool = False
     is_closing: bool = False
     producer: Any = None
     paused: bool = False
     send_buffer: bytearray = field(default_factory=bytearray)
-    delivery_scheduled: bool = False
+    is_delivery_scheduled: bool = False
     is_reading: bool = True
 
     def pauseProducing(self) -> None:
@@ -180,13 +180,13 @@ class MemoryTransport:
 
     def resumeProducing(self) -> None:
         self.is_reading = True
-        self.remote_end.schedule_delivery()
+        self.remote_transport.schedule_delivery()
 
     def write(self, data: bytes) -> None:
         if self.is_closed or self.is_closing:
             return
         self.send_buffer += data
-        if self.producer is not None and len(self.send_buffer) > BUFFER_BYTES and not self.paused:
+        if self.producer is not None and len(self.send_buffer) > SEND_BUFFER_BYTES and not self.paused:
             self.paused = True
             self.producer.pauseProducing()
         self.schedule_delivery()
@@ -196,19 +196,19 @@ class MemoryTransport:
 
     def schedule_delivery(self) -> None:
         """Schedule delivery of buffered data or of a pending close."""
-        if not (self.delivery_scheduled or self.is_closed) and (self.send_buffer or self.is_closing):
-            self.delivery_scheduled = True
-            self.network.clock.callLater(LATENCY_SECONDS, self._deliver_buffered_data)
+        if not (self.is_delivery_scheduled or self.is_closed) and (self.send_buffer or self.is_closing):
+            self.is_delivery_scheduled = True
+            self.network.clock.callLater(DELIVERY_LATENCY_SECONDS, self._deliver_buffered_data)
 
     def _deliver_buffered_data(self) -> None:
-        self.delivery_scheduled = False
-        stalled = self.network.is_stalled(self.remote_member) or not self.remote_end.is_reading
-        if self.is_closed or stalled or self.network.is_cut(self):
+        self.is_delivery_scheduled = False
+        stalled = self.network.is_stalled(self.remote_member) or not self.remote_transport.is_reading
+        if self.is_closed or stalled or self.network.is_partitioned(self):
             return
-        data = bytes(self.send_buffer[:BUFFER_BYTES])
+        data = bytes(self.send_buffer[:SEND_BUFFER_BYTES])
         del self.send_buffer[: len(data)]
-        if data and not self.remote_end.is_closed:
-            self.remote_end.protocol.dataReceived(data)
+        if data and not self.remote_transport.is_closed:
+            self.remote_transport.protocol.dataReceived(data)
         if self.is_closed:
             return
         if not self.send_buffer and self.paused and self.producer is not None:
@@ -234,11 +234,11 @@ class MemoryTransport:
         self.network.clock.callLater(0, self.lost, ConnectionAborted())
 
     def lost(self, reason: Exception) -> None:
-        for end in (self, self.remote_end):
+        for end in (self, self.remote_transport):
             cut_off = (
-                end is self.remote_end
-                and self.network.is_cut(self)
-                and not self.network.cut_resets_connections
+                end is self.remote_transport
+                and self.network.is_partitioned(self)
+                and not self.network.should_reset_on_partition
             )
             if not end.is_closed and not cut_off:
                 end.is_closed = True

@@ -20,10 +20,10 @@ from twistedetcd.testing.packets import Lane, Packet
 from twistedetcd.testing.peers import SimulatedTransport
 from twistedetcd.util.timers import Timers
 
-LANE_PACKETS_MAX = 4096
+LANE_IN_FLIGHT_PACKETS_MAX = 4096
 """Maximum packets in flight per lane; further packets are dropped."""
 
-LANE_BYTES_MAX = 32 * 1024 * 1024
+LANE_IN_FLIGHT_BYTES_MAX = 32 * 1024 * 1024
 """Maximum bytes in flight per lane; further packets are dropped."""
 
 LOSS_NOTIFICATION_DELAY_SECONDS = 0.2
@@ -35,7 +35,9 @@ REORDER_DELAY_SECONDS = 0.05
 RETRANSMIT_DELAY_SECONDS = 0.2
 """Retransmission delay in `Lane.STREAM`, where packet loss causes a delay instead of a drop."""
 
-_NEVER_DUPLICATED_TYPES = frozenset({MessageType.PROP, MessageType.READ_INDEX, MessageType.TRANSFER_LEADER})
+_NEVER_DUPLICATED_MESSAGE_TYPES = frozenset(
+    {MessageType.PROP, MessageType.READ_INDEX, MessageType.TRANSFER_LEADER}
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -58,7 +60,7 @@ class LinkFaults:
     bytes_per_second: float = 100e6
 
 
-class AttachedMember(Protocol):
+class MemberNetworkCallbacks(Protocol):
     """The callbacks through which the network notifies an attached member."""
 
     clock: Timers
@@ -73,7 +75,7 @@ class AttachedMember(Protocol):
         """Handle the closed connections of a peer that has stopped; runs on the local member's clock."""
 
 
-class PacketHold:
+class HeldPacketQueue:
     """Packets that are held back until they are released."""
 
     def __init__(self, network: SimulatedNetwork, wanted: Callable[[Packet], bool]) -> None:
@@ -98,15 +100,15 @@ class PacketHold:
         self.release()
 
 
-class _LaneUsage:
+class _LaneInFlightTotals:
     """In-flight accounting for one lane in one direction."""
 
-    __slots__ = ("bytes", "last_arrival", "packets")
+    __slots__ = ("in_flight_bytes", "in_flight_packet_count", "last_arrival_time")
 
     def __init__(self) -> None:
-        self.packets = 0
-        self.bytes = 0
-        self.last_arrival = 0.0
+        self.in_flight_packet_count = 0
+        self.in_flight_bytes = 0
+        self.last_arrival_time = 0.0
 
 
 class SimulatedNetwork:
@@ -128,19 +130,19 @@ class SimulatedNetwork:
     def __init__(self, clock: SimulatedClock, random: Random) -> None:
         self.clock = clock
         self.faults = LinkFaults()
-        self.packet_holds: list[PacketHold] = []
+        self.packet_holds: list[HeldPacketQueue] = []
         self.dns_delay_seconds = 0.0
         self.packet_trace_hook: Callable[[Packet, str], None] | None = None
         self.arrived = Counter[str]()
         self._random = random
-        self._attached_members: dict[int, AttachedMember] = {}
+        self._attached_members: dict[int, MemberNetworkCallbacks] = {}
         self._faults_by_direction: dict[tuple[int, int], LinkFaults] = {}
         self._blocked_directions: set[tuple[int, int]] = set()
-        self._silent_until: dict[int, float] = {}
+        self._sends_delayed_until: dict[int, float] = {}
         """Time until which each member's outgoing packets are delayed."""
         self._dns_resolved_at: dict[int, float] = {}
         """Time at which each member's name starts to resolve."""
-        self._lane_usage: dict[tuple[int, int, Lane], _LaneUsage] = {}
+        self._in_flight_by_lane: dict[tuple[int, int, Lane], _LaneInFlightTotals] = {}
 
     def transport(self, member: int, clock: Timers | None = None) -> SimulatedTransport:
         """
@@ -152,12 +154,12 @@ class SimulatedNetwork:
         """
         return SimulatedTransport(self, member, self.clock if clock is None else clock)
 
-    def attach(self, member: int, end: AttachedMember) -> None:
+    def attach(self, member: int, end: MemberNetworkCallbacks) -> None:
         """Attach a member to the network so that it receives packets."""
         self._attached_members[member] = end
         self._dns_resolved_at[member] = self.clock.seconds() + self.dns_delay_seconds
 
-    def detach(self, member: int, end: AttachedMember) -> None:
+    def detach(self, member: int, end: MemberNetworkCallbacks) -> None:
         """
         Detach a member, dropping all packets in flight to or from it.
 
@@ -165,9 +167,9 @@ class SimulatedNetwork:
         """
         if self._attached_members.get(member) is end:
             del self._attached_members[member]
-            for sender, to, lane in list(self._lane_usage):
+            for sender, to, lane in list(self._in_flight_by_lane):
                 if member in (sender, to):
-                    del self._lane_usage[sender, to, lane]
+                    del self._in_flight_by_lane[sender, to, lane]
             for other, other_end in list(self._attached_members.items()):
                 if (member, other) not in self._blocked_directions:
                     soon(other_end.clock, other_end.closed, member)
@@ -184,7 +186,7 @@ class SimulatedNetwork:
 
     def silence(self, member: int, seconds: float) -> None:
         """Delay a member's outgoing packets until ``seconds`` from now, keeping its connections open."""
-        self._silent_until[member] = self.clock.seconds() + seconds
+        self._sends_delayed_until[member] = self.clock.seconds() + seconds
 
     def partition(self, inside: Iterable[int], outside: Iterable[int], ways: str = "both") -> None:
         """
@@ -208,9 +210,9 @@ class SimulatedNetwork:
         self._blocked_directions.clear()
         self._faults_by_direction.clear()
 
-    def hold(self, wanted: Callable[[Packet], bool]) -> PacketHold:
+    def hold(self, wanted: Callable[[Packet], bool]) -> HeldPacketQueue:
         """Start holding back the packets that match the predicate ``packet_filter``."""
-        hold = PacketHold(self, wanted)
+        hold = HeldPacketQueue(self, wanted)
         self.packet_holds.append(hold)
         return hold
 
@@ -228,33 +230,36 @@ class SimulatedNetwork:
     def send_bypassing_holds(self, packet: Packet) -> bool:
         """Send a packet, bypassing all holds; return false if its lane is full."""
         key = packet[:3]
-        usage = self._lane_usage.get(key)
+        usage = self._in_flight_by_lane.get(key)
         if usage is None:
-            usage = self._lane_usage[key] = _LaneUsage()
-        if usage.packets >= LANE_PACKETS_MAX or usage.bytes + len(packet.body) > LANE_BYTES_MAX:
+            usage = self._in_flight_by_lane[key] = _LaneInFlightTotals()
+        if (
+            usage.in_flight_packet_count >= LANE_IN_FLIGHT_PACKETS_MAX
+            or usage.in_flight_bytes + len(packet.body) > LANE_IN_FLIGHT_BYTES_MAX
+        ):
             self._trace_packet(packet, "no room")
             return False
         random, faults = self._random, self._faults_by_direction.get(packet[:2], self.faults)
         extra_delay = 0.0
         if packet[:2] in self._blocked_directions or (faults.drop and random.random() < faults.drop):
             if packet[:2] in self._blocked_directions or packet.lane != Lane.STREAM:
-                self._lose_packet(packet)
+                self._drop_packet_and_notify(packet)
                 return True
             extra_delay = RETRANSMIT_DELAY_SECONDS
         self._schedule_arrival(packet, usage, faults, extra_delay)
-        if faults.duplicate and random.random() < faults.duplicate and _may_duplicate(packet):
+        if faults.duplicate and random.random() < faults.duplicate and _is_safe_to_duplicate(packet):
             self._schedule_arrival(packet, usage, faults, random.random())
         return True
 
     def _schedule_arrival(
-        self, packet: Packet, usage: _LaneUsage, faults: LinkFaults, extra_delay: float
+        self, packet: Packet, usage: _LaneInFlightTotals, faults: LinkFaults, extra_delay: float
     ) -> None:
         random = self._random
         min_latency, max_latency = faults.latency_seconds
         now = self.clock.seconds()
         begin = max(
             now,
-            self._silent_until.get(packet.sender, now),
+            self._sends_delayed_until.get(packet.sender, now),
             self._dns_resolved_at.get(packet.sender, now),
             self._dns_resolved_at.get(packet.to, now),
         )
@@ -262,38 +267,42 @@ class SimulatedNetwork:
         if faults.reorder and packet.lane != Lane.STREAM and random.random() < faults.reorder:
             arrival += REORDER_DELAY_SECONDS * random.random()
         else:
-            arrival = max(arrival, usage.last_arrival) + len(packet.body) / faults.bytes_per_second
-            usage.last_arrival = arrival
-        usage.packets += 1
-        usage.bytes += len(packet.body)
+            arrival = max(arrival, usage.last_arrival_time) + len(packet.body) / faults.bytes_per_second
+            usage.last_arrival_time = arrival
+        usage.in_flight_packet_count += 1
+        usage.in_flight_bytes += len(packet.body)
         self._trace_packet(packet, "sent")
         self.clock.callLater(max(0.0, arrival - now), self._on_packet_arrival, packet, usage)
 
-    def _on_packet_arrival(self, packet: Packet, usage: _LaneUsage) -> None:
+    def _on_packet_arrival(self, packet: Packet, usage: _LaneInFlightTotals) -> None:
         end = self._attached_members.get(packet.to)
         if (
             end is None
             or packet[:2] in self._blocked_directions
-            or self._lane_usage.get(packet[:3]) is not usage
+            or self._in_flight_by_lane.get(packet[:3]) is not usage
         ):
-            usage.packets -= 1
-            usage.bytes -= len(packet.body)
-            self._lose_packet(packet)
+            usage.in_flight_packet_count -= 1
+            usage.in_flight_bytes -= len(packet.body)
+            self._drop_packet_and_notify(packet)
             return
         # A paused member reads the packet later; until then it counts against the lane's limits.
         soon(end.clock, self._deliver_packet, end, packet, usage)
 
-    def _deliver_packet(self, end: AttachedMember, packet: Packet, usage: _LaneUsage) -> None:
-        usage.packets -= 1
-        usage.bytes -= len(packet.body)
+    def _deliver_packet(
+        self, end: MemberNetworkCallbacks, packet: Packet, usage: _LaneInFlightTotals
+    ) -> None:
+        usage.in_flight_packet_count -= 1
+        usage.in_flight_bytes -= len(packet.body)
         self.arrived[packet.kind] += 1
         end.arrived(packet)
 
-    def _lose_packet(self, packet: Packet) -> None:
+    def _drop_packet_and_notify(self, packet: Packet) -> None:
         self._trace_packet(packet, "lost")
-        self.clock.callLater(LOSS_NOTIFICATION_DELAY_SECONDS, self._notify_loss, packet.sender, packet.to)
+        self.clock.callLater(
+            LOSS_NOTIFICATION_DELAY_SECONDS, self._notify_sender_of_loss, packet.sender, packet.to
+        )
 
-    def _notify_loss(self, sender: int, to: int) -> None:
+    def _notify_sender_of_loss(self, sender: int, to: int) -> None:
         end = self._attached_members.get(sender)
         if end is not None:
             soon(end.clock, end.lost, to)
@@ -303,7 +312,7 @@ class SimulatedNetwork:
             self.packet_trace_hook(packet, what)
 
 
-def _may_duplicate(packet: Packet) -> bool:
+def _is_safe_to_duplicate(packet: Packet) -> bool:
     """Return whether a packet is safe to duplicate; Raft would repeat a forwarded proposal or read."""
     message = packet.message
-    return message is not None and message.type not in _NEVER_DUPLICATED_TYPES
+    return message is not None and message.type not in _NEVER_DUPLICATED_MESSAGE_TYPES

@@ -25,10 +25,10 @@ if TYPE_CHECKING:
 PENDING_RPCS_MAX = 1000
 """Maximum peer RPCs in flight; further ones fail immediately."""
 
-UNKNOWN_SENDERS_MAX = 100
+NON_PEER_SENDERS_MAX = 100
 """Maximum number of senders that are tracked for replies without having been added as peers."""
 
-PROBE_INTERVAL_SECONDS = 1.0
+PEER_PROBE_INTERVAL_SECONDS = 1.0
 """Interval between liveness probes to each peer."""
 
 INACTIVE_AFTER_SECONDS = 5.0
@@ -56,22 +56,22 @@ class SimulatedTransport:
         self.member = member
         self.clock = clock
         self.peers: dict[int, tuple[str, ...]] = {}
-        self._receiver: IRaftReceiver | None = None
+        self._raft_receiver: IRaftReceiver | None = None
         self._last_rpc_id = 0
         self._pending_rpcs: dict[int, tuple[Deferred[bytes], IDelayedCall]] = {}
-        self._unknown_senders: dict[int, None] = {}
-        self._peer_activity: dict[int, tuple[float, float]] = {}
+        self._non_peer_sender_ids: dict[int, None] = {}
+        self._activity_times_by_peer: dict[int, tuple[float, float]] = {}
         self._reported_unreachable_at: dict[int, float] = {}
         self._probe_timer: IDelayedCall | None = None
 
     @property
     def running(self) -> bool:
         """Whether the transport has been started and not yet stopped."""
-        return self._receiver is not None
+        return self._raft_receiver is not None
 
     def start(self, receiver: IRaftReceiver) -> None:
         """Start receiving peer traffic from the simulated network."""
-        self._receiver = receiver
+        self._raft_receiver = receiver
         self._outgoing_snapshots = OutgoingSnapshots(self, receiver)
         self._incoming_snapshots = IncomingSnapshots(self, receiver)
         self.network.attach(self.member, self)
@@ -79,8 +79,8 @@ class SimulatedTransport:
 
     def stop(self) -> Deferred[None]:
         """Stop sending and receiving peer traffic."""
-        if self._receiver is not None:
-            self._receiver = None
+        if self._raft_receiver is not None:
+            self._raft_receiver = None
             self.network.detach(self.member, self)
             if self._probe_timer is not None:
                 self._probe_timer.cancel()
@@ -95,13 +95,13 @@ class SimulatedTransport:
     def add_peer(self, member: int, urls: Sequence[str]) -> None:
         """Register a peer so that messages can be sent to it."""
         self.peers[member] = tuple(urls)
-        self._unknown_senders.pop(member, None)
+        self._non_peer_sender_ids.pop(member, None)
 
     def remove_peer(self, member: int) -> None:
         """Unregister a peer; rejecting its later messages is left to the receiver."""
         self.peers.pop(member, None)
-        self._unknown_senders.pop(member, None)
-        self._peer_activity.pop(member, None)
+        self._non_peer_sender_ids.pop(member, None)
+        self._activity_times_by_peer.pop(member, None)
         if self.running:
             self._outgoing_snapshots.abort(member)
             self._incoming_snapshots.abort(member)
@@ -110,20 +110,20 @@ class SimulatedTransport:
         """Send Raft messages over the simulated network, which may drop them."""
         for message in messages:
             assert message.type is not MessageType.SNAP, "snapshots must be sent with send_snapshot"
-            if message.to in self.peers or message.to in self._unknown_senders:
+            if message.to in self.peers or message.to in self._non_peer_sender_ids:
                 lane = Lane.URGENT if message.type in URGENT_MESSAGE_TYPES else Lane.BULK
                 self.send_packet(message.to, lane, "message", encode_message(message))
 
     def send_snapshot(self, message: Message, image: IImage) -> None:
         """Send a database snapshot to a peer over the simulated network."""
-        if self._receiver is None:
+        if self._raft_receiver is None:
             image.close()
         else:
             self._outgoing_snapshots.send(message, image)
 
     def ask(self, member: int, kind: str, body: bytes, timeout_seconds: float) -> Deferred[bytes]:
         """Make a peer RPC and return a Deferred that fires with the response or times out."""
-        if self._receiver is None or len(self._pending_rpcs) >= PENDING_RPCS_MAX:
+        if self._raft_receiver is None or len(self._pending_rpcs) >= PENDING_RPCS_MAX:
             return fail(TimeoutError())
         self._last_rpc_id += 1
         response: Deferred[bytes] = Deferred()
@@ -137,7 +137,7 @@ class SimulatedTransport:
 
     def active_since(self, member: int) -> float | None:
         """Return the time at which a peer became active, or `None` if it is inactive."""
-        since, last = self._peer_activity.get(member, (0.0, -INACTIVE_AFTER_SECONDS))
+        since, last = self._activity_times_by_peer.get(member, (0.0, -INACTIVE_AFTER_SECONDS))
         return since if self.clock.seconds() - last < INACTIVE_AFTER_SECONDS else None
 
     # Packets.
@@ -146,39 +146,42 @@ class SimulatedTransport:
         self, member: int, lane: Lane, kind: str, body: bytes = b"", number: int = 0, part: int = 0
     ) -> None:
         """Send a packet, and report the peer as unreachable if the lane is full."""
-        if self._receiver is None:
+        if self._raft_receiver is None:
             return
-        packet = Packet(self.member, member, lane, kind, body, number, part, self._receiver.cluster_id)
+        packet = Packet(self.member, member, lane, kind, body, number, part, self._raft_receiver.cluster_id)
         if not self.network.send(packet):
             self.clock.callLater(0, self.lost, member)
 
     def lost(self, member: int) -> None:
         """Report that a packet to a peer was lost, at most once in `UNREACHABLE_REPORT_INTERVAL_SECONDS`."""
         now = self.clock.seconds()
-        if self._receiver is None or member not in self.peers:
+        if self._raft_receiver is None or member not in self.peers:
             return
         if (
             now - self._reported_unreachable_at.get(member, -UNREACHABLE_REPORT_INTERVAL_SECONDS)
             >= UNREACHABLE_REPORT_INTERVAL_SECONDS
         ):
             self._reported_unreachable_at[member] = now
-            self._receiver.unreachable(member)
+            self._raft_receiver.unreachable(member)
 
     def closed(self, member: int) -> None:
         """Mark a peer as inactive because its connections have closed."""
-        self._peer_activity.pop(member, None)
+        self._activity_times_by_peer.pop(member, None)
 
     def arrived(self, packet: Packet) -> None:
         """Dispatch an incoming packet by its kind, ignoring packets from other clusters."""
-        receiver, sender, kind = self._receiver, packet.sender, packet.kind
+        receiver, sender, kind = self._raft_receiver, packet.sender, packet.kind
         if receiver is None or packet.cluster != receiver.cluster_id:
             return
         now = self.clock.seconds()
-        since, last = self._peer_activity.get(sender, (now, now))
+        since, last = self._activity_times_by_peer.get(sender, (now, now))
         if sender not in self.peers:
-            self._track_unknown_sender(sender)
+            self._track_non_peer_sender(sender)
         else:
-            self._peer_activity[sender] = (since if now - last < INACTIVE_AFTER_SECONDS else now, now)
+            self._activity_times_by_peer[sender] = (
+                since if now - last < INACTIVE_AFTER_SECONDS else now,
+                now,
+            )
         if kind == "message":
             try:
                 receiver.receive(decode_message(packet.body))
@@ -189,39 +192,39 @@ class SimulatedTransport:
             receiver.removed()
         elif kind.startswith("ask "):
             handling = maybeDeferred(receiver.answer, sender, kind[4:], packet.body)
-            handling.addCallbacks(self._send_response, self._send_error, (packet,), {}, (packet,), {})
+            handling.addCallbacks(self._send_rpc_response, self._send_rpc_error, (packet,), {}, (packet,), {})
         elif kind.startswith("answer"):
-            self._response_received(packet)
+            self._on_rpc_response(packet)
         elif kind == "probe":
-            self._notify_if_removed(sender)
+            self._notify_sender_if_removed(sender)
         elif not self._incoming_snapshots.handle_packet(packet):
             self._outgoing_snapshots.handle_packet(packet)
 
-    def _notify_if_removed(self, sender: int) -> None:
+    def _notify_sender_if_removed(self, sender: int) -> None:
         """Notify the sender of a probe if it was removed from the cluster while offline."""
-        assert self._receiver is not None, "the transport must be running"
+        assert self._raft_receiver is not None, "the transport must be running"
         try:
-            self._receiver.admit(sender)
+            self._raft_receiver.admit(sender)
         except MemberRemovedError:
             self.send_packet(sender, Lane.URGENT, "removed")
 
-    def _track_unknown_sender(self, sender: int) -> None:
+    def _track_non_peer_sender(self, sender: int) -> None:
         """Track a sender that is not a peer, so that replies to it are allowed."""
-        self._unknown_senders[sender] = None
-        if len(self._unknown_senders) > UNKNOWN_SENDERS_MAX:
-            del self._unknown_senders[next(iter(self._unknown_senders))]
+        self._non_peer_sender_ids[sender] = None
+        if len(self._non_peer_sender_ids) > NON_PEER_SENDERS_MAX:
+            del self._non_peer_sender_ids[next(iter(self._non_peer_sender_ids))]
 
     def _probe_peers(self) -> None:
-        self._probe_timer = self.clock.callLater(PROBE_INTERVAL_SECONDS, self._probe_peers)
+        self._probe_timer = self.clock.callLater(PEER_PROBE_INTERVAL_SECONDS, self._probe_peers)
         for member in self.peers:
             self.send_packet(member, Lane.URGENT, "probe")
 
     # Peer RPCs.
 
-    def _send_response(self, body: bytes, packet: Packet) -> None:
+    def _send_rpc_response(self, body: bytes, packet: Packet) -> None:
         self.send_packet(packet.sender, packet.lane, "answer", body, packet.number)
 
-    def _send_error(self, failure: Failure, packet: Packet) -> None:
+    def _send_rpc_error(self, failure: Failure, packet: Packet) -> None:
         error = failure.value
         if isinstance(error, EtcdError):
             code, text = error.code, error.message
@@ -230,7 +233,7 @@ class SimulatedTransport:
             code, text = Code.INTERNAL, "internal error"
         self.send_packet(packet.sender, packet.lane, f"answer {int(code)}", text.encode(), packet.number)
 
-    def _response_received(self, packet: Packet) -> None:
+    def _on_rpc_response(self, packet: Packet) -> None:
         response, timeout = self._pending_rpcs.pop(packet.number, (None, None))
         if response is None or timeout is None:
             return  # late or duplicate response

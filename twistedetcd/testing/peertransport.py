@@ -135,19 +135,17 @@ class PeerTransportKit(_TestCaseBase):
         snapshot = Snapshot(7, 3, ConfState(voters=(ONE, TWO)))
         return Message(MessageType.SNAP, TWO, ONE, 3, snapshot=snapshot)
 
-    def send_snapshot(
-        self, pieces: Sequence[bytes], before_middle_chunk: Callable[[], object] = int
-    ) -> FakeDBSnapshot:
+    def send_snapshot(self, pieces: Sequence[bytes], half_way: Callable[[], object] = int) -> FakeDBSnapshot:
         """Start sending a database snapshot from transport ``one`` to transport ``two``."""
-        image = FakeDBSnapshot(pieces, before_middle_chunk)
+        image = FakeDBSnapshot(pieces, half_way)
         self.one.send_snapshot(self.snapshot(), image)
         return image
 
     def not_delivered(self, image: FakeDBSnapshot) -> None:
         """Assert that exactly one failed delivery is reported and that the snapshot is closed once."""
-        self.until(lambda: self.at_one.snapshot_reports, "a report")
+        self.until(lambda: self.at_one.reports, "a report")
         self.advance(1.0)
-        self.assertEqual([(TWO, False)], self.at_one.snapshot_reports)
+        self.assertEqual([(TWO, False)], self.at_one.reports)
         self.assertEqual(1, image.closed)
 
     # Messages.
@@ -167,7 +165,7 @@ class PeerTransportKit(_TestCaseBase):
         self.until(lambda: len(self.at_two.messages) >= len(sent))
         self.advance(1.0)
         self.assertEqual(sent, self.at_two.messages)
-        self.assertTrue(0 < self.at_two.batch_count <= len(sent))
+        self.assertTrue(0 < self.at_two.batches <= len(sent))
         self.assertEqual([], self.at_one.lost)
 
     def test_every_field_travels(self) -> None:
@@ -270,8 +268,8 @@ class PeerTransportKit(_TestCaseBase):
         self.at_two.on_message = refuse
         self.two.remove_peer(ONE)
         self.one.send([self.append(1)])
-        self.until(lambda: self.at_one.removal_notice_count)
-        self.assertEqual(0, self.at_two.removal_notice_count)
+        self.until(lambda: self.at_one.removals)
+        self.assertEqual(0, self.at_two.removals)
 
     def test_removed_while_away(self) -> None:
         """A member removed while offline must be notified when it connects, even if it sends nothing."""
@@ -281,8 +279,8 @@ class PeerTransportKit(_TestCaseBase):
         self.at_one.removed_members.add(THREE)
         removed.add_peer(ONE, self.urls(ONE))
         removed.start(at_three)
-        self.until(lambda: at_three.removal_notice_count)
-        self.assertEqual((0, 0), (self.at_one.removal_notice_count, self.at_two.removal_notice_count))
+        self.until(lambda: at_three.removals)
+        self.assertEqual((0, 0), (self.at_one.removals, self.at_two.removals))
 
     def test_other_clusters(self) -> None:
         """Members of different clusters must not exchange messages."""
@@ -309,13 +307,13 @@ class PeerTransportKit(_TestCaseBase):
         joining.start(at_three)
         self.one.add_peer(THREE, self.urls(THREE))
 
-        def reply_arrived() -> bool:
+        def has_reply_arrived() -> bool:
             self.one.send([self.append(1)._replace(to=THREE)])
             while self.later:
                 self.later.pop()()
             return reply in self.at_one.messages
 
-        self.until(reply_arrived)
+        self.until(has_reply_arrived)
 
     def test_added_twice(self) -> None:
         """Adding a peer again with the same URLs must change nothing."""
@@ -374,9 +372,7 @@ class PeerTransportKit(_TestCaseBase):
 
     def test_answered(self) -> None:
         """Each RPC must reach the peer and get its own response."""
-        self.at_two.peer_rpc_handler = lambda sender, kind, body: succeed(
-            b"%x %s " % (sender, kind.encode()) + body
-        )
+        self.at_two.answers = lambda sender, kind, body: succeed(b"%x %s " % (sender, kind.encode()) + body)
         first, second = self.one.ask(TWO, "a", b"x", 5.0), self.one.ask(TWO, "b", b"\0" * 10, 5.0)
         self.assertEqual(b"1111 b " + b"\0" * 10, self.wait_for(second))
         self.assertEqual(b"1111 a x", self.wait_for(first))
@@ -384,7 +380,7 @@ class PeerTransportKit(_TestCaseBase):
     def test_answered_later(self) -> None:
         """A slow RPC must not delay the responses to other RPCs."""
         late: Deferred[bytes] = Deferred()
-        self.at_two.peer_rpc_handler = lambda sender, kind, body: late if kind == "slow" else succeed(b"")
+        self.at_two.answers = lambda sender, kind, body: late if kind == "slow" else succeed(b"")
         slow = self.one.ask(TWO, "slow", b"", 50.0)
         self.wait_for(self.one.ask(TWO, "fast", b"", 5.0))
         self.assertNoResult(slow)
@@ -402,7 +398,7 @@ class PeerTransportKit(_TestCaseBase):
                 raise error
             return later
 
-        self.at_two.peer_rpc_handler = refuse
+        self.at_two.answers = refuse
         now, then = self.one.ask(TWO, "now", b"", 5.0), self.one.ask(TWO, "later", b"", 5.0)
         later.errback(error)
         for rpc in (now, then):
@@ -412,7 +408,7 @@ class PeerTransportKit(_TestCaseBase):
     def test_no_answer(self) -> None:
         """An RPC with no response must fail with `TimeoutError`; a late response is ignored."""
         late: Deferred[bytes] = Deferred()
-        self.at_two.peer_rpc_handler = lambda sender, kind, body: late
+        self.at_two.answers = lambda sender, kind, body: late
         rpc = self.one.ask(TWO, "word", b"", 2.0)
         self.advance(1.0)
         self.assertNoResult(rpc)
@@ -429,12 +425,12 @@ class PeerTransportKit(_TestCaseBase):
         """A snapshot must arrive intact with its Raft message, and be reported to the sender once."""
         pieces = [bytes([number]) * 10_000 for number in range(30)]
         image = self.send_snapshot(pieces)
-        self.until(lambda: self.at_one.snapshot_reports)
+        self.until(lambda: self.at_one.reports)
         self.advance(1.0)
         [sink] = self.at_two.sinks
         self.assertEqual((self.snapshot(), b"".join(pieces)), (sink.message, sink.data))
         self.assertEqual(["finish"], sink.ends)
-        self.assertEqual([(TWO, True)], self.at_one.snapshot_reports)
+        self.assertEqual([(TWO, True)], self.at_one.reports)
         self.assertEqual(1, image.closed)
         self.assertEqual([], self.at_two.messages)
 
@@ -444,25 +440,25 @@ class PeerTransportKit(_TestCaseBase):
         self.send_snapshot([b"x"])
         self.until(lambda: self.at_two.sinks and self.at_two.sinks[0].ends)
         self.advance(1.0)
-        self.assertEqual([], self.at_one.snapshot_reports)
+        self.assertEqual([], self.at_one.reports)
         done.callback(None)
-        self.until(lambda: self.at_one.snapshot_reports)
-        self.assertEqual([(TWO, True)], self.at_one.snapshot_reports)
+        self.until(lambda: self.at_one.reports)
+        self.assertEqual([(TWO, True)], self.at_one.reports)
 
     def test_messages_pass_a_snapshot(self) -> None:
         """Raft messages must not queue behind a snapshot transfer."""
         ended: list[list[str]] = []
         self.at_two.on_message = lambda message: ended.append(list(self.at_two.sinks[0].ends))
         self.send_snapshot([bytes(1000)] * 200, lambda: self.one.send([self.append(1)]))
-        self.until(lambda: self.at_one.snapshot_reports)
+        self.until(lambda: self.at_one.reports)
         self.assertEqual([[]], ended)
 
     def test_snapshot_refused(self) -> None:
         """A snapshot that the receiver refuses must be reported as not delivered."""
         for refusal in (EtcdError("no"), OSError(28, "full")):
-            self.at_two.snapshot_start_error = refusal
+            self.at_two.refusal = refusal
             self.not_delivered(self.send_snapshot([b"x"]))
-            self.at_one.snapshot_reports.clear()
+            self.at_one.reports.clear()
 
     def test_snapshot_of_no_use(self) -> None:
         """If `IImageSink.write` raises, the snapshot is not delivered; the sink must not be called again."""
@@ -497,8 +493,8 @@ class PeerTransportKit(_TestCaseBase):
         self.reconnect(ONE, TWO)
         self.until(lambda: self.one.active_since(TWO) is not None)
         self.send_snapshot([b"again"])
-        self.until(lambda: len(self.at_one.snapshot_reports) == 2)
-        self.assertEqual([(TWO, False), (TWO, True)], self.at_one.snapshot_reports)
+        self.until(lambda: len(self.at_one.reports) == 2)
+        self.assertEqual([(TWO, False), (TWO, True)], self.at_one.reports)
         self.assertEqual(b"again", self.at_two.sinks[1].data)
 
     def test_snapshot_for_nobody_there(self) -> None:
@@ -510,14 +506,14 @@ class PeerTransportKit(_TestCaseBase):
         """A snapshot for an unknown member must be reported as not delivered."""
         image = FakeDBSnapshot([b"x"])
         self.one.send_snapshot(self.snapshot()._replace(to=0x9999), image)
-        self.until(lambda: self.at_one.snapshot_reports)
-        self.assertEqual(([(0x9999, False)], 1), (self.at_one.snapshot_reports, image.closed))
+        self.until(lambda: self.at_one.reports)
+        self.assertEqual(([(0x9999, False)], 1), (self.at_one.reports, image.closed))
 
     # Stopping.
 
     def test_stop(self) -> None:
         """`IPeerTransport.stop` must fail pending RPCs, close snapshots and stop message delivery."""
-        self.at_two.peer_rpc_handler = lambda sender, kind, body: Deferred()
+        self.at_two.answers = lambda sender, kind, body: Deferred()
         self.at_two.finished = Deferred()
         rpc = self.one.ask(TWO, "word", b"", 1000.0)
         image = self.send_snapshot([b"x"])

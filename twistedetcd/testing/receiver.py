@@ -19,16 +19,16 @@ class RecordingReceiver:
 
     Attributes:
         messages: The Raft messages received.
-        batch_count: Number of `received` calls.
+        batches: Number of `received` calls.
         lost: Peers that were reported unreachable.
-        snapshot_reports: Outcomes of snapshots: the member, and whether it was delivered.
+        reports: Outcomes of snapshots: the member, and whether it was delivered.
         sinks: One sink for each incoming snapshot.
-        snapshot_start_error: If set, raised when a snapshot transfer starts.
+        refusal: If set, raised when a snapshot transfer starts.
         write_error: If set, raised when a snapshot chunk is written.
         finished: The Deferred that `RecordingSink.finish` returns.
         on_message: Called with each raft message.
-        removal_notice_count: Number of `removed` calls.
-        peer_rpc_handler: Peer RPC handler, called with the sender, kind and body.
+        removals: Number of `removed` calls.
+        answers: Peer RPC handler, called with the sender, kind and body.
         removed_members: The members that `admit` refuses.
     """
 
@@ -37,18 +37,16 @@ class RecordingReceiver:
         self.cluster_id = cluster_id
         self.removed_members: set[int] = set()
         self.messages: list[Message] = []
-        self.batch_count = 0
+        self.batches = 0
         self.lost: list[int] = []
-        self.snapshot_reports: list[tuple[int, bool]] = []
+        self.reports: list[tuple[int, bool]] = []
         self.sinks: list[RecordingSink] = []
-        self.snapshot_start_error: Exception | None = None
+        self.refusal: Exception | None = None
         self.write_error: Exception | None = None
         self.finished: Deferred[None] = succeed(None)
         self.on_message: Callable[[Message], object] = id
-        self.removal_notice_count = 0
-        self.peer_rpc_handler: Callable[[int, str, bytes], Deferred[bytes]] = lambda sender, kind, body: (
-            succeed(body)
-        )
+        self.removals = 0
+        self.answers: Callable[[int, str, bytes], Deferred[bytes]] = lambda sender, kind, body: succeed(body)
 
     def admit(self, sender: int) -> None:
         if sender in self.removed_members:
@@ -59,11 +57,11 @@ class RecordingReceiver:
         self.on_message(message)
 
     def received(self) -> None:
-        self.batch_count += 1
+        self.batches += 1
 
     def receive_snapshot(self, message: Message) -> RecordingSink:
-        if self.snapshot_start_error is not None:
-            raise self.snapshot_start_error
+        if self.refusal is not None:
+            raise self.refusal
         self.sinks.append(RecordingSink(self, message))
         return self.sinks[-1]
 
@@ -71,13 +69,13 @@ class RecordingReceiver:
         self.lost.append(member)
 
     def snapshot_sent(self, member: int, delivered: bool) -> None:
-        self.snapshot_reports.append((member, delivered))
+        self.reports.append((member, delivered))
 
     def removed(self) -> None:
-        self.removal_notice_count += 1
+        self.removals += 1
 
     def answer(self, sender: int, kind: str, body: bytes) -> Deferred[bytes]:
-        return self.peer_rpc_handler(sender, kind, body)
+        return self.answers(sender, kind, body)
 
 
 @implementer(IImageSink)
@@ -117,19 +115,19 @@ class FakeDBSnapshot:
 
     Attributes:
         closed: Number of ``close`` calls.
-        before_middle_chunk: Called before the middle chunk is yielded; may raise to simulate a read error.
+        half_way: Called before the middle chunk is yielded; may raise to simulate a read error.
     """
 
-    def __init__(self, pieces: Sequence[bytes], before_middle_chunk: Callable[[], object] = int) -> None:
+    def __init__(self, pieces: Sequence[bytes], half_way: Callable[[], object] = int) -> None:
         self._chunks = pieces
-        self.before_middle_chunk = before_middle_chunk
+        self.half_way = half_way
         self.size_bytes = sum(map(len, pieces))
         self.closed = 0
 
     def chunks(self) -> Iterator[bytes]:
         for number, piece in enumerate(self._chunks):
             if number == len(self._chunks) // 2:
-                self.before_middle_chunk()
+                self.half_way()
             yield piece
 
     def close(self) -> None:

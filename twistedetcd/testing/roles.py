@@ -16,7 +16,7 @@ def table() -> str:
     for kind in MessageType:
         handlers = [MESSAGE_HANDLERS_BY_ROLE[role].get(kind) for role in _RAFT_ROLE_COLUMNS]
         if any(handlers):
-            rows.append([message_type_name(kind), *map(_format_handler, handlers)])
+            rows.append([message_type_name(kind), *map(_format_handler_name, handlers)])
     return "".join("| " + " | ".join(row) + " |\n" for row in rows)
 
 
@@ -29,7 +29,7 @@ def unheard() -> list[str]:
     ]
 
 
-def _format_handler(handler: MessageHandler | None) -> str:
+def _format_handler_name(handler: MessageHandler | None) -> str:
     """Format a handler as ``module.function``, starred if it ignores senders outside the configuration."""
     if handler is None:
         return ""

@@ -16,11 +16,11 @@ from twistedetcd.testing.simulation.run import DEFAULT_DURATION_SECONDS, Simulat
 
 DEFAULT_TRANSCRIPT_LINES = 200
 """Default number of transcript lines to print."""
-MEMBERS_MAX = 9
+CLUSTER_MEMBERS_MAX = 9
 """Maximum size of a simulated cluster."""
-DURATION_SECONDS_MAX = 86_400.0
+SIMULATED_DURATION_SECONDS_MAX = 86_400.0
 """Maximum simulated duration of a run."""
-GC_THRESHOLD = 50_000
+GC_ALLOCATION_THRESHOLD = 50_000
 """Allocations between garbage collections; high because runs are short and produce little garbage."""
 PRINTED_VIOLATIONS_MAX = 10
 """Maximum number of violations printed per seed."""
@@ -45,7 +45,10 @@ def parser() -> argparse.ArgumentParser:
         help=f"seconds of fault injection (default: {DEFAULT_DURATION_SECONDS:g})",
     )
     options.add_argument(
-        "--members", type=_bounded_int(1, MEMBERS_MAX), default=3, help="cluster size (default: 3)"
+        "--members",
+        type=_make_bounded_int_parser(1, CLUSTER_MEMBERS_MAX),
+        default=3,
+        help="cluster size (default: 3)",
     )
     options.add_argument(
         "--nemesis",
@@ -56,13 +59,13 @@ def parser() -> argparse.ArgumentParser:
     )
     options.add_argument(
         "--lines",
-        type=_bounded_int(0, 10**6),
+        type=_make_bounded_int_parser(0, 10**6),
         default=DEFAULT_TRANSCRIPT_LINES,
         help=f"transcript lines to print (default: {DEFAULT_TRANSCRIPT_LINES})",
     )
     options.add_argument(
         "--jobs",
-        type=_bounded_int(1, 1000),
+        type=_make_bounded_int_parser(1, 1000),
         default=1,
         help="number of seeds to run in parallel (default: 1)",
     )
@@ -80,7 +83,7 @@ def _parse_seed_range(text: str) -> range:
     return seeds
 
 
-def _bounded_int(minimum: int, maximum: int) -> Callable[[str], int]:
+def _make_bounded_int_parser(minimum: int, maximum: int) -> Callable[[str], int]:
     """Return an argparse type that accepts an integer within inclusive bounds."""
 
     def parse_bounded_int(text: str) -> int:
@@ -96,9 +99,9 @@ def _parse_seconds(text: str) -> float:
         seconds = float(text)
     except ValueError:
         seconds = nan
-    if not 0 < seconds <= DURATION_SECONDS_MAX:
+    if not 0 < seconds <= SIMULATED_DURATION_SECONDS_MAX:
         raise argparse.ArgumentTypeError(
-            f"{text!r} is not a time above 0 and up to {DURATION_SECONDS_MAX:g} seconds"
+            f"{text!r} is not a time above 0 and up to {SIMULATED_DURATION_SECONDS_MAX:g} seconds"
         )
     return seconds
 
@@ -126,10 +129,12 @@ def describe(outcome: SimulationResult, lines: int = 0) -> str:
 def _reduce_garbage_collection() -> None:
     """Make garbage collection rare, to speed up a worker process that only runs simulations."""
     gc.freeze()
-    gc.set_threshold(GC_THRESHOLD, 50, 50)
+    gc.set_threshold(GC_ALLOCATION_THRESHOLD, 50, 50)
 
 
-def _run_seed(arguments: tuple[int, float, int, tuple[str, ...]]) -> tuple[str, bool, Counter[str]]:
+def _run_simulation_for_seed(
+    arguments: tuple[int, float, int, tuple[str, ...]],
+) -> tuple[str, bool, Counter[str]]:
     seed, seconds, members, chosen = arguments
     outcome = run(seed, seconds, members, chosen)
     return describe(outcome), outcome.passed, outcome.counts
@@ -140,7 +145,9 @@ def run_all(options: argparse.Namespace) -> int:
     started, failed, total = time.monotonic(), 0, Counter[str]()
     work = [(seed, options.seconds, options.members, options.nemesis) for seed in options.seeds]
     with ProcessPoolExecutor(options.jobs, initializer=_reduce_garbage_collection) as pool:
-        for (seed, *_), (text, good, counts) in zip(work, pool.map(_run_seed, work), strict=True):
+        for (seed, *_), (text, good, counts) in zip(
+            work, pool.map(_run_simulation_for_seed, work), strict=True
+        ):
             print(text, flush=True)
             total += counts
             if not good:

@@ -22,7 +22,7 @@ from twistedetcd.interfaces import IFile, IFiles
 
 SECTOR_BYTES = 512
 
-SurvivesCrash = Callable[[], bool]
+CrashSurvivalPredicate = Callable[[], bool]
 
 
 class _Inode:
@@ -35,9 +35,9 @@ class _Inode:
         """On-disk contents of each sector that differs from the cache."""
         self.dirty_sectors: set[int] = set()
         """The sectors that the next sync will write."""
-        self.lock_holder: SimulatedFile | None = None
+        self.locking_file_handle: SimulatedFile | None = None
 
-    def mark_dirty(self, start: int, end: int) -> None:
+    def mark_range_dirty(self, start: int, end: int) -> None:
         """Mark a byte range dirty and save its on-disk contents; call this before modifying it."""
         sectors = range(start // SECTOR_BYTES, -(-end // SECTOR_BYTES))
         self.dirty_sectors.update(sectors)
@@ -56,7 +56,7 @@ class _Inode:
                 del self.sectors_on_disk[sector]
         self.dirty_sectors.clear()
 
-    def simulate_failed_sync(self, keep: SurvivesCrash) -> None:
+    def simulate_failed_sync(self, keep: CrashSurvivalPredicate) -> None:
         """Simulate a failed fsync: write only some dirty sectors, but mark all of them clean."""
         for sector in sorted(self.dirty_sectors):
             if keep():
@@ -72,7 +72,7 @@ class _Inode:
                 self.data[at:end] = self.sectors_on_disk[sector][: end - at].ljust(end - at, b"\0")
             del self.sectors_on_disk[sector]
 
-    def crashed(self, keep: SurvivesCrash) -> _Inode:
+    def crashed(self, keep: CrashSurvivalPredicate) -> _Inode:
         kept = bytearray(self.data)
         kept.extend(bytes(max(0, self.size_on_disk - len(kept))))
         size = len(self.data) if keep() else self.size_on_disk
@@ -113,7 +113,7 @@ class _Directory:
         self.synced_entries = dict(self.names)
         self.unsynced_changes.clear()
 
-    def crashed(self, keep: SurvivesCrash) -> _Directory:
+    def crashed(self, keep: CrashSurvivalPredicate) -> _Directory:
         names = dict(self.synced_entries)
         lost: set[str] = set()
         for change in self.unsynced_changes:
@@ -141,33 +141,33 @@ class SimulatedFile:
 
     def __init__(self, files: SimulatedFiles, name: str, inode: _Inode) -> None:
         self.name = name
-        self._files = files
+        self._file_system = files
         self._inode = inode
 
     def read(self, offset: int, length: int) -> bytes:
         """Read a range of bytes from the simulated file."""
-        self._files.begin_operation("read", self.name)
+        self._file_system.simulate_operation_start("read", self.name)
         return bytes(self._inode.data[offset : offset + length])
 
     def write(self, offset: int, data: bytes) -> None:
         """Write to the file.  If the disk fills up, write the bytes that fit and fail with ``ENOSPC``."""
-        files, inode = self._files, self._inode
-        files.begin_operation("write", self.name)
+        files, inode = self._file_system, self._inode
+        files.simulate_operation_start("write", self.name)
         end = min(offset + len(data), len(inode.data) + files.free_bytes)
         if end > offset:
-            inode.mark_dirty(min(offset, len(inode.data)), end)
+            inode.mark_range_dirty(min(offset, len(inode.data)), end)
             inode.data.extend(bytes(max(0, offset - len(inode.data))))
             inode.data[offset:end] = data[: end - offset]
         if end < offset + len(data):
-            raise _os_error(errno.ENOSPC, self.name)
+            raise _make_os_error(errno.ENOSPC, self.name)
 
     def truncate(self, size: int) -> None:
         """Set the length of the simulated file."""
-        files, inode = self._files, self._inode
-        files.begin_operation("truncate", self.name)
+        files, inode = self._file_system, self._inode
+        files.simulate_operation_start("truncate", self.name)
         if size - len(inode.data) > files.free_bytes:
-            raise _os_error(errno.ENOSPC, self.name)
-        inode.mark_dirty(min(size, len(inode.data)), max(size, len(inode.data)))
+            raise _make_os_error(errno.ENOSPC, self.name)
+        inode.mark_range_dirty(min(size, len(inode.data)), max(size, len(inode.data)))
         del inode.data[size:]
         inode.data.extend(bytes(size - len(inode.data)))
 
@@ -178,22 +178,22 @@ class SimulatedFile:
     def sync(self) -> None:
         """Simulate fsync, so that the file's contents survive a power failure."""
         try:
-            self._files.begin_operation("sync", self.name)
+            self._file_system.simulate_operation_start("sync", self.name)
         except OSError:
-            self._inode.simulate_failed_sync(self._files.random_survival_predicate())
+            self._inode.simulate_failed_sync(self._file_system.random_survival_predicate())
             raise
         self._inode.sync()
 
     def lock(self) -> None:
         """Lock the file exclusively, or raise `BlockingIOError` if another handle holds the lock."""
-        if self._inode.lock_holder not in (None, self):
+        if self._inode.locking_file_handle not in (None, self):
             raise BlockingIOError(errno.EWOULDBLOCK, os.strerror(errno.EWOULDBLOCK), self.name)
-        self._inode.lock_holder = self
+        self._inode.locking_file_handle = self
 
     def close(self) -> None:
         """Close the file handle and release its lock, if any."""
-        if self._inode.lock_holder is self:
-            self._inode.lock_holder = None
+        if self._inode.locking_file_handle is self:
+            self._inode.locking_file_handle = None
 
 
 @implementer(IFiles)
@@ -210,18 +210,18 @@ class SimulatedFiles:
         before_operation_hooks: Called with each operation's name and path; a hook may raise to fail
             it.  The names are read, write, truncate, sync, create, open, make_directory, rename, remove,
             remove_directory and sync_directory.
-        operation_latency: Returns the latency for an operation name and path; latency is 0 if unset.
-        busy_seconds: Total simulated latency so far.  Calls never block; simulated threads and clocks read
+        latency_function: Returns the latency for an operation name and path; latency is 0 if unset.
+        total_latency_seconds: The sum so far.  Calls never block; simulated threads and clocks read
             this counter to account for the delay.
     """
 
     def __init__(self, random: Random, capacity_bytes: int | None = None) -> None:
         self._random = random
-        self._root = _Directory()
+        self._root_directory = _Directory()
         self.capacity_bytes = capacity_bytes
         self.before_operation_hooks: list[Callable[[str, str], None]] = []
-        self.operation_latency: Callable[[str, str], float] | None = None
-        self.busy_seconds = 0.0
+        self.latency_function: Callable[[str, str], float] | None = None
+        self.total_latency_seconds = 0.0
 
     # Faults.
 
@@ -234,10 +234,10 @@ class SimulatedFiles:
                 with a bias towards 0 and 1.
         """
         survivor = SimulatedFiles(self._random, self.capacity_bytes)
-        survivor._root = self._root.crashed(self.random_survival_predicate(chance))
+        survivor._root_directory = self._root_directory.crashed(self.random_survival_predicate(chance))
         return survivor
 
-    def random_survival_predicate(self, chance: float | None = None) -> SurvivesCrash:
+    def random_survival_predicate(self, chance: float | None = None) -> CrashSurvivalPredicate:
         """Return a function that randomly decides whether an unsynced change survives; see `crashed`."""
         random = self._random
         if chance is None:
@@ -246,30 +246,30 @@ class SimulatedFiles:
 
     def evict_page_cache(self) -> None:
         """Simulate page cache eviction: reload every clean sector from the disk."""
-        for inode in _walk_inodes(self._root):
+        for inode in _walk_inodes(self._root_directory):
             inode.evict_page_cache()
 
     def release_all_locks(self) -> None:
         """Release all file locks, as when the process is killed but the machine stays up."""
-        for inode in _walk_inodes(self._root):
-            inode.lock_holder = None
+        for inode in _walk_inodes(self._root_directory):
+            inode.locking_file_handle = None
 
     def fail_writes_after(self, count: int, error: int = errno.EIO) -> None:
         """Allow ``count`` more modifying operations, then fail all later ones; reads still succeed."""
         remaining = [count]
 
-        def fail_when_count_exhausted(what: str, path: str) -> None:
+        def fail_after_allowed_writes(what: str, path: str) -> None:
             if what not in ("read", "open"):
                 if not remaining[0]:
-                    raise _os_error(error, path)
+                    raise _make_os_error(error, path)
                 remaining[0] -= 1
 
-        self.before_operation_hooks.append(fail_when_count_exhausted)
+        self.before_operation_hooks.append(fail_after_allowed_writes)
 
     @property
     def used_bytes(self) -> int:
         """Total size of all files."""
-        return _used_bytes(self._root)
+        return _directory_used_bytes(self._root_directory)
 
     @property
     def free_bytes(self) -> int:
@@ -278,107 +278,107 @@ class SimulatedFiles:
             return 1 << 62
         return max(0, self.capacity_bytes - self.used_bytes)
 
-    def begin_operation(self, what: str, path: str) -> None:
+    def simulate_operation_start(self, what: str, path: str) -> None:
         """
-        Run the ``before_operation_hooks`` for an operation and add its latency to ``busy_seconds``.
+        Run the ``before_operation_hooks`` for an operation and add its latency to ``total_latency_seconds``.
 
         Raises:
             OSError: A hook injected a failure.
         """
         for hook in self.before_operation_hooks:
             hook(what, path)
-        if self.operation_latency is not None:
-            self.busy_seconds += self.operation_latency(what, path)
+        if self.latency_function is not None:
+            self.total_latency_seconds += self.latency_function(what, path)
 
     # The file system.
 
     def open(self, path: str, create: bool = False) -> SimulatedFile:
         """Open a file on the simulated disk."""
-        self.begin_operation("create" if create else "open", path)
+        self.simulate_operation_start("create" if create else "open", path)
         directory, name = self._find_parent_directory(path)
         node = directory.names.get(name)
         if create:
             if node is not None:
-                raise _os_error(errno.EEXIST, path)
+                raise _make_os_error(errno.EEXIST, path)
             node = _Inode()
             directory.record_change(None, name, node)
         if node is None:
-            raise _os_error(errno.ENOENT, path)
+            raise _make_os_error(errno.ENOENT, path)
         if isinstance(node, _Directory):
-            raise _os_error(errno.EISDIR, path)
+            raise _make_os_error(errno.EISDIR, path)
         return SimulatedFile(self, path, node)
 
     def exists(self, path: str) -> bool:
         """Return whether a path exists on the simulated disk."""
-        return self._find_node(path) is not None
+        return self._find_inode_or_directory(path) is not None
 
     def list(self, directory: str) -> list[str]:
         """Return the names in a simulated directory."""
-        self.begin_operation("read", directory)
-        found = self._find_node(directory)
+        self.simulate_operation_start("read", directory)
+        found = self._find_inode_or_directory(directory)
         if isinstance(found, _Inode):
-            raise _os_error(errno.ENOTDIR, directory)
+            raise _make_os_error(errno.ENOTDIR, directory)
         return sorted(found.names) if found is not None else []
 
     def make_directory(self, path: str) -> None:
         """Create a directory on the simulated disk."""
-        directory = self._root
+        directory = self._root_directory
         for name in _path_components(path):
             node = directory.names.get(name)
             if node is None:
-                self.begin_operation("make_directory", path)
+                self.simulate_operation_start("make_directory", path)
                 node = _Directory()
                 directory.record_change(None, name, node)
             if isinstance(node, _Inode):
-                raise _os_error(errno.EEXIST, path)
+                raise _make_os_error(errno.EEXIST, path)
             directory = node
 
     def rename(self, source: str, target: str) -> None:
         """Rename a path on the simulated disk."""
-        self.begin_operation("rename", target)
+        self.simulate_operation_start("rename", target)
         directory, name = self._find_parent_directory(source)
         target_directory, target_name = self._find_parent_directory(target)
         if directory is not target_directory:
-            raise _os_error(errno.EXDEV, target)
+            raise _make_os_error(errno.EXDEV, target)
         if name not in directory.names:
-            raise _os_error(errno.ENOENT, source)
+            raise _make_os_error(errno.ENOENT, source)
         directory.record_change(name, target_name, directory.names[name])
 
     def remove(self, path: str) -> None:
         """Delete a file from the simulated disk."""
-        self.begin_operation("remove", path)
-        found = self._find_node(path)
+        self.simulate_operation_start("remove", path)
+        found = self._find_inode_or_directory(path)
         if isinstance(found, _Directory):
-            raise _os_error(errno.EISDIR, path)
+            raise _make_os_error(errno.EISDIR, path)
         if found is not None:
             directory, name = self._find_parent_directory(path)
             directory.record_change(name, None, None)
 
     def remove_directory(self, path: str) -> None:
         """Delete a directory from the simulated disk."""
-        self.begin_operation("remove_directory", path)
-        found = self._find_node(path)
+        self.simulate_operation_start("remove_directory", path)
+        found = self._find_inode_or_directory(path)
         if isinstance(found, _Inode):
-            raise _os_error(errno.ENOTDIR, path)
+            raise _make_os_error(errno.ENOTDIR, path)
         if found is not None:
-            _remove_entries(found)
+            _remove_directory_contents(found)
             directory, name = self._find_parent_directory(path)
             directory.record_change(name, None, None)
 
     def sync_directory(self, path: str) -> None:
         """Simulate fsync of a directory, so that its entries survive a power failure."""
-        self.begin_operation("sync_directory", path)
-        found = self._find_node(path)
+        self.simulate_operation_start("sync_directory", path)
+        found = self._find_inode_or_directory(path)
         if not isinstance(found, _Directory):
-            raise _os_error(errno.ENOENT if found is None else errno.ENOTDIR, path)
+            raise _make_os_error(errno.ENOENT if found is None else errno.ENOTDIR, path)
         found.sync()
 
     def free_space(self, directory: str) -> int:
         """Return `free_bytes`, which all directories share."""
         return self.free_bytes
 
-    def _find_node(self, path: str) -> _Inode | _Directory | None:
-        node: _Inode | _Directory | None = self._root
+    def _find_inode_or_directory(self, path: str) -> _Inode | _Directory | None:
+        node: _Inode | _Directory | None = self._root_directory
         for name in _path_components(path):
             if not isinstance(node, _Directory):
                 return None
@@ -387,9 +387,9 @@ class SimulatedFiles:
 
     def _find_parent_directory(self, path: str) -> tuple[_Directory, str]:
         *_, name = _path_components(path)
-        parent = self._find_node(os.path.dirname(os.path.normpath(path)))
+        parent = self._find_inode_or_directory(os.path.dirname(os.path.normpath(path)))
         if not isinstance(parent, _Directory):
-            raise _os_error(errno.ENOENT, path)
+            raise _make_os_error(errno.ENOENT, path)
         return parent, name
 
 
@@ -397,10 +397,10 @@ def _path_components(path: str) -> list[str]:
     return [part for part in os.path.normpath(path).split("/") if part not in ("", ".")]
 
 
-def _remove_entries(directory: _Directory) -> None:
+def _remove_directory_contents(directory: _Directory) -> None:
     for name, node in list(directory.names.items()):
         if isinstance(node, _Directory):
-            _remove_entries(node)
+            _remove_directory_contents(node)
         directory.record_change(name, None, None)
 
 
@@ -413,9 +413,9 @@ def _walk_inodes(directory: _Directory) -> Iterator[_Inode]:
             yield node
 
 
-def _used_bytes(directory: _Directory) -> int:
+def _directory_used_bytes(directory: _Directory) -> int:
     return sum(len(inode.data) for inode in _walk_inodes(directory))
 
 
-def _os_error(code: int, path: str) -> OSError:
+def _make_os_error(code: int, path: str) -> OSError:
     return OSError(code, os.strerror(code), path)

@@ -36,7 +36,7 @@ if TYPE_CHECKING:
 else:
     _TestCaseBase = object  # keeps trial from collecting the suite itself
 
-VOTERS = ConfState(voters=(1, 2, 3), learners=(4,))
+SAMPLE_CONF_STATE = ConfState(voters=(1, 2, 3), learners=(4,))
 _WAL_METADATA = b"\x08\x01\x10\x02"
 _WAL_OPTIONS = LogOptions(run_in_worker=execute, segment_bytes=1 << 16)
 
@@ -87,7 +87,7 @@ class WALKit(_TestCaseBase):
 
     def save_snapshot(self, index: int, term: int = 1) -> None:
         """Save a snapshot record and wait for completion."""
-        self.assertIsNone(self.wait_for(self.wal.save_snapshot(index, term, VOTERS)))
+        self.assertIsNone(self.wait_for(self.wal.save_snapshot(index, term, SAMPLE_CONF_STATE)))
 
     def read_again(self, index: int = 0, term: int = 1) -> Recovered:
         """Close the WAL, reopen it at the given snapshot, and return its contents."""
@@ -142,7 +142,7 @@ class WALKit(_TestCaseBase):
         self.save(entry(1), state=HardState(1, 1, 1))
         self.save_snapshot(1)
         self.assertEqual(HardState(1, 1, 1), self.read_again(1).hard_state)
-        self.wait_for(self.wal.save_snapshot(500, 2, VOTERS, HardState(3, 2, 500)))
+        self.wait_for(self.wal.save_snapshot(500, 2, SAMPLE_CONF_STATE, HardState(3, 2, 500)))
         self.assertEqual(HardState(3, 2, 500), self.read_again(500, 2).hard_state)
 
     def test_vote_alone(self) -> None:
@@ -180,7 +180,7 @@ class WALKit(_TestCaseBase):
         self.save(*entries[6:])
         recovered = self.read_again(5)
         self.assertEqual(entries[5:], recovered.entries)
-        self.assertIn((5, 1, VOTERS), recovered.snapshots)
+        self.assertIn((5, 1, SAMPLE_CONF_STATE), recovered.snapshots)
         self.assertEqual(entries, self.read_again().entries)
 
     def test_unknown_snapshot(self) -> None:
@@ -255,7 +255,7 @@ class WALKit(_TestCaseBase):
         self.wal.close()
         for refused in (
             self.wal.save(HardState(1, 1, 0), [entry(1)]),
-            self.wal.save_snapshot(1, 1, VOTERS),
+            self.wal.save_snapshot(1, 1, SAMPLE_CONF_STATE),
             self.wal.cut(),
         ):
             self.failureResultOf(refused, WALClosedError)

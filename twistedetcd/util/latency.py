@@ -6,7 +6,7 @@ from math import inf
 
 AVERAGE_WINDOW_SAMPLES = 8
 """Window of the exponential moving average; one sample above eight times the limit marks a step as slow."""
-RECOVERY_SECONDS = 1.0
+LATENCY_RECOVERY_SECONDS = 1.0
 """An operation moved to a worker thread may return to the reactor after meeting its limit for this long."""
 
 
@@ -19,34 +19,39 @@ class LatencyTracker:
     Args:
         limit_seconds: The average latency above which the operation counts as slow.
         pause_seconds: How long the operation then counts as slow.
-        slow_until: The time until which the operation initially counts as slow.
+        considered_slow_until: The time until which the operation initially counts as slow.
 
     Attributes:
-        slow_until: When the operation may run in the reactor thread again.
+        considered_slow_until: When the operation may run in the reactor thread again.
     """
 
     __slots__ = (
-        "_average_seconds",
-        "_pause_seconds",
-        "_recovery_start_time",
+        "_average_latency_seconds",
+        "_below_threshold_since",
+        "_slow_period_seconds",
         "_slow_threshold_seconds",
-        "slow_until",
+        "considered_slow_until",
     )
 
-    def __init__(self, limit_seconds: float, pause_seconds: float, slow_until: float = -inf) -> None:
+    def __init__(
+        self, limit_seconds: float, pause_seconds: float, considered_slow_until: float = -inf
+    ) -> None:
         self._slow_threshold_seconds = limit_seconds
-        self._pause_seconds = pause_seconds
-        self._average_seconds = 0.0
-        self._recovery_start_time = inf
-        self.slow_until = slow_until
+        self._slow_period_seconds = pause_seconds
+        self._average_latency_seconds = 0.0
+        self._below_threshold_since = inf
+        self.considered_slow_until = considered_slow_until
 
     def record(self, seconds: float, now: float) -> None:
         """Record the duration of one run of the operation, whichever thread ran it."""
-        self._average_seconds += (seconds - self._average_seconds) / AVERAGE_WINDOW_SAMPLES
-        if self._average_seconds > self._slow_threshold_seconds:
-            self._average_seconds = 0.0  # measure afresh after the pause
-            self.slow_until = max(self.slow_until, now + self._pause_seconds)
-        if seconds > self._slow_threshold_seconds or now < self._recovery_start_time:
-            self._recovery_start_time = now
-        elif now < self.slow_until < inf and now - self._recovery_start_time >= RECOVERY_SECONDS:
-            self.slow_until = now
+        self._average_latency_seconds += (seconds - self._average_latency_seconds) / AVERAGE_WINDOW_SAMPLES
+        if self._average_latency_seconds > self._slow_threshold_seconds:
+            self._average_latency_seconds = 0.0  # measure afresh after the pause
+            self.considered_slow_until = max(self.considered_slow_until, now + self._slow_period_seconds)
+        if seconds > self._slow_threshold_seconds or now < self._below_threshold_since:
+            self._below_threshold_since = now
+        elif (
+            now < self.considered_slow_until < inf
+            and now - self._below_threshold_since >= LATENCY_RECOVERY_SECONDS
+        ):
+            self.considered_slow_until = now

@@ -20,16 +20,16 @@ from twisted.logger import Logger
 from twistedetcd.util.log_events import log_event
 
 BUFFER_BYTES_MAX = 4 * 1024 * 1024
-EXIT_WAIT_SECONDS = 5.0
+EXIT_FLUSH_SECONDS = 5.0
 """How long a blocked destination may delay the exit."""
 _LAST_LINE_WAIT_SECONDS = 0.5
 _FAST_WRITE_SECONDS_MAX = 0.002
 
-dropped_lines: Counter[str] = Counter()
+dropped_line_counts: Counter[str] = Counter()
 """The number of lines that this process has dropped, by destination."""
 
 LineT = TypeVar("LineT")
-_started_buffers: set[LogBuffer[Any]] = set()
+_running_log_buffers: set[LogBuffer[Any]] = set()
 _log = Logger()
 
 
@@ -57,72 +57,72 @@ class LogBuffer(Generic[LineT]):
         self._write_lines = write
         self._make_drop_notice = gap
         self._close_destination = close
-        self._condition = Condition()  # reentrant, since signal handlers and finalizers log too
+        self._queue_condition = Condition()  # reentrant, since signal handlers and finalizers log too
         self._queued_lines: deque[tuple[LineT, int]] = deque()
         self._queued_bytes = 0
-        self._lines_in_flight = 0  # lines that the thread has taken
-        self._last_write_seconds = 0.0  # duration of the last write
-        self._dropped_since_notice = 0  # dropped since the last gap line
-        self._dropped_since_recovery = 0  # dropped since the last recovery
-        self._thread: Thread | None = None
+        self._in_flight_line_count = 0  # lines that the thread has taken
+        self._last_write_duration_seconds = 0.0  # duration of the last write
+        self._drop_count_since_notice = 0  # dropped since the last gap line
+        self._drop_count_since_recovery = 0  # dropped since the last recovery
+        self._writer_thread: Thread | None = None
         self._is_closed = False
-        self._exit_deadline: float | None = None
+        self._exit_flush_deadline: float | None = None
 
     def start(self) -> None:
         """Start the writer thread."""
-        dropped_lines[self._destination_name] += 0
-        self._thread = Thread(target=self._run_writer_thread, name="twistedetcd log", daemon=True)
-        self._thread.start()
-        _started_buffers.add(self)
+        dropped_line_counts[self._destination_name] += 0
+        self._writer_thread = Thread(target=self._run_writer_thread, name="twistedetcd log", daemon=True)
+        self._writer_thread.start()
+        _running_log_buffers.add(self)
 
     def put(self, line: LineT, size_bytes: int, wait_seconds: float = 0.0) -> None:
         """Queue a line.  Wait at most ``wait_seconds`` for its write, and only if the destination is fast."""
-        if self._thread is None:
+        if self._writer_thread is None:
             self._write_lines([line])
             return
-        with self._condition:
-            was_idle = self._is_idle()
+        with self._queue_condition:
+            was_idle = self._has_written_all_lines()
             self._queued_lines.append((line, size_bytes))
             self._queued_bytes += size_bytes
             dropped = 0
             while self._queued_bytes > BUFFER_BYTES_MAX and len(self._queued_lines) > 1:
-                self._pop_line()
+                self._pop_oldest_line()
                 dropped += 1
-            self._condition.notify_all()
-            is_first = self._count_dropped_lines(dropped)
+            self._queue_condition.notify_all()
+            is_first = self._record_dropped_lines(dropped)
         if is_first:
             self._report_dropped_lines("it does not accept them fast enough")
-        if self._exit_deadline is not None:
+        if self._exit_flush_deadline is not None:
             # Another destination may have used up the time.
             self.flush(
-                max(self._exit_deadline - time.monotonic(), _LAST_LINE_WAIT_SECONDS if was_idle else 0)
+                max(self._exit_flush_deadline - time.monotonic(), _LAST_LINE_WAIT_SECONDS if was_idle else 0)
             )
-        elif wait_seconds and was_idle and self._last_write_seconds < _FAST_WRITE_SECONDS_MAX:
+        elif wait_seconds and was_idle and self._last_write_duration_seconds < _FAST_WRITE_SECONDS_MAX:
             self.flush(wait_seconds)
 
     def flush(self, timeout_seconds: float) -> bool:
         """Wait until no line is left to write; return `False` after the timeout."""
-        if current_thread() is self._thread:
+        if current_thread() is self._writer_thread:
             return False
-        with self._condition:
-            return self._condition.wait_for(self._is_idle, timeout_seconds)
+        with self._queue_condition:
+            return self._queue_condition.wait_for(self._has_written_all_lines, timeout_seconds)
 
     def finish(self, deadline: float) -> None:
         """Flush now and after each further line, until the `time.monotonic` deadline of the first call."""
-        if self._exit_deadline is None:
-            self._exit_deadline = deadline
-        self.flush(self._exit_deadline - time.monotonic())
+        if self._exit_flush_deadline is None:
+            self._exit_flush_deadline = deadline
+        self.flush(self._exit_flush_deadline - time.monotonic())
 
     def close(self, timeout_seconds: float) -> None:
         """Write what the destination accepts within the timeout, report the rest, and end the thread."""
-        _started_buffers.discard(self)
+        _running_log_buffers.discard(self)
         is_flushed = self.flush(timeout_seconds)
-        with self._condition:
+        with self._queue_condition:
             self._is_closed = True
-            self._count_dropped_lines(len(self._queued_lines) + self._lines_in_flight)
+            self._record_dropped_lines(len(self._queued_lines) + self._in_flight_line_count)
             self._queued_lines.clear()
-            self._condition.notify_all()
-            lost, self._dropped_since_recovery = self._dropped_since_recovery, 0
+            self._queue_condition.notify_all()
+            lost, self._drop_count_since_recovery = self._drop_count_since_recovery, 0
         if lost:
             log_event(
                 _log.error,
@@ -130,23 +130,23 @@ class LogBuffer(Generic[LineT]):
                 destination=self._destination_name,
                 dropped=lost,
             )
-        if is_flushed and self._thread is not None:
-            self._thread.join(timeout_seconds)
+        if is_flushed and self._writer_thread is not None:
+            self._writer_thread.join(timeout_seconds)
 
-    def _is_idle(self) -> bool:
-        return not self._queued_lines and not self._lines_in_flight
+    def _has_written_all_lines(self) -> bool:
+        return not self._queued_lines and not self._in_flight_line_count
 
-    def _pop_line(self) -> tuple[LineT, int]:
+    def _pop_oldest_line(self) -> tuple[LineT, int]:
         line, size = self._queued_lines.popleft()
         self._queued_bytes -= size
         return line, size
 
-    def _count_dropped_lines(self, count: int) -> bool:
+    def _record_dropped_lines(self, count: int) -> bool:
         """Return whether these are the first dropped lines since the last recovery."""
-        is_first = bool(count) and not self._dropped_since_recovery
-        dropped_lines[self._destination_name] += count
-        self._dropped_since_notice += count
-        self._dropped_since_recovery += count
+        is_first = bool(count) and not self._drop_count_since_recovery
+        dropped_line_counts[self._destination_name] += count
+        self._drop_count_since_notice += count
+        self._drop_count_since_recovery += count
         return is_first
 
     def _report_dropped_lines(self, reason: str) -> None:
@@ -158,11 +158,11 @@ class LogBuffer(Generic[LineT]):
         )
 
     def _run_writer_thread(self) -> None:
-        while batch := self._wait_for_batch():
-            self._write_batch(batch)
-            with self._condition:
-                self._lines_in_flight = 0
-                self._condition.notify_all()
+        while batch := self._wait_for_line_batch():
+            self._write_line_batch(batch)
+            with self._queue_condition:
+                self._in_flight_line_count = 0
+                self._queue_condition.notify_all()
         try:
             self._close_destination()
         except OSError as error:
@@ -170,38 +170,38 @@ class LogBuffer(Generic[LineT]):
                 _log.error, "failed to close a log", destination=self._destination_name, error=str(error)
             )
 
-    def _wait_for_batch(self) -> list[LineT]:
+    def _wait_for_line_batch(self) -> list[LineT]:
         """Wait for the next batch, which is empty once the buffer is closed."""
-        with self._condition:
-            self._condition.wait_for(lambda: self._queued_lines or self._is_closed)
+        with self._queue_condition:
+            self._queue_condition.wait_for(lambda: self._queued_lines or self._is_closed)
             # Up to PIPE_BUF, a write does not interleave with other processes' writes to the same pipe.
             # A backlog needs larger batches, because the thread waits for the GIL after each.
             left = max(select.PIPE_BUF, self._queued_bytes // 16)
             batch: list[LineT] = []
             while self._queued_lines and (not batch or self._queued_lines[0][1] <= left):
-                line, size = self._pop_line()
+                line, size = self._pop_oldest_line()
                 batch.append(line)
                 left -= size
-            self._lines_in_flight = len(batch)
+            self._in_flight_line_count = len(batch)
             return batch
 
-    def _write_batch(self, batch: list[LineT]) -> None:
-        began, unmarked = time.monotonic(), self._dropped_since_notice
+    def _write_line_batch(self, batch: list[LineT]) -> None:
+        began, unmarked = time.monotonic(), self._drop_count_since_notice
         try:
             self._write_lines(
                 [self._make_drop_notice(unmarked), *batch] if unmarked and self._make_drop_notice else batch
             )
         except Exception as error:  # a third party's observer may raise anything
-            with self._condition:
-                is_first = not self._is_closed and self._count_dropped_lines(len(batch))
+            with self._queue_condition:
+                is_first = not self._is_closed and self._record_dropped_lines(len(batch))
             if is_first:
                 self._report_dropped_lines(str(error))
             return
-        with self._condition:
-            self._last_write_seconds = time.monotonic() - began
-            self._dropped_since_notice -= unmarked
-            dropped = self._dropped_since_recovery if self._queued_bytes <= BUFFER_BYTES_MAX // 2 else 0
-            self._dropped_since_recovery -= dropped
+        with self._queue_condition:
+            self._last_write_duration_seconds = time.monotonic() - began
+            self._drop_count_since_notice -= unmarked
+            dropped = self._drop_count_since_recovery if self._queued_bytes <= BUFFER_BYTES_MAX // 2 else 0
+            self._drop_count_since_recovery -= dropped
         if dropped:
             log_event(
                 _log.error, "log destination recovered", destination=self._destination_name, dropped=dropped
@@ -209,9 +209,9 @@ class LogBuffer(Generic[LineT]):
 
 
 def flush_logs_before_exit() -> None:
-    """Prepare for the exit: write all lines, including later ones, waiting `EXIT_WAIT_SECONDS` in total."""
-    deadline = time.monotonic() + EXIT_WAIT_SECONDS
-    for buffer in list(_started_buffers):
+    """Prepare for the exit: write all lines, including later ones, waiting `EXIT_FLUSH_SECONDS` in total."""
+    deadline = time.monotonic() + EXIT_FLUSH_SECONDS
+    for buffer in list(_running_log_buffers):
         buffer.finish(deadline)
 
 

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-MESSAGE_KEY = "etcd_message"
+ETCD_MESSAGE_EVENT_KEY = "etcd_message"
 """The log event key that holds the message without its fields."""
 
 
@@ -24,7 +24,7 @@ def log_event(emit: Callable[..., None], message_text: str, **details: object) -
         details: The fields, named with underscores where etcd uses hyphens.
     """
     field_formats = "".join(f" {name}={{{name}}}" for name in details)
-    emit(message_text + field_formats, **{MESSAGE_KEY: message_text}, **details)
+    emit(message_text + field_formats, **{ETCD_MESSAGE_EVENT_KEY: message_text}, **details)
 
 
 def format_host_port(host: str, port: int) -> str:

@@ -12,8 +12,8 @@ import time
 from contextlib import suppress
 from typing import NamedTuple
 
-_TIMESTAMP_FORMAT = "%Y-%m-%dT%H-%M-%S"
-_DAY_SECONDS = 86_400.0
+_ROTATION_TIMESTAMP_FORMAT = "%Y-%m-%dT%H-%M-%S"
+_SECONDS_PER_DAY = 86_400.0
 MEGABYTE = 1 << 20
 
 
@@ -36,7 +36,7 @@ class RotationSettings(NamedTuple):
         return (self.maxsize or RotationSettings().maxsize) * MEGABYTE
 
 
-def parse_rotation(text: str) -> RotationSettings:
+def parse_rotation_settings(text: str) -> RotationSettings:
     """
     Parse the value of ``--log-rotation-config-json``.
 
@@ -85,18 +85,18 @@ class LogFile:
         mode = 0o666 if self._rotation_settings is None else 0o600  # etcd's modes, before the umask
         descriptor = os.open(self._path, os.O_WRONLY | os.O_CREAT | os.O_APPEND, mode)
         self._file = open(descriptor, "w", encoding="utf-8", errors="backslashreplace")  # noqa: SIM115
-        self._file_bytes = os.fstat(descriptor).st_size
+        self._file_size_bytes = os.fstat(descriptor).st_size
 
     def write(self, text: str) -> int:
         """Append text, rotating the file first if it would exceed its size limit."""
         rotation = self._rotation_settings
         if (
             rotation is not None
-            and self._file_bytes
-            and self._file_bytes + len(text) > rotation.file_bytes_max
+            and self._file_size_bytes
+            and self._file_size_bytes + len(text) > rotation.file_bytes_max
         ):
             self._rotate(rotation)
-        self._file_bytes += len(text)
+        self._file_size_bytes += len(text)
         return self._file.write(text)
 
     def flush(self) -> None:
@@ -113,7 +113,7 @@ class LogFile:
         now = time.time()
         stem, suffix = os.path.splitext(self._path)
         stamp = time.strftime(
-            _TIMESTAMP_FORMAT, time.localtime(now) if rotation.localtime else time.gmtime(now)
+            _ROTATION_TIMESTAMP_FORMAT, time.localtime(now) if rotation.localtime else time.gmtime(now)
         )
         old = f"{stem}-{stamp}.{int(now * 1000) % 1000:03}{suffix}"
         os.replace(self._path, old)
@@ -125,10 +125,10 @@ class LogFile:
                 _copy_permissions(descriptor, previous_stat)
                 shutil.copyfileobj(file, compressed)
             os.remove(old)
-        for path in self._expired_backups(rotation, now):
+        for path in self._find_expired_log_files(rotation, now):
             os.remove(path)
 
-    def _expired_backups(self, rotation: RotationSettings, now: float) -> list[str]:
+    def _find_expired_log_files(self, rotation: RotationSettings, now: float) -> list[str]:
         """Return the rotated files that exceed ``maxbackups`` or ``maxage``."""
         directory = os.path.dirname(self._path) or "."
         stem, suffix = os.path.splitext(os.path.basename(self._path))
@@ -137,6 +137,6 @@ class LogFile:
         paths = [os.path.join(directory, filename) for filename in found]
         expired = paths[: -rotation.maxbackups] if rotation.maxbackups else []
         if rotation.maxage:
-            oldest = now - rotation.maxage * _DAY_SECONDS
+            oldest = now - rotation.maxage * _SECONDS_PER_DAY
             expired += [path for path in paths if path not in expired and os.path.getmtime(path) < oldest]
         return expired

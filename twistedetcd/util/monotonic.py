@@ -20,11 +20,11 @@ from twisted.internet.base import ReactorBase
 from twisted.logger import Logger
 
 from twistedetcd.util.timers import TimedCall, Timers
-from twistedetcd.util.twisted_private import asyncio_loop
+from twistedetcd.util.twisted_private import get_asyncio_loop
 
 WATCHDOG_INTERVAL_SECONDS = 0.1
 """Interval at which the watchdog thread checks for timers that the reactor has missed."""
-OVERDUE_THRESHOLD_SECONDS = 0.01
+TIMER_OVERDUE_SECONDS = 0.01
 """A timer this overdue counts as missed; a reactor iteration usually takes less."""
 
 
@@ -55,15 +55,15 @@ class AsyncioWakeup:
     def __init__(self, loop: AbstractEventLoop, seconds: float, function: Callable[[], None]) -> None:
         self._callback = function
         self._timer_handle = loop.call_later(seconds, self._fire_callback)
-        self._was_called = False
+        self._has_fired = False
 
     def _fire_callback(self) -> None:
-        self._was_called = True
+        self._has_fired = True
         self._callback()
 
     def active(self) -> bool:
         """Return whether the call is still pending."""
-        return not (self._was_called or self._timer_handle.cancelled())
+        return not (self._has_fired or self._timer_handle.cancelled())
 
     def cancel(self) -> None:
         """Cancel the scheduled call."""
@@ -94,25 +94,25 @@ class MonotonicTimers(Timers):
         super().__init__()
         self.seconds = seconds  # type: ignore[method-assign]
         self._reactor = reactor
-        self._call_later = wake or reactor.callLater
+        self._call_later_on_reactor = wake or reactor.callLater
         self._is_running_timed_calls = False
-        self._pending_wakeups: list[tuple[float, Any]] = []
+        self._reactor_wakeups: list[tuple[float, Any]] = []
         """The scheduled reactor wake-ups and their times, with the earliest last."""
 
     def push(self, call: TimedCall) -> None:
         super().push(call)
         if not self._is_running_timed_calls and (
-            not self._pending_wakeups or call.time < self._pending_wakeups[-1][0]
+            not self._reactor_wakeups or call.time < self._reactor_wakeups[-1][0]
         ):
             self._add_wakeup_at(call.time)
 
     def _add_wakeup_at(self, time: float) -> None:
         seconds = max(0.0, time - self.seconds())
-        self._pending_wakeups.append((time, self._call_later(seconds, self.run)))
+        self._reactor_wakeups.append((time, self._call_later_on_reactor(seconds, self.run)))
 
     def run(self) -> None:
         """Run the calls that are due; any that they schedule wait for a later reactor iteration."""
-        now, newest = self.seconds(), self._last_sequence
+        now, newest = self.seconds(), self._last_sequence_number
         self._is_running_timed_calls = True
         while (call := self.take(now, newest)) is not None:
             try:
@@ -120,11 +120,11 @@ class MonotonicTimers(Timers):
             except BaseException:  # as a reactor does
                 self._log.failure("unhandled error while handling timed call")
         self._is_running_timed_calls = False
-        self._schedule_wakeup(now)
+        self._ensure_next_wakeup(now)
 
-    def _schedule_wakeup(self, now: float) -> None:
+    def _ensure_next_wakeup(self, now: float) -> None:
         """Discard expired reactor timers, and make sure that one is set for the next pending call."""
-        wakeups = self._pending_wakeups
+        wakeups = self._reactor_wakeups
         while wakeups and (wakeups[-1][0] <= now or not wakeups[-1][1].active()):
             _, wake = wakeups.pop()
             if wake.active():
@@ -135,18 +135,18 @@ class MonotonicTimers(Timers):
 
     def wake_if_overdue(self) -> None:
         """Wake the reactor if a timer is overdue.  May be called from any thread."""
-        for due, _, _ in self._heap[:1]:  # a copy, as the heap may change meanwhile
+        for due, _, _ in self._timed_call_heap[:1]:  # a copy, as the heap may change meanwhile
             # Repeat on every check: the asyncio reactor's callFromThread is a timer too, and can be missed.
-            if due < self.seconds() - OVERDUE_THRESHOLD_SECONDS and self._reactor.running:
+            if due < self.seconds() - TIMER_OVERDUE_SECONDS and self._reactor.running:
                 self._reactor.callFromThread(self.run)
 
-    def reset_wakeups(self) -> None:
+    def reschedule_reactor_wakeups(self) -> None:
         """Cancel all underlying reactor timers, then set one for the next pending call, if any."""
-        for _, wake in self._pending_wakeups:
+        for _, wake in self._reactor_wakeups:
             if wake.active():
                 wake.cancel()
-        self._pending_wakeups.clear()
-        self._schedule_wakeup(self.seconds())
+        self._reactor_wakeups.clear()
+        self._ensure_next_wakeup(self.seconds())
 
 
 def monotonic_reactor(
@@ -166,7 +166,7 @@ def monotonic_reactor(
     """
     if not isinstance(reactor, ReactorBase) or (seconds is time.monotonic and _has_monotonic_clock(reactor)):
         return reactor, lambda: None
-    loop = asyncio_loop(reactor)
+    loop = get_asyncio_loop(reactor)
     timers = MonotonicTimers(reactor, seconds, wake=None if loop is None else partial(AsyncioWakeup, loop))
     stopped = Event()
 
@@ -180,7 +180,7 @@ def monotonic_reactor(
     def stop_watchdog() -> None:
         stopped.set()
         watchdog.join()
-        timers.reset_wakeups()
+        timers.reschedule_reactor_wakeups()
 
     return _reactor_with_timers(reactor, timers), stop_watchdog
 

@@ -29,7 +29,7 @@ def parse_integer(text: str, base: int = 0) -> int | None:
     return int(text, 8 if base == 0 and re.match("[+-]?0[0-7_]", text) else base)
 
 
-def parse_nanoseconds(text: str) -> int:
+def parse_duration_nanoseconds(text: str) -> int:
     """Parse a duration such as ``1m30s``, ``1.5s`` or ``0``, or raise `DurationError`."""
     unsigned = text[1:] if text[:1] in ("+", "-") else text
     if unsigned == "0":

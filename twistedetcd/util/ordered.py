@@ -39,30 +39,30 @@ class RangeView:
         excludemax: bool,
         item_for_key: Callable[[Any], Any] | None = None,
     ) -> None:
-        self._keys, self._item_for_key = keys, item_for_key
+        self._sorted_keys, self._item_for_key = keys, item_for_key
         if first is None:
-            self._start = int(excludemin)
+            self._start_index = int(excludemin)
         else:
-            self._start = keys.bisect_right(first) if excludemin else keys.bisect_left(first)
+            self._start_index = keys.bisect_right(first) if excludemin else keys.bisect_left(first)
         if last is None:
             end = len(keys) - excludemax
         else:
             end = keys.bisect_left(last) if excludemax else keys.bisect_right(last)
-        self._end = max(self._start, end)
+        self._end_index = max(self._start_index, end)
 
     def __len__(self) -> int:
-        return self._end - self._start
+        return self._end_index - self._start_index
 
     def __iter__(self) -> Iterator[Any]:
-        keys: Iterator[Any] = self._keys.islice(self._start, self._end)
+        keys: Iterator[Any] = self._sorted_keys.islice(self._start_index, self._end_index)
         return keys if self._item_for_key is None else map(self._item_for_key, keys)
 
     def __getitem__(self, position: int) -> Any:
         """Return the item at an index; a negative index counts from the end."""
-        at = position + (self._end if position < 0 else self._start)
-        if not self._start <= at < self._end:
+        at = position + (self._end_index if position < 0 else self._start_index)
+        if not self._start_index <= at < self._end_index:
             raise IndexError(f"index {position} is out of range for {len(self)} items")
-        key = self._keys[at]
+        key = self._sorted_keys[at]
         return key if self._item_for_key is None else self._item_for_key(key)
 
 
@@ -70,34 +70,34 @@ class OOBTree(Generic[KeyT, ValueT]):
     """A sorted map that stands in for ``BTrees.OOBTree.OOBTree``."""
 
     def __init__(self) -> None:
-        self._values: dict[KeyT, ValueT] = {}
-        self._keys = SortedList()
-        self.get = self._values.get
+        self._values_by_key: dict[KeyT, ValueT] = {}
+        self._sorted_keys = SortedList()
+        self.get = self._values_by_key.get
 
     def __len__(self) -> int:
-        return len(self._values)
+        return len(self._values_by_key)
 
     def __contains__(self, key: KeyT) -> bool:
-        return key in self._values
+        return key in self._values_by_key
 
     def __iter__(self) -> Iterator[KeyT]:
-        return iter(self._keys)
+        return iter(self._sorted_keys)
 
     def __getitem__(self, key: KeyT) -> ValueT:
-        return self._values[key]
+        return self._values_by_key[key]
 
     def __setitem__(self, key: KeyT, value: ValueT) -> None:
-        if key not in self._values:
-            self._keys.add(key)
-        self._values[key] = value
+        if key not in self._values_by_key:
+            self._sorted_keys.add(key)
+        self._values_by_key[key] = value
 
     def __delitem__(self, key: KeyT) -> None:
-        del self._values[key]
-        self._keys.remove(key)
+        del self._values_by_key[key]
+        self._sorted_keys.remove(key)
 
     def insert(self, key: KeyT, value: ValueT) -> int:
         """Insert a key and value unless the key exists; return 1 if it was added, else 0."""
-        if key in self._values:
+        if key in self._values_by_key:
             return 0
         self[key] = value
         return 1
@@ -105,7 +105,7 @@ class OOBTree(Generic[KeyT, ValueT]):
     def setdefault(self, key: KeyT, value: ValueT) -> ValueT:
         """Insert a key and value unless the key exists; return the key's value."""
         self.insert(key, value)
-        return self._values[key]
+        return self._values_by_key[key]
 
     def pop(self, key: KeyT, default: Any = _MISSING_SENTINEL) -> Any:
         """
@@ -114,10 +114,10 @@ class OOBTree(Generic[KeyT, ValueT]):
         Raises:
             KeyError: The key is missing and no default is given.
         """
-        if key not in self._values and default is not _MISSING_SENTINEL:
+        if key not in self._values_by_key and default is not _MISSING_SENTINEL:
             return default
-        value = self._values.pop(key)
-        self._keys.remove(key)
+        value = self._values_by_key.pop(key)
+        self._sorted_keys.remove(key)
         return value
 
     def maxKey(self, most: KeyT | None = None) -> KeyT:
@@ -137,19 +137,21 @@ class OOBTree(Generic[KeyT, ValueT]):
         self, min: Any = None, max: Any = None, excludemin: bool = False, excludemax: bool = False
     ) -> RangeView:
         """Return a view of the keys from ``min`` to ``max``; see `RangeView`."""
-        return RangeView(self._keys, min, max, excludemin, excludemax)
+        return RangeView(self._sorted_keys, min, max, excludemin, excludemax)
 
     def values(
         self, min: Any = None, max: Any = None, excludemin: bool = False, excludemax: bool = False
     ) -> RangeView:
         """Return a view of the values for the keys from ``min`` to ``max``."""
-        return RangeView(self._keys, min, max, excludemin, excludemax, self._values.__getitem__)
+        return RangeView(self._sorted_keys, min, max, excludemin, excludemax, self._values_by_key.__getitem__)
 
     def items(
         self, min: Any = None, max: Any = None, excludemin: bool = False, excludemax: bool = False
     ) -> RangeView:
         """Return a view of the ``(key, value)`` pairs from ``min`` to ``max``."""
-        return RangeView(self._keys, min, max, excludemin, excludemax, lambda key: (key, self._values[key]))
+        return RangeView(
+            self._sorted_keys, min, max, excludemin, excludemax, lambda key: (key, self._values_by_key[key])
+        )
 
     def itervalues(self, *limits: Any) -> Iterator[ValueT]:
         """Iterate over the values in a key range."""

@@ -16,8 +16,8 @@ from twistedetcd.util.descriptors import is_repeated
 
 SUMMARY_ENTRIES_MAX = 1000
 """Maximum number of entries in a request summary, to keep a large transaction's log line readable."""
-_SHORT_SUMMARY_ENTRIES = 10
-_LOGGED_FIELDS = (
+_SHORT_SUMMARY_ENTRIES_MAX = 10
+_LOGGABLE_FIELD_NAMES = (
     "key",
     "range_end",
     "prefix",
@@ -44,8 +44,10 @@ def summarize_requests(requests: Iterable[Message]) -> Iterator[dict[str, str | 
         for field, value in message.ListFields():
             if field.message_type is not None:
                 messages += list(value) if is_repeated(field) else [value]
-            elif field.name in _LOGGED_FIELDS:
-                found[field.name] = _decode_escaped(value) if isinstance(value, bytes) else value
+            elif field.name in _LOGGABLE_FIELD_NAMES:
+                found[field.name] = (
+                    _decode_with_backslash_escapes(value) if isinstance(value, bytes) else value
+                )
         if found:
             count += 1
             yield found
@@ -54,10 +56,15 @@ def summarize_requests(requests: Iterable[Message]) -> Iterator[dict[str, str | 
 def short_request_summary(requests: Iterable[Message]) -> str:
     """Return a JSON summary of requests for logging, truncated to ten entries."""
     return json.dumps(
-        list(islice(summarize_requests(islice(requests, 2 * _SHORT_SUMMARY_ENTRIES)), _SHORT_SUMMARY_ENTRIES))
+        list(
+            islice(
+                summarize_requests(islice(requests, 2 * _SHORT_SUMMARY_ENTRIES_MAX)),
+                _SHORT_SUMMARY_ENTRIES_MAX,
+            )
+        )
     )
 
 
-def _decode_escaped(data: bytes) -> str:
+def _decode_with_backslash_escapes(data: bytes) -> str:
     """Decode bytes for logging without ambiguity, escaping backslashes and invalid UTF-8."""
     return data.replace(b"\\", b"\\\\").decode("utf-8", "backslashreplace")

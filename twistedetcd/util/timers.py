@@ -24,7 +24,15 @@ STALE_HEAP_ENTRIES_MAX = 50
 class TimedCall:
     """A delayed call scheduled on `Timers`."""
 
-    __slots__ = ("_timers", "arguments", "function", "inactive_error_class", "keywords", "sequence", "time")
+    __slots__ = (
+        "_owning_clock",
+        "arguments",
+        "error_type_once_inactive",
+        "function",
+        "keywords",
+        "sequence",
+        "time",
+    )
 
     def __init__(
         self,
@@ -34,12 +42,12 @@ class TimedCall:
         arguments: tuple[Any, ...],
         keywords: dict[str, Any],
     ) -> None:
-        self._timers = timers
+        self._owning_clock = timers
         self.time = time
         self.function = function
         self.arguments = arguments
         self.keywords = keywords
-        self.inactive_error_class: type[Exception] | None = None
+        self.error_type_once_inactive: type[Exception] | None = None
         self.sequence = 0
         """The sequence number of this call's current heap entry; entries with other numbers are stale."""
 
@@ -52,17 +60,17 @@ class TimedCall:
 
     def active(self) -> bool:
         """Return whether the call is still pending."""
-        return self.inactive_error_class is None
+        return self.error_type_once_inactive is None
 
     def cancel(self) -> None:
         """Cancel the scheduled call."""
         self._raise_if_inactive()
-        self.inactive_error_class = AlreadyCancelled
-        self._timers.count_stale_entry()
+        self.error_type_once_inactive = AlreadyCancelled
+        self._owning_clock.record_stale_heap_entry()
 
     def reset(self, secondsFromNow: float) -> None:
         """Reschedule the call to run ``secondsFromNow`` seconds from now."""
-        self._reschedule(self._timers.seconds() + secondsFromNow)
+        self._reschedule(self._owning_clock.seconds() + secondsFromNow)
 
     def delay(self, secondsLater: float) -> None:
         """Postpone the call by ``secondsLater`` seconds."""
@@ -73,12 +81,12 @@ class TimedCall:
         sooner = time < self.time
         self.time = time
         if sooner:  # a postponed call is requeued lazily by `take`, since some are postponed repeatedly
-            self._timers.push(self)
-            self._timers.count_stale_entry()
+            self._owning_clock.push(self)
+            self._owning_clock.record_stale_heap_entry()
 
     def _raise_if_inactive(self) -> None:
-        if self.inactive_error_class is not None:
-            raise self.inactive_error_class
+        if self.error_type_once_inactive is not None:
+            raise self.error_type_once_inactive
 
 
 @implementer(IReactorTime)
@@ -86,8 +94,8 @@ class Timers:
     """A base class for clocks that keeps delayed calls in a min-heap."""
 
     def __init__(self) -> None:
-        self._heap: list[tuple[float, int, TimedCall]] = []
-        self._last_sequence = self._stale_entry_count = 0
+        self._timed_call_heap: list[tuple[float, int, TimedCall]] = []
+        self._last_sequence_number = self._stale_entry_count = 0
 
     def seconds(self) -> float:
         """Return the current time in seconds; subclasses implement this."""
@@ -108,22 +116,26 @@ class Timers:
         """Return the scheduled calls that are still pending."""
         return [
             call
-            for _, sequence, call in self._heap
-            if call.inactive_error_class is None and sequence == call.sequence
+            for _, sequence, call in self._timed_call_heap
+            if call.error_type_once_inactive is None and sequence == call.sequence
         ]
 
     def push(self, call: TimedCall) -> None:
         """Add a heap entry for a call at its scheduled time."""
-        self._last_sequence = call.sequence = self._last_sequence + 1
-        heappush(self._heap, (call.time, self._last_sequence, call))
+        self._last_sequence_number = call.sequence = self._last_sequence_number + 1
+        heappush(self._timed_call_heap, (call.time, self._last_sequence_number, call))
 
-    def count_stale_entry(self) -> None:
+    def record_stale_heap_entry(self) -> None:
         """Count a stale heap entry, and compact the heap once most entries are stale."""
         self._stale_entry_count += 1
-        if self._stale_entry_count > STALE_HEAP_ENTRIES_MAX and 2 * self._stale_entry_count > len(self._heap):
+        if self._stale_entry_count > STALE_HEAP_ENTRIES_MAX and 2 * self._stale_entry_count > len(
+            self._timed_call_heap
+        ):
             self._stale_entry_count = 0
-            self._heap[:] = [entry for entry in self._heap if _is_live_heap_entry(entry)]
-            heapify(self._heap)
+            self._timed_call_heap[:] = [
+                entry for entry in self._timed_call_heap if _is_live_heap_entry(entry)
+            ]
+            heapify(self._timed_call_heap)
 
     def take(self, until: float, newest: float = inf) -> TimedCall | None:
         """
@@ -133,31 +145,31 @@ class Timers:
             until: The call must be due at or before this time.
             newest: The highest sequence number to accept, to exclude calls that were scheduled later.
         """
-        heap = self._heap
+        heap = self._timed_call_heap
         while heap and heap[0][0] <= until and heap[0][1] <= newest:
             time, sequence, call = heappop(heap)
-            if call.inactive_error_class is not None or sequence != call.sequence:
+            if call.error_type_once_inactive is not None or sequence != call.sequence:
                 continue
             if call.time > time:
                 heappush(heap, (call.time, sequence, call))
                 continue
-            call.inactive_error_class = AlreadyCalled
+            call.error_type_once_inactive = AlreadyCalled
             return call
         return None
 
     @property
     def next_deadline(self) -> float | None:
         """The earliest time at which a call may be due; ``None`` if no call is pending."""
-        heap = self._heap
+        heap = self._timed_call_heap
         while heap and not _is_live_heap_entry(heap[0]):
             heappop(heap)
         return heap[0][0] if heap else None
 
     def clear(self) -> None:
         """Drop all scheduled calls; cancelling one afterwards is harmless."""
-        self._heap.clear()
+        self._timed_call_heap.clear()
 
 
 def _is_live_heap_entry(entry: tuple[float, int, TimedCall]) -> bool:
     _, sequence, call = entry
-    return call.inactive_error_class is None and sequence == call.sequence
+    return call.error_type_once_inactive is None and sequence == call.sequence

@@ -34,12 +34,12 @@ def exit_signal(reactor: object) -> int | None:
     return getattr(reactor, "_exitSignal", None)
 
 
-def asyncio_loop(reactor: object) -> AbstractEventLoop | None:
+def get_asyncio_loop(reactor: object) -> AbstractEventLoop | None:
     """Return the reactor's asyncio event loop, or ``None`` if it has none or does not expose it."""
     return getattr(reactor, "_asyncioEventloop", None)
 
 
-def log_observers(publisher: object) -> list[Any]:
+def get_log_observers(publisher: object) -> list[Any]:
     """Return a log publisher's observers, or none if it does not expose them."""
     return list(getattr(publisher, "_observers", ()))
 

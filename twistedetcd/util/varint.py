@@ -7,10 +7,10 @@ from typing import Final
 UINT64_BITS: Final = 64
 TWO_BYTE_VARINT_LIMIT: Final = 1 << 14
 """Exclusive upper bound of the numbers that encode in at most two bytes."""
-LOW_14_BITS: Final = TWO_BYTE_VARINT_LIMIT - 1
-"""Mask for the low 14 bits, which index `TWO_BYTE_PREFIXES`."""
-_FOUR_BYTE_LIMIT: Final = 1 << 28
-_SIX_BYTE_LIMIT: Final = 1 << 42
+LOW_14_BITS_MASK: Final = TWO_BYTE_VARINT_LIMIT - 1
+"""Mask for the low 14 bits, which index `TWO_BYTE_VARINT_PREFIXES`."""
+_FOUR_BYTE_VARINT_LIMIT: Final = 1 << 28
+_SIX_BYTE_VARINT_LIMIT: Final = 1 << 42
 
 
 _CONTINUATION_BYTES: Final = [bytes((low | 0x80,)) for low in range(0x80)]
@@ -19,7 +19,7 @@ SMALL_VARINTS: Final = tuple(
     + [first + last for last in [bytes((high,)) for high in range(1, 0x80)] for first in _CONTINUATION_BYTES]
 )
 """Precomputed varints for all numbers below `TWO_BYTE_VARINT_LIMIT`."""
-TWO_BYTE_PREFIXES: Final = tuple(
+TWO_BYTE_VARINT_PREFIXES: Final = tuple(
     [first + last for last in _CONTINUATION_BYTES for first in _CONTINUATION_BYTES]
 )
 """Precomputed first two bytes of longer varints, with both continuation bits set."""
@@ -34,17 +34,17 @@ def varint(number: int) -> bytes:
     """
     if 0 <= number < TWO_BYTE_VARINT_LIMIT:
         return SMALL_VARINTS[number]
-    if 0 < number < _FOUR_BYTE_LIMIT:  # unrolled to avoid recursion
-        return TWO_BYTE_PREFIXES[number & LOW_14_BITS] + SMALL_VARINTS[number >> 14]
-    if 0 < number < _SIX_BYTE_LIMIT:  # such as a checksum
+    if 0 < number < _FOUR_BYTE_VARINT_LIMIT:  # unrolled to avoid recursion
+        return TWO_BYTE_VARINT_PREFIXES[number & LOW_14_BITS_MASK] + SMALL_VARINTS[number >> 14]
+    if 0 < number < _SIX_BYTE_VARINT_LIMIT:  # such as a checksum
         return (
-            TWO_BYTE_PREFIXES[number & LOW_14_BITS]
-            + TWO_BYTE_PREFIXES[number >> 14 & LOW_14_BITS]
+            TWO_BYTE_VARINT_PREFIXES[number & LOW_14_BITS_MASK]
+            + TWO_BYTE_VARINT_PREFIXES[number >> 14 & LOW_14_BITS_MASK]
             + SMALL_VARINTS[number >> 28]
         )
     if number < 0 or number >> UINT64_BITS:
         raise ValueError(f"cannot encode a varint: not an unsigned 64-bit number: {number}")
-    return TWO_BYTE_PREFIXES[number & LOW_14_BITS] + varint(number >> 14)
+    return TWO_BYTE_VARINT_PREFIXES[number & LOW_14_BITS_MASK] + varint(number >> 14)
 
 
 def decode_varint(encoded: bytes) -> int:

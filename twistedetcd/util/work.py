@@ -33,21 +33,21 @@ class SliceBudget:
     All steps of an operation share one budget, so that many small steps also cause a yield.
     """
 
-    __slots__ = ("_remaining_keys",)
+    __slots__ = ("_remaining_key_count",)
 
     def __init__(self) -> None:
-        self._remaining_keys = SLICE_KEYS
+        self._remaining_key_count = SLICE_KEYS
 
     def exhausted(self) -> bool:
         """Return whether the key budget is spent.  If so, it is reset and the caller must ``yield``."""
-        if self._remaining_keys > 0:
+        if self._remaining_key_count > 0:
             return False
-        self._remaining_keys = SLICE_KEYS
+        self._remaining_key_count = SLICE_KEYS
         return True
 
     def spend(self, keys: int) -> None:
         """Deduct the keys that were read or changed from the time slice's work budget."""
-        self._remaining_keys -= keys
+        self._remaining_key_count -= keys
 
 
 def run_to_completion(work: Work[ResultT]) -> ResultT:

@@ -29,17 +29,17 @@ from twistedetcd.wal.record import ENTRY, SNAPSHOT, STATE, encode_records, encod
 from twistedetcd.wal.segments import SegmentName, SegmentPreallocator, remove_segments
 from twistedetcd.wire import SnapshotRecord, encode_entries, encode_hard_state, encode_snapshot_record
 
-SLOW_SYNC_SECONDS = 1.0
+SLOW_FSYNC_WARNING_SECONDS = 1.0
 """An fsync that takes longer than this is logged as a warning."""
 INLINE_FSYNC_SECONDS_MAX = 0.0007
 """The longest typical fsync for the reactor thread.  Above it, the handoff to a thread adds little."""
-SLOW_SYNC_SCORE_MAX = 16
+NET_SLOW_FSYNC_COUNT_MAX = 16
 """The window of recent fsyncs whose latency decides between the reactor and a worker thread."""
-STALL_THRESHOLD_SECONDS = 0.25
+FSYNC_STALL_THRESHOLD_SECONDS = 0.25
 """An fsync this long would delay heartbeats, and a disk that has stalled once is likely to stall again."""
-THREADED_AFTER_STALL_SECONDS = 600.0
+THREADED_FSYNC_AFTER_STALL_SECONDS = 600.0
 """How long fsyncs stay off the reactor thread after a stall."""
-DISK_BUSY_FSYNC_SECONDS = 0.005
+BUSY_DISK_FSYNC_THRESHOLD_SECONDS = 0.005
 """Average fsync latency above which the disk is considered busy: the next fsync may take a second."""
 DISK_BUSY_PERIOD_SECONDS = 10.0
 """How long fsyncs stay off the reactor thread when the disk is busy, unless latency recovers sooner."""
@@ -60,38 +60,38 @@ class SegmentedWAL:
     _log = Logger()
 
     def __init__(self, files: IFiles, directory: str, segments: list[Segment], options: LogOptions) -> None:
-        self._files = files
+        self._file_system = files
         self._directory = directory
-        self._segment_bytes = options.segment_bytes
-        self._run_sync = options.run_sync
-        self._sync_latency = LatencyTracker(
-            DISK_BUSY_FSYNC_SECONDS, DISK_BUSY_PERIOD_SECONDS, options.busy_until
+        self._segment_rotation_bytes = options.segment_bytes
+        self._run_in_fsync_thread = options.run_sync
+        self._fsync_latency_tracker = LatencyTracker(
+            BUSY_DISK_FSYNC_THRESHOLD_SECONDS, DISK_BUSY_PERIOD_SECONDS, options.busy_until
         )
         # Slow fsyncs minus quick ones, from 0 to RECENT_SYNCS.  Unlike an average, it ignores outliers.
-        self._slow_sync_score = 0
-        self._stalled_until = -inf
+        self._net_slow_fsync_count = 0
+        self._threaded_fsync_until = -inf
         self._is_disk_busy = options.disk_busy
-        self._run_in_worker = options.run_in_worker
+        self._run_in_worker_thread = options.run_in_worker
         self._monotonic_clock = options.seconds
-        self._sync_enabled = not options.unsafe_no_sync
+        self._is_fsync_enabled = not options.unsafe_no_sync
         self._segment_preallocator = SegmentPreallocator(
-            files, directory, options.segment_bytes, options.run_in_worker, self._sync_enabled
+            files, directory, options.segment_bytes, options.run_in_worker, self._is_fsync_enabled
         )
         # Locked, oldest first; the last one is written to, at ``_append_offset``.
         self._locked_segments = segments
         # Older, unlocked segments, with their sizes.
-        self._released_segments: list[tuple[SegmentName, int]] = []
+        self._unlocked_old_segments: list[tuple[SegmentName, int]] = []
         # Total size of all segments except the last.
         self._older_segments_bytes = 0
         self._append_offset = self._running_crc = self._last_index = 0
-        self._metadata = b""
+        self._encoded_metadata = b""
         self._hard_state = HardState()
         # Whether ``_hard_state`` is newer than what was written.
         self._is_hard_state_dirty = False
         # Set from open() until read_all().
         self._replay_reader: WALReader | None = None
-        self._is_writing = False
-        self._closed = False
+        self._is_write_in_progress = False
+        self._is_closed = False
         self.entry_bytes = 0
         """Total size of the entries replayed or saved since the WAL was opened."""
         self.write_seconds, self.sync_seconds = disk_latency_histogram(), disk_latency_histogram()
@@ -111,7 +111,7 @@ class SegmentedWAL:
             files, directory, metadata, options.segment_bytes, not options.unsafe_no_sync
         )
         wal = cls(files, directory, [segment], options)
-        wal._metadata = metadata
+        wal._encoded_metadata = metadata
         wal._append_offset, wal._running_crc = tail
         return wal
 
@@ -134,7 +134,7 @@ class SegmentedWAL:
         """
         segments, released = open_wal(files, directory, snapshot_index)
         wal = cls(files, directory, segments, options)
-        wal._released_segments = released
+        wal._unlocked_old_segments = released
         wal._older_segments_bytes = sum(size for _, size in released)
         wal._older_segments_bytes += sum(segment.file.size() for segment in segments[:-1])
         wal._replay_reader = WALReader(snapshot_index, snapshot_term)
@@ -147,14 +147,18 @@ class SegmentedWAL:
         self._replay_reader.applied_index = applied_index
         try:
             recovered, tail = recover(
-                self._files, self._directory, self._locked_segments, self._replay_reader, self._segment_bytes
+                self._file_system,
+                self._directory,
+                self._locked_segments,
+                self._replay_reader,
+                self._segment_rotation_bytes,
             )
         except BaseException:
             self.close()
             raise
         self.entry_bytes = self._replay_reader.entry_bytes
         self._replay_reader = None
-        self._metadata = recovered.metadata
+        self._encoded_metadata = recovered.metadata
         self._hard_state = recovered.hard_state
         self._append_offset, self._running_crc = tail
         indices = [snapshot.index for snapshot in recovered.snapshots]
@@ -166,12 +170,12 @@ class SegmentedWAL:
         """The WAL's size on disk, including padding and the preallocated segment."""
         return (
             self._older_segments_bytes
-            + max(self._append_offset, self._segment_bytes)
+            + max(self._append_offset, self._segment_rotation_bytes)
             + self._segment_preallocator.size_bytes
         )
 
     def save(self, state: HardState | None, entries: Sequence[Entry]) -> Deferred[None]:
-        if self._closed:
+        if self._is_closed:
             return fail(self._make_closed_error())
         state_changed = False
         if state is not None and state != self._hard_state:
@@ -189,7 +193,7 @@ class SegmentedWAL:
     def save_snapshot(
         self, index: int, term: int, conf_state: ConfState, state: HardState | None = None
     ) -> Deferred[None]:
-        if self._closed:
+        if self._is_closed:
             return fail(self._make_closed_error())
         data = encode_snapshot_record(SnapshotRecord(index, term, conf_state))
         self._last_index = max(self._last_index, index)
@@ -200,17 +204,17 @@ class SegmentedWAL:
 
     def release_to(self, index: int) -> None:
         """Unlock the segments before the one that contains ``index``, so that they can be purged."""
-        if self._closed:
+        if self._is_closed:
             raise self._make_closed_error()
         while len(self._locked_segments) > 1 and self._locked_segments[1].name.first_index <= index:
             name, file = self._locked_segments.pop(0)
-            self._released_segments.append((name, file.size()))
+            self._unlocked_old_segments.append((name, file.size()))
             file.close()
 
     def cut(self) -> Deferred[None]:
-        if self._closed:
+        if self._is_closed:
             return fail(self._make_closed_error())
-        self._begin_writing()
+        self._mark_write_in_progress()
         return self._rotate_segment(None).addCallbacks(self._on_write_done, self._on_write_failed)
 
     def cut_for_snapshot(self) -> Deferred[None]:
@@ -220,26 +224,28 @@ class SegmentedWAL:
 
     def purge(self, keep: int) -> Deferred[int]:
         """Delete released segments until ``keep`` segments remain; stop at one locked by another process."""
-        surplus = len(self._released_segments) + len(self._locked_segments) - keep
-        if not keep or surplus <= 0 or not self._released_segments:
+        surplus = len(self._unlocked_old_segments) + len(self._locked_segments) - keep
+        if not keep or surplus <= 0 or not self._unlocked_old_segments:
             return succeed(0)
         # Choose the segments now, so that concurrent releases do not affect the worker.
-        names = [name for name, _ in self._released_segments[:surplus]]
-        removing = self._run_in_worker(lambda: remove_segments(self._files, self._directory, names))
-        return removing.addCallback(self._on_purged)
+        names = [name for name, _ in self._unlocked_old_segments[:surplus]]
+        removing = self._run_in_worker_thread(
+            lambda: remove_segments(self._file_system, self._directory, names)
+        )
+        return removing.addCallback(self._on_segments_purged)
 
-    def _on_purged(self, count: int) -> int:
-        self._older_segments_bytes -= sum(size for _, size in self._released_segments[:count])
-        del self._released_segments[:count]
+    def _on_segments_purged(self, count: int) -> int:
+        self._older_segments_bytes -= sum(size for _, size in self._unlocked_old_segments[:count])
+        del self._unlocked_old_segments[:count]
         return count
 
     def close(self) -> None:
         """Close the WAL after any write in flight.  Flushing the buffered hard state may raise `OSError`."""
-        if self._closed:
+        if self._is_closed:
             return
-        self._closed = True
+        self._is_closed = True
         self._segment_preallocator.close()
-        if not self._is_writing:
+        if not self._is_write_in_progress:
             self._close_files()
 
     def _close_files(self) -> None:
@@ -265,16 +271,16 @@ class SegmentedWAL:
 
     def _write_frames(self, frames: bytes) -> Deferred[None]:
         """Write and fsync frames, then rotate the segment if it is full."""
-        self._begin_writing()
+        self._mark_write_in_progress()
         file, offset = self._locked_segments[-1].file, self._append_offset
-        run_sync = self._choose_sync_runner()
+        run_sync = self._choose_fsync_thread_runner()
         if run_sync is None:
             try:
                 self._record_write_timing(self._write_and_sync(file, offset, frames))
             except Exception:
                 return fail(self._on_write_failed(Failure()))
             self._append_offset = offset + len(frames)
-            if self._append_offset < self._segment_bytes:
+            if self._append_offset < self._segment_rotation_bytes:
                 self._on_write_done(None)
                 return succeed(None)
             written = self._rotate_segment(None)
@@ -283,24 +289,28 @@ class SegmentedWAL:
                 self._record_write_timing
             )
             self._append_offset = offset + len(frames)
-            if self._append_offset >= self._segment_bytes:
+            if self._append_offset >= self._segment_rotation_bytes:
                 written.addCallback(self._rotate_segment)
         return written.addCallbacks(self._on_write_done, self._on_write_failed)
 
-    def _choose_sync_runner(self) -> RunInThread | None:
+    def _choose_fsync_thread_runner(self) -> RunInThread | None:
         """Return the thread runner for the next fsync, or ``None`` to fsync in the calling thread."""
-        if self._run_sync is None:
+        if self._run_in_fsync_thread is None:
             return None
         now = self._monotonic_clock()
-        is_slow = self._slow_sync_score > SLOW_SYNC_SCORE_MAX // 2 or now < self._stalled_until
+        is_slow = (
+            self._net_slow_fsync_count > NET_SLOW_FSYNC_COUNT_MAX // 2 or now < self._threaded_fsync_until
+        )
         return (
-            self._run_sync if is_slow or now < self._sync_latency.slow_until or self._is_disk_busy() else None
+            self._run_in_fsync_thread
+            if is_slow or now < self._fsync_latency_tracker.considered_slow_until or self._is_disk_busy()
+            else None
         )
 
-    def _begin_writing(self) -> None:
-        assert not self._is_writing, "one writer: wait for each Deferred before the next call"
+    def _mark_write_in_progress(self) -> None:
+        assert not self._is_write_in_progress, "one writer: wait for each Deferred before the next call"
         assert self._replay_reader is None, "call read_all() before the first save"
-        self._is_writing = True
+        self._is_write_in_progress = True
         if self._segment_preallocator.is_idle:
             self._segment_preallocator.prepare()
 
@@ -308,7 +318,7 @@ class SegmentedWAL:
         started = self._monotonic_clock()
         file.write(offset, data)
         written = self._monotonic_clock()
-        if not self._sync_enabled:
+        if not self._is_fsync_enabled:
             return len(data), started, written, written
         file.sync()
         return len(data), started, written, self._monotonic_clock()
@@ -319,45 +329,45 @@ class SegmentedWAL:
         fsync_seconds = synced - written
         self.written_bytes += length
         self.write_seconds.add(written - started)
-        if not self._sync_enabled:
+        if not self._is_fsync_enabled:
             return
         self.sync_seconds.add(fsync_seconds)
-        self._sync_latency.record(fsync_seconds, synced)
+        self._fsync_latency_tracker.record(fsync_seconds, synced)
         if fsync_seconds > INLINE_FSYNC_SECONDS_MAX:
-            self._slow_sync_score = min(self._slow_sync_score + 1, SLOW_SYNC_SCORE_MAX)
-        elif self._slow_sync_score:
-            self._slow_sync_score -= 1
-        if fsync_seconds > STALL_THRESHOLD_SECONDS:
-            self._stalled_until = synced + THREADED_AFTER_STALL_SECONDS
-        if fsync_seconds > SLOW_SYNC_SECONDS:
+            self._net_slow_fsync_count = min(self._net_slow_fsync_count + 1, NET_SLOW_FSYNC_COUNT_MAX)
+        elif self._net_slow_fsync_count:
+            self._net_slow_fsync_count -= 1
+        if fsync_seconds > FSYNC_STALL_THRESHOLD_SECONDS:
+            self._threaded_fsync_until = synced + THREADED_FSYNC_AFTER_STALL_SECONDS
+        if fsync_seconds > SLOW_FSYNC_WARNING_SECONDS:
             log_event(
                 self._log.warn,
                 "slow fdatasync",
                 took=seconds(fsync_seconds),
-                expected_duration=seconds(SLOW_SYNC_SECONDS),
+                expected_duration=seconds(SLOW_FSYNC_WARNING_SECONDS),
             )
 
     def _on_write_done(self, _: None) -> None:
-        self._is_writing = False
-        if self._closed:
+        self._is_write_in_progress = False
+        if self._is_closed:
             self._close_files()
 
     def _on_write_failed(self, failure: Failure) -> Failure:
         # The file's content is unknown after a failed write, so no further write is safe.
-        self._closed, self._is_writing, self._is_hard_state_dirty = True, False, False
+        self._is_closed, self._is_write_in_progress, self._is_hard_state_dirty = True, False, False
         self._segment_preallocator.close()
         self._close_files()
         return failure
 
     def _rotate_segment(self, _: None) -> Deferred[None]:
         """Rotate to the next segment as soon as it is preallocated."""
-        if self._closed:
+        if self._is_closed:
             return succeed(None)
-        return self._segment_preallocator.take().addCallback(self._start_segment)
+        return self._segment_preallocator.take().addCallback(self._start_new_segment)
 
-    def _start_segment(self, file: IFile) -> Deferred[None]:
+    def _start_new_segment(self, file: IFile) -> Deferred[None]:
         state = [(STATE, encode_hard_state(self._hard_state))] if any(self._hard_state) else []
-        header, crc = encode_segment_header(self._running_crc, self._metadata, state)
+        header, crc = encode_segment_header(self._running_crc, self._encoded_metadata, state)
         name = SegmentName(self._locked_segments[-1].name.sequence + 1, self._last_index + 1)
         full_segment, full_bytes = self._locked_segments[-1].file, self._append_offset
         # Closed with the rest when anything below fails.
@@ -367,10 +377,10 @@ class SegmentedWAL:
             full_segment.truncate(full_bytes)  # Only padding is removed, so no fsync is needed.
             timing = self._write_and_sync(file, 0, header)
             path = os.path.join(self._directory, str(name))
-            self._files.rename(file.name, path)
+            self._file_system.rename(file.name, path)
             file.name = path
-            if self._sync_enabled:
-                self._files.sync_directory(self._directory)
+            if self._is_fsync_enabled:
+                self._file_system.sync_directory(self._directory)
             return timing
 
         def on_segment_switched(timing: _WriteTiming) -> None:
@@ -378,5 +388,5 @@ class SegmentedWAL:
             self._older_segments_bytes += full_bytes
             self._append_offset, self._running_crc = len(header), crc
 
-        run = self._choose_sync_runner() or execute
+        run = self._choose_fsync_thread_runner() or execute
         return run(switch_segment).addCallback(on_segment_switched)

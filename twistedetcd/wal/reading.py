@@ -19,8 +19,10 @@ from twistedetcd.wire import (
     encode_hard_state,
 )
 
-_ENTRY_TYPES = frozenset(map(int, EntryType))
-_TERM_JUMP_MAX = 1 << 32  # exceeds any real number of elections; detects a vote misread as a term
+_VALID_ENTRY_TYPES = frozenset(map(int, EntryType))
+_PLAUSIBLE_TERM_INCREASE_MAX = (
+    1 << 32
+)  # exceeds any real number of elections; detects a vote misread as a term
 
 
 class WALReader:
@@ -30,16 +32,16 @@ class WALReader:
         """Prepare to replay the entries after a Raft snapshot, which the WAL must have a record of."""
         self._snapshot_index = snapshot_index
         self._snapshot_term = snapshot_term
-        self._snapshot_seen = False
+        self._has_seen_start_snapshot = False
         self.applied_index = self.applied_bytes = 0
         """Replay keeps only the newest ``applied_bytes`` of the entries up to ``applied_index``."""
-        self.keep_entry: Callable[[Entry], bool] | None = None
+        self.is_entry_needed: Callable[[Entry], bool] | None = None
         """Selects further applied entries to keep along with the membership changes."""
         # The first index of each term, and the term.  (A replaced entry may be older than the snapshot.)
         self._term_start_indexes = [(snapshot_index, 0)]
         self._last_index = snapshot_index
         self._entry_decoder = SequentialEntryDecoder()
-        self._buffered_bytes = 0
+        self._buffered_entry_bytes = 0
         self._retained_entries: list[Entry] = []
         self.entry_bytes = 0
         """Bytes of all entries that were read, replaced ones included."""
@@ -62,7 +64,7 @@ class WALReader:
             raise scanner.build_corruption_error("the segment does not begin with its checksum record")
         if self.metadata is None:
             raise scanner.build_corruption_error("the segment ends before its metadata")
-        if not self._snapshot_index and not self._snapshot_seen:
+        if not self._snapshot_index and not self._has_seen_start_snapshot:
             raise scanner.build_corruption_error("the first segment ends before its initial snapshot record")
         if scanner.has_garbage_tail:
             self._check_no_entries_lost(scanner)
@@ -82,7 +84,7 @@ class WALReader:
         """Return the recovered state; raise `WALSnapshotError` if the snapshot is missing or uncommitted."""
         assert self.metadata is not None, "no segment was read"
         index, term = self._snapshot_index, self._snapshot_term
-        if not self._snapshot_seen:
+        if not self._has_seen_start_snapshot:
             raise WALSnapshotError(
                 f"The WAL in {directory} has no record of the snapshot at index {index} of term {term}"
             )
@@ -133,7 +135,7 @@ class WALReader:
 
     def _replay_entry(self, entry: Entry) -> None:
         index, term = entry.index, entry.term
-        if entry.type not in _ENTRY_TYPES:
+        if entry.type not in _VALID_ENTRY_TYPES:
             raise ValueError(f"entry {index} has the unknown type {entry.type}")
         if index <= self._snapshot_index:
             if self.entries:  # A new leader has overwritten everything after the snapshot.
@@ -148,7 +150,7 @@ class WALReader:
             terms.pop()
         if term < terms[-1][1]:
             raise ValueError(f"entry {index} has a lower term than the one before it")
-        if term > self.hard_state.term + _TERM_JUMP_MAX:
+        if term > self.hard_state.term + _PLAUSIBLE_TERM_INCREASE_MAX:
             raise ValueError(f"entry {index} has the term {term}, implausibly far above the one before it")
         if entry.type == EntryType.CONF_CHANGE and not entry.data:
             raise ValueError(f"entry {index} is a configuration change without data")
@@ -164,8 +166,8 @@ class WALReader:
         self.entries.append(entry)
         size = len(entry.data)
         self.entry_bytes += size
-        self._buffered_bytes += size
-        if self._buffered_bytes > 2 * self.applied_bytes:
+        self._buffered_entry_bytes += size
+        if self._buffered_entry_bytes > 2 * self.applied_bytes:
             self._trim_applied_entries()
 
     def _drop_overwritten_entries(self, entry: Entry) -> None:
@@ -175,18 +177,20 @@ class WALReader:
         if position >= 0 and entries[position] != entry and entries[position].term == entry.term:
             raise ValueError(f"entry {index} conflicts with an earlier entry of the same term {entry.term}")
         del entries[max(position, 0) :]
-        self._buffered_bytes = sum([len(kept.data) for kept in entries])
+        self._buffered_entry_bytes = sum([len(kept.data) for kept in entries])
         while self._retained_entries and self._retained_entries[-1].index >= index:
             self._retained_entries.pop()
 
     def _trim_applied_entries(self) -> None:
         """Drop the oldest applied entries, but keep their membership changes."""
         entries, count = self.entries, 0
-        while self._buffered_bytes > self.applied_bytes and entries[count].index < min(
+        while self._buffered_entry_bytes > self.applied_bytes and entries[count].index < min(
             self.applied_index + 1, self._last_index
         ):
-            self._buffered_bytes -= len(entries[count].data)
-            if entries[count].type or (self.keep_entry is not None and self.keep_entry(entries[count])):
+            self._buffered_entry_bytes -= len(entries[count].data)
+            if entries[count].type or (
+                self.is_entry_needed is not None and self.is_entry_needed(entries[count])
+            ):
                 self._retained_entries.append(entries[count])
             count += 1
         del entries[:count]
@@ -194,7 +198,7 @@ class WALReader:
     def _replay_snapshot(self, snapshot: SnapshotRecord) -> None:
         self.snapshots.append(snapshot)
         if snapshot[:2] == (self._snapshot_index, self._snapshot_term):
-            self._snapshot_seen = True
+            self._has_seen_start_snapshot = True
 
 
 def committed_snapshots(files: IFiles, directory: str) -> set[tuple[int, int]]:
@@ -236,7 +240,7 @@ def verify(
     """
     Replay the WAL from a snapshot without locking or modifying it, ignoring a torn tail.
 
-    Entries up to ``applied_index`` may be left out of the result.  Those that ``keep_entry`` selects are then
+    Entries up to ``applied_index`` may be omitted.  Those that ``is_entry_needed`` selects are then
     returned among its ``changes``.
 
     Raises:
@@ -246,7 +250,7 @@ def verify(
     """
     names = segments_from_index(list_segments(files, directory), snapshot_index, directory)
     reader = WALReader(snapshot_index, snapshot_term)
-    reader.applied_index, reader.keep_entry = applied_index, keep
+    reader.applied_index, reader.is_entry_needed = applied_index, keep
     for name in names:
         path = os.path.join(directory, str(name))
         file = files.open(path)

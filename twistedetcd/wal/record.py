@@ -12,7 +12,7 @@ from collections.abc import Iterable
 from typing import Final
 
 from twistedetcd.util.checksum import crc32c
-from twistedetcd.util.varint import TWO_BYTE_PREFIXES, varint
+from twistedetcd.util.varint import TWO_BYTE_VARINT_PREFIXES, varint
 
 METADATA: Final = 1
 ENTRY: Final = 2
@@ -25,10 +25,10 @@ RecordFraming = tuple[bytes, bytes, bytes]
 _framing_cache: dict[int, dict[int, RecordFraming]] = {METADATA: {}, ENTRY: {}, STATE: {}, SNAPSHOT: {}}
 _FRAMING_CACHE_MAX = 4096
 
-CRC_VARINT_LAST_BYTES = tuple(bytes((part,)) for part in range(16))
+CRC_VARINT_FINAL_BYTE_TABLE = tuple(bytes((part,)) for part in range(16))
 
 
-def record_framing(kind: int, crc_length: int, data_length: int) -> RecordFraming:
+def build_record_framing(kind: int, crc_length: int, data_length: int) -> RecordFraming:
     """Return a record's framing: the bytes before the checksum, before the data, and after the data."""
     middle = b"\x1a" + varint(data_length)
     length = 3 + crc_length + len(middle) + data_length
@@ -41,7 +41,7 @@ def encode_records(crc: int, kind: int, payloads: Iterable[bytes]) -> tuple[byte
     """Encode records of one type; return their frames and the updated running checksum."""
     pieces: list[bytes] = []
     add = pieces.extend
-    framings, parts, top_bytes = _framing_cache[kind], TWO_BYTE_PREFIXES, CRC_VARINT_LAST_BYTES
+    framings, parts, top_bytes = _framing_cache[kind], TWO_BYTE_VARINT_PREFIXES, CRC_VARINT_FINAL_BYTE_TABLE
     for data in payloads:
         crc = crc32c(data, crc)
         if crc >> 28:
@@ -51,7 +51,7 @@ def encode_records(crc: int, kind: int, payloads: Iterable[bytes]) -> tuple[byte
             except KeyError:
                 if len(framings) >= _FRAMING_CACHE_MAX:
                     framings.clear()
-                head, middle, padding = framings[size] = record_framing(kind, 5, size)
+                head, middle, padding = framings[size] = build_record_framing(kind, 5, size)
             add(
                 (
                     head,
@@ -65,7 +65,7 @@ def encode_records(crc: int, kind: int, payloads: Iterable[bytes]) -> tuple[byte
             )
         else:
             encoded = varint(crc)
-            head, middle, padding = record_framing(kind, len(encoded), len(data))
+            head, middle, padding = build_record_framing(kind, len(encoded), len(data))
             add((head, encoded, middle, data, padding))
     return b"".join(pieces), crc
 

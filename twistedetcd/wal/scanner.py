@@ -21,8 +21,8 @@ from typing import Final, NamedTuple
 
 from twistedetcd.errors import WALCorruptError
 from twistedetcd.util.checksum import crc32c
-from twistedetcd.util.varint import LOW_14_BITS, TWO_BYTE_PREFIXES
-from twistedetcd.wal.record import CRC, CRC_VARINT_LAST_BYTES, ENTRY, record_framing
+from twistedetcd.util.varint import LOW_14_BITS_MASK, TWO_BYTE_VARINT_PREFIXES
+from twistedetcd.wal.record import CRC, CRC_VARINT_FINAL_BYTE_TABLE, ENTRY, build_record_framing
 
 SECTOR_BYTES: Final = 512
 READ_WINDOW_BYTES: Final = 1 << 20
@@ -50,7 +50,7 @@ class _MalformedHeaderError(Exception):
     """The bytes are not a valid record header."""
 
 
-def _parse_header(buffer: bytes, start: int, end: int, length: int) -> _RecordHeader | None:
+def _parse_record_header(buffer: bytes, start: int, end: int, length: int) -> _RecordHeader | None:
     """Parse a record header; return ``None`` if it extends past ``end``, or raise `_MalformedHeaderError`."""
     if end - start < 3:
         return None
@@ -96,11 +96,11 @@ def _parse_length_field(field: int) -> int | None:
     return length if field >> 56 == (0x80 | padding if padding else 0) else None
 
 
-def _starts_frame(head: bytes) -> bool:
+def _is_valid_frame_start(head: bytes) -> bool:
     """Return whether ``head`` starts with a length field and a record header that agree."""
     length = _parse_length_field(int.from_bytes(head[:_LENGTH_FIELD_BYTES], "little"))
     try:
-        header = _parse_header(head, _LENGTH_FIELD_BYTES, len(head), length) if length else None
+        header = _parse_record_header(head, _LENGTH_FIELD_BYTES, len(head), length) if length else None
     except _MalformedHeaderError:
         return False
     return header is not None and header.length == length
@@ -129,7 +129,7 @@ class RecordScanner:
             name: The file name for error messages.
             last: Whether this is the newest segment.
         """
-        self._read_bytes = read
+        self._read_file_range = read
         self._file_size = size
         self._file_name = name
         self._is_last_segment = last
@@ -153,7 +153,7 @@ class RecordScanner:
                 return
             start = at + _LENGTH_FIELD_BYTES
             try:
-                header = _parse_header(self._buffer, start, start + length, length)
+                header = _parse_record_header(self._buffer, start, start + length, length)
             except _MalformedHeaderError:
                 header = None
             if header is None or header.length != length:
@@ -183,7 +183,7 @@ class RecordScanner:
         """
         Yield consecutive entries of ``size`` bytes: a fast path that compares headers instead of parsing.
         """
-        head, middle, padding = record_framing(ENTRY, 5, size)
+        head, middle, padding = build_record_framing(ENTRY, 5, size)
         crc_at, data_at = len(head), len(head) + 5 + len(middle)
         frame_bytes = data_at + size + len(padding)
         while self.crc is not None:
@@ -193,9 +193,9 @@ class RecordScanner:
             data = buffer[at + data_at : at + data_at + size]
             crc = crc32c(data, self.crc)
             if not buffer.startswith(
-                TWO_BYTE_PREFIXES[crc & LOW_14_BITS]
-                + TWO_BYTE_PREFIXES[crc >> 14 & LOW_14_BITS]
-                + CRC_VARINT_LAST_BYTES[crc >> 28]
+                TWO_BYTE_VARINT_PREFIXES[crc & LOW_14_BITS_MASK]
+                + TWO_BYTE_VARINT_PREFIXES[crc >> 14 & LOW_14_BITS_MASK]
+                + CRC_VARINT_FINAL_BYTE_TABLE[crc >> 28]
                 + middle,
                 at + crc_at,
             ):
@@ -213,7 +213,7 @@ class RecordScanner:
         at = self.offset - self._buffer_offset
         if len(self._buffer) - at < length:
             self._buffer_offset = self.offset
-            self._buffer = self._read_bytes(
+            self._buffer = self._read_file_range(
                 self.offset, min(max(length, READ_WINDOW_BYTES), self._file_size - self.offset)
             )
             at = 0
@@ -231,7 +231,7 @@ class RecordScanner:
         field = int.from_bytes(field_bytes, "little")
         if field == 0:
             # A sector that was never written is zero up to its end.
-            if any(self._read_bytes(self.offset, SECTOR_BYTES - self.offset % SECTOR_BYTES)):
+            if any(self._read_file_range(self.offset, SECTOR_BYTES - self.offset % SECTOR_BYTES)):
                 self._handle_garbage_tail("the length field is zero but is followed by data")
             return None
         length = _parse_length_field(field)
@@ -242,7 +242,7 @@ class RecordScanner:
 
     def _handle_garbage_tail(self, reason: str) -> None:
         """Treat an invalid length field as a torn write, or raise a corruption error if a record follows."""
-        if self._has_record_header() or self._has_later_record():
+        if self._has_record_header() or self._has_record_after_offset():
             raise self.build_corruption_error(reason)
         self._mark_tail_torn(reason)
         self.has_garbage_tail = True
@@ -251,20 +251,22 @@ class RecordScanner:
         """Return whether the start of a record follows the length field at `offset`."""
         return bool(
             _HEADER_START_PATTERN.match(
-                self._read_bytes(self.offset + _LENGTH_FIELD_BYTES, _HEADER_BYTES_MAX)
+                self._read_file_range(self.offset + _LENGTH_FIELD_BYTES, _HEADER_BYTES_MAX)
             )
         )
 
-    def _has_later_record(self) -> bool:
+    def _has_record_after_offset(self) -> bool:
         """
         Return whether a frame starts anywhere after `offset`.
 
         Only the framing is checked, because each checksum depends on the unreadable bytes before it.
         """
         for start in range(self.offset, self._file_size, READ_WINDOW_BYTES):
-            window = self._read_bytes(start, min(READ_WINDOW_BYTES + SECTOR_BYTES, self._file_size - start))
+            window = self._read_file_range(
+                start, min(READ_WINDOW_BYTES + SECTOR_BYTES, self._file_size - start)
+            )
             for match in _HEADER_START_PATTERN.finditer(window, _LENGTH_FIELD_BYTES):
-                if _starts_frame(
+                if _is_valid_frame_start(
                     window[match.start() - _LENGTH_FIELD_BYTES : match.start() + _HEADER_BYTES_MAX]
                 ):
                     return True
@@ -296,7 +298,7 @@ class RecordScanner:
     def _check_record_header(self, length: int, available: int) -> None:
         """Raise if the record header contradicts its length field, which a torn write cannot cause."""
         record_offset = self.offset + _LENGTH_FIELD_BYTES
-        head = self._read_bytes(record_offset, min(available, 2 * SECTOR_BYTES))
+        head = self._read_file_range(record_offset, min(available, 2 * SECTOR_BYTES))
         boundary = -record_offset % SECTOR_BYTES
         first, second = head[:boundary], head[boundary : boundary + SECTOR_BYTES]
         if not any(second):
@@ -304,7 +306,7 @@ class RecordScanner:
         if not any(head):
             return
         try:
-            header = _parse_header(head, 0, len(head), length)
+            header = _parse_record_header(head, 0, len(head), length)
         except _MalformedHeaderError:
             raise self.build_corruption_error("the record cannot be decoded") from None
         if header is not None and header.length != length:

@@ -143,23 +143,23 @@ class SegmentPreallocator:
     def __init__(
         self, files: IFiles, directory: str, segment_bytes: int, run_in_worker: RunInThread, sync: bool
     ) -> None:
-        self._files = files
+        self._file_system = files
         self._directory = directory
         self._segment_bytes = segment_bytes
-        self._run_in_worker = run_in_worker
-        self._sync_enabled = sync
+        self._run_in_worker_thread = run_in_worker
+        self._is_fsync_enabled = sync
         self._preallocated_segment_count = 0
-        self._file_or_failure: IFile | Failure | None = None
-        self._segment_waiter: Deferred[IFile] | None = None
+        self._preallocation_result: IFile | Failure | None = None
+        self._preallocation_waiter: Deferred[IFile] | None = None
         # The worker checks this between writes.
-        self._closed = False
+        self._is_closed = False
         self.is_idle = True
         """Whether `prepare` should be called."""
 
     @property
     def size_bytes(self) -> int:
         """The disk space that the preallocated segment will occupy."""
-        return 0 if self.is_idle or isinstance(self._file_or_failure, Failure) else self._segment_bytes
+        return 0 if self.is_idle or isinstance(self._preallocation_result, Failure) else self._segment_bytes
 
     def prepare(self) -> None:
         """Start preallocating a segment.  `take` reports any failure."""
@@ -167,7 +167,7 @@ class SegmentPreallocator:
         self.is_idle = False
         path = os.path.join(self._directory, f"{self._preallocated_segment_count % 2}.tmp")
         self._preallocated_segment_count += 1
-        preallocation = self._run_in_worker(lambda: self._preallocate(path))
+        preallocation = self._run_in_worker_thread(lambda: self._preallocate(path))
         preallocation.addCallbacks(self._on_preallocated, self._on_preallocation_failed, errbackArgs=(path,))
 
     def take(self) -> Deferred[IFile]:
@@ -178,11 +178,11 @@ class SegmentPreallocator:
             WALClosedError: The WAL was closed first.
             OSError: Preallocation failed.
         """
-        assert self._segment_waiter is None, "take() is already waiting for a segment"
-        result, self._file_or_failure = self._file_or_failure, None
+        assert self._preallocation_waiter is None, "take() is already waiting for a segment"
+        result, self._preallocation_result = self._preallocation_result, None
         if result is None:
-            self._segment_waiter = Deferred()
-            return self._segment_waiter
+            self._preallocation_waiter = Deferred()
+            return self._preallocation_waiter
         if isinstance(result, Failure):
             return fail(result)
         self.is_idle = True
@@ -190,17 +190,19 @@ class SegmentPreallocator:
 
     def close(self) -> None:
         """Stop preallocating.  The temporary file is deleted when the WAL is next opened."""
-        self._closed = True
-        result, self._file_or_failure = self._file_or_failure, None
+        self._is_closed = True
+        result, self._preallocation_result = self._preallocation_result, None
         if isinstance(result, Failure) or result is None:
-            self._notify_waiter(Failure(WALClosedError(f"The WAL in {self._directory} was closed")))
+            self._notify_preallocation_waiter(
+                Failure(WALClosedError(f"The WAL in {self._directory} was closed"))
+            )
         else:
             result.close()
 
     def _preallocate(self, path: str) -> IFile:
         """Create and lock a zero-filled file.  Runs in the worker thread."""
-        self._files.remove(path)
-        file = self._files.open(path, create=True)
+        self._file_system.remove(path)
+        file = self._file_system.open(path, create=True)
         try:
             lock_segment(file)
             for start in range(0, self._segment_bytes, PREALLOCATION_STEP_BYTES):
@@ -208,35 +210,35 @@ class SegmentPreallocator:
                     file,
                     start,
                     min(start + PREALLOCATION_STEP_BYTES, self._segment_bytes),
-                    lambda: self._closed,
+                    lambda: self._is_closed,
                 )
-                if self._sync_enabled and not self._closed:
+                if self._is_fsync_enabled and not self._is_closed:
                     file.sync()
         except BaseException:
             # On a full disk, other files need the space that was filled so far.
             file.close()
-            self._files.remove(path)
+            self._file_system.remove(path)
             raise
         return file
 
     def _on_preallocated(self, file: IFile) -> None:
-        if self._closed:
+        if self._is_closed:
             file.close()
-        elif self._segment_waiter is None:
-            self._file_or_failure = file
+        elif self._preallocation_waiter is None:
+            self._preallocation_result = file
         else:
             self.is_idle = True
-            self._notify_waiter(file)
+            self._notify_preallocation_waiter(file)
 
     def _on_preallocation_failed(self, failure: Failure, path: str) -> None:
         self._log.warn("Failed to preallocate WAL segment {path}: {error}", path=path, error=failure.value)
-        if self._segment_waiter is None:
-            self._file_or_failure = failure
+        if self._preallocation_waiter is None:
+            self._preallocation_result = failure
         else:
-            self._notify_waiter(failure)
+            self._notify_preallocation_waiter(failure)
 
-    def _notify_waiter(self, result: IFile | Failure) -> None:
-        waiter, self._segment_waiter = self._segment_waiter, None
+    def _notify_preallocation_waiter(self, result: IFile | Failure) -> None:
+        waiter, self._preallocation_waiter = self._preallocation_waiter, None
         if waiter is None:
             return
         if isinstance(result, Failure):

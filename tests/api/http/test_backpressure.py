@@ -9,7 +9,7 @@ from tests.api.http.test_gateway_streams import chunk
 from tests.api.http.test_gateway_websocket import CREATE, Browser
 from tests.protocols.client import START, Responses, data, headers, settings, window
 from twistedetcd.api.http.gateway.mapping import JSON_SLICE_BYTES
-from twistedetcd.api.rpc.watch import QUEUE_BYTES_MAX
+from twistedetcd.api.rpc.watch import UNREAD_RESPONSE_BYTES_MAX
 from twistedetcd.protocols.http1.site import PIPELINED_BYTES_MAX
 from twistedetcd.protocols.port import ClientPortFactory
 from twistedetcd.protocols.turn import Turn
@@ -72,7 +72,7 @@ class StreamTests(GatewayCase):
         for _ in range(40):
             self.running.put(b"a", bytes(30_000))
             self.running.end_turn()
-        self.assertLess(len(transport.value()), 2 * QUEUE_BYTES_MAX)
+        self.assertLess(len(transport.value()), 2 * UNREAD_RESPONSE_BYTES_MAX)
         protocol.resumeProducing()
         self.running.pump(1.0)
         self.assertEqual(40, transport.value().count(b'"kv"'))
@@ -117,7 +117,9 @@ class HTTP2Tests(GatewayCase):
             protocol.dataReceived(b"".join(calls))
             for _ in range(100):
                 self.running.one_turn()
-                self.assertLess(connection.unread_bytes() + connection.reserved_response_bytes, 10 * size)
+                self.assertLess(
+                    connection.unread_response_bytes() + connection.reserved_response_bytes, 10 * size
+                )
             protocol.dataReceived(settings((4, 1 << 24)) + window(0, 1 << 24))
             self.running.pump(0.1)
             protocol.dataReceived(last)

@@ -13,14 +13,14 @@ from twisted.trial.unittest import SynchronousTestCase
 from tests.api.http.test_routes import HTTPCase
 from twistedetcd.api.http.gateway.mapping import (
     JSON_SLICE_BYTES,
-    MappingError,
+    JSONMappingError,
     decode,
     encode,
     encode_in_slices,
-    parse_documents,
+    parse_json_documents,
 )
 from twistedetcd.api.http.gateway.resource import Gateway
-from twistedetcd.api.http.gateway.routes import ROUTES
+from twistedetcd.api.http.gateway.routes import GRPC_METHOD_BY_URL
 from twistedetcd.api.http.routes import site
 from twistedetcd.api.methods import methods
 from twistedetcd.pb import rpc_pb2 as pb
@@ -33,7 +33,7 @@ MESSAGE_BYTES_MAX = 100_000
 
 def parse_json(text: str, message: Any) -> Any:
     """Decode the first JSON document into ``message``."""
-    decode(next(parse_documents(text.encode())), message)
+    decode(next(parse_json_documents(text.encode())), message)
     return message
 
 
@@ -42,7 +42,7 @@ class JSONMappingTests(SynchronousTestCase):
 
     def test_huge_numbers_are_rejected_and_surrogate_enum_names_ignored(self):
         for number in ("9" * 5000, f'"{"9" * 5000}"', "1e" + "9" * 30):
-            self.assertRaises(MappingError, parse_json, f'{{"limit": {number}}}', pb.RangeRequest())
+            self.assertRaises(JSONMappingError, parse_json, f'{{"limit": {number}}}', pb.RangeRequest())
         self.assertEqual(pb.RangeRequest(), parse_json(r'{"sort_order": "\ud800"}', pb.RangeRequest()))
 
     def test_alternative_json_spellings_decode_to_the_same_message(self) -> None:
@@ -65,14 +65,14 @@ class JSONMappingTests(SynchronousTestCase):
             '{"limit": "1e999999999"}', '{"limit": "9223372036854775808"}', '{"limit": 1, "limit": 2}',
             '{"serializable": 1}', '{"serializable": "true"}',
         ):  # fmt: skip
-            self.assertRaises(MappingError, parse_json, text, pb.RangeRequest())
+            self.assertRaises(JSONMappingError, parse_json, text, pb.RangeRequest())
         deep = b'{"a":' * 20_000 + b"1" + b"}" * 20_000
-        self.assertRaises(MappingError, list, parse_documents(deep))
-        self.assertRaises(MappingError, list, parse_documents(b'{"a": "\xff"}'))
+        self.assertRaises(JSONMappingError, list, parse_json_documents(deep))
+        self.assertRaises(JSONMappingError, list, parse_json_documents(b'{"a": "\xff"}'))
 
     def test_setting_two_members_of_a_oneof_is_rejected(self) -> None:
         both = '{"success": [{"request_put": {}, "request_range": {}}]}'
-        self.assertRaises(MappingError, parse_json, both, pb.TxnRequest())
+        self.assertRaises(JSONMappingError, parse_json, both, pb.TxnRequest())
 
     def test_encoding_omits_unset_fields_and_quotes_64_bit_numbers(self) -> None:
         message = pb.HashKVResponse(header=pb.ResponseHeader(revision=3), hash=7, compact_revision=-1)
@@ -98,7 +98,7 @@ class JSONMappingTests(SynchronousTestCase):
             self.assertEqual(message.ByteSize() // JSON_SLICE_BYTES > 0, slices > 1)
 
     def test_every_gateway_route_maps_to_an_existing_method(self) -> None:
-        self.assertEqual(set(), set(ROUTES.values()) - set(METHODS))
+        self.assertEqual(set(), set(GRPC_METHOD_BY_URL.values()) - set(METHODS))
 
 
 class GatewayCase(HTTPCase):
@@ -134,7 +134,7 @@ class GatewayTests(GatewayCase):
 
     def test_huge_json_numbers_raise_mapping_error_and_surrogate_enum_names_are_ignored(self):
         for number in ("9" * 5000, f'"{"9" * 5000}"', "1e" + "9" * 30):
-            self.assertRaises(MappingError, parse_json, f'{{"limit": {number}}}', pb.RangeRequest())
+            self.assertRaises(JSONMappingError, parse_json, f'{{"limit": {number}}}', pb.RangeRequest())
         self.assertEqual(pb.RangeRequest(), parse_json(r'{"sort_order": "\ud800"}', pb.RangeRequest()))
 
     def test_grpc_timeout_header_cancels_a_waiting_lock_call(self):

@@ -17,7 +17,7 @@ from tests.api.http.test_gateway import GatewayCase
 from twistedetcd.protocols.http1.header_cache import (
     FAST_PATH_BODY_BYTES_MAX,
     HEADER_CACHE_ENTRIES_MAX,
-    CachedRequest,
+    CachedHeadersRequest,
     HeaderCache,
     HeaderCacheEntry,
 )
@@ -162,7 +162,9 @@ class HeaderCacheTests(GatewayCase):
                 sent = sent[: rng.randrange(4, len(sent))]
             cuts = [0, *sorted(rng.sample(range(1, len(sent)), rng.randrange(3))), len(sent)]
             pieces = [sent[start:end] for start, end in pairwise(cuts)]
-            with mock.patch("twistedetcd.protocols.http1.site.CachedRequest", wraps=CachedRequest) as cached:
+            with mock.patch(
+                "twistedetcd.protocols.http1.site.CachedHeadersRequest", wraps=CachedHeadersRequest
+            ) as cached:
                 got = self.exchange(pieces)
             hits += cached.call_count
             with mock.patch.object(HeaderCache, "find", return_value=None):
@@ -175,7 +177,7 @@ class HeaderCacheTests(GatewayCase):
             self.assertIn(b"200 OK", self.normalized_output([REQUESTS[3], REQUESTS[4], REQUESTS[3]]))
 
     def test_finished_request_frees_its_response_body_and_pipelined_input_buffers(self):
-        repeated = CachedRequest(HeaderCacheEntry(0, b"", mock.Mock()), mock.Mock())
+        repeated = CachedHeadersRequest(HeaderCacheEntry(0, b"", mock.Mock()), mock.Mock())
         repeated.data_received(b"next request")
         repeated.write(b"response")
         repeated.finish()
@@ -209,4 +211,4 @@ class HeaderCacheTests(GatewayCase):
             protocol.dataReceived(request("/v3/kv/range", {"key": "YQ=="}, f"X-Request-Id: {number}"))
             self.running.end_turn()
         site: Any = self.site
-        self.assertLess(len(site.header_cache._entries), 20)
+        self.assertLess(len(site.header_cache._entries_by_header_block), 20)

@@ -12,7 +12,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.api.http.test_gateway import MESSAGE_BYTES_MAX, GatewayCase
 from tests.protocols.client import START, Responses, data, headers
-from twistedetcd.api.http.gateway.incoming import DocumentSplitter
+from twistedetcd.api.http.gateway.incoming import JSONDocumentSplitter
 from twistedetcd.protocols.port import ClientPortFactory
 from twistedetcd.protocols.turn import Turn
 
@@ -41,14 +41,14 @@ class DocumentSplittingTests(SynchronousTestCase):
         whole = [rb'{"a": "}\"]\\", "b": [{}, "{"]}', b"{}", rb'{"\\\"{": {"c": []}}']
         body = b" \r\n" + b"\n ".join(whole) + b"\n"
         for length in range(1, len(body) + 1):
-            documents, found = DocumentSplitter(), []
+            documents, found = JSONDocumentSplitter(), []
             for at in range(0, len(body), length):
                 found += documents.split(body[at : at + length])
             self.assertEqual((whole, b""), (found, documents.buffer), length)
 
     def test_json_splitter_yields_trailing_non_object_input_unchanged(self) -> None:
         for garbage in (b"x{}", b"[{}]", b'"{}"', b"1", b"}{}", b"\\{}"):
-            self.assertEqual([b"{}", garbage], list(DocumentSplitter().split(b"{} " + garbage)))
+            self.assertEqual([b"{}", garbage], list(JSONDocumentSplitter().split(b"{} " + garbage)))
 
 
 class StreamTests(GatewayCase):

@@ -151,7 +151,7 @@ class FailingProbeTests(ProbeCase):
 
     def test_readyz_fails_when_the_linearizable_read_times_out(self) -> None:
         self.patch(self.running.node.raft, "immediate_read_index", lambda: None)
-        self.patch(self.running.node.reads, "_request_read_index", lambda context: None)
+        self.patch(self.running.node.read_index_tracker, "_request_read_index", lambda context: None)
         waiting = self.send("/readyz")
         self.running.pump(6.9)
         self.assertEqual(b"", waiting.value())

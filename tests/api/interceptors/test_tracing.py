@@ -20,7 +20,7 @@ from tests.api.calls import FakeStream
 from tests.api.interceptors.test_interceptors import KV, WATCH, InterceptorCase
 from twistedetcd.api.interceptors import spans
 from twistedetcd.api.interceptors.spans import SpanQueue
-from twistedetcd.api.interceptors.tracing import SAMPLING_RATE_MAX, Tracing, build_tracer
+from twistedetcd.api.interceptors.tracing import SAMPLES_PER_MILLION_MAX, Tracing, build_tracer
 from twistedetcd.config import Config, parse
 from twistedetcd.errors import MemberError
 from twistedetcd.pb import rpc_pb2 as pb
@@ -44,7 +44,7 @@ class TracingTests(InterceptorCase):
     def setUp(self) -> None:
         super().setUp()
         self.exporter = InMemorySpanExporter()
-        self.trace(SAMPLING_RATE_MAX)
+        self.trace(SAMPLES_PER_MILLION_MAX)
 
     def trace(self, rate: int, *flags: str) -> None:
         """Enable tracing with a sampling rate per million calls."""
@@ -75,7 +75,9 @@ class TracingTests(InterceptorCase):
     def test_span_carries_the_configured_service_name_and_instance_id(self) -> None:
         self.call(KV + "Put", pb.PutRequest(key=b"k"), pb.PutResponse)
         self.trace(
-            SAMPLING_RATE_MAX, "--distributed-tracing-service-name=kv", "--distributed-tracing-instance-id=m1"
+            SAMPLES_PER_MILLION_MAX,
+            "--distributed-tracing-service-name=kv",
+            "--distributed-tracing-instance-id=m1",
         )
         self.call(KV + "Put", pb.PutRequest(key=b"k"), pb.PutResponse)
         resources = [span.resource.attributes for span in self.spans()]
@@ -83,7 +85,7 @@ class TracingTests(InterceptorCase):
         self.assertEqual([None, "m1"], [one.get("service.instance.id") for one in resources])
 
     def test_caller_trace_context_overrides_the_sampling_rate(self) -> None:
-        for rate in (0, SAMPLING_RATE_MAX):
+        for rate in (0, SAMPLES_PER_MILLION_MAX):
             self.trace(rate)
             for sampled in (False, True):
                 put = pb.PutRequest(key=b"k")
@@ -97,11 +99,11 @@ class TracingTests(InterceptorCase):
     def test_calls_without_a_valid_traceparent_follow_the_sampling_rate(self) -> None:
         """A rate out of range is rejected."""
         for header in ((), ((b"traceparent", b"\xff"),)):
-            for rate, traced in ((0, 0), (SAMPLING_RATE_MAX, 1)):
+            for rate, traced in ((0, 0), (SAMPLES_PER_MILLION_MAX, 1)):
                 self.trace(rate)
                 self.call(KV + "Put", pb.PutRequest(key=b"k"), pb.PutResponse, *header)
                 self.assertEqual(traced, len(self.spans()))
-        for rate in (-1, SAMPLING_RATE_MAX + 1):
+        for rate in (-1, SAMPLES_PER_MILLION_MAX + 1):
             self.assertRaises(MemberError, self.trace, rate)
 
     def test_call_span_ignores_the_embedding_applications_current_span(self) -> None:
@@ -166,7 +168,7 @@ class SpanQueueTests(SynchronousTestCase):
         """Build a span queue and a tracer that feeds it."""
         self.queue = SpanQueue(self.export, self.clock, run_in_thread)
         self.tracer = build_tracer(
-            config_of(f"--distributed-tracing-sampling-rate={SAMPLING_RATE_MAX}"), self.queue
+            config_of(f"--distributed-tracing-sampling-rate={SAMPLES_PER_MILLION_MAX}"), self.queue
         )
 
     def export(self, batch: Sequence[ReadableSpan]) -> None:

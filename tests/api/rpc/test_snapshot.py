@@ -6,7 +6,12 @@ import hashlib
 from typing import Any, NoReturn
 
 from tests.api.calls import APICase, FakeStream
-from twistedetcd.api.rpc.snapshot import ACTIVE_SNAPSHOTS_MAX, BATCH_BYTES, MESSAGE_BYTES, SLOT_WAIT_SECONDS
+from twistedetcd.api.rpc.snapshot import (
+    ACTIVE_DOWNLOADS_MAX,
+    READ_BATCH_BYTES,
+    SLOT_WAIT_SECONDS,
+    SNAPSHOT_BYTES_PER_MESSAGE,
+)
 from twistedetcd.backends.memory import MemoryView
 from twistedetcd.errors import (
     BackendError,
@@ -27,7 +32,7 @@ BROKEN_OFF = (SnapshotBrokenOffError.code, SnapshotBrokenOffError.message)
 VALUE = bytes(100_000)
 KEYS = 12
 TURNS = 200  # more than any of these snapshots takes
-_QUEUED_BYTES_MAX = BATCH_BYTES + CHUNK_BYTES + 2000  # includes the framing of a batch's messages
+_QUEUED_BYTES_MAX = READ_BATCH_BYTES + CHUNK_BYTES + 2000  # includes the framing of a batch's messages
 
 
 class SnapshotCase(APICase):
@@ -87,7 +92,7 @@ class SnapshotCase(APICase):
     def assert_released(self, snapshots: int = 1) -> None:
         """Check that each snapshot was closed once, and that only the member's own view is open."""
         self.assertEqual([1] * snapshots, list(self.closed.values()))
-        self.assertEqual(1, len(self.running.backend.views))
+        self.assertEqual(1, len(self.running.backend.open_views))
 
 
 class SnapshotContentTests(SnapshotCase):
@@ -101,8 +106,8 @@ class SnapshotContentTests(SnapshotCase):
         *pieces, digest = [SnapshotResponse.FromString(message) for message in call.messages()]
         data = b"".join(piece.blob for piece in pieces)
         self.assertEqual(self.expected_file(), data + digest.blob)
-        self.assertEqual({MESSAGE_BYTES}, {len(piece.blob) for piece in pieces[:-1]})
-        remaining = [len(data) - MESSAGE_BYTES * number for number in range(1, len(pieces))]
+        self.assertEqual({SNAPSHOT_BYTES_PER_MESSAGE}, {len(piece.blob) for piece in pieces[:-1]})
+        remaining = [len(data) - SNAPSHOT_BYTES_PER_MESSAGE * number for number in range(1, len(pieces))]
         self.assertEqual([*remaining, 0, 0], [each.remaining_bytes for each in (*pieces, digest)])
         self.assertEqual({"3.6.0"}, {each.version for each in (*pieces, digest)})
         self.assertFalse(any(each.HasField("header") for each in (*pieces, digest)))
@@ -145,7 +150,7 @@ class SnapshotFlowControlTests(SnapshotCase):
         while not call.done:
             self.run_turns(1)
             sizes.append(len(self.received_bytes(call)))
-        self.assertLessEqual(max(sizes), BATCH_BYTES + CHUNK_BYTES)
+        self.assertLessEqual(max(sizes), READ_BATCH_BYTES + CHUNK_BYTES)
         self.assertGreater(sum(map(bool, sizes)), 5)
 
     def test_slow_client_gets_the_whole_snapshot_with_bounded_buffering(self) -> None:
@@ -168,7 +173,7 @@ class SnapshotFlowControlTests(SnapshotCase):
 
     def test_snapshot_requests_beyond_the_concurrency_limit_wait_for_a_running_one_to_end(self) -> None:
         """A request is refused only if no download ends for a long time."""
-        calls = [self.request_snapshot(window=0) for _ in range(ACTIVE_SNAPSHOTS_MAX)]
+        calls = [self.request_snapshot(window=0) for _ in range(ACTIVE_DOWNLOADS_MAX)]
         refused = self.request_snapshot()
         self.cancel_call(self.request_snapshot())
         self.run_turns()
@@ -182,7 +187,7 @@ class SnapshotFlowControlTests(SnapshotCase):
         for call in calls[1:]:
             self.read(call)
             self.assertTrue(call.finished)
-        self.assert_released(ACTIVE_SNAPSHOTS_MAX + 1)
+        self.assert_released(ACTIVE_DOWNLOADS_MAX + 1)
 
 
 class SnapshotCleanupTests(SnapshotCase):
@@ -197,7 +202,7 @@ class SnapshotCleanupTests(SnapshotCase):
         self.assert_released(0)
         measuring = self.request_snapshot()
         self.run_turns(1)
-        self.assertEqual(2, len(self.running.backend.views))
+        self.assertEqual(2, len(self.running.backend.open_views))
         self.cancel_call(measuring)
         self.assert_released(0)
         sending = self.request_snapshot()
@@ -236,7 +241,7 @@ class SnapshotCleanupTests(SnapshotCase):
         call = self.request_snapshot()
         while not call.messages():
             self.run_turns(1)
-        self.patch(MemoryView, "_read_next_chunk", _raise_backend_error)
+        self.patch(MemoryView, "_read_next_pairs", _raise_backend_error)
         self.run_turns()
         self.assertEqual(BROKEN_OFF, call.status)
         self.assert_released()

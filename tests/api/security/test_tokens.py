@@ -22,7 +22,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from tests.server.harness import MemberHarness
 from twistedetcd.api.security.tokens import SignedTokens, SimpleTokens
 from twistedetcd.auth.store import Caller
-from twistedetcd.config.tokens import SIGNING_METHODS, SignedTokenOptions
+from twistedetcd.config.tokens import JWT_SIGNING_METHODS, SignedTokenOptions
 from twistedetcd.errors import MemberError, VerifyOnlyError
 from twistedetcd.pb.rpc_pb2 import AuthenticateResponse
 
@@ -128,7 +128,7 @@ class SignedTokenTests(TokenCase):
     def test_every_signing_method_verifies_its_own_tokens(self) -> None:
         """A provider with only the public key verifies tokens but cannot issue them."""
         caller = Caller("root", self.running.auth.revision)
-        for method in SIGNING_METHODS:
+        for method in JWT_SIGNING_METHODS:
             private, public = self.key(method)
             tokens = self.tokens(method, private, public)
             token = self.log_in(tokens)

@@ -61,7 +61,7 @@ class DiscoveryTests(SynchronousTestCase):
                 raise ConfigError("no members found")
             return list(members)
 
-        self.patch(discovery, "discover_members", listed)
+        self.patch(discovery, "discover_client_endpoints", listed)
         self.patch(discovery, "system_resolver", lambda reactor: None)
         errors = io.BytesIO()
         settings = {**DEFAULTS, "discovery-srv": "example.org", **settings}

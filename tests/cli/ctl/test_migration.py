@@ -8,10 +8,10 @@ from twisted.internet.defer import fail
 from tests.cli.ctl import CtlCase
 from twistedetcd.cli.ctl import migration
 from twistedetcd.cli.ctl.migration import (
-    ETCD,
-    TWISTEDETCD,
-    ClusterReport,
-    MemberReport,
+    GO_ETCD_NAME,
+    TWISTEDETCD_NAME,
+    ClusterMigrationReport,
+    MemberMigrationReport,
     next_step_instructions,
 )
 from twistedetcd.cluster.members import Member
@@ -70,7 +70,9 @@ class MigrationTests(CtlCase):
     def test_migration_check_fails_before_reading_users_if_a_member_runs_old_twistedetcd(self):
         pages = {"/version": '{"etcdserver":"3.6.14","etcdcluster":"3.6.0"}', "/metrics": ""}
         self.patch(migration, "http_get", lambda ctl, url, path: pages[path])
-        self.patch(migration, "_check_auth", lambda ctl, survey: self.fail("the users were read"))
+        self.patch(
+            migration, "_check_auth_compatibility", lambda ctl, survey: self.fail("the users were read")
+        )
         self.assert_verdict(1, "cannot connect to etcd", "--to=3.6")
 
     def test_migration_check_detects_the_implementation_of_a_member_with_a_separate_http_port(self):
@@ -95,21 +97,21 @@ class MigrationTests(CtlCase):
             def call(self, *arguments):
                 return fail(NotSupportedForLearnerError())
 
-        ctl = Mock(global_settings={"command-timeout": 1}, **{"runtime.connect.return_value": Learner()})
+        ctl = Mock(global_flag_values={"command-timeout": 1}, **{"runtime.connect.return_value": Learner()})
         self.assertTrue(self.successResultOf(migration._has_inspect_service(ctl, "http://learner:1")))
 
     def test_migration_check_fails_if_member_hashes_differ_at_the_same_revision(self):
         self.pretend_etcd("3.6.17")
         self.running.member.cluster.add(Member(99, ("http://b:2380",), False, "b", ("http://b:2379",)))
-        original = migration.call_endpoint
+        original = migration.call_rpc_on_endpoint
 
-        async def call_endpoint(ctl, endpoint, method, request):
+        async def call_rpc_on_endpoint(ctl, endpoint, method, request):
             response = await original(ctl, endpoint, method, request)
             if isinstance(response, HashKVResponse) and endpoint == "http://b:2379":
                 response.hash ^= 1
             return response
 
-        self.patch(migration, "call_endpoint", call_endpoint)
+        self.patch(migration, "call_rpc_on_endpoint", call_rpc_on_endpoint)
         self.assertIn("FAIL: the hashes differ", self.run_line("check migration").output)
 
     def test_migration_check_advises_migrating_a_follower_before_the_leader(self):
@@ -118,18 +120,21 @@ class MigrationTests(CtlCase):
         self.assertIn("Next step: restart b as", self.run_line("check migration").output)
 
     def test_suggested_next_step_matches_the_runbook_for_migrating_to_and_from_etcd(self):
-        go, ours = MemberReport(1, "go", False, ETCD), MemberReport(2, "m", False, TWISTEDETCD)
-        learner = MemberReport(3, "new", True, TWISTEDETCD)
+        go, ours = (
+            MemberMigrationReport(1, "go", False, GO_ETCD_NAME),
+            MemberMigrationReport(2, "m", False, TWISTEDETCD_NAME),
+        )
+        learner = MemberMigrationReport(3, "new", True, TWISTEDETCD_NAME)
         for survey, target, expected in (
-            (ClusterReport([go], "3.7"), TWISTEDETCD, "ctl downgrade enable 3.6"),
-            (ClusterReport([go], "3.7", "3.6"), TWISTEDETCD, "wait for"),
-            (ClusterReport([go], "3.6", "3.6"), TWISTEDETCD, "ctl member add"),
-            (ClusterReport([go, learner], "3.6"), TWISTEDETCD, "ctl member promote 3"),
-            (ClusterReport([go, learner], "3.6"), "3.6", "ctl member remove 3"),
-            (ClusterReport([go, ours], "3.6"), TWISTEDETCD, "ctl member remove 1"),
-            (ClusterReport([go, ours], "3.6", leader=1), TWISTEDETCD, "ctl member remove 1"),
-            (ClusterReport([ours], "3.6"), TWISTEDETCD, "none"),
-            (ClusterReport([ours], "3.6"), "3.5", "ctl downgrade enable 3.5"),
-            (ClusterReport([ours], "3.5", "3.5"), "3.5", "URL\n  ctl downgrade cancel"),
+            (ClusterMigrationReport([go], "3.7"), TWISTEDETCD_NAME, "ctl downgrade enable 3.6"),
+            (ClusterMigrationReport([go], "3.7", "3.6"), TWISTEDETCD_NAME, "wait for"),
+            (ClusterMigrationReport([go], "3.6", "3.6"), TWISTEDETCD_NAME, "ctl member add"),
+            (ClusterMigrationReport([go, learner], "3.6"), TWISTEDETCD_NAME, "ctl member promote 3"),
+            (ClusterMigrationReport([go, learner], "3.6"), "3.6", "ctl member remove 3"),
+            (ClusterMigrationReport([go, ours], "3.6"), TWISTEDETCD_NAME, "ctl member remove 1"),
+            (ClusterMigrationReport([go, ours], "3.6", leader_id=1), TWISTEDETCD_NAME, "ctl member remove 1"),
+            (ClusterMigrationReport([ours], "3.6"), TWISTEDETCD_NAME, "none"),
+            (ClusterMigrationReport([ours], "3.6"), "3.5", "ctl downgrade enable 3.5"),
+            (ClusterMigrationReport([ours], "3.5", "3.5"), "3.5", "URL\n  ctl downgrade cancel"),
         ):
             self.assertIn(expected, next_step_instructions(survey, target, "ctl"))

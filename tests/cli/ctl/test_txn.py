@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from tests.cli.ctl import CtlCase
-from twistedetcd.cli.ctl.reading import split_arguments
+from twistedetcd.cli.ctl.reading import split_quoted_arguments
 from twistedetcd.cli.ctl.txn import parse_comparison
 from twistedetcd.cli.errors import CommandError
 from twistedetcd.pb.rpc_pb2 import Compare
@@ -21,10 +21,12 @@ class TxnTests(CtlCase):
 
     def test_escaped_surrogate_or_out_of_range_code_point_is_rejected(self) -> None:
         for escape in (r"\UFFFFFFFF", r"\U00110000", r"\ud800", r"\U0000DFFF"):
-            self.assertRaises(CommandError, split_arguments, f'watch "{escape}"')
+            self.assertRaises(CommandError, split_quoted_arguments, f'watch "{escape}"')
             for lines in (f'\nput a "{escape}"\n\n\n', f'value("a") = "{escape}"\n\n\n\n'):
                 self.run_failing("txn", 3, lines.encode())
-        self.assertEqual(["\U0010ffff\ud7ff\U0001d800"], split_arguments(r'"\U0010FFFF\ud7ff\U0001d800"'))
+        self.assertEqual(
+            ["\U0010ffff\ud7ff\U0001d800"], split_quoted_arguments(r'"\U0010FFFF\ud7ff\U0001d800"')
+        )
 
     def test_txn_json_wraps_each_response_like_etcdctl(self) -> None:
         output = self.run_ok("txn -w json", b"\nput a 1\nget a\n\n\n")
@@ -79,5 +81,5 @@ class TxnTests(CtlCase):
             "get \"\" ''": ["get", "", ""],
             'put a\'b c"d"': ["put", "a'b", 'c"d"'],
         }.items():
-            self.assertEqual(words, split_arguments(line))
-        self.assertRaises(CommandError, split_arguments, '"\\q"')
+            self.assertEqual(words, split_quoted_arguments(line))
+        self.assertRaises(CommandError, split_quoted_arguments, '"\\q"')

@@ -86,7 +86,7 @@ class UtlCase(ServiceCase):
     @inlineCallbacks
     def start_member(self, directory: str, *flags: str) -> Any:
         """Start a member on a directory."""
-        etcd = EtcdService(config_of(directory, *flags), self.services[0]._base_reactor)
+        etcd = EtcdService(config_of(directory, *flags), self.services[0]._unwrapped_reactor)
         self.services.append(etcd)
         etcd.startService()
         yield etcd.ready

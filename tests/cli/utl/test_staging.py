@@ -9,7 +9,7 @@ from twisted.internet.defer import inlineCallbacks
 
 from tests.cli.utl.test_commands import UtlCase
 from twistedetcd.errors import MemberError
-from twistedetcd.files.data_directory import STAGING_DIRECTORY, DataDirectory
+from twistedetcd.files.data_directory import STAGING_DIRECTORY_NAME, DataDirectory
 from twistedetcd.files.local import LocalFiles
 
 
@@ -60,7 +60,7 @@ class StagingTests(UtlCase):
     def test_restore_refuses_to_overwrite_the_wal_of_another_member(self):
         """This holds even after an interrupted attempt."""
         root = self.make_root()
-        (root / "data" / STAGING_DIRECTORY).mkdir(parents=True)
+        (root / "data" / STAGING_DIRECTORY_NAME).mkdir(parents=True)
         os.rename(f"{self.directory}/member/wal", root / "wal")
         before = os.listdir(root / "wal")
         self.assertRegex(self.run_expecting_error(*self.restore_command(root)), "wal-dir .* not empty")
@@ -68,7 +68,7 @@ class StagingTests(UtlCase):
 
     def test_restore_is_refused_while_another_is_in_progress(self):
         root = self.make_root()
-        with DataDirectory(str(root / "data")).staging_member():
+        with DataDirectory(str(root / "data")).staging_member_directory():
             self.assertIn("in use by another restore", self.run_expecting_error(*self.restore_command(root)))
 
     @inlineCallbacks
@@ -85,7 +85,7 @@ class StagingTests(UtlCase):
             self.run_successfully(*self.restore_command(root))
         self.assertGreater(len(states), 5)
         for state in states.values():
-            if (state / "data" / STAGING_DIRECTORY).exists():
+            if (state / "data" / STAGING_DIRECTORY_NAME).exists():
                 failure = self.failureResultOf(self.assert_serves(state), MemberError)
                 self.assertIn("has not finished", failure.getErrorMessage())
             if not (state / "data" / "member").exists():

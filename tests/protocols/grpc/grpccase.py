@@ -120,6 +120,6 @@ class Case(SynchronousTestCase):
             (
                 self.server.streaming_call_count,
                 self.server._partial_body_bytes,
-                self.server.unary_calls_in_flight,
+                self.server.pending_unary_call_count,
             ),
         )

@@ -63,13 +63,15 @@ class PostponedReadTests(Case):
         self.run_turns()
         self.assertEqual({13: 0}, self.codes(transport))
         [producer] = self.factory.connections
-        self.assertLess(producer.grpc.unread_bytes(), 200_000)
+        self.assertLess(producer.grpc.unread_response_bytes(), 200_000)
         protocol.dataReceived(OPEN)
         self.run_turns()
         self.assertEqual([1, 3, 5, 7, 9, 11, 5, 7, 9, 11], self.executed)
         self.assertEqual(dict.fromkeys(range(1, 15, 2), 0), self.codes(transport))
         self.assertEqual([bytes(LARGE)], self.responses_on(transport)[11].messages)
-        self.assertEqual((0, 0), (producer.grpc.unread_bytes(), producer.grpc.unary_calls_in_flight))
+        self.assertEqual(
+            (0, 0), (producer.grpc.unread_response_bytes(), producer.grpc.pending_unary_call_count)
+        )
 
     def test_backlog_of_large_read_responses_does_not_cause_other_calls_to_fail(self) -> None:
         protocol, transport = self.connect_with_reads(3)
@@ -103,7 +105,9 @@ class PostponedReadTests(Case):
         self.run_turns()
         self.assertEqual([1, 3, 5, 7, 7], self.executed)
         [producer] = self.factory.connections
-        self.assertEqual(({}, 0), (producer.grpc.postponed_reads, producer.grpc.unary_calls_in_flight))
+        self.assertEqual(
+            ({}, 0), (producer.grpc.postponed_read_calls, producer.grpc.pending_unary_call_count)
+        )
 
     def test_postponed_reads_do_not_run_after_the_connection_is_lost(self) -> None:
         protocol, _ = self.connect_with_reads(4)

@@ -25,7 +25,7 @@ from twistedetcd.protocols.http2.framing import (
     CACHED_HEADER_BYTES_MAX,
     CONTINUATION,
     DATA,
-    DEFAULT_WINDOW,
+    DEFAULT_WINDOW_BYTES,
     END_HEADERS,
     END_STREAM,
     FRAME_BYTES_MAX,
@@ -90,12 +90,12 @@ class ChunkingTests(SynchronousTestCase):
 def connection_state(server: Any) -> tuple[Any, ...]:
     """Return a connection's state in comparable form."""
     streams = [
-        (stream.id, stream.request, stream.remote_closed, stream.receive_window, stream.send_window)
+        (stream.id, stream.request, stream.is_remote_closed, stream.receive_window, stream.send_window)
         for stream in server.streams.values()
     ]
     return (
         streams,
-        server._last_stream_id,
+        server._highest_stream_id,
         server._bytes_since_window_update,
         server.closed,
         server._partial_header_block and server._partial_header_block[::2],
@@ -188,7 +188,9 @@ class RandomInputTests(SynchronousTestCase):
                 sum(map(len, server._partial_header_block[2])) if server._partial_header_block else 0,
                 HEADER_BLOCK_BYTES_MAX,
             )
-            self.assertLessEqual(server._request_reader._cached_block_bytes, CACHED_HEADER_BYTES_MAX)
+            self.assertLessEqual(
+                server._request_header_reader._header_block_cache_bytes, CACHED_HEADER_BYTES_MAX
+            )
             self.assertGreaterEqual(server.send_window, 0)
             waiting = sum(
                 stream.queue.bytes + 1024 for stream in server.streams.values() if stream.queue is not None
@@ -206,7 +208,7 @@ class RandomInputTests(SynchronousTestCase):
         server.out.clear()
         stream = server.streams[1]
         server.send_headers(stream, OK.head)
-        expected, allowed, responses = b"", DEFAULT_WINDOW, Responses()
+        expected, allowed, responses = b"", DEFAULT_WINDOW_BYTES, Responses()
         for number, (size, opened) in enumerate(steps):
             part = bytes([number]) * size
             expected += part

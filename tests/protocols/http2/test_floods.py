@@ -184,13 +184,13 @@ class FloodTests(Case):
         for empty in (frame(DATA, 0, 1), frame(DATA, PADDED, 1, b"\x03\0\0\0")):
             self.setUp()
             self.open(1, ended=False)
-            for _ in range(floods.EMPTY_FRAME_LIMIT.burst):
+            for _ in range(floods.EMPTY_DATA_FRAME_LIMIT.burst):
                 self.send_frames(empty)
             self.assert_connection_error(CALM, empty)
 
     def test_empty_data_flood_on_a_reset_stream_closes_the_connection(self) -> None:
         self.server.reset(self.open(1, ended=False), ErrorCode.CANCEL)
-        for _ in range(floods.EMPTY_FRAME_LIMIT.burst):
+        for _ in range(floods.EMPTY_DATA_FRAME_LIMIT.burst):
             self.send_frames(frame(DATA, 0, 1))
         self.assert_connection_error(CALM, frame(DATA, 0, 1))
 
@@ -220,7 +220,7 @@ class FloodTests(Case):
             while not self.server.closed:
                 self.send_frames(window(stream_id, 1))
                 frames += sum(item.kind == DATA for item in self.out())
-            free = (sent + frames) / floods.BYTES_PER_FREE_TINY_UPDATE
+            free = (sent + frames) / floods.SENT_BYTES_PER_EXEMPT_UPDATE
             self.assertLess(abs(floods.TINY_UPDATE_LIMIT.burst + free - frames), 2)
 
     def test_window_update_flood_closes_the_connection_unless_the_server_sent_data(self) -> None:
@@ -248,7 +248,7 @@ class FloodTests(Case):
         self.assert_connection_error(CALM, frame(HEADERS, END_HEADERS, 2 * count + 3, bomb))
 
     def test_unique_headers_are_served_and_the_cache_stays_bounded(self) -> None:
-        reader: Any = self.server._request_reader
+        reader: Any = self.server._request_header_reader
         for number in range(600):
             stream = 2 * number + 1
             block = encode(request(b"/%d" % number, (b"large", b"%d" % number * 500)))
@@ -257,14 +257,14 @@ class FloodTests(Case):
                 [(OPENED, stream, None)], self.send_frames(frame(HEADERS, END_HEADERS, stream, block))
             )
             self.send_frames(reset(stream))
-            self.assertLessEqual(reader._cached_field_bytes, 65536)
-            self.assertLessEqual(len(reader._requests_by_fields), 256)
+            self.assertLessEqual(reader._header_list_cache_bytes, 65536)
+            self.assertLessEqual(len(reader._requests_by_header_list), 256)
 
     def test_small_block_that_expands_to_many_fields_is_not_cached(self) -> None:
         self.send_frames(frame(HEADERS, END_HEADERS, 1, encode(request()) + b"\x40\x01a\x01b"))
         self.send_frames(frame(HEADERS, END_HEADERS, 3, encode(request()) + b"\xbe" * 1000))
         self.assertEqual(1005, len(self.server.streams[3].request))
-        self.assertEqual({}, self.server._request_reader.requests_by_block)
+        self.assertEqual({}, self.server._request_header_reader.requests_by_header_block)
 
 
 class SlowLorisTests(Case):

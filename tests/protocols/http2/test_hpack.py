@@ -75,7 +75,7 @@ class ExampleTests(SynchronousTestCase):
     def check(self, decoder: Decoder, blocks: list[str], lists: list[str]) -> None:
         for block, expected in zip(blocks, lists, strict=True):
             self.assertEqual(fields(expected), decoder.decode(bytes.fromhex(block)))
-            self.assertTrue(decoder.table_changed)
+            self.assertTrue(decoder.has_table_changed)
 
     def test_only_a_literal_with_indexing_modifies_the_table(self) -> None:
         """RFC 7541, C.2."""
@@ -87,7 +87,7 @@ class ExampleTests(SynchronousTestCase):
             ("82", (b":method", b"GET"), False),
         ):
             self.assertEqual([header], decoder.decode(bytes.fromhex(block)))
-            self.assertEqual(touched, decoder.table_changed)
+            self.assertEqual(touched, decoder.has_table_changed)
 
     def test_rfc_request_examples_decode(self) -> None:
         """RFC 7541, C.3."""
@@ -164,7 +164,7 @@ class MalformedTests(SynchronousTestCase):
         self.assert_rejected(b"\x3f\xe2\x1f")
         decoder = Decoder()
         self.assertEqual([(b":method", b"GET")], decoder.decode(b"\x20\x3f\xe1\x1f\x82"))
-        self.assertTrue(decoder.table_changed)
+        self.assertTrue(decoder.has_table_changed)
 
     def test_table_size_update_after_an_oversized_header_is_rejected(self) -> None:
         decoder = Decoder(list_bytes_max=40)
@@ -182,8 +182,8 @@ class MalformedTests(SynchronousTestCase):
             except HeaderListTooLargeError:
                 pass
             used = sum(len(name) + len(value) + 32 for name, value in decoder._dynamic_table)
-            self.assertEqual(used, decoder._table_bytes)
-            self.assertLessEqual(used, decoder._table_capacity)
+            self.assertEqual(used, decoder._dynamic_table_bytes)
+            self.assertLessEqual(used, decoder._table_capacity_bytes)
 
 
 class TooLargeTests(SynchronousTestCase):
@@ -225,12 +225,12 @@ class AgreementTests(SynchronousTestCase):
             if size is not None:
                 encoder.header_table_size = size
             encoded = encoder.encode(block, huffman=huffman)
-            before = list(inner._dynamic_table), inner._table_capacity
+            before = list(inner._dynamic_table), inner._table_capacity_bytes
             expected = [(bytes(name), bytes(value)) for name, value in theirs.decode(encoded, raw=True)]
             self.assertEqual(expected, ours.decode(encoded))
             self.assertEqual(block, expected)
-            if (list(inner._dynamic_table), inner._table_capacity) != before:
-                self.assertTrue(ours.table_changed)
+            if (list(inner._dynamic_table), inner._table_capacity_bytes) != before:
+                self.assertTrue(ours.has_table_changed)
 
     @given(st.lists(header_lists, max_size=4))
     @property_settings
@@ -241,7 +241,7 @@ class AgreementTests(SynchronousTestCase):
             encoded = encode(block)
             self.assertEqual(block, [(bytes(n), bytes(v)) for n, v in theirs.decode(encoded, raw=True)])
             self.assertEqual(block, ours.decode(encoded))
-            self.assertFalse(ours.table_changed)
+            self.assertFalse(ours.has_table_changed)
 
     def test_strings_round_trip_at_each_length_encoding_boundary(self) -> None:
         for length in (126, 127, 128, 254, 255, 16510, 16511):
@@ -253,9 +253,9 @@ class AgreementTests(SynchronousTestCase):
         block = [(b"name", b"value")]
         for touched in (True, False, False):
             self.assertEqual(block, decoder.decode(encoder.encode(block)))
-            self.assertEqual(touched, decoder.table_changed)
+            self.assertEqual(touched, decoder.has_table_changed)
         decoder.decode(encode(block))
-        self.assertFalse(decoder.table_changed)
+        self.assertFalse(decoder.has_table_changed)
         decoder.decode(b"\x20")
-        self.assertTrue(decoder.table_changed)
+        self.assertTrue(decoder.has_table_changed)
         self.assertRaises(HeaderBlockError, decoder.decode, b"\xbe")

@@ -23,7 +23,7 @@ from twistedetcd.protocols.http2.framing import (
     CONTINUATION,
     CONTINUATIONS_MAX,
     DATA,
-    DEFAULT_WINDOW,
+    DEFAULT_WINDOW_BYTES,
     END_HEADERS,
     END_STREAM,
     FRAME_BYTES_MAX,
@@ -55,7 +55,9 @@ class StartTests(Case):
         announced = dict(struct.iter_unpack(">HL", first.payload))
         self.assertEqual({4: STREAM_RECEIVE_WINDOW, 6: 65536, 3: 7}, announced)
         self.assertEqual((WINDOW_UPDATE, 0, 0), second[:3])
-        self.assertEqual(CONNECTION_RECEIVE_WINDOW - DEFAULT_WINDOW, int.from_bytes(second.payload, "big"))
+        self.assertEqual(
+            CONNECTION_RECEIVE_WINDOW - DEFAULT_WINDOW_BYTES, int.from_bytes(second.payload, "big")
+        )
 
     def test_each_settings_frame_is_acknowledged_but_an_ack_is_not(self) -> None:
         self.out()
@@ -92,7 +94,9 @@ class FrameTests(Case):
         self.assertEqual([("DATA", 1, b"body")], self.send_frames(frame(DATA, PADDED, 1, b"\x02body\0\0")))
         self.assertEqual([], self.send_frames(frame(DATA, PADDED, 1, b"\x02\0\0")))
         stream = self.server.streams[1]
-        self.assertEqual((STREAM_RECEIVE_WINDOW - 10, 6), (stream.receive_window, stream.unconsumed_bytes))
+        self.assertEqual(
+            (STREAM_RECEIVE_WINDOW - 10, 6), (stream.receive_window, stream.consumed_since_window_update)
+        )
         self.assertEqual([(ENDED, 1, None)], self.send_frames(frame(DATA, PADDED | END_STREAM, 1, b"\0")))
         self.assertEqual(11, self.server._bytes_since_window_update)
 

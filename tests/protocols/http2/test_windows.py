@@ -19,7 +19,7 @@ from tests.protocols.http2.http2case import ENDED, OK, OPENED, Case
 from twistedetcd.protocols.http2.framing import (
     CONNECTION_RECEIVE_WINDOW,
     DATA,
-    DEFAULT_WINDOW,
+    DEFAULT_WINDOW_BYTES,
     END_HEADERS,
     END_STREAM,
     FRAME_BYTES_MAX,
@@ -30,7 +30,7 @@ from twistedetcd.protocols.http2.framing import (
     WINDOW_UPDATE,
     ErrorCode,
 )
-from twistedetcd.protocols.http2.sending import BYTES_PER_TURN_MAX
+from twistedetcd.protocols.http2.sending import BODY_BYTES_PER_TURN_MAX
 
 property_settings = settings(max_examples=100, deadline=None)
 
@@ -107,7 +107,9 @@ class SendingWindowTests(Case):
                 ],
                 self.out(),
             )
-            self.assertEqual(({}, DEFAULT_WINDOW - 5 - size), (self.server.streams, self.server.send_window))
+            self.assertEqual(
+                ({}, DEFAULT_WINDOW_BYTES - 5 - size), (self.server.streams, self.server.send_window)
+            )
 
     def test_large_response_is_split_into_frames_before_its_trailers(self) -> None:
         self.server.respond(self.open(1), OK, b"12345", bytes(40_000))
@@ -117,7 +119,7 @@ class SendingWindowTests(Case):
         self.assertEqual(0, self.server.queued_response_bytes)
 
     def test_response_parts_are_packed_into_full_frames(self) -> None:
-        self.send_frames(setting((4, WINDOW_MAX)), window(0, WINDOW_MAX - DEFAULT_WINDOW))
+        self.send_frames(setting((4, WINDOW_MAX)), window(0, WINDOW_MAX - DEFAULT_WINDOW_BYTES))
         parts = [bytes([number]) * size for number, size in enumerate((5, 15_000, 1379, 1, 40_000, 0, 9))]
         self.server.respond_in_parts(self.open(1), OK, *parts)
         out = self.out()
@@ -132,7 +134,7 @@ class SendingWindowTests(Case):
         self.server.respond(self.open(1), OK, b"", content)
         responses = Responses().take(b"".join(self.server.out))
         self.server.out.clear()
-        self.assertEqual(DEFAULT_WINDOW, len(responses[1].body))
+        self.assertEqual(DEFAULT_WINDOW_BYTES, len(responses[1].body))
         self.assertEqual([], self.send_frames(window(1, 100_000)))
         self.assertEqual([], self.out())
         self.assertEqual([], self.send_frames(window(0, 1000)))
@@ -217,8 +219,8 @@ class SendingWindowTests(Case):
         self.assertEqual([(1, 10_000), (3, 15_000)], self.body())
 
     def test_bytes_sent_per_reactor_turn_are_limited(self) -> None:
-        self.send_frames(setting((4, WINDOW_MAX)), window(0, WINDOW_MAX - DEFAULT_WINDOW))
-        parts = [bytes(BYTES_PER_TURN_MAX // 2)] * 5
+        self.send_frames(setting((4, WINDOW_MAX)), window(0, WINDOW_MAX - DEFAULT_WINDOW_BYTES))
+        parts = [bytes(BODY_BYTES_PER_TURN_MAX // 2)] * 5
         stream = self.open(1)
         self.server.respond_in_parts(stream, OK, b"head", *parts)
         sent = []
@@ -226,8 +228,8 @@ class SendingWindowTests(Case):
             sent.append(sum(length for _, length in self.body()))
             self.server.reset_output_counters()
             self.assertEqual([], event_tuples(self.server.resume_output()))
-        self.assertEqual(4 + 5 * (BYTES_PER_TURN_MAX // 2), sum(sent))
-        self.assertLess(max(sent), BYTES_PER_TURN_MAX + FRAME_BYTES_MAX)
+        self.assertEqual(4 + 5 * (BODY_BYTES_PER_TURN_MAX // 2), sum(sent))
+        self.assertLess(max(sent), BODY_BYTES_PER_TURN_MAX + FRAME_BYTES_MAX)
         self.assertFalse(self.server.ready)
 
     def test_data_queued_while_output_is_paused_is_sent_only_when_output_resumes(self) -> None:
@@ -244,7 +246,7 @@ class SendingWindowTests(Case):
         stream = self.open(1)
         self.server.send_data(stream, bytes(QUEUED_RESPONSE_BYTES_MAX))
         self.assertEqual([(OPENED, 3, None)], self.send_frames(headers(3, request())))
-        self.server.send_data(self.server.streams[3], bytes(DEFAULT_WINDOW))
+        self.server.send_data(self.server.streams[3], bytes(DEFAULT_WINDOW_BYTES))
         self.assert_stream_error(5, ErrorCode.REFUSED_STREAM, headers(5, request()))
         self.send_frames(reset(1))
         self.assertEqual([(OPENED, 7, None)], self.send_frames(headers(7, request())))
@@ -264,14 +266,14 @@ class FairnessTests(Case):
 
     def test_small_message_waits_at_most_one_frame_per_large_response(self):
         for increment in (1, 1 << 29):
-            for size in (BYTES_PER_TURN_MAX // 2, 2 * BYTES_PER_TURN_MAX):
+            for size in (BODY_BYTES_PER_TURN_MAX // 2, 2 * BODY_BYTES_PER_TURN_MAX):
                 self.setUp()
                 self.send_frames(setting((4, 1 << 24)), window(0, increment))
                 watch, *ranges = [self.open(number) for number in range(1, 23, 2)]
                 for stream in ranges:
                     self.server.respond_in_parts(stream, OK, bytes(size))
                 self.server.send_data(watch, b"event")
-                self.assertLess(sum(len(one.payload) for one in self.out()), 2 * BYTES_PER_TURN_MAX)
+                self.assertLess(sum(len(one.payload) for one in self.out()), 2 * BODY_BYTES_PER_TURN_MAX)
                 order = []
                 while watch.id not in order:
                     self.send_frames(window(0, FRAME_BYTES_MAX))

@@ -151,7 +151,7 @@ class FailureLogLimitTests(TLSCase):
         self.assertEqual([(f"{host}:1", reason) for host, reason in failures], self.harness.failures)
 
     def test_number_of_distinct_failures_reported_per_interval_is_bounded(self) -> None:
-        self.patch(log_limit, "MESSAGES_LOGGED_MAX", 2)
+        self.patch(log_limit, "MESSAGES_PER_PERIOD_MAX", 2)
         for host in "abc":
             self.refuse(host, "x")
         self.assertEqual(["a:1", "b:1"], [host for host, _ in self.harness.failures])

@@ -10,7 +10,7 @@ from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.server.harness import HeldWAL, idle_intake
-from twistedetcd.raft.changebytes import decode_change, encode_change
+from twistedetcd.raft.changebytes import decode_conf_change, encode_conf_change
 from twistedetcd.raft.config import Config
 from twistedetcd.raft.node import RawNode
 from twistedetcd.raft.storage import MemoryStorage
@@ -51,7 +51,7 @@ class HeldSnapshotTests(SynchronousTestCase):
             idle_intake(self.raft),
             peers,
         )
-        self.node.applied_index = self.node._last_dispatched_index = 1
+        self.node.applied_index = self.node._last_index_sent_to_apply = 1
         self.node.start()
         self.addCleanup(self.node.stop)
 
@@ -60,7 +60,7 @@ class HeldSnapshotTests(SynchronousTestCase):
     def apply(self, entries: Sequence[Entry]) -> int:
         for entry in entries:
             if entry.type:
-                self.raft.apply_conf_change(decode_change(entry))
+                self.raft.apply_conf_change(decode_conf_change(entry))
         return entries[-1].index
 
     def send(self, messages: Sequence[Message]) -> None:
@@ -87,7 +87,7 @@ class HeldSnapshotTests(SynchronousTestCase):
         self.node.flush()
 
     def test_membership_change_being_saved_is_applied_before_the_snapshot(self) -> None:
-        kind, data = encode_change(ConfChange(0, ConfChangeType.ADD_LEARNER_NODE, FOUR, b""))
+        kind, data = encode_conf_change(ConfChange(0, ConfChangeType.ADD_LEARNER_NODE, FOUR, b""))
         self.append((1, 1), 1, Entry(2, 2, b""), Entry(2, 3, data, kind))
         self.wal.holding = True
         self.append((3, 2), 3, Entry(2, 4, b"x"))

@@ -17,7 +17,7 @@ class LeadershipTests(SynchronousTestCase):
         self.leadership = LeaderChangeRecorder(0xA)
         with capturedLogs() as events:
             for term, (lead, role) in enumerate(states, 2):
-                self.leadership.record_change(SoftState(lead, role), term)
+                self.leadership.record_soft_state(SoftState(lead, role), term)
         return [formatEvent(event) for event in events]
 
     def test_election_winner_logs_each_role_and_the_new_leader(self) -> None:

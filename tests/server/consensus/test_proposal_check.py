@@ -9,7 +9,7 @@ from twistedetcd.apply.request import RequestEncoder
 from twistedetcd.cluster.members import Member
 from twistedetcd.cluster.roster import MemberRegistry
 from twistedetcd.pb.rpc_pb2 import PutRequest
-from twistedetcd.raft.changebytes import encode_change
+from twistedetcd.raft.changebytes import encode_conf_change
 from twistedetcd.raft.types import (
     ConfChange,
     ConfChangeSingle,
@@ -24,7 +24,7 @@ MEMBER = Member(5, ("http://five:2380",))
 
 
 def change_entry(conf_change: ConfChange | ConfChangeV2) -> Entry:
-    kind, data = encode_change(conf_change)
+    kind, data = encode_conf_change(conf_change)
     return Entry(0, 0, data, kind)
 
 

@@ -104,7 +104,7 @@ class CapabilitiesTests(SynchronousTestCase):
     def test_reported_capabilities_survive_a_restart(self):
         for reply in (FIRST_RELEASE_REPLY, self.all_capabilities):
             self.peers.replies = {2: self.all_capabilities, 3: reply}
-            self.capabilities.poll_outdated_members()
+            self.capabilities.poll_stale_capabilities()
             self.restart()
             self.peers.replies = {2: TimeoutError(), 3: TimeoutError()}
             if reply is FIRST_RELEASE_REPLY:
@@ -119,7 +119,7 @@ class CapabilitiesTests(SynchronousTestCase):
 
     def test_members_are_polled_until_each_has_reported_its_capabilities(self) -> None:
         self.peers.replies = {2: self.all_capabilities, 3: TimeoutError()}
-        self.capabilities.poll_outdated_members()
+        self.capabilities.poll_stale_capabilities()
         self.peers.replies = {2: TimeoutError(), 3: self.all_capabilities}
         self.clock.advance(CAPABILITY_POLL_SECONDS)
         self.peers.replies = {2: TimeoutError(), 3: TimeoutError()}

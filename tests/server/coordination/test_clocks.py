@@ -11,7 +11,11 @@ from twisted.logger import capturedLogs
 from twisted.trial.unittest import SynchronousTestCase
 
 from twistedetcd.errors import TimeoutError, UnsupportedError
-from twistedetcd.server.coordination.clocks import DRIFT_CHECK_INTERVAL_SECONDS, TIME_RPC, ClockDriftMonitor
+from twistedetcd.server.coordination.clocks import (
+    DRIFT_CHECK_INTERVAL_SECONDS,
+    WALL_CLOCK_RPC,
+    ClockDriftMonitor,
+)
 
 UNIX_TIME = 1.7e9
 
@@ -91,4 +95,4 @@ class ClocksTests(SynchronousTestCase):
             self.clock.advance(0)
         self.clocks.stop()
         self.assertEqual(["5s"], [event["clock_drift"] for event in events])
-        self.assertEqual(8, len(self.successResultOf(self.peers.other.rpc_handlers[TIME_RPC](b""))))
+        self.assertEqual(8, len(self.successResultOf(self.peers.other.rpc_handlers[WALL_CLOCK_RPC](b""))))

@@ -76,15 +76,15 @@ class FastFailoverTests(SynchronousTestCase):
         follower = Follower(1)
         follower.lead, follower.connected = 5, False
         self.assertEqual(5, follower.tick(20).lead)
-        self.assertFalse(follower.failover.leader_lost)
+        self.assertFalse(follower.failover.is_leader_disconnected)
 
     def test_early_failover_starts_if_a_new_leader_disconnects_right_after_its_election(self) -> None:
         follower = Follower(1)
-        self.assertFalse(follower.failover.leader_lost)
+        self.assertFalse(follower.failover.is_leader_disconnected)
         follower.lead, follower.connected, follower.ticks_since_leader_contact = 3, False, 0
-        self.assertTrue(follower.failover.leader_lost)
+        self.assertTrue(follower.failover.is_leader_disconnected)
         self.assertEqual(NO_MEMBER, follower.tick(LEADER_SILENCE_TICKS).lead)
-        self.assertFalse(follower.failover.leader_lost)
+        self.assertFalse(follower.failover.is_leader_disconnected)
 
     def test_follower_does_not_campaign_once_a_new_leader_is_known(self) -> None:
         for connected in (False, True):

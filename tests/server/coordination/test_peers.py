@@ -444,7 +444,7 @@ class PeerRPCTests(PeersCase):
             self.assertRaises(BadAnswerError, module.decode_uint64, data)
 
     def test_leader_rpcs_beyond_the_limit_fail_with_too_many_requests(self) -> None:
-        self.patch(module, "LEADER_RPCS_MAX", 2)
+        self.patch(module, "LEADER_RPCS_IN_FLIGHT_MAX", 2)
         waiting = [self.peers.call_leader("lease", b"7") for _ in range(2)]
         self.failureResultOf(self.peers.call_leader("lease", b"7"), TooManyRequestsError)
         self.assertEqual({"leader_queries": 1}, self.peers.overload_rejections.counts)

@@ -6,13 +6,17 @@ from twisted.internet.defer import fail, succeed
 from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
-from twistedetcd.server.storage.autodefrag import COOLDOWN_SECONDS, DATABASE_BYTES_MIN, AutoDefragmentation
+from twistedetcd.server.storage.autodefrag import (
+    COOLDOWN_SECONDS,
+    DEFRAGMENT_DATABASE_BYTES_MIN,
+    AutoDefragmentation,
+)
 
 
 class AutoDefragmentationTests(SynchronousTestCase):
     def setUp(self):
         self.clock, self.storage = Clock(), Mock()
-        self.size, self.used = DATABASE_BYTES_MIN, 0
+        self.size, self.used = DEFRAGMENT_DATABASE_BYTES_MIN, 0
         self.storage.compactions.last_finished_at = None
         self.storage.committer.flush = lambda: succeed(None)
         self.storage.defragmentation.run.side_effect = self.defragment
@@ -27,16 +31,16 @@ class AutoDefragmentationTests(SynchronousTestCase):
         self.clock.advance(seconds)
         return self.storage.defragmentation.run.call_count
 
-    def runs_after_compaction(self, size=DATABASE_BYTES_MIN, used=0):
+    def runs_after_compaction(self, size=DEFRAGMENT_DATABASE_BYTES_MIN, used=0):
         self.size, self.used = size, used
         self.storage.compactions.last_finished_at = self.clock.seconds()
         return self.runs_after(1)
 
     def test_auto_defrag_runs_only_after_compacting_a_large_database_that_is_half_free(self):
         self.assertEqual(0, self.runs_after(10))
-        self.assertEqual(0, self.runs_after_compaction(size=DATABASE_BYTES_MIN - 1))
-        self.assertEqual(0, self.runs_after_compaction(used=DATABASE_BYTES_MIN // 2 + 1))
-        self.assertEqual(1, self.runs_after_compaction(used=DATABASE_BYTES_MIN // 2))
+        self.assertEqual(0, self.runs_after_compaction(size=DEFRAGMENT_DATABASE_BYTES_MIN - 1))
+        self.assertEqual(0, self.runs_after_compaction(used=DEFRAGMENT_DATABASE_BYTES_MIN // 2 + 1))
+        self.assertEqual(1, self.runs_after_compaction(used=DEFRAGMENT_DATABASE_BYTES_MIN // 2))
 
     def test_compaction_during_the_cooldown_triggers_a_defrag_when_the_cooldown_ends(self):
         self.assertEqual([1, 1], [self.runs_after_compaction() for _ in range(2)])

@@ -67,10 +67,10 @@ class CommitterTests(SynchronousTestCase):
 
     def test_batch_over_the_size_limit_is_committed_whole_without_waiting_for_the_timer(self) -> None:
         self.put(b"a", b"b")
-        self.committer.commit_if_full()
+        self.committer.commit_if_batch_full()
         self.assertEqual([], self.written)
         self.put(b"c", b"d")
-        self.committer.commit_if_full()
+        self.committer.commit_if_batch_full()
         self.assertEqual([[b"a", b"b", b"c", b"d"]], self.written)
 
     def test_large_batch_marks_the_backend_busy_and_is_deallocated_in_the_writer_thread(self) -> None:
@@ -100,9 +100,9 @@ class CommitterTests(SynchronousTestCase):
     def test_next_batch_accumulates_while_a_commit_is_in_flight(self) -> None:
         self.writer.holding = True
         self.put(b"a", b"b", b"c")
-        self.committer.commit_if_full()
+        self.committer.commit_if_batch_full()
         self.put(b"d", b"e", b"f")
-        self.committer.commit_if_full()
+        self.committer.commit_if_batch_full()
         self.put(b"g")
         self.assertEqual((1, []), (len(self.writer.held), self.written))
         self.writer.release()
@@ -144,7 +144,7 @@ class CommitterTests(SynchronousTestCase):
         self.writer.release()
         self.successResultOf(held)
         self.put(b"c", b"d", b"e")
-        self.committer.commit_if_full()
+        self.committer.commit_if_batch_full()
         waiting = self.committer.flush()
         self.assertEqual([[b"a"], [b"b"]], self.written)
         self.committer.resume()

@@ -105,17 +105,17 @@ class SnapshotCreationTests(SynchronousTestCase):
             self.writer.release()
             self.clock.advance(0)
         measured = self.snapshot_transfer.create_db_snapshot()
-        self.assertEqual(1, len(self.backend.views))
+        self.assertEqual(1, len(self.backend.open_views))
         measured.cancel()
         self.failureResultOf(measured, CancelledError)
-        self.assertEqual(0, len(self.backend.views))
+        self.assertEqual(0, len(self.backend.open_views))
 
     def test_stop_fails_snapshot_creation_and_closes_its_read_transaction(self) -> None:
         image = self.snapshot_transfer.create_db_snapshot()
         self.successResultOf(self.snapshot_transfer.stop())
         self.failureResultOf(image, StoppedError)
         self.failureResultOf(self.snapshot_transfer.create_db_snapshot(), StoppedError)
-        self.assertEqual(0, len(self.backend.views))
+        self.assertEqual(0, len(self.backend.open_views))
 
 
 class FreeSpaceTests(SynchronousTestCase):

@@ -16,7 +16,7 @@ from twistedetcd.raft.types import ConfState, Entry
 from twistedetcd.schema import CONF_STATE, CONSISTENT_INDEX, META
 from twistedetcd.server.bootstrap import ConsistentIndex
 from twistedetcd.server.consensus.log_trimmer import TRIM_INTERVAL_ENTRIES, LogTrimmer
-from twistedetcd.server.storage.snapshots import PURGE_INTERVAL_SECONDS, SNAPSHOT_TRIGGER_BYTES
+from twistedetcd.server.storage.snapshots import PURGE_INTERVAL_SECONDS, WAL_BYTES_PER_SNAPSHOT
 
 SNAPSHOT_COUNT = 5
 
@@ -51,7 +51,7 @@ class SnapshotTriggerTests(SnapshotCase):
         self.put(20)
         self.assertEqual([6, 12, 18, 24], self.recorded())
         self.assertEqual([(24, 2), (18, 2), (12, 2), (6, 2)], self.snapshotter.list())
-        self.assertEqual(24, self.wal.released_index)
+        self.assertEqual(24, self.wal.last_released_index)
         self.assertEqual((6, 2, ConfState((7,))), self.wal.snapshots[0])
 
     def test_snapshot_is_taken_when_the_log_size_limit_is_exceeded(self) -> None:
@@ -65,7 +65,7 @@ class SnapshotTriggerTests(SnapshotCase):
         )
         for _ in range(3):
             before = self.recorded()
-            self.log_bytes += SNAPSHOT_TRIGGER_BYTES
+            self.log_bytes += WAL_BYTES_PER_SNAPSHOT
             self.put(1)
             self.assertEqual(before, self.recorded())
             self.log_bytes += 1
@@ -83,9 +83,9 @@ class SnapshotTriggerTests(SnapshotCase):
         self.put(1)  # a save is in flight
         running.worker.release()
         self.assertEqual(([(6, 2)], []), (self.snapshotter.list(), self.recorded()))
-        self.assertEqual(0, self.wal.released_index)
+        self.assertEqual(0, self.wal.last_released_index)
         self.wal.release()
-        self.assertEqual(([6], 6), (self.recorded(), self.wal.released_index))
+        self.assertEqual(([6], 6), (self.recorded(), self.wal.last_released_index))
 
     def test_no_snapshot_starts_while_another_is_in_progress(self) -> None:
         self.running.worker.holding = True
@@ -161,7 +161,7 @@ class FailureTests(SnapshotCase):
         self.snapshotter.save = full  # type: ignore[method-assign]
         self.put(2)
         self.assert_stopped(OSError, errno.ENOSPC)
-        self.assertEqual(([], 0), (self.recorded(), self.wal.released_index))
+        self.assertEqual(([], 0), (self.recorded(), self.wal.last_released_index))
 
     def test_failed_wal_snapshot_record_stops_the_member_and_keeps_the_wal(self) -> None:
         for later in (False, True):
@@ -176,7 +176,7 @@ class FailureTests(SnapshotCase):
                 self.assertEqual([], self.running.failures)
                 saved.errback(error)
             self.assert_stopped(OSError, errno.EIO)
-            self.assertEqual(0, self.wal.released_index)
+            self.assertEqual(0, self.wal.last_released_index)
 
     def test_backend_failure_during_a_snapshot_is_reported_once(self) -> None:
         self.running.writer.holding = True
@@ -212,13 +212,13 @@ class FailureTests(SnapshotCase):
         saved: Deferred[None] = Deferred()
         self.wal.save_snapshot = lambda *_: saved  # type: ignore[method-assign]
         self.put(5)
-        saves = len(self.wal.save_calls)
+        saves = len(self.wal.recorded_save_calls)
         put = self.running.put(b"meanwhile")
         self.running.end_turn()
-        self.assertEqual(([False], saves), (self.running.done(put), len(self.wal.save_calls)))
+        self.assertEqual(([False], saves), (self.running.done(put), len(self.wal.recorded_save_calls)))
         saved.callback(None)
         self.assertEqual([True], self.running.done(put))
-        self.assertEqual(6, self.wal.released_index)
+        self.assertEqual(6, self.wal.last_released_index)
 
 
 class PurgeTests(SnapshotCase):

@@ -31,13 +31,13 @@ from twistedetcd.pb.rpc_pb2 import (
 )
 from twistedetcd.testing.checks import Change, History, Operation, Refused, Rule, Unknown, check, outcome
 from twistedetcd.testing.checks.attribution import CandidateWrite, match_revisions_to_writes
-from twistedetcd.testing.checks.effects import created_revision, is_linearizable
+from twistedetcd.testing.checks.effects import has_created_revision, is_linearizable
 from twistedetcd.testing.checks.timeline import CommitTimeline
 
 
 def acknowledged(case: Case) -> list[Operation]:
     """Writes that were acknowledged, by revision."""
-    return sorted(filter(created_revision, case.operations), key=lambda operation: operation.revision)
+    return sorted(filter(has_created_revision, case.operations), key=lambda operation: operation.revision)
 
 
 def puts(case: Case) -> list[Operation]:
@@ -243,9 +243,9 @@ class ReadTests(MutationCase):
         def mutate(case: Case) -> Case | None:
             timeline = CommitTimeline(History(case.operations, case.watches))
             read = first(
-                [read for read in reads(case) if timeline.highest_revision_before(read.called_at) > 5]
+                [read for read in reads(case) if timeline.highest_revision_seen_before(read.called_at) > 5]
             )
-            return read and read_at(case, read, timeline.highest_revision_before(read.called_at) - 1)
+            return read and read_at(case, read, timeline.highest_revision_seen_before(read.called_at) - 1)
 
         self.assertCaught(Rule.FRESH, mutate)
 

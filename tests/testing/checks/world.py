@@ -389,7 +389,7 @@ class Watcher:
                     continue
                 delivered = Event()
                 delivered.CopyFrom(event)
-                before = world.store.at(event.kv.key, change.revision - 1)
+                before = world.store.get_at_revision(event.kv.key, change.revision - 1)
                 created = event.kv.create_revision == change.revision
                 gone = change.revision - 1 < world.store.compact_revision
                 if request.prev_kv and before is not None and not created and not gone:

@@ -20,11 +20,11 @@ from twisted.internet.interfaces import IReactorTime
 from twisted.internet.task import deferLater
 from twisted.web.http import Request
 
-from twistedetcd.api.http.page import Page, error, respond_later, text
+from twistedetcd.api.http.page import Page, error, respond_when_body_ready, text
 from twistedetcd.raft.types import Role
 from twistedetcd.server.member import EtcdServer
 
-VARS_PATH = b"/debug/vars"
+DEBUG_VARS_PATH = b"/debug/vars"
 _PPROF_PATH = b"/debug/pprof/"
 _PPROF_PATH_WITHOUT_SLASH = _PPROF_PATH.removesuffix(b"/")
 """Redirects to the profile index."""
@@ -34,14 +34,14 @@ _RAFT_STATE_NAMES = {
     Role.LEADER: "StateLeader",
     Role.PRE_CANDIDATE: "StatePreCandidate",
 }
-PROFILE_SECONDS, PROFILE_SECONDS_MAX = 30.0, 300.0
+CPU_PROFILE_SECONDS_DEFAULT, CPU_PROFILE_SECONDS_MAX = 30.0, 300.0
 PPROF_OUTPUT_LINES_MAX = 100
 
 
 class DebugPages(Page):
     """Serves ``/debug/vars`` and, with ``enable_pprof`` (``--enable-pprof``), ``/debug/pprof/``."""
 
-    path = VARS_PATH
+    path = DEBUG_VARS_PATH
 
     def __init__(self, member: EtcdServer, clock: IReactorTime, enable_pprof: bool) -> None:
         super().__init__(member)
@@ -49,10 +49,10 @@ class DebugPages(Page):
         self._is_profiling = False
         self._pprof_handlers_by_name = (
             {
-                b"": _pprof_index,
-                b"cmdline": _command_line,
-                b"goroutine": _thread_stacks,
-                b"heap": _object_counts,
+                b"": _render_pprof_index,
+                b"cmdline": _render_command_line,
+                b"goroutine": _render_thread_stacks,
+                b"heap": _render_object_counts,
             }
             if enable_pprof
             else {}
@@ -60,7 +60,7 @@ class DebugPages(Page):
 
     def serves(self, path: bytes) -> bool:
         name = path.removeprefix(_PPROF_PATH)
-        return path == VARS_PATH or (
+        return path == DEBUG_VARS_PATH or (
             bool(self._pprof_handlers_by_name)
             and (
                 path == _PPROF_PATH_WITHOUT_SLASH
@@ -69,9 +69,9 @@ class DebugPages(Page):
         )
 
     def get(self, request: Request) -> bytes | int:
-        if request.path == VARS_PATH:
+        if request.path == DEBUG_VARS_PATH:
             request.setHeader(b"Content-Type", b"application/json; charset=utf-8")
-            return json.dumps(self._debug_vars(), indent=1).encode()
+            return json.dumps(self._collect_debug_vars(), indent=1).encode()
         if request.path == _PPROF_PATH_WITHOUT_SLASH:
             _, separator, query = request.uri.partition(b"?")
             request.setResponseCode(307)
@@ -81,14 +81,16 @@ class DebugPages(Page):
         if name != b"profile":
             return text(request, self._pprof_handlers_by_name[name]().encode(errors="replace"))
         try:
-            seconds = float(request.args.get(b"seconds", [b"%f" % PROFILE_SECONDS])[0])
+            seconds = float(request.args.get(b"seconds", [b"%f" % CPU_PROFILE_SECONDS_DEFAULT])[0])
         except ValueError:
             seconds = 0.0
-        if not 0 < seconds <= PROFILE_SECONDS_MAX:
-            return error(request, 400, b"seconds must be a number up to %d\n" % PROFILE_SECONDS_MAX)
+        if not 0 < seconds <= CPU_PROFILE_SECONDS_MAX:
+            return error(request, 400, b"seconds must be a number up to %d\n" % CPU_PROFILE_SECONDS_MAX)
         if self._is_profiling:
             return error(request, 500, b"Could not enable CPU profiling: it is in use\n")
-        return respond_later(request, Deferred.fromCoroutine(self._capture_cpu_profile(request, seconds)))
+        return respond_when_body_ready(
+            request, Deferred.fromCoroutine(self._capture_cpu_profile(request, seconds))
+        )
 
     async def _capture_cpu_profile(self, request: Request, seconds: float) -> bytes:
         profile = cProfile.Profile()
@@ -103,7 +105,7 @@ class DebugPages(Page):
         pstats.Stats(profile, stream=out).sort_stats("tottime").print_stats(PPROF_OUTPUT_LINES_MAX)
         return text(request, out.getvalue().encode())
 
-    def _debug_vars(self) -> dict[str, Any]:
+    def _collect_debug_vars(self) -> dict[str, Any]:
         raft = self._member.node.raft.status()
         usage = resource.getrusage(resource.RUSAGE_SELF)
         return {
@@ -134,7 +136,7 @@ class DebugPages(Page):
         }
 
 
-def _pprof_index() -> str:
+def _render_pprof_index() -> str:
     return (
         "cmdline\ngoroutine  the stack of each thread\nheap  how many objects there are\nprofile?seconds=30\n"
     )
@@ -152,11 +154,11 @@ def _original_argv() -> list[str]:
     return arguments[arguments.index(program) :] if program in arguments else arguments
 
 
-def _command_line() -> str:
+def _render_command_line() -> str:
     return "\0".join(_original_argv())
 
 
-def _thread_stacks() -> str:
+def _render_thread_stacks() -> str:
     names = {thread.ident: thread.name for thread in threading.enumerate()}
     parts = [f"process {os.getpid()}, {len(names)} threads\n"]
     for thread_id, frame in sys._current_frames().items():
@@ -164,7 +166,7 @@ def _thread_stacks() -> str:
     return "\n".join(parts)
 
 
-def _object_counts() -> str:
+def _render_object_counts() -> str:
     """Count the objects tracked by the garbage collector, by type."""
     counts = Counter(type(instance).__qualname__ for instance in gc.get_objects())
     return "".join(f"{count:10} {name}\n" for name, count in counts.most_common(PPROF_OUTPUT_LINES_MAX))

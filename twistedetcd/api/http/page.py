@@ -96,7 +96,7 @@ def error(request: Request, status: int, body: bytes) -> bytes:
     return text(request, body)
 
 
-def respond_later(request: Any, body: Deferred[bytes]) -> int:
+def respond_when_body_ready(request: Any, body: Deferred[bytes]) -> int:
     """Respond when ``body`` fires, unless the client has disconnected. A failure becomes a 500."""
     disconnects: list[object] = []
     request.notifyFinish().addErrback(disconnects.append)

@@ -10,7 +10,7 @@ from twisted.internet.defer import Deferred
 from twisted.web.http import Request
 
 from twistedetcd import errors
-from twistedetcd.api.http.page import Page, error, respond_later
+from twistedetcd.api.http.page import Page, error, respond_when_body_ready
 from twistedetcd.api.rpc.lease import TIME_TO_LIVE_RPC
 from twistedetcd.api.security.identity import Tokens
 from twistedetcd.auth.store import ANONYMOUS
@@ -38,54 +38,56 @@ _HTTP_STATUS_BY_ERROR = {
     errors.CompactedError.message: 400,
     errors.FutureRevisionError.message: 400,
 }
-_PEER_ERROR_TEXTS = {errors.MemberNotLearnerError.message: "membership: can only promote a learner member"}
+_PEER_TEXT_BY_ERROR_MESSAGE = {
+    errors.MemberNotLearnerError.message: "membership: can only promote a learner member"
+}
 """Error texts that etcd peers expect in place of the texts sent to clients."""
 
 
-class _RPCPage(Page):
+class _PeerRPCPage(Page):
     """Translates an HTTP request into a peer RPC to this member."""
 
     methods: tuple[bytes, ...] = (b"POST",)
     content_type = b"application/protobuf"
-    _requests_in_flight = 0
+    _in_flight_request_count = 0
 
     def get(self, request: Request) -> bytes | int:
         cluster = b"%x" % self._member.cluster_id
         request.setHeader(_CLUSTER_ID_HEADER, cluster)
         if request.getHeader(_CLUSTER_ID_HEADER) not in (None, cluster):
             return error(request, 412, b"cluster ID mismatch\n")
-        if self._requests_in_flight >= IN_FLIGHT_REQUESTS_MAX:
+        if self._in_flight_request_count >= IN_FLIGHT_REQUESTS_MAX:
             self._member.overload_rejections.refuse("peer_requests")  # etcd repeats a renewal
             return error(request, 503, b"too many requests\n")
-        return respond_later(request, Deferred.fromCoroutine(self._serve_request(request)))
+        return respond_when_body_ready(request, Deferred.fromCoroutine(self._serve_request(request)))
 
     async def _serve_request(self, request: Request) -> bytes:
         assert request.content is not None, "the request is complete"
-        self._requests_in_flight += 1
+        self._in_flight_request_count += 1
         try:
-            body = await self._response_body(request, request.content.read())
+            body = await self._build_response_body(request, request.content.read())
         except DecodeError:
             return error(request, 400, b"malformed request body\n")
         except errors.EtcdError as failed:
-            text = _PEER_ERROR_TEXTS.get(failed.message, failed.message)
+            text = _PEER_TEXT_BY_ERROR_MESSAGE.get(failed.message, failed.message)
             return error(request, _HTTP_STATUS_BY_ERROR.get(failed.message, 500), f"{text}\n".encode())
         finally:
-            self._requests_in_flight -= 1
+            self._in_flight_request_count -= 1
         request.setHeader(b"Content-Type", self.content_type)
         request.setHeader(b"Content-Length", b"%d" % len(body))
         return body
 
-    async def _response_body(self, request: Request, body: bytes) -> bytes:
+    async def _build_response_body(self, request: Request, body: bytes) -> bytes:
         raise NotImplementedError
 
     def _call_peer_rpc(self, kind: str, body: bytes) -> Deferred[bytes]:
         return self._member.clustering.peers.answer(0, kind, body)  # etcd does not identify the sender
 
 
-class _LeaseRenewPage(_RPCPage):
+class _LeaseRenewPage(_PeerRPCPage):
     path = b"/leases"
 
-    async def _response_body(self, request: Request, body: bytes) -> bytes:
+    async def _build_response_body(self, request: Request, body: bytes) -> bytes:
         lease = LeaseKeepAliveRequest.FromString(body).ID
         ttl = int.from_bytes(
             await self._call_peer_rpc(RENEW_RPC, lease.to_bytes(8, signed=True)), signed=True
@@ -95,10 +97,10 @@ class _LeaseRenewPage(_RPCPage):
         return LeaseKeepAliveResponse(ID=lease, TTL=ttl).SerializeToString()
 
 
-class _LeaseTimeToLivePage(_RPCPage):
+class _LeaseTimeToLivePage(_PeerRPCPage):
     path = b"/leases/internal"
 
-    async def _response_body(self, request: Request, body: bytes) -> bytes:
+    async def _build_response_body(self, request: Request, body: bytes) -> bytes:
         ttl_request = LeaseInternalRequest.FromString(body).LeaseTimeToLiveRequest
         response = LeaseTimeToLiveResponse.FromString(
             await self._call_peer_rpc(TIME_TO_LIVE_RPC, ttl_request.SerializeToString())
@@ -109,12 +111,12 @@ class _LeaseTimeToLivePage(_RPCPage):
         return LeaseInternalResponse(LeaseTimeToLiveResponse=response).SerializeToString()
 
 
-class _HashKVPage(_RPCPage):
+class _HashKVPage(_PeerRPCPage):
     path = b"/members/hashkv"
     methods = (b"GET",)
     content_type = b"application/json"
 
-    async def _response_body(self, request: Request, body: bytes) -> bytes:
+    async def _build_response_body(self, request: Request, body: bytes) -> bytes:
         try:
             revision = max(0, json.loads(body).get("revision", 0)).to_bytes(8, signed=True)
         except (ValueError, TypeError, AttributeError, OverflowError, RecursionError) as invalid:
@@ -125,25 +127,25 @@ class _HashKVPage(_RPCPage):
         return json.dumps({"header": {"revision": response.hash_revision}, **fields}).encode()
 
 
-class _MemberPromotePage(_RPCPage):
+class _MemberPromotePage(_PeerRPCPage):
     path = b"/members/promote/"
     content_type = b"application/json"
 
     def __init__(self, member: EtcdServer, tokens: Tokens) -> None:
         super().__init__(member)
-        self._auth_tokens = tokens
+        self._token_provider = tokens
 
     def serves(self, path: bytes) -> bool:
         return path.startswith(self.path)
 
-    async def _response_body(self, request: Request, body: bytes) -> bytes:
+    async def _build_response_body(self, request: Request, body: bytes) -> bytes:
         member_id = request.path.removeprefix(self.path)
         if not re.fullmatch(b"[0-9]{1,20}", member_id) or int(member_id) >> 64:
             raise errors.MemberNotFoundError
         token = request.getHeader(b"Authorization")
         await self._member.wait_for_read_index()
         if self._member.auth.enabled:
-            caller = self._auth_tokens.caller(token.decode("latin-1")) if token else ANONYMOUS
+            caller = self._token_provider.caller(token.decode("latin-1")) if token else ANONYMOUS
             if caller is None:
                 raise errors.InvalidAuthTokenError
             self._member.auth.check_root_role(caller)

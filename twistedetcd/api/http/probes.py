@@ -18,7 +18,7 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 from twisted.web.http import Request
 
-from twistedetcd.api.http.page import Page, error, respond_later, text
+from twistedetcd.api.http.page import Page, error, respond_when_body_ready, text
 from twistedetcd.api.metrics.families import counter, counters, gauges
 from twistedetcd.cluster.alarms import CORRUPT, alarm_name
 from twistedetcd.errors import BackendError, EtcdError
@@ -70,33 +70,33 @@ _CHECKS_HIDDEN_WHEN_PASSING = {"storage"}
 """Checks that etcd lacks. They are listed only when they fail, so that a healthy response is like etcd's."""
 
 
-async def failure_reason(name: str, member: EtcdServer) -> str:
+async def run_health_check(name: str, member: EtcdServer) -> str:
     """Run a health check and return its failure reason, or an empty string."""
     reason = CHECKS[name](member)
     return reason if isinstance(reason, str) else await reason
 
 
-class ProbeResults(Collector):
+class ProbeResultCollector(Collector):
     """Prometheus collector for health check results."""
 
     def __init__(self) -> None:
         self.health = Counter({True: 0, False: 0})
         """Counts of ``/health`` requests by outcome."""
         self._check_result_counts: Counter[tuple[str, str, bool]] = Counter()
-        self._latest_results: dict[tuple[str, str], bool] = {}
+        self._latest_result_by_check: dict[tuple[str, str], bool] = {}
 
     def add(self, page: str, check: str, passed: bool) -> None:
         """Record the result of a ``/livez`` or ``/readyz`` check."""
         self._check_result_counts[page, check, passed] += 1
-        self._latest_results[page, check] = passed
+        self._latest_result_by_check[page, check] = passed
 
     def collect(self) -> Iterator[Metric]:
         yield counter("etcd_server_health_success", "Successful /health checks.", self.health[True])
         yield counter("etcd_server_health_failures", "Failed /health checks.", self.health[False])
-        if self._latest_results:
+        if self._latest_result_by_check:
             last = [
                 ({"type": page, "name": name}, passed)
-                for (page, name), passed in self._latest_results.items()
+                for (page, name), passed in self._latest_result_by_check.items()
             ]
             yield gauges("etcd_server_healthcheck", "Latest result of each health check (1 = passed).", last)
             yield counters(
@@ -114,22 +114,22 @@ class HealthPage(Page):
 
     path = b"/health"
 
-    def __init__(self, member: EtcdServer, results: ProbeResults) -> None:
+    def __init__(self, member: EtcdServer, results: ProbeResultCollector) -> None:
         super().__init__(member)
         self._probe_results = results
 
     def get(self, request: Request) -> int:
-        return respond_later(request, Deferred.fromCoroutine(self._response_body(request)))
+        return respond_when_body_ready(request, Deferred.fromCoroutine(self._build_response_body(request)))
 
-    async def _response_body(self, request: Request) -> bytes:
-        query = _parse_query(request)
+    async def _build_response_body(self, request: Request) -> bytes:
+        query = _parse_query_string(request)
         serializable = query.get("serializable", [""])[0] == "true"
-        reason = await self._unhealthy_reason(serializable, query.get("exclude", []))
+        reason = await self._find_unhealthy_reason(serializable, query.get("exclude", []))
         self._probe_results.health[not reason] += 1
         body = json.dumps({"health": "false" if reason else "true", "reason": reason}, separators=(",", ":"))
         return error(request, 503, body.encode() + b"\n") if reason else text(request, body.encode())
 
-    async def _unhealthy_reason(self, serializable: bool, excluded: Collection[str]) -> str:
+    async def _find_unhealthy_reason(self, serializable: bool, excluded: Collection[str]) -> str:
         for alarm in self._member.alarms.active():
             if alarm_name(alarm.alarm) not in excluded:
                 return f"ALARM {alarm_name(alarm.alarm)}"
@@ -137,7 +137,7 @@ class HealthPage(Page):
             return f"STORAGE STALLED:{stall}"
         if not serializable and not self._member.node.raft.lead:
             return "RAFT NO LEADER"
-        reason = await failure_reason(
+        reason = await run_health_check(
             "serializable_read" if serializable else "linearizable_read", self._member
         )
         return reason and f"RANGE ERROR:{reason}"
@@ -146,36 +146,38 @@ class HealthPage(Page):
 class HealthChecksPage(Page):
     """An endpoint ``/<name>`` that requires all its checks to pass. ``/<name>/<check>`` runs just one."""
 
-    def __init__(self, member: EtcdServer, results: ProbeResults, name: str, checks: Sequence[str]) -> None:
+    def __init__(
+        self, member: EtcdServer, results: ProbeResultCollector, name: str, checks: Sequence[str]
+    ) -> None:
         super().__init__(member)
         self.path = b"/" + name.encode()
         self._probe_results = results
         self._endpoint_name = name
-        self._checks_by_path = {b"/%s/%s" % (name.encode(), check.encode()): check for check in checks}
+        self._check_names_by_path = {b"/%s/%s" % (name.encode(), check.encode()): check for check in checks}
 
     def serves(self, path: bytes) -> bool:
-        return path == self.path or path in self._checks_by_path
+        return path == self.path or path in self._check_names_by_path
 
     def get(self, request: Request) -> int:
-        query = _parse_query(request)
-        if request.path in self._checks_by_path:
-            checks = [self._checks_by_path[request.path]]
+        query = _parse_query_string(request)
+        if request.path in self._check_names_by_path:
+            checks = [self._check_names_by_path[request.path]]
         else:
             excluded = set(query.get("exclude", []))
-            checks = [check for check in self._checks_by_path.values() if check not in excluded]
-            if unknown := excluded - set(self._checks_by_path.values()) - {""}:
+            checks = [check for check in self._check_names_by_path.values() if check not in excluded]
+            if unknown := excluded - set(self._check_names_by_path.values()) - {""}:
                 _log.warn(
                     "ignoring unknown names in ?exclude=: /{page} has no such checks: {names}",
                     page=self._endpoint_name,
                     names=sorted(unknown),
                 )
-        return respond_later(
-            request, Deferred.fromCoroutine(self._response_body(request, checks, "verbose" in query))
+        return respond_when_body_ready(
+            request, Deferred.fromCoroutine(self._build_response_body(request, checks, "verbose" in query))
         )
 
-    async def _response_body(self, request: Request, checks: Sequence[str], verbose: bool) -> bytes:
+    async def _build_response_body(self, request: Request, checks: Sequence[str], verbose: bool) -> bytes:
         # Run the checks concurrently.
-        running = [(check, Deferred.fromCoroutine(failure_reason(check, self._member))) for check in checks]
+        running = [(check, Deferred.fromCoroutine(run_health_check(check, self._member))) for check in checks]
         lines, healthy = "", True
         for check, outcome in running:
             reason = await outcome
@@ -183,7 +185,7 @@ class HealthChecksPage(Page):
             healthy = healthy and not reason
             if reason:
                 lines += f"[-]{check} failed: {reason}\n"
-            elif check not in _CHECKS_HIDDEN_WHEN_PASSING or request.path in self._checks_by_path:
+            elif check not in _CHECKS_HIDDEN_WHEN_PASSING or request.path in self._check_names_by_path:
                 lines += f"[+]{check} ok\n"
         if not healthy:
             return error(request, 503, lines.encode() + b"\n")
@@ -191,13 +193,13 @@ class HealthChecksPage(Page):
         return text(request, (lines if verbose else "").encode() + b"ok\n")
 
 
-def _parse_query(request: Request) -> dict[str, list[str]]:
+def _parse_query_string(request: Request) -> dict[str, list[str]]:
     """Parse the query string, keeping the valueless parameters that ``request.args`` drops."""
     query_string = request.uri.partition(b"?")[2].decode("utf-8", "replace")
     return parse_qs(query_string, keep_blank_values=True)
 
 
-def probes(member: EtcdServer, results: ProbeResults) -> list[Page]:
+def probes(member: EtcdServer, results: ProbeResultCollector) -> list[Page]:
     """Build a member's health endpoints."""
     return [
         HealthPage(member, results),

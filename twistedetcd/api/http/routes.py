@@ -16,9 +16,9 @@ from twisted.web.server import GzipEncoderFactory, Site
 from twistedetcd.api.http.cors import OriginPolicy
 from twistedetcd.api.http.debug import DebugPages
 from twistedetcd.api.http.gateway.resource import Gateway
-from twistedetcd.api.http.page import Page, error, respond_later, text
+from twistedetcd.api.http.page import Page, error, respond_when_body_ready, text
 from twistedetcd.api.http.peer_routes import peer_rpc_endpoints
-from twistedetcd.api.http.probes import ProbeResults, failure_reason, probes
+from twistedetcd.api.http.probes import ProbeResultCollector, probes, run_health_check
 from twistedetcd.api.metrics import CONTENT_TYPE, Metrics
 from twistedetcd.api.security.identity import Tokens
 from twistedetcd.config import ETCD_VERSION
@@ -28,7 +28,7 @@ from twistedetcd.protocols.http1.site import IGNORED_BODY_BYTES_MAX as IGNORED_B
 from twistedetcd.protocols.http1.site import BodyLimitingSite, RequestBodyPolicy
 from twistedetcd.server.member import EtcdServer
 
-_API_PREFIX = b"/v3"
+_GATEWAY_PATH_PREFIX = b"/v3"
 
 
 class _VersionPage(Page):
@@ -53,10 +53,10 @@ class _MetricsPage(Page):
 
     def __init__(self, member: EtcdServer, metrics: Metrics) -> None:
         super().__init__(member)
-        self._metrics = metrics
+        self._metrics_registry = metrics
 
     def get(self, request: Request) -> bytes:
-        body = self._metrics.text()
+        body = self._metrics_registry.text()
         request.setHeader(b"Content-Type", CONTENT_TYPE)
         request.setHeader(b"Content-Length", b"%d" % len(body))
         return body
@@ -74,16 +74,16 @@ class _MembersPage(Page):
         return b"[" + b",".join([member.to_json() for member in cluster.members]) + b"]\n"
 
 
-class _DowngradePage(Page):
+class _DowngradeEnabledPage(Page):
     """Reports to etcd peers, linearizably, whether a downgrade is in progress."""
 
     path = b"/downgrade/enabled"
 
     def get(self, request: Request) -> int:
-        return respond_later(request, Deferred.fromCoroutine(self._response_body(request)))
+        return respond_when_body_ready(request, Deferred.fromCoroutine(self._build_response_body(request)))
 
-    async def _response_body(self, request: Request) -> bytes:
-        reason = await failure_reason("linearizable_read", self._member)
+    async def _build_response_body(self, request: Request) -> bytes:
+        reason = await run_health_check("linearizable_read", self._member)
         if reason:
             return error(request, 500, f"failed linearized read: {reason}\n".encode())
         return text(request, b"true" if self._member.cluster.downgrade else b"false")
@@ -126,7 +126,7 @@ def site(
     Raises:
         MemberError: An application resource conflicts with a built-in endpoint.
     """
-    results = ProbeResults()
+    results = ProbeResultCollector()
     metrics = Metrics(member, counters, feature_gates, results, *collectors)
     pages = [*probes(member, results), _VersionPage(member), _MetricsPage(member, metrics)]
     pages.append(DebugPages(member, clock, enable_pprof))
@@ -147,7 +147,9 @@ def site(
         root,
         clock,
         RequestBodyPolicy(
-            (_API_PREFIX, *prefixes), max(gateway.body_bytes_max, body_bytes_max), gateway.is_stream
+            (_GATEWAY_PATH_PREFIX, *prefixes),
+            max(gateway.body_bytes_max, body_bytes_max),
+            gateway.is_client_streaming_path,
         ),
     )
 
@@ -160,7 +162,7 @@ def metrics_site(
     collectors: Sequence[Collector] = (),
 ) -> Site:
     """Build the metrics and health site for ``--listen-metrics-urls``."""
-    results = ProbeResults()
+    results = ProbeResultCollector()
     pages = [
         *probes(member, results),
         _MetricsPage(member, Metrics(member, counters, feature_gates, results, *collectors)),
@@ -186,7 +188,7 @@ def peer_site(member: EtcdServer, clock: IReactorTime, tokens: Tokens | None = N
 
     With ``tokens``, it also serves the peer RPCs of etcd members; see `peer_rpc_endpoints`.
     """
-    pages = [_MembersPage(member), _VersionPage(member), _DowngradePage(member)]
+    pages = [_MembersPage(member), _VersionPage(member), _DowngradeEnabledPage(member)]
     if tokens is not None:
         pages += peer_rpc_endpoints(member, tokens)
     return BodyLimitingSite(

@@ -6,8 +6,8 @@ from typing import Any
 
 from twisted.internet.defer import Deferred, DeferredList, succeed
 
-from twistedetcd.api.calls import respond_from_deferred, unary_method
-from twistedetcd.api.inspect.traffic import ClientTraffic, load_sort_key
+from twistedetcd.api.calls import build_unary_method, respond_from_deferred
+from twistedetcd.api.inspect.traffic import ClientTraffic, client_load_sort_key
 from twistedetcd.cluster.members import Member
 from twistedetcd.errors import Code, EtcdError
 from twistedetcd.pb import inspect_pb2 as pb
@@ -15,7 +15,7 @@ from twistedetcd.protocols.grpc import Method
 from twistedetcd.protocols.grpc.calls import ServerCall
 from twistedetcd.server.member import EtcdServer
 
-OVERVIEW_RPC, TOP_RPC = "overview", "top"
+MEMBER_OVERVIEW_RPC, TOP_CLIENTS_RPC = "overview", "top"
 TRAFFIC_SAMPLE_SECONDS = 1.0
 PEER_RESPONSE_TIMEOUT_SECONDS = 1.0
 IN_FLIGHT_CALLS_MAX = 32
@@ -28,42 +28,42 @@ class ClusterInspectionAPI:
     def __init__(self, member: EtcdServer, clients: ClientTraffic) -> None:
         self._member = member
         self._client_traffic = clients
-        self._calls_in_flight = 0
-        self._peers = member.clustering.peers
-        self._peers.rpc_handlers[OVERVIEW_RPC] = self._local_overview
-        self._peers.rpc_handlers[TOP_RPC] = self._local_top_clients
+        self._in_flight_call_count = 0
+        self._peer_transport = member.clustering.peers
+        self._peer_transport.rpc_handlers[MEMBER_OVERVIEW_RPC] = self._encode_local_overview
+        self._peer_transport.rpc_handlers[TOP_CLIENTS_RPC] = self._sample_local_top_clients
 
     def methods(self) -> dict[str, Method]:
-        def handle(call: ServerCall, raw: bytes, request: Any) -> None:
+        def handle_cluster_rpc(call: ServerCall, raw: bytes, request: Any) -> None:
             responding = (
-                self._cluster_top_clients()
+                self._gather_cluster_top_clients()
                 if isinstance(request, pb.TopRequest)
-                else self._cluster_overview()
+                else self._gather_cluster_overview()
             )
             respond_from_deferred(call, Deferred.fromCoroutine(responding))
 
         return {
-            "Overview": unary_method(self._member, pb.OverviewRequest, handle),
-            "Top": unary_method(self._member, pb.TopRequest, handle),
+            "Overview": build_unary_method(self._member, pb.OverviewRequest, handle_cluster_rpc),
+            "Top": build_unary_method(self._member, pb.TopRequest, handle_cluster_rpc),
         }
 
     async def _call_all_members(self, kind: str, seconds: float) -> list[tuple[Member, tuple[bool, Any]]]:
         """Send a peer RPC to all members; return each member, a success flag, and its response or failure."""
-        if self._calls_in_flight >= IN_FLIGHT_CALLS_MAX:
+        if self._in_flight_call_count >= IN_FLIGHT_CALLS_MAX:
             raise self._member.overload_rejections.refuse("cluster_inspections")
         members = sorted(self._member.cluster.members, key=lambda member: member.name)
-        requests = [self._peers.ask(member.id, kind, b"", seconds) for member in members]
-        self._calls_in_flight += 1
+        requests = [self._peer_transport.ask(member.id, kind, b"", seconds) for member in members]
+        self._in_flight_call_count += 1
         results = await DeferredList(requests, consumeErrors=True)
-        self._calls_in_flight -= 1
+        self._in_flight_call_count -= 1
         return list(zip(members, results, strict=True))
 
     def _encode_with_header(self, response: pb.OverviewResponse | pb.TopResponse) -> bytes:
         member = self._member
         return member.header.field(member.store.revision, member.applied_term) + response.SerializeToString()
 
-    async def _cluster_overview(self) -> bytes:
-        results = await self._call_all_members(OVERVIEW_RPC, PEER_RESPONSE_TIMEOUT_SECONDS)
+    async def _gather_cluster_overview(self) -> bytes:
+        results = await self._call_all_members(MEMBER_OVERVIEW_RPC, PEER_RESPONSE_TIMEOUT_SECONDS)
         response = pb.OverviewResponse(
             leader=self._member.node.raft.lead,
             alarms=self._member.alarms.active(),
@@ -75,11 +75,14 @@ class ClusterInspectionAPI:
             )
             if responded:
                 row.MergeFromString(result)
-            elif not _is_unimplemented_error(result.value) or self._peers.active_since(member.id) is None:
+            elif (
+                not _is_unimplemented_error(result.value)
+                or self._peer_transport.active_since(member.id) is None
+            ):
                 row.error = result.getErrorMessage() or "no response"
         return self._encode_with_header(response)
 
-    def _local_overview(self, body: bytes) -> Deferred[bytes]:
+    def _encode_local_overview(self, body: bytes) -> Deferred[bytes]:
         member = self._member
         overview = pb.MemberOverview(
             applied_index=member.applied_index,
@@ -90,36 +93,36 @@ class ClusterInspectionAPI:
         )
         return succeed(overview.SerializeToString())
 
-    async def _cluster_top_clients(self) -> bytes:
+    async def _gather_cluster_top_clients(self) -> bytes:
         response = pb.TopResponse()
         for member, (responded, result) in await self._call_all_members(
-            TOP_RPC, TRAFFIC_SAMPLE_SECONDS + PEER_RESPONSE_TIMEOUT_SECONDS
+            TOP_CLIENTS_RPC, TRAFFIC_SAMPLE_SECONDS + PEER_RESPONSE_TIMEOUT_SECONDS
         ):
             if responded:
                 response.MergeFromString(result)
             else:
                 response.missing_members.append(member.name or f"{member.id:x}")
-        response.clients.sort(key=load_sort_key, reverse=True)
+        response.clients.sort(key=client_load_sort_key, reverse=True)
         return self._encode_with_header(response)
 
-    def _local_top_clients(self, body: bytes) -> Deferred[bytes]:
+    def _sample_local_top_clients(self, body: bytes) -> Deferred[bytes]:
         member, before, start_time = self._member, self._client_traffic.sample(), self._member.clock.seconds()
         sampled: Deferred[bytes] = Deferred()
 
         def report() -> None:
-            member.streams.remove(abort)
+            member.streams.remove(abort_sampling)
             rows = self._client_traffic.report(before, member.clock.seconds() - start_time)
             for row in rows:
                 row.member = member.identity.name
             sampled.callback(pb.TopResponse(clients=rows).SerializeToString())
 
-        def abort(error: EtcdError) -> None:
-            member.streams.remove(abort)
+        def abort_sampling(error: EtcdError) -> None:
+            member.streams.remove(abort_sampling)
             timer.cancel()
             sampled.errback(error)
 
         timer = member.clock.callLater(TRAFFIC_SAMPLE_SECONDS, report)
-        member.streams.add(abort, TOP_RPC, False)
+        member.streams.add(abort_sampling, TOP_CLIENTS_RPC, False)
         return sampled
 
 

@@ -6,8 +6,8 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
-from twistedetcd.api.calls import respond_from_deferred, serve_read, unary_method
-from twistedetcd.api.security.access import Access, check_user
+from twistedetcd.api.calls import build_unary_method, respond_from_deferred, serve_sliced_read
+from twistedetcd.api.security.access import Access, check_authenticated
 from twistedetcd.apply.permissions import READ
 from twistedetcd.auth.store import Caller
 from twistedetcd.errors import RequestTooLargeError
@@ -20,7 +20,7 @@ from twistedetcd.server.member import EtcdServer
 
 RESULT_ROWS_DEFAULT = 100
 RESULT_ROWS_MAX = 1000
-USAGE_DEPTH_MAX = 16
+USAGE_PREFIX_DEPTH_MAX = 16
 REVISIONS_PER_REQUEST_MAX = 10_000
 
 InspectionQuery = Callable[[StoreInspection, Any], Work[Any]]
@@ -38,19 +38,25 @@ class StoreInspectionAPI:
     def methods(self) -> dict[str, Method]:
         member = self._member
         return {
-            "Browse": unary_method(member, pb.BrowseRequest, partial(self._handle_query, self._browse_keys)),
-            "Changes": unary_method(
-                member, pb.ChangesRequest, partial(self._handle_query, self._list_key_changes)
+            "Browse": build_unary_method(
+                member, pb.BrowseRequest, partial(self._authorize_and_serve_query, self._browse_keys)
             ),
-            "Usage": unary_method(
-                member, pb.UsageRequest, partial(self._handle_query, self._usage_by_prefix)
+            "Changes": build_unary_method(
+                member, pb.ChangesRequest, partial(self._authorize_and_serve_query, self._list_key_changes)
             ),
-            "Times": unary_method(member, pb.TimesRequest, self._handle_revision_times),
+            "Usage": build_unary_method(
+                member,
+                pb.UsageRequest,
+                partial(self._authorize_and_serve_query, self._measure_usage_by_prefix),
+            ),
+            "Times": build_unary_method(member, pb.TimesRequest, self._handle_revision_times),
         }
 
-    def _handle_query(self, query: InspectionQuery, call: ServerCall, raw: bytes, request: Any) -> None:
+    def _authorize_and_serve_query(
+        self, query: InspectionQuery, call: ServerCall, raw: bytes, request: Any
+    ) -> None:
         def on_authorized(caller: Caller | None) -> None:
-            serve_read(
+            serve_sliced_read(
                 self._member,
                 call,
                 partial(self._execute_query, query, request, caller),
@@ -58,37 +64,43 @@ class StoreInspectionAPI:
                 is_inspection=True,
             )
 
-        respond_from_deferred(call, self._access.authorize_linearizable(call, check_user), on_authorized)
+        respond_from_deferred(
+            call, self._access.authorize_linearizable(call, check_authenticated), on_authorized
+        )
 
     def _execute_query(
         self, query: InspectionQuery, request: Any, caller: Caller | None
     ) -> Work[list[bytes]]:
         auth = self._access.auth
         inspection = self._store.inspect(auth.permitted_ranges(caller, READ))
-        header, view = self._header(), self._store.read()
+        header, view = self._encode_response_header(), self._store.read()
         try:
-            response = yield from self._access.unless_auth_changed(query(inspection, request), auth.revision)
+            response = yield from self._access.fail_if_auth_changed(query(inspection, request), auth.revision)
         finally:
             view.end()
         return [header, response.SerializeToString()]
 
-    def _header(self) -> bytes:
+    def _encode_response_header(self) -> bytes:
         return self._member.header.field(self._store.revision, self._member.applied_term)
 
-    def _effective_revision(self, revision: int) -> int:
+    def _clamp_to_current_revision(self, revision: int) -> int:
         return revision if 0 < revision < self._store.revision else self._store.revision
 
     def _browse_keys(self, inspection: StoreInspection, request: pb.BrowseRequest) -> Work[pb.BrowseResponse]:
-        self._store.check_revision(request.revision)
-        main_revision = self._effective_revision(request.revision)
+        self._store.check_revision_readable(request.revision)
+        main_revision = self._clamp_to_current_revision(request.revision)
         return inspection.browse(
-            request.prefix, request.start, request.search, main_revision, _row_limit(request.limit)
+            request.prefix, request.start, request.search, main_revision, _clamp_row_limit(request.limit)
         )
 
     def _list_key_changes(
         self, inspection: StoreInspection, request: pb.ChangesRequest
     ) -> Work[pb.ChangesResponse]:
-        query = request.key, self._effective_revision(request.revision), _row_limit(request.limit)
+        query = (
+            request.key,
+            self._clamp_to_current_revision(request.revision),
+            _clamp_row_limit(request.limit),
+        )
         if request.is_prefix:
             page = yield from inspection.prefix_changes(*query)
         else:
@@ -97,11 +109,11 @@ class StoreInspectionAPI:
             change.time_ms = self._revision_times.write_time_ms(change.revision)
         return page
 
-    def _usage_by_prefix(
+    def _measure_usage_by_prefix(
         self, inspection: StoreInspection, request: pb.UsageRequest
     ) -> Work[pb.UsageResponse]:
         return inspection.usage(
-            request.prefix, min(request.depth or 1, USAGE_DEPTH_MAX), _row_limit(request.limit)
+            request.prefix, min(request.depth or 1, USAGE_PREFIX_DEPTH_MAX), _clamp_row_limit(request.limit)
         )
 
     def _handle_revision_times(self, call: ServerCall, raw: bytes, request: pb.TimesRequest) -> None:
@@ -116,10 +128,12 @@ class StoreInspectionAPI:
                 revision=times.revision_at(target_ms),
                 oldest_time_ms=times.oldest_sample_time_ms,
             )
-            call.reply(self._header() + response.SerializeToString())
+            call.reply(self._encode_response_header() + response.SerializeToString())
 
-        respond_from_deferred(call, self._access.authorize_linearizable(call, check_user), on_authorized)
+        respond_from_deferred(
+            call, self._access.authorize_linearizable(call, check_authenticated), on_authorized
+        )
 
 
-def _row_limit(limit: int) -> int:
+def _clamp_row_limit(limit: int) -> int:
     return min(limit or RESULT_ROWS_DEFAULT, RESULT_ROWS_MAX)

@@ -14,7 +14,7 @@ from google.protobuf.message import DecodeError, Message
 from twisted.logger import Logger
 from zope.interface import implementer
 
-from twistedetcd.api.interceptors.completion import EndingCall, ObservingReceiver, notify_observer
+from twistedetcd.api.interceptors.completion import EndingCall, ObservingReceiver, call_observer_safely
 from twistedetcd.api.security.identity import Identity
 from twistedetcd.errors import Code, EtcdError
 from twistedetcd.interfaces import ICallLink
@@ -26,7 +26,7 @@ from twistedetcd.util.log_buffer import LogBuffer, write_all
 from twistedetcd.util.log_events import client_address, log_event
 from twistedetcd.util.request_summary import SUMMARY_ENTRIES_MAX, summarize_requests
 
-WRITE_WAIT_SECONDS = 0.05
+RECORD_WRITE_WAIT_SECONDS = 0.05
 CLOSE_TIMEOUT_SECONDS = 2.0
 _log = Logger()
 
@@ -51,19 +51,19 @@ class AuditFile:
 
     def __init__(self, path: str) -> None:
         descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600)
-        self._buffer = LogBuffer(
+        self._log_buffer = LogBuffer(
             "audit", partial(write_all, descriptor), _dropped_records_marker, partial(os.close, descriptor)
         )
-        self._buffer.start()
+        self._log_buffer.start()
 
     def write(self, line: str) -> None:
         """Append one record."""
         data = line.encode()
-        self._buffer.put(data, len(data), WRITE_WAIT_SECONDS)
+        self._log_buffer.put(data, len(data), RECORD_WRITE_WAIT_SECONDS)
 
     def close(self) -> None:
         """Write the buffered records, or report them as dropped after `CLOSE_TIMEOUT_SECONDS`."""
-        self._buffer.close(CLOSE_TIMEOUT_SECONDS)
+        self._log_buffer.close(CLOSE_TIMEOUT_SECONDS)
 
 
 def _dropped_records_marker(count: int) -> bytes:
@@ -109,8 +109,8 @@ class Audit:
         wall: Callable[[], float],
         now: Callable[[], float],
     ) -> None:
-        self._record_sink = take
-        self._identity = identity
+        self._emit_record = take
+        self._caller_identifier = identity
         self._wall_clock = wall
         self.monotonic_now = now
 
@@ -124,14 +124,14 @@ class Audit:
 
             def ended(code: Code, response_bytes: bytes) -> None:
                 result = "OK" if code is Code.OK else code.name
-                details = _txn_outcome(raw, response_bytes) if is_txn and code is Code.OK else {}
+                details = _describe_txn_outcome(raw, response_bytes) if is_txn and code is Code.OK else {}
                 details["remote"] = client_address(call)
                 self.write(
                     user,
                     path,
                     about,
                     result,
-                    _response_revision(response_bytes),
+                    _parse_response_revision(response_bytes),
                     self.monotonic_now() - start_time,
                     **details,
                 )
@@ -140,7 +140,7 @@ class Audit:
 
         def unary(call: ServerCall, raw: bytes) -> None:
             about: list[Any] = []
-            notify_observer(lambda: about.extend(_summarize_request(parse, raw)))
+            call_observer_safely(lambda: about.extend(_summarize_request(parse, raw)))
             served.unary(wrap_call(call, about, raw), raw)  # type: ignore[misc]
 
         def stream(call: ServerCall) -> Receiver:
@@ -158,7 +158,7 @@ class Audit:
     def user(self, call: ServerCall) -> str:
         """Return the caller's name. Call this on arrival: a request may invalidate its own token."""
         try:
-            return self._identity.caller(call).name
+            return self._caller_identifier.caller(call).name
         except EtcdError:
             return ""  # the result records the invalid token
 
@@ -172,7 +172,7 @@ class Audit:
         seconds: float,
         **details: Any,
     ) -> None:
-        self._record_sink(
+        self._emit_record(
             {
                 "time": datetime.fromtimestamp(self._wall_clock(), UTC).isoformat(timespec="milliseconds"),
                 "user": user,
@@ -194,19 +194,19 @@ def _summarize_request(parse: Callable[[bytes], Message], raw: bytes) -> list[An
         return []
 
 
-def _txn_outcome(request: bytes, response_bytes: bytes) -> dict[str, Any]:
+def _describe_txn_outcome(request: bytes, response_bytes: bytes) -> dict[str, Any]:
     """Describe which branch a transaction took and what it executed."""
     response = TxnResponse.FromString(response_bytes)
-    executed = _executed_operations(TxnRequest.FromString(request), response)
+    executed = _describe_executed_operations(TxnRequest.FromString(request), response)
     return {"succeeded": response.succeeded, "executed": list(islice(executed, SUMMARY_ENTRIES_MAX))}
 
 
-def _executed_operations(request: TxnRequest, response: TxnResponse) -> Iterator[dict[str, Any]]:
+def _describe_executed_operations(request: TxnRequest, response: TxnResponse) -> Iterator[dict[str, Any]]:
     branch = request.success if response.succeeded else request.failure
     for operation, result in zip(branch, response.responses, strict=False):
         kind = operation.WhichOneof("request")
         if kind == "request_txn":
-            yield from _executed_operations(operation.request_txn, result.response_txn)
+            yield from _describe_executed_operations(operation.request_txn, result.response_txn)
         elif kind is not None:
             summary = {"op": kind.removeprefix("request_"), **next(summarize_requests([operation]), {})}
             if kind == "request_delete_range":
@@ -214,7 +214,7 @@ def _executed_operations(request: TxnRequest, response: TxnResponse) -> Iterator
             yield summary
 
 
-def _response_revision(message: bytes) -> int:
+def _parse_response_revision(message: bytes) -> int:
     """Return the revision in an encoded response's header, without parsing the rest of the response."""
     if message[:1] != b"\x0a":
         return 0

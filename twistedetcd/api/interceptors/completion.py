@@ -23,7 +23,7 @@ CompletionCallback: TypeAlias = Callable[[Code, bytes], None]
 """Called once when a call ends, with its status and, if unary, the start of its response."""
 
 
-def notify_observer(observer: Callable[..., object], *arguments: Any) -> None:
+def call_observer_safely(observer: Callable[..., object], *arguments: Any) -> None:
     """Call an observer of a call; if it raises, log the exception and continue."""
     try:
         observer(*arguments)
@@ -77,7 +77,7 @@ class EndingCall(_CallProxy):
         """Report the call's completion, at most once."""
         ended, self._on_ended = self._on_ended, None
         if ended is not None:
-            notify_observer(ended, code, answer)
+            call_observer_safely(ended, code, answer)
 
     def reply(self, message: bytes) -> None:
         self.end(Code.OK, message)
@@ -102,7 +102,7 @@ class ObservingReceiver:
     def __init__(
         self, receiver: Receiver, call: EndingCall, on_request: Callable[[bytes], None] | None = None
     ) -> None:
-        self._receiver = receiver
+        self._wrapped_receiver = receiver
         self._call = call
         self._on_request = on_request
         self.half_closed = receiver.half_closed
@@ -111,13 +111,13 @@ class ObservingReceiver:
     def message_received(self, message: bytes) -> None:
         """Pass a request message to the observer, if any, and then to the wrapped receiver."""
         if self._on_request is not None:
-            notify_observer(self._on_request, message)
-        self._receiver.message_received(message)
+            call_observer_safely(self._on_request, message)
+        self._wrapped_receiver.message_received(message)
 
     def cancelled(self) -> None:
         """Record the call as cancelled and notify the wrapped receiver."""
         self._call.end(Code.CANCELLED)
-        self._receiver.cancelled()
+        self._wrapped_receiver.cancelled()
 
 
 class _NonRaisingCall(_CallProxy):
@@ -132,25 +132,25 @@ class _NonRaisingCall(_CallProxy):
         self._clock = clock
         self.stream_receiver: Receiver | None = None
 
-    def _call_without_raising(self, name: str, *arguments: Any) -> Any:
+    def _forward_without_raising(self, name: str, *arguments: Any) -> Any:
         try:
             return getattr(self._call, name)(*arguments)
         except Exception:
             _log.failure("call interceptor failed while sending a response; failing the call")
-            notify_observer(self._call.fail, Code.INTERNAL, "internal error")
+            call_observer_safely(self._call.fail, Code.INTERNAL, "internal error")
             if self.stream_receiver is not None:
                 self._clock.callLater(0, self.stream_receiver.cancelled)  # it is in the middle of sending
             return 0
 
-    reply = partialmethod(_call_without_raising, "reply")
-    reply_in_parts = partialmethod(_call_without_raising, "reply_in_parts")
-    send = partialmethod(_call_without_raising, "send")
-    send_prefixed = partialmethod(_call_without_raising, "send_prefixed")
-    finish = partialmethod(_call_without_raising, "finish")
-    fail = partialmethod(_call_without_raising, "fail")
+    reply = partialmethod(_forward_without_raising, "reply")
+    reply_in_parts = partialmethod(_forward_without_raising, "reply_in_parts")
+    send = partialmethod(_forward_without_raising, "send")
+    send_prefixed = partialmethod(_forward_without_raising, "send_prefixed")
+    finish = partialmethod(_forward_without_raising, "finish")
+    fail = partialmethod(_forward_without_raising, "fail")
 
 
-def isolate_handler(served: Method, clock: IReactorTime) -> Method:
+def shield_handler_from_wrappers(served: Method, clock: IReactorTime) -> Method:
     """Protect a method's handler from exceptions in the call wrappers of the interceptors around it."""
 
     def unary(call: ServerCall, raw: bytes) -> None:

@@ -31,7 +31,7 @@ class UserLimits:
 
     def __init__(self, per_second: int, identity: Identity, now: Callable[[], float]) -> None:
         self._requests_per_second = per_second
-        self._identity = identity
+        self._caller_identifier = identity
         self._monotonic_now = now
         self._token_buckets_by_user: dict[str, tuple[float, float]] = {}
         """The leaky bucket of each user: its last update time and level."""
@@ -42,22 +42,22 @@ class UserLimits:
             return served
 
         def unary(call: ServerCall, raw: bytes) -> None:
-            if self._try_acquire(call):
+            if self._try_take_rate_token(call):
                 served.unary(call, raw)  # type: ignore[misc]
             else:
                 fail_with_etcd_error(call, TooManyOfUserError())
 
         def stream(call: ServerCall) -> Receiver:
-            if self._try_acquire(call):
+            if self._try_take_rate_token(call):
                 return served.stream(call)  # type: ignore[misc]
             fail_with_etcd_error(call, TooManyOfUserError())
             return NULL_RECEIVER
 
         return Method(unary=unary) if served.unary is not None else Method(stream=stream)
 
-    def _try_acquire(self, call: ServerCall) -> bool:
+    def _try_take_rate_token(self, call: ServerCall) -> bool:
         try:
-            name = self._identity.caller(call).name
+            name = self._caller_identifier.caller(call).name
         except EtcdError:
             name = ""  # the handler rejects the invalid token
         now = self._monotonic_now()

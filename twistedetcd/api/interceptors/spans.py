@@ -27,20 +27,20 @@ BATCH_SPANS_MAX = 512
 EXPORT_INTERVAL_SECONDS = 0.2
 """Interval between exports."""
 EXPORT_TIMEOUT_SECONDS = 10.0
-RECONNECT_SECONDS_MAX = 5.0
+RECONNECT_BACKOFF_SECONDS_MAX = 5.0
 FLUSH_TIMEOUT_SECONDS = 1.0
 """Time allowed for flushing spans at shutdown."""
 WARNING_INTERVAL_SECONDS = 300.0
 """Minimum interval between warnings about span export."""
 
 
-class Collector:
+class TraceCollectorClient:
     """A connection to the collector at ``host:port``, opened lazily and reopened when lost."""
 
     def __init__(self, address: str) -> None:
-        reconnect = ("grpc.max_reconnect_backoff_ms", int(RECONNECT_SECONDS_MAX * 1000))
-        self._channel = insecure_channel(address, options=[reconnect])
-        self._trace_service_stub = TraceServiceStub(self._channel)
+        reconnect = ("grpc.max_reconnect_backoff_ms", int(RECONNECT_BACKOFF_SECONDS_MAX * 1000))
+        self._grpc_channel = insecure_channel(address, options=[reconnect])
+        self._trace_service_stub = TraceServiceStub(self._grpc_channel)
 
     def export(self, spans: Sequence[ReadableSpan]) -> None:
         """Send spans and block until they are accepted; raise ``RpcError`` otherwise."""
@@ -48,7 +48,7 @@ class Collector:
 
     def close(self) -> None:
         """Close the connection, failing any `export` in flight."""
-        self._channel.close()
+        self._grpc_channel.close()
 
 
 class SpanQueue(SpanProcessor):
@@ -99,9 +99,9 @@ class SpanQueue(SpanProcessor):
             self._export_timer.cancel()
 
     def _export_under_lock(self) -> Deferred[None]:
-        return self._export_lock.run(self._export_all)
+        return self._export_lock.run(self._export_queued_spans)
 
-    async def _export_all(self) -> None:
+    async def _export_queued_spans(self) -> None:
         """Export the queued spans, keeping them if the collector is unreachable."""
         while self._queued_spans:
             batch = self._queued_spans[:BATCH_SPANS_MAX]

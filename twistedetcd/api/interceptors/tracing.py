@@ -20,7 +20,7 @@ from twisted.internet.address import IPv4Address, IPv6Address
 from zope.interface import implementer
 
 from twistedetcd import __version__
-from twistedetcd.api.interceptors.completion import EndingCall, ObservingReceiver, notify_observer
+from twistedetcd.api.interceptors.completion import EndingCall, ObservingReceiver, call_observer_safely
 from twistedetcd.config import Config
 from twistedetcd.errors import Code, MemberError
 from twistedetcd.interfaces import ICallLink
@@ -28,7 +28,7 @@ from twistedetcd.pb.services import METHODS
 from twistedetcd.protocols.grpc import Method, Receiver
 from twistedetcd.protocols.grpc.calls import ServerCall
 
-SAMPLING_RATE_MAX = 1_000_000
+SAMPLES_PER_MILLION_MAX = 1_000_000
 """The denominator of ``--distributed-tracing-sampling-rate``."""
 SERVER_ERROR_CODES = {
     Code.UNKNOWN,
@@ -39,7 +39,7 @@ SERVER_ERROR_CODES = {
     Code.DATA_LOSS,
 }
 """Status codes that mark a span as failed; the others are client errors."""
-_TRACE_HEADERS = {b"traceparent": "traceparent", b"tracestate": "tracestate"}
+_TRACE_CONTEXT_HEADERS = {b"traceparent": "traceparent", b"tracestate": "tracestate"}
 """The W3C Trace Context headers."""
 
 
@@ -53,15 +53,15 @@ def build_tracer(config: Config, processor: SpanProcessor) -> Tracer:
         MemberError: The sampling rate is out of range.
     """
     rate = config.distributed_tracing_sampling_rate
-    if not 0 <= rate <= SAMPLING_RATE_MAX:
+    if not 0 <= rate <= SAMPLES_PER_MILLION_MAX:
         raise MemberError(
-            f"--distributed-tracing-sampling-rate={rate}: must be from 0 to {SAMPLING_RATE_MAX}"
+            f"--distributed-tracing-sampling-rate={rate}: must be from 0 to {SAMPLES_PER_MILLION_MAX}"
         )
     resource_attributes = {SERVICE_NAME: config.distributed_tracing_service_name}
     if config.distributed_tracing_instance_id:
         resource_attributes[SERVICE_INSTANCE_ID] = config.distributed_tracing_instance_id
     provider = TracerProvider(
-        sampler=ParentBasedTraceIdRatio(rate / SAMPLING_RATE_MAX),
+        sampler=ParentBasedTraceIdRatio(rate / SAMPLES_PER_MILLION_MAX),
         resource=OTELResourceDetector().detect().merge(Resource(resource_attributes)),
         shutdown_on_exit=False,
     )
@@ -79,7 +79,7 @@ class Tracing:
 
     def __init__(self, tracer: Tracer) -> None:
         self._tracer = tracer
-        self._propagator = TraceContextTextMapPropagator()
+        self._trace_context_propagator = TraceContextTextMapPropagator()
 
     def around(self, path: str, served: Method) -> Method:
         """Wrap a gRPC method so that each call is traced as a server span."""
@@ -88,7 +88,9 @@ class Tracing:
         name = path.removeprefix("/")
 
         def start_call_span(call: ServerCall) -> Span:
-            span = self._tracer.start_span(name, self._parent_context(call), SpanKind.SERVER, attributes)
+            span = self._tracer.start_span(
+                name, self._extract_parent_context(call), SpanKind.SERVER, attributes
+            )
             peer = call.connection.peer
             if isinstance(peer, IPv4Address | IPv6Address):
                 span.set_attributes({"net.sock.peer.addr": peer.host, "net.sock.peer.port": peer.port})
@@ -97,7 +99,7 @@ class Tracing:
         def unary(call: ServerCall, raw: bytes) -> None:
             span = start_call_span(call)
             if span.is_recording():
-                call.on_cancelled = partial(notify_observer, _end_span, span, Code.CANCELLED)
+                call.on_cancelled = partial(call_observer_safely, _end_span, span, Code.CANCELLED)
                 call = _TracedCall(call, span)  # type: ignore[assignment]
             served.unary(call, raw)  # type: ignore[misc]
 
@@ -110,14 +112,14 @@ class Tracing:
 
         return Method(unary=unary) if served.unary is not None else Method(stream=stream)
 
-    def _parent_context(self, call: ServerCall) -> Context:
+    def _extract_parent_context(self, call: ServerCall) -> Context:
         """Extract the parent span from the request headers, ignoring the process's current span."""
         fields = {
-            _TRACE_HEADERS[name]: value.decode("latin-1")
+            _TRACE_CONTEXT_HEADERS[name]: value.decode("latin-1")
             for name, value in call.request.headers
-            if name in _TRACE_HEADERS
+            if name in _TRACE_CONTEXT_HEADERS
         }
-        return self._propagator.extract(fields, Context())
+        return self._trace_context_propagator.extract(fields, Context())
 
 
 class _TracedCall(EndingCall):
@@ -127,7 +129,7 @@ class _TracedCall(EndingCall):
 
     def fail(self, code: Code, message: str, *more: Any) -> None:
         if code in SERVER_ERROR_CODES and self._span.is_recording():
-            notify_observer(self._span.set_status, StatusCode.ERROR, message)
+            call_observer_safely(self._span.set_status, StatusCode.ERROR, message)
         super().fail(code, message, *more)
 
 

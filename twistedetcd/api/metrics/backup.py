@@ -11,14 +11,14 @@ from twistedetcd.api.metrics.families import counter, gauge
 from twistedetcd.backup.service import BackupService
 
 
-class BackupCollector(Collector):
+class BackupMetricsCollector(Collector):
     """Collects the status of a `BackupService`."""
 
     def __init__(self, backups: BackupService) -> None:
-        self._backups = backups
+        self._backup_service = backups
 
     def collect(self) -> Iterator[Metric]:
-        status = self._backups.status()
+        status = self._backup_service.status()
         yield gauge(
             "twistedetcd_backup_last_success_timestamp_seconds",
             "Unix time of the last upload of entries or of a snapshot.",

@@ -48,7 +48,7 @@ def collect(counters_: CallCounters) -> Iterator[Metric]:
         assert isinstance(key, CallCounterKey), "these counters have other labels"
         path, method = key.path, METHODS[key.path]
         started[path] += totals.started
-        unary = _grpc_type(method) == "unary"
+        unary = _grpc_type_label(method) == "unary"
         received[path] += totals.started if unary or not method.client_streaming else totals.received
         sent[path] += totals.handled[Code.OK] if unary else totals.sent
         versions["unary" if unary else "stream", key.client_version] += totals.started
@@ -93,7 +93,7 @@ def collect(counters_: CallCounters) -> Iterator[Metric]:
     yield counter("etcd_network_client_grpc_sent_bytes_total", "gRPC bytes sent.", counters_.sent_bytes)
 
 
-def _grpc_type(method: Method) -> str:
+def _grpc_type_label(method: Method) -> str:
     if method.client_streaming:
         return "bidi_stream" if method.server_streaming else "client_stream"
     return "server_stream" if method.server_streaming else "unary"
@@ -101,4 +101,4 @@ def _grpc_type(method: Method) -> str:
 
 def grpc_method_labels(method: Method) -> dict[str, str]:
     """The labels that grpc-go's middleware gives a method."""
-    return {"grpc_type": _grpc_type(method), "grpc_service": method.service, "grpc_method": method.name}
+    return {"grpc_type": _grpc_type_label(method), "grpc_service": method.service, "grpc_method": method.name}

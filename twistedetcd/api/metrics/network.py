@@ -31,8 +31,8 @@ def collect(member: EtcdServer) -> Iterator[Metric]:
     )
     yield from _peer_traffic_metrics(member, local_id)
     yield from _snapshot_transfer_metrics("send", "To", member.clustering.peers.snapshot_send_stats)
-    yield from _snapshot_transfer_metrics("receive", "From", member.snapshot_transfer.receive_stats)
-    received = merge_histograms(member.snapshot_transfer.receive_stats.values())
+    yield from _snapshot_transfer_metrics("receive", "From", member.snapshot_transfer.snapshot_receive_stats)
+    received = merge_histograms(member.snapshot_transfer.snapshot_receive_stats.values())
     yield histogram("etcd_snap_db_save_total_duration_seconds", "Snapshot receive time.", received)
     yield histogram("etcd_snap_db_fsync_duration_seconds", "Time to receive and fsync a snapshot.", received)
     yield histogram(
@@ -43,7 +43,7 @@ def collect(member: EtcdServer) -> Iterator[Metric]:
     yield gauge(
         "etcd_server_snapshot_apply_in_progress_total",
         "1 while a database snapshot is being installed.",
-        member.snapshot_transfer.is_installing,
+        member.snapshot_transfer.is_installing_snapshot,
     )
 
 

@@ -9,14 +9,14 @@ from collections.abc import Iterator
 from prometheus_client.core import Metric
 
 from twistedetcd.api.metrics.families import counter, gauge, gauges
-from twistedetcd.files.descriptors import descriptors_max, descriptors_used
+from twistedetcd.files.descriptors import descriptor_soft_limit, open_descriptor_count
 
 _NETSTAT_PATH = "/proc/self/net/netstat"
 
 
 def collect() -> Iterator[Metric]:
-    yield gauge("os_fd_limit", "Limit on open file descriptors.", descriptors_max())
-    used = descriptors_used()
+    yield gauge("os_fd_limit", "Limit on open file descriptors.", descriptor_soft_limit())
+    used = open_descriptor_count()
     if used is not None:
         yield gauge("os_fd_used", "File descriptors in use.", used)
     yield gauge(

@@ -24,7 +24,7 @@ class MemberCollector(Collector):
     ) -> None:
         self._member = member
         self._call_counters = counters or CallCounters()
-        self._feature_gates = feature_gates
+        self._feature_gate_overrides = feature_gates
         self._scrape_count = 0
 
     def describe(self) -> list[Metric]:
@@ -33,11 +33,11 @@ class MemberCollector(Collector):
 
     def collect(self) -> Iterator[Metric]:
         """Read the member's current state; a family without any series is left out, as by etcd."""
-        return (family for family in self._metric_families() if family.samples)
+        return (family for family in self._collect_metric_families() if family.samples)
 
-    def _metric_families(self) -> Iterator[Metric]:
+    def _collect_metric_families(self) -> Iterator[Metric]:
         member = self._member
-        yield from server.collect(member, self._feature_gates)
+        yield from server.collect(member, self._feature_gate_overrides)
         yield from storage.collect(member)
         yield from network.collect(member)
         yield from calls.collect(self._call_counters)
@@ -62,12 +62,12 @@ class Metrics:
         feature_gates: Sequence[str] = (),
         *others: Collector,
     ) -> None:
-        self._registry = CollectorRegistry()
+        self._prometheus_registry = CollectorRegistry()
         for other in others:
-            self._registry.register(other)
-        self._registry.register(MemberCollector(member, counters, feature_gates))
-        ProcessCollector(registry=self._registry)
+            self._prometheus_registry.register(other)
+        self._prometheus_registry.register(MemberCollector(member, counters, feature_gates))
+        ProcessCollector(registry=self._prometheus_registry)
 
     def text(self) -> bytes:
         """Render all metrics in the Prometheus text format."""
-        return render_registry(self._registry)
+        return render_registry(self._prometheus_registry)

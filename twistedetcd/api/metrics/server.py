@@ -10,7 +10,7 @@ from twistedetcd import __version__
 from twistedetcd.api.metrics.families import counter, counters, gauge, gauges, histogram, histograms
 from twistedetcd.api.rpc.watch import STREAM_KIND
 from twistedetcd.apply import request as kinds
-from twistedetcd.apply.permissions import ROOT_ONLY_KINDS
+from twistedetcd.apply.permissions import ROOT_ONLY_REQUEST_KINDS
 from twistedetcd.cluster.alarms import alarm_name
 from twistedetcd.config import ETCD_VERSION
 from twistedetcd.config.gates import FEATURE_GATES
@@ -32,7 +32,7 @@ _OP_LABEL_BY_REQUEST_KIND = {
     kinds.DOWNGRADE_INFO_SET: "DowngradeInfoSet",
     kinds.APPLIERS_SET: "AppliersSet",
     kinds.AUTHENTICATE: "Authenticate",
-    **{kind: "".join(word.title() for word in kind.split("_")) for kind in ROOT_ONLY_KINDS},
+    **{kind: "".join(word.title() for word in kind.split("_")) for kind in ROOT_ONLY_REQUEST_KINDS},
 }
 """etcd's ``op`` label for each request kind."""
 
@@ -89,8 +89,12 @@ def _raft_metrics(member: EtcdServer) -> Iterator[Metric]:
         "Proposals that timed out.",
         member.intake.proposals.failed_count,
     )
-    yield counter("etcd_server_read_indexes_failed_total", "ReadIndex timeouts.", node.reads.failed_count)
-    yield counter("etcd_server_slow_read_indexes_total", "ReadIndex retries.", node.reads.retry_count)
+    yield counter(
+        "etcd_server_read_indexes_failed_total", "ReadIndex timeouts.", node.read_index_tracker.failed_count
+    )
+    yield counter(
+        "etcd_server_slow_read_indexes_total", "ReadIndex retries.", node.read_index_tracker.retry_count
+    )
     membership = member.clustering.membership
     yield counter("etcd_server_learner_promote_successes", "Learners promoted.", membership.promotion_count)
     yield counters(
@@ -123,7 +127,7 @@ def _request_metrics(member: EtcdServer) -> Iterator[Metric]:
     yield histograms(
         "etcd_server_range_duration_seconds",
         "Time to execute a linearizable read, averaged per batch.",
-        [({"success": "true"}, member.node.reads.latency_histogram)],
+        [({"success": "true"}, member.node.read_index_tracker.latency_histogram)],
     )
 
 

@@ -54,7 +54,7 @@ def _backend_metrics(member: EtcdServer) -> Iterator[Metric]:
         "etcd_mvcc_db_total_size_in_use_in_bytes", "Backend bytes in use.", pending.size_in_use_bytes()
     )
     yield gauge("etcd_server_quota_backend_bytes", "Backend size quota.", member.quota.reported_quota_bytes)
-    times = member.committer.commit_times
+    times = member.committer.commit_duration_histogram
     yield histogram("etcd_disk_backend_commit_duration_seconds", "Backend commit latency.", times)
     yield histogram(
         "etcd_debugging_disk_backend_commit_write_duration_seconds", "Backend commit latency.", times

@@ -15,11 +15,11 @@ from google.protobuf.message import Message
 from twisted.internet.defer import CancelledError, Deferred, DeferredLock
 from twisted.logger import Logger
 
-from twistedetcd.api.calls import respond_from_deferred, unary_method
+from twistedetcd.api.calls import build_unary_method, respond_from_deferred
 from twistedetcd.api.security.access import Access
 from twistedetcd.api.security.passwords import Passwords, check_password_length
 from twistedetcd.apply import request as kinds
-from twistedetcd.apply.users import etcd_password_hash
+from twistedetcd.apply.users import password_hash_like_etcd
 from twistedetcd.auth.permissions import STABLE_SORT_MAX, grant_may_diverge_from_etcd
 from twistedetcd.auth.store import ROOT, Caller
 from twistedetcd.errors import (
@@ -46,27 +46,29 @@ class AuthAPI:
 
     def __init__(self, member: EtcdServer, access: Access, passwords: Passwords) -> None:
         self._member = member
-        self._access = access
-        self._auth = member.auth
-        self._passwords = passwords
-        self._grant_lock = DeferredLock()
+        self._authorizer = access
+        self._auth_store = member.auth
+        self._password_hasher = passwords
+        self._permission_grant_lock = DeferredLock()
 
     def methods(self) -> dict[str, Method]:
         pb = rpc_pb2
         return {
-            "Authenticate": unary_method(self._member, pb.AuthenticateRequest, self.authenticate),
+            "Authenticate": build_unary_method(self._member, pb.AuthenticateRequest, self.authenticate),
             "AuthStatus": self._build_auth_read_rpc(
-                pb.AuthStatusRequest, self._check_root, self._auth_status
+                pb.AuthStatusRequest, self._check_caller_is_root, self._build_auth_status_response
             ),
             "AuthEnable": self._build_auth_change_rpc(pb.AuthEnableRequest, kinds.AUTH_ENABLE),
             "AuthDisable": self._build_auth_change_rpc(pb.AuthDisableRequest, kinds.AUTH_DISABLE),
-            "UserAdd": unary_method(self._member, pb.AuthUserAddRequest, self.user_add),
+            "UserAdd": build_unary_method(self._member, pb.AuthUserAddRequest, self.user_add),
             "UserGet": self._build_auth_read_rpc(
-                pb.AuthUserGetRequest, self._check_self_or_root, self._user_get
+                pb.AuthUserGetRequest, self._check_self_or_root, self._build_user_get_response
             ),
-            "UserList": self._build_auth_read_rpc(pb.AuthUserListRequest, self._check_root, self._user_list),
+            "UserList": self._build_auth_read_rpc(
+                pb.AuthUserListRequest, self._check_caller_is_root, self._build_user_list_response
+            ),
             "UserDelete": self._build_auth_change_rpc(pb.AuthUserDeleteRequest, kinds.AUTH_USER_DELETE),
-            "UserChangePassword": unary_method(
+            "UserChangePassword": build_unary_method(
                 self._member, pb.AuthUserChangePasswordRequest, self.user_change_password
             ),
             "UserGrantRole": self._build_auth_change_rpc(
@@ -77,11 +79,13 @@ class AuthAPI:
             ),
             "RoleAdd": self._build_auth_change_rpc(pb.AuthRoleAddRequest, kinds.AUTH_ROLE_ADD),
             "RoleGet": self._build_auth_read_rpc(
-                pb.AuthRoleGetRequest, self._check_role_holder_or_root, self._role_get
+                pb.AuthRoleGetRequest, self._check_role_holder_or_root, self._build_role_get_response
             ),
-            "RoleList": self._build_auth_read_rpc(pb.AuthRoleListRequest, self._check_root, self._role_list),
+            "RoleList": self._build_auth_read_rpc(
+                pb.AuthRoleListRequest, self._check_caller_is_root, self._build_role_list_response
+            ),
             "RoleDelete": self._build_auth_change_rpc(pb.AuthRoleDeleteRequest, kinds.AUTH_ROLE_DELETE),
-            "RoleGrantPermission": unary_method(
+            "RoleGrantPermission": build_unary_method(
                 self._member, pb.AuthRoleGrantPermissionRequest, self._grant_permission
             ),
             "RoleRevokePermission": self._build_auth_change_rpc(
@@ -93,27 +97,28 @@ class AuthAPI:
 
     def authenticate(self, call: ServerCall, raw: bytes, request: Any) -> None:
         respond_from_deferred(
-            call, Deferred.fromCoroutine(self._authenticate(call, request.name, request.password))
+            call,
+            Deferred.fromCoroutine(self._verify_password_and_log_in(call, request.name, request.password)),
         )
 
-    async def _authenticate(self, call: ServerCall, name: str, password: str) -> bytes:
+    async def _verify_password_and_log_in(self, call: ServerCall, name: str, password: str) -> bytes:
         await self._member.wait_for_read_index()
         while True:
-            if not self._auth.enabled:
+            if not self._auth_store.enabled:
                 raise AuthNotEnabledError
-            revision = self._auth.revision
+            revision = self._auth_store.revision
             await self._check_password(call, name, password)
-            response = await self._access.identity.tokens.log_in(name)
-            if revision == self._auth.revision:
+            response = await self._authorizer.identity.tokens.log_in(name)
+            if revision == self._auth_store.revision:
                 return response
             # The password may have been changed since it was checked.
 
     async def _check_password(self, call: ServerCall, name: str, password: str) -> None:
         try:
-            user = self._auth.user(name)
+            user = self._auth_store.user(name)
         except UserNotFoundError:
             user = None
-        matches = await self._passwords.matches(password, b"" if user is None else user.password, call)
+        matches = await self._password_hasher.matches(password, b"" if user is None else user.password, call)
         if user is not None and user.options.no_password:
             raise NoPasswordUserError
         if not matches:
@@ -124,32 +129,36 @@ class AuthAPI:
 
     def _build_auth_change_rpc(self, request_class: Any, kind: str) -> Method:
         """Build the gRPC method for an auth change whose request is proposed to Raft unmodified."""
-        return unary_method(self._member, request_class, partial(self._propose_change, kind))
+        return build_unary_method(self._member, request_class, partial(self._propose_auth_change, kind))
 
-    def _propose_change(self, kind: str, call: ServerCall, raw: bytes, request: Any) -> None:
+    def _propose_auth_change(self, kind: str, call: ServerCall, raw: bytes, request: Any) -> None:
         """Propose an auth change. While auth is disabled, first check that all members support it."""
-        kinds.check_name_limits(kind, request)
-        if self._auth.enabled:
-            self._access.propose(kind, raw, request, call)
+        kinds.check_auth_name_limits(kind, request)
+        if self._auth_store.enabled:
+            self._authorizer.propose(kind, raw, request, call)
         else:
             respond_from_deferred(
-                call, Deferred.fromCoroutine(self._propose_if_supported(kind, call, raw, request))
+                call, Deferred.fromCoroutine(self._propose_if_members_support(kind, call, raw, request))
             )
 
-    async def _propose_if_supported(self, kind: str, call: ServerCall, raw: bytes, request: Any) -> bytes:
+    async def _propose_if_members_support(
+        self, kind: str, call: ServerCall, raw: bytes, request: Any
+    ) -> bytes:
         await self._member.clustering.capabilities.check(kind)
         reply = DeferredWaiter()
-        self._access.propose(kind, raw, request, call, reply)
+        self._authorizer.propose(kind, raw, request, call, reply)
         return await reply.done
 
     def _grant_permission(self, call: ServerCall, raw: bytes, request: Any) -> None:
-        if self._member.clustering.etcd_members.has_etcd_member:
-            checked = partial(self._grant_lock.run, self._grant_in_mixed_cluster, call, raw, request)
-            self._access.require_root(call, lambda: respond_from_deferred(call, checked()))
+        if self._member.clustering.go_etcd_guard.may_have_go_etcd:
+            checked = partial(
+                self._permission_grant_lock.run, self._grant_permission_with_go_members, call, raw, request
+            )
+            self._authorizer.require_root(call, lambda: respond_from_deferred(call, checked()))
         else:
-            self._propose_change(kinds.AUTH_ROLE_GRANT_PERMISSION, call, raw, request)
+            self._propose_auth_change(kinds.AUTH_ROLE_GRANT_PERMISSION, call, raw, request)
 
-    async def _grant_in_mixed_cluster(self, call: ServerCall, raw: bytes, request: Any) -> bytes:
+    async def _grant_permission_with_go_members(self, call: ServerCall, raw: bytes, request: Any) -> bytes:
         """
         Grant a role permission, unless Go etcd members of the cluster might store a different result.
 
@@ -159,41 +168,45 @@ class AuthAPI:
             raise CancelledError
         await self._member.wait_for_read_index()
         permissions = (
-            self._auth.role(request.name).keyPermission if request.name in self._auth.roles() else ()
+            self._auth_store.role(request.name).keyPermission
+            if request.name in self._auth_store.roles()
+            else ()
         )
         if grant_may_diverge_from_etcd(permissions, request.perm):
-            self._member.clustering.etcd_members.reject_if_any_etcd(
+            self._member.clustering.go_etcd_guard.reject_if_any_go_etcd(
                 f"may store a different role if it has more than {STABLE_SORT_MAX} permissions and some have "
                 "the same start key: use another role"
             )
-        return await self._propose_if_supported(kinds.AUTH_ROLE_GRANT_PERMISSION, call, raw, request)
+        return await self._propose_if_members_support(kinds.AUTH_ROLE_GRANT_PERMISSION, call, raw, request)
 
     def user_add(self, call: ServerCall, raw: bytes, request: Any) -> None:
         """Add a user. Only the password's hash is replicated."""
         if request.options.no_password:
             request.password = request.hashedPassword = ""
-            self._propose_change(kinds.AUTH_USER_ADD, call, request.SerializeToString(), request)
+            self._propose_auth_change(kinds.AUTH_USER_ADD, call, request.SerializeToString(), request)
         else:
-            self._authorize_and_hash(kinds.AUTH_USER_ADD, call, request)
+            self._authorize_and_hash_password(kinds.AUTH_USER_ADD, call, request)
 
     def user_change_password(self, call: ServerCall, raw: bytes, request: Any) -> None:
         """Change a password, replicating only its hash. An empty password is not hashed."""
         if request.password:
-            self._authorize_and_hash(kinds.AUTH_USER_CHANGE_PASSWORD, call, request)
+            self._authorize_and_hash_password(kinds.AUTH_USER_CHANGE_PASSWORD, call, request)
         else:
-            request.hashedPassword = etcd_password_hash("", request.hashedPassword)
-            self._propose_change(kinds.AUTH_USER_CHANGE_PASSWORD, call, request.SerializeToString(), request)
+            request.hashedPassword = password_hash_like_etcd("", request.hashedPassword)
+            self._propose_auth_change(
+                kinds.AUTH_USER_CHANGE_PASSWORD, call, request.SerializeToString(), request
+            )
 
-    def _authorize_and_hash(self, kind: str, call: ServerCall, request: Any) -> None:
+    def _authorize_and_hash_password(self, kind: str, call: ServerCall, request: Any) -> None:
         check_password_length(request.password)
-        self._access.require_root(call, lambda: self._hash_password(kind, call, request))
+        self._authorizer.require_root(call, lambda: self._hash_password_and_propose(kind, call, request))
 
-    def _hash_password(self, kind: str, call: ServerCall, request: Any) -> None:
-        def on_hashed(password_hash: bytes) -> None:
+    def _hash_password_and_propose(self, kind: str, call: ServerCall, request: Any) -> None:
+        def on_password_hashed(password_hash: bytes) -> None:
             request.password, request.hashedPassword = "", b64encode(password_hash).decode()
-            self._propose_change(kind, call, request.SerializeToString(), request)
+            self._propose_auth_change(kind, call, request.SerializeToString(), request)
 
-        respond_from_deferred(call, self._passwords.hash(request.password, call), on_hashed)
+        respond_from_deferred(call, self._password_hasher.hash(request.password, call), on_password_hashed)
 
     # Reads.
 
@@ -208,43 +221,45 @@ class AuthAPI:
         async def read_when_caught_up(call: ServerCall, request: Any) -> bytes:
             member = self._member
             await member.wait_for_read_index()
-            if self._auth.enabled:
-                check(self._access.identity.caller(call), request)
+            if self._auth_store.enabled:
+                check(self._authorizer.identity.caller(call), request)
             header = member.header.field(member.store.revision, member.applied_term)
             return header + read(request).SerializeToString()
 
-        def handle(call: ServerCall, raw: bytes, request: Any) -> None:
+        def handle_auth_read(call: ServerCall, raw: bytes, request: Any) -> None:
             respond_from_deferred(call, Deferred.fromCoroutine(read_when_caught_up(call, request)))
 
-        return unary_method(self._member, request_class, handle)
+        return build_unary_method(self._member, request_class, handle_auth_read)
 
-    def _check_root(self, caller: Caller, request: Any) -> None:
-        self._auth.check_root_role(caller)
+    def _check_caller_is_root(self, caller: Caller, request: Any) -> None:
+        self._auth_store.check_root_role(caller)
 
     def _check_self_or_root(self, caller: Caller, request: Any) -> None:
         """Require the root role, unless the requested user is the caller."""
         if request.name != caller.name:
-            self._auth.check_root_role(caller)
+            self._auth_store.check_root_role(caller)
 
     def _check_role_holder_or_root(self, caller: Caller, request: Any) -> None:
         """Require root unless the caller has the requested role."""
-        if not self._auth.has_role(caller.name, request.role):
-            self._auth.check_root_role(caller)
+        if not self._auth_store.has_role(caller.name, request.role):
+            self._auth_store.check_root_role(caller)
 
-    def _auth_status(self, request: Any) -> Message:
-        return rpc_pb2.AuthStatusResponse(enabled=self._auth.enabled, authRevision=self._auth.revision)
+    def _build_auth_status_response(self, request: Any) -> Message:
+        return rpc_pb2.AuthStatusResponse(
+            enabled=self._auth_store.enabled, authRevision=self._auth_store.revision
+        )
 
-    def _user_get(self, request: Any) -> Message:
-        return rpc_pb2.AuthUserGetResponse(roles=self._auth.user(request.name).roles)
+    def _build_user_get_response(self, request: Any) -> Message:
+        return rpc_pb2.AuthUserGetResponse(roles=self._auth_store.user(request.name).roles)
 
-    def _user_list(self, request: Any) -> Message:
-        return rpc_pb2.AuthUserListResponse(users=self._auth.users())
+    def _build_user_list_response(self, request: Any) -> Message:
+        return rpc_pb2.AuthUserListResponse(users=self._auth_store.users())
 
-    def _role_get(self, request: Any) -> Message:
-        role = self._auth.role(request.role)
+    def _build_role_get_response(self, request: Any) -> Message:
+        role = self._auth_store.role(request.role)
         return rpc_pb2.AuthRoleGetResponse(
             perm=[_ALL_KEYS_PERMISSION] if request.role == ROOT else role.keyPermission
         )
 
-    def _role_list(self, request: Any) -> Message:
-        return rpc_pb2.AuthRoleListResponse(roles=self._auth.roles())
+    def _build_role_list_response(self, request: Any) -> Message:
+        return rpc_pb2.AuthRoleListResponse(roles=self._auth_store.roles())

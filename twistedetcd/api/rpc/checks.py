@@ -66,7 +66,7 @@ def check_txn(transaction: Transaction, operations_max: int) -> None:
         DuplicateKeyError: A branch writes a key twice, or writes one that it also deletes.
         EtcdError: An operation is invalid.
     """
-    _check_operations(transaction, operations_max)
+    _validate_txn_operations(transaction, operations_max)
     for branch in transaction[1:]:
         # A single operation cannot conflict with another.
         if len(branch) > 1 or (branch and branch[0][0] == TXN):
@@ -79,7 +79,7 @@ def check_txn(transaction: Transaction, operations_max: int) -> None:
                     raise DuplicateKeyError
 
 
-def _check_operations(transaction: Transaction, operations_max: int) -> None:
+def _validate_txn_operations(transaction: Transaction, operations_max: int) -> None:
     compares, success, failure = transaction
     operations = max(len(compares), len(success), len(failure))
     if operations > operations_max:
@@ -96,7 +96,7 @@ def _check_operations(transaction: Transaction, operations_max: int) -> None:
         elif kind == DELETE_RANGE:
             check_delete_range(request)
         elif kind == TXN:
-            _check_operations(request, operations_max - operations)
+            _validate_txn_operations(request, operations_max - operations)
         else:
             raise KeyNotFoundError
 
@@ -110,31 +110,33 @@ class _BranchWrites:
     """
 
     def __init__(self) -> None:
-        self.puts: OOTreeSet[bytes] = OOTreeSet()
-        self.puts_count = 0
+        self.put_keys: OOTreeSet[bytes] = OOTreeSet()
+        self.put_key_count = 0
         self.deleted_ranges = Intervals()
 
     def put(self, key: bytes) -> None:
-        self.puts_count += self.puts.add(key)
+        self.put_key_count += self.put_keys.add(key)
 
     def conflicts_with(self, later: _BranchWrites) -> bool:
         """Return whether the write set ``later`` puts a key that this write set puts or deletes."""
-        smaller, larger = (self, later) if self.puts_count < later.puts_count else (later, self)
-        if any(key in larger.puts for key in smaller.puts):
+        smaller, larger = (self, later) if self.put_key_count < later.put_key_count else (later, self)
+        if any(key in larger.put_keys for key in smaller.put_keys):
             return True
-        if self.deleted_ranges.added_count < later.puts_count:
+        if self.deleted_ranges.added_interval_count < later.put_key_count:
             # Range ends are exclusive.
-            return any(later.puts.keys(start, end, False, True) for start, end in self.deleted_ranges.items())
-        return any(key in self.deleted_ranges for key in later.puts)
+            return any(
+                later.put_keys.keys(start, end, False, True) for start, end in self.deleted_ranges.items()
+            )
+        return any(key in self.deleted_ranges for key in later.put_keys)
 
-    def join(self, other: _BranchWrites) -> None:
+    def absorb_writes(self, other: _BranchWrites) -> None:
         """Add the writes of ``other``, which must not be used afterwards."""
-        if self.puts_count < other.puts_count:
-            self.puts, other.puts = other.puts, self.puts
-            self.puts_count = other.puts_count
-        for key in other.puts:
+        if self.put_key_count < other.put_key_count:
+            self.put_keys, other.put_keys = other.put_keys, self.put_keys
+            self.put_key_count = other.put_key_count
+        for key in other.put_keys:
             self.put(key)
-        if self.deleted_ranges.added_count < other.deleted_ranges.added_count:
+        if self.deleted_ranges.added_interval_count < other.deleted_ranges.added_interval_count:
             self.deleted_ranges, other.deleted_ranges = other.deleted_ranges, self.deleted_ranges
         self.deleted_ranges.update(other.deleted_ranges)
 
@@ -154,11 +156,11 @@ def _check_write_conflicts(branch: Sequence[Operation]) -> _BranchWrites:
             if any(writes.conflicts_with(branch_writes) for branch_writes in alternatives):
                 raise DuplicateKeyError
             for branch_writes in alternatives:
-                writes.join(branch_writes)
+                writes.absorb_writes(branch_writes)
     for kind, request in branch:
         if kind == PUT:
             key = request.key
-            if key in writes.puts or key in writes.deleted_ranges:
+            if key in writes.put_keys or key in writes.deleted_ranges:
                 raise DuplicateKeyError
             writes.put(key)
     return writes

@@ -6,7 +6,7 @@ from typing import Any
 
 from twisted.internet.defer import Deferred
 
-from twistedetcd.api.calls import respond_from_deferred, unary_method
+from twistedetcd.api.calls import build_unary_method, respond_from_deferred
 from twistedetcd.api.security.access import Access
 from twistedetcd.apply import request as kinds
 from twistedetcd.cluster.version import check_downgrade, parse_downgrade_target
@@ -23,10 +23,10 @@ class DowngradeAPI:
 
     def __init__(self, member: EtcdServer, access: Access) -> None:
         self._member = member
-        self._access = access
+        self._authorizer = access
 
-    def method(self) -> Method:
-        return unary_method(self._member, DowngradeRequest, self.downgrade)
+    def build_grpc_method(self) -> Method:
+        return build_unary_method(self._member, DowngradeRequest, self.downgrade)
 
     def downgrade(self, call: ServerCall, raw: bytes, request: Any) -> None:
         """Validate, enable or cancel a downgrade; the leader changes the cluster version later."""
@@ -34,11 +34,11 @@ class DowngradeAPI:
             raise UnknownMethodError
         if request.action != DowngradeRequest.CANCEL:
             parse_downgrade_target(request.version)
-        admitted = self._access.authorize_linearizable(call, self._access.auth.check_root_role)
-        change = admitted.addCallback(lambda _: Deferred.fromCoroutine(self._entry_to_propose(request)))
-        respond_from_deferred(call, change, lambda proposal: self._propose_or_reply(call, proposal))
+        admitted = self._authorizer.authorize_linearizable(call, self._authorizer.auth.check_root_role)
+        change = admitted.addCallback(lambda _: Deferred.fromCoroutine(self._plan_downgrade_entry(request)))
+        respond_from_deferred(call, change, lambda proposal: self._propose_downgrade_or_reply(call, proposal))
 
-    async def _entry_to_propose(self, request: Any) -> DowngradeInfoSetRequest | None:
+    async def _plan_downgrade_entry(self, request: Any) -> DowngradeInfoSetRequest | None:
         """Validate a downgrade request and return the entry to propose, if any."""
         cluster, capabilities = self._member.cluster, self._member.clustering.capabilities
         if request.action == DowngradeRequest.CANCEL:
@@ -53,10 +53,10 @@ class DowngradeAPI:
             return None
         return DowngradeInfoSetRequest(enabled=True, ver=str(target))
 
-    def _propose_or_reply(self, call: ServerCall, proposal: DowngradeInfoSetRequest | None) -> None:
+    def _propose_downgrade_or_reply(self, call: ServerCall, proposal: DowngradeInfoSetRequest | None) -> None:
         member = self._member
         if proposal is not None:
             member.propose(kinds.DOWNGRADE_INFO_SET, proposal.SerializeToString(), proposal, call)
             return
         header = member.header.field(member.store.revision, member.applied_term)
-        call.reply(header + DowngradeResponse(version=member.cluster.series).SerializeToString())
+        call.reply(header + DowngradeResponse(version=member.cluster.major_minor_version).SerializeToString())

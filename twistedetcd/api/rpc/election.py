@@ -18,7 +18,7 @@ from twistedetcd.errors import (
 )
 from twistedetcd.pb.queues import (
     create_revision_equals,
-    delete_candidate,
+    delete_candidate_request,
     first_candidate_request,
 )
 from twistedetcd.pb.rpc_pb2 import PutRequest, RequestOp, TxnRequest, TxnResponse
@@ -58,31 +58,33 @@ class ElectionAPI:
         lease = request.lease or await local.grant(DEFAULT_LEASE_TTL_SECONDS)
         candidate = Candidate(local, request.name, lease)
         call.on_abandoned = candidate.cancel
-        existing = await candidate.enter(request.value)
+        existing = await candidate.join_queue(request.value)
         leader = LeaderKey(name=request.name, key=candidate.key, rev=candidate.revision, lease=lease)
         try:
             if existing is not None and existing.value != request.value:
-                await self._proclaim(local, leader, request.value)
+                await self._put_value_if_leader(local, leader, request.value)
             await candidate.wait_until_first()
         except (CancelledError, EtcdError):
-            await candidate.leave()
+            await candidate.leave_queue()
             raise
-        if await candidate.read_if_still_queued() is None:
+        if await candidate.read_own_key_if_queued() is None:
             raise ElectionNotLeaderError
         if call.call.done and existing is None:
-            await candidate.leave()  # the client has gone
-        return CampaignResponse(header=candidate.enqueue_response.header, leader=leader).SerializeToString()
+            await candidate.leave_queue()  # the client has gone
+        return CampaignResponse(
+            header=candidate.enqueue_txn_response.header, leader=leader
+        ).SerializeToString()
 
     async def proclaim(self, call: LongRunningCall, request: Any) -> bytes:
         """Proclaim: set the leader's value."""
         if not request.HasField("leader"):
             raise MissingLeaderKeyError
-        txn_response = await self._proclaim(
+        txn_response = await self._put_value_if_leader(
             self._local_calls.on_behalf_of(call.call), request.leader, request.value
         )
         return ProclaimResponse(header=txn_response.header).SerializeToString()
 
-    async def _proclaim(self, local: LocalCalls, leader: LeaderKey, value: bytes) -> TxnResponse:
+    async def _put_value_if_leader(self, local: LocalCalls, leader: LeaderKey, value: bytes) -> TxnResponse:
         lease = leader.lease or await local.grant(DEFAULT_LEASE_TTL_SECONDS)
         put = RequestOp(request_put=PutRequest(key=leader.key, value=value, lease=lease))
         txn_response = await local.txn(
@@ -102,13 +104,15 @@ class ElectionAPI:
 
     async def observe(self, call: LongRunningCall, request: Any) -> None:
         """Observe: send the current leader, each value that it proclaims, and each next leader."""
-        await ElectionObserver(self._local_calls.on_behalf_of(call.call), call, request.name).find_leader()
+        await ElectionObserver(
+            self._local_calls.on_behalf_of(call.call), call, request.name
+        ).find_and_watch_leader()
 
     async def resign(self, call: LongRunningCall, request: Any) -> bytes:
         """Delete the leader's or candidate's election key; succeed if it is already deleted."""
         if not request.HasField("leader"):
             raise MissingLeaderKeyError
         txn_response = await self._local_calls.on_behalf_of(call.call).txn(
-            delete_candidate(request.leader.key, request.leader.rev)
+            delete_candidate_request(request.leader.key, request.leader.rev)
         )
         return ResignResponse(header=txn_response.header).SerializeToString()

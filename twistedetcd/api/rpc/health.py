@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from twistedetcd.api.calls import unary_method
+from twistedetcd.api.calls import build_unary_method
 from twistedetcd.api.long_running import LongRunningCall, long_running
 from twistedetcd.errors import EtcdError, UnknownServiceNameError
 from twistedetcd.pb.health_pb2 import (
@@ -26,8 +26,8 @@ class Health:
 
     def methods(self) -> dict[str, Method]:
         return {
-            "Check": unary_method(self._member, HealthCheckRequest, self.check),
-            "List": unary_method(self._member, HealthListRequest, self.list),
+            "Check": build_unary_method(self._member, HealthCheckRequest, self.check),
+            "List": build_unary_method(self._member, HealthListRequest, self.list),
             "Watch": long_running(self._member, HealthCheckRequest, self.watch, keep_status_code=True),
         }
 
@@ -48,14 +48,14 @@ class Health:
             return
         call.call.send(_encode_serving_status(HealthCheckResponse.SERVING))
 
-        def end(error: EtcdError) -> None:
+        def end_watch_at_shutdown(error: EtcdError) -> None:
             call.call.send(_encode_serving_status(HealthCheckResponse.NOT_SERVING))
             call.fail_with_error(error)
 
         streams, terms = self._member.streams, call.call.request.terms
         streams.remove(call.fail_with_error)  # it would not send NOT_SERVING
-        streams.add(end, "lasting", terms is not None and terms.require_leader)
-        call.on_abandoned = lambda: streams.remove(end)
+        streams.add(end_watch_at_shutdown, "lasting", terms is not None and terms.require_leader)
+        call.on_abandoned = lambda: streams.remove(end_watch_at_shutdown)
 
 
 def _encode_serving_status(status: HealthCheckResponse.ServingStatus) -> bytes:

@@ -9,11 +9,11 @@ from typing import Any
 from google.protobuf.message import DecodeError, Message
 
 from twistedetcd.api.calls import (
-    check_metadata,
+    build_unary_method,
+    check_call_metadata,
     fail_with_etcd_error,
     respond_from_deferred,
-    serve_read,
-    unary_method,
+    serve_sliced_read,
 )
 from twistedetcd.api.rpc.checks import check_delete_range, check_put, check_range, check_txn
 from twistedetcd.api.security.access import Access, PermissionCheck
@@ -21,7 +21,7 @@ from twistedetcd.apply import request as kinds
 from twistedetcd.apply import responses, txn
 from twistedetcd.apply.permissions import READ
 from twistedetcd.apply.ranges import execute_range
-from twistedetcd.apply.request import PlainPut, canonical_encoding, parse_put_request
+from twistedetcd.apply.request import PlainPut, encode_canonically, parse_put_request
 from twistedetcd.apply.txn import Transaction
 from twistedetcd.auth.store import Caller
 from twistedetcd.errors import Code, EtcdError
@@ -33,9 +33,11 @@ from twistedetcd.server.member import EtcdServer
 from twistedetcd.server.wait import CallbackWaiter
 from twistedetcd.util.work import SliceBudget
 
-_parse_range = RangeRequest.FromString
-_KEY_TAG = 0x0A
-_SERIALIZABLE_FIELD = b"\x38\x01"  # field 7 of a RangeRequest; those that clients use together end with it
+_parse_range_request = RangeRequest.FromString
+_RANGE_KEY_TAG = 0x0A
+_ENCODED_SERIALIZABLE_TRUE = (
+    b"\x38\x01"  # field 7 of a RangeRequest; those that clients use together end with it
+)
 
 
 class KV:
@@ -43,9 +45,9 @@ class KV:
 
     def __init__(self, member: EtcdServer, access: Access, txn_operations_max: int) -> None:
         self._member = member
-        self._access = access
-        self._auth = access.auth
-        self._propose = member.propose
+        self._authorizer = access
+        self._auth_store = access.auth
+        self._propose_request = member.propose
         self._store = member.store
         self._header_encoder = member.header
         self._apply_loop = member.apply_loop
@@ -56,25 +58,25 @@ class KV:
         return {
             "Range": Method(unary=self.range),
             "Put": Method(unary=self.put),
-            "DeleteRange": unary_method(member, DeleteRangeRequest, self.delete_range),
-            "Txn": unary_method(member, TxnRequest, self.txn, canonicalize=False),
-            "Compact": unary_method(member, CompactionRequest, self.compact),
+            "DeleteRange": build_unary_method(member, DeleteRangeRequest, self.delete_range),
+            "Txn": build_unary_method(member, TxnRequest, self.txn, canonicalize=False),
+            "Compact": build_unary_method(member, CompactionRequest, self.compact),
         }
 
-    # These repeat the code of `unary_method` to save its cost, which every request would pay.
+    # These repeat the code of `build_unary_method` to save its cost, which every request would pay.
 
     def put(self, call: ServerCall, raw: bytes) -> None:
         try:
             request = parse_put_request(raw)
             if call.request.terms is not None:
-                check_metadata(self._member, call.request.terms)
+                check_call_metadata(self._member, call.request.terms)
             if not isinstance(request, PlainPut):
                 check_put(request)
-                raw = canonical_encoding(request)
-            if self._auth.enabled:
-                self._access.propose(kinds.PUT, raw, request, call)
+                raw = encode_canonically(request)
+            if self._auth_store.enabled:
+                self._authorizer.propose(kinds.PUT, raw, request, call)
             else:
-                self._propose(kinds.PUT, raw, request, call)
+                self._propose_request(kinds.PUT, raw, request, call)
         except EtcdError as error:
             fail_with_etcd_error(call, error)
         except DecodeError as error:
@@ -83,35 +85,37 @@ class KV:
     def range(self, call: ServerCall, raw: bytes) -> None:
         try:
             if call.request.terms is not None:
-                check_metadata(self._member, call.request.terms)
+                check_call_metadata(self._member, call.request.terms)
             # Most ranges are a linearizable get of one key: nothing but field 1, up to 127 bytes long.
-            if len(raw) > 2 and raw[0] == _KEY_TAG and raw[1] == len(raw) - 2 < 0x80:
+            if len(raw) > 2 and raw[0] == _RANGE_KEY_TAG and raw[1] == len(raw) - 2 < 0x80:
                 self._member.read(self._get_single_key, call, raw[2:])
                 return
             if (
                 len(raw) > 4
-                and raw[-2:] == _SERIALIZABLE_FIELD
-                and raw[0] == _KEY_TAG
+                and raw[-2:] == _ENCODED_SERIALIZABLE_TRUE
+                and raw[0] == _RANGE_KEY_TAG
                 and raw[1] == len(raw) - 4 < 0x80
-                and not self._auth.enabled
+                and not self._auth_store.enabled
             ):
                 self._get_single_key(call, raw[2:-2])
                 return
-            request = _parse_range(raw)
+            request = _parse_range_request(raw)
             check_range(request)
             if not request.serializable:
-                self._member.read(self._range, call, request)
-            elif self._auth.enabled:
-                self._access.admit(
+                self._member.read(self._serve_range, call, request)
+            elif self._auth_store.enabled:
+                self._authorizer.admit(
                     call,
-                    lambda caller: self._access.permissions.check_range(caller, request),
-                    lambda caller: self._serve_read(
-                        call, partial(self._range_in_slices, request), [request], caller
+                    lambda caller: self._authorizer.permissions.check_range(caller, request),
+                    lambda caller: self._serve_authorized_read(
+                        call, partial(self._execute_range_in_slices, request), [request], caller
                     ),
                     partial(fail_with_etcd_error, call),
                 )
             else:
-                serve_read(self._member, call, partial(self._range_in_slices, request), [request])
+                serve_sliced_read(
+                    self._member, call, partial(self._execute_range_in_slices, request), [request]
+                )
         except EtcdError as error:
             fail_with_etcd_error(call, error)
         except DecodeError as error:
@@ -119,13 +123,13 @@ class KV:
 
     def _get_single_key(self, call: ServerCall, key: bytes) -> None:
         if (
-            self._auth.enabled
-            and self._authorize_read(call, lambda caller: self._auth.check(caller, READ, key)) is None
+            self._auth_store.enabled
+            and self._authorize_read(call, lambda caller: self._auth_store.check(caller, READ, key)) is None
         ):
             return
         store = self._store
         record = store.get(key)
-        header = self._header_encoder.encode_cached(store.revision, self._apply_loop.term)
+        header = self._header_encoder.encode_cached_read_header(store.revision, self._apply_loop.term)
         response = responses.encode_get_response(header, record)
         if len(response) >= SMALL_MESSAGE_BYTES_MAX:
             call.again = partial(self._get_single_key, call, key)
@@ -134,12 +138,12 @@ class KV:
     def _authorize_read(self, call: ServerCall, check: PermissionCheck) -> Caller | None:
         """Authorize a read and return its user; if permission is denied, fail the call and return `None`."""
         try:
-            return self._access.check(call, check)
+            return self._authorizer.check(call, check)
         except EtcdError as error:
             fail_with_etcd_error(call, error)
             return None
 
-    def _serve_read(
+    def _serve_authorized_read(
         self,
         call: ServerCall,
         read: Callable[[], Work[list[bytes]]],
@@ -147,22 +151,22 @@ class KV:
         caller: Caller | None,
     ) -> None:
         if caller is None:
-            serve_read(self._member, call, read, requests)
+            serve_sliced_read(self._member, call, read, requests)
         else:
-            unless_auth_changed, revision = self._access.unless_auth_changed, caller.revision
-            serve_read(self._member, call, lambda: unless_auth_changed(read(), revision), requests)
+            fail_if_auth_changed, revision = self._authorizer.fail_if_auth_changed, caller.revision
+            serve_sliced_read(self._member, call, lambda: fail_if_auth_changed(read(), revision), requests)
 
-    def _range(self, call: ServerCall, request: RangeRequest) -> None:
+    def _serve_range(self, call: ServerCall, request: RangeRequest) -> None:
         caller = None
-        if self._auth.enabled:
+        if self._auth_store.enabled:
             caller = self._authorize_read(
-                call, lambda caller: self._access.permissions.check_range(caller, request)
+                call, lambda caller: self._authorizer.permissions.check_range(caller, request)
             )
             if caller is None:
                 return
-        self._serve_read(call, partial(self._range_in_slices, request), [request], caller)
+        self._serve_authorized_read(call, partial(self._execute_range_in_slices, request), [request], caller)
 
-    def _range_in_slices(self, request: RangeRequest) -> Work[list[bytes]]:
+    def _execute_range_in_slices(self, request: RangeRequest) -> Work[list[bytes]]:
         view = self._store.read()
         try:
             result = yield from execute_range(view, request, SliceBudget())
@@ -175,7 +179,7 @@ class KV:
 
     def delete_range(self, call: ServerCall, raw: bytes, request: DeleteRangeRequest) -> None:
         check_delete_range(request)
-        self._access.propose(kinds.DELETE_RANGE, raw, request, call)
+        self._authorizer.propose(kinds.DELETE_RANGE, raw, request, call)
 
     def txn(self, call: ServerCall, raw: bytes, request: TxnRequest) -> None:
         transaction = txn.unpack_txn(request, self._txn_operations_max)
@@ -183,42 +187,44 @@ class KV:
         if txn.is_read_only(transaction):
             self._start_read_only_txn(call, transaction)
         else:
-            self._access.propose(
-                kinds.TXN, canonical_encoding(request, txn.is_flat(transaction)), transaction, call
+            self._authorizer.propose(
+                kinds.TXN, encode_canonically(request, txn.is_flat(transaction)), transaction, call
             )
 
     def _start_read_only_txn(self, call: ServerCall, transaction: Transaction) -> None:
         if not txn.is_serializable(transaction):
-            self._member.read(self._read_txn, call, transaction)
-        elif self._auth.enabled:
-            self._access.admit(
+            self._member.read(self._serve_read_only_txn, call, transaction)
+        elif self._auth_store.enabled:
+            self._authorizer.admit(
                 call,
-                lambda caller: self._access.permissions.check_txn(caller, transaction),
-                lambda caller: self._serve_read(
+                lambda caller: self._authorizer.permissions.check_txn(caller, transaction),
+                lambda caller: self._serve_authorized_read(
                     call, partial(self._read_txn_in_slices, transaction), txn.requests(transaction), caller
                 ),
                 partial(fail_with_etcd_error, call),
             )
         else:
-            self._read_txn(call, transaction)
+            self._serve_read_only_txn(call, transaction)
 
-    def _read_txn(self, call: ServerCall, transaction: Transaction) -> None:
+    def _serve_read_only_txn(self, call: ServerCall, transaction: Transaction) -> None:
         caller = None
-        if self._auth.enabled:
+        if self._auth_store.enabled:
             caller = self._authorize_read(
-                call, lambda caller: self._access.permissions.check_txn(caller, transaction)
+                call, lambda caller: self._authorizer.permissions.check_txn(caller, transaction)
             )
             if caller is None:
                 return
-        self._serve_read(
+        self._serve_authorized_read(
             call, partial(self._read_txn_in_slices, transaction), txn.requests(transaction), caller
         )
 
     def _read_txn_in_slices(self, transaction: Transaction) -> Work[list[bytes]]:
         if not transaction.compares and txn.are_single_key_gets(transaction.success):
-            header = self._header_encoder.encode_cached(self._store.revision, self._apply_loop.term)
+            header = self._header_encoder.encode_cached_read_header(
+                self._store.revision, self._apply_loop.term
+            )
             return responses.txn_response_chunks(
-                header, True, txn.execute_gets(self._store, transaction.success)
+                header, True, txn.execute_single_key_gets(self._store, transaction.success)
             )
         view = self._store.read()
         try:
@@ -232,7 +238,7 @@ class KV:
         waiter: Any = call
         if request.physical:
             waiter = CallbackWaiter(call, lambda response: self._respond_when_compacted(call, response))
-        self._access.propose(kinds.COMPACTION, raw, request, call, waiter)
+        self._authorizer.propose(kinds.COMPACTION, raw, request, call, waiter)
 
     def _respond_when_compacted(self, call: ServerCall, response: bytes) -> None:
         compacted = self._member.compactions.when_idle()

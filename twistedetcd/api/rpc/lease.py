@@ -10,17 +10,17 @@ from twisted.internet.defer import Deferred
 
 from twistedetcd.api.calls import (
     NULL_RECEIVER,
-    check_metadata,
+    build_unary_method,
+    check_call_metadata,
     fail_with_etcd_error,
     respond_from_deferred,
-    serve_read,
-    unary_method,
+    serve_sliced_read,
 )
 from twistedetcd.api.rpc.keepalive import KeepAliveStream
-from twistedetcd.api.security.access import Access, check_user
+from twistedetcd.api.security.access import Access, check_authenticated
 from twistedetcd.apply import request as kinds
 from twistedetcd.apply.permissions import READ
-from twistedetcd.apply.responses import length_delimited
+from twistedetcd.apply.responses import encode_length_delimited
 from twistedetcd.auth.store import Caller
 from twistedetcd.errors import BadAnswerError, EtcdError
 from twistedetcd.interfaces import Work
@@ -41,7 +41,7 @@ from twistedetcd.util.work import SLICE_KEYS
 TIME_TO_LIVE_RPC = "lease-ttl"
 """Peer RPC that forwards LeaseTimeToLive to the leader. Its response has no header."""
 
-_KEYS_TAG = b"\x2a"  # LeaseTimeToLiveResponse 5
+_ATTACHED_KEYS_TAG = b"\x2a"  # LeaseTimeToLiveResponse 5
 
 
 class LeaseAPI:
@@ -49,18 +49,18 @@ class LeaseAPI:
 
     def __init__(self, member: EtcdServer, access: Access) -> None:
         self._member = member
-        self._access = access
-        self._leases = member.leases
+        self._authorizer = access
+        self._lease_manager = member.leases
         member.clustering.peers.rpc_handlers[TIME_TO_LIVE_RPC] = self._serve_forwarded_time_to_live
 
     def methods(self) -> dict[str, Method]:
         member = self._member
         return {
-            "LeaseGrant": unary_method(member, LeaseGrantRequest, self.grant),
-            "LeaseRevoke": unary_method(member, LeaseRevokeRequest, self.revoke),
+            "LeaseGrant": build_unary_method(member, LeaseGrantRequest, self.grant),
+            "LeaseRevoke": build_unary_method(member, LeaseRevokeRequest, self.revoke),
             "LeaseKeepAlive": Method(stream=self.keep_alive),
-            "LeaseTimeToLive": unary_method(member, LeaseTimeToLiveRequest, self.time_to_live),
-            "LeaseLeases": unary_method(member, LeaseLeasesRequest, self.leases),
+            "LeaseTimeToLive": build_unary_method(member, LeaseTimeToLiveRequest, self.time_to_live),
+            "LeaseLeases": build_unary_method(member, LeaseLeasesRequest, self.leases),
         }
 
     def grant(self, call: ServerCall, raw: bytes, request: Any) -> None:
@@ -68,28 +68,29 @@ class LeaseAPI:
         if not request.ID:
             request.ID = self._member.new_request_id()
             raw = request.SerializeToString()
-        self._access.propose(kinds.LEASE_GRANT, raw, request, call)
+        self._authorizer.propose(kinds.LEASE_GRANT, raw, request, call)
 
     def revoke(self, call: ServerCall, raw: bytes, request: Any) -> None:
-        self._access.propose(kinds.LEASE_REVOKE, raw, request, call)
+        self._authorizer.propose(kinds.LEASE_REVOKE, raw, request, call)
 
     def keep_alive(self, call: ServerCall) -> Receiver:
         metadata = call.request.terms
         try:
             if metadata is not None:
-                check_metadata(self._member, metadata)
+                check_call_metadata(self._member, metadata)
         except EtcdError as error:
             fail_with_etcd_error(call, error)
             return NULL_RECEIVER
         return KeepAliveStream(
-            call, self._member, self._access, metadata is not None and metadata.require_leader
+            call, self._member, self._authorizer, metadata is not None and metadata.require_leader
         )
 
     def time_to_live(self, call: ServerCall, raw: bytes, request: Any) -> None:
         """Respond with a lease's remaining TTL as the leader reports it, or -1 if it does not exist."""
-        if self._leases.is_handled_locally:
-            self._leases.when_applied(
-                lambda: self._time_to_live(call, request), lambda error: fail_with_etcd_error(call, error)
+        if self._lease_manager.handles_leases_locally:
+            self._lease_manager.call_when_leader_caught_up(
+                lambda: self._serve_time_to_live(call, request),
+                lambda error: fail_with_etcd_error(call, error),
             )
         else:
             respond_from_deferred(call, Deferred.fromCoroutine(self._time_to_live_from_leader(call, raw)))
@@ -100,24 +101,29 @@ class LeaseAPI:
             parsed = LeaseTimeToLiveResponse.FromString(response)
         except DecodeError as error:
             raise BadAnswerError from error
-        if self._access.auth.enabled and parsed.keys:
+        if self._authorizer.auth.enabled and parsed.keys:
             await self._member.wait_for_read_index()
-            self._access.check(
-                call, lambda caller: self._access.permissions.check_keys(caller, parsed.keys, READ)
+            self._authorizer.check(
+                call, lambda caller: self._authorizer.permissions.check_keys(caller, parsed.keys, READ)
             )
-        return self._response_header() + response
+        return self._encode_response_header() + response
 
-    def _time_to_live(self, call: ServerCall, request: Any) -> None:
+    def _serve_time_to_live(self, call: ServerCall, request: Any) -> None:
         try:
-            if self._access.auth.enabled and request.keys:
-                self._access.check(
-                    call, lambda caller: self._access.permissions.check_lease(caller, request.ID, READ)
+            if self._authorizer.auth.enabled and request.keys:
+                self._authorizer.check(
+                    call,
+                    lambda caller: self._authorizer.permissions.check_lease_key_access(
+                        caller, request.ID, READ
+                    ),
                 )
         except EtcdError as error:
             fail_with_etcd_error(call, error)
         else:
-            serve_read(
-                self._member, call, lambda: self._time_to_live_in_slices(self._response_header(), request)
+            serve_sliced_read(
+                self._member,
+                call,
+                lambda: self._time_to_live_in_slices(self._encode_response_header(), request),
             )
 
     def _serve_forwarded_time_to_live(self, body: bytes) -> Deferred[bytes]:
@@ -136,12 +142,12 @@ class LeaseAPI:
             else:
                 self._member.continue_long_read(work).addCallback(b"".join).chainDeferred(done)
 
-        self._leases.when_applied(proceed, done.errback)
+        self._lease_manager.call_when_leader_caught_up(proceed, done.errback)
         return done
 
     def _time_to_live_in_slices(self, header: bytes, request: Any) -> Work[list[bytes]]:
         """Build a LeaseTimeToLive response; raise `EtcdError` if leadership was lost."""
-        ttls = self._leases.time_to_live(request.ID)
+        ttls = self._lease_manager.time_to_live(request.ID)
         if ttls is None:
             response = LeaseTimeToLiveResponse(ID=request.ID, TTL=-1)
         else:
@@ -153,10 +159,10 @@ class LeaseAPI:
         self, parts: list[bytes], lease_id: int, include_keys: bool
     ) -> Work[list[bytes]]:
         """Append the lease's keys if requested; raise `EtcdError` if it is revoked meanwhile."""
-        lessor = self._leases.lessor
+        lessor = self._lease_manager.lessor
         keys = lessor.keys(lease_id, SLICE_KEYS) if include_keys else []
         while keys:
-            parts += [length_delimited(_KEYS_TAG, key) for key in keys]
+            parts += [encode_length_delimited(_ATTACHED_KEYS_TAG, key) for key in keys]
             if len(keys) < SLICE_KEYS:
                 break
             yield
@@ -165,26 +171,31 @@ class LeaseAPI:
 
     def leases(self, call: ServerCall, raw: bytes, request: Any) -> None:
         """LeaseLeases: lists this member's own leases, without asking the leader."""
-        if not self._access.auth.enabled:
-            serve_read(self._member, call, partial(self._list_in_slices, None))
+        if not self._authorizer.auth.enabled:
+            serve_sliced_read(self._member, call, partial(self._list_leases_in_slices, None))
             return
-        self._access.admit(
-            call, check_user, partial(self._serve_lease_list, call), partial(fail_with_etcd_error, call)
+        self._authorizer.admit(
+            call,
+            check_authenticated,
+            partial(self._serve_lease_list, call),
+            partial(fail_with_etcd_error, call),
         )
 
     def _serve_lease_list(self, call: ServerCall, caller: Caller | None) -> None:
-        unless_auth_changed, revision = self._access.unless_auth_changed, self._access.auth.revision
-        serve_read(self._member, call, lambda: unless_auth_changed(self._list_in_slices(caller), revision))
+        fail_if_auth_changed, revision = self._authorizer.fail_if_auth_changed, self._authorizer.auth.revision
+        serve_sliced_read(
+            self._member, call, lambda: fail_if_auth_changed(self._list_leases_in_slices(caller), revision)
+        )
 
-    def _list_in_slices(self, caller: Caller | None) -> Work[list[bytes]]:
+    def _list_leases_in_slices(self, caller: Caller | None) -> Work[list[bytes]]:
         """List the lease IDs. The caller needs read permission on all attached keys."""
-        ids = yield from self._leases.lessor.by_expiry()
-        if caller is not None and not self._access.auth.is_root(caller):
+        ids = yield from self._lease_manager.lessor.by_expiry()
+        if caller is not None and not self._authorizer.auth.is_root(caller):
             for count, lease_id in enumerate(ids, 1):
-                self._access.permissions.check_lease(caller, lease_id, READ)
+                self._authorizer.permissions.check_lease_key_access(caller, lease_id, READ)
                 if count % SLICE_KEYS == 0:
                     yield
-        parts = [self._response_header()]
+        parts = [self._encode_response_header()]
         for start in range(0, len(ids), SLICE_KEYS):
             if start:
                 yield
@@ -194,5 +205,5 @@ class LeaseAPI:
             )
         return parts
 
-    def _response_header(self) -> bytes:
+    def _encode_response_header(self) -> bytes:
         return self._member.header.field(self._member.store.revision, self._member.applied_term)

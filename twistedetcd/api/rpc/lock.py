@@ -34,26 +34,26 @@ class LockAPI:
         lease = request.lease or await local.grant(DEFAULT_LEASE_TTL_SECONDS)
         candidate = Candidate(local, request.name, lease)
         call.on_abandoned = candidate.cancel
-        existing = await candidate.enter(b"")
-        response = candidate.enqueue_response
-        if not candidate.is_first:
+        existing = await candidate.join_queue(b"")
+        response = candidate.enqueue_txn_response
+        if not candidate.was_first_on_joining:
             try:
                 await candidate.wait_until_first()
             except (CancelledError, EtcdError):
-                await candidate.leave()
+                await candidate.leave_queue()
                 raise
-            queued = await candidate.read_if_still_queued()
+            queued = await candidate.read_own_key_if_queued()
             if queued is None:
                 raise SessionExpiredError
             response = queued
         elif existing is not None:
-            return self._lock_response(candidate, response)  # the lease had the lock already
+            return self._encode_lock_response(candidate, response)  # the lease had the lock already
         if call.call.done:
-            await candidate.leave()  # the client has gone
-        return self._lock_response(candidate, response)
+            await candidate.leave_queue()  # the client has gone
+        return self._encode_lock_response(candidate, response)
 
     @staticmethod
-    def _lock_response(candidate: Candidate, response: Any) -> bytes:
+    def _encode_lock_response(candidate: Candidate, response: Any) -> bytes:
         return LockResponse(header=response.header, key=candidate.key).SerializeToString()
 
     async def unlock(self, call: LongRunningCall, request: Any) -> bytes:

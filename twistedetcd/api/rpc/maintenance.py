@@ -9,11 +9,11 @@ from twisted.internet.defer import Deferred
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
-from twistedetcd.api.calls import respond_from_deferred, serve_read, unary_method
+from twistedetcd.api.calls import build_unary_method, respond_from_deferred, serve_sliced_read
 from twistedetcd.api.rpc.downgrade import DowngradeAPI
 from twistedetcd.api.rpc.health import Health as Health  # where release 0.1.0 had it
 from twistedetcd.api.rpc.snapshot import SnapshotAPI
-from twistedetcd.api.security.access import Access, check_user
+from twistedetcd.api.security.access import Access, check_authenticated
 from twistedetcd.apply import request as kinds
 from twistedetcd.cluster.alarms import alarm_name
 from twistedetcd.config import ETCD_VERSION
@@ -34,19 +34,19 @@ class Maintenance:
 
     def __init__(self, member: EtcdServer, access: Access) -> None:
         self._member = member
-        self._access = access
+        self._authorizer = access
 
     def methods(self) -> dict[str, Method]:
         member = self._member
         return {
-            "Status": unary_method(member, rpc_pb2.StatusRequest, self.status),
-            "Hash": unary_method(member, rpc_pb2.HashRequest, self.hash),
-            "HashKV": unary_method(member, rpc_pb2.HashKVRequest, self.hash_kv),
-            "Alarm": unary_method(member, rpc_pb2.AlarmRequest, self.alarm),
-            "Snapshot": SnapshotAPI(member, self._access).method(),
-            "MoveLeader": unary_method(member, rpc_pb2.MoveLeaderRequest, self.move_leader),
-            "Downgrade": DowngradeAPI(member, self._access).method(),
-            "Defragment": unary_method(member, rpc_pb2.DefragmentRequest, self.defragment),
+            "Status": build_unary_method(member, rpc_pb2.StatusRequest, self.status),
+            "Hash": build_unary_method(member, rpc_pb2.HashRequest, self.hash),
+            "HashKV": build_unary_method(member, rpc_pb2.HashKVRequest, self.hash_kv),
+            "Alarm": build_unary_method(member, rpc_pb2.AlarmRequest, self.alarm),
+            "Snapshot": SnapshotAPI(member, self._authorizer).build_grpc_method(),
+            "MoveLeader": build_unary_method(member, rpc_pb2.MoveLeaderRequest, self.move_leader),
+            "Downgrade": DowngradeAPI(member, self._authorizer).build_grpc_method(),
+            "Defragment": build_unary_method(member, rpc_pb2.DefragmentRequest, self.defragment),
         }
 
     def status(self, call: ServerCall, raw: bytes, request: Any) -> None:
@@ -75,27 +75,31 @@ class Maintenance:
             (f"memberID:{alarm.memberID} " if alarm.memberID else "") + f"alarm:{alarm_name(alarm.alarm)} "
             for alarm in member.alarms.active()
         )
-        call.reply(self._response_header() + response.SerializeToString())
+        call.reply(self._encode_response_header() + response.SerializeToString())
 
     def hash(self, call: ServerCall, raw: bytes, request: Any) -> None:
         """Handle the Hash RPC: respond with a checksum of the keys and all other replicated state."""
-        serve_read(self._member, call, self._hash_in_slices, is_inspection=True)
+        serve_sliced_read(self._member, call, self._hash_state_in_slices, is_inspection=True)
 
-    def _hash_in_slices(self) -> Work[list[bytes]]:
-        header = self._response_header()
+    def _hash_state_in_slices(self) -> Work[list[bytes]]:
+        header = self._encode_response_header()
         keys = yield from self._member.store_hasher.hash_in_slices(0)
         crc = yield from hash_non_key_buckets(self._member.pending, keys.hash)
         return [header, rpc_pb2.HashResponse(hash=crc).SerializeToString()]
 
     def hash_kv(self, call: ServerCall, raw: bytes, request: Any) -> None:
         """Hash the key-value history. The header has the revision at which hashing began."""
-        serve_read(self._member, call, partial(self._hash_kv_in_slices, request.revision), is_inspection=True)
+        serve_sliced_read(
+            self._member, call, partial(self._hash_kv_in_slices, request.revision), is_inspection=True
+        )
 
     def _hash_kv_in_slices(self, revision: int) -> Work[list[bytes]]:
-        header = self._response_header()
+        header = self._encode_response_header()
         result: KeyValueHash = yield from self._member.store_hasher.hash_in_slices(revision)
         # During a rolling upgrade, the hashes of all members must stay comparable.
-        is_upgrading = self._member.clustering.capabilities.members_lacking(kinds.ETCD_HASH_CAPABILITY)
+        is_upgrading = self._member.clustering.capabilities.members_without_capability(
+            kinds.ETCD_HASH_CAPABILITY
+        )
         hashed = rpc_pb2.HashKVResponse(
             hash=result.hash_of_older_releases if is_upgrading else result.hash,
             compact_revision=result.compact_revision,
@@ -112,12 +116,12 @@ class Maintenance:
     def alarm(self, call: ServerCall, raw: bytes, request: Any) -> None:
         """Alarm: every user may see the alarms; root may raise and disarm them."""
         if request.action == rpc_pb2.AlarmRequest.GET:
-            self._access.require_user(
+            self._authorizer.require_user(
                 call, lambda: respond_from_deferred(call, self._list_alarms(call, request))
             )
         elif request.action in rpc_pb2.AlarmRequest.AlarmAction.values():
-            self._access.require_root(
-                call, lambda: respond_from_deferred(call, self._change_alarm(raw, request))
+            self._authorizer.require_root(
+                call, lambda: respond_from_deferred(call, self._activate_or_disarm_alarm(raw, request))
             )
         else:
             raise UnknownActionError
@@ -125,11 +129,11 @@ class Maintenance:
     def _list_alarms(self, call: ServerCall, request: Any) -> Deferred[bytes]:
         def response(_: object) -> bytes:
             alarms = self._member.alarms.active(request.alarm)
-            return self._response_header() + rpc_pb2.AlarmResponse(alarms=alarms).SerializeToString()
+            return self._encode_response_header() + rpc_pb2.AlarmResponse(alarms=alarms).SerializeToString()
 
-        return self._access.authorize_linearizable(call, check_user).addCallback(response)
+        return self._authorizer.authorize_linearizable(call, check_authenticated).addCallback(response)
 
-    def _change_alarm(self, raw: bytes, request: Any) -> Deferred[bytes]:
+    def _activate_or_disarm_alarm(self, raw: bytes, request: Any) -> Deferred[bytes]:
         """Activate or disarm an alarm after checking that all members support alarms."""
         supported = self._member.alarm_controller.check_members_support_alarms(request.action)
 
@@ -155,5 +159,5 @@ class Maintenance:
         self._log.warn("failed to defragment the database: {reason}", reason=reason)
         raise EtcdError(f"defragmentation failed: {reason}")
 
-    def _response_header(self) -> bytes:
+    def _encode_response_header(self) -> bytes:
         return self._member.header.field(self._member.store.revision, self._member.applied_term)

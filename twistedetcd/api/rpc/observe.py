@@ -21,7 +21,7 @@ from twistedetcd.pb.queues import (
 from twistedetcd.pb.rpc_pb2 import ResponseHeader
 from twistedetcd.pb.v3election_pb2 import LeaderResponse
 
-QUEUE_BYTES_MAX = 256 * 1024  # with more unread response bytes, event delivery pauses
+UNREAD_RESPONSE_BYTES_MAX = 256 * 1024  # with more unread response bytes, event delivery pauses
 _WATCH_PUTS_ONLY = Options(deletes=False)
 
 
@@ -33,39 +33,39 @@ class ElectionObserver:
 
     def __init__(self, local: LocalCalls, call: LongRunningCall, name: bytes) -> None:
         self._local_calls = local
-        self._watches = local.member.watches
-        self._call = call
+        self._watch_registry = local.member.watches
+        self._observe_call = call
         self._election_name = name
-        self._watch: Any = None
+        self._leader_watch: Any = None
         call.on_abandoned = self._cancel_watch
         call.on_writable = self._resume_watch
 
-    async def find_leader(self) -> None:
+    async def find_and_watch_leader(self) -> None:
         """Find and watch the leader. As in etcd, a failed read ends the stream with status OK."""
         try:
             response = await self._local_calls.get(first_candidate_request(self._election_name))
         except EtcdError as error:
             self._log.debug("failed to observe an election: {reason}", reason=error.message)
-            self._call.finish()
+            self._observe_call.finish()
             return
         kvs = response.responses[0].response_range.kvs
         if kvs:
             self._send_leader(response.header.revision, kvs[0])
             self._watch_leader(kvs[0].key, response.header.revision)
-        elif not self._call.call.done:
+        elif not self._observe_call.call.done:
             key, end = candidate_key_range(self._election_name)
-            self._watch = self._watches.watch(
+            self._leader_watch = self._watch_registry.watch(
                 key, end, self, response.header.revision + 1, False, _WATCH_PUTS_ONLY
             )
 
     def _watch_leader(self, key: bytes, revision: int) -> None:
-        if not self._call.call.done:
-            self._watch = self._watches.watch(key, None, self, revision + 1, True)
+        if not self._observe_call.call.done:
+            self._leader_watch = self._watch_registry.watch(key, None, self, revision + 1, True)
 
     @property
     def ready(self) -> bool:
-        queue = self._call.call.queue
-        return queue is None or queue.bytes <= QUEUE_BYTES_MAX
+        queue = self._observe_call.call.queue
+        return queue is None or queue.bytes <= UNREAD_RESPONSE_BYTES_MAX
 
     def changed(self, watches: Sequence[Any], batch: Batch) -> Sequence[Any]:
         if not self.ready:
@@ -87,7 +87,7 @@ class ElectionObserver:
 
     def _find_next_leader(self) -> None:
         self._cancel_watch()
-        self._call.run_coroutine(self.find_leader())
+        self._observe_call.run_handler_coroutine(self.find_and_watch_leader())
 
     def _send_leader(self, revision: int, leader: KeyValue) -> None:
         member = self._local_calls.member
@@ -97,12 +97,12 @@ class ElectionObserver:
             revision=revision,
             raft_term=member.applied_term,
         )
-        self._call.call.send(LeaderResponse(header=header, kv=leader).SerializeToString())
+        self._observe_call.call.send(LeaderResponse(header=header, kv=leader).SerializeToString())
 
     def _cancel_watch(self) -> None:
-        watch, self._watch = self._watch, None
+        watch, self._leader_watch = self._leader_watch, None
         if watch is not None:
-            self._watches.cancel(watch)
+            self._watch_registry.cancel(watch)
 
     def _resume_watch(self) -> None:
-        self._watches.resume(self)
+        self._watch_registry.resume(self)

@@ -15,7 +15,7 @@ from twistedetcd.pb.kv_pb2 import KeyValue
 from twistedetcd.pb.queues import (
     candidate_key,
     create_revision_equals,
-    delete_candidate,
+    delete_candidate_request,
     first_candidate_request,
     previous_candidate_request,
 )
@@ -35,39 +35,43 @@ class Candidate:
     A candidate for a lock or election. A lease has at most one per name.
 
     Attributes:
-        revision: The create revision of its key; 0 before `enter`.
-        enqueue_response: The response to the transaction of `enter`.
+        revision: The create revision of its key; 0 before `join_queue`.
+        enqueue_txn_response: The response to the transaction of `join_queue`.
     """
 
-    enqueue_response: TxnResponse
+    enqueue_txn_response: TxnResponse
 
     def __init__(self, local: LocalCalls, name: bytes, lease: int) -> None:
         self._local_calls = local
         self._lock_or_election_name = name
-        self._lease = lease
+        self._lease_id = lease
         self.key = candidate_key(name, lease)
         self.revision = 0
-        self._predecessor_deleted: Deferred[None] | None = None
-        self._cancelled = False
+        self._predecessor_deletion_wait: Deferred[None] | None = None
+        self._is_cancelled = False
 
-    async def enter(self, value: bytes) -> KeyValue | None:
+    async def join_queue(self, value: bytes) -> KeyValue | None:
         """Join the queue, or return the existing record if already queued. May raise `EtcdError`."""
-        put = RequestOp(request_put=PutRequest(key=self.key, value=value, lease=self._lease))
+        put = RequestOp(request_put=PutRequest(key=self.key, value=value, lease=self._lease_id))
         get = RequestOp(request_range=RangeRequest(key=self.key))
         first = RequestOp(request_range=first_candidate_request(self._lock_or_election_name))
-        self.enqueue_response = enqueue_response = await self._local_calls.txn(
+        self.enqueue_txn_response = enqueue_txn_response = await self._local_calls.txn(
             TxnRequest(
                 compare=[create_revision_equals(self.key, 0)], success=[put, first], failure=[get, first]
             )
         )
-        existing = None if enqueue_response.succeeded else enqueue_response.responses[0].response_range.kvs[0]
-        self.revision = enqueue_response.header.revision if existing is None else existing.create_revision
+        existing = (
+            None
+            if enqueue_txn_response.succeeded
+            else enqueue_txn_response.responses[0].response_range.kvs[0]
+        )
+        self.revision = enqueue_txn_response.header.revision if existing is None else existing.create_revision
         return existing
 
     @property
-    def is_first(self) -> bool:
+    def was_first_on_joining(self) -> bool:
         """Whether the candidate was at the head of the wait queue when it joined."""
-        return self.enqueue_response.responses[1].response_range.kvs[0].create_revision == self.revision
+        return self.enqueue_txn_response.responses[1].response_range.kvs[0].create_revision == self.revision
 
     async def wait_until_first(self) -> None:
         """
@@ -79,20 +83,20 @@ class Candidate:
         """
         predecessor_request = previous_candidate_request(self._lock_or_election_name, self.revision)
         while True:
-            if self._cancelled:
+            if self._is_cancelled:
                 raise CancelledError
             response = await self._local_calls.get(predecessor_request)
             kvs = response.responses[0].response_range.kvs
             if not kvs:
                 return
-            if not self._cancelled:
-                self._predecessor_deleted = self._local_calls.wait_for_deletion(
+            if not self._is_cancelled:
+                self._predecessor_deletion_wait = self._local_calls.wait_for_deletion(
                     kvs[0].key, response.header.revision
                 )
-                await self._predecessor_deleted
-                self._predecessor_deleted = None
+                await self._predecessor_deletion_wait
+                self._predecessor_deletion_wait = None
 
-    async def read_if_still_queued(self) -> TxnResponse | None:
+    async def read_own_key_if_queued(self) -> TxnResponse | None:
         """Read the candidate's key and return the response, or `None` if it is no longer in the queue."""
         response = await self._local_calls.get(RangeRequest(key=self.key))
         kvs = response.responses[0].response_range.kvs
@@ -100,13 +104,13 @@ class Candidate:
 
     def cancel(self) -> None:
         """Stop waiting for the lock or leadership; `wait_until_first` then raises ``CancelledError``."""
-        self._cancelled = True
-        if self._predecessor_deleted is not None:
-            self._predecessor_deleted.cancel()
+        self._is_cancelled = True
+        if self._predecessor_deletion_wait is not None:
+            self._predecessor_deletion_wait.cancel()
 
-    async def leave(self) -> None:
+    async def leave_queue(self) -> None:
         """Delete the candidate's key; on failure, leave it to expire with its lease."""
         try:
-            await self._local_calls.txn(delete_candidate(self.key, self.revision))
+            await self._local_calls.txn(delete_candidate_request(self.key, self.revision))
         except EtcdError:
             return

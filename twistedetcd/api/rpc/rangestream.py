@@ -12,7 +12,7 @@ from twistedetcd.api.long_running import LongRunningCall, long_running
 from twistedetcd.api.rpc.checks import check_range
 from twistedetcd.api.security.access import Access
 from twistedetcd.apply import responses
-from twistedetcd.apply.ranges import interval_end, strip_kv_value
+from twistedetcd.apply.ranges import range_end_to_store_end, strip_kv_value
 from twistedetcd.auth.store import Caller
 from twistedetcd.errors import Code, EtcdError
 from twistedetcd.interfaces import Work
@@ -23,9 +23,9 @@ from twistedetcd.server.member import EtcdServer
 from twistedetcd.util.varint import varint
 from twistedetcd.util.work import SliceBudget
 
-FIRST_CHUNK_KEYS = 10
+FIRST_CHUNK_KEY_COUNT = 10
 """Keys in the first chunk. The count doubles until chunks reach the size limit."""
-_RESPONSE_TAG = b"\x0a"  # the one field of a RangeStreamResponse
+_RANGE_RESPONSE_TAG = b"\x0a"  # the one field of a RangeStreamResponse
 
 
 class RangeStreamAPI:
@@ -33,10 +33,10 @@ class RangeStreamAPI:
 
     def __init__(self, member: EtcdServer, access: Access, chunk_bytes: int) -> None:
         self._member = member
-        self._access = access
-        self._chunk_bytes = chunk_bytes
+        self._authorizer = access
+        self._chunk_bytes_target = chunk_bytes
 
-    def method(self) -> Method:
+    def build_grpc_method(self) -> Method:
         return long_running(self._member, RangeRequest, self.stream, keep_status_code=True)
 
     async def stream(self, call: LongRunningCall, request: Any) -> bytes:
@@ -53,16 +53,22 @@ class RangeStreamAPI:
         check_range(request)
         _reject_sorting_and_filters(request)
         member, store = self._member, self._member.store
-        admit = self._access.when_authorized if request.serializable else self._access.authorize_linearizable
-        caller = await admit(call.call, lambda caller: self._access.permissions.check_range(caller, request))
+        admit = (
+            self._authorizer.when_authorized
+            if request.serializable
+            else self._authorizer.authorize_linearizable
+        )
+        caller = await admit(
+            call.call, lambda caller: self._authorizer.permissions.check_range(caller, request)
+        )
         read = partial(self._run_authorized_read, call, caller, request)
-        start, end = request.key, interval_end(request.range_end)
+        start, end = request.key, range_end_to_store_end(request.range_end)
         revision = request.revision if request.revision > 0 else store.revision
         header = member.header.field(store.revision, member.applied_term)
-        sent, keys = 0, 0 if request.count_only else FIRST_CHUNK_KEYS
+        sent, keys = 0, 0 if request.count_only else FIRST_CHUNK_KEY_COUNT
         while keys:
             limit_keys = min(keys, request.limit - sent) if request.limit > 0 else keys
-            records, next_key = await read(self._read_records(start, end, revision, limit_keys))
+            records, next_key = await read(self._read_chunk_records(start, end, revision, limit_keys))
             sent += len(records)
             if request.keys_only:
                 records = list(map(strip_kv_value, records))
@@ -70,17 +76,17 @@ class RangeStreamAPI:
             if next_key is None or sent == request.limit:
                 remaining = 0
                 if next_key is not None:
-                    remaining = await read(self._count_keys(next_key, end, revision))
+                    remaining = await read(self._count_keys_in_range(next_key, end, revision))
                 return _encode_chunk(
                     b"".join(responses.range_response_chunks(header, [kvs], remaining > 0, sent + remaining))
                 )
             await self._send_chunk(call, _encode_chunk(kvs))
             start = next_key
-            if len(kvs) < self._chunk_bytes // 2:
+            if len(kvs) < self._chunk_bytes_target // 2:
                 keys *= 2
-            elif len(kvs) > self._chunk_bytes:
+            elif len(kvs) > self._chunk_bytes_target:
                 keys = max(1, keys // 2)
-        count = await read(self._count_keys(start, end, revision))
+        count = await read(self._count_keys_in_range(start, end, revision))
         return _encode_chunk(b"".join(responses.range_response_chunks(header, [], False, count)))
 
     async def _run_authorized_read(
@@ -90,7 +96,7 @@ class RangeStreamAPI:
         reading = self._member.continue_long_read(work, [request], call.call)
         call.on_abandoned = reading.cancel
         result = await reading
-        access = self._access
+        access = self._authorizer
         if access.auth.enabled:
             # The current revision is used, so that changes to other users do not end a long stream.
             current = (
@@ -101,12 +107,12 @@ class RangeStreamAPI:
 
     async def _send_chunk(self, call: LongRunningCall, chunk: bytes) -> None:
         if call.call.send(chunk):
-            await call.when_drained()
+            await call.when_send_queue_drained()
         await deferLater(self._member.clock, 0)
         if call.call.done:
             raise CancelledError
 
-    def _read_records(
+    def _read_chunk_records(
         self, start: bytes, end: bytes | None, revision: int, limit_keys: int
     ) -> Work[tuple[list[bytes], bytes | None]]:
         """Read up to ``limit_keys`` records of a range; return them and the key to continue from, if any."""
@@ -124,7 +130,7 @@ class RangeStreamAPI:
             view.end()
         return records[:limit_keys], user_key_of(records[limit_keys]) if len(records) > limit_keys else None
 
-    def _count_keys(self, start: bytes, end: bytes | None, revision: int) -> Work[int]:
+    def _count_keys_in_range(self, start: bytes, end: bytes | None, revision: int) -> Work[int]:
         count = 0
         pace, view = SliceBudget(), self._member.store.read()
         try:
@@ -154,4 +160,4 @@ def _reject_sorting_and_filters(request: RangeRequest) -> None:
 
 
 def _encode_chunk(response: bytes) -> bytes:
-    return _RESPONSE_TAG + varint(len(response)) + response
+    return _RANGE_RESPONSE_TAG + varint(len(response)) + response

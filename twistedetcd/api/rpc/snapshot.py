@@ -23,10 +23,10 @@ from twistedetcd.pb.rpc_pb2 import SnapshotRequest, SnapshotResponse
 from twistedetcd.protocols.grpc import Method
 from twistedetcd.server.member import EtcdServer
 
-ACTIVE_SNAPSHOTS_MAX = 4  # concurrent snapshots; each holds a backend reader
+ACTIVE_DOWNLOADS_MAX = 4  # concurrent snapshots; each holds a backend reader
 SLOT_WAIT_SECONDS = 60.0  # how long a further request waits, since a download can stall indefinitely
-BATCH_BYTES = 128 * 1024  # batch size; may be exceeded by one backend chunk
-MESSAGE_BYTES = 32 * 1024  # snapshot bytes per message, as in etcd
+READ_BATCH_BYTES = 128 * 1024  # batch size; may be exceeded by one backend chunk
+SNAPSHOT_BYTES_PER_MESSAGE = 32 * 1024  # snapshot bytes per message, as in etcd
 
 
 class SnapshotAPI:
@@ -36,10 +36,10 @@ class SnapshotAPI:
 
     def __init__(self, member: EtcdServer, access: Access) -> None:
         self._member = member
-        self._access = access
-        self._download_slots = DeferredSemaphore(ACTIVE_SNAPSHOTS_MAX)
+        self._authorizer = access
+        self._download_semaphore = DeferredSemaphore(ACTIVE_DOWNLOADS_MAX)
 
-    def method(self) -> Method:
+    def build_grpc_method(self) -> Method:
         return long_running(self._member, SnapshotRequest, self.snapshot, keep_status_code=True)
 
     async def snapshot(self, call: LongRunningCall, request: Any) -> bytes:
@@ -50,16 +50,16 @@ class SnapshotAPI:
             The last message, with the digest of the file.
 
         Raises:
-            TooManyRequestsError: `ACTIVE_SNAPSHOTS_MAX` snapshots remained in flight for `SLOT_WAIT_SECONDS`.
+            TooManyRequestsError: `ACTIVE_DOWNLOADS_MAX` snapshots remained in flight for `SLOT_WAIT_SECONDS`.
             SnapshotBrokenOffError: The backend failed.
             StoppedError: The member stops.
             CancelledError: The client has gone.
             EtcdError: The caller lacks the root role.
         """
-        await self._access.when_authorized(call.call, self._access.auth.check_root_role)
+        await self._authorizer.when_authorized(call.call, self._authorizer.auth.check_root_role)
         if call.call.done:
             raise CancelledError
-        slot = self._download_slots.acquire().addTimeout(
+        slot = self._download_semaphore.acquire().addTimeout(
             SLOT_WAIT_SECONDS, self._member.clock, self._refuse_download
         )
         call.on_abandoned = slot.cancel
@@ -72,7 +72,7 @@ class SnapshotAPI:
             self._log.warn("failed to send database snapshot to client: {error}", error=error)
             raise SnapshotBrokenOffError from error
         finally:
-            self._download_slots.release()
+            self._download_semaphore.release()
 
     def _refuse_download(self, result: object, seconds: float) -> NoReturn:
         raise self._member.overload_rejections.refuse("snapshot_downloads")
@@ -91,12 +91,12 @@ class SnapshotAPI:
             sent = 0
             for batch in _split_into_batches(db_snapshot):
                 digest.update(batch)
-                for offset in range(0, len(batch), MESSAGE_BYTES):
-                    blob = batch[offset : offset + MESSAGE_BYTES]
+                for offset in range(0, len(batch), SNAPSHOT_BYTES_PER_MESSAGE):
+                    blob = batch[offset : offset + SNAPSHOT_BYTES_PER_MESSAGE]
                     sent += len(blob)
-                    queued_bytes = call.call.send(_snapshot_response(blob, size - sent, version))
+                    queued_bytes = call.call.send(_encode_snapshot_response(blob, size - sent, version))
                 if queued_bytes:
-                    await call.when_drained()
+                    await call.when_send_queue_drained()
                 await deferLater(self._member.clock, 0)
         finally:
             db_snapshot.close()
@@ -104,22 +104,22 @@ class SnapshotAPI:
             self._member.clock.seconds() - start_time
         )
         self._log.info("sent database snapshot to client at index {index}", index=state.index)
-        return _snapshot_response(digest.digest(), 0, version)
+        return _encode_snapshot_response(digest.digest(), 0, version)
 
 
 def _split_into_batches(db_snapshot: IImage) -> Iterator[bytes]:
-    """Split a snapshot into batches; all but the last are multiples of `MESSAGE_BYTES`."""
+    """Split a snapshot into batches; all but the last are multiples of `SNAPSHOT_BYTES_PER_MESSAGE`."""
     batch = bytearray()
     for chunk in db_snapshot.chunks():
         batch += chunk
-        if len(batch) >= BATCH_BYTES:
-            aligned_length = len(batch) - len(batch) % MESSAGE_BYTES
+        if len(batch) >= READ_BATCH_BYTES:
+            aligned_length = len(batch) - len(batch) % SNAPSHOT_BYTES_PER_MESSAGE
             yield bytes(batch[:aligned_length])
             del batch[:aligned_length]
     if batch:
         yield bytes(batch)
 
 
-def _snapshot_response(blob: bytes, remaining_bytes: int, version: str) -> bytes:
+def _encode_snapshot_response(blob: bytes, remaining_bytes: int, version: str) -> bytes:
     response = SnapshotResponse(blob=blob, remaining_bytes=remaining_bytes, version=version)
     return response.SerializeToString()

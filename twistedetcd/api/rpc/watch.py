@@ -14,12 +14,17 @@ from google.protobuf.message import DecodeError
 from twisted.internet.interfaces import IDelayedCall
 from zope.interface import implementer
 
-from twistedetcd.api.calls import NULL_RECEIVER, check_metadata, fail_with_etcd_error
+from twistedetcd.api.calls import NULL_RECEIVER, check_call_metadata, fail_with_etcd_error
 from twistedetcd.api.rpc import watchbytes
-from twistedetcd.api.rpc.watchbytes import CANCELED_FIELD, CREATED_FIELD, EncodedEvents, watch_id_field
+from twistedetcd.api.rpc.watchbytes import (
+    ENCODED_CANCELED_TRUE,
+    ENCODED_CREATED_TRUE,
+    EncodedEvents,
+    encode_watch_id_field,
+)
 from twistedetcd.api.security.access import Access
 from twistedetcd.apply.permissions import READ
-from twistedetcd.apply.ranges import interval_end
+from twistedetcd.apply.ranges import range_end_to_store_end
 from twistedetcd.errors import (
     Code,
     CompactedError,
@@ -34,13 +39,13 @@ from twistedetcd.pb.rpc_pb2 import WatchCreateRequest, WatchRequest
 from twistedetcd.protocols.grpc import Method, Receiver
 from twistedetcd.protocols.grpc.calls import ServerCall
 from twistedetcd.protocols.grpc.counting import (
-    UNATTRIBUTED_TRAFFIC,
+    UNATTRIBUTED_TRAFFIC_COUNTERS,
     ClientTrafficLookup,
-    unattributed_traffic,
+    get_unattributed_counters,
 )
 from twistedetcd.server.member import EtcdServer
 
-QUEUE_BYTES_MAX = 256 * 1024
+UNREAD_RESPONSE_BYTES_MAX = 256 * 1024
 """Unread bytes per stream above which event delivery pauses."""
 UNREAD_CONTROL_BYTES_MAX = 1024 * 1024
 """Unread bytes of non-event responses above which a stream is closed."""
@@ -74,7 +79,7 @@ class WatchAPI:
         member: EtcdServer,
         access: Access,
         options: WatchOptions,
-        traffic_of: ClientTrafficLookup = unattributed_traffic,
+        traffic_of: ClientTrafficLookup = get_unattributed_counters,
     ) -> None:
         self.traffic_of = traffic_of
         self.member = member
@@ -89,7 +94,7 @@ class WatchAPI:
         needs_leader = False
         if call.request.terms is not None:
             try:
-                check_metadata(self.member, call.request.terms)
+                check_call_metadata(self.member, call.request.terms)
             except EtcdError as error:
                 fail_with_etcd_error(call, error)
                 return NULL_RECEIVER
@@ -99,12 +104,12 @@ class WatchAPI:
     def header(self, revision: int) -> bytes:
         return self.member.header.field(revision, self.member.applied_term)
 
-    def encode_batch(self, batch: Batch) -> EncodedEvents:
+    def encode_event_batch(self, batch: Batch) -> EncodedEvents:
         """Encode a batch of watch events, caching a small batch for reuse by other Watch streams."""
         encoded = self._last_encoded_events
         if encoded is None or encoded.batch is not batch:
             encoded = EncodedEvents(self.header(batch.revision), batch)
-            self._last_encoded_events = encoded if batch.bytes <= QUEUE_BYTES_MAX else None
+            self._last_encoded_events = encoded if batch.bytes <= UNREAD_RESPONSE_BYTES_MAX else None
         return encoded
 
 
@@ -115,17 +120,17 @@ class _WatchState:
     Attributes:
         id: Its id, as a field of a response.
         fragment: Whether large responses are to be cut.
-        start: The first revision that was asked for; 0 for the next one.
+        start_revision: The first revision that was asked for; 0 for the next one.
         is_idle: Whether it got no events since progress was reported last.
         watch: The `IWatch`.
     """
 
-    __slots__ = ("fragment", "id", "is_idle", "start", "watch")
+    __slots__ = ("fragment", "id", "is_idle", "start_revision", "watch")
 
     def __init__(self, id: bytes, request: WatchCreateRequest) -> None:
         self.id = id
         self.fragment: bool = request.fragment
-        self.start: int = request.start_revision
+        self.start_revision: int = request.start_revision
         self.is_idle = True
         self.watch: Any = None
 
@@ -135,12 +140,12 @@ class WatchStream:
     """A Watch stream: handles the client's requests and sends the events of its watches."""
 
     def __init__(self, api: WatchAPI, call: ServerCall, needs_leader: bool) -> None:
-        self._api = api
+        self._watch_api = api
         self._member = api.member
         self._store = api.member.store
-        self._watches = api.member.watches
+        self._watch_registry = api.member.watches
         self._call = call
-        self._traffic = UNATTRIBUTED_TRAFFIC
+        self._traffic_counters = UNATTRIBUTED_TRAFFIC_COUNTERS
         self._watches_by_id: dict[int, _WatchState] = {}
         self._progress_notify_watches: dict[int, _WatchState] = {}
         """The watches that asked for progress reports."""
@@ -149,29 +154,29 @@ class WatchStream:
         """The revision at which all watches were last synced; 0 after a watch is added."""
         self._unsynced_watch: _WatchState | None = None
         """The unsynced watch found by the last progress check."""
-        self._queued_requests: list[bytes] | None = None
+        self._requests_awaiting_auth: list[bytes] | None = None
         """Requests queued behind one that awaits authorization."""
         self._unread_control_bytes = 0
         self._fast_path_bytes_max = min(
-            QUEUE_BYTES_MAX, api.options.fragment_bytes - RESPONSE_OVERHEAD_BYTES_MAX
+            UNREAD_RESPONSE_BYTES_MAX, api.options.fragment_bytes - RESPONSE_OVERHEAD_BYTES_MAX
         )
         """Up to this size, one batch's events for several watches are sent without a check of each."""
         seconds = api.options.progress_seconds
         self._progress_interval_seconds = seconds + seconds / 10 * api.options.jitter()
-        self._start_time = self._member.clock.seconds()
+        self._stream_start_time = self._member.clock.seconds()
         self._progress_timer: IDelayedCall | None = None
         self._member.streams.add(self.end, STREAM_KIND, needs_leader)
 
     # Requests of the client.
 
     def message_received(self, message: bytes) -> None:
-        if self._queued_requests is not None:
-            self._queued_requests.append(message)
+        if self._requests_awaiting_auth is not None:
+            self._requests_awaiting_auth.append(message)
             return
         try:
             request = WatchRequest.FromString(message)
         except DecodeError as error:
-            self._fail(Code.INTERNAL, f"grpc: error unmarshalling request: {error}")
+            self._fail_stream(Code.INTERNAL, f"grpc: error unmarshalling request: {error}")
             return
         kind = request.WhichOneof("request_union")
         if kind == "create_request":
@@ -185,31 +190,33 @@ class WatchStream:
         """Ignore the client's half-close: events are delivered until the call ends."""
 
     def cancelled(self) -> None:
-        self._clean_up()
+        self._cancel_watches_and_timer()
 
     def writable(self) -> None:
         self._unread_control_bytes = 0
-        self._watches.resume(self)
+        self._watch_registry.resume(self)
 
     def _create_watch(self, request: WatchCreateRequest) -> None:
-        access = self._api.access
+        access = self._watch_api.access
         if request.start_revision < 0:
-            self._send_control_response(watchbytes.encode_rejection(self._header(), CompactedError.message))
+            self._send_control_response(
+                watchbytes.encode_create_rejection(self._encode_current_header(), CompactedError.message)
+            )
         elif not access.auth.enabled:
             self._start_watch(request)
         else:
             key = request.key or b"\0"
-            self._queued_requests = []
+            self._requests_awaiting_auth = []
             access.admit(
                 self._call,
                 lambda caller: access.auth.check(caller, READ, key, request.range_end),
-                lambda caller: self._on_authorized(request),
-                lambda error: self._on_authorized(request, error),
+                lambda caller: self._on_create_authorized(request),
+                lambda error: self._on_create_authorized(request, error),
             )
-            if self._queued_requests is not None:
+            if self._requests_awaiting_auth is not None:
                 self._call.pause()
 
-    def _on_authorized(self, request: WatchCreateRequest, refusal: EtcdError | None = None) -> None:
+    def _on_create_authorized(self, request: WatchCreateRequest, refusal: EtcdError | None = None) -> None:
         """Create or reject a watch after authorization, then process the queued requests."""
         if refusal is None:
             self._start_watch(request)
@@ -217,8 +224,10 @@ class WatchStream:
             # As in etcd, the reason is the status in grpc-go's format.
             code = refusal.code.name.title().replace("_", "")
             reason = f"rpc error: code = {code} desc = {refusal.message}"
-            self._send_control_response(watchbytes.encode_rejection(self._header(), reason))
-        queued, self._queued_requests = self._queued_requests, None
+            self._send_control_response(
+                watchbytes.encode_create_rejection(self._encode_current_header(), reason)
+            )
+        queued, self._requests_awaiting_auth = self._requests_awaiting_auth, None
         self._call.resume()
         for message in queued or ():
             self.message_received(message)
@@ -227,16 +236,18 @@ class WatchStream:
         try:
             self._check_create_request(request)
         except EtcdError as error:
-            self._send_control_response(watchbytes.encode_rejection(self._header(), error.message))
+            self._send_control_response(
+                watchbytes.encode_create_rejection(self._encode_current_header(), error.message)
+            )
             return
         watch_id = request.watch_id or self._unused_watch_id()
-        state = _WatchState(watch_id_field(watch_id), request)
-        self._send_control_response(self._header() + state.id + CREATED_FIELD)
+        state = _WatchState(encode_watch_id_field(watch_id), request)
+        self._send_control_response(self._encode_current_header() + state.id + ENCODED_CREATED_TRUE)
         if self._call.done:
             return
         if not self._watches_by_id:
-            self._traffic = self._api.traffic_of(self._call)
-        self._traffic.watches += 1
+            self._traffic_counters = self._watch_api.traffic_of(self._call)
+        self._traffic_counters.watches += 1
         self._watches_by_id[watch_id] = state
         self._synced_revision = 0
         if request.progress_notify:
@@ -248,12 +259,12 @@ class WatchStream:
             deletes=WatchCreateRequest.NODELETE not in filters,
             previous=request.prev_kv,
         )
-        key, end = request.key or b"\0", interval_end(request.range_end)
-        state.watch = self._watches.watch(key, end, self, request.start_revision, state, options)
+        key, end = request.key or b"\0", range_end_to_store_end(request.range_end)
+        state.watch = self._watch_registry.watch(key, end, self, request.start_revision, state, options)
 
     def _check_create_request(self, request: WatchCreateRequest) -> None:
         """Reject an empty key range or a duplicate watch ID."""
-        if interval_end(request.range_end) and (request.key or b"\0") >= request.range_end:
+        if range_end_to_store_end(request.range_end) and (request.key or b"\0") >= request.range_end:
             raise EmptyWatchRangeError
         if request.watch_id in self._watches_by_id and request.watch_id:
             raise DuplicateWatchIDError
@@ -267,51 +278,51 @@ class WatchStream:
     def _cancel_watch(self, watch_id: int) -> None:
         state = self._watches_by_id.pop(watch_id, None)
         if state is not None:
-            self._traffic.watches -= 1
+            self._traffic_counters.watches -= 1
             if state is self._unsynced_watch:
                 self._unsynced_watch = None
             self._progress_notify_watches.pop(watch_id, None)
-            self._watches.cancel(state.watch)
-            self._send_control_response(self._header() + state.id + CANCELED_FIELD)
+            self._watch_registry.cancel(state.watch)
+            self._send_control_response(self._encode_current_header() + state.id + ENCODED_CANCELED_TRUE)
 
     # Progress.
 
     def _handle_progress_request(self) -> None:
         """Send a progress notification if all watches are synced; otherwise the client must retry."""
-        revision = self._watches.revision
+        revision = self._watch_registry.revision
         if not self._watches_by_id or not self.ready:
             return
         # All watches are looked at once for each revision, and not for each request.
         if revision != self._synced_revision:
-            if self._unsynced_watch is not None and not self._is_caught_up(self._unsynced_watch):
+            if self._unsynced_watch is not None and not self._is_watch_caught_up(self._unsynced_watch):
                 return
             self._unsynced_watch = next(
-                (one for one in self._watches_by_id.values() if not self._is_caught_up(one)), None
+                (one for one in self._watches_by_id.values() if not self._is_watch_caught_up(one)), None
             )
             if self._unsynced_watch is not None:
                 return
             self._synced_revision = revision
-        self._send_control_response(self._api.header(revision) + watch_id_field(_ALL_WATCHES_ID))
+        self._send_control_response(self._watch_api.header(revision) + encode_watch_id_field(_ALL_WATCHES_ID))
 
-    def _is_caught_up(self, state: _WatchState) -> bool:
+    def _is_watch_caught_up(self, state: _WatchState) -> bool:
         """Return whether a watch is synced and has reached its start revision."""
         synced: bool = state.watch.synced
-        return synced and self._watches.revision >= state.start
+        return synced and self._watch_registry.revision >= state.start_revision
 
     def _arm_progress_timer(self) -> None:
         """Schedule the next progress notification, at a multiple of the interval from the stream's start."""
         if self._progress_timer is None:
             clock = self._member.clock
-            elapsed = (clock.seconds() - self._start_time) % self._progress_interval_seconds
+            elapsed = (clock.seconds() - self._stream_start_time) % self._progress_interval_seconds
             self._progress_timer = clock.callLater(
-                self._progress_interval_seconds - elapsed, self._report_progress
+                self._progress_interval_seconds - elapsed, self._send_progress_notifications
             )
 
-    def _report_progress(self) -> None:
+    def _send_progress_notifications(self) -> None:
         self._progress_timer = None
         for state in list(self._progress_notify_watches.values()):
-            if state.is_idle and self.ready and self._is_caught_up(state):
-                self._send_control_response(self._api.header(self._watches.revision) + state.id)
+            if state.is_idle and self.ready and self._is_watch_caught_up(state):
+                self._send_control_response(self._watch_api.header(self._watch_registry.revision) + state.id)
             state.is_idle = True
         if self._progress_notify_watches and not self._call.done:
             self._arm_progress_timer()
@@ -321,33 +332,33 @@ class WatchStream:
     @property
     def ready(self) -> bool:
         queue = self._call.queue
-        return queue is None or queue.bytes <= QUEUE_BYTES_MAX
+        return queue is None or queue.bytes <= UNREAD_RESPONSE_BYTES_MAX
 
     def changed(self, watches: Sequence[Any], batch: Batch) -> Sequence[Any]:
         queue = self._call.queue
         if queue is not None and not self.ready:
             return watches
-        encoded = self._api.encode_batch(batch)
+        encoded = self._watch_api.encode_event_batch(batch)
         if len(encoded.events) * len(watches) <= self._fast_path_bytes_max:
             self._call.send_prefixed(encoded.messages([watch.name.id for watch in watches]), len(watches))
         else:
             for position, watch in enumerate(watches):
                 if not self.ready:
                     watches, rest = watches[:position], watches[position:]
-                    self._mark_watches_active(watches)
+                    self._mark_watches_not_idle(watches)
                     return rest
-                self._send_large_batch(encoded, watch.name)
-        self._mark_watches_active(watches)
+                self._send_large_event_batch(encoded, watch.name)
+        self._mark_watches_not_idle(watches)
         return ()
 
-    def _send_large_batch(self, encoded: EncodedEvents, state: _WatchState) -> None:
+    def _send_large_event_batch(self, encoded: EncodedEvents, state: _WatchState) -> None:
         if state.fragment:
-            for fragment in encoded.fragments(state.id, self._api.options.fragment_bytes):
+            for fragment in encoded.encode_fragments(state.id, self._watch_api.options.fragment_bytes):
                 self._call.send(fragment)
         else:
             self._call.send_prefixed(encoded.messages([state.id]))
 
-    def _mark_watches_active(self, watches: Sequence[Any]) -> None:
+    def _mark_watches_not_idle(self, watches: Sequence[Any]) -> None:
         if self._progress_notify_watches:
             for watch in watches:
                 watch.name.is_idle = False
@@ -356,13 +367,13 @@ class WatchStream:
         # The id stays in use until the client cancels it, and there is no progress until then.
         state: _WatchState = watch.name
         self._send_control_response(
-            watchbytes.encode_compacted(self._api.header(0), state.id, compact_revision)
+            watchbytes.encode_compacted_response(self._watch_api.header(0), state.id, compact_revision)
         )
 
     # Lifecycle.
 
-    def _header(self) -> bytes:
-        return self._api.header(self._store.revision)
+    def _encode_current_header(self) -> bytes:
+        return self._watch_api.header(self._store.revision)
 
     def _send_control_response(self, message: bytes) -> None:
         """Send a control response, closing the stream if too many are unread."""
@@ -373,19 +384,19 @@ class WatchStream:
 
     def end(self, error: EtcdError) -> None:
         """End the stream with an error."""
-        self._fail(error.code, error.message)
+        self._fail_stream(error.code, error.message)
 
-    def _fail(self, code: Code, message: str) -> None:
+    def _fail_stream(self, code: Code, message: str) -> None:
         self._call.fail(code, message)
-        self._clean_up()
+        self._cancel_watches_and_timer()
 
-    def _clean_up(self) -> None:
+    def _cancel_watches_and_timer(self) -> None:
         self._member.streams.remove(self.end)
         if self._progress_timer is not None:
             self._progress_timer.cancel()
             self._progress_timer = None
         by_id, self._watches_by_id = self._watches_by_id, {}
-        self._traffic.watches -= len(by_id)
+        self._traffic_counters.watches -= len(by_id)
         self._progress_notify_watches = {}
         for state in by_id.values():
-            self._watches.cancel(state.watch)
+            self._watch_registry.cancel(state.watch)

@@ -19,7 +19,7 @@ from twistedetcd.api.security.identity import Identity
 from twistedetcd.apply import etcd_hazards
 from twistedetcd.apply.permissions import Permissions
 from twistedetcd.apply.request import TXN
-from twistedetcd.apply.txn import as_transaction
+from twistedetcd.apply.txn import ensure_unpacked_txn
 from twistedetcd.auth.store import ANONYMOUS, Caller
 from twistedetcd.errors import AuthOldRevisionError, Code, EtcdError, UserEmptyError
 from twistedetcd.interfaces import Work
@@ -39,7 +39,7 @@ class Access:
 
     def __init__(self, member: EtcdServer, identity: Identity) -> None:
         self._member = member
-        self._etcd_members = member.clustering.etcd_members
+        self._go_etcd_members = member.clustering.go_etcd_guard
         self.identity = identity
         self._identify_caller = identity.caller
         self.auth = member.auth
@@ -73,7 +73,7 @@ class Access:
         except EtcdError:
             self._admit_after_catch_up(_PendingPermissionCheck(call, check, proceed, refused))
         else:
-            _proceed_or_refuse(caller, proceed, refused)
+            _proceed_if_permitted(caller, proceed, refused)
 
     def _admit_after_catch_up(self, pending: _PendingPermissionCheck) -> None:
         """
@@ -93,17 +93,19 @@ class Access:
         except EtcdError as error:
             pending.refused(error)
         else:
-            _proceed_or_refuse(caller, pending.proceed, pending.refused)
+            _proceed_if_permitted(caller, pending.proceed, pending.refused)
 
     def require_user(self, call: ServerCall, proceed: Callable[[], None]) -> None:
         """Run ``proceed`` if the caller is authenticated or auth is disabled; otherwise fail the call."""
-        self._admit_call(call, check_user, proceed)
+        self._admit_if_permitted(call, check_authenticated, proceed)
 
     def require_root(self, call: ServerCall, proceed: Callable[[], None]) -> None:
         """Run ``proceed`` if the caller has the root role or auth is disabled; otherwise fail the call."""
-        self._admit_call(call, self.auth.check_root_role, proceed)
+        self._admit_if_permitted(call, self.auth.check_root_role, proceed)
 
-    def _admit_call(self, call: ServerCall, check: PermissionCheck, proceed: Callable[[], None]) -> None:
+    def _admit_if_permitted(
+        self, call: ServerCall, check: PermissionCheck, proceed: Callable[[], None]
+    ) -> None:
         if self.auth.enabled:
             self.admit(call, check, lambda caller: proceed(), partial(fail_with_etcd_error, call))
         else:
@@ -144,8 +146,8 @@ class Access:
         """
         waiter = call if waiter is None else waiter
         propose = (
-            self._propose_in_mixed_cluster
-            if self._etcd_members.has_etcd_member and kind == TXN
+            self._propose_with_go_members
+            if self._go_etcd_members.may_have_go_etcd and kind == TXN
             else self._member.propose
         )
         if not self.auth.enabled:
@@ -153,32 +155,32 @@ class Access:
             return
         self.admit(
             call,
-            lambda caller: self._check_proposal(kind, caller, message),
+            lambda caller: self._check_proposal_permissions(kind, caller, message),
             lambda caller: propose(kind, raw, message, waiter, caller),
             partial(fail_with_etcd_error, waiter),
         )
 
-    def _propose_in_mixed_cluster(
+    def _propose_with_go_members(
         self, kind: str, raw: bytes, message: Any, waiter: Waiter | None, caller: Caller | None = None
     ) -> None:
         """Propose a transaction in a cluster that has Go etcd members."""
-        transaction = as_transaction(message)
+        transaction = ensure_unpacked_txn(message)
         if etcd_hazards.puts_deleted_key(transaction):
-            self._etcd_members.reject_if_any_etcd(
+            self._go_etcd_members.reject_if_any_go_etcd(
                 "can crash if a transaction deletes an open-ended range and then puts a key in it: "
                 "use two transactions"
             )
-        if etcd_hazards.has_fallible_range(transaction, self.auth.enabled):
+        if etcd_hazards.has_range_that_may_fail(transaction, self.auth.enabled):
             # This member applies the original, so that the response has the shape of the request.
             message, raw = TxnRequest.FromString(raw), etcd_hazards.wrap_ranges_in_txns(raw)
         self._member.propose(kind, raw, message, waiter, caller)
 
-    def _check_proposal(self, kind: str, caller: Caller, message: Any) -> None:
+    def _check_proposal_permissions(self, kind: str, caller: Caller, message: Any) -> None:
         if caller is ANONYMOUS:  # also for requests that need no permission, such as a lease grant
             raise UserEmptyError
         self.permissions.check(kind, caller, message)
 
-    def unless_auth_changed(self, work: Work[Any], revision: int) -> Work[Any]:
+    def fail_if_auth_changed(self, work: Work[Any], revision: int) -> Work[Any]:
         """Run ``work``, and reject its result if the auth revision is no longer ``revision``."""
         result = yield from work
         if self.auth.enabled and revision not in (0, self.auth.revision):
@@ -186,7 +188,7 @@ class Access:
         return result
 
 
-def check_user(caller: Caller) -> None:
+def check_authenticated(caller: Caller) -> None:
     """Raise `UserEmptyError` if the caller is unauthenticated."""
     if not caller.revision:
         raise UserEmptyError
@@ -206,7 +208,7 @@ class _PendingPermissionCheck:
         self.refused(EtcdError.told(code, message))
 
 
-def _proceed_or_refuse(
+def _proceed_if_permitted(
     caller: Caller | None, proceed: Callable[[Caller | None], None], refused: Callable[[EtcdError], None]
 ) -> None:
     try:

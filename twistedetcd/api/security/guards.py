@@ -12,7 +12,7 @@ from collections.abc import Mapping
 from enum import Enum, auto
 from types import MappingProxyType
 
-from twistedetcd.api.calls import check_metadata, fail_with_etcd_error, reject_on_learner
+from twistedetcd.api.calls import check_call_metadata, fail_with_etcd_error, reject_on_learner
 from twistedetcd.api.security.access import Access, CallAuthorizer
 from twistedetcd.errors import EtcdError
 from twistedetcd.protocols.grpc import Method
@@ -101,18 +101,18 @@ def guard(member: EtcdServer, access: Access, path: str, handler: Method) -> Met
         RPC_POLICIES[path]
     )
     if admit is not None:
-        handler = _with_access_check(member, admit, handler)
+        handler = _wrap_in_access_check(member, admit, handler)
     return handler if path in _METHODS_SERVED_BY_LEARNERS else reject_on_learner(member, handler)
 
 
-def _with_access_check(member: EtcdServer, admit: CallAuthorizer, handler: Method) -> Method:
+def _wrap_in_access_check(member: EtcdServer, admit: CallAuthorizer, handler: Method) -> Method:
     handle = handler.unary
     assert handle is not None, "a stream must check each request message"
 
     def unary(call: ServerCall, raw: bytes) -> None:
         try:
             if call.request.terms is not None:
-                check_metadata(member, call.request.terms)  # etcd checks the metadata before the caller
+                check_call_metadata(member, call.request.terms)  # etcd checks the metadata before the caller
         except EtcdError as error:
             fail_with_etcd_error(call, error)
         else:

@@ -28,18 +28,18 @@ class Identity:
     """Identifies callers by token or, failing that and with ``certificates``, by certificate common name."""
 
     def __init__(self, auth: AuthStore, tokens: Tokens, certificates: bool = False) -> None:
-        self._auth = auth
+        self._auth_store = auth
         self.tokens = tokens
-        self._caller_of_token = tokens.caller
+        self._resolve_token = tokens.caller
         self._uses_client_cert_auth = certificates
 
     def caller(self, call: ServerCall) -> Caller:
         """Return the caller, or `ANONYMOUS` if anonymous. Raise `InvalidAuthTokenError` for a bad token."""
         metadata = call.request.terms
         if metadata is not None and metadata.user is not None:
-            return Caller(metadata.user, self._auth.revision)
+            return Caller(metadata.user, self._auth_store.revision)
         if metadata is not None and metadata.token is not None:
-            caller = self._caller_of_token(metadata.token)
+            caller = self._resolve_token(metadata.token)
             if caller is None:
                 raise InvalidAuthTokenError
             return caller
@@ -47,5 +47,5 @@ class Identity:
         if self._uses_client_cert_auth and not (metadata is not None and metadata.is_from_gateway):
             name = call.connection.common_name
             if name is not None:
-                return Caller(name, self._auth.revision)
+                return Caller(name, self._auth_store.revision)
         return ANONYMOUS

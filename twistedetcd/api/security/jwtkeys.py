@@ -20,7 +20,7 @@ from jwt.algorithms import HMACAlgorithm
 from twistedetcd.config.tokens import SignedTokenOptions
 from twistedetcd.errors import MemberError
 
-_PEM_BODY = re.compile(rb"-----BEGIN [^\n]*?-----(.*?)-----END ", re.DOTALL)
+_PEM_BODY_PATTERN = re.compile(rb"-----BEGIN [^\n]*?-----(.*?)-----END ", re.DOTALL)
 _PRIVATE_KEY_LOADERS = (partial(load_der_private_key, password=None),)
 _PUBLIC_KEY_LOADERS = (load_der_public_key, lambda der: x509.load_der_x509_certificate(der).public_key())
 _KEY_TYPES_BY_ALGORITHM: dict[str, tuple[type, ...]] = {
@@ -31,7 +31,7 @@ _KEY_TYPES_BY_ALGORITHM: dict[str, tuple[type, ...]] = {
 }
 
 
-class _PermissiveHMAC(HMACAlgorithm):
+class _AnySecretHMAC(HMACAlgorithm):
     """
     HMAC that accepts any bytes as its secret, as etcd does.
 
@@ -63,16 +63,16 @@ class JWTKeys:
         self.can_sign = signing is not None
         algorithm = get_algorithm_by_name(method)
         if isinstance(algorithm, HMACAlgorithm):
-            algorithm = _PermissiveHMAC(algorithm.hash_alg)
+            algorithm = _AnySecretHMAC(algorithm.hash_alg)
         algorithm.prepare_key(verifying)  # raises if the key does not suit the algorithm
-        self._jws = PyJWS(algorithms=[])
-        self._jws.register_algorithm(method, algorithm)
+        self._jws_codec = PyJWS(algorithms=[])
+        self._jws_codec.register_algorithm(method, algorithm)
 
     def sign(self, claims: Mapping[str, Any]) -> str:
         """Return a token with these claims."""
         payload = json.dumps(claims, separators=(",", ":")).encode()
         with warnings.catch_warnings(action="ignore"):  # PyJWT warns of short keys, which etcd accepts
-            return self._jws.encode(payload, self._signing_key, self._signing_method)
+            return self._jws_codec.encode(payload, self._signing_key, self._signing_method)
 
     def verify(self, token: str) -> dict[str, Any]:
         """
@@ -83,7 +83,9 @@ class JWTKeys:
         """
         try:
             with warnings.catch_warnings(action="ignore"):
-                claims = json.loads(self._jws.decode(token, self._verification_key, [self._signing_method]))
+                claims = json.loads(
+                    self._jws_codec.decode(token, self._verification_key, [self._signing_method])
+                )
         except (PyJWTError, ValueError, RecursionError) as error:
             raise ValueError(type(error).__name__) from error
         if not isinstance(claims, dict):
@@ -91,7 +93,7 @@ class JWTKeys:
         return claims
 
 
-def read_keys(options: SignedTokenOptions) -> JWTKeys:
+def read_jwt_keys(options: SignedTokenOptions) -> JWTKeys:
     """
     Read the keys and, if there is a signing key, sign and verify a trial token.
 
@@ -100,7 +102,7 @@ def read_keys(options: SignedTokenOptions) -> JWTKeys:
     """
     method = options.method
     if method.startswith("HS"):
-        signing = verifying = _read_secret(options)
+        signing = verifying = _read_hmac_secret(options)
     else:
         signing, verifying = _read_key_pair(options)
     try:
@@ -113,10 +115,10 @@ def read_keys(options: SignedTokenOptions) -> JWTKeys:
     return keys
 
 
-def _read_secret(options: SignedTokenOptions) -> bytes:
+def _read_hmac_secret(options: SignedTokenOptions) -> bytes:
     if not options.private_key_file:
         raise MemberError(f"--auth-token: {options.method} needs priv-key, the file with its secret")
-    secret = _read_file(options.private_key_file)
+    secret = _read_key_file(options.private_key_file)
     if not secret:
         raise MemberError(f"--auth-token: the secret file {options.private_key_file} is empty")
     return secret
@@ -126,8 +128,8 @@ def _read_key_pair(options: SignedTokenOptions) -> tuple[Any, Any]:
     private, public = options.private_key_file, options.public_key_file
     if not private and not public:
         raise MemberError(f"--auth-token: {options.method} needs priv-key or pub-key")
-    signing: Any = _read_pem(private, _PRIVATE_KEY_LOADERS, options.method) if private else None
-    verifying = _read_pem(public, _PUBLIC_KEY_LOADERS, options.method) if public else signing.public_key()
+    signing: Any = _read_pem_key(private, _PRIVATE_KEY_LOADERS, options.method) if private else None
+    verifying = _read_pem_key(public, _PUBLIC_KEY_LOADERS, options.method) if public else signing.public_key()
     if signing is not None and signing.public_key() != verifying:
         raise MemberError(
             f"--auth-token: the keys in {private} and {public} do not belong together; "
@@ -136,10 +138,10 @@ def _read_key_pair(options: SignedTokenOptions) -> tuple[Any, Any]:
     return signing, verifying
 
 
-def _read_pem(path: str, loaders: Sequence[Callable[[bytes], Any]], method: str) -> Any:
+def _read_pem_key(path: str, loaders: Sequence[Callable[[bytes], Any]], method: str) -> Any:
     """Return the first key in a PEM file.  As in etcd, the labels of its blocks are ignored."""
     reason = "no PEM block found"
-    for body in _PEM_BODY.findall(_read_file(path)):
+    for body in _PEM_BODY_PATTERN.findall(_read_key_file(path)):
         for load in loaders:
             try:
                 key = load(b64decode(b"".join(line for line in body.splitlines() if b":" not in line)))
@@ -152,7 +154,7 @@ def _read_pem(path: str, loaders: Sequence[Callable[[bytes], Any]], method: str)
     raise MemberError(f"--auth-token: {path} contains no usable PEM key: {reason}")
 
 
-def _read_file(path: str) -> bytes:
+def _read_key_file(path: str) -> bytes:
     try:
         with open(path, "rb") as file:
             return file.read()

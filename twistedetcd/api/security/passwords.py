@@ -47,7 +47,7 @@ class Passwords:
         self._bcrypt_cost = cost
         self._randrange = randrange
         self._build_overload_error = refuse
-        self._queued_count = 0
+        self._queued_job_count = 0
 
     def hash(self, password: str, call: ServerCall) -> Deferred[bytes]:
         """
@@ -58,7 +58,7 @@ class Passwords:
             TooManyRequestsError: `QUEUED_HASHES_MAX` passwords are already queued.
             TimeoutError: The call ended while its password was still queued.
         """
-        return self._enqueue_bcrypt_job(lambda: self._hash(password.encode()), call)
+        return self._enqueue_bcrypt_job(lambda: self._compute_bcrypt_hash(password.encode()), call)
 
     def matches(self, password: str, hashed: bytes, call: ServerCall) -> Deferred[bool]:
         """
@@ -73,9 +73,9 @@ class Passwords:
         )
 
     def _enqueue_bcrypt_job(self, work: Callable[[], Any], call: ServerCall) -> Deferred[Any]:
-        if self._queued_count >= QUEUED_HASHES_MAX:
+        if self._queued_job_count >= QUEUED_HASHES_MAX:
             return fail(self._build_overload_error())
-        self._queued_count += 1
+        self._queued_job_count += 1
 
         def run_unless_cancelled() -> Any:
             if call.done:  # disconnected or cancelled
@@ -85,10 +85,10 @@ class Passwords:
         return self._run_in_thread(run_unless_cancelled).addBoth(self._release_queue_slot)
 
     def _release_queue_slot(self, result: Any) -> Any:
-        self._queued_count -= 1
+        self._queued_job_count -= 1
         return result
 
-    def _hash(self, password: bytes) -> bytes:
+    def _compute_bcrypt_hash(self, password: bytes) -> bytes:
         letters = [_SALT_ALPHABET[self._randrange(len(_SALT_ALPHABET))] for _ in range(21)]
         letters.append(_SALT_LAST_CHAR_ALPHABET[self._randrange(len(_SALT_LAST_CHAR_ALPHABET))])
         # etcd uses the same $2a$ prefix, so hashes are interchangeable.
@@ -98,7 +98,7 @@ class Passwords:
         try:
             return bcrypt.checkpw(password, hashed)
         except ValueError:  # not a hash
-            self._hash(password)
+            self._compute_bcrypt_hash(password)
             return False
 
 

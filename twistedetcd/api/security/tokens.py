@@ -17,7 +17,7 @@ from twisted.internet.defer import Deferred, succeed
 from twisted.internet.interfaces import IDelayedCall
 from twisted.logger import Logger
 
-from twistedetcd.api.security.jwtkeys import JWTKeys, read_keys
+from twistedetcd.api.security.jwtkeys import JWTKeys, read_jwt_keys
 from twistedetcd.apply import request as kinds
 from twistedetcd.auth.store import Caller
 from twistedetcd.config.tokens import SignedTokenOptions
@@ -28,8 +28,8 @@ from twistedetcd.server.member import EtcdServer
 from twistedetcd.server.wait import DeferredWaiter
 
 TOKEN_PREFIX_LENGTH = 16  # random letters of each simple token
-SWEEP_INTERVAL_SECONDS = 1.0
-JWT_CACHE_MAX = 10_000  # size at which the cache of verified JWTs is cleared
+EXPIRY_SWEEP_INTERVAL_SECONDS = 1.0
+JWT_CACHE_ENTRIES_MAX = 10_000  # size at which the cache of verified JWTs is cleared
 
 
 class SimpleTokens:
@@ -48,46 +48,53 @@ class SimpleTokens:
     ) -> None:
         self._member = member
         self._randrange = randrange
-        self._auth = member.auth
+        self._auth_store = member.auth
         self._ttl_seconds = ttl_seconds
         self._callers_by_token: dict[str, tuple[Caller, str]] = {}
         """Caller and session by token, cached until users or roles change."""
         self._recently_used_tokens: set[str] = set()
         """Tokens used since the last expiry sweep."""
-        self._expiry_times: dict[str, float] = {}
+        self._expiry_time_by_token: dict[str, float] = {}
         """Expiry time by token, earliest first."""
-        self._sweep_timer: IDelayedCall | None = None
-        self._auth.on_changed.append(self._on_auth_changed)
+        self._expiry_sweep_timer: IDelayedCall | None = None
+        self._auth_store.on_changed.append(self._on_auth_changed)
         self._on_auth_changed()
 
     def _on_auth_changed(self) -> None:
         self._callers_by_token.clear()
-        if self._auth.enabled and self._sweep_timer is None:
-            self._sweep_expired()
-        elif not self._auth.enabled:
+        if self._auth_store.enabled and self._expiry_sweep_timer is None:
+            self._remove_expired_tokens()
+        elif not self._auth_store.enabled:
             self.stop()
 
     def stop(self) -> None:
         """Cancel the timer that removes expired tokens."""
-        if self._sweep_timer is not None:
-            self._sweep_timer.cancel()
-            self._sweep_timer = None
+        if self._expiry_sweep_timer is not None:
+            self._expiry_sweep_timer.cancel()
+            self._expiry_sweep_timer = None
 
     def caller(self, token: str) -> Caller | None:
         """Return a token's user, if any, and refresh its TTL."""
         cached = self._callers_by_token.get(token)
         if cached is None:
-            user_of = self._auth.sessions.user_by_token
+            user_of = self._auth_store.sessions.user_by_token
             session = token if token in user_of else _offset_token_index(token, 1)
             if session not in user_of:
                 return None
-            cached = self._callers_by_token[token] = Caller(user_of[session], self._auth.revision), session
+            cached = self._callers_by_token[token] = (
+                Caller(user_of[session], self._auth_store.revision),
+                session,
+            )
         self._recently_used_tokens.add(cached[1])
         return cached[0]
 
-    def _sweep_expired(self) -> None:
-        clock, sessions, expiry_times = self._member.clock, self._auth.sessions, self._expiry_times
-        self._sweep_timer = clock.callLater(SWEEP_INTERVAL_SECONDS, self._sweep_expired)
+    def _remove_expired_tokens(self) -> None:
+        clock, sessions, expiry_times = (
+            self._member.clock,
+            self._auth_store.sessions,
+            self._expiry_time_by_token,
+        )
+        self._expiry_sweep_timer = clock.callLater(EXPIRY_SWEEP_INTERVAL_SECONDS, self._remove_expired_tokens)
         now = clock.seconds()
         for token in self._recently_used_tokens.union(sessions.take_new_tokens()):
             expiry_times.pop(token, None)
@@ -114,7 +121,9 @@ class SimpleTokens:
     async def _use_compatible_token_format(self, encoded: bytes) -> bytes:
         """Use etcd's token format, unless a member of an earlier release would reject that."""
         response = AuthenticateResponse.FromString(encoded)
-        if not await self._member.clustering.capabilities.any_peer_lacks(kinds.ETCD_TOKENS_CAPABILITY):
+        if not await self._member.clustering.capabilities.any_peer_lacks_capability(
+            kinds.ETCD_TOKENS_CAPABILITY
+        ):
             response.token = _offset_token_index(response.token, -1)
         return response.SerializeToString()
 
@@ -141,12 +150,12 @@ class SignedTokens:
         self, member: EtcdServer, options: SignedTokenOptions, wall_clock: Callable[[], float]
     ) -> None:
         self._member = member
-        self._options = options
+        self._jwt_options = options
         self._wall_clock = wall_clock
         self._verified_token_cache: dict[str, tuple[Caller, float]] = {}
-        self._keys_checked_at = member.clock.seconds()
+        self._key_files_checked_at = member.clock.seconds()
         self._key_file_fingerprints = self._stat_key_files()
-        self._keys = read_keys(options)
+        self._jwt_keys = read_jwt_keys(options)
 
     def stop(self) -> None:
         """Do nothing: the JWT provider has no timers to cancel."""
@@ -154,39 +163,39 @@ class SignedTokens:
     def _stat_key_files(self) -> list[tuple[int, int, int] | None]:
         return [
             _file_fingerprint(path)
-            for path in (self._options.private_key_file, self._options.public_key_file)
+            for path in (self._jwt_options.private_key_file, self._jwt_options.public_key_file)
         ]
 
-    def _current_keys(self) -> JWTKeys:
+    def _reload_keys_if_changed(self) -> JWTKeys:
         """Return the keys, reloading changed files. If that fails, keep the previous keys."""
         now = self._member.clock.seconds()
-        if now - self._keys_checked_at >= 1:
-            self._keys_checked_at = now
+        if now - self._key_files_checked_at >= 1:
+            self._key_files_checked_at = now
             try:
                 stamps = self._stat_key_files()
                 if stamps != self._key_file_fingerprints:
                     self._key_file_fingerprints = stamps
-                    self._keys = read_keys(self._options)
+                    self._jwt_keys = read_jwt_keys(self._jwt_options)
                     self._verified_token_cache.clear()
             except MemberError as error:
                 self._log.warn("cannot reload JWT keys; keeping the previous keys: {error}", error=error)
-        return self._keys
+        return self._jwt_keys
 
     def caller(self, token: str) -> Caller | None:
         """Return the user that a JWT identifies, or `None` if the token is invalid or expired."""
-        keys = self._current_keys()
+        keys = self._reload_keys_if_changed()
         cached = self._verified_token_cache.get(token)
         if cached is None:
-            cached = self._verify(token, keys)
+            cached = self._verify_jwt(token, keys)
             if cached is None:
                 return None
-            if len(self._verified_token_cache) >= JWT_CACHE_MAX:
+            if len(self._verified_token_cache) >= JWT_CACHE_ENTRIES_MAX:
                 self._verified_token_cache.clear()
             self._verified_token_cache[token] = cached
         caller, expires = cached
         return caller if self._wall_clock() < expires else None
 
-    def _verify(self, token: str, keys: JWTKeys) -> tuple[Caller, float] | None:
+    def _verify_jwt(self, token: str, keys: JWTKeys) -> tuple[Caller, float] | None:
         try:
             claims = keys.verify(token)
         except ValueError as error:
@@ -208,13 +217,13 @@ class SignedTokens:
         Raises:
             VerifyOnlyError: Tokens are signed elsewhere.
         """
-        member, keys = self._member, self._current_keys()
+        member, keys = self._member, self._reload_keys_if_changed()
         if not keys.can_sign:
             raise VerifyOnlyError
         claims = {
             "username": name,
             "revision": member.auth.revision,
-            "exp": int(self._wall_clock() + self._options.ttl_seconds),
+            "exp": int(self._wall_clock() + self._jwt_options.ttl_seconds),
         }
         token = keys.sign(claims)
         header = member.header.field(member.store.revision, member.applied_term)

@@ -15,10 +15,10 @@ from twistedetcd.cli.commands import Command
 from twistedetcd.cli.ctl import migration
 from twistedetcd.cli.ctl.endpoints import http_get
 from twistedetcd.cli.ctl.invocation import Invocation
-from twistedetcd.cli.errors import EXIT_BAD_FEATURE, EXIT_INVALID_INPUT, CommandError
-from twistedetcd.cli.flags import SWITCH, TEXT, Flag
+from twistedetcd.cli.errors import EXIT_INVALID_INPUT, EXIT_UNSUPPORTED_OPTION, CommandError
+from twistedetcd.cli.flags import SWITCH_TYPE, TEXT_TYPE, Flag
 from twistedetcd.cli.numbers import quoted
-from twistedetcd.cli.progress import INCOMPLETE_PROGRESS_MAX, make_progress_bar
+from twistedetcd.cli.progress import UNFINISHED_FRACTION_MAX, make_progress_bar
 from twistedetcd.client.txn import prefix, range_of
 from twistedetcd.errors import EtcdError
 from twistedetcd.pb.rpc_pb2 import (
@@ -32,7 +32,7 @@ from twistedetcd.pb.rpc_pb2 import (
 PERF_DURATION_SECONDS = 60
 CLEANUP_TIMEOUT_SECONDS = 30.0
 PASSING_LATENCY_SECONDS_MAX, PASSING_STDDEV_SECONDS_MAX, PASSING_THROUGHPUT_RATIO_MIN = 0.5, 0.1, 0.9
-MEMORY_METRIC = "process_resident_memory_bytes"
+RESIDENT_MEMORY_METRIC_NAME = "process_resident_memory_bytes"
 _WORKLOAD_ALIASES = {
     "s": "s",
     "small": "s",
@@ -81,13 +81,13 @@ class _LoadGenerator:
         self.latencies_seconds: list[float] = []
         self._invocation = ctl
         self._key_prefix = os.fsencode(ctl.flags["prefix"])
-        self._key_padding = bytes(key_bytes - 8)
+        self._key_padding_bytes = bytes(key_bytes - 8)
         self._put_value = value
 
     async def put_random_key(self) -> None:
         """Write one random key and record the latency."""
         ctl, clock = self._invocation, self._invocation.runtime.reactor
-        key = self._key_prefix + os.urandom(8) + self._key_padding
+        key = self._key_prefix + os.urandom(8) + self._key_padding_bytes
         channel = await ctl.channel()
         started_at = clock.seconds()
         try:
@@ -103,10 +103,10 @@ class _LoadGenerator:
             self._invocation.output.write_lines(["FAIL: too many errors", *lines])
 
 
-def _selected_workload(ctl: Invocation, loads: dict[str, _Workload]) -> _Workload:
+def _workload_from_load_flag(ctl: Invocation, loads: dict[str, _Workload]) -> _Workload:
     name = ctl.flags["load"]
     if name not in _WORKLOAD_ALIASES:
-        raise CommandError(f"unknown load option {name}", EXIT_BAD_FEATURE)
+        raise CommandError(f"unknown load option {name}", EXIT_UNSUPPORTED_OPTION)
     return loads[_WORKLOAD_ALIASES[name]]
 
 
@@ -123,10 +123,10 @@ async def _require_empty_prefix(ctl: Invocation, hint: str) -> None:
 async def _run_clients_concurrently(clients: int, work: Callable[[], Awaitable[None]]) -> None:
     """Run ``work`` once per client, concurrently, and wait for all to finish."""
 
-    async def run_client() -> None:
+    async def run_one_load_client() -> None:
         await work()
 
-    await gatherResults([Deferred.fromCoroutine(run_client()) for _ in range(clients)])
+    await gatherResults([Deferred.fromCoroutine(run_one_load_client()) for _ in range(clients)])
 
 
 async def _delete_test_keys(ctl: Invocation, should_compact: bool) -> None:
@@ -145,26 +145,26 @@ async def _delete_test_keys(ctl: Invocation, should_compact: bool) -> None:
 async def _defragment_endpoints(ctl: Invocation) -> None:
     for endpoint in await ctl.endpoints():
         ctl.output.write_lines([f"Defragmenting {quoted(endpoint)}"])
-        channel = ctl.runtime.connect(ctl.global_settings, [endpoint])
+        channel = ctl.runtime.connect(ctl.global_flag_values, [endpoint])
         await channel.call(
             "/etcdserverpb.Maintenance/Defragment", DefragmentRequest(), CLEANUP_TIMEOUT_SECONDS
         )
         ctl.output.write_lines([f"Defragmented {quoted(endpoint)}"])
 
 
-async def _check_perf(ctl: Invocation) -> None:
-    load = _selected_workload(ctl, _PERF_WORKLOADS)
+async def _check_perf_command(ctl: Invocation) -> None:
+    load = _workload_from_load_flag(ctl, _PERF_WORKLOADS)
     clock, key_prefix = ctl.runtime.reactor, ctl.flags["prefix"]
     await _require_empty_prefix(ctl, f"'{ctl.program} del --prefix {key_prefix}'")
     puts = _LoadGenerator(ctl, 256, bytes(1024))
     report, numbers, started_at = make_progress_bar(), count(), clock.seconds()
     is_interrupted = False
 
-    def on_interrupt(_: None) -> None:
+    def on_interrupt_signal(_: None) -> None:
         nonlocal is_interrupted
         is_interrupted = True
 
-    ctl.runtime.when_interrupted().addCallback(on_interrupt)
+    ctl.runtime.when_interrupted().addCallback(on_interrupt_signal)
 
     async def put_at_target_rate() -> None:
         while not is_interrupted and (due := next(numbers) / load.put_count_or_rate) < PERF_DURATION_SECONDS:
@@ -172,7 +172,7 @@ async def _check_perf(ctl: Invocation) -> None:
             if delay_seconds > 0:
                 await ctl.pause(delay_seconds)
             await puts.put_random_key()
-            report(min(due / PERF_DURATION_SECONDS, INCOMPLETE_PROGRESS_MAX))
+            report(min(due / PERF_DURATION_SECONDS, UNFINISHED_FRACTION_MAX))
 
     await _run_clients_concurrently(load.client_count, put_at_target_rate)
     report(1.0)
@@ -215,8 +215,8 @@ def _report_perf_results(
     return throughput_ok and is_fast and deviation_ok and not puts.error_counts
 
 
-async def _check_datascale(ctl: Invocation) -> None:
-    load = _selected_workload(ctl, _DATASCALE_WORKLOADS)
+async def _check_datascale_command(ctl: Invocation) -> None:
+    load = _workload_from_load_flag(ctl, _DATASCALE_WORKLOADS)
     await _require_empty_prefix(ctl, f"{ctl.program} del --prefix {ctl.flags['prefix']}")
     [endpoint, *_] = await ctl.endpoints()
     before = _fetch_resident_bytes(ctl, endpoint, "before")
@@ -233,7 +233,7 @@ async def _check_datascale(ctl: Invocation) -> None:
     async def put_remaining_keys() -> None:
         while (number := next(numbers)) < load.put_count_or_rate:
             await puts.put_random_key()
-            report(min(number / load.put_count_or_rate, INCOMPLETE_PROGRESS_MAX))
+            report(min(number / load.put_count_or_rate, UNFINISHED_FRACTION_MAX))
 
     await _run_clients_concurrently(load.client_count, put_remaining_keys)
     report(1.0)
@@ -256,19 +256,23 @@ def _fetch_resident_bytes(ctl: Invocation, endpoint: str, when: str) -> float:
         ctl.output.write_lines([f"fetch error: {error}"])
         lines = []
     for line in lines:
-        if line.startswith(f"{MEMORY_METRIC} "):
+        if line.startswith(f"{RESIDENT_MEMORY_METRIC_NAME} "):
             return float(line.split()[1])
-    ctl.output.write_lines([f"FAIL: Could not read {MEMORY_METRIC} {when} the put operations."])
+    ctl.output.write_lines([f"FAIL: Could not read {RESIDENT_MEMORY_METRIC_NAME} {when} the put operations."])
     raise CommandError("")
 
 
 def _workload_flags(name: str, loads: dict[str, _Workload], unit: str) -> tuple[Flag, ...]:
     sizes = ", ".join(f"{size} ({load.put_count_or_rate})" for size, load in loads.items())
     return (
-        Flag("auto-compact", SWITCH, "false", "Afterwards, discard the history of all keys in the cluster"),
-        Flag("auto-defrag", SWITCH, "false", "Afterwards, defragment the database of each endpoint"),
-        Flag("load", TEXT, "s", f"Workload size in {unit}: {sizes}"),
-        Flag("prefix", TEXT, f"/etcdctl-check-{name}/", "Unused key prefix under which the test keys go"),
+        Flag(
+            "auto-compact", SWITCH_TYPE, "false", "Afterwards, discard the history of all keys in the cluster"
+        ),
+        Flag("auto-defrag", SWITCH_TYPE, "false", "Afterwards, defragment the database of each endpoint"),
+        Flag("load", TEXT_TYPE, "s", f"Workload size in {unit}: {sizes}"),
+        Flag(
+            "prefix", TEXT_TYPE, f"/etcdctl-check-{name}/", "Unused key prefix under which the test keys go"
+        ),
     )
 
 
@@ -279,7 +283,7 @@ COMMANDS = (
         "check perf",
         "",
         "Test write throughput and latency for one minute",
-        _check_perf,
+        _check_perf_command,
         _workload_flags("perf", _PERF_WORKLOADS, "puts per second"),
         example="check perf --load=m",
     ),
@@ -287,7 +291,7 @@ COMMANDS = (
         "check datascale",
         "",
         "Measure how much memory a member needs for a number of keys",
-        _check_datascale,
+        _check_datascale_command,
         _workload_flags("datascale", _DATASCALE_WORKLOADS, "keys"),
         "If several endpoints are given, memory is measured on the first.",
         example="check datascale --load=m",

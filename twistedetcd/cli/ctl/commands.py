@@ -6,7 +6,7 @@ from collections.abc import Mapping, Sequence
 from importlib import import_module
 
 from twistedetcd.cli.commands import Command, CommandLineTool
-from twistedetcd.cli.completion import standard_commands
+from twistedetcd.cli.completion import build_builtin_commands
 from twistedetcd.cli.ctl.globals import GLOBAL_FLAGS
 
 MODULE_BY_COMMAND: Mapping[str, str] = {
@@ -46,9 +46,9 @@ The order determines the suggestions for a mistyped command, and matches etcdctl
 """
 
 
-def _load_commands(word: str) -> Sequence[Command]:
+def _import_commands_by_name(word: str) -> Sequence[Command]:
     if MODULE_BY_COMMAND[word] == "completion":
-        return standard_commands(CTL_TOOL)
+        return build_builtin_commands(CTL_TOOL)
     return tuple(import_module(f"twistedetcd.cli.ctl.{MODULE_BY_COMMAND[word]}").COMMANDS)
 
 
@@ -56,5 +56,5 @@ CTL_TOOL = CommandLineTool(
     "Read and write keys and administer a cluster through the etcd v3 API",
     GLOBAL_FLAGS,
     MODULE_BY_COMMAND,
-    _load_commands,
+    _import_commands_by_name,
 )

@@ -8,7 +8,7 @@ from typing import Any
 
 from twistedetcd.cli.addresses import normalize_endpoint
 from twistedetcd.cli.errors import EXIT_BAD_CONNECTION, CommandError, bad_arguments_error
-from twistedetcd.client.channel import ChannelRuntime, NetworkChannel
+from twistedetcd.client.channel import ChannelDependencies, NetworkChannel
 from twistedetcd.client.dialing import Dialer
 from twistedetcd.interfaces import IChannel
 from twistedetcd.protocols.tls import TLSFileError, TLSOptions
@@ -55,7 +55,7 @@ def connect(
         )
         channel = NetworkChannel(
             [normalize_endpoint(endpoint) for endpoint in endpoints],
-            ChannelRuntime(dialer.connect, reactor, random.random),
+            ChannelDependencies(dialer.connect, reactor, random.random),
             user=settings["user"],
             password=settings["password"],
             call_seconds=settings["command-timeout"],

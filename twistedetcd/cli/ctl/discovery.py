@@ -9,7 +9,7 @@ from twistedetcd.cli.ctl.display import Output
 from twistedetcd.cli.errors import CommandError
 from twistedetcd.cli.numbers import quoted
 from twistedetcd.errors import ConfigError
-from twistedetcd.sockets.discovery import discover_members, system_resolver
+from twistedetcd.sockets.discovery import discover_client_endpoints, system_resolver
 
 
 async def discover_srv_endpoints(settings: Mapping[str, Any], reactor: Any, errors: Output) -> Sequence[str]:
@@ -21,7 +21,9 @@ async def discover_srv_endpoints(settings: Mapping[str, Any], reactor: Any, erro
     """
     try:
         resolver = system_resolver(reactor)
-        members = await discover_members(settings["discovery-srv"], settings["discovery-srv-name"], resolver)
+        members = await discover_client_endpoints(
+            settings["discovery-srv"], settings["discovery-srv-name"], resolver
+        )
     except ConfigError as error:
         raise CommandError(str(error)) from error
     endpoints = []

@@ -7,7 +7,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from itertools import islice
 from typing import Any, BinaryIO, NamedTuple
 
-from twistedetcd.cli.errors import EXIT_BAD_FEATURE, CommandError
+from twistedetcd.cli.errors import EXIT_UNSUPPORTED_OPTION, CommandError
 from twistedetcd.cli.numbers import quoted
 from twistedetcd.cli.printing import format_table
 
@@ -51,7 +51,7 @@ class Output:
             self.write("\n".join([*batch, ""]))
 
 
-class TableData(NamedTuple):
+class ResponseTable(NamedTuple):
     """Column headers and rows for a response that supports the ``format_table`` format."""
 
     headers: Sequence[str]
@@ -64,16 +64,16 @@ class ResponsePrinter:
 
     Args:
         output_format: One of `OUTPUT_FORMATS`.
-        is_hex: Whether to print keys, values and IDs in hexadecimal.
+        is_hex_output: Whether to print keys, values and IDs in hexadecimal.
         output: The stream to print to.
     """
 
-    def __init__(self, output_format: str, is_hex: bool, output: Output) -> None:
+    def __init__(self, output_format: str, is_hex_output: bool, output: Output) -> None:
         self.output_format = output_format
-        self.is_hex = is_hex
+        self.is_hex_output = is_hex_output
         self.output = output
 
-    def show_response(self, response: Any, simple: str | Iterable[str] | TableData) -> None:
+    def print_response(self, response: Any, simple: str | Iterable[str] | ResponseTable) -> None:
         """
         Print a response.
 
@@ -85,17 +85,17 @@ class ResponsePrinter:
             CommandError: The selected format does not support this response.
         """
         if self.output_format == "simple" or (
-            self.output_format == "table" and isinstance(simple, TableData)
+            self.output_format == "table" and isinstance(simple, ResponseTable)
         ):
-            self._show_simple_format(simple)
+            self._print_simple_format(simple)
         elif self.output_format == "json":
             from twistedetcd.cli.ctl.gojson import to_json
 
-            self.output.write_lines([to_json(response, self.is_hex)])
+            self.output.write_lines([to_json(response, self.is_hex_output)])
         elif self.output_format == "fields":
             from twistedetcd.cli.ctl.fields import format_as_fields
 
-            lines = format_as_fields(response, self.is_hex)
+            lines = format_as_fields(response, self.is_hex_output)
             if lines is None:
                 raise self.unsupported_format_error()
             self.output.write_lines(lines)
@@ -106,11 +106,11 @@ class ResponsePrinter:
         else:
             raise self.unsupported_format_error()
 
-    def show_endpoint_responses(
+    def print_endpoint_responses(
         self,
         responses: Sequence[Any],
         fields: Iterable[str],
-        rows: TableData,
+        rows: ResponseTable,
         simple: Iterable[str] | None = None,
     ) -> None:
         """
@@ -134,27 +134,27 @@ class ResponsePrinter:
         elif self.output_format == "protobuf":
             raise self.unsupported_format_error()
         else:
-            self._show_simple_format(rows if simple is None or self.output_format == "table" else simple)
+            self._print_simple_format(rows if simple is None or self.output_format == "table" else simple)
 
-    def _show_simple_format(self, simple: str | Iterable[str] | TableData) -> None:
+    def _print_simple_format(self, simple: str | Iterable[str] | ResponseTable) -> None:
         if isinstance(simple, str):
             simple = [simple]
-        elif isinstance(simple, TableData):
+        elif isinstance(simple, ResponseTable):
             simple = [format_table(*simple)] if self.output_format == "table" else map(", ".join, simple.rows)
         self.output.write_lines(simple)
 
     def unsupported_format_error(self) -> CommandError:
         """Return the error for a command that does not support the selected format."""
-        return CommandError(f"{self.output_format} not supported as output format", EXIT_BAD_FEATURE)
+        return CommandError(f"{self.output_format} not supported as output format", EXIT_UNSUPPORTED_OPTION)
 
     def key_value_lines(self, records: Iterable[Any], value_only: bool = False) -> Iterator[str]:
         """Yield each record's key and value as separate lines."""
-        format_bytes = _hex_escape if self.is_hex else text
+        format_bytes = _escape_control_character if self.is_hex_output else text
         for record in records:
             if not value_only:
                 yield format_bytes(record.key)
             yield format_bytes(record.value)
 
 
-def _hex_escape(data: bytes) -> str:
+def _escape_control_character(data: bytes) -> str:
     return "".join(f"\\x{byte:02x}" for byte in data)

@@ -8,11 +8,11 @@ from typing import Any
 from urllib.request import urlopen
 
 from twistedetcd.cli.commands import Command
-from twistedetcd.cli.ctl.display import TableData
+from twistedetcd.cli.ctl.display import ResponseTable
 from twistedetcd.cli.ctl.fields import format_bool, header_field_lines
 from twistedetcd.cli.ctl.invocation import GRPC_PATH_PREFIX, Invocation
 from twistedetcd.cli.errors import EXIT_BAD_CONNECTION, CommandError
-from twistedetcd.cli.flags import INT, SWITCH, Flag
+from twistedetcd.cli.flags import INT_TYPE, SWITCH_TYPE, Flag
 from twistedetcd.cli.numbers import format_duration, quoted
 from twistedetcd.cli.printing import format_size
 from twistedetcd.errors import EtcdError, PermissionDeniedError
@@ -51,7 +51,7 @@ _STATUS_TABLE_HEADERS = (
 async def _selected_endpoints(ctl: Invocation) -> Sequence[str]:
     """Return ``--endpoints``, or the client URLs of all members if ``--cluster`` is set."""
     if not ctl.flags["cluster"]:
-        configured: Sequence[str] = ctl.global_settings["endpoints"]
+        configured: Sequence[str] = ctl.global_flag_values["endpoints"]
         if not configured:
             raise CommandError("etcdclient: no available endpoints", EXIT_BAD_CONNECTION)
         return configured
@@ -62,15 +62,17 @@ async def _selected_endpoints(ctl: Invocation) -> Sequence[str]:
     return [url for member in response.members for url in member.clientURLs]
 
 
-async def call_endpoint(ctl: Invocation, endpoint: str, method: str, request: Any) -> Any:
+async def call_rpc_on_endpoint(ctl: Invocation, endpoint: str, method: str, request: Any) -> Any:
     """Make a unary call to one specific endpoint."""
-    channel = ctl.runtime.connect(ctl.global_settings, [endpoint])
-    return await channel.call(f"{GRPC_PATH_PREFIX}{method}", request, ctl.global_settings["command-timeout"])
+    channel = ctl.runtime.connect(ctl.global_flag_values, [endpoint])
+    return await channel.call(
+        f"{GRPC_PATH_PREFIX}{method}", request, ctl.global_flag_values["command-timeout"]
+    )
 
 
 def http_get(ctl: Invocation, endpoint: str, path: str) -> str:
     """Return the body of one of a member's HTTP endpoints. Blocks, and may raise `OSError`."""
-    settings = ctl.global_settings
+    settings = ctl.global_flag_values
     url = endpoint if "://" in endpoint else f"http://{endpoint}"
     context = None
     if url.startswith("https://"):
@@ -96,10 +98,10 @@ async def _health_command(ctl: Invocation) -> None:
             f"{result['endpoint']} {reason} {result['error']}" for result in unhealthy
         )
     reason = "is healthy: successfully committed proposal: took ="
-    ctl.display.show_endpoint_responses(
+    ctl.display.print_endpoint_responses(
         results,
         _health_field_lines(results),
-        TableData(
+        ResponseTable(
             _HEALTH_TABLE_HEADERS,
             [
                 (result["endpoint"], format_bool(result["health"]), result["took"], result.get("error", ""))
@@ -118,7 +120,7 @@ async def _probe_endpoint_health(ctl: Invocation, endpoint: str) -> dict[str, An
     started_at = clock.seconds()
     error = ""
     try:
-        await call_endpoint(ctl, endpoint, "KV/Range", RangeRequest(key=b"health"))
+        await call_rpc_on_endpoint(ctl, endpoint, "KV/Range", RangeRequest(key=b"health"))
     except PermissionDeniedError:
         pass  # the denial also went through consensus
     except EtcdError as read_error:
@@ -126,7 +128,7 @@ async def _probe_endpoint_health(ctl: Invocation, endpoint: str) -> dict[str, An
     took = format_duration(clock.seconds() - started_at)
     if not error:
         try:
-            alarms = (await call_endpoint(ctl, endpoint, "Maintenance/Alarm", AlarmRequest())).alarms
+            alarms = (await call_rpc_on_endpoint(ctl, endpoint, "Maintenance/Alarm", AlarmRequest())).alarms
         except EtcdError:
             error = "Unable to fetch the alarm list"
         else:
@@ -147,7 +149,7 @@ def _health_field_lines(results: Sequence[Mapping[str, Any]]) -> Iterator[str]:
         yield ""
 
 
-async def _call_each_endpoint(
+async def _call_rpc_on_each_endpoint(
     ctl: Invocation, method: str, request: Any, subject: str
 ) -> tuple[list[tuple[str, Any]], str]:
     """
@@ -165,7 +167,7 @@ async def _call_each_endpoint(
     responses, failure = [], ""
     for endpoint in await _selected_endpoints(ctl):
         try:
-            responses.append((endpoint, await call_endpoint(ctl, endpoint, method, request)))
+            responses.append((endpoint, await call_rpc_on_endpoint(ctl, endpoint, method, request)))
         except EtcdError as error:
             failure = ctl.describe_rpc_error(error)
             ctl.error_output.write_lines([f"Failed to get the {subject} of endpoint {endpoint} ({failure})"])
@@ -173,11 +175,11 @@ async def _call_each_endpoint(
 
 
 async def _status_command(ctl: Invocation) -> None:
-    results, failure = await _call_each_endpoint(ctl, "Maintenance/Status", StatusRequest(), "status")
-    ctl.display.show_endpoint_responses(
+    results, failure = await _call_rpc_on_each_endpoint(ctl, "Maintenance/Status", StatusRequest(), "status")
+    ctl.display.print_endpoint_responses(
         [{"Endpoint": endpoint, "Status": status} for endpoint, status in results],
-        _status_field_lines(results, ctl.display.is_hex),
-        TableData(
+        _status_field_lines(results, ctl.display.is_hex_output),
+        ResponseTable(
             _STATUS_TABLE_HEADERS, [_status_table_row(endpoint, status) for endpoint, status in results]
         ),
     )
@@ -206,9 +208,9 @@ def _status_table_row(endpoint: str, status: Any) -> tuple[str, ...]:
     )
 
 
-def _status_field_lines(results: Sequence[tuple[str, Any]], is_hex: bool) -> Iterator[str]:
+def _status_field_lines(results: Sequence[tuple[str, Any]], is_hex_output: bool) -> Iterator[str]:
     for endpoint, status in results:
-        yield from header_field_lines(status.header, is_hex)
+        yield from header_field_lines(status.header, is_hex_output)
         yield f'"Version" : {quoted(status.version)}'
         yield f'"StorageVersion" : {quoted(status.storageVersion)}'
         yield f'"DBSize" : {status.dbSize}'
@@ -227,11 +229,11 @@ def _status_field_lines(results: Sequence[tuple[str, Any]], is_hex: bool) -> Ite
 
 async def _hashkv_command(ctl: Invocation) -> None:
     request = HashKVRequest(revision=ctl.flags["rev"])
-    results, failure = await _call_each_endpoint(ctl, "Maintenance/HashKV", request, "hash")
-    ctl.display.show_endpoint_responses(
+    results, failure = await _call_rpc_on_each_endpoint(ctl, "Maintenance/HashKV", request, "hash")
+    ctl.display.print_endpoint_responses(
         [{"Endpoint": endpoint, "HashKV": response} for endpoint, response in results],
-        _hashkv_field_lines(results, ctl.display.is_hex),
-        TableData(
+        _hashkv_field_lines(results, ctl.display.is_hex_output),
+        ResponseTable(
             _HASH_TABLE_HEADERS,
             [(endpoint, str(response.hash), str(response.hash_revision)) for endpoint, response in results],
         ),
@@ -240,9 +242,9 @@ async def _hashkv_command(ctl: Invocation) -> None:
         raise CommandError(failure)
 
 
-def _hashkv_field_lines(results: Sequence[tuple[str, Any]], is_hex: bool) -> Iterator[str]:
+def _hashkv_field_lines(results: Sequence[tuple[str, Any]], is_hex_output: bool) -> Iterator[str]:
     for endpoint, response in results:
-        yield from header_field_lines(response.header, is_hex)
+        yield from header_field_lines(response.header, is_hex_output)
         yield f'"Endpoint" : {quoted(endpoint)}'
         yield f'"Hash" : {response.hash}'
         yield f'"HashRevision" : {response.hash_revision}'
@@ -255,7 +257,7 @@ async def _defrag_command(ctl: Invocation) -> None:
     for endpoint in await _selected_endpoints(ctl):
         started_at = clock.seconds()
         try:
-            await call_endpoint(ctl, endpoint, "Maintenance/Defragment", DefragmentRequest())
+            await call_rpc_on_endpoint(ctl, endpoint, "Maintenance/Defragment", DefragmentRequest())
         except EtcdError as error:
             took, reason = format_duration(clock.seconds() - started_at), ctl.describe_rpc_error(error)
             ctl.error_output.write_lines(
@@ -269,7 +271,7 @@ async def _defrag_command(ctl: Invocation) -> None:
         raise CommandError("")
 
 
-_CLUSTER_FLAG = Flag("cluster", SWITCH, "false", "Contact every member, not only those in --endpoints")
+_CLUSTER_FLAG = Flag("cluster", SWITCH_TYPE, "false", "Contact every member, not only those in --endpoints")
 COMMANDS = (
     Command("endpoint", "<subcommand>", "Inspect individual members", flags=(_CLUSTER_FLAG,)),
     Command(
@@ -292,7 +294,7 @@ COMMANDS = (
         "",
         "Hash each endpoint's key history, to detect members that have diverged",
         _hashkv_command,
-        (Flag("rev", INT, "0", "Hash the history up to this revision; 0 means the current one"),),
+        (Flag("rev", INT_TYPE, "0", "Hash the history up to this revision; 0 means the current one"),),
         example="endpoint hashkv --cluster --rev=1200",
     ),
     Command(

@@ -12,19 +12,19 @@ from twistedetcd.pb.kv_pb2 import Event
 from twistedetcd.raft.describe import quoted as quoted_bytes
 
 
-def format_as_fields(response: Any, is_hex: bool) -> Iterable[str] | None:
+def format_as_fields(response: Any, is_hex_output: bool) -> Iterable[str] | None:
     """
     Format a response in the ``fields`` format.
 
     Args:
         response: The response message.
-        is_hex: Whether to print IDs in hexadecimal.
+        is_hex_output: Whether to print IDs in hexadecimal.
 
     Returns:
         The lines, or ``None`` if ``etcdctl`` does not support the format for this response type.
     """
     lines = _FORMATTER_BY_RESPONSE_TYPE.get(type(response))
-    return None if lines is None else lines(response, is_hex)
+    return None if lines is None else lines(response, is_hex_output)
 
 
 def format_bool(value: bool) -> str:
@@ -32,96 +32,96 @@ def format_bool(value: bool) -> str:
     return "true" if value else "false"
 
 
-def header_field_lines(response_header: Any, is_hex: bool) -> Iterator[str]:
+def header_field_lines(response_header: Any, is_hex_output: bool) -> Iterator[str]:
     """Yield the lines for a response header: cluster ID, member ID, revision and Raft term."""
-    yield f'"ClusterID" : {_format_member_or_cluster_id(response_header.cluster_id, is_hex)}'
-    yield f'"MemberID" : {_format_member_or_cluster_id(response_header.member_id, is_hex)}'
+    yield f'"ClusterID" : {_format_member_or_cluster_id(response_header.cluster_id, is_hex_output)}'
+    yield f'"MemberID" : {_format_member_or_cluster_id(response_header.member_id, is_hex_output)}'
     if response_header.revision > 0:
         yield f'"Revision" : {response_header.revision}'
     yield f'"RaftTerm" : {response_header.raft_term}'
 
 
-def _format_member_or_cluster_id(number: int, is_hex: bool) -> str:
-    return f"{number:x}" if is_hex else str(number)
+def _format_member_or_cluster_id(number: int, is_hex_output: bool) -> str:
+    return f"{number:x}" if is_hex_output else str(number)
 
 
-def _format_lease_id(number: int, is_hex: bool) -> str:
-    return f"{number:016x}" if is_hex else str(number)
+def _format_lease_id(number: int, is_hex_output: bool) -> str:
+    return f"{number:016x}" if is_hex_output else str(number)
 
 
-def _key_value_lines(record: Any, is_hex: bool, prefix: str = "") -> Iterator[str]:
+def _key_value_lines(record: Any, is_hex_output: bool, prefix: str = "") -> Iterator[str]:
     yield f'"{prefix}Key" : {quoted_bytes(record.key)}'
     yield f'"{prefix}CreateRevision" : {record.create_revision}'
     yield f'"{prefix}ModRevision" : {record.mod_revision}'
     yield f'"{prefix}Version" : {record.version}'
     yield f'"{prefix}Value" : {quoted_bytes(record.value)}'
-    yield f'"{prefix}Lease" : {_format_lease_id(record.lease, is_hex)}'
+    yield f'"{prefix}Lease" : {_format_lease_id(record.lease, is_hex_output)}'
 
 
-def _header_only_lines(response: Any, is_hex: bool) -> Iterator[str]:
-    yield from header_field_lines(response.header, is_hex)
+def _header_only_response_lines(response: Any, is_hex_output: bool) -> Iterator[str]:
+    yield from header_field_lines(response.header, is_hex_output)
 
 
-def _range_response_lines(response: Any, is_hex: bool) -> Iterator[str]:
-    yield from header_field_lines(response.header, is_hex)
+def _range_response_lines(response: Any, is_hex_output: bool) -> Iterator[str]:
+    yield from header_field_lines(response.header, is_hex_output)
     for record in response.kvs:
-        yield from _key_value_lines(record, is_hex)
+        yield from _key_value_lines(record, is_hex_output)
     yield f'"More" : {format_bool(response.more)}'
     yield f'"Count" : {response.count}'
 
 
-def _put_response_lines(response: Any, is_hex: bool) -> Iterator[str]:
-    yield from header_field_lines(response.header, is_hex)
+def _put_response_lines(response: Any, is_hex_output: bool) -> Iterator[str]:
+    yield from header_field_lines(response.header, is_hex_output)
     if response.HasField("prev_kv"):
-        yield from _key_value_lines(response.prev_kv, is_hex, "Prev")
+        yield from _key_value_lines(response.prev_kv, is_hex_output, "Prev")
 
 
-def _delete_response_lines(response: Any, is_hex: bool) -> Iterator[str]:
-    yield from header_field_lines(response.header, is_hex)
+def _delete_response_lines(response: Any, is_hex_output: bool) -> Iterator[str]:
+    yield from header_field_lines(response.header, is_hex_output)
     yield f'"Deleted" : {response.deleted}'
     for record in response.prev_kvs:
-        yield from _key_value_lines(record, is_hex, "Prev")
+        yield from _key_value_lines(record, is_hex_output, "Prev")
 
 
-def _txn_response_lines(response: Any, is_hex: bool) -> Iterator[str]:
-    yield from header_field_lines(response.header, is_hex)
+def _txn_response_lines(response: Any, is_hex_output: bool) -> Iterator[str]:
+    yield from header_field_lines(response.header, is_hex_output)
     yield f'"Succeeded" : {format_bool(response.succeeded)}'
     for operation in response.responses:
-        yield from format_as_fields(getattr(operation, operation.WhichOneof("response")), is_hex) or ()
+        yield from format_as_fields(getattr(operation, operation.WhichOneof("response")), is_hex_output) or ()
 
 
-def _watch_response_lines(response: Any, is_hex: bool) -> Iterator[str]:
-    yield from header_field_lines(response.header, is_hex)
+def _watch_response_lines(response: Any, is_hex_output: bool) -> Iterator[str]:
+    yield from header_field_lines(response.header, is_hex_output)
     for event in response.events:
         yield f'"Type" : {Event.EventType.Name(event.type)}'
         if event.HasField("prev_kv"):
-            yield from _key_value_lines(event.prev_kv, is_hex, "Prev")
-        yield from _key_value_lines(event.kv, is_hex)
+            yield from _key_value_lines(event.prev_kv, is_hex_output, "Prev")
+        yield from _key_value_lines(event.kv, is_hex_output)
 
 
-def _lease_response_lines(response: Any, is_hex: bool) -> Iterator[str]:
-    yield from header_field_lines(response.header, is_hex)
-    yield f'"ID" : {_format_lease_id(response.ID, is_hex)}'
+def _lease_response_lines(response: Any, is_hex_output: bool) -> Iterator[str]:
+    yield from header_field_lines(response.header, is_hex_output)
+    yield f'"ID" : {_format_lease_id(response.ID, is_hex_output)}'
     yield f'"TTL" : {response.TTL}'
 
 
-def _time_to_live_lines(response: Any, is_hex: bool) -> Iterator[str]:
-    yield from _lease_response_lines(response, is_hex)
+def _time_to_live_lines(response: Any, is_hex_output: bool) -> Iterator[str]:
+    yield from _lease_response_lines(response, is_hex_output)
     yield f'"GrantedTTL" : {response.grantedTTL}'
     for key in response.keys:
         yield f'"Key" : {quoted_bytes(key)}'
 
 
-def _lease_list_lines(response: Any, is_hex: bool) -> Iterator[str]:
-    yield from header_field_lines(response.header, is_hex)
+def _lease_list_lines(response: Any, is_hex_output: bool) -> Iterator[str]:
+    yield from header_field_lines(response.header, is_hex_output)
     for lease in response.leases:
-        yield f'"ID" : {_format_lease_id(lease.ID, is_hex)}'
+        yield f'"ID" : {_format_lease_id(lease.ID, is_hex_output)}'
 
 
-def _member_list_lines(response: Any, is_hex: bool) -> Iterator[str]:
-    yield from header_field_lines(response.header, is_hex)
+def _member_list_lines(response: Any, is_hex_output: bool) -> Iterator[str]:
+    yield from header_field_lines(response.header, is_hex_output)
     for member in response.members:
-        yield f'"ID" : {_format_member_or_cluster_id(member.ID, is_hex)}'
+        yield f'"ID" : {_format_member_or_cluster_id(member.ID, is_hex_output)}'
         yield f'"Name" : {quoted(member.name)}'
         for url in member.peerURLs:
             yield f'"PeerURL" : {quoted(url)}'
@@ -131,24 +131,24 @@ def _member_list_lines(response: Any, is_hex: bool) -> Iterator[str]:
         yield ""
 
 
-def _alarm_response_lines(response: Any, is_hex: bool) -> Iterator[str]:
-    yield from header_field_lines(response.header, is_hex)
+def _alarm_response_lines(response: Any, is_hex_output: bool) -> Iterator[str]:
+    yield from header_field_lines(response.header, is_hex_output)
     for alarm in response.alarms:
-        yield f'"MemberID" : {_format_member_or_cluster_id(alarm.memberID, is_hex)}'
+        yield f'"MemberID" : {_format_member_or_cluster_id(alarm.memberID, is_hex_output)}'
         yield f'"AlarmType" : {rpc.AlarmType.Name(alarm.alarm)}'
         yield ""
 
 
-def _role_response_lines(response: Any, is_hex: bool) -> Iterator[str]:
-    yield from header_field_lines(response.header, is_hex)
+def _role_response_lines(response: Any, is_hex_output: bool) -> Iterator[str]:
+    yield from header_field_lines(response.header, is_hex_output)
     for permission in response.perm:
         yield f'"PermType" :  {Permission.Type.Name(permission.permType)}'
         yield f'"Key" : {quoted_bytes(permission.key)}'
         yield f'"RangeEnd" : {quoted_bytes(permission.range_end)}'
 
 
-def _role_list_lines(response: Any, is_hex: bool) -> Iterator[str]:
-    yield from header_field_lines(response.header, is_hex)
+def _role_list_lines(response: Any, is_hex_output: bool) -> Iterator[str]:
+    yield from header_field_lines(response.header, is_hex_output)
     yield " ".join(['"Roles" :', *map(quoted, response.roles)])
 
 
@@ -159,21 +159,21 @@ _FORMATTER_BY_RESPONSE_TYPE: Mapping[type, Callable[[Any, bool], Iterator[str]]]
     rpc.TxnResponse: _txn_response_lines,
     rpc.WatchResponse: _watch_response_lines,
     rpc.LeaseGrantResponse: _lease_response_lines,
-    rpc.LeaseRevokeResponse: _header_only_lines,
+    rpc.LeaseRevokeResponse: _header_only_response_lines,
     rpc.LeaseKeepAliveResponse: _lease_response_lines,
     rpc.LeaseTimeToLiveResponse: _time_to_live_lines,
     rpc.LeaseLeasesResponse: _lease_list_lines,
     rpc.MemberListResponse: _member_list_lines,
     rpc.AlarmResponse: _alarm_response_lines,
-    rpc.AuthRoleAddResponse: _header_only_lines,
-    rpc.AuthRoleDeleteResponse: _header_only_lines,
+    rpc.AuthRoleAddResponse: _header_only_response_lines,
+    rpc.AuthRoleDeleteResponse: _header_only_response_lines,
     rpc.AuthRoleGetResponse: _role_response_lines,
     rpc.AuthRoleListResponse: _role_list_lines,
-    rpc.AuthRoleGrantPermissionResponse: _header_only_lines,
-    rpc.AuthRoleRevokePermissionResponse: _header_only_lines,
-    rpc.AuthUserAddResponse: _header_only_lines,
-    rpc.AuthUserDeleteResponse: _header_only_lines,
-    rpc.AuthUserChangePasswordResponse: _header_only_lines,
-    rpc.AuthUserGrantRoleResponse: _header_only_lines,
-    rpc.AuthUserRevokeRoleResponse: _header_only_lines,
+    rpc.AuthRoleGrantPermissionResponse: _header_only_response_lines,
+    rpc.AuthRoleRevokePermissionResponse: _header_only_response_lines,
+    rpc.AuthUserAddResponse: _header_only_response_lines,
+    rpc.AuthUserDeleteResponse: _header_only_response_lines,
+    rpc.AuthUserChangePasswordResponse: _header_only_response_lines,
+    rpc.AuthUserGrantRoleResponse: _header_only_response_lines,
+    rpc.AuthUserRevokeRoleResponse: _header_only_response_lines,
 }

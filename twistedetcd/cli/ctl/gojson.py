@@ -23,22 +23,22 @@ from twistedetcd.pb.rpc_pb2 import (
     WatchResponse,
 )
 
-_HTML_ESCAPES = str.maketrans(
+_HTML_ESCAPE_TABLE = str.maketrans(
     {"<": r"\u003c", ">": r"\u003e", "&": r"\u0026", "\u2028": r"\u2028", "\u2029": r"\u2029"}
 )
 
 
-def to_json(response: Any, is_hex: bool = False) -> str:
+def to_json(response: Any, is_hex_output: bool = False) -> str:
     """
     Serialize a response as JSON.
 
     Args:
         response: A message, or dictionaries and lists containing messages.
-        is_hex: Whether IDs are hexadecimal strings.  Affects only the member list.
+        is_hex_output: Whether IDs are hexadecimal strings.  Affects only the member list.
     """
-    if is_hex and isinstance(response, MemberListResponse):
-        return _dump_json(_member_list_with_hex_ids(response))
-    return _dump_json(_to_json_value(response))
+    if is_hex_output and isinstance(response, MemberListResponse):
+        return _encode_compact_json(_member_list_with_hex_ids(response))
+    return _encode_compact_json(_to_json_value(response))
 
 
 def to_protobuf_bytes(response: Message) -> bytes:
@@ -57,14 +57,14 @@ def to_protobuf_bytes(response: Message) -> bytes:
     return response.SerializeToString()
 
 
-def _dump_json(value: Any) -> str:
-    return json.dumps(value, ensure_ascii=False, separators=(",", ":")).translate(_HTML_ESCAPES)
+def _encode_compact_json(value: Any) -> str:
+    return json.dumps(value, ensure_ascii=False, separators=(",", ":")).translate(_HTML_ESCAPE_TABLE)
 
 
 def _to_json_value(value: Any) -> Any:
     if isinstance(value, Message):
-        serializer = _CUSTOM_SERIALIZERS.get(type(value))
-        return serializer(value) if serializer else _populated_fields(value)
+        serializer = _SERIALIZER_BY_MESSAGE_TYPE.get(type(value))
+        return serializer(value) if serializer else _populated_message_fields(value)
     if isinstance(value, bytes):
         return b64encode(value).decode()
     if isinstance(value, Mapping):
@@ -74,7 +74,7 @@ def _to_json_value(value: Any) -> Any:
     return value
 
 
-def _populated_fields(message: Message) -> dict[str, Any]:
+def _populated_message_fields(message: Message) -> dict[str, Any]:
     """Return a message's populated fields in declaration order."""
     fields: dict[str, Any] = {}
     for field, value in sorted(message.ListFields(), key=lambda item: item[0].index):
@@ -88,7 +88,7 @@ def _populated_fields(message: Message) -> dict[str, Any]:
 
 def _lease_grant_fields(response: LeaseGrantResponse) -> dict[str, Any]:
     return {
-        **_populated_fields(response.header),
+        **_populated_message_fields(response.header),
         "ID": response.ID,
         "TTL": response.TTL,
         "Error": response.error,
@@ -96,12 +96,12 @@ def _lease_grant_fields(response: LeaseGrantResponse) -> dict[str, Any]:
 
 
 def _keep_alive_fields(response: LeaseKeepAliveResponse) -> dict[str, Any]:
-    return {**_populated_fields(response.header), "ID": response.ID, "TTL": response.TTL}
+    return {**_populated_message_fields(response.header), "ID": response.ID, "TTL": response.TTL}
 
 
 def _time_to_live_fields(response: LeaseTimeToLiveResponse) -> dict[str, Any]:
     return {
-        **_populated_fields(response.header),
+        **_populated_message_fields(response.header),
         "id": response.ID,
         "ttl": response.TTL,
         "granted-ttl": response.grantedTTL,
@@ -110,12 +110,15 @@ def _time_to_live_fields(response: LeaseTimeToLiveResponse) -> dict[str, Any]:
 
 
 def _lease_list_fields(response: LeaseLeasesResponse) -> dict[str, Any]:
-    return {**_populated_fields(response.header), "leases": [{"id": lease.ID} for lease in response.leases]}
+    return {
+        **_populated_message_fields(response.header),
+        "leases": [{"id": lease.ID} for lease in response.leases],
+    }
 
 
 def _watch_response_fields(response: WatchResponse) -> dict[str, Any]:
     return {
-        "Header": _populated_fields(response.header),
+        "Header": _populated_message_fields(response.header),
         "Events": _to_json_value(response.events) if response.HasField("header") else None,
         "CompactRevision": response.compact_revision,
         "Canceled": response.canceled,
@@ -129,7 +132,7 @@ _LEASE_RESPONSE_TYPES = (
     LeaseTimeToLiveResponse,
     LeaseLeasesResponse,
 )
-_CUSTOM_SERIALIZERS: Mapping[type[Message], Callable[[Any], dict[str, Any]]] = {
+_SERIALIZER_BY_MESSAGE_TYPE: Mapping[type[Message], Callable[[Any], dict[str, Any]]] = {
     LeaseGrantResponse: _lease_grant_fields,
     LeaseKeepAliveResponse: _keep_alive_fields,
     LeaseTimeToLiveResponse: _time_to_live_fields,

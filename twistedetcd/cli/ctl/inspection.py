@@ -17,7 +17,7 @@ from twistedetcd.cli.commands import Command
 from twistedetcd.cli.ctl.display import text
 from twistedetcd.cli.ctl.invocation import Invocation
 from twistedetcd.cli.errors import CommandError, bad_arguments_error
-from twistedetcd.cli.flags import SWITCH, TEXT, UINT, Flag
+from twistedetcd.cli.flags import SWITCH_TYPE, TEXT_TYPE, UINT_TYPE, Flag
 from twistedetcd.cli.moments import parse_revision_or_time
 from twistedetcd.cli.numbers import quoted
 from twistedetcd.cli.printing import format_size, format_table
@@ -32,7 +32,7 @@ from twistedetcd.client.txn import prefix
 from twistedetcd.interfaces import IChannel
 
 REVERT_PREVIEW_LINES_MAX = 50
-_SECRET_FLAGS = ("password", "auth-jwt-token")
+_CREDENTIAL_FLAG_NAMES = ("password", "auth-jwt-token")
 
 
 class _CommandTimeoutClient(InspectionClient):
@@ -40,13 +40,13 @@ class _CommandTimeoutClient(InspectionClient):
 
     def __init__(self, channel: IChannel, invocation: Invocation) -> None:
         super().__init__(channel, invocation.runtime.reactor)
-        self._timeout_seconds = invocation.global_settings["command-timeout"]
+        self._timeout_seconds = invocation.global_flag_values["command-timeout"]
 
     def call(self, path: str, request: Any, seconds: float | None = None) -> Deferred[Any]:
         return super().call(path, request, seconds or self._timeout_seconds)
 
 
-async def _connect_client(invocation: Invocation) -> _CommandTimeoutClient:
+async def _connect_inspection_client(invocation: Invocation) -> _CommandTimeoutClient:
     if invocation.display.output_format not in ("simple", "table", "json"):
         raise invocation.display.unsupported_format_error()
     return _CommandTimeoutClient(await invocation.channel(), invocation)
@@ -65,7 +65,7 @@ def _parse_revision_or_time_flag(invocation: Invocation, flag: str) -> Moment:
 
 def _format_key_or_value(invocation: Invocation, data: bytes) -> str:
     """Format a key or value on one line, quoting it unless it is plain text."""
-    if invocation.display.is_hex:
+    if invocation.display.is_hex_output:
         return "".join(f"\\x{byte:02x}" for byte in data)
     plain = text(data)
     is_plain = plain and plain.isprintable() and plain == plain.strip() and not plain.startswith('"')
@@ -96,7 +96,9 @@ def _format_timestamp(time: datetime | None) -> str:
     return "unknown" if time is None else f"{time:%Y-%m-%dT%H:%M:%S}.{time.microsecond // 100_000}Z"
 
 
-def _format_columns(invocation: Invocation, headers: str, rows: Iterable[Sequence[object]]) -> Iterator[str]:
+def _format_table_or_columns(
+    invocation: Invocation, headers: str, rows: Iterable[Sequence[object]]
+) -> Iterator[str]:
     cells = [headers.split(), *([str(cell) for cell in row] for row in rows)]
     if invocation.display.output_format == "table":
         yield from format_table(cells[0], cells[1:]).split("\n")
@@ -110,7 +112,7 @@ def _diff_as_json(differences: list[Difference]) -> Iterator[dict[str, Any]]:
     return ({"kind": difference.kind, **difference._asdict()} for difference in differences)
 
 
-def _diff_lines(invocation: Invocation, differences: list[Difference]) -> Iterator[str]:
+def _key_difference_lines(invocation: Invocation, differences: list[Difference]) -> Iterator[str]:
     for difference in differences:
         yield f"{difference.kind} {_format_key_or_value(invocation, difference.key)}"
         for sign, record in (("-", difference.before), ("+", difference.after)):
@@ -126,7 +128,7 @@ def _diff_summary(differences: list[Difference]) -> str:
 
 async def _history_command(invocation: Invocation) -> None:
     keys = _parse_key_range(invocation)
-    changes = await (await _connect_client(invocation)).history(*keys)
+    changes = await (await _connect_inspection_client(invocation)).history(*keys)
     changes_with_type = [("DELETE" if change.value is None else "PUT", change) for change in changes]
     rows = (
         (
@@ -139,17 +141,17 @@ async def _history_command(invocation: Invocation) -> None:
         for kind, (revision, time, key, value, _) in changes_with_type
     )
     document = {"changes": ({"type": kind, **change._asdict()} for kind, change in changes_with_type)}
-    lines = _format_columns(invocation, "REVISION TIME TYPE KEY VALUE", rows)
+    lines = _format_table_or_columns(invocation, "REVISION TIME TYPE KEY VALUE", rows)
     _print_json_or_lines(invocation, document, lines if changes else ["No retained changes."])
 
 
 async def _diff_command(invocation: Invocation) -> None:
     keys, since = _parse_key_range(invocation), _parse_revision_or_time_flag(invocation, "from")
     to = _parse_revision_or_time_flag(invocation, "to") if invocation.flags["to"] else None
-    diff = await (await _connect_client(invocation)).diff(*keys, since=since, to=to)
+    diff = await (await _connect_inspection_client(invocation)).diff(*keys, since=since, to=to)
 
     def diff_output_lines() -> Iterator[str]:
-        yield from _diff_lines(invocation, diff.differences)
+        yield from _key_difference_lines(invocation, diff.differences)
         yield f"From revision {diff.since} to {diff.to}: {_diff_summary(diff.differences)}."
 
     document = {"from": diff.since, "to": diff.to, "differences": _diff_as_json(diff.differences)}
@@ -160,7 +162,7 @@ def _confirm_revert_command_line(invocation: Invocation, plan: RevertPlan) -> st
     """Return the ``revert --yes`` command line that executes a previewed revert, omitting passwords."""
     words = [invocation.program]
     for name, value in invocation.command_line_flags.items():
-        if name in invocation.global_settings and name not in _SECRET_FLAGS:
+        if name in invocation.global_flag_values and name not in _CREDENTIAL_FLAG_NAMES:
             if isinstance(value, tuple):
                 value = ",".join(value)
             elif isinstance(value, float):
@@ -187,7 +189,7 @@ def _atomicity_note(plan: RevertPlan) -> str:
 
 
 def _revert_plan_lines(invocation: Invocation, plan: RevertPlan) -> Iterator[str]:
-    yield from _diff_lines(invocation, plan.writes[:REVERT_PREVIEW_LINES_MAX])
+    yield from _key_difference_lines(invocation, plan.writes[:REVERT_PREVIEW_LINES_MAX])
     if len(plan.writes) > REVERT_PREVIEW_LINES_MAX:
         yield f"... and {len(plan.writes) - REVERT_PREVIEW_LINES_MAX} more; -w json lists all"
     yield from _skipped_key_lines(invocation, plan.conflicts, plan.expired)
@@ -204,7 +206,7 @@ async def _revert_command(invocation: Invocation) -> None:
         _parse_revision_or_time_flag(invocation, "to"),
         invocation.flags["unchanged-since"],
     )
-    client = await _connect_client(invocation)
+    client = await _connect_inspection_client(invocation)
     plan = await client.plan_revert(*keys, to=to, unchanged_since=min(since, 2**63 - 1))
     command = _confirm_revert_command_line(invocation, plan)
     document = {"applied": invocation.flags["yes"], "to": plan.to, "command": command}
@@ -243,9 +245,9 @@ async def _du_command(invocation: Invocation) -> None:
     for flag, maximum in (("depth", 16), ("limit", 1000)):
         if not 1 <= invocation.flags[flag] <= maximum:
             raise bad_arguments_error(f"--{flag} must be between 1 and {maximum}")
-    client = await _connect_client(invocation)
+    client = await _connect_inspection_client(invocation)
     start, flags = os.fsencode("".join(invocation.positionals)), invocation.flags
-    seconds = invocation.explicit_flags.get("command-timeout", USAGE_TIMEOUT_SECONDS)
+    seconds = invocation.explicit_flag_values.get("command-timeout", USAGE_TIMEOUT_SECONDS)
     usage = await client.usage(start, flags["depth"], flags["limit"], seconds)
     total = f"(total, with {_pluralize(usage.omitted, 'row')} beyond --limit)" if usage.omitted else "(total)"
     named = [
@@ -255,13 +257,15 @@ async def _du_command(invocation: Invocation) -> None:
     rows = (
         (row.keys, format_size(row.live_bytes), format_size(row.history_bytes), name) for row, name in named
     )
-    _print_json_or_lines(invocation, usage, _format_columns(invocation, "KEYS LIVE HISTORY PREFIX", rows))
+    _print_json_or_lines(
+        invocation, usage, _format_table_or_columns(invocation, "KEYS LIVE HISTORY PREFIX", rows)
+    )
 
 
 async def _top_command(invocation: Invocation) -> None:
     if invocation.positionals:
         raise bad_arguments_error("top takes no arguments")
-    client = await _connect_client(invocation)
+    client = await _connect_inspection_client(invocation)
     while True:
         sample = await client.top()
         rows = (
@@ -278,7 +282,7 @@ async def _top_command(invocation: Invocation) -> None:
             for row in sample.clients
         )
         lines = [f"Member {name} did not report its clients." for name in sample.missing_members]
-        lines += _format_columns(
+        lines += _format_table_or_columns(
             invocation, "ADDRESS PORT USER MEMBER REQ/S IN/S OUT/S WATCHES REQUESTS BYTES", rows
         )
         if not invocation.output.is_terminal or invocation.display.output_format == "json":
@@ -288,7 +292,7 @@ async def _top_command(invocation: Invocation) -> None:
         invocation.output.write_lines(lines[: shutil.get_terminal_size().lines - 1])
 
 
-_PREFIX_FLAG = Flag("prefix", SWITCH, "false", "Select every key that starts with <key>")
+_PREFIX_FLAG = Flag("prefix", SWITCH_TYPE, "false", "Select every key that starts with <key>")
 _REVISION_OR_TIME_HELP = (
     "A state is a revision (42), an age (5m, 1h30m) or a timestamp (2026-03-01T12:00:00Z; local time\n"
     "without a zone). Times are accurate to about a second, and are not available from Go etcd."
@@ -308,9 +312,9 @@ COMMANDS = (
         "Compare two states of a key or prefix",
         _diff_command,
         (
-            Flag("from", TEXT, "", "The first state (required)"),
+            Flag("from", TEXT_TYPE, "", "The first state (required)"),
             _PREFIX_FLAG,
-            Flag("to", TEXT, "", "The second state; the current one by default"),
+            Flag("to", TEXT_TYPE, "", "The second state; the current one by default"),
         ),
         _REVISION_OR_TIME_HELP,
         example="diff jobs/ --prefix --from 5m",
@@ -322,9 +326,9 @@ COMMANDS = (
         _revert_command,
         (
             _PREFIX_FLAG,
-            Flag("to", TEXT, "", "The state to restore (required)"),
-            Flag("unchanged-since", UINT, "0", "Report keys changed after this revision as conflicts"),
-            Flag("yes", SWITCH, "false", "Make the writes instead of printing the plan"),
+            Flag("to", TEXT_TYPE, "", "The state to restore (required)"),
+            Flag("unchanged-since", UINT_TYPE, "0", "Report keys changed after this revision as conflicts"),
+            Flag("yes", SWITCH_TYPE, "false", "Make the writes instead of printing the plan"),
         ),
         _REVISION_OR_TIME_HELP,
         example="revert jobs/ --prefix --to 5m",
@@ -335,8 +339,8 @@ COMMANDS = (
         "Show keys, live bytes and history bytes by prefix",
         _du_command,
         (
-            Flag("depth", UINT, "1", "Number of /-separated levels to list"),
-            Flag("limit", UINT, "50", "List at most this many of the largest rows"),
+            Flag("depth", UINT_TYPE, "1", "Number of /-separated levels to list"),
+            Flag("limit", UINT_TYPE, "50", "List at most this many of the largest rows"),
         ),
         example="du /registry/ --depth 2",
     ),

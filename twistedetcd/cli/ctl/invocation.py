@@ -14,12 +14,12 @@ from twistedetcd.cli.ctl.globals import (
     format_json_log_line,
     read_environment_flags,
 )
-from twistedetcd.cli.ctl.keyboard import resolve_credentials
+from twistedetcd.cli.ctl.keyboard import resolve_user_and_password
 from twistedetcd.cli.errors import (
     EXIT_BAD_ARGUMENTS,
     EXIT_BAD_CONNECTION,
-    EXIT_BAD_FEATURE,
     EXIT_ERROR,
+    EXIT_UNSUPPORTED_OPTION,
     CommandError,
 )
 from twistedetcd.client.retry import UnsentError
@@ -90,7 +90,7 @@ class Invocation:
     Attributes:
         argv: The command line without the command name.
         positionals: The positional arguments.
-        flags: Values of the command's and its group's flags.  Read global flags from `global_settings`.
+        flags: Values of the command's and its group's flags.  Read global flags from `global_flag_values`.
         command_line_flags: Values of the flags set on the command line.
         program: The name that the program was invoked by.
         environ: The process environment.
@@ -111,7 +111,7 @@ class Invocation:
     _channel: IChannel | None = None
 
     @cached_property
-    def explicit_flags(self) -> Mapping[str, Any]:
+    def explicit_flag_values(self) -> Mapping[str, Any]:
         """The flags set explicitly, on the command line or by environment variables."""
         return {
             **read_environment_flags(self.environ, self.command_line_flags, self.log),
@@ -119,24 +119,24 @@ class Invocation:
         }
 
     @cached_property
-    def global_settings(self) -> Mapping[str, Any]:
+    def global_flag_values(self) -> Mapping[str, Any]:
         """
         The effective value of each global flag.
 
         Raises:
             CommandError: A flag has an invalid value.
         """
-        explicit = self.explicit_flags
+        explicit = self.explicit_flag_values
         for name in ("cert", "key", "cacert"):
             if explicit.get(name) == "":
                 raise CommandError(f"empty string is passed to --{name} option", EXIT_BAD_ARGUMENTS)
         settings = {flag.name: explicit.get(flag.name, flag.default_value) for flag in GLOBAL_FLAGS}
         if not settings["auth-jwt-token"]:
             user, password = settings["user"], settings["password"]
-            user, password = resolve_credentials(user, password, "Password: ", self.output)
+            user, password = resolve_user_and_password(user, password, "Password: ", self.output)
             settings |= {"user": user, "password": password}
         if settings["write-out"] not in OUTPUT_FORMATS:
-            raise CommandError("unsupported output format", EXIT_BAD_FEATURE)
+            raise CommandError("unsupported output format", EXIT_UNSUPPORTED_OPTION)
         if settings["debug"]:
             self.error_output.write_lines(debug_settings_lines(settings))
         return settings
@@ -144,7 +144,9 @@ class Invocation:
     @cached_property
     def display(self) -> ResponsePrinter:
         """The response printer for the selected output format."""
-        return ResponsePrinter(self.global_settings["write-out"], self.global_settings["hex"], self.output)
+        return ResponsePrinter(
+            self.global_flag_values["write-out"], self.global_flag_values["hex"], self.output
+        )
 
     def log(self, line: str) -> None:
         """Write a log line to the error stream."""
@@ -154,20 +156,20 @@ class Invocation:
 
     async def endpoints(self) -> Sequence[str]:
         """Return the endpoints found by ``--discovery-srv``, falling back to ``--endpoints``."""
-        if self.global_settings["discovery-srv"]:
+        if self.global_flag_values["discovery-srv"]:
             from twistedetcd.cli.ctl.discovery import discover_srv_endpoints
 
             discovered = await discover_srv_endpoints(
-                self.global_settings, self.runtime.reactor, self.error_output
+                self.global_flag_values, self.runtime.reactor, self.error_output
             )
             if discovered:
                 return discovered
-        return [endpoint.strip() for endpoint in self.global_settings["endpoints"]]
+        return [endpoint.strip() for endpoint in self.global_flag_values["endpoints"]]
 
     async def channel(self) -> IChannel:
         """Return the channel to the cluster, creating it on first use."""
         if self._channel is None:
-            self._channel = self.runtime.connect(self.global_settings, await self.endpoints())
+            self._channel = self.runtime.connect(self.global_flag_values, await self.endpoints())
         return self._channel
 
     async def call(
@@ -186,7 +188,7 @@ class Invocation:
             CommandError: The call failed, or the request is too large.
         """
         channel = await self.channel()
-        size, size_max = request.ByteSize(), self.global_settings["max-request-bytes"] or REQUEST_BYTES_MAX
+        size, size_max = request.ByteSize(), self.global_flag_values["max-request-bytes"] or REQUEST_BYTES_MAX
         if size > size_max:
             raise CommandError(
                 error_template.format(
@@ -197,7 +199,7 @@ class Invocation:
             )
         try:
             return await channel.call(
-                f"{GRPC_PATH_PREFIX}{method}", request, self.global_settings["command-timeout"]
+                f"{GRPC_PATH_PREFIX}{method}", request, self.global_flag_values["command-timeout"]
             )
         except EtcdError as error:
             raise self.to_command_error(error, status, error_template) from error
@@ -226,7 +228,7 @@ class Invocation:
         call = (await self.channel()).open(f"{GRPC_PATH_PREFIX}{method}", received)
         call.send(request)
         if seconds is not None:
-            call.ended.addTimeout(seconds, self.runtime.reactor, _raise_timeout)
+            call.ended.addTimeout(seconds, self.runtime.reactor, _raise_deadline_exceeded)
         try:
             await call.ended
         except EtcdError as error:
@@ -258,5 +260,5 @@ class Invocation:
         return error.message
 
 
-def _raise_timeout(result: object, seconds: float) -> None:
+def _raise_deadline_exceeded(result: object, seconds: float) -> None:
     raise EtcdError.told(Code.DEADLINE_EXCEEDED, DEADLINE_EXCEEDED_MESSAGE)

@@ -20,7 +20,7 @@ def ask_password(prompt: str, output: Output) -> str:
     return password
 
 
-def resolve_credentials(user: str, password: str, prompt: str, output: Output) -> tuple[str, str]:
+def resolve_user_and_password(user: str, password: str, prompt: str, output: Output) -> tuple[str, str]:
     """Return the credentials, taking a missing password from ``NAME:PASSWORD`` or else from a prompt."""
     if not user or password:
         return user, password
@@ -43,6 +43,6 @@ def ask_new_password(name: str, output: Output) -> str:
     return password
 
 
-def read_first_word() -> str:
+def read_word_from_stdin() -> str:
     """Read a line from stdin and return its first word."""
     return next(iter(sys.stdin.readline().split()), "")

@@ -10,8 +10,8 @@ from typing import Any
 from twistedetcd.cli.commands import Command
 from twistedetcd.cli.ctl.display import ResponsePrinter
 from twistedetcd.cli.ctl.invocation import Invocation
-from twistedetcd.cli.errors import EXIT_BAD_FEATURE, CommandError, bad_arguments_error
-from twistedetcd.cli.flags import INT, SWITCH, TEXT, Flag
+from twistedetcd.cli.errors import EXIT_UNSUPPORTED_OPTION, CommandError, bad_arguments_error
+from twistedetcd.cli.flags import INT_TYPE, SWITCH_TYPE, TEXT_TYPE, Flag
 from twistedetcd.cli.numbers import parse_int, quoted
 from twistedetcd.client.txn import prefix, range_of
 from twistedetcd.pb.rpc_pb2 import (
@@ -22,9 +22,9 @@ from twistedetcd.pb.rpc_pb2 import (
     RangeResponse,
 )
 
-DELETE_WARNING_DELAY_SECONDS = 2.0
-MISSING_VALUE_MESSAGE = "put command needs 1 argument and input from stdin or 2 arguments"
-_SORT_TARGETS = {
+RANGE_DELETE_PAUSE_SECONDS = 2.0
+MISSING_PUT_VALUE_MESSAGE = "put command needs 1 argument and input from stdin or 2 arguments"
+_SORT_TARGET_BY_NAME = {
     "": RangeRequest.KEY,
     "CREATE": RangeRequest.CREATE,
     "KEY": RangeRequest.KEY,
@@ -32,11 +32,11 @@ _SORT_TARGETS = {
     "VALUE": RangeRequest.VALUE,
     "VERSION": RangeRequest.VERSION,
 }
-_SORT_ORDERS = {"": RangeRequest.NONE, "ASCEND": RangeRequest.ASCEND, "DESCEND": RangeRequest.DESCEND}
-_EXCLUSIVE_FLAGS_MESSAGE = "`--{}` and `--{}` cannot be set at the same time, choose one"
+_SORT_ORDER_BY_NAME = {"": RangeRequest.NONE, "ASCEND": RangeRequest.ASCEND, "DESCEND": RangeRequest.DESCEND}
+_FLAG_CONFLICT_TEMPLATE = "`--{}` and `--{}` cannot be set at the same time, choose one"
 
 
-def is_serializable(consistency: str) -> bool:
+def is_serializable_consistency(consistency: str) -> bool:
     """
     Return whether a ``--consistency`` value selects a serializable read.
 
@@ -44,7 +44,7 @@ def is_serializable(consistency: str) -> bool:
         CommandError: The value is neither ``l`` nor ``s``.
     """
     if consistency not in ("l", "s"):
-        raise CommandError(f"unknown consistency flag {quoted(consistency)}", EXIT_BAD_FEATURE)
+        raise CommandError(f"unknown consistency flag {quoted(consistency)}", EXIT_UNSUPPORTED_OPTION)
     return consistency == "s"
 
 
@@ -75,30 +75,30 @@ def build_range_request(words: Sequence[str], flags: Mapping[str, Any]) -> Range
         )
     for flag, other in (("prefix", "from-key"), ("keys-only", "count-only")):
         if flags[flag] and flags[other]:
-            raise bad_arguments_error(_EXCLUSIVE_FLAGS_MESSAGE.format(flag, other))
-    serializable = is_serializable(flags["consistency"])
+            raise bad_arguments_error(_FLAG_CONFLICT_TEMPLATE.format(flag, other))
+    serializable = is_serializable_consistency(flags["consistency"])
     keys = _parse_key_range(words, flags)
     order, target = flags["order"].upper(), flags["sort-by"].upper()
-    if order not in _SORT_ORDERS:
-        raise CommandError(f"bad sort order {flags['order']}", EXIT_BAD_FEATURE)
-    if target not in _SORT_TARGETS:
-        raise CommandError(f"bad sort target {flags['sort-by']}", EXIT_BAD_FEATURE)
+    if order not in _SORT_ORDER_BY_NAME:
+        raise CommandError(f"bad sort order {flags['order']}", EXIT_UNSUPPORTED_OPTION)
+    if target not in _SORT_TARGET_BY_NAME:
+        raise CommandError(f"bad sort target {flags['sort-by']}", EXIT_UNSUPPORTED_OPTION)
     revisions: dict[str, Any] = {}
     for kind, name in (("Create", "create"), ("Mod", "mod")):
         minimum, maximum = flags[f"min-{name}-rev"], flags[f"max-{name}-rev"]
         if minimum > maximum > 0:
             reason = f"getMin{kind}Rev(={minimum}) > getMax{kind}Rev(={maximum})"
-            raise CommandError(reason, EXIT_BAD_FEATURE)
+            raise CommandError(reason, EXIT_UNSUPPORTED_OPTION)
         revisions |= {f"min_{name}_revision": max(minimum, 0), f"max_{name}_revision": max(maximum, 0)}
-    if _SORT_TARGETS[target] == RangeRequest.KEY and _SORT_ORDERS[order] == RangeRequest.ASCEND:
+    if _SORT_TARGET_BY_NAME[target] == RangeRequest.KEY and _SORT_ORDER_BY_NAME[order] == RangeRequest.ASCEND:
         order = ""  # already the default order; an explicit sort makes the member read the whole range
     return RangeRequest(
         **keys,
         **revisions,
         limit=flags["limit"],
         revision=max(flags["rev"], 0),
-        sort_order=_SORT_ORDERS[order],
-        sort_target=_SORT_TARGETS[target],
+        sort_order=_SORT_ORDER_BY_NAME[order],
+        sort_target=_SORT_TARGET_BY_NAME[target],
         serializable=serializable,
         keys_only=flags["keys-only"],
         count_only=flags["count-only"],
@@ -113,7 +113,7 @@ async def _get_command(ctl: Invocation) -> None:
             "KV/RangeStream",
             request,
             lambda chunk: response.MergeFrom(chunk.range_response),
-            ctl.global_settings["command-timeout"],
+            ctl.global_flag_values["command-timeout"],
         )
     else:
         response = await ctl.call("KV/Range", request)
@@ -122,7 +122,7 @@ async def _get_command(ctl: Invocation) -> None:
         raise bad_arguments_error("--count-only is only for `--write-out=fields`")
     if value_only and output_format != "simple":
         raise bad_arguments_error("print-value-only is only for `--write-out=simple`")
-    ctl.display.show_response(response, ctl.display.key_value_lines(response.kvs, value_only))
+    ctl.display.print_response(response, ctl.display.key_value_lines(response.kvs, value_only))
 
 
 def build_put_request(words: Sequence[str], flags: Mapping[str, Any]) -> PutRequest:
@@ -133,7 +133,7 @@ def build_put_request(words: Sequence[str], flags: Mapping[str, Any]) -> PutRequ
         CommandError: The arguments or flags are invalid, or no value was supplied.
     """
     if not words:
-        raise bad_arguments_error(MISSING_VALUE_MESSAGE)
+        raise bad_arguments_error(MISSING_PUT_VALUE_MESSAGE)
     value = b""
     if flags["ignore-value"]:
         if len(words) > 1:
@@ -143,7 +143,7 @@ def build_put_request(words: Sequence[str], flags: Mapping[str, Any]) -> PutRequ
     else:
         value = sys.stdin.buffer.read()
         if not value:
-            raise bad_arguments_error(MISSING_VALUE_MESSAGE)
+            raise bad_arguments_error(MISSING_PUT_VALUE_MESSAGE)
     try:
         lease = parse_int(flags["lease"], 16)
     except ValueError as error:
@@ -160,7 +160,7 @@ def build_put_request(words: Sequence[str], flags: Mapping[str, Any]) -> PutRequ
 
 async def _put_command(ctl: Invocation) -> None:
     response = await ctl.call("KV/Put", build_put_request(ctl.positionals, ctl.flags))
-    ctl.display.show_response(response, put_response_lines(response, ctl.display))
+    ctl.display.print_response(response, put_response_lines(response, ctl.display))
 
 
 def put_response_lines(response: Any, display: ResponsePrinter) -> Iterator[str]:
@@ -182,7 +182,7 @@ def build_delete_request(words: Sequence[str], flags: Mapping[str, Any]) -> Dele
             "del command needs one argument as key and an optional argument as range_end"
         )
     if flags["prefix"] and flags["from-key"]:
-        raise bad_arguments_error(_EXCLUSIVE_FLAGS_MESSAGE.format("prefix", "from-key"))
+        raise bad_arguments_error(_FLAG_CONFLICT_TEMPLATE.format("prefix", "from-key"))
     return DeleteRangeRequest(**_parse_key_range(words, flags), prev_kv=flags["prev-kv"])
 
 
@@ -196,9 +196,9 @@ async def _delete_command(ctl: Invocation) -> None:
                 "within next 2 seconds to cancel. You can provide `--range` flag to avoid the delay."
             ]
         )
-        await ctl.pause(DELETE_WARNING_DELAY_SECONDS)
+        await ctl.pause(RANGE_DELETE_PAUSE_SECONDS)
     response = await ctl.call("KV/DeleteRange", request)
-    ctl.display.show_response(response, delete_response_lines(response, ctl.display))
+    ctl.display.print_response(response, delete_response_lines(response, ctl.display))
 
 
 def delete_response_lines(response: Any, display: ResponsePrinter) -> Iterator[str]:
@@ -219,44 +219,49 @@ async def _compact_command(ctl: Invocation) -> None:
 
 
 CONSISTENCY_FLAG = Flag(
-    "consistency", TEXT, "l", "Read mode: l (linearizable) or s (serializable, may be stale)"
+    "consistency", TEXT_TYPE, "l", "Read mode: l (linearizable) or s (serializable, may be stale)"
 )
 GET_FLAGS = (
     CONSISTENCY_FLAG,
-    Flag("count-only", SWITCH, "false", "Count the matching keys; requires --write-out=fields"),
-    Flag("from-key", SWITCH, "false", "Read <key> and every key that sorts after it"),
-    Flag("keys-only", SWITCH, "false", "Print keys without their values"),
-    Flag("limit", INT, "0", "Return at most this many keys; 0 means no limit"),
-    Flag("max-create-rev", INT, "0", "Skip keys created after this revision"),
-    Flag("max-mod-rev", INT, "0", "Skip keys last modified after this revision"),
-    Flag("min-create-rev", INT, "0", "Skip keys created before this revision"),
-    Flag("min-mod-rev", INT, "0", "Skip keys last modified before this revision"),
-    Flag("order", TEXT, "", "Sort direction: ASCEND (the default) or DESCEND"),
-    Flag("prefix", SWITCH, "false", "Read every key that starts with <key>"),
-    Flag("print-value-only", SWITCH, "false", "Print values without their keys; requires --write-out=simple"),
-    Flag("rev", INT, "0", "Read the keys as of this revision; 0 means the current one"),
-    Flag("sort-by", TEXT, "", "Field to sort on: KEY (the default), VALUE, VERSION, CREATE or MODIFY"),
+    Flag("count-only", SWITCH_TYPE, "false", "Count the matching keys; requires --write-out=fields"),
+    Flag("from-key", SWITCH_TYPE, "false", "Read <key> and every key that sorts after it"),
+    Flag("keys-only", SWITCH_TYPE, "false", "Print keys without their values"),
+    Flag("limit", INT_TYPE, "0", "Return at most this many keys; 0 means no limit"),
+    Flag("max-create-rev", INT_TYPE, "0", "Skip keys created after this revision"),
+    Flag("max-mod-rev", INT_TYPE, "0", "Skip keys last modified after this revision"),
+    Flag("min-create-rev", INT_TYPE, "0", "Skip keys created before this revision"),
+    Flag("min-mod-rev", INT_TYPE, "0", "Skip keys last modified before this revision"),
+    Flag("order", TEXT_TYPE, "", "Sort direction: ASCEND (the default) or DESCEND"),
+    Flag("prefix", SWITCH_TYPE, "false", "Read every key that starts with <key>"),
+    Flag(
+        "print-value-only",
+        SWITCH_TYPE,
+        "false",
+        "Print values without their keys; requires --write-out=simple",
+    ),
+    Flag("rev", INT_TYPE, "0", "Read the keys as of this revision; 0 means the current one"),
+    Flag("sort-by", TEXT_TYPE, "", "Field to sort on: KEY (the default), VALUE, VERSION, CREATE or MODIFY"),
     Flag(
         "stream",
-        SWITCH,
+        SWITCH_TYPE,
         "false",
         "Fetch a large range in chunks instead of one response",
         is_newer_than_etcd_3_6=True,
     ),
 )
 PUT_FLAGS = (
-    Flag("ignore-lease", SWITCH, "false", "Leave the existing key's lease unchanged"),
-    Flag("ignore-value", SWITCH, "false", "Leave the existing key's value unchanged"),
-    Flag("lease", TEXT, "0", "Expire the key with the lease that has this hexadecimal ID"),
-    Flag("prev-kv", SWITCH, "false", "Also print the key and the value that was replaced"),
+    Flag("ignore-lease", SWITCH_TYPE, "false", "Leave the existing key's lease unchanged"),
+    Flag("ignore-value", SWITCH_TYPE, "false", "Leave the existing key's value unchanged"),
+    Flag("lease", TEXT_TYPE, "0", "Expire the key with the lease that has this hexadecimal ID"),
+    Flag("prev-kv", SWITCH_TYPE, "false", "Also print the key and the value that was replaced"),
 )
 DELETE_FLAGS = (
-    Flag("from-key", SWITCH, "false", "Delete <key> and every key that sorts after it"),
-    Flag("prefix", SWITCH, "false", "Delete every key that starts with <key>"),
-    Flag("prev-kv", SWITCH, "false", "Also print the keys and values that were deleted"),
-    Flag("range", SWITCH, "false", "Delete up to [range-end] without the two-second warning"),
+    Flag("from-key", SWITCH_TYPE, "false", "Delete <key> and every key that sorts after it"),
+    Flag("prefix", SWITCH_TYPE, "false", "Delete every key that starts with <key>"),
+    Flag("prev-kv", SWITCH_TYPE, "false", "Also print the keys and values that were deleted"),
+    Flag("range", SWITCH_TYPE, "false", "Delete up to [range-end] without the two-second warning"),
 )
-_RANGE_HELP = "With [range-end], selects the keys from <key> up to, but not including, [range-end]."
+_KEY_RANGE_HELP_TEXT = "With [range-end], selects the keys from <key> up to, but not including, [range-end]."
 COMMANDS = (
     Command(
         "get",
@@ -264,7 +269,7 @@ COMMANDS = (
         "Read one key, a prefix or a key range",
         _get_command,
         GET_FLAGS,
-        _RANGE_HELP,
+        _KEY_RANGE_HELP_TEXT,
         example="get jobs/ --prefix --limit=10",
     ),
     Command(
@@ -284,7 +289,7 @@ COMMANDS = (
         "Delete one key, a prefix or a key range",
         _delete_command,
         DELETE_FLAGS,
-        _RANGE_HELP,
+        _KEY_RANGE_HELP_TEXT,
         example="del jobs/ --prefix",
     ),
     Command(
@@ -292,7 +297,11 @@ COMMANDS = (
         "<revision>",
         "Discard the key history older than a revision",
         _compact_command,
-        (Flag("physical", SWITCH, "false", "Return only once the history is deleted from the database"),),
+        (
+            Flag(
+                "physical", SWITCH_TYPE, "false", "Return only once the history is deleted from the database"
+            ),
+        ),
         example="compaction 1200 --physical",
     ),
 )

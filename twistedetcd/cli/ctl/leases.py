@@ -6,7 +6,7 @@ from twistedetcd.cli.commands import Command
 from twistedetcd.cli.ctl.display import text
 from twistedetcd.cli.ctl.invocation import Invocation
 from twistedetcd.cli.errors import EXIT_BAD_CONNECTION, CommandError, bad_arguments_error
-from twistedetcd.cli.flags import SWITCH, Flag
+from twistedetcd.cli.flags import SWITCH_TYPE, Flag
 from twistedetcd.cli.numbers import parse_int
 from twistedetcd.errors import Code, EtcdError, LeaseNotFoundError
 from twistedetcd.pb.rpc_pb2 import (
@@ -18,10 +18,10 @@ from twistedetcd.pb.rpc_pb2 import (
     LeaseTimeToLiveRequest,
 )
 
-RENEW_RETRY_SECONDS = 0.5
+RENEWAL_RETRY_DELAY_SECONDS = 0.5
 
 
-def _single_argument(ctl: Invocation, error_message: str) -> str:
+def _require_single_argument(ctl: Invocation, error_message: str) -> str:
     """Return the command's only argument, or fail with the message ``error_message``."""
     if len(ctl.positionals) != 1:
         raise bad_arguments_error(error_message)
@@ -36,7 +36,7 @@ def _parse_lease_id(word: str) -> int:
 
 
 async def _grant_lease(ctl: Invocation) -> None:
-    word = _single_argument(ctl, "lease grant command needs TTL argument")
+    word = _require_single_argument(ctl, "lease grant command needs TTL argument")
     try:
         ttl = parse_int(word)
     except ValueError as error:
@@ -44,18 +44,20 @@ async def _grant_lease(ctl: Invocation) -> None:
     response = await ctl.call(
         "Lease/LeaseGrant", LeaseGrantRequest(TTL=ttl), error_template="failed to grant lease ({})"
     )
-    ctl.display.show_response(response, f"lease {response.ID:016x} granted with TTL({response.TTL}s)")
+    ctl.display.print_response(response, f"lease {response.ID:016x} granted with TTL({response.TTL}s)")
 
 
 async def _revoke_lease(ctl: Invocation) -> None:
-    lease = _parse_lease_id(_single_argument(ctl, "lease revoke command needs 1 argument"))
+    lease = _parse_lease_id(_require_single_argument(ctl, "lease revoke command needs 1 argument"))
     request = LeaseRevokeRequest(ID=lease)
     response = await ctl.call("Lease/LeaseRevoke", request, error_template="failed to revoke lease ({})")
-    ctl.display.show_response(response, f"lease {lease:016x} revoked")
+    ctl.display.print_response(response, f"lease {lease:016x} revoked")
 
 
 async def _show_time_to_live(ctl: Invocation) -> None:
-    lease = _parse_lease_id(_single_argument(ctl, "lease timetolive command needs lease ID as argument"))
+    lease = _parse_lease_id(
+        _require_single_argument(ctl, "lease timetolive command needs lease ID as argument")
+    )
     keys = ctl.flags["keys"]
     request = LeaseTimeToLiveRequest(ID=lease, keys=keys)
     response = await ctl.call("Lease/LeaseTimeToLive", request, EXIT_BAD_CONNECTION)
@@ -66,13 +68,13 @@ async def _show_time_to_live(ctl: Invocation) -> None:
             f"lease {response.ID:016x} granted with TTL({response.grantedTTL}s), remaining({response.TTL}s)"
         )
         line += f", attached keys([{' '.join(map(text, response.keys))}])" if keys else ""
-    ctl.display.show_response(response, line)
+    ctl.display.print_response(response, line)
 
 
 async def _list_leases(ctl: Invocation) -> None:
     response = await ctl.call("Lease/LeaseLeases", LeaseLeasesRequest(), EXIT_BAD_CONNECTION)
     ids = (f"{lease.ID:016x}" for lease in response.leases)
-    ctl.display.show_response(response, [f"found {len(response.leases)} leases", *ids])
+    ctl.display.print_response(response, [f"found {len(response.leases)} leases", *ids])
 
 
 async def _renew_lease_once(ctl: Invocation, lease: int) -> LeaseKeepAliveResponse:
@@ -92,9 +94,11 @@ async def _renew_lease_once(ctl: Invocation, lease: int) -> LeaseKeepAliveRespon
 
 
 async def _keep_lease_alive(ctl: Invocation) -> None:
-    lease = _parse_lease_id(_single_argument(ctl, "lease keep-alive command needs lease ID as argument"))
+    lease = _parse_lease_id(
+        _require_single_argument(ctl, "lease keep-alive command needs lease ID as argument")
+    )
     clock = ctl.runtime.reactor
-    deadline = clock.seconds() + ctl.global_settings["command-timeout"]
+    deadline = clock.seconds() + ctl.global_flag_values["command-timeout"]
     while True:
         sent_at = clock.seconds()
         try:
@@ -102,11 +106,11 @@ async def _keep_lease_alive(ctl: Invocation) -> None:
         except EtcdError as error:
             if error.code is not Code.UNAVAILABLE or sent_at >= deadline:
                 raise ctl.to_command_error(error, EXIT_BAD_CONNECTION) from error
-            await ctl.pause(RENEW_RETRY_SECONDS)
+            await ctl.pause(RENEWAL_RETRY_DELAY_SECONDS)
             continue
         if response.TTL <= 0:
             break
-        ctl.display.show_response(response, f"lease {response.ID:016x} keepalived with TTL({response.TTL})")
+        ctl.display.print_response(response, f"lease {response.ID:016x} keepalived with TTL({response.TTL})")
         if ctl.flags["once"]:
             return
         deadline = sent_at + response.TTL
@@ -134,7 +138,7 @@ COMMANDS = (
         "<lease-id>",
         "Show a lease's granted and remaining TTL",
         _show_time_to_live,
-        (Flag("keys", SWITCH, "false", "Also list the keys that will expire with the lease"),),
+        (Flag("keys", SWITCH_TYPE, "false", "Also list the keys that will expire with the lease"),),
         example="lease timetolive 5c1e9a07b3d2f804 --keys",
     ),
     Command("lease list", "", "Show the ID of every lease", _list_leases, example="lease list"),
@@ -143,7 +147,7 @@ COMMANDS = (
         "<lease-id>",
         "Renew a lease until interrupted",
         _keep_lease_alive,
-        (Flag("once", SWITCH, "false", "Renew the lease once, then exit"),),
+        (Flag("once", SWITCH_TYPE, "false", "Renew the lease once, then exit"),),
         example="lease keep-alive 5c1e9a07b3d2f804",
     ),
 )

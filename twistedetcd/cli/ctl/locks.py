@@ -11,7 +11,7 @@ from twistedetcd.cli.commands import Command
 from twistedetcd.cli.ctl.display import text
 from twistedetcd.cli.ctl.invocation import Invocation
 from twistedetcd.cli.errors import CommandError, bad_arguments_error
-from twistedetcd.cli.flags import INT, SWITCH, Flag
+from twistedetcd.cli.flags import INT_TYPE, SWITCH_TYPE, Flag
 from twistedetcd.client.client import EtcdClient
 from twistedetcd.client.queue import enqueue_and_wait_until_first
 from twistedetcd.client.txn import prefix, range_of
@@ -54,7 +54,7 @@ async def _hold_lock_or_leadership(
                 if status:
                     raise CommandError(f"exit status {status}", status)
                 return
-            ctl.display.show_response(held, ctl.display.key_value_lines(held.kvs))
+            ctl.display.print_response(held, ctl.display.key_value_lines(held.kvs))
             await lease.during(interrupted)
         except SessionExpiredError as error:
             raise CommandError("session expired") from error
@@ -93,7 +93,7 @@ async def _observe_election(ctl: Invocation, name: bytes) -> None:
         response = await ctl.call("KV/Range", first)
         if response.kvs and response.kvs[0] != leader:
             leader = response.kvs[0]
-            ctl.display.show_response(
+            ctl.display.print_response(
                 RangeResponse(header=response.header, kvs=[leader]), ctl.display.key_value_lines([leader])
             )
         watch = client.watch(keys["key"], keys["range_end"], revision=response.header.revision + 1)
@@ -107,7 +107,7 @@ COMMANDS = (
         "<name> [-- program [argument ...]]",
         "Wait for a distributed lock and hold it",
         _lock_command,
-        (Flag("ttl", INT, "10", "Seconds until the lock is released if this process dies"),),
+        (Flag("ttl", INT_TYPE, "10", "Seconds until the lock is released if this process dies"),),
         "Holds the lock until interrupted or, if a program is given, until that program exits.\n"
         "The program receives the environment variables ETCD_LOCK_KEY and ETCD_LOCK_REV.",
         example="lock migration -- ./migrate.sh --all",
@@ -117,7 +117,7 @@ COMMANDS = (
         "<name> [value]",
         "Campaign in an application's election, or follow its leader",
         _elect_command,
-        (Flag("listen", SWITCH, "false", "Print each new leader instead of campaigning", "l"),),
+        (Flag("listen", SWITCH_TYPE, "false", "Print each new leader instead of campaigning", "l"),),
         "A candidate publishes [value] once elected, and stays leader until interrupted.",
         example="elect scheduler host-1",
     ),

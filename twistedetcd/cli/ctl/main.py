@@ -19,14 +19,14 @@ from twistedetcd.cli.flags import CommandLineError, parse_flags
 from twistedetcd.cli.usage import format_usage
 from twistedetcd.errors import EtcdError
 
-GC_THRESHOLD = 100_000
+GC_ALLOCATION_THRESHOLD = 100_000
 """Garbage collector threshold, high enough that imports (which leave no garbage) trigger no collection."""
 
 
 def main() -> None:
     """Run the command in ``sys.argv`` and exit the process."""
     if hasattr(gc, "set_threshold"):  # missing on PyPy
-        gc.set_threshold(GC_THRESHOLD)
+        gc.set_threshold(GC_ALLOCATION_THRESHOLD)
     signal.signal(signal.SIGINT, signal.SIG_DFL)
     program = os.path.basename(sys.argv[0])
     output, errors = Output(_open_standard_stream(1)), Output(_open_standard_stream(2))
@@ -78,7 +78,7 @@ def run(
     try:
         found = find_command(CTL_TOOL, line)
     except CommandError as error:
-        return _report_error(str(error).replace(PROGRAM_PLACEHOLDER, program), error.status, errors)
+        return _print_error_message(str(error).replace(PROGRAM_PLACEHOLDER, program), error.status, errors)
     try:
         words, given = parse_flags(found.remaining_arguments, found.flags)
         command = found.command
@@ -102,18 +102,18 @@ def run(
             raise invocation.to_command_error(error) from error
     except CommandLineError as error:
         output.write(f"{format_usage(CTL_TOOL, found, program, is_help=False)}\n")
-        return _report_error(f"{error}\n", EXIT_ERROR, errors)
+        return _print_error_message(f"{error}\n", EXIT_ERROR, errors)
     except CommandError as error:
-        return _report_error(str(error), error.status, errors)
+        return _print_error_message(str(error), error.status, errors)
     except BrokenPipeError:
         raise
     except OSError as error:
         path_prefix = f"{error.filename}: " if error.filename else ""
-        return _report_error(f"{path_prefix}{error.strerror or error}", EXIT_ERROR, errors)
+        return _print_error_message(f"{path_prefix}{error.strerror or error}", EXIT_ERROR, errors)
     return 0
 
 
-def _report_error(reason: str, status: int, errors: Output) -> int:
+def _print_error_message(reason: str, status: int, errors: Output) -> int:
     if reason:
         errors.write_lines([f"Error: {reason}"])
     return status

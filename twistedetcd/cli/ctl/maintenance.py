@@ -9,7 +9,7 @@ from typing import Any
 from twistedetcd.cli.commands import Command
 from twistedetcd.cli.ctl.invocation import Invocation
 from twistedetcd.cli.errors import EXIT_INTERRUPTED, CommandError, bad_arguments_error
-from twistedetcd.cli.progress import INCOMPLETE_PROGRESS_MAX, make_progress_bar
+from twistedetcd.cli.progress import UNFINISHED_FRACTION_MAX, make_progress_bar
 from twistedetcd.errors import MemberError
 from twistedetcd.files.local import LocalFiles
 from twistedetcd.files.space import free_space_reserve_bytes, require_free_space
@@ -27,7 +27,7 @@ _DOWNGRADE_ACTIONS = {
     "enable": DowngradeRequest.ENABLE,
     "cancel": DowngradeRequest.CANCEL,
 }
-_SNAPSHOT_ALIGNMENT_BYTES, _SHA256_BYTES = 512, 32
+_SNAPSHOT_ALIGNMENT_BYTES, _SHA256_DIGEST_BYTES = 512, 32
 """A snapshot consists of whole pages followed by their SHA-256 digest."""
 
 
@@ -40,7 +40,7 @@ async def _list_alarms(ctl: Invocation) -> None:
     if ctl.positionals:
         raise bad_arguments_error("alarm list command accepts no arguments")
     response = await ctl.call("Maintenance/Alarm", AlarmRequest())
-    ctl.display.show_response(response, _alarm_lines(response.alarms))
+    ctl.display.print_response(response, _alarm_lines(response.alarms))
 
 
 async def _disarm_alarms(ctl: Invocation) -> None:
@@ -52,7 +52,7 @@ async def _disarm_alarms(ctl: Invocation) -> None:
         request = AlarmRequest(action=AlarmRequest.DEACTIVATE, memberID=alarm.memberID, alarm=alarm.alarm)
         response = await ctl.call("Maintenance/Alarm", request)
         disarmed.alarms.extend(response.alarms)
-    ctl.display.show_response(disarmed, _alarm_lines(disarmed.alarms))
+    ctl.display.print_response(disarmed, _alarm_lines(disarmed.alarms))
 
 
 def _make_downgrade_command(action: str) -> Callable[[Invocation], Coroutine[Any, Any, None]]:
@@ -68,7 +68,9 @@ def _make_downgrade_command(action: str) -> Callable[[Invocation], Coroutine[Any
                 raise bad_arguments_error("target version not provided")
         request = DowngradeRequest(action=_DOWNGRADE_ACTIONS[action], version=version)
         response = await ctl.call("Maintenance/Downgrade", request)
-        ctl.display.show_response(response, f"Downgrade {action} success, cluster version {response.version}")
+        ctl.display.print_response(
+            response, f"Downgrade {action} success, cluster version {response.version}"
+        )
 
     return run_downgrade_action
 
@@ -114,19 +116,23 @@ async def _download_snapshot(ctl: Invocation, target: Any, directory: str) -> st
     size = 0
     report = make_progress_bar()
 
-    def write_chunk(chunk: SnapshotResponse) -> None:
+    def write_snapshot_chunk(chunk: SnapshotResponse) -> None:
         nonlocal version, size
         version = version or chunk.version
         if not size:
             _require_free_space(directory, len(chunk.blob) + chunk.remaining_bytes)
         target.write(chunk.blob)
         size += len(chunk.blob)
-        report(min(size / (size + chunk.remaining_bytes or 1), INCOMPLETE_PROGRESS_MAX))
+        report(min(size / (size + chunk.remaining_bytes or 1), UNFINISHED_FRACTION_MAX))
 
     # As in etcdctl, the download has no timeout unless --command-timeout is set explicitly.
-    seconds = ctl.global_settings["command-timeout"] if "command-timeout" in ctl.explicit_flags else None
-    await ctl.stream("Maintenance/Snapshot", SnapshotRequest(), write_chunk, seconds, EXIT_INTERRUPTED)
-    if size % _SNAPSHOT_ALIGNMENT_BYTES != _SHA256_BYTES:
+    seconds = (
+        ctl.global_flag_values["command-timeout"] if "command-timeout" in ctl.explicit_flag_values else None
+    )
+    await ctl.stream(
+        "Maintenance/Snapshot", SnapshotRequest(), write_snapshot_chunk, seconds, EXIT_INTERRUPTED
+    )
+    if size % _SNAPSHOT_ALIGNMENT_BYTES != _SHA256_DIGEST_BYTES:
         raise CommandError(f"sha256 checksum not found [bytes: {size}]", EXIT_INTERRUPTED)
     target.flush()
     os.fsync(target.fileno())

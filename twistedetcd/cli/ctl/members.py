@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from twistedetcd.cli.commands import Command
-from twistedetcd.cli.ctl.display import TableData
+from twistedetcd.cli.ctl.display import ResponseTable
 from twistedetcd.cli.ctl.fields import format_bool
 from twistedetcd.cli.ctl.invocation import Invocation
-from twistedetcd.cli.ctl.keys import CONSISTENCY_FLAG, is_serializable
+from twistedetcd.cli.ctl.keys import CONSISTENCY_FLAG, is_serializable_consistency
 from twistedetcd.cli.errors import CommandError, bad_arguments_error
-from twistedetcd.cli.flags import SWITCH, TEXT, Flag
+from twistedetcd.cli.flags import SWITCH_TYPE, TEXT_TYPE, Flag
 from twistedetcd.cli.numbers import UINT64_RANGE, parse_int, quoted
 from twistedetcd.pb.rpc_pb2 import (
     MemberAddRequest,
@@ -26,7 +26,7 @@ _MEMBER_TABLE_HEADERS = ("ID", "Status", "Name", "Peer Addrs", "Client Addrs", "
 
 
 async def _list_members(ctl: Invocation) -> None:
-    request = MemberListRequest(linearizable=not is_serializable(ctl.flags["consistency"]))
+    request = MemberListRequest(linearizable=not is_serializable_consistency(ctl.flags["consistency"]))
     response = await ctl.call("Cluster/MemberList", request)
     rows = [
         (
@@ -39,7 +39,7 @@ async def _list_members(ctl: Invocation) -> None:
         )
         for member in response.members
     ]
-    ctl.display.show_response(response, TableData(_MEMBER_TABLE_HEADERS, rows))
+    ctl.display.print_response(response, ResponseTable(_MEMBER_TABLE_HEADERS, rows))
 
 
 def _parse_member_id(words: Sequence[str]) -> int:
@@ -87,7 +87,7 @@ async def _add_member(ctl: Invocation) -> None:
         for url in member.peerURLs
     )
     kind = " as learner" if added.isLearner else ""
-    ctl.display.show_response(
+    ctl.display.print_response(
         response,
         [
             f"Member {added.ID:16x} added{kind} to cluster {response.header.cluster_id:16x}",
@@ -103,7 +103,7 @@ async def _add_member(ctl: Invocation) -> None:
 async def _remove_member(ctl: Invocation) -> None:
     member = _parse_member_id(ctl.positionals)
     response = await ctl.call("Cluster/MemberRemove", MemberRemoveRequest(ID=member))
-    ctl.display.show_response(
+    ctl.display.print_response(
         response, f"Member {member:16x} removed from cluster {response.header.cluster_id:16x}"
     )
 
@@ -112,7 +112,7 @@ async def _update_member(ctl: Invocation) -> None:
     member = _parse_member_id(ctl.positionals)
     request = MemberUpdateRequest(ID=member, peerURLs=_parse_peer_urls(ctl.flags["peer-urls"]))
     response = await ctl.call("Cluster/MemberUpdate", request)
-    ctl.display.show_response(
+    ctl.display.print_response(
         response, f"Member {member:16x} updated in cluster {response.header.cluster_id:16x}"
     )
 
@@ -120,7 +120,7 @@ async def _update_member(ctl: Invocation) -> None:
 async def _promote_learner(ctl: Invocation) -> None:
     member = _parse_member_id(ctl.positionals)
     response = await ctl.call("Cluster/MemberPromote", MemberPromoteRequest(ID=member))
-    ctl.display.show_response(
+    ctl.display.print_response(
         response, f"Member {member:16x} promoted in cluster {response.header.cluster_id:16x}"
     )
 
@@ -133,20 +133,22 @@ async def _move_leader(ctl: Invocation) -> None:
     except ValueError as error:
         raise bad_arguments_error(str(error)) from error
     endpoints = await ctl.endpoints()
-    seconds = ctl.global_settings["command-timeout"]
+    seconds = ctl.global_flag_values["command-timeout"]
     for endpoint in endpoints:
-        channel = ctl.runtime.connect(ctl.global_settings, [endpoint])
+        channel = ctl.runtime.connect(ctl.global_flag_values, [endpoint])
         status = await channel.call("/etcdserverpb.Maintenance/Status", StatusRequest(), seconds)
         if status.header.member_id != status.leader:
             continue
         request = MoveLeaderRequest(targetID=target)
         response = await channel.call("/etcdserverpb.Maintenance/MoveLeader", request, seconds)
-        ctl.display.show_response(response, f"Leadership transferred from {status.leader:x} to {target:x}")
+        ctl.display.print_response(response, f"Leadership transferred from {status.leader:x} to {target:x}")
         return
     raise bad_arguments_error(f"no leader endpoint given at [{' '.join(endpoints)}]")
 
 
-_PEER_URLS_FLAG = Flag("peer-urls", TEXT, "", "URLs at which peers reach the member, separated by commas")
+_PEER_URLS_FLAG = Flag(
+    "peer-urls", TEXT_TYPE, "", "URLs at which peers reach the member, separated by commas"
+)
 COMMANDS = (
     Command("member", "<subcommand>", "Show or change the cluster membership"),
     Command(
@@ -154,7 +156,7 @@ COMMANDS = (
         "<name>",
         "Register a new member and print the settings to start it with",
         _add_member,
-        (Flag("learner", SWITCH, "false", "Add the member as a non-voting learner"), _PEER_URLS_FLAG),
+        (Flag("learner", SWITCH_TYPE, "false", "Add the member as a non-voting learner"), _PEER_URLS_FLAG),
         example="member add m4 --peer-urls=http://10.0.0.4:2380 --learner",
     ),
     Command(

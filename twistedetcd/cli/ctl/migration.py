@@ -18,32 +18,32 @@ from twistedetcd.auth.permissions import STABLE_SORT_MAX, may_sort_differently_i
 from twistedetcd.auth.store import check_name_length
 from twistedetcd.cli.addresses import normalize_endpoint
 from twistedetcd.cli.commands import Command
-from twistedetcd.cli.ctl.endpoints import call_endpoint, http_get
+from twistedetcd.cli.ctl.endpoints import call_rpc_on_endpoint, http_get
 from twistedetcd.cli.ctl.invocation import Invocation
 from twistedetcd.cli.errors import EXIT_BAD_ARGUMENTS, CommandError
-from twistedetcd.cli.flags import LIST, TEXT, Flag
+from twistedetcd.cli.flags import LIST_TYPE, TEXT_TYPE, Flag
 from twistedetcd.cli.printing import format_size
 from twistedetcd.cluster.version import OLDEST_TRUSTED_VERSION, Version
 from twistedetcd.errors import Code, EtcdError, NameTooLongError, NotSupportedForLearnerError
 from twistedetcd.pb import rpc_pb2 as pb
 from twistedetcd.pb.inspect_pb2 import TimesRequest
-from twistedetcd.util.go_urls import etcd_can_parse
+from twistedetcd.util.go_urls import is_valid_etcd_peer_url
 
-TWISTEDETCD, ETCD = "twistedetcd", "etcd"
-TESTED_PATCH_BY_SERIES = {"3.5": 33, "3.6": 17, "3.7": 4}
+TWISTEDETCD_NAME, GO_ETCD_NAME = "twistedetcd", "etcd"
+TESTED_PATCH_BY_ETCD_SERIES = {"3.5": 33, "3.6": 17, "3.7": 4}
 """The supported etcd series, and the patch release of each that mixed clusters were tested with."""
-_INCOMPATIBLE_RELEASE = "0.1.0"
+_INCOMPATIBLE_OWN_RELEASE = "0.1.0"
 _INCOMPATIBLE_RELEASE_ETCD_VERSION = "3.6.14"  # as its etcd version
-_QUOTA_USAGE_MAX = 0.9
+_QUOTA_USED_FRACTION_MAX = 0.9
 """The share of the quota above which a member has no headroom. The leader uses it for promotions too."""
-_DB_GROWTH_FACTOR = 2
+_MIGRATION_DB_GROWTH_FACTOR = 2
 """How much larger a store can be in the other implementation, with values of a few kilobytes."""
-_HTTP_ERRORS = (OSError, HTTPException, ValueError, KeyError)
+_HTTP_PROBE_EXCEPTIONS = (OSError, HTTPException, ValueError, KeyError)
 _HTTP_ENDPOINTS_HINT = "if it has --listen-client-http-urls, pass those as --http-endpoints"
 
 
 @dataclass
-class MemberReport:
+class MemberMigrationReport:
     """A member's state as seen by ``check migration``; ``implementation`` is empty if it is unreachable."""
 
     id: int
@@ -61,14 +61,14 @@ class MemberReport:
     @property
     def runs_incompatible_release(self) -> bool:
         """Whether the member runs a release of twistedetcd that cannot share a cluster with etcd."""
-        return self.implementation == TWISTEDETCD and self.version == _INCOMPATIBLE_RELEASE
+        return self.implementation == TWISTEDETCD_NAME and self.version == _INCOMPATIBLE_OWN_RELEASE
 
 
 @dataclass
-class ClusterReport:
+class ClusterMigrationReport:
     """The cluster state that ``check migration`` collects to decide whether a migration is safe."""
 
-    members: list[MemberReport] = field(default_factory=list)
+    members: list[MemberMigrationReport] = field(default_factory=list)
     cluster_version: str = ""
     downgrade_target: str = ""
     appliers: str = ""
@@ -81,22 +81,23 @@ def _major_minor_version(version: str) -> str:
     return ".".join(version.split(".")[:2])
 
 
-async def _check_migration(ctl: Invocation) -> None:
+async def _check_migration_command(ctl: Invocation) -> None:
     target = ctl.flags["to"]
-    if target != TWISTEDETCD and target not in TESTED_PATCH_BY_SERIES:
+    if target != TWISTEDETCD_NAME and target not in TESTED_PATCH_BY_ETCD_SERIES:
         raise CommandError(
-            f"--to must be one of {', '.join([TWISTEDETCD, *TESTED_PATCH_BY_SERIES])}", EXIT_BAD_ARGUMENTS
+            f"--to must be one of {', '.join([TWISTEDETCD_NAME, *TESTED_PATCH_BY_ETCD_SERIES])}",
+            EXIT_BAD_ARGUMENTS,
         )
-    survey = ClusterReport()
+    survey = ClusterMigrationReport()
     for listed in (await ctl.call("Cluster/MemberList", pb.MemberListRequest(linearizable=True))).members:
-        member = MemberReport(listed.ID, listed.name or f"{listed.ID:x}", listed.isLearner)
+        member = MemberMigrationReport(listed.ID, listed.name or f"{listed.ID:x}", listed.isLearner)
         member.has_started = bool(listed.clientURLs)
         survey.members.append(member)
         await _detect_member_implementation(ctl, survey, member, listed.clientURLs)
         survey.problems += [
             f"member {member.name} has the peer URL {url!r}, which crashes etcd: fix it with member update"
             for url in listed.peerURLs
-            if not etcd_can_parse(url.strip())
+            if not is_valid_etcd_peer_url(url.strip())
         ]
         software = f"{member.implementation} {member.version}".strip() or "unknown"
         role = "learner" if member.is_learner else "voter"
@@ -107,7 +108,7 @@ async def _check_migration(ctl: Invocation) -> None:
     if all(
         one.implementation and not one.runs_incompatible_release for one in survey.members if one.has_started
     ):
-        await _check_auth(ctl, survey)
+        await _check_auth_compatibility(ctl, survey)
     problems = dict.fromkeys([*survey.problems, *migration_blockers(survey, target)])
     warnings = [
         *survey.warnings,
@@ -131,26 +132,26 @@ async def _check_migration(ctl: Invocation) -> None:
 
 
 async def _detect_member_implementation(
-    ctl: Invocation, survey: ClusterReport, member: MemberReport, urls: Sequence[str]
+    ctl: Invocation, survey: ClusterMigrationReport, member: MemberMigrationReport, urls: Sequence[str]
 ) -> None:
     """Identify a member over HTTP, which learners serve too, or else over gRPC, trying each URL in turn."""
     problem = "has not started: start it or remove it"
     for url in urls:
         try:
             _detect_implementation_by_http(ctl, survey, member, url)
-        except _HTTP_ERRORS as error:
+        except _HTTP_PROBE_EXCEPTIONS as error:
             problem = f"cannot be queried at {url}: {error}; {_HTTP_ENDPOINTS_HINT}"
         else:
             member.endpoint = url
             return
     for url in urls:
         try:
-            status = await call_endpoint(ctl, url, "Maintenance/Status", pb.StatusRequest())
+            status = await call_rpc_on_endpoint(ctl, url, "Maintenance/Status", pb.StatusRequest())
             if status.header.member_id == member.id:
                 await _detect_implementation_by_grpc(ctl, survey, member, url, status)
                 member.endpoint = url
                 return
-        except (EtcdError, CommandError, *_HTTP_ERRORS) as error:
+        except (EtcdError, CommandError, *_HTTP_PROBE_EXCEPTIONS) as error:
             problem = f"cannot be queried at {url}: {error}; {_HTTP_ENDPOINTS_HINT}"
     survey.problems.append(f"member {member.name} {problem}")
 
@@ -161,7 +162,7 @@ def _fetch_metrics(ctl: Invocation, url: str) -> dict[str, Any]:
 
 
 def _detect_implementation_by_http(
-    ctl: Invocation, survey: ClusterReport, member: MemberReport, url: str
+    ctl: Invocation, survey: ClusterMigrationReport, member: MemberMigrationReport, url: str
 ) -> None:
     versions = json.loads(http_get(ctl, url, "/version"))
     samples = _fetch_metrics(ctl, url)
@@ -178,15 +179,18 @@ def _detect_implementation_by_http(
         for name in ("etcd_mvcc_db_total_size_in_use_in_bytes", "etcd_server_quota_backend_bytes")
     )
     if labels.get("etcd_server_go_version", {}).get("server_go_version", "").startswith("go"):
-        member.implementation = ETCD
+        member.implementation = GO_ETCD_NAME
     else:
         info = labels.get("twistedetcd_server_info", {})
-        member.implementation, member.version = TWISTEDETCD, info.get("version", _INCOMPATIBLE_RELEASE)
+        member.implementation, member.version = (
+            TWISTEDETCD_NAME,
+            info.get("version", _INCOMPATIBLE_OWN_RELEASE),
+        )
         survey.appliers = survey.appliers or info.get("appliers", "")
 
 
 async def _detect_implementation_by_grpc(
-    ctl: Invocation, survey: ClusterReport, member: MemberReport, url: str, status: Any
+    ctl: Invocation, survey: ClusterMigrationReport, member: MemberMigrationReport, url: str, status: Any
 ) -> None:
     """
     Identify a member that serves only gRPC at its client URL, because it has ``--listen-client-http-urls``.
@@ -197,20 +201,22 @@ async def _detect_implementation_by_grpc(
     for endpoint in map(normalize_endpoint, ctl.flags["http-endpoints"]):
         try:
             number = _fetch_metrics(ctl, endpoint)["etcd_server_id"].labels["server_id"]
-        except _HTTP_ERRORS as error:
+        except _HTTP_PROBE_EXCEPTIONS as error:
             survey.problems.append(f"{endpoint} of --http-endpoints cannot be queried: {error}")
             continue
         if int(number, 16) == member.id:
             _detect_implementation_by_http(ctl, survey, member, endpoint)
             return
     if await _has_inspect_service(ctl, url):
-        if ctl.flags["to"] != TWISTEDETCD:
+        if ctl.flags["to"] != TWISTEDETCD_NAME:
             raise ValueError("its applier plugins are reported only over HTTP")
-        member.implementation = TWISTEDETCD
+        member.implementation = TWISTEDETCD_NAME
     elif status.version == _INCOMPATIBLE_RELEASE_ETCD_VERSION:
-        raise ValueError(f"gRPC does not show whether it runs etcd or twistedetcd {_INCOMPATIBLE_RELEASE}")
+        raise ValueError(
+            f"gRPC does not show whether it runs etcd or twistedetcd {_INCOMPATIBLE_OWN_RELEASE}"
+        )
     else:
-        member.implementation, member.version = ETCD, status.version
+        member.implementation, member.version = GO_ETCD_NAME, status.version
     member.used_bytes, member.quota_bytes = status.dbSizeInUse, status.dbSizeQuota
     # The storage version follows the cluster version. etcd 3.5 reports none.
     member.storage_version = _major_minor_version(status.storageVersion)
@@ -223,10 +229,10 @@ async def _detect_implementation_by_grpc(
 
 
 async def _has_inspect_service(ctl: Invocation, url: str) -> bool:
-    channel = ctl.runtime.connect(ctl.global_settings, [url])
+    channel = ctl.runtime.connect(ctl.global_flag_values, [url])
     try:
         await channel.call(
-            "/twistedetcdpb.Inspect/Times", TimesRequest(), ctl.global_settings["command-timeout"]
+            "/twistedetcdpb.Inspect/Times", TimesRequest(), ctl.global_flag_values["command-timeout"]
         )
     except NotSupportedForLearnerError:
         return True  # an etcd learner reports the unknown service instead
@@ -247,20 +253,20 @@ def _has_v2_keys(ctl: Invocation, url: str) -> bool:
 
 
 async def _call_rpc_on_each_voter(
-    ctl: Invocation, survey: ClusterReport, method: str, request: Any
+    ctl: Invocation, survey: ClusterMigrationReport, method: str, request: Any
 ) -> dict[str, Any]:
     """Return each reachable voter's response by name. Learners serve neither logins nor hashes."""
     responses = {}
     for member in survey.members:
         if member.endpoint and not member.is_learner:
             try:
-                responses[member.name] = await call_endpoint(ctl, member.endpoint, method, request)
+                responses[member.name] = await call_rpc_on_endpoint(ctl, member.endpoint, method, request)
             except EtcdError as error:
                 survey.problems.append(f"{method} failed on member {member.name}: {error.message}")
     return responses
 
 
-async def _compare_voter_hashes(ctl: Invocation, survey: ClusterReport) -> None:
+async def _compare_voter_hashes(ctl: Invocation, survey: ClusterMigrationReport) -> None:
     statuses = (await _call_rpc_on_each_voter(ctl, survey, "Maintenance/Status", pb.StatusRequest())).values()
     for status in statuses:
         survey.leader_id = status.leader or survey.leader_id
@@ -288,7 +294,7 @@ async def _compare_voter_hashes(ctl: Invocation, survey: ClusterReport) -> None:
         survey.problems.append("the hashes differ: replace the members that disagree with the majority")
 
 
-async def _check_auth(ctl: Invocation, survey: ClusterReport) -> None:
+async def _check_auth_compatibility(ctl: Invocation, survey: ClusterMigrationReport) -> None:
     error_template = "cannot read the users and roles, which needs the root role and names in valid UTF-8: {}"
     users = (await ctl.call("Auth/UserList", pb.AuthUserListRequest(), error_template=error_template)).users
     roles = (await ctl.call("Auth/RoleList", pb.AuthRoleListRequest(), error_template=error_template)).roles
@@ -306,20 +312,20 @@ async def _check_auth(ctl: Invocation, survey: ClusterReport) -> None:
             )
 
 
-def migration_blockers(survey: ClusterReport, target: str) -> Iterator[str]:
+def migration_blockers(survey: ClusterMigrationReport, target: str) -> Iterator[str]:
     """Yield a message for each problem that prevents a rolling migration to the ``target`` server."""
     for member in survey.members:
         if (
-            member.implementation == ETCD
-            and _major_minor_version(member.version) not in TESTED_PATCH_BY_SERIES
+            member.implementation == GO_ETCD_NAME
+            and _major_minor_version(member.version) not in TESTED_PATCH_BY_ETCD_SERIES
         ):
             yield (
                 f"member {member.name} runs etcd {member.version}; "
-                f"supported: {', '.join(TESTED_PATCH_BY_SERIES)}"
+                f"supported: {', '.join(TESTED_PATCH_BY_ETCD_SERIES)}"
             )
         elif (
-            member.implementation == ETCD
-            and target == TWISTEDETCD
+            member.implementation == GO_ETCD_NAME
+            and target == TWISTEDETCD_NAME
             and Version.parse(member.version) < OLDEST_TRUSTED_VERSION
         ):
             yield (
@@ -328,63 +334,67 @@ def migration_blockers(survey: ClusterReport, target: str) -> Iterator[str]:
             )
         if member.runs_incompatible_release:
             yield f"member {member.name} runs a release that cannot connect to etcd: upgrade it"
-        if 0 < member.quota_bytes * _QUOTA_USAGE_MAX < member.used_bytes:
+        if 0 < member.quota_bytes * _QUOTA_USED_FRACTION_MAX < member.used_bytes:
             yield (
                 f"{_describe_quota_usage(member)}, and as a voter can stop all writes with NOSPACE: "
                 "restart it with a "
                 "higher --quota-backend-bytes, or delete keys and compact"
             )
-    if survey.appliers and target != TWISTEDETCD:
+    if survey.appliers and target != TWISTEDETCD_NAME:
         yield f"etcd cannot run the applier plugins {survey.appliers!r}: restart all members without them"
     if sum(member.is_learner for member in survey.members) > 1:
         yield "a mixed cluster supports one learner at a time: promote or remove the others"
 
 
-def _describe_quota_usage(member: MemberReport) -> str:
+def _describe_quota_usage(member: MemberMigrationReport) -> str:
     return (
         f"member {member.name} uses {format_size(member.used_bytes)} "
         f"of its quota of {format_size(member.quota_bytes)}"
     )
 
 
-def _quota_growth_warnings(survey: ClusterReport, target: str) -> Iterator[str]:
+def _quota_growth_warnings(survey: ClusterMigrationReport, target: str) -> Iterator[str]:
     for member in _unmigrated_members(survey, target):
-        if 0 < member.quota_bytes * _QUOTA_USAGE_MAX < member.used_bytes * _DB_GROWTH_FACTOR:
+        if (
+            0
+            < member.quota_bytes * _QUOTA_USED_FRACTION_MAX
+            < member.used_bytes * _MIGRATION_DB_GROWTH_FACTOR
+        ):
             yield (
                 f"{_describe_quota_usage(member)}, and its replacement can need twice the space: give that "
                 "--quota-backend-bytes="
-                f"{ceil(member.used_bytes * _DB_GROWTH_FACTOR / _QUOTA_USAGE_MAX)} or more"
+                f"{ceil(member.used_bytes * _MIGRATION_DB_GROWTH_FACTOR / _QUOTA_USED_FRACTION_MAX)} or more"
             )
 
 
-def _untested_version_warnings(survey: ClusterReport) -> Iterator[str]:
+def _untested_version_warnings(survey: ClusterMigrationReport) -> Iterator[str]:
     for member in survey.members:
         series, _, patch = member.version.partition("-")[0].rpartition(".")
-        if member.implementation == ETCD and int(patch) < TESTED_PATCH_BY_SERIES.get(series, 0):
+        if member.implementation == GO_ETCD_NAME and int(patch) < TESTED_PATCH_BY_ETCD_SERIES.get(series, 0):
             yield (
                 f"member {member.name} runs etcd {member.version}, which may apply some requests "
-                f"differently: upgrade it to {series}.{TESTED_PATCH_BY_SERIES[series]} or later"
+                f"differently: upgrade it to {series}.{TESTED_PATCH_BY_ETCD_SERIES[series]} or later"
             )
 
 
-def _unmigrated_members(survey: ClusterReport, target: str) -> list[MemberReport]:
+def _unmigrated_members(survey: ClusterMigrationReport, target: str) -> list[MemberMigrationReport]:
     """Return the members that are not known to run the target implementation yet."""
     return [member for member in survey.members if member.implementation != _target_implementation(target)]
 
 
 def _target_implementation(target: str) -> str:
-    return TWISTEDETCD if target == TWISTEDETCD else ETCD
+    return TWISTEDETCD_NAME if target == TWISTEDETCD_NAME else GO_ETCD_NAME
 
 
 def _target_cluster_version_max(target: str) -> str:
-    return "3.6" if target == TWISTEDETCD else target
+    return "3.6" if target == TWISTEDETCD_NAME else target
 
 
-def _format_instructions(program: str, text: str, *commands: str) -> str:
+def _format_step_with_commands(program: str, text: str, *commands: str) -> str:
     return "\n".join([text, *(f"  {program} {command}" for command in commands)])
 
 
-def _downgrade_instructions(survey: ClusterReport, target: str, program: str) -> str:
+def _downgrade_instructions(survey: ClusterMigrationReport, target: str, program: str) -> str:
     """Return instructions for the downgrade that must precede the migration; empty if none is needed."""
     highest = _target_cluster_version_max(target)
     stored = [member.storage_version for member in survey.members if survey.downgrade_target]
@@ -392,7 +402,7 @@ def _downgrade_instructions(survey: ClusterReport, target: str, program: str) ->
         return ""
     if survey.downgrade_target:
         return f"wait for the cluster and storage versions to reach {highest}, then run this check again."
-    return _format_instructions(
+    return _format_step_with_commands(
         program,
         "lower the cluster version, then run this check again:",
         f"downgrade validate {highest}",
@@ -400,11 +410,11 @@ def _downgrade_instructions(survey: ClusterReport, target: str, program: str) ->
     )
 
 
-def next_step_instructions(survey: ClusterReport, target: str, program: str) -> str:
+def next_step_instructions(survey: ClusterMigrationReport, target: str, program: str) -> str:
     """Return instructions for the next step in migrating a healthy cluster to the ``target`` server."""
     if downgrade := _downgrade_instructions(survey, target, program):
         return downgrade
-    step, remaining = partial(_format_instructions, program), _unmigrated_members(survey, target)
+    step, remaining = partial(_format_step_with_commands, program), _unmigrated_members(survey, target)
     for learner in (member for member in survey.members if member.is_learner):
         if learner in remaining:
             return step(f"remove the learner {learner.name}:", f"member remove {learner.id:x}")
@@ -413,16 +423,18 @@ def next_step_instructions(survey: ClusterReport, target: str, program: str) -> 
         return f"none; every member runs {_target_implementation(target)}."
     # The leader goes last, so that the migration needs only one election.
     old = min(remaining, key=lambda member: member.id == survey.leader_id)
-    new = TWISTEDETCD if target == TWISTEDETCD else f"etcd {target}"
+    new = TWISTEDETCD_NAME if target == TWISTEDETCD_NAME else f"etcd {target}"
     if len(survey.members) % 2 == 0 and len(remaining) < len(survey.members):
         return step(f"remove {old.name} if its replacement has been promoted:", f"member remove {old.id:x}")
     swap = (
-        "restart" if target == TWISTEDETCD else "stop, convert (twistedetcdutl convert --to=etcd) and restart"
+        "restart"
+        if target == TWISTEDETCD_NAME
+        else "stop, convert (twistedetcdutl convert --to=etcd) and restart"
     )
     return step(
         f"{swap} {old.name} as {new} on its data directory, or run this and then start {new} as a learner:",
         "member add NAME --learner --peer-urls=URL",
-        *(["downgrade cancel"] if survey.downgrade_target and target != TWISTEDETCD else []),
+        *(["downgrade cancel"] if survey.downgrade_target and target != TWISTEDETCD_NAME else []),
     )
 
 
@@ -430,10 +442,10 @@ CHECK_MIGRATION_COMMAND = Command(
     "check migration",
     "",
     "Check that the cluster can migrate between etcd and twistedetcd",
-    _check_migration,
+    _check_migration_command,
     (
-        Flag("to", TEXT, TWISTEDETCD, "Migration target: twistedetcd, or etcd 3.5, 3.6 or 3.7"),
-        Flag("http-endpoints", LIST, "", "The members' --listen-client-http-urls, if they have any"),
+        Flag("to", TEXT_TYPE, TWISTEDETCD_NAME, "Migration target: twistedetcd, or etcd 3.5, 3.6 or 3.7"),
+        Flag("http-endpoints", LIST_TYPE, "", "The members' --listen-client-http-urls, if they have any"),
     ),
     "Contacts every member at its client URL, changes nothing, and prints the next step.",
     example="check migration --to=3.6",

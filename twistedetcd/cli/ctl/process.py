@@ -56,12 +56,12 @@ class ProcessRuntime:
 
         deferred: Deferred[None] = Deferred()
 
-        def fire_interrupted_once() -> None:
+        def on_interrupt_signal() -> None:
             if not deferred.called:
                 deferred.callback(None)
 
         for number in (signal.SIGINT, signal.SIGTERM):
-            signal.signal(number, lambda number, frame: self.reactor.callFromThread(fire_interrupted_once))
+            signal.signal(number, lambda number, frame: self.reactor.callFromThread(on_interrupt_signal))
         return deferred
 
     def read_stdin_line(self) -> Deferred[str]:
@@ -90,7 +90,7 @@ class ProcessRuntime:
 
         deferred: Deferred[ResultT] = Deferred()
 
-        def run_and_fire_deferred() -> None:
+        def run_work_and_report_result() -> None:
             result: ResultT | Failure
             try:
                 result = work()
@@ -98,7 +98,7 @@ class ProcessRuntime:
                 result = Failure()
             self.reactor.callFromThread(deferred.callback, result)
 
-        Thread(target=run_and_fire_deferred, daemon=True).start()
+        Thread(target=run_work_and_report_result, daemon=True).start()
         return deferred
 
     def run_until_complete(self, coroutine: Coroutine[Any, Any, None]) -> None:

@@ -12,9 +12,9 @@ QUOTED_STRING_PATTERN = (
     r'|(?:(?:u|U0000)(?![dD][89a-fA-F])|U000[1-9a-fA-F]|U0010)[0-9a-fA-F]{4}))*"|`[^`]*`'
 )
 """A regular expression that matches a Go string literal: no surrogates, nothing above U+10FFFF."""
-_WORD_PATTERN = re.compile(r"""("(?:[^"\\]|\\.)*")|'([^']*)'|([^'"\s]\S*[^'"\s]?)""", re.ASCII)
-_ESCAPE_PATTERN = re.compile(rb"\\([abfnrtv\\\"]|[0-7]{3}|x..|u.{4}|U.{8})", re.DOTALL)
-_SIMPLE_ESCAPES = {
+_ARGUMENT_TOKEN_PATTERN = re.compile(r"""("(?:[^"\\]|\\.)*")|'([^']*)'|([^'"\s]\S*[^'"\s]?)""", re.ASCII)
+_GO_ESCAPE_PATTERN = re.compile(rb"\\([abfnrtv\\\"]|[0-7]{3}|x..|u.{4}|U.{8})", re.DOTALL)
+_SINGLE_CHARACTER_ESCAPES = {
     b"a": b"\a",
     b"b": b"\b",
     b"f": b"\f",
@@ -30,19 +30,19 @@ _SIMPLE_ESCAPES = {
 def decode_go_string(text: str) -> bytes:
     """Decode a Go string literal that matches `QUOTED_STRING_PATTERN`."""
     inside = os.fsencode(text[1:-1])
-    return inside if text[0] == "`" else _ESCAPE_PATTERN.sub(_decode_escape, inside)
+    return inside if text[0] == "`" else _GO_ESCAPE_PATTERN.sub(_decode_go_escape, inside)
 
 
-def _decode_escape(match: re.Match[bytes]) -> bytes:
+def _decode_go_escape(match: re.Match[bytes]) -> bytes:
     escape = match[1]
-    if escape in _SIMPLE_ESCAPES:
-        return _SIMPLE_ESCAPES[escape]
+    if escape in _SINGLE_CHARACTER_ESCAPES:
+        return _SINGLE_CHARACTER_ESCAPES[escape]
     if escape[:1] in b"uU":
         return chr(int(escape[1:], 16)).encode()
     return bytes([int(escape[1:], 16) if escape[:1] == b"x" else int(escape, 8)])
 
 
-def split_arguments(line: str) -> list[str]:
+def split_quoted_arguments(line: str) -> list[str]:
     """
     Split a line into arguments, honouring single and double quotes.
 
@@ -50,7 +50,7 @@ def split_arguments(line: str) -> list[str]:
         CommandError: A double-quoted argument contains an invalid escape sequence.
     """
     words = []
-    for match in _WORD_PATTERN.finditer(line):
+    for match in _ARGUMENT_TOKEN_PATTERN.finditer(line):
         double, single, plain = match.groups()
         if double is not None:
             if not re.fullmatch(QUOTED_STRING_PATTERN, double):

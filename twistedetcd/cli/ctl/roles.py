@@ -10,7 +10,7 @@ from twistedetcd.cli.commands import Command
 from twistedetcd.cli.ctl.display import text
 from twistedetcd.cli.ctl.invocation import Invocation
 from twistedetcd.cli.errors import bad_arguments_error
-from twistedetcd.cli.flags import SWITCH, Flag
+from twistedetcd.cli.flags import SWITCH_TYPE, Flag
 from twistedetcd.client.txn import prefix, range_of
 from twistedetcd.pb import rpc_pb2 as rpc
 from twistedetcd.pb.auth_pb2 import Permission
@@ -19,7 +19,7 @@ OPEN_RANGE_END = b"\0"
 _PERMISSION_TYPES = {"READ": Permission.READ, "WRITE": Permission.WRITE, "READWRITE": Permission.READWRITE}
 
 
-def _role_argument(ctl: Invocation, command: str) -> str:
+def _require_role_name(ctl: Invocation, command: str) -> str:
     """Return the role name, which must be the command's only argument."""
     if len(ctl.positionals) != 1:
         raise bad_arguments_error(f"role {command} command requires role name as its argument")
@@ -27,21 +27,21 @@ def _role_argument(ctl: Invocation, command: str) -> str:
 
 
 async def _add_role(ctl: Invocation) -> None:
-    role = _role_argument(ctl, "add")
+    role = _require_role_name(ctl, "add")
     response = await ctl.call("Auth/RoleAdd", rpc.AuthRoleAddRequest(name=role))
-    ctl.display.show_response(response, f"Role {role} created")
+    ctl.display.print_response(response, f"Role {role} created")
 
 
 async def _delete_role(ctl: Invocation) -> None:
-    role = _role_argument(ctl, "delete")
+    role = _require_role_name(ctl, "delete")
     response = await ctl.call("Auth/RoleDelete", rpc.AuthRoleDeleteRequest(role=role))
-    ctl.display.show_response(response, f"Role {role} deleted")
+    ctl.display.print_response(response, f"Role {role} deleted")
 
 
 async def _show_role(ctl: Invocation) -> None:
-    role = _role_argument(ctl, "get")
+    role = _require_role_name(ctl, "get")
     response = await ctl.call("Auth/RoleGet", rpc.AuthRoleGetRequest(role=role))
-    ctl.display.show_response(response, role_permission_lines(role, response))
+    ctl.display.print_response(response, role_permission_lines(role, response))
 
 
 def role_permission_lines(role: str, response: Any) -> Iterator[str]:
@@ -70,7 +70,7 @@ async def _list_roles(ctl: Invocation) -> None:
     if ctl.positionals:
         raise bad_arguments_error("role list command requires no arguments")
     response = await ctl.call("Auth/RoleList", rpc.AuthRoleListRequest())
-    ctl.display.show_response(response, response.roles)
+    ctl.display.print_response(response, response.roles)
 
 
 def _parse_key_range(words: Sequence[str], flags: Mapping[str, Any]) -> dict[str, bytes]:
@@ -106,7 +106,7 @@ async def _grant_permission(ctl: Invocation) -> None:
         raise bad_arguments_error(f"invalid permission type: {kind}")
     permission = Permission(permType=_PERMISSION_TYPES[kind.upper()], **_parse_key_range(words, ctl.flags))
     request = rpc.AuthRoleGrantPermissionRequest(name=role, perm=permission)
-    ctl.display.show_response(await ctl.call("Auth/RoleGrantPermission", request), f"Role {role} updated")
+    ctl.display.print_response(await ctl.call("Auth/RoleGrantPermission", request), f"Role {role} updated")
 
 
 async def _revoke_permission(ctl: Invocation) -> None:
@@ -124,12 +124,12 @@ async def _revoke_permission(ctl: Invocation) -> None:
         description = f"key {words[0]}"
     else:
         description = f"range [{words[0]}, {'<open ended>' if end == OPEN_RANGE_END else f'{text(end)})'}"
-    ctl.display.show_response(response, f"Permission of {description} is revoked from role {role}")
+    ctl.display.print_response(response, f"Permission of {description} is revoked from role {role}")
 
 
 _KEY_RANGE_FLAGS = (
-    Flag("from-key", SWITCH, "false", "The permission covers <key> and every key that sorts after it"),
-    Flag("prefix", SWITCH, "false", "The permission covers every key that starts with <key>"),
+    Flag("from-key", SWITCH_TYPE, "false", "The permission covers <key> and every key that sorts after it"),
+    Flag("prefix", SWITCH_TYPE, "false", "The permission covers every key that starts with <key>"),
 )
 COMMANDS = (
     Command("role", "<subcommand>", "Manage roles and their key permissions"),

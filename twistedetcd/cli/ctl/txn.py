@@ -13,7 +13,7 @@ from twistedetcd.cli.ctl.invocation import Invocation
 from twistedetcd.cli.ctl.keys import (
     DELETE_FLAGS,
     GET_FLAGS,
-    MISSING_VALUE_MESSAGE,
+    MISSING_PUT_VALUE_MESSAGE,
     PUT_FLAGS,
     build_delete_request,
     build_put_request,
@@ -21,9 +21,9 @@ from twistedetcd.cli.ctl.keys import (
     delete_response_lines,
     put_response_lines,
 )
-from twistedetcd.cli.ctl.reading import QUOTED_STRING_PATTERN, decode_go_string, split_arguments
+from twistedetcd.cli.ctl.reading import QUOTED_STRING_PATTERN, decode_go_string, split_quoted_arguments
 from twistedetcd.cli.errors import EXIT_INVALID_INPUT, CommandError, bad_arguments_error
-from twistedetcd.cli.flags import SWITCH, CommandLineError, Flag, parse_flags
+from twistedetcd.cli.flags import SWITCH_TYPE, CommandLineError, Flag, parse_flags
 from twistedetcd.cli.numbers import parse_int, quoted
 from twistedetcd.pb.rpc_pb2 import Compare, RequestOp, TxnRequest
 
@@ -101,14 +101,14 @@ def _malformed_comparison_error(detail: str) -> CommandError:
     return CommandError(f"malformed comparison: {detail}", EXIT_INVALID_INPUT)
 
 
-def parse_operation(line: str) -> RequestOp:
+def parse_txn_operation(line: str) -> RequestOp:
     """
     Parse a transaction operation, such as ``put key "a value" --prev-kv``.
 
     Raises:
         CommandError: The operation is malformed.
     """
-    words = split_arguments(line)
+    words = split_quoted_arguments(line)
     if len(words) < 2:
         raise CommandError(f"invalid txn compare request: {line}", EXIT_INVALID_INPUT)
     flags = {"get": GET_FLAGS, "put": PUT_FLAGS, "del": DELETE_FLAGS}
@@ -125,7 +125,7 @@ def parse_operation(line: str) -> RequestOp:
     if name == "del":
         return RequestOp(request_delete_range=build_delete_request(words, values))
     if len(words) == 1 and not values["ignore-value"]:
-        raise bad_arguments_error(MISSING_VALUE_MESSAGE)
+        raise bad_arguments_error(MISSING_PUT_VALUE_MESSAGE)
     return RequestOp(request_put=build_put_request(words, values))
 
 
@@ -144,18 +144,18 @@ async def _txn_command(ctl: Invocation) -> None:
     if ctl.positionals:
         raise bad_arguments_error("txn command does not accept argument")
 
-    def print_prompt(title: str) -> None:
+    def prompt_if_interactive(title: str) -> None:
         if ctl.flags["interactive"]:
             ctl.output.write_lines([title])
 
-    print_prompt("compares:")
+    prompt_if_interactive("compares:")
     conditions = [parse_comparison(line) for line in _read_until_blank_line()]
-    print_prompt("success requests (get, put, del):")
-    success = [parse_operation(line) for line in _read_until_blank_line()]
-    print_prompt("failure requests (get, put, del):")
-    failure = [parse_operation(line) for line in _read_until_blank_line()]
+    prompt_if_interactive("success requests (get, put, del):")
+    success = [parse_txn_operation(line) for line in _read_until_blank_line()]
+    prompt_if_interactive("failure requests (get, put, del):")
+    failure = [parse_txn_operation(line) for line in _read_until_blank_line()]
     response = await ctl.call("KV/Txn", TxnRequest(compare=conditions, success=success, failure=failure))
-    ctl.display.show_response(response, _txn_response_lines(response, ctl.display))
+    ctl.display.print_response(response, _txn_response_lines(response, ctl.display))
 
 
 def _txn_response_lines(response: Any, display: ResponsePrinter) -> Iterator[str]:
@@ -176,7 +176,7 @@ COMMANDS = (
         "",
         "Run an atomic if/then/else transaction read from standard input",
         _txn_command,
-        (Flag("interactive", SWITCH, "false", "Prompt for each section of the transaction", "i"),),
+        (Flag("interactive", SWITCH_TYPE, "false", "Prompt for each section of the transaction", "i"),),
         "The input has three sections, each ended by a blank line: comparisons, operations to run\n"
         "if all comparisons are true, and operations to run otherwise.\n"
         "\n"

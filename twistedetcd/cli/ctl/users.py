@@ -4,22 +4,22 @@ from __future__ import annotations
 
 from twistedetcd.cli.commands import Command
 from twistedetcd.cli.ctl.invocation import Invocation
-from twistedetcd.cli.ctl.keyboard import ask_new_password, read_first_word
+from twistedetcd.cli.ctl.keyboard import ask_new_password, read_word_from_stdin
 from twistedetcd.cli.ctl.roles import role_permission_lines
 from twistedetcd.cli.errors import CommandError, bad_arguments_error
-from twistedetcd.cli.flags import SWITCH, TEXT, Flag
+from twistedetcd.cli.flags import SWITCH_TYPE, TEXT_TYPE, Flag
 from twistedetcd.errors import RootRoleNotExistError
 from twistedetcd.pb import rpc_pb2 as rpc
 
 
-def _require_arguments(ctl: Invocation, count: int, error_message: str) -> list[str]:
+def _require_argument_count(ctl: Invocation, count: int, error_message: str) -> list[str]:
     if len(ctl.positionals) != count:
         raise bad_arguments_error(error_message)
     return list(ctl.positionals)
 
 
 async def _add_user(ctl: Invocation) -> None:
-    [name] = _require_arguments(ctl, 1, "user add command requires user name as its argument")
+    [name] = _require_argument_count(ctl, 1, "user add command requires user name as its argument")
     password, flags = "", ctl.flags
     if not flags["no-password"]:
         password = flags["new-user-password"]
@@ -28,62 +28,64 @@ async def _add_user(ctl: Invocation) -> None:
             if colon and not name:
                 raise bad_arguments_error("empty user name is not allowed")
             if not colon:
-                password = ask_new_password(name, ctl.output) if flags["interactive"] else read_first_word()
+                password = (
+                    ask_new_password(name, ctl.output) if flags["interactive"] else read_word_from_stdin()
+                )
     request = rpc.AuthUserAddRequest(
         name=name, password=password, options={"no_password": flags["no-password"]}
     )
     response = await ctl.call("Auth/UserAdd", request)
-    ctl.display.show_response(response, f"User {name} created")
+    ctl.display.print_response(response, f"User {name} created")
 
 
 async def _delete_user(ctl: Invocation) -> None:
-    [name] = _require_arguments(ctl, 1, "user delete command requires user name as its argument")
+    [name] = _require_argument_count(ctl, 1, "user delete command requires user name as its argument")
     response = await ctl.call("Auth/UserDelete", rpc.AuthUserDeleteRequest(name=name))
-    ctl.display.show_response(response, f"User {name} deleted")
+    ctl.display.print_response(response, f"User {name} deleted")
 
 
 async def _show_user(ctl: Invocation) -> None:
-    [name] = _require_arguments(ctl, 1, "user get command requires user name as its argument")
+    [name] = _require_argument_count(ctl, 1, "user get command requires user name as its argument")
     response = await ctl.call("Auth/UserGet", rpc.AuthUserGetRequest(name=name))
     if not ctl.flags["detail"]:
-        ctl.display.show_response(response, [f"User: {name}", " ".join(["Roles:", *response.roles])])
+        ctl.display.print_response(response, [f"User: {name}", " ".join(["Roles:", *response.roles])])
         return
     ctl.output.write_lines([f"User: {name}"])
     for role in response.roles:
         ctl.output.write_lines([""])
         details = await ctl.call("Auth/RoleGet", rpc.AuthRoleGetRequest(role=role))
-        ctl.display.show_response(details, role_permission_lines(role, details))
+        ctl.display.print_response(details, role_permission_lines(role, details))
 
 
 async def _list_users(ctl: Invocation) -> None:
-    _require_arguments(ctl, 0, "user list command requires no arguments")
+    _require_argument_count(ctl, 0, "user list command requires no arguments")
     response = await ctl.call("Auth/UserList", rpc.AuthUserListRequest())
-    ctl.display.show_response(response, response.users)
+    ctl.display.print_response(response, response.users)
 
 
 async def _change_password(ctl: Invocation) -> None:
-    [name] = _require_arguments(ctl, 1, "user passwd command requires user name as its argument")
-    password = ask_new_password(name, ctl.output) if ctl.flags["interactive"] else read_first_word()
+    [name] = _require_argument_count(ctl, 1, "user passwd command requires user name as its argument")
+    password = ask_new_password(name, ctl.output) if ctl.flags["interactive"] else read_word_from_stdin()
     request = rpc.AuthUserChangePasswordRequest(name=name, password=password)
-    ctl.display.show_response(await ctl.call("Auth/UserChangePassword", request), "Password updated")
+    ctl.display.print_response(await ctl.call("Auth/UserChangePassword", request), "Password updated")
 
 
 async def _grant_role(ctl: Invocation) -> None:
     error_message = "user grant command requires user name and role name as its argument"
-    name, role = _require_arguments(ctl, 2, error_message)
+    name, role = _require_argument_count(ctl, 2, error_message)
     response = await ctl.call("Auth/UserGrantRole", rpc.AuthUserGrantRoleRequest(user=name, role=role))
-    ctl.display.show_response(response, f"Role {role} is granted to user {name}")
+    ctl.display.print_response(response, f"Role {role} is granted to user {name}")
 
 
 async def _revoke_role(ctl: Invocation) -> None:
     error_message = "user revoke-role requires user name and role name as its argument"
-    name, role = _require_arguments(ctl, 2, error_message)
+    name, role = _require_argument_count(ctl, 2, error_message)
     response = await ctl.call("Auth/UserRevokeRole", rpc.AuthUserRevokeRoleRequest(name=name, role=role))
-    ctl.display.show_response(response, f"Role {role} is revoked from user {name}")
+    ctl.display.print_response(response, f"Role {role} is revoked from user {name}")
 
 
 async def _enable_auth(ctl: Invocation) -> None:
-    _require_arguments(ctl, 0, "auth enable command does not accept any arguments")
+    _require_argument_count(ctl, 0, "auth enable command does not accept any arguments")
     try:
         await ctl.call("Auth/AuthEnable", rpc.AuthEnableRequest())
     except CommandError as error:
@@ -96,22 +98,22 @@ async def _enable_auth(ctl: Invocation) -> None:
 
 
 async def _disable_auth(ctl: Invocation) -> None:
-    _require_arguments(ctl, 0, "auth disable command does not accept any arguments")
+    _require_argument_count(ctl, 0, "auth disable command does not accept any arguments")
     await ctl.call("Auth/AuthDisable", rpc.AuthDisableRequest())
     ctl.output.write_lines(["Authentication Disabled"])
 
 
 async def _show_auth_status(ctl: Invocation) -> None:
-    _require_arguments(ctl, 0, "auth status command does not accept any arguments")
+    _require_argument_count(ctl, 0, "auth status command does not accept any arguments")
     response = await ctl.call("Auth/AuthStatus", rpc.AuthStatusRequest())
     enabled = "true" if response.enabled else "false"
-    ctl.display.show_response(
+    ctl.display.print_response(
         response, [f"Authentication Status: {enabled}", f"AuthRevision: {response.authRevision}"]
     )
 
 
 _INTERACTIVE_FLAG = Flag(
-    "interactive", SWITCH, "true", "Prompt for the password; if false, read a word of stdin"
+    "interactive", SWITCH_TYPE, "true", "Prompt for the password; if false, read a word of stdin"
 )
 COMMANDS = (
     Command("auth", "<subcommand>", "Control whether clients must authenticate"),
@@ -141,8 +143,13 @@ COMMANDS = (
         _add_user,
         (
             _INTERACTIVE_FLAG,
-            Flag("new-user-password", TEXT, "", "Give the new user this password instead of prompting"),
-            Flag("no-password", SWITCH, "false", "Disable password login; use a client certificate instead"),
+            Flag("new-user-password", TEXT_TYPE, "", "Give the new user this password instead of prompting"),
+            Flag(
+                "no-password",
+                SWITCH_TYPE,
+                "false",
+                "Disable password login; use a client certificate instead",
+            ),
         ),
         example="user add alice",
     ),
@@ -152,7 +159,7 @@ COMMANDS = (
         "<user>",
         "Show a user's roles",
         _show_user,
-        (Flag("detail", SWITCH, "false", "Also list the keys that each role can read and write"),),
+        (Flag("detail", SWITCH_TYPE, "false", "Also list the keys that each role can read and write"),),
         example="user get alice --detail",
     ),
     Command("user list", "", "Show the name of every user", _list_users, example="user list"),

@@ -11,9 +11,9 @@ from twisted.internet.defer import Deferred, DeferredQueue
 
 from twistedetcd.cli.commands import Command
 from twistedetcd.cli.ctl.invocation import Invocation
-from twistedetcd.cli.ctl.reading import split_arguments
+from twistedetcd.cli.ctl.reading import split_quoted_arguments
 from twistedetcd.cli.errors import EXIT_INTERRUPTED, EXIT_INVALID_INPUT, CommandError, bad_arguments_error
-from twistedetcd.cli.flags import INT, SWITCH, CommandLineError, Flag, parse_flags
+from twistedetcd.cli.flags import INT_TYPE, SWITCH_TYPE, CommandLineError, Flag, parse_flags
 from twistedetcd.cli.numbers import quoted
 from twistedetcd.client.txn import prefix, range_of
 from twistedetcd.errors import (
@@ -35,15 +35,20 @@ BROADCAST_WATCH_ID = -1
 """The watch ID of a response that applies to all watches on the stream."""
 BAD_ARGUMENT_COUNT_MESSAGE = "bad number of arguments"
 _WATCH_FLAGS = (
-    Flag("interactive", SWITCH, "false", "Read watch and progress commands from standard input", "i"),
-    Flag("prefix", SWITCH, "false", "Watch every key that starts with [key]"),
-    Flag("prev-kv", SWITCH, "false", "Also print the value that each change replaced"),
-    Flag("progress-notify", SWITCH, "false", "Print the current revision at intervals while nothing changes"),
-    Flag("rev", INT, "0", "Replay changes from this revision; 0 means only new changes"),
+    Flag("interactive", SWITCH_TYPE, "false", "Read watch and progress commands from standard input", "i"),
+    Flag("prefix", SWITCH_TYPE, "false", "Watch every key that starts with [key]"),
+    Flag("prev-kv", SWITCH_TYPE, "false", "Also print the value that each change replaced"),
+    Flag(
+        "progress-notify",
+        SWITCH_TYPE,
+        "false",
+        "Print the current revision at intervals while nothing changes",
+    ),
+    Flag("rev", INT_TYPE, "0", "Replay changes from this revision; 0 means only new changes"),
 )
 
 
-class _WatchWithCommand(NamedTuple):
+class _WatchWithEventCommand(NamedTuple):
     """A watch request, and an optional program to run for each event."""
 
     request: WatchCreateRequest
@@ -108,23 +113,23 @@ class _WatchStream:
 
     def __init__(self, ctl: Invocation) -> None:
         self._invocation = ctl
-        self._watches: dict[int, _WatchWithCommand] = {}
-        self._watch_rpc: IOpenCall | None = None
+        self._watches_by_id: dict[int, _WatchWithEventCommand] = {}
+        self._open_watch_call: IOpenCall | None = None
         self._watch_id_counter = count(1)
 
-    def add_watch(self, watch: _WatchWithCommand) -> None:
+    def add_watch(self, watch: _WatchWithEventCommand) -> None:
         """Start another watch on the stream."""
         watch_id = watch.request.watch_id = next(self._watch_id_counter)
-        self._watches[watch_id] = watch
-        self._send_request(create_request=watch.request)
+        self._watches_by_id[watch_id] = watch
+        self._send_watch_request(create_request=watch.request)
 
     def request_progress(self) -> None:
         """Request a progress notification: the revision up to which all events have been sent."""
-        self._send_request(progress_request=WatchProgressRequest())
+        self._send_watch_request(progress_request=WatchProgressRequest())
 
-    def _send_request(self, **request: Any) -> None:
-        if self._watch_rpc is not None:
-            self._watch_rpc.send(WatchRequest(**request), lasts=True)
+    def _send_watch_request(self, **request: Any) -> None:
+        if self._open_watch_call is not None:
+            self._open_watch_call.send(WatchRequest(**request), lasts=True)
 
     async def run(self, run_forever: bool = False) -> None:
         """
@@ -135,19 +140,19 @@ class _WatchStream:
         """
         ctl = self._invocation
         # A member without a leader receives no events, while another member may still have a leader.
-        channel = ctl.runtime.connect(ctl.global_settings, await ctl.endpoints(), requires_leader=True)
-        while self._watches or run_forever:
+        channel = ctl.runtime.connect(ctl.global_flag_values, await ctl.endpoints(), requires_leader=True)
+        while self._watches_by_id or run_forever:
             responses: DeferredQueue[Any] = DeferredQueue()
-            self._watch_rpc = call = channel.open(WATCH_RPC_PATH, responses.put)
+            self._open_watch_call = call = channel.open(WATCH_RPC_PATH, responses.put)
             call.ended.addBoth(responses.put)  # None, or a failure, which `get` raises
-            for watch in self._watches.values():
-                self._send_request(create_request=watch.request)
+            for watch in self._watches_by_id.values():
+                self._send_watch_request(create_request=watch.request)
             try:
                 while (response := await responses.get()) is not None:
-                    for watch_id in list(self._watches):
+                    for watch_id in list(self._watches_by_id):
                         if response.watch_id in (watch_id, BROADCAST_WATCH_ID):
-                            await self._handle_response(response, watch_id, call)
-                    if not self._watches and not run_forever:
+                            await self._handle_watch_response(response, watch_id, call)
+                    if not self._watches_by_id and not run_forever:
                         call.ended.cancel()
                         return
             except AuthFailedError:
@@ -155,21 +160,23 @@ class _WatchStream:
             except EtcdError as error:
                 if error.code is not Code.UNAVAILABLE or isinstance(error, NoLeaderError):
                     ctl.error_output.write_lines(
-                        f"watch was canceled ({error.message})" for _ in self._watches
+                        f"watch was canceled ({error.message})" for _ in self._watches_by_id
                     )
-                    self._watches.clear()
-            self._watch_rpc = None
-            if self._watches or run_forever:
+                    self._watches_by_id.clear()
+            self._open_watch_call = None
+            if self._watches_by_id or run_forever:
                 await ctl.pause(RECONNECT_DELAY_SECONDS)
 
-    async def _handle_response(self, response: WatchResponse, watch_id: int, call: IOpenCall) -> None:
-        watch = self._watches[watch_id]
+    async def _handle_watch_response(self, response: WatchResponse, watch_id: int, call: IOpenCall) -> None:
+        watch = self._watches_by_id[watch_id]
         if response.created and not response.canceled:
             watch.request.start_revision = watch.request.start_revision or response.header.revision + 1
             return
         if response.canceled:
-            del self._watches[watch_id]
-            self._invocation.error_output.write_lines([f"watch was canceled ({_cancel_reason(response)})"])
+            del self._watches_by_id[watch_id]
+            self._invocation.error_output.write_lines(
+                [f"watch was canceled ({_cancellation_message(response)})"]
+            )
             if response.created:
                 response = WatchResponse(canceled=True)  # etcd's Go client synthesizes this response
         elif response.events:
@@ -177,7 +184,7 @@ class _WatchStream:
         else:
             watch.request.start_revision = response.header.revision + 1
             self._invocation.output.write_lines([f"progress notify: {response.header.revision}"])
-        self._invocation.display.show_response(response, self._event_lines(response))
+        self._invocation.display.print_response(response, self._event_lines(response))
         if watch.command:
             call.pause()
             for event in response.events:
@@ -209,7 +216,7 @@ class _WatchStream:
             raise CommandError("")
 
 
-def _cancel_reason(response: WatchResponse) -> str:
+def _cancellation_message(response: WatchResponse) -> str:
     """Return the error message for a cancelled watch."""
     if response.compact_revision:
         return CompactedError.message
@@ -235,7 +242,7 @@ async def _watch_command(ctl: Invocation) -> None:
         await reading
         return
     words, command = split_range_and_command(ctl.argv, ctl.positionals, ctl.environ)
-    stream.add_watch(_WatchWithCommand(build_watch_request(words, ctl.flags), command))
+    stream.add_watch(_WatchWithEventCommand(build_watch_request(words, ctl.flags), command))
     await stream.run()
     raise CommandError("watch is canceled by the server", EXIT_INTERRUPTED)
 
@@ -248,7 +255,7 @@ async def _run_interactive_commands(ctl: Invocation, stream: _WatchStream) -> No
 
     while (line := await ctl.runtime.read_stdin_line()).endswith("\n"):
         line = line.removesuffix("\n")
-        words = split_arguments(line)
+        words = split_quoted_arguments(line)
         if not words:
             report_invalid_command(f": {line} (watch and progress supported)")
         elif words[0] == "progress":
@@ -266,7 +273,7 @@ async def _run_interactive_commands(ctl: Invocation, stream: _WatchStream) -> No
             flags["progress-notify"] = ctl.flags["progress-notify"]
             keys, command = split_range_and_command(words[1:], positional, ctl.environ)
             try:
-                stream.add_watch(_WatchWithCommand(build_watch_request(keys, flags), command))
+                stream.add_watch(_WatchWithEventCommand(build_watch_request(keys, flags), command))
             except CommandError as error:
                 report_invalid_command(f" {line} ({error})")
     raise CommandError("error reading watch request line: EOF", EXIT_INVALID_INPUT)

@@ -20,11 +20,11 @@ from twistedetcd.cli.moments import parse_revision_or_time
 from twistedetcd.cli.progress import ProgressCallback
 from twistedetcd.cli.utl.convert import write_bbolt_file
 from twistedetcd.cli.utl.members import stage_member_data_dir
-from twistedetcd.cli.utl.restore import RestoreOptions, initial_membership, restore_into_staging
+from twistedetcd.cli.utl.restore import RestoreOptions, membership_from_options, restore_into_staging_dir
 from twistedetcd.cli.utl.status import compute_kv_hash
 from twistedetcd.cli.utl.stores import OpenedDatabase, require_path_exists
 from twistedetcd.errors import BackupError, MemberError
-from twistedetcd.files.local import LocalFiles, errors_with_path
+from twistedetcd.files.local import LocalFiles, adding_path_to_errors
 from twistedetcd.files.space import require_free_space
 from twistedetcd.interfaces import IBackend
 from twistedetcd.schema import ALARM, AUTH_ROLES, AUTH_USERS, LEASE
@@ -152,14 +152,14 @@ class BackupArchive:
 
     def restore(self, goal: RestorePoint, options: RestoreOptions) -> None:
         """Restore the backup up to the point ``goal`` into a data directory for a member of a new cluster."""
-        initial_membership(options)  # Bad flags are reported before the download.
+        membership_from_options(options)  # Bad flags are reported before the download.
         timeline, candidates = self._plan_restore(goal)
         with stage_member_data_dir(options.data_dir, options.wal_dir) as member:
             path = os.path.join(member.directory, "snapshot.db")
             start = self._download_snapshot(timeline, candidates, path, not options.skip_hash_check)
             replay = Replay(timeline, start, goal, _load_applier_plugins)
             checked = replace(options, skip_hash_check=True)
-            restore_into_staging(
+            restore_into_staging_dir(
                 member,
                 path,
                 checked,
@@ -210,7 +210,7 @@ class BackupArchive:
         start, *others = candidates
         self._print_notice(f"loading snapshot {timeline.directory}{start.name}")
         try:
-            with errors_with_path(path), create_private_file(path) as file:
+            with adding_path_to_errors(path), create_private_file(path) as file:
                 for chunk in timeline.read_snapshot(start, check):  # The archive does not list sizes.
                     require_free_space(LocalFiles(), os.path.dirname(path), len(chunk), "download the backup")
                     file.write(chunk)

@@ -11,9 +11,9 @@ from select import select
 from typing import Any, NamedTuple
 
 from twistedetcd.cli.commands import Command, CommandLineTool
-from twistedetcd.cli.completion import standard_commands
+from twistedetcd.cli.completion import build_builtin_commands
 from twistedetcd.cli.errors import bad_arguments_error
-from twistedetcd.cli.flags import TEXT, Flag, ValueType
+from twistedetcd.cli.flags import TEXT_TYPE, Flag, FlagValueType
 from twistedetcd.cli.printing import format_table
 from twistedetcd.cli.progress import make_progress_bar
 from twistedetcd.cli.utl import logs
@@ -23,7 +23,7 @@ from twistedetcd.cli.utl.convert import (
     convert_backend,
     defragment,
     export_snapshot,
-    import_member,
+    import_etcd_data_dir,
     set_storage_version,
 )
 from twistedetcd.cli.utl.live_import import SourceEndpoint, import_live
@@ -31,10 +31,10 @@ from twistedetcd.cli.utl.printing import format_kv_hash, format_snapshot_status
 from twistedetcd.cli.utl.recover import recover_from_quorum_loss
 from twistedetcd.cli.utl.restore import RestoreOptions, has_sha256_trailer, restore, verify_sha256_trailer
 from twistedetcd.cli.utl.status import compute_database_status, compute_kv_hash
-from twistedetcd.cli.utl.stores import open_store
+from twistedetcd.cli.utl.stores import open_store_read_only
 from twistedetcd.cli.utl.to_etcd import convert_to_etcd
-from twistedetcd.config.flagtable import SIGNED_INT
-from twistedetcd.config.kinds import BOOL, UINT
+from twistedetcd.config.flagtable import SIGNED_INT_TYPE
+from twistedetcd.config.kinds import BOOL_TYPE, UINT_TYPE
 from twistedetcd.errors import MemberError
 from twistedetcd.files.data_directory import DataDirectory
 from twistedetcd.startup.etcd_data import check_quota_headroom
@@ -59,7 +59,7 @@ class ParsedCommandLine(NamedTuple):
         """Print a line to stderr."""
         print(text, file=sys.stderr, flush=True)
 
-    def check_quota(self, size_bytes: int) -> None:
+    def check_size_against_quota(self, size_bytes: int) -> None:
         """Refuse a database that is too large for the given quota, or warn if only the default is known."""
         quota_bytes = self.flags[_QUOTA_FLAG.name]
         try:
@@ -72,7 +72,7 @@ class ParsedCommandLine(NamedTuple):
 
 def _snapshot_status_command(arguments: ParsedCommandLine) -> str:
     path = arguments.single_argument()
-    with open_store(path) as store:
+    with open_store_read_only(path) as store:
         text = format_snapshot_status(compute_database_status(store), arguments.flags["write-out"])
     # A member's own database never has a digest.
     if os.path.isfile(path) and (has_sha256_trailer(path) or not DataDirectory.is_database_path(path)):
@@ -109,7 +109,7 @@ def _parse_restore_options(flags: Mapping[str, Any]) -> RestoreOptions:
     )
 
 
-def _open_backups(arguments: ParsedCommandLine) -> BackupArchive:
+def _open_backup_archive(arguments: ParsedCommandLine) -> BackupArchive:
     return BackupArchive(
         arguments.single_argument(), arguments.flags["timeline"], arguments.print_notice, make_progress_bar()
     )
@@ -119,32 +119,32 @@ def _backup_list_command(arguments: ParsedCommandLine) -> str:
     output_format = arguments.flags["write-out"]
     if output_format not in ("simple", "table", "json"):
         raise bad_arguments_error("backup list supports the output formats simple, table and json")
-    ranges = _open_backups(arguments).restorable_ranges()
+    ranges = _open_backup_archive(arguments).restorable_ranges()
     if output_format == "json":
         return json.dumps([one._asdict() for one in ranges], separators=(",", ":"))
     return format_table(RestorableRange._fields, [list(map(str, one)) for one in ranges])
 
 
 def _backup_verify_command(arguments: ParsedCommandLine) -> None:
-    _open_backups(arguments).verify(print)
+    _open_backup_archive(arguments).verify(print)
 
 
 def _backup_restore_command(arguments: ParsedCommandLine) -> None:
     flags = arguments.flags
     goal, options = parse_restore_point(flags["to"]), _parse_restore_options(flags)
     if not flags["output"]:
-        _open_backups(arguments).restore(goal, options)
+        _open_backup_archive(arguments).restore(goal, options)
         return
     for flag in _RESTORE_FLAGS:
         if flags[flag.name] != flag.default_value and flag.name != "skip-hash-check":
             raise bad_arguments_error(
                 f"--{flag.name} cannot be used with --output; pass it to snapshot restore"
             )
-    _open_backups(arguments).export_snapshot(goal, flags["output"], not options.skip_hash_check)
+    _open_backup_archive(arguments).export_snapshot(goal, flags["output"], not options.skip_hash_check)
 
 
 def _hashkv_command(arguments: ParsedCommandLine) -> str:
-    with open_store(arguments.single_argument()) as store:
+    with open_store_read_only(arguments.single_argument()) as store:
         return format_kv_hash(compute_kv_hash(store, arguments.flags["rev"]), arguments.flags["write-out"])
 
 
@@ -180,11 +180,11 @@ def _convert_command(arguments: ParsedCommandLine) -> None:
     data_dir, target = flags["data-dir"], flags["to"]
     if target == ETCD_STORE_NAME:
         series = convert_to_etcd(
-            data_dir, flags["wal-dir"], flags["from"], make_progress_bar(), arguments.check_quota
+            data_dir, flags["wal-dir"], flags["from"], make_progress_bar(), arguments.check_size_against_quota
         )
         target = f"{ETCD_STORE_NAME} {series}".strip()
     else:
-        convert_backend(data_dir, flags["from"], target, arguments.check_quota)
+        convert_backend(data_dir, flags["from"], target, arguments.check_size_against_quota)
     arguments.print_notice(f"converted {data_dir} to {target}")
 
 
@@ -193,8 +193,13 @@ def _import_command(arguments: ParsedCommandLine) -> str:
     if not flags["from"]:
         source, data_dir = arguments.single_argument(), _parse_restore_options(flags).data_dir
         wal_dirs = flags["from-wal-dir"], flags["wal-dir"]
-        for warning in import_member(
-            source, data_dir, flags["backend"], make_progress_bar(), *wal_dirs, arguments.check_quota
+        for warning in import_etcd_data_dir(
+            source,
+            data_dir,
+            flags["backend"],
+            make_progress_bar(),
+            *wal_dirs,
+            arguments.check_size_against_quota,
         ):
             arguments.print_notice(f"Warning: {warning}")
         arguments.print_notice(f"imported {source} to {data_dir}")
@@ -218,7 +223,7 @@ def _import_command(arguments: ParsedCommandLine) -> str:
         lambda: flags["yes"] or _enter_was_pressed(),
         arguments.print_notice,
         make_progress_bar(),
-        arguments.check_quota,
+        arguments.check_size_against_quota,
     )
     return (
         f"{options.data_dir} has all data up to revision {result.revision}.  The etcd at {access.url} has "
@@ -251,44 +256,58 @@ def _wal_verify_command(arguments: ParsedCommandLine) -> str:
 
 
 def _wal_dump_command(arguments: ParsedCommandLine) -> str:
-    return "\n".join(logs.dump_entries(arguments.single_argument(), arguments.flags["from-index"]))
+    return "\n".join(logs.dump_wal_entries(arguments.single_argument(), arguments.flags["from-index"]))
 
 
 # Values have the server's syntax, which also allows "yes" and "1e9".
-_SWITCH_TYPE, _UINT_TYPE = ValueType(BOOL.parse, is_switch=True), ValueType(UINT.parse)
+_SERVER_SWITCH_TYPE, _SERVER_UINT_TYPE = (
+    FlagValueType(BOOL_TYPE.parse, is_switch=True),
+    FlagValueType(UINT_TYPE.parse),
+)
 _DEFAULT_PEER_URL = "http://localhost:2380"
 _DEFAULT_INITIAL_CLUSTER = f"default={_DEFAULT_PEER_URL}"
 _QUOTA_FLAG = Flag(
     "quota-backend-bytes",
-    ValueType(SIGNED_INT.parse),
+    FlagValueType(SIGNED_INT_TYPE.parse),
     "0",
     "Fail if the new database takes over 90% of this quota",
 )
-_DATA_DIR_FLAG = Flag("data-dir", TEXT, "", "Data directory of a stopped member (required)")
-_TARGET_VERSION_FLAG = Flag("target-version", TEXT, "", "Storage version to set, such as 3.5 (required)")
+_DATA_DIR_FLAG = Flag("data-dir", TEXT_TYPE, "", "Data directory of a stopped member (required)")
+_TARGET_VERSION_FLAG = Flag("target-version", TEXT_TYPE, "", "Storage version to set, such as 3.5 (required)")
 _TO_BACKEND_FLAG = Flag(
-    "to", TEXT, "", "New backend, in the syntax of the server's --backend, or etcd (required)"
+    "to", TEXT_TYPE, "", "New backend, in the syntax of the server's --backend, or etcd (required)"
 )
 REQUIRED_FLAGS = (_DATA_DIR_FLAG, _TARGET_VERSION_FLAG, _TO_BACKEND_FLAG)
 COMMANDS_WITH_WRITE_OUT = ("snapshot status", "hashkv", "backup list")
 """The commands that support ``--write-out``."""
 _NEW_MEMBER_FLAGS = (
-    Flag("data-dir", TEXT, "", "Data directory to create; NAME.etcd if empty"),
-    Flag("wal-dir", TEXT, "", "Write the WAL here instead of inside the data directory"),
-    Flag("name", TEXT, "default", "Name of the new member"),
-    Flag("initial-cluster", TEXT, _DEFAULT_INITIAL_CLUSTER, "NAME=URL of every member of the new cluster"),
-    Flag("initial-cluster-token", TEXT, "etcd-cluster", "Token that makes the new cluster's IDs unique"),
-    Flag("initial-advertise-peer-urls", TEXT, _DEFAULT_PEER_URL, "URLs at which peers reach the new member"),
-    Flag("backend", TEXT, "lmdb", "Storage backend, in the syntax of the server's --backend"),
+    Flag("data-dir", TEXT_TYPE, "", "Data directory to create; NAME.etcd if empty"),
+    Flag("wal-dir", TEXT_TYPE, "", "Write the WAL here instead of inside the data directory"),
+    Flag("name", TEXT_TYPE, "default", "Name of the new member"),
+    Flag(
+        "initial-cluster", TEXT_TYPE, _DEFAULT_INITIAL_CLUSTER, "NAME=URL of every member of the new cluster"
+    ),
+    Flag("initial-cluster-token", TEXT_TYPE, "etcd-cluster", "Token that makes the new cluster's IDs unique"),
+    Flag(
+        "initial-advertise-peer-urls",
+        TEXT_TYPE,
+        _DEFAULT_PEER_URL,
+        "URLs at which peers reach the new member",
+    ),
+    Flag("backend", TEXT_TYPE, "lmdb", "Storage backend, in the syntax of the server's --backend"),
 )
 _RESTORE_FLAGS = (
     *_NEW_MEMBER_FLAGS,
-    Flag("skip-hash-check", _SWITCH_TYPE, "false", "Accept a file whose SHA-256 is missing or wrong"),
-    Flag("bump-revision", _UINT_TYPE, "0", "Add this number to the revision; needs --mark-compacted"),
-    Flag("mark-compacted", _SWITCH_TYPE, "false", "Compact at the new revision; needs --bump-revision"),
-    Flag("initial-memory-map-size", _UINT_TYPE, "0", "Ignored; accepted for compatibility with etcdutl"),
+    Flag("skip-hash-check", _SERVER_SWITCH_TYPE, "false", "Accept a file whose SHA-256 is missing or wrong"),
+    Flag("bump-revision", _SERVER_UINT_TYPE, "0", "Add this number to the revision; needs --mark-compacted"),
+    Flag(
+        "mark-compacted", _SERVER_SWITCH_TYPE, "false", "Compact at the new revision; needs --bump-revision"
+    ),
+    Flag(
+        "initial-memory-map-size", _SERVER_UINT_TYPE, "0", "Ignored; accepted for compatibility with etcdutl"
+    ),
 )
-_TIMELINE_FLAG = Flag("timeline", TEXT, "", "ID of the timeline to use, as shown by backup list")
+_TIMELINE_FLAG = Flag("timeline", TEXT_TYPE, "", "ID of the timeline to use, as shown by backup list")
 
 COMMANDS = (
     Command("snapshot", "<subcommand>", "Inspect and restore snapshot files"),
@@ -330,9 +349,9 @@ COMMANDS = (
         "Restore the state at a revision or time",
         _backup_restore_command,
         (
-            Flag("to", TEXT, "", "Revision (42), age (5m) or timestamp; the latest state if empty"),
+            Flag("to", TEXT_TYPE, "", "Revision (42), age (5m) or timestamp; the latest state if empty"),
             _TIMELINE_FLAG,
-            Flag("output", TEXT, "", "Write this snapshot file instead of a data directory"),
+            Flag("output", TEXT_TYPE, "", "Write this snapshot file instead of a data directory"),
             *_RESTORE_FLAGS,
         ),
         example="backup restore /mnt/backups --to=2026-03-01T12:00:00Z --data-dir=m1.etcd",
@@ -342,7 +361,7 @@ COMMANDS = (
         "<file>",
         "Hash the key history, as the HashKV RPC does",
         _hashkv_command,
-        (Flag("rev", _UINT_TYPE, "0", "Hash up to this revision; 0 for the latest"),),
+        (Flag("rev", _SERVER_UINT_TYPE, "0", "Hash up to this revision; 0 for the latest"),),
         example="hashkv backup.db --rev=1000",
     ),
     Command(
@@ -361,7 +380,7 @@ COMMANDS = (
         (
             _DATA_DIR_FLAG,
             _TARGET_VERSION_FLAG,
-            Flag("force", _SWITCH_TYPE, "false", "Allow an unsupported target version"),
+            Flag("force", _SERVER_SWITCH_TYPE, "false", "Allow an unsupported target version"),
         ),
         example="migrate --data-dir=m1.etcd --target-version=3.5",
     ),
@@ -373,8 +392,8 @@ COMMANDS = (
         (
             _DATA_DIR_FLAG,
             _TO_BACKEND_FLAG,
-            Flag("from", TEXT, "", "Fail unless this is the current backend"),
-            Flag("wal-dir", TEXT, "", "Separate WAL directory of the member, for --to=etcd"),
+            Flag("from", TEXT_TYPE, "", "Fail unless this is the current backend"),
+            Flag("wal-dir", TEXT_TYPE, "", "Separate WAL directory of the member, for --to=etcd"),
             _QUOTA_FLAG,
         ),
         example="convert --data-dir=m1.etcd --to=berkeleydb",
@@ -386,14 +405,14 @@ COMMANDS = (
         _import_command,
         (
             *_NEW_MEMBER_FLAGS,
-            Flag("from", TEXT, "", "Client URL of a running etcd; the cluster and TLS flags need this"),
-            Flag("from-wal-dir", TEXT, "", "Separate WAL directory of a stopped etcd"),
+            Flag("from", TEXT_TYPE, "", "Client URL of a running etcd; the cluster and TLS flags need this"),
+            Flag("from-wal-dir", TEXT_TYPE, "", "Separate WAL directory of a stopped etcd"),
             _QUOTA_FLAG,
-            Flag("yes", _SWITCH_TYPE, "false", "Cut over once caught up, without waiting for Enter"),
-            Flag("user", TEXT, "", "NAME:PASSWORD of a user with the root role"),
-            Flag("cacert", TEXT, "", "PEM file of the CAs trusted for the source's certificate"),
-            Flag("cert", TEXT, "", "PEM file of the client certificate presented to the source"),
-            Flag("key", TEXT, "", "PEM file of the private key for --cert"),
+            Flag("yes", _SERVER_SWITCH_TYPE, "false", "Cut over once caught up, without waiting for Enter"),
+            Flag("user", TEXT_TYPE, "", "NAME:PASSWORD of a user with the root role"),
+            Flag("cacert", TEXT_TYPE, "", "PEM file of the CAs trusted for the source's certificate"),
+            Flag("cert", TEXT_TYPE, "", "PEM file of the client certificate presented to the source"),
+            Flag("key", TEXT_TYPE, "", "PEM file of the private key for --cert"),
         ),
         example="import /var/lib/etcd --data-dir=m1.etcd",
     ),
@@ -410,7 +429,7 @@ COMMANDS = (
         "<data-dir>...",
         "After quorum loss, make the most up-to-date member a single-member cluster",
         _recover_command,
-        (Flag("yes", _SWITCH_TYPE, "false", "Perform the recovery instead of a dry run"),),
+        (Flag("yes", _SERVER_SWITCH_TYPE, "false", "Perform the recovery instead of a dry run"),),
         example="recover m1.etcd m2.etcd",
     ),
     Command("wal", "<subcommand>", "Inspect a write-ahead log"),
@@ -422,7 +441,7 @@ COMMANDS = (
         "<dir>",
         "Print WAL entries without their values",
         _wal_dump_command,
-        (Flag("from-index", _UINT_TYPE, "0", "Raft index of the first entry to print"),),
+        (Flag("from-index", _SERVER_UINT_TYPE, "0", "Raft index of the first entry to print"),),
         example="wal dump m1.etcd --from-index=100",
     ),
 )
@@ -430,10 +449,14 @@ UTL_TOOL: CommandLineTool = CommandLineTool(
     "Inspect, restore and convert snapshots and the data of stopped members",
     (
         Flag(
-            "write-out", TEXT, "simple", "Format of status and hash output: simple, fields, json, table", "w"
+            "write-out",
+            TEXT_TYPE,
+            "simple",
+            "Format of status and hash output: simple, fields, json, table",
+            "w",
         ),
     ),
     [*(one.name for one in COMMANDS if " " not in one.name), "version", "help", "completion"],
-    lambda word: COMMANDS + standard_commands(UTL_TOOL),
+    lambda word: COMMANDS + build_builtin_commands(UTL_TOOL),
     tuple(flag for one in COMMANDS for flag in one.flags if flag.kind.is_switch),
 )

@@ -11,22 +11,22 @@ from hashlib import sha256
 from twistedetcd.cli.progress import ProgressCallback
 from twistedetcd.cli.utl.members import stage_member_data_dir
 from twistedetcd.cli.utl.stores import (
-    open_store,
+    open_store_read_only,
     require_path_exists,
+    require_store_directory,
     require_twistedetcd_store,
-    snap_directory,
 )
 from twistedetcd.errors import MemberError
 from twistedetcd.files.data_directory import DataDirectory
-from twistedetcd.files.local import LocalFiles, errors_with_path
+from twistedetcd.files.local import LocalFiles, adding_path_to_errors
 from twistedetcd.files.space import require_free_space
 from twistedetcd.files.store_directory import StoreDirectory, StoreLocation
 from twistedetcd.interfaces import IReadTransaction
-from twistedetcd.schema import META, STORAGE_FORMAT, STORAGE_VERSION
+from twistedetcd.schema import CURRENT_STORAGE_VERSION, META, STORAGE_VERSION
 from twistedetcd.server.bootstrap import read_consistent_index
 from twistedetcd.snap.bbolt.writing import prepare_db_snapshot
 from twistedetcd.snap.stores import extra_records_for_etcd
-from twistedetcd.startup.backend_selection import active_store, open_backend
+from twistedetcd.startup.backend_selection import find_active_store, open_backend
 from twistedetcd.startup.etcd_data import (
     OUTDATED_PEERS_MESSAGE,
     STALE_MEMBERS_MESSAGE,
@@ -46,7 +46,7 @@ StoreSizeCheck = Callable[[int], None]
 """Called with the size of a converted database before it is put in place; raises `MemberError` to cancel."""
 
 
-def accept_any_size(size_bytes: int) -> None:
+def accept_any_store_size(size_bytes: int) -> None:
     """Accept a database of any size."""
 
 
@@ -56,7 +56,9 @@ def defragment(data_dir: str) -> None:
     _replace_backend(location.name, location.name, directory.path)
 
 
-def convert_backend(data_dir: str, old: str, new: str, check_size: StoreSizeCheck = accept_any_size) -> None:
+def convert_backend(
+    data_dir: str, old: str, new: str, check_size: StoreSizeCheck = accept_any_store_size
+) -> None:
     """
     Convert a member's database to another backend.
 
@@ -69,7 +71,7 @@ def convert_backend(data_dir: str, old: str, new: str, check_size: StoreSizeChec
     Raises:
         MemberError: The current backend is not ``old`` or is already ``new``, or the database is in use.
     """
-    directory, location = locate_current_store(data_dir, old, "start a member on it, or use `import`")
+    directory, location = locate_active_store(data_dir, old, "start a member on it, or use `import`")
     if new.partition(":")[0] == location.name:
         raise MemberError(
             f"the database in {directory.path} already uses the backend {location.name}; "
@@ -78,7 +80,7 @@ def convert_backend(data_dir: str, old: str, new: str, check_size: StoreSizeChec
     _replace_backend(location.name, new, directory.path, check_size)
 
 
-def locate_current_store(data_dir: str, expected: str, advice: str) -> tuple[StoreDirectory, StoreLocation]:
+def locate_active_store(data_dir: str, expected: str, advice: str) -> tuple[StoreDirectory, StoreLocation]:
     """
     Return a database's directory and backend.
 
@@ -107,7 +109,7 @@ class _SizeCheckedReplacementStore(ReplacementStore):
 
 
 def _replace_backend(
-    old: str, new: str, directory: str, check_size: StoreSizeCheck = accept_any_size
+    old: str, new: str, directory: str, check_size: StoreSizeCheck = accept_any_store_size
 ) -> None:
     backend = open_backend(old, directory)
     try:
@@ -145,7 +147,7 @@ def set_storage_version(data_dir: str, target: str, force: bool) -> bool:
     directory, location = require_twistedetcd_store(data_dir, "migrate it with etcdutl")
     with closing(open_backend(location.name, directory.path)) as backend:
         has_version_key = tuple(map(int, target.split("."))) >= (3, 6)
-        mark = STORAGE_FORMAT if target == NEWEST_STORAGE_VERSION else f"{target}.0".encode()
+        mark = CURRENT_STORAGE_VERSION if target == NEWEST_STORAGE_VERSION else f"{target}.0".encode()
         new_version = mark if has_version_key else None
         with closing(backend.read()) as view:
             if view.get(META, STORAGE_VERSION) == new_version:
@@ -154,14 +156,14 @@ def set_storage_version(data_dir: str, target: str, force: bool) -> bool:
     return True
 
 
-def import_member(
+def import_etcd_data_dir(
     source: str,
     data_dir: str,
     spec: str,
     progress: ProgressCallback,
     source_wal_dir: str = "",
     wal_dir: str = "",
-    check_size: StoreSizeCheck = accept_any_size,
+    check_size: StoreSizeCheck = accept_any_store_size,
 ) -> list[str]:
     """
     Create a data directory from that of a stopped etcd, preserving its IDs, database and WAL.
@@ -185,9 +187,9 @@ def import_member(
     etcd = DataDirectory(source, source_wal_dir)
     require_path_exists(etcd.store.database)
     require_path_exists(etcd.wal)
-    if active_store(etcd.store) is not None:
+    if find_active_store(etcd.store) is not None:
         raise MemberError(f"{source} is already a twistedetcd data directory; there is nothing to import")
-    with etcd.locking_out_etcd():
+    with etcd.holding_etcd_database_lock():
         data = read_etcd_data(etcd.store.path, etcd.wal, keep_applied=True)
         log = data.log
         with stage_member_data_dir(data_dir, wal_dir) as member:
@@ -226,13 +228,13 @@ def export_snapshot(data_dir: str, target: str, progress: ProgressCallback) -> i
     if os.path.exists(target):
         raise MemberError(f"{target} exists; remove it or choose another output file")
     require_path_exists(os.path.dirname(os.path.abspath(target)))
-    directory = snap_directory(data_dir)
+    directory = require_store_directory(data_dir)
     temporary = f"{target}.part"
-    is_etcd = active_store(directory) is None
+    is_etcd = find_active_store(directory) is None
     source = directory.database if is_etcd else data_dir
     with (
-        DataDirectory(data_dir).locking_out_etcd() if is_etcd else nullcontext(),
-        open_store(source) as store,
+        DataDirectory(data_dir).holding_etcd_database_lock() if is_etcd else nullcontext(),
+        open_store_read_only(source) as store,
     ):
         view = store.backend.read()
         try:
@@ -256,7 +258,7 @@ def write_bbolt_file(
     digest = sha256()
     written_bytes = 0
     descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600)
-    with errors_with_path(path), open(descriptor, "wb") as file:
+    with adding_path_to_errors(path), open(descriptor, "wb") as file:
         for chunk in image.chunks(_READ_CHUNK_BYTES):
             digest.update(chunk)
             file.write(chunk)

@@ -23,9 +23,9 @@ from twisted.internet.threads import blockingCallFromThread
 from twisted.python.failure import Failure
 
 from twistedetcd.cli.progress import ProgressCallback
-from twistedetcd.cli.utl.convert import StoreSizeCheck, accept_any_size
+from twistedetcd.cli.utl.convert import StoreSizeCheck, accept_any_store_size
 from twistedetcd.cli.utl.members import stage_member_data_dir
-from twistedetcd.cli.utl.restore import RestoreOptions, initial_membership, restore_into_staging
+from twistedetcd.cli.utl.restore import RestoreOptions, membership_from_options, restore_into_staging_dir
 from twistedetcd.client.connection import Call, Connection
 from twistedetcd.client.dialing import Dialer, EndpointAddress
 from twistedetcd.client.retry import UnansweredError, UnsentError
@@ -51,7 +51,7 @@ from twistedetcd.pb.rpc_pb2 import (
     WatchResponse,
 )
 from twistedetcd.protocols.tls import TLSFileError, TLSOptions
-from twistedetcd.schema import KEY, LEASE, META, SCHEDULED_COMPACT
+from twistedetcd.schema import KEY, LEASE, META, SCHEDULED_COMPACTION_KEY
 
 WATCH_POLL_SECONDS = 0.1
 RPC_TIMEOUT_SECONDS = 30.0
@@ -78,7 +78,7 @@ class SourceCluster:
 
     def __init__(self, access: SourceEndpoint) -> None:
         url = urlsplit(access.url if "//" in access.url else f"//{access.url}")
-        self._dial_target = EndpointAddress(url.scheme, url.hostname or "127.0.0.1", url.port or 2379)
+        self._source_address = EndpointAddress(url.scheme, url.hostname or "127.0.0.1", url.port or 2379)
         self._reactor: Any = SelectReactor()
         self._reactor.seconds = time.monotonic
         tls = TLSOptions(
@@ -108,7 +108,7 @@ class SourceCluster:
     def _ensure_connected(self) -> Any:
         if self._connection is None or self._connection.retire_reason:
             connect: Any = self._dialer.connect
-            self._connection = blockingCallFromThread(self._reactor, connect, self._dial_target)
+            self._connection = blockingCallFromThread(self._reactor, connect, self._source_address)
         return self._connection
 
     def call(self, method: str, request: Message) -> Any:
@@ -136,7 +136,7 @@ class SourceCluster:
             call.send(request, lasts=isinstance(request, WatchRequest))
             return call
 
-        def response_batches(call: Call) -> Iterator[list[Any]]:
+        def iterate_response_batches(call: Call) -> Iterator[list[Any]]:
             while True:
                 try:
                     batch = [responses.get(timeout=WATCH_POLL_SECONDS if polls else RPC_TIMEOUT_SECONDS)]
@@ -153,7 +153,9 @@ class SourceCluster:
                 if batch[-1] is None:
                     return
 
-        return response_batches(blockingCallFromThread(self._reactor, start, self._ensure_connected()))
+        return iterate_response_batches(
+            blockingCallFromThread(self._reactor, start, self._ensure_connected())
+        )
 
     def watch(self, start: int, polls: bool = False) -> Iterator[list[WatchResponse]]:
         """Watch all keys from revision ``start``, and return the responses in batches."""
@@ -216,7 +218,7 @@ class SourceCluster:
         raise UnansweredError("the watch stream was closed")
 
 
-class ChangeStream:
+class SourceChangeStream:
     """
     The source's watch events from revision ``start``, converted to backend records.
 
@@ -225,11 +227,11 @@ class ChangeStream:
     """
 
     def __init__(self, source: SourceCluster, start: int) -> None:
-        self._response_batches = source.watch(start, polls=True)
+        self._watch_response_batches = source.watch(start, polls=True)
         self.revision = start - 1
         self._sub_revision = 0
 
-    def next_records(self) -> dict[bytes, bytes | None]:
+    def next_backend_records(self) -> dict[bytes, bytes | None]:
         """
         Return the next records, waiting up to `WATCH_POLL_SECONDS` for them.
 
@@ -238,16 +240,16 @@ class ChangeStream:
         """
         records: dict[bytes, bytes | None] = {}
         for response in next(
-            self._response_batches, [WatchResponse(canceled=True, cancel_reason="stream closed")]
+            self._watch_response_batches, [WatchResponse(canceled=True, cancel_reason="stream closed")]
         ):
             if response.canceled:
                 reason = response.cancel_reason or f"compacted at revision {response.compact_revision}"
                 raise MemberError(f"the source etcd cancelled the watch ({reason}); run the import again")
             for event in response.events:
-                self._add_event(event, records)
+                self._add_event_to_records(event, records)
         return records
 
-    def _add_event(self, event: Event, records: dict[bytes, bytes | None]) -> None:
+    def _add_event_to_records(self, event: Event, records: dict[bytes, bytes | None]) -> None:
         changed = event.kv
         if changed.mod_revision != self.revision:
             self.revision, self._sub_revision = changed.mod_revision, 0
@@ -273,7 +275,7 @@ def import_live(
     should_cut_over: Callable[[], bool],
     report: Callable[[str], None],
     progress: ProgressCallback,
-    check_size: StoreSizeCheck = accept_any_size,
+    check_size: StoreSizeCheck = accept_any_store_size,
 ) -> LiveImportResult:
     """
     Create a data directory with the contents of a running etcd, which rejects writes from the cutover on.
@@ -290,7 +292,7 @@ def import_live(
         MemberError: An RPC failed or the target is unusable.  A reachable source accepts writes again.
         OSError: Disk I/O failed.
     """
-    initial_membership(options)  # Bad flags are reported before the download.
+    membership_from_options(options)  # Bad flags are reported before the download.
     try:
         with closing(SourceCluster(access)) as source:
             if access.user:
@@ -315,7 +317,7 @@ class _LiveImport:
         self._source_cluster = source
         self._auth_revision = source.auth_revision()
         # Watch before downloading the snapshot, so that no event is compacted unread.
-        self._change_stream = ChangeStream(source, source.status().header.revision + 1)
+        self._change_stream = SourceChangeStream(source, source.status().header.revision + 1)
         self._should_cut_over = should_cut_over
         self._print_notice = report
         self._check_store_size = check_size
@@ -327,7 +329,7 @@ class _LiveImport:
             with stage_member_data_dir(options.data_dir, options.wal_dir) as member:
                 path = os.path.join(member.directory, "download.db")
                 self._source_cluster.download_snapshot(path, progress)
-                restore_into_staging(
+                restore_into_staging_dir(
                     member,
                     path,
                     options,
@@ -359,11 +361,11 @@ class _LiveImport:
         view.close()
         batch = {LEASE: {**old, **self._source_cluster.leases()}}
         if compacted := self._source_cluster.compact_revision():
-            batch[META] = {SCHEDULED_COMPACT: revisions.record_key(compacted, 0)}
+            batch[META] = {SCHEDULED_COMPACTION_KEY: revisions.record_key(compacted, 0)}
         backend.write(batch)
 
     def _write_changes_to_backend(self, backend: IBackend) -> None:
-        if records := self._change_stream.next_records():
+        if records := self._change_stream.next_backend_records():
             backend.write({KEY: records})
 
     def _catch_up_with_source(self, backend: IBackend, deadline: float) -> None:

@@ -14,7 +14,7 @@ from twistedetcd.errors import WALCorruptError, WALError, WALSnapshotError
 from twistedetcd.files.data_directory import DataDirectory
 from twistedetcd.files.local import ReadOnlyFiles
 from twistedetcd.interfaces import Recovered
-from twistedetcd.raft.changebytes import decode_change
+from twistedetcd.raft.changebytes import decode_conf_change
 from twistedetcd.raft.types import ConfChange, ConfChangeType, Entry
 from twistedetcd.util.request_summary import short_request_summary
 from twistedetcd.wal.reading import committed_snapshots, verify
@@ -47,7 +47,7 @@ def verify_and_summarize_wal(directory: str) -> list[str]:
     return [*lines, f"{len(entries)} entries{span}"]
 
 
-def dump_entries(directory: str, start: int) -> Iterator[str]:
+def dump_wal_entries(directory: str, start: int) -> Iterator[str]:
     """Yield the index, term and request summary of each entry from ``start``, omitting values."""
     for entry in read_wal(find_wal_directory(directory), start).entries:
         if entry.index >= start:
@@ -91,7 +91,7 @@ def unapplied_changes_warning(data_dir: str, applied: int) -> str:
 
 def _describe_entry(entry: Entry) -> str:
     if entry.type:
-        change = decode_change(entry)
+        change = decode_conf_change(entry)
         changes = ((change.type, change.node_id),) if isinstance(change, ConfChange) else change.changes
         return " ".join(f"{ConfChangeType(kind).name} {node_id:x}" for kind, node_id in changes)
     if not entry.data:

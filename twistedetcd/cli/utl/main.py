@@ -7,7 +7,7 @@ import sys
 from collections.abc import Sequence
 
 from twistedetcd.cli.commands import PROGRAM_PLACEHOLDER, find_command
-from twistedetcd.cli.errors import EXIT_BAD_FEATURE, EXIT_ERROR, CommandError
+from twistedetcd.cli.errors import EXIT_ERROR, EXIT_UNSUPPORTED_OPTION, CommandError
 from twistedetcd.cli.flags import CommandLineError, normalize_long_flags, parse_flags
 from twistedetcd.cli.usage import format_usage
 from twistedetcd.cli.utl.commands import COMMANDS_WITH_WRITE_OUT, REQUIRED_FLAGS, UTL_TOOL, ParsedCommandLine
@@ -25,16 +25,16 @@ def run(argv: Sequence[str], program: str = "twistedetcdutl") -> int:
     try:
         text = _execute_command(argv, program)
     except CommandError as error:
-        return _report_error(str(error).replace(PROGRAM_PLACEHOLDER, program), error.status)
+        return _print_error_message(str(error).replace(PROGRAM_PLACEHOLDER, program), error.status)
     except EtcdError as error:
-        return _report_error(error.message.removeprefix("etcdserver: "))
+        return _print_error_message(error.message.removeprefix("etcdserver: "))
     except (MemberError, CommandLineError, ValueError) as error:
-        return _report_error(str(error))
+        return _print_error_message(str(error))
     except OSError as error:
         path_prefix = f"{error.filename}: " if error.filename else ""
-        return _report_error(f"{path_prefix}{error.strerror or error}")
+        return _print_error_message(f"{path_prefix}{error.strerror or error}")
     except KeyboardInterrupt:
-        return _report_error("interrupted; nothing has changed", 130)
+        return _print_error_message("interrupted; nothing has changed", 130)
     if text:
         print(text)
     return 0
@@ -54,10 +54,10 @@ def _execute_command(argv: Sequence[str], program: str) -> object:
     ]:
         raise CommandError(f"required flag(s) {', '.join(missing)} not set")
     if flags["write-out"] not in (OUTPUT_FORMATS if command.name in COMMANDS_WITH_WRITE_OUT else ("simple",)):
-        raise CommandError("unsupported output format", EXIT_BAD_FEATURE)
+        raise CommandError("unsupported output format", EXIT_UNSUPPORTED_OPTION)
     return command.run(ParsedCommandLine(program, command.name, words, flags))
 
 
-def _report_error(reason: str, status: int = EXIT_ERROR) -> int:
+def _print_error_message(reason: str, status: int = EXIT_ERROR) -> int:
     print(f"Error: {reason}", file=sys.stderr)
     return status

@@ -10,10 +10,10 @@ from typing import Any
 from twisted.internet.defer import Deferred, execute
 from twisted.python.failure import Failure
 
-from twistedetcd.backends.lmdb import is_lmdb
+from twistedetcd.backends.lmdb import is_lmdb_file
 from twistedetcd.cli.progress import ProgressCallback
 from twistedetcd.cli.utl.status import compute_database_status
-from twistedetcd.cli.utl.stores import open_store
+from twistedetcd.cli.utl.stores import open_store_read_only
 from twistedetcd.config import parse
 from twistedetcd.files.data_directory import DataDirectory
 from twistedetcd.files.local import LocalFiles
@@ -25,9 +25,9 @@ from twistedetcd.snap.files import SnapshotFiles
 from twistedetcd.startup.backend_selection import open_backend
 from twistedetcd.startup.disk import MemberDisk
 from twistedetcd.startup.etcd_data import (
-    check_auth_names,
     check_backend_durable,
     check_database_version,
+    check_user_and_role_names,
     copy_bbolt_to_backend,
     open_bbolt_file,
 )
@@ -47,12 +47,12 @@ class StagedDataDirectory:
 
     def create_backend(self, spec: str, path: str, progress: ProgressCallback) -> IBackend:
         """Create the backend that ``spec`` names from a bbolt or LMDB file.  The caller closes it."""
-        if not is_lmdb(path):
-            check_auth_names(path)
+        if not is_lmdb_file(path):
+            check_user_and_role_names(path)
             with open_bbolt_file(path) as image:
                 check_database_version(image.pairs, path)
                 return copy_bbolt_to_backend(image, spec, self.snap_directory, progress)
-        with open_store(path) as store, closing(store.backend.read()) as view:
+        with open_store_read_only(path) as store, closing(store.backend.read()) as view:
             compute_database_status(store)  # decodes every record
             check_database_version(lambda bucket: view.range(bucket, b"", None), path)
             require_free_space(
@@ -89,11 +89,13 @@ class StagedDataDirectory:
         )
         try:
             covered = [entry for entry in entries if entry.index <= snapshot.index]
-            raise_if_failed(wal.save(state, covered))
+            raise_deferred_failure(wal.save(state, covered))
             if snapshot.index:
                 SnapshotFiles(self._files, self.snap_directory).save(snapshot)
-                raise_if_failed(wal.save_snapshot(snapshot.index, snapshot.term, snapshot.conf_state, state))
-            raise_if_failed(wal.save(state, entries[len(covered) :]))
+                raise_deferred_failure(
+                    wal.save_snapshot(snapshot.index, snapshot.term, snapshot.conf_state, state)
+                )
+            raise_deferred_failure(wal.save(state, entries[len(covered) :]))
         finally:
             wal.close()
 
@@ -124,11 +126,11 @@ def stage_member_data_dir(data_dir: str, wal_dir: str = "") -> Iterator[StagedDa
         MemberError: The directory is not empty.
         OSError: Disk I/O failed.
     """
-    with DataDirectory(data_dir, wal_dir).staging_member() as staged:
+    with DataDirectory(data_dir, wal_dir).staging_member_directory() as staged:
         yield StagedDataDirectory(staged)
 
 
-def raise_if_failed(done: Deferred[None]) -> None:
+def raise_deferred_failure(done: Deferred[None]) -> None:
     """Raise the failure, if any, of a Deferred that has already fired."""
     results: list[Any] = []
     done.addBoth(results.append)

@@ -16,7 +16,7 @@ OUTPUT_FORMATS = ("simple", "fields", "json", "protobuf", "table")
 def format_snapshot_status(status: DatabaseStatus, output_format: str) -> str:
     """Format the output of ``snapshot status``."""
     hash_value, revision, keys, size, version = status
-    return _format_output(
+    return _format_in_output_format(
         output_format,
         {"hash": hash_value, "revision": revision, "totalKey": keys, "totalSize": size, "version": version},
         {"Hash": hash_value, "Revision": revision, "Keys": keys, "Size": size, "Version": version},
@@ -28,7 +28,7 @@ def format_snapshot_status(status: DatabaseStatus, output_format: str) -> str:
 def format_kv_hash(kv_hash: KeyValueHash, output_format: str) -> str:
     """Format the output of ``hashkv``."""
     hash_value, compacted, revision = kv_hash
-    return _format_output(
+    return _format_in_output_format(
         output_format,
         {"hash": hash_value, "hashRevision": revision, "compactRevision": compacted},
         {"Hash": hash_value, "Hash revision": revision, "Compact revision": compacted},
@@ -37,7 +37,7 @@ def format_kv_hash(kv_hash: KeyValueHash, output_format: str) -> str:
     )
 
 
-def _format_output(
+def _format_in_output_format(
     output_format: str,
     json_fields: Mapping[str, object],
     fields: Mapping[str, object],

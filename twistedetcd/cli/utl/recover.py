@@ -14,7 +14,7 @@ from twistedetcd.errors import MemberError
 from twistedetcd.files.data_directory import DataDirectory
 from twistedetcd.interfaces import IOverlay
 from twistedetcd.server.bootstrap import read_consistent_index
-from twistedetcd.startup.store_reading import read_backend
+from twistedetcd.startup.store_reading import open_backend_for_reading
 from twistedetcd.wire import decode_metadata
 
 
@@ -38,7 +38,7 @@ def read_surviving_member(data_dir: str) -> SurvivingMember:
         MemberError: The member is running, or its WAL or database is corrupt or missing.
     """
     directory, location = require_twistedetcd_store(data_dir)
-    with read_backend(directory, location) as backend, closing(backend.read()) as view:
+    with open_backend_for_reading(directory, location) as backend, closing(backend.read()) as view:
         applied, term, _ = read_consistent_index(view.get)
         cluster = Cluster(cast(IOverlay, view))  # only read
         cluster.restore()

@@ -9,26 +9,26 @@ from hashlib import sha256
 
 from twistedetcd.cli.progress import ProgressCallback
 from twistedetcd.cli.utl.members import StagedDataDirectory, stage_member_data_dir
-from twistedetcd.cli.utl.stores import DIGEST_BYTES, open_store, require_path_exists
+from twistedetcd.cli.utl.stores import SHA256_TRAILER_BYTES, open_store_read_only, require_path_exists
 from twistedetcd.cluster.legacytree import encode_membership
 from twistedetcd.config import parse
 from twistedetcd.errors import MemberError
 from twistedetcd.interfaces import IBackend, IReadTransaction
 from twistedetcd.mvcc import revision as revisions
-from twistedetcd.raft.changebytes import encode_change
+from twistedetcd.raft.changebytes import encode_conf_change
 from twistedetcd.raft.types import ConfChange, ConfChangeType, ConfState, Entry, HardState, Snapshot
 from twistedetcd.schema import (
-    APPLIERS,
     CLUSTER,
     CLUSTER_VERSION,
     KEY,
     MEMBERS,
     MEMBERS_REMOVED,
     META,
-    SCHEDULED_COMPACT,
+    REQUIRED_APPLIERS_KEY,
+    SCHEDULED_COMPACTION_KEY,
 )
-from twistedetcd.server.bootstrap import raft_position_records
-from twistedetcd.startup.initial_cluster import JoinInfo, initial_cluster_of
+from twistedetcd.server.bootstrap import consistent_index_records
+from twistedetcd.startup.initial_cluster import JoinInfo, compute_bootstrap_join_info
 from twistedetcd.wire import Metadata
 
 _READ_CHUNK_BYTES = 1 << 20
@@ -82,21 +82,21 @@ def restore(
         MemberError: The snapshot is unusable, the settings conflict, or the directory is not empty.
         OSError: Disk I/O failed.
     """
-    membership = initial_membership(options)  # Bad flags are reported before any file is touched.
+    membership = membership_from_options(options)  # Bad flags are reported before any file is touched.
     require_path_exists(path)
     with stage_member_data_dir(options.data_dir, options.wal_dir) as member:
-        restore_into_staging(member, path, options, progress, after_copy)
+        restore_into_staging_dir(member, path, options, progress, after_copy)
     return membership
 
 
-def initial_membership(options: RestoreOptions) -> JoinInfo:
+def membership_from_options(options: RestoreOptions) -> JoinInfo:
     """Return the initial membership that the flags describe, or raise `MemberError` if they conflict."""
     flags = ("name", "initial-cluster", "initial-cluster-token", "initial-advertise-peer-urls")
     arguments = [f"--{flag}={getattr(options, flag.replace('-', '_'))}" for flag in flags]
-    return initial_cluster_of(parse(arguments, {}, open))
+    return compute_bootstrap_join_info(parse(arguments, {}, open))
 
 
-def restore_into_staging(
+def restore_into_staging_dir(
     member: StagedDataDirectory,
     path: str,
     options: RestoreOptions,
@@ -104,14 +104,14 @@ def restore_into_staging(
     after_copy: Callable[[IBackend], None],
 ) -> None:
     """Restore a snapshot into a new member's staging directory. `restore` documents the arguments."""
-    membership = initial_membership(options)
+    membership = membership_from_options(options)
     if not options.skip_hash_check:
         verify_sha256_trailer(path)
     backend = member.create_backend(options.backend, path, progress)
     try:
         after_copy(backend)
-        entries = _bootstrap_entries(membership)
-        _reset_membership(backend, membership, len(entries), options.bump_revision)
+        entries = _bootstrap_raft_entries(membership)
+        _replace_stored_membership(backend, membership, len(entries), options.bump_revision)
         view = backend.read()
         version = (view.get(CLUSTER, CLUSTER_VERSION) or b"").decode()
         view.close()
@@ -131,7 +131,7 @@ def restore_into_staging(
 
 def has_sha256_trailer(path: str) -> bool:
     """Return whether a database file ends with a SHA-256 digest, judging by its size."""
-    return os.path.getsize(path) % _SECTOR_BYTES == DIGEST_BYTES
+    return os.path.getsize(path) % _SECTOR_BYTES == SHA256_TRAILER_BYTES
 
 
 def verify_sha256_trailer(path: str) -> None:
@@ -144,11 +144,11 @@ def verify_sha256_trailer(path: str) -> None:
     """
     size = os.path.getsize(path)
     if not has_sha256_trailer(path):
-        with open_store(path):  # raises a more specific error for a corrupt file
+        with open_store_read_only(path):  # raises a more specific error for a corrupt file
             raise MemberError("snapshot missing hash but --skip-hash-check=false")
     digest = sha256()
     with open(path, "rb") as file:
-        remaining_bytes = size - DIGEST_BYTES
+        remaining_bytes = size - SHA256_TRAILER_BYTES
         while remaining_bytes:
             chunk = file.read(min(_READ_CHUNK_BYTES, remaining_bytes))
             if not chunk:
@@ -157,33 +157,33 @@ def verify_sha256_trailer(path: str) -> None:
                 )
             digest.update(chunk)
             remaining_bytes -= len(chunk)
-        expected = file.read(DIGEST_BYTES)
+        expected = file.read(SHA256_TRAILER_BYTES)
     if digest.digest() != expected:
         raise MemberError(
-            f"expected sha256 {_format_go_bytes(expected)}, "
-            f"got {_format_go_bytes(digest.digest())}: {path} was changed"
+            f"expected sha256 {_format_as_go_byte_slice(expected)}, "
+            f"got {_format_as_go_byte_slice(digest.digest())}: {path} was changed"
         )
 
 
-def _format_go_bytes(data: bytes) -> str:
+def _format_as_go_byte_slice(data: bytes) -> str:
     return f"[{' '.join(map(str, data))}]"
 
 
-def _bootstrap_entries(membership: JoinInfo) -> list[Entry]:
+def _bootstrap_raft_entries(membership: JoinInfo) -> list[Entry]:
     """Return the first entries of every member's log: one configuration change per initial member."""
     entries = []
     for index, peer in enumerate(membership.members, 1):
-        kind, data = encode_change(ConfChange(0, ConfChangeType.ADD_NODE, peer.id, peer.to_json()))
+        kind, data = encode_conf_change(ConfChange(0, ConfChangeType.ADD_NODE, peer.id, peer.to_json()))
         entries.append(Entry(1, index, data, kind))
     return entries
 
 
-def _reset_membership(backend: IBackend, membership: JoinInfo, index: int, bump: int) -> None:
+def _replace_stored_membership(backend: IBackend, membership: JoinInfo, index: int, bump: int) -> None:
     """Replace the database's membership and raft position with those of the new cluster."""
     view = backend.read()
     try:
-        members: dict[bytes, bytes | None] = dict.fromkeys(_bucket_keys(view, MEMBERS))
-        removed: dict[bytes, bytes | None] = dict.fromkeys(_bucket_keys(view, MEMBERS_REMOVED))
+        members: dict[bytes, bytes | None] = dict.fromkeys(_list_bucket_keys(view, MEMBERS))
+        removed: dict[bytes, bytes | None] = dict.fromkeys(_list_bucket_keys(view, MEMBERS_REMOVED))
         last = (
             max((revisions.main_revision_of(key) for key, _ in view.range(KEY, b"", None)), default=1)
             if bump
@@ -193,15 +193,17 @@ def _reset_membership(backend: IBackend, membership: JoinInfo, index: int, bump:
         view.close()
     members |= {b"%x" % peer.id: peer.to_json() for peer in membership.members}
     voters = ConfState(tuple(one.id for one in membership.members))
-    meta: dict[bytes, bytes | None] = {**raft_position_records(index, 1, voters)}
+    meta: dict[bytes, bytes | None] = {**consistent_index_records(index, 1, voters)}
     records: dict[bytes, bytes | None] = {}
     if bump:
         # An empty record sets the new revision; compacting there makes older revisions unavailable.
         records[revisions.record_key(last + bump, 0)] = b""
-        meta[SCHEDULED_COMPACT] = revisions.record_key(last + bump, 0)
-    cluster: dict[bytes, bytes | None] = {APPLIERS: None}  # the new members negotiate appliers again
+        meta[SCHEDULED_COMPACTION_KEY] = revisions.record_key(last + bump, 0)
+    cluster: dict[bytes, bytes | None] = {
+        REQUIRED_APPLIERS_KEY: None
+    }  # the new members negotiate appliers again
     backend.write({MEMBERS: members, MEMBERS_REMOVED: removed, CLUSTER: cluster, META: meta, KEY: records})
 
 
-def _bucket_keys(view: IReadTransaction, bucket: bytes) -> list[bytes]:
+def _list_bucket_keys(view: IReadTransaction, bucket: bytes) -> list[bytes]:
     return [key for key, _ in view.range(bucket, b"", None)]

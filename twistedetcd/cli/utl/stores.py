@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 from zope.interface import implementer
 
-from twistedetcd.backends.lmdb import LMDBBackend, is_lmdb
+from twistedetcd.backends.lmdb import LMDBBackend, is_lmdb_file
 from twistedetcd.errors import BackendError, MemberError
 from twistedetcd.files.data_directory import DataDirectory
 from twistedetcd.files.store_directory import DATABASE_FILE, StoreDirectory, StoreLocation
@@ -17,11 +17,11 @@ from twistedetcd.interfaces import Batch, IBackend, IReadTransaction
 from twistedetcd.schema import SNAPSHOT_BUCKETS
 from twistedetcd.snap.bbolt.reading import DBSnapshotReader
 from twistedetcd.snap.install import partially_installed_index
-from twistedetcd.startup.backend_selection import active_store
+from twistedetcd.startup.backend_selection import find_active_store
 from twistedetcd.startup.etcd_data import open_bbolt_file
-from twistedetcd.startup.store_reading import read_backend
+from twistedetcd.startup.store_reading import open_backend_for_reading
 
-DIGEST_BYTES = 32
+SHA256_TRAILER_BYTES = 32
 """The size of the SHA-256 appended to a snapshot, whose length is otherwise a multiple of 512."""
 
 
@@ -35,7 +35,7 @@ class OpenedDatabase(NamedTuple):
 
 
 @implementer(IReadTransaction)
-class _SnapshotView:
+class _SnapshotReadTransaction:
     def __init__(self, image: DBSnapshotReader) -> None:
         self._snapshot_reader = image
 
@@ -73,8 +73,8 @@ class SnapshotBackend:
     def __init__(self, image: DBSnapshotReader) -> None:
         self._snapshot_reader = image
 
-    def read(self) -> _SnapshotView:
-        return _SnapshotView(self._snapshot_reader)
+    def read(self) -> _SnapshotReadTransaction:
+        return _SnapshotReadTransaction(self._snapshot_reader)
 
     def write(self, batch: Batch) -> None:
         raise BackendError("a database snapshot is read-only")
@@ -96,10 +96,10 @@ def require_path_exists(path: str) -> None:
         raise MemberError(f"stat {path}: {(error.strerror or str(error)).lower()}") from error
 
 
-def snap_directory(data_dir: str) -> StoreDirectory:
+def require_store_directory(data_dir: str) -> StoreDirectory:
     """Return the directory of a member's database, or raise `MemberError` if there is no database."""
     directory = DataDirectory(data_dir).store
-    if active_store(directory) is None:
+    if find_active_store(directory) is None:
         require_path_exists(directory.database)
     return directory
 
@@ -108,14 +108,14 @@ def require_twistedetcd_store(
     data_dir: str, advice: str = "import it first"
 ) -> tuple[StoreDirectory, StoreLocation]:
     """Return a database's directory and backend; raise `MemberError` with ``advice`` if etcd wrote it."""
-    directory = snap_directory(data_dir)
-    location = active_store(directory)
+    directory = require_store_directory(data_dir)
+    location = find_active_store(directory)
     if location is None:
         raise MemberError(f"{data_dir} is an etcd data directory: {advice}")
     return directory, location
 
 
-def _inspect_backend(backend: IBackend, path: str) -> OpenedDatabase:
+def _describe_opened_backend(backend: IBackend, path: str) -> OpenedDatabase:
     with closing(backend.read()) as view:
         if partially_installed_index(view) is not None:
             raise MemberError(f"{path} holds a partly installed snapshot: start and stop its member first")
@@ -123,7 +123,7 @@ def _inspect_backend(backend: IBackend, path: str) -> OpenedDatabase:
 
 
 @contextmanager
-def open_store(path: str) -> Iterator[OpenedDatabase]:
+def open_store_read_only(path: str) -> Iterator[OpenedDatabase]:
     """
     Open the database at a path for reading.
 
@@ -139,15 +139,15 @@ def open_store(path: str) -> Iterator[OpenedDatabase]:
         if os.path.basename(path) == DATABASE_FILE
         else DataDirectory(path).store
     )
-    if not os.path.isfile(path) and (location := active_store(directory)) is not None:
-        with read_backend(directory, location) as backend:
-            yield _inspect_backend(backend, path)
+    if not os.path.isfile(path) and (location := find_active_store(directory)) is not None:
+        with open_backend_for_reading(directory, location) as backend:
+            yield _describe_opened_backend(backend, path)
         return
     require_path_exists(path)
-    if is_lmdb(path):
+    if is_lmdb_file(path):
         parent, name = os.path.split(path)
         with closing(LMDBBackend(parent, read_only=True, file_name=name)) as copy:
-            yield _inspect_backend(copy, path)
+            yield _describe_opened_backend(copy, path)
         return
     with open_bbolt_file(path) as image:
         try:

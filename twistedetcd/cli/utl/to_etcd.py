@@ -22,24 +22,24 @@ from twistedetcd.backup.replay import ReplayStateMachine
 from twistedetcd.cli.progress import ProgressCallback
 from twistedetcd.cli.utl.convert import (
     StoreSizeCheck,
-    accept_any_size,
-    locate_current_store,
+    accept_any_store_size,
+    locate_active_store,
     write_bbolt_file,
 )
-from twistedetcd.cli.utl.members import open_member_data_dir, raise_if_failed
+from twistedetcd.cli.utl.members import open_member_data_dir, raise_deferred_failure
 from twistedetcd.cluster.legacytree import encode_membership
 from twistedetcd.cluster.members import Cluster, Member
 from twistedetcd.errors import MemberError, MemberRemovedError
 from twistedetcd.files.data_directory import DataDirectory
-from twistedetcd.raft.changebytes import decode_change
+from twistedetcd.raft.changebytes import decode_conf_change
 from twistedetcd.raft.types import ConfChange, ConfChangeType, Entry, Snapshot
 from twistedetcd.snap.stores import extra_records_for_etcd
 from twistedetcd.startup.disk import MemberDisk
 from twistedetcd.startup.etcd_data import checksum, open_bbolt_file, verify_copy_checksum
-from twistedetcd.startup.store_cleanup import remove_stores
+from twistedetcd.startup.store_cleanup import remove_leftover_twistedetcd_stores
 from twistedetcd.startup.store_replacement import activate_staged_etcd_database
 from twistedetcd.startup.voters import conf_state_from_membership
-from twistedetcd.util.go_urls import etcd_can_parse
+from twistedetcd.util.go_urls import is_valid_etcd_peer_url
 from twistedetcd.wal.log import SegmentedWAL
 from twistedetcd.wal.opening import exists
 
@@ -49,7 +49,7 @@ def convert_to_etcd(
     wal_dir: str,
     old: str,
     progress: ProgressCallback,
-    check_size: StoreSizeCheck = accept_any_size,
+    check_size: StoreSizeCheck = accept_any_store_size,
 ) -> str:
     """
     Replace a member's backend with a bbolt file, keeping its IDs, hard state and WAL.
@@ -68,14 +68,14 @@ def convert_to_etcd(
         MemberError: The member is running, or its data is damaged or unusable for etcd.
         OSError: Disk I/O failed.
     """
-    directory, location = locate_current_store(data_dir, old, "there is nothing to convert")
+    directory, location = locate_active_store(data_dir, old, "there is nothing to convert")
     wal_dir = DataDirectory(data_dir, wal_dir).wal
     if not exists(directory.files, wal_dir):
         raise MemberError(f"{wal_dir} holds no WAL in etcd's format: check --wal-dir")
-    temporary = directory.staged_database
+    temporary = directory.staged_database_path
     with open_member_data_dir(location.name, [f"--data-dir={data_dir}", f"--wal-dir={wal_dir}"]) as disk:
-        _check_entries_for_etcd(_apply_committed_entries(disk))
-        _check_members_for_etcd(disk.cluster)
+        _require_etcd_compatible_entries(_apply_committed_entries(disk))
+        _require_parsable_peer_urls(disk.cluster)
         if disk.consistent_index.index:
             _save_raft_snapshot(disk)
         with closing(disk.backend.read()) as view:
@@ -90,8 +90,8 @@ def convert_to_etcd(
             activate_staged_etcd_database(directory)
         finally:
             directory.files.remove(temporary)
-    remove_stores(directory)
-    return disk.cluster.series
+    remove_leftover_twistedetcd_stores(directory)
+    return disk.cluster.major_minor_version
 
 
 def _apply_committed_entries(disk: MemberDisk) -> list[Entry]:
@@ -105,7 +105,7 @@ def _apply_committed_entries(disk: MemberDisk) -> list[Entry]:
         if entry.index > commit and machine.conf_state.voters != (disk.identity.node_id,):
             break
         if entry.type:
-            change = decode_change(entry)
+            change = decode_conf_change(entry)
             # Whether a further learner is accepted depends on --max-learners, which only etcd will be given.
             if not isinstance(change, ConfChange) or (
                 change.type == ConfChangeType.ADD_LEARNER_NODE and cluster.learners
@@ -127,33 +127,35 @@ def _reject_applier_plugins(appliers: str) -> Sequence[ApplierWrapper]:
     return ()
 
 
-def _check_members_for_etcd(cluster: Cluster) -> None:
+def _require_parsable_peer_urls(cluster: Cluster) -> None:
     for member in cluster.members:
         for url in member.peer_urls:
-            if not etcd_can_parse(url):
+            if not is_valid_etcd_peer_url(url):
                 raise MemberError(
                     f"etcd cannot parse the peer URL {url!r} of member {member.id:x}: start the member, run "
                     "`etcdctl member update` or `member remove`, and convert again"
                 )
 
 
-def _check_entries_for_etcd(entries: Sequence[Entry]) -> None:
+def _require_etcd_compatible_entries(entries: Sequence[Entry]) -> None:
     for entry in entries:
-        if entry.data and not _etcd_can_apply(entry):
+        if entry.data and not _etcd_can_apply_entry(entry):
             raise MemberError(
                 f"etcd cannot safely apply entry {entry.index} of the WAL, whose outcome this member does "
                 "not know yet: start the member, wait until it is healthy, stop it cleanly, and convert again"
             )
 
 
-def _etcd_can_apply(entry: Entry) -> bool:
+def _etcd_can_apply_entry(entry: Entry) -> bool:
     data = entry.data
     try:
         if entry.type:
-            change = decode_change(entry)
+            change = decode_conf_change(entry)
             if not isinstance(change, ConfChange):
                 return False
-            return not change.context or all(map(etcd_can_parse, Member.from_json(change.context).peer_urls))
+            return not change.context or all(
+                map(is_valid_etcd_peer_url, Member.from_json(change.context).peer_urls)
+            )
         if etcd_hazard_of_entry(data) is not None:
             return False
         return is_encoded_by_go_etcd(data) or (
@@ -171,8 +173,10 @@ def _save_raft_snapshot(disk: MemberDisk) -> None:
     if mark.index > disk.snapshot.index and mark.index == disk.recovered.entries[-1].index:
         # etcd skips entries up to its snapshot, and so would revive later ones that those have overwritten.
         assert isinstance(disk.wal, SegmentedWAL)
-        raise_if_failed(disk.wal.cut_for_snapshot())
+        raise_deferred_failure(disk.wal.cut_for_snapshot())
     disk.snapshots.save(
         Snapshot(*position, encode_membership(cluster.members, cluster.removed, cluster.version))
     )
-    raise_if_failed(disk.wal.save_snapshot(*position, state._replace(commit=max(state.commit, mark.index))))
+    raise_deferred_failure(
+        disk.wal.save_snapshot(*position, state._replace(commit=max(state.commit, mark.index)))
+    )

@@ -20,8 +20,8 @@ from twistedetcd.pb.rpc_pb2 import RangeRequest, WatchCreateRequest, WatchReques
 RANGE_PATH = "/etcdserverpb.KV/Range"
 RANGE_PAGE_BYTES = 4 * 1024 * 1024
 RANGE_PAGE_KEYS_MAX = 25_000
-REVISION_TIMES_PER_CALL = 5000
-WATCH_POLL_SECONDS = 0.02
+TIMESTAMP_LOOKUP_BATCH_SIZE = 5000
+WATCH_POLL_INTERVAL_SECONDS = 0.02
 ETCD_PROGRESS_POLL_SECONDS = 1.0
 """
 How long a watch on Go etcd must be silent before a progress notification is requested.
@@ -88,19 +88,19 @@ class KeyHistory:
 
     def __init__(self, client: AdminClient, key: str | bytes, end: str | bytes | None) -> None:
         self.client = client
-        self._key_range_fields = range_of(key, end)
+        self._range_request_fields = range_of(key, end)
 
-    async def _current_revision(self, check: int = 0) -> int:
+    async def _fetch_current_revision(self, check: int = 0) -> int:
         """Return the current revision; raise `EtcdError` if the revision ``check`` cannot be read."""
-        request = RangeRequest(key=self._key_range_fields["key"], revision=check, count_only=True)
+        request = RangeRequest(key=self._range_request_fields["key"], revision=check, count_only=True)
         return int((await self.client.call(RANGE_PATH, request)).header.revision)
 
-    async def _oldest_revision(self) -> int:
+    async def _find_oldest_readable_revision(self) -> int:
         """Find the oldest readable revision by bisection, because no unary RPC of etcd reports it."""
-        low, probe, high = 1, 1, await self._current_revision()
+        low, probe, high = 1, 1, await self._fetch_current_revision()
         while low < high:
             try:
-                await self._current_revision(probe)
+                await self._fetch_current_revision(probe)
                 high = probe
             except CompactedError:
                 low = probe + 1
@@ -110,7 +110,7 @@ class KeyHistory:
     async def resolve_to_revision(self, moment: Moment | None) -> int:
         """Convert a revision, age or timestamp to a revision; `None` means the current revision."""
         if moment is None:
-            return await self._current_revision()
+            return await self._fetch_current_revision()
         if isinstance(moment, timedelta):
             request = TimesRequest(age_ms=round(moment.total_seconds() * 1000))
         elif isinstance(moment, datetime):
@@ -132,12 +132,12 @@ class KeyHistory:
 
     async def _scan_range_at_revision(self, revision: int) -> AsyncIterator[KeyValue]:
         # Pages grow, because the server counts the rest of the range for each one.
-        request = RangeRequest(**self._key_range_fields, revision=revision, limit=64)
+        request = RangeRequest(**self._range_request_fields, revision=revision, limit=64)
         while True:
             try:
                 page = await self.client.call(RANGE_PATH, request)
             except CompactedError as error:
-                oldest = await self._oldest_revision()
+                oldest = await self._find_oldest_readable_revision()
                 raise CompactedError(
                     f"revision {revision} has been compacted; the oldest available revision is {oldest}"
                 ) from error
@@ -179,7 +179,7 @@ class KeyHistory:
             has_times = True
         except UnsupportedError:
             has_times = False
-        oldest, newest = await self._oldest_revision(), await self._current_revision()
+        oldest, newest = await self._find_oldest_readable_revision(), await self._fetch_current_revision()
         events = [
             Event(kv=record)
             async for record in self._scan_range_at_revision(oldest)
@@ -187,10 +187,12 @@ class KeyHistory:
         ]
         events.sort(key=lambda event: event.kv.mod_revision)
         events += await self._replay_watch_events(
-            oldest, newest, WATCH_POLL_SECONDS if has_times else ETCD_PROGRESS_POLL_SECONDS
+            oldest, newest, WATCH_POLL_INTERVAL_SECONDS if has_times else ETCD_PROGRESS_POLL_SECONDS
         )
         times = (
-            await self._revision_times(list({event.kv.mod_revision for event in events})) if has_times else {}
+            await self._fetch_revision_timestamps(list({event.kv.mod_revision for event in events}))
+            if has_times
+            else {}
         )
         changes = []
         for event in events:
@@ -199,10 +201,10 @@ class KeyHistory:
             changes.append(Change(kv.mod_revision, times.get(kv.mod_revision), kv.key, value, kv.lease))
         return changes
 
-    async def _revision_times(self, revisions: list[int]) -> dict[int, datetime | None]:
+    async def _fetch_revision_timestamps(self, revisions: list[int]) -> dict[int, datetime | None]:
         times: dict[int, datetime | None] = {}
-        for offset in range(0, len(revisions), REVISION_TIMES_PER_CALL):
-            batch = revisions[offset : offset + REVISION_TIMES_PER_CALL]
+        for offset in range(0, len(revisions), TIMESTAMP_LOOKUP_BATCH_SIZE):
+            batch = revisions[offset : offset + TIMESTAMP_LOOKUP_BATCH_SIZE]
             response = await call_inspect_service(self.client, "Times", TimesRequest(revisions=batch))
             times.update(zip(batch, map(_datetime_from_ms, response.times_ms), strict=True))
         return times
@@ -213,15 +215,15 @@ class KeyHistory:
         inbox: list[WatchResponse | Failure | None] = []
         call = self.client.channel.open(WATCH, inbox.append)
         call.ended.addBoth(inbox.append)
-        create = WatchCreateRequest(**self._key_range_fields, start_revision=first, fragment=True)
+        create = WatchCreateRequest(**self._range_request_fields, start_revision=first, fragment=True)
         call.send(WatchRequest(create_request=create), lasts=True)
         reached, quiet_seconds = 0, 0.0
         try:
             while reached < last:
-                await deferLater(self.client.clock, WATCH_POLL_SECONDS)
-                quiet_seconds = 0.0 if inbox else quiet_seconds + WATCH_POLL_SECONDS
+                await deferLater(self.client.clock, WATCH_POLL_INTERVAL_SECONDS)
+                quiet_seconds = 0.0 if inbox else quiet_seconds + WATCH_POLL_INTERVAL_SECONDS
                 while inbox and reached < last:
-                    response = _require_watch_response(inbox.pop(0))
+                    response = _watch_response_or_raise(inbox.pop(0))
                     events += (event for event in response.events if event.kv.mod_revision <= last)
                     if response.events and not response.fragment:
                         reached = response.events[-1].kv.mod_revision
@@ -234,7 +236,7 @@ class KeyHistory:
         return events
 
 
-def _require_watch_response(received: WatchResponse | Failure | None) -> WatchResponse:
+def _watch_response_or_raise(received: WatchResponse | Failure | None) -> WatchResponse:
     """Return a watch response, or raise the reason why the watch ended."""
     if isinstance(received, Failure):
         received.raiseException()

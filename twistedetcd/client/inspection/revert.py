@@ -11,8 +11,8 @@ from twistedetcd.errors import Code, EtcdError, LeaseNotFoundError, RequestTooLa
 from twistedetcd.pb.rpc_pb2 import Compare, LeaseTimeToLiveRequest, TxnRequest
 
 # Within the defaults of --max-txn-ops and --max-request-bytes.
-BATCH_WRITES_MAX = 128
-BATCH_BYTES_MAX = 1_000_000
+REVERT_TXN_WRITES_MAX = 128
+REVERT_TXN_BYTES_MAX = 1_000_000
 
 
 @dataclass
@@ -103,7 +103,7 @@ def _split_into_txn_batches(writes: list[Difference]) -> Iterator[list[Differenc
     total = 0
     for write in writes:
         size = 2 * len(write.key) + (len(write.after.value) if write.after else 0)
-        if batch and (len(batch) == BATCH_WRITES_MAX or total + size > BATCH_BYTES_MAX):
+        if batch and (len(batch) == REVERT_TXN_WRITES_MAX or total + size > REVERT_TXN_BYTES_MAX):
             yield batch
             batch, total = [], 0
         batch.append(write)

@@ -20,7 +20,7 @@ from twisted.python.failure import Failure
 from zope.interface import implementer
 
 from twistedetcd.peers.limits import HANDSHAKE_TIMEOUT_SECONDS, PeerConnectionLimits
-from twistedetcd.peers.limits import READ_TIMEOUT_SECONDS as READ_TIMEOUT_SECONDS
+from twistedetcd.peers.limits import PEER_READ_TIMEOUT_SECONDS as PEER_READ_TIMEOUT_SECONDS
 from twistedetcd.peers.native.frames import PROTOCOL_VERSION, FrameError, FrameKind, FrameParser, Hello, frame
 from twistedetcd.peers.outbox import Outbox
 from twistedetcd.protocols.tcp import disable_nagle
@@ -111,7 +111,7 @@ class PeerConnection(TwistedProtocol):
     """
 
     transport: Any
-    _write_now: Callable[[bytes], object]
+    _write_directly_to_socket: Callable[[bytes], object]
 
     def __init__(
         self,
@@ -123,14 +123,16 @@ class PeerConnection(TwistedProtocol):
         self.owner = owner
         self.remote_hello: Hello | None = None
         self._clock = clock
-        self._limits = limits
+        self._connection_limits = limits
         self._local_hello = local_hello
         self._frame_parser = FrameParser()
-        self._is_blocked = self._is_closing = self._can_write_directly = self._is_writing = False
+        self._is_write_paused = self._is_closing = self._can_write_directly = (
+            self._is_writing_to_transport
+        ) = False
         self._close_reason: CloseReason | None = None
         self._send_queue = Outbox()
         self._last_activity_at = 0.0
-        self._is_lost = False
+        self._is_connection_lost = False
         self._close_waiters: list[Deferred[None]] = []
 
     @property
@@ -151,7 +153,7 @@ class PeerConnection(TwistedProtocol):
     @property
     def is_blocked(self) -> bool:
         """Whether the transport is applying backpressure, so that new frames are queued."""
-        return self._is_blocked
+        return self._is_write_paused
 
     # Twisted callbacks.
 
@@ -161,9 +163,11 @@ class PeerConnection(TwistedProtocol):
         if self._can_write_directly:
             self.transport.bufferSize = SOCKET_READ_BYTES
         # `UnbufferedTLSTransport` and its wrappers offer an unbuffered write.
-        self._write_now = getattr(self.transport, "write_now", self.transport.write)
+        self._write_directly_to_socket = getattr(self.transport, "write_now", self.transport.write)
         self._last_activity_at = self._clock.seconds()
-        self._timeout_timer = self._clock.callLater(HANDSHAKE_TIMEOUT_SECONDS, self._handshake_timed_out)
+        self._handshake_or_keepalive_timer = self._clock.callLater(
+            HANDSHAKE_TIMEOUT_SECONDS, self._on_handshake_timeout
+        )
         self.transport.registerProducer(self, True)
         if self._local_hello is not None:
             # The newline makes an HTTP server reply at once instead of waiting for the rest of a line.
@@ -203,10 +207,10 @@ class PeerConnection(TwistedProtocol):
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:
         self._is_closing = True
-        if self._timeout_timer.active():
-            self._timeout_timer.cancel()
+        if self._handshake_or_keepalive_timer.active():
+            self._handshake_or_keepalive_timer.cancel()
         self._send_queue.take_all()
-        self._is_lost = True
+        self._is_connection_lost = True
         self.owner.lost(
             self,
             self._close_reason
@@ -251,9 +255,11 @@ class PeerConnection(TwistedProtocol):
                 self._write_to_transport(frame(FrameKind.REFUSED, f"{refused.code} {refused.text}".encode()))
             self.disconnect(refused, flush=True)
             return
-        self._frame_parser.bytes_max = self._limits.frame_bytes_max
-        self._timeout_timer.cancel()
-        self._timeout_timer = self._clock.callLater(PING_INTERVAL_SECONDS, self._check_keepalive)
+        self._frame_parser.bytes_max = self._connection_limits.frame_bytes_max
+        self._handshake_or_keepalive_timer.cancel()
+        self._handshake_or_keepalive_timer = self._clock.callLater(
+            PING_INTERVAL_SECONDS, self._check_keepalive
+        )
         self.owner.opened(self)
 
     def _parse_hello(self, body: bytes) -> Hello:
@@ -266,7 +272,7 @@ class PeerConnection(TwistedProtocol):
             )
         return hello
 
-    def _handshake_timed_out(self) -> None:
+    def _on_handshake_timeout(self) -> None:
         self.disconnect(
             CloseReason("greeting", f"peer handshake timed out after {HANDSHAKE_TIMEOUT_SECONDS:g} s")
         )
@@ -277,12 +283,14 @@ class PeerConnection(TwistedProtocol):
         if self._is_closing:
             self.transport.abortConnection()  # the graceful close has had time to flush
             return
-        if now - self._last_activity_at > self._limits.silence_seconds:
+        if now - self._last_activity_at > self._connection_limits.silence_seconds:
             self.disconnect(
-                CloseReason("silence", f"no data received for {self._limits.silence_seconds:g} s")
+                CloseReason("silence", f"no data received for {self._connection_limits.silence_seconds:g} s")
             )
             return
-        self._timeout_timer = self._clock.callLater(PING_INTERVAL_SECONDS, self._check_keepalive)
+        self._handshake_or_keepalive_timer = self._clock.callLater(
+            PING_INTERVAL_SECONDS, self._check_keepalive
+        )
         if self._local_hello is not None:
             self.send([frame(FrameKind.PING, _PING_TIMESTAMP_STRUCT.pack(now))])
 
@@ -299,7 +307,7 @@ class PeerConnection(TwistedProtocol):
         """Send frames in order; return false if a full queue or a closed connection dropped any."""
         if self._is_closing:
             return False
-        if not self._is_blocked:
+        if not self._is_write_paused:
             self._write_to_transport(b"".join(frames) if len(frames) > 1 else frames[0])
             return True
         return self._send_queue.put(frames)
@@ -308,31 +316,31 @@ class PeerConnection(TwistedProtocol):
         if self._can_write_directly:
             # The transport's buffer is empty: write without waiting for the next reactor iteration.
             if write_now(self.transport, data):
-                self._is_blocked = True
+                self._is_write_paused = True
         else:
-            self._is_writing = True
-            self._write_now(data)
-            self._is_writing = False
+            self._is_writing_to_transport = True
+            self._write_directly_to_socket(data)
+            self._is_writing_to_transport = False
 
     def pauseProducing(self) -> None:
-        self._is_blocked = True
+        self._is_write_paused = True
 
     def resumeProducing(self) -> None:
-        self._is_blocked = False
+        self._is_write_paused = False
         self._last_activity_at = self._clock.seconds()  # the peer is reading, so it is alive
-        if self._is_writing:
+        if self._is_writing_to_transport:
             return  # paused and resumed within one write; its caller continues sending
-        while self._send_queue and not self._is_blocked:
+        while self._send_queue and not self._is_write_paused:
             self._write_to_transport(self._send_queue.take())
-        if not self._is_blocked and self.open:
+        if not self._is_write_paused and self.open:
             self.owner.on_send_queue_drained(self)
 
     def stopProducing(self) -> None:
         """Do nothing: the transport is closing, and `connectionLost` cleans up."""
 
-    def when_lost(self) -> Deferred[None]:
+    def when_connection_closed(self) -> Deferred[None]:
         """Return a Deferred that fires once the connection is closed."""
-        if self._is_lost or self.transport is None:  # closed, or never connected
+        if self._is_connection_lost or self.transport is None:  # closed, or never connected
             return succeed(None)
         self._close_waiters.append(Deferred())
         return self._close_waiters[-1]

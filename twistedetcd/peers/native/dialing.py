@@ -36,10 +36,10 @@ class ReconnectingConnectionOwner(Protocol):
     def on_round_trip_measured(self, connection: PeerConnection, seconds: float) -> None:
         """Record a measured round-trip time."""
 
-    def connected(self, line: ReconnectingConnection) -> None:
+    def on_outbound_connected(self, line: ReconnectingConnection) -> None:
         """Handle an outbound connection that has completed its handshake."""
 
-    def disconnected(
+    def on_outbound_disconnected(
         self, line: ReconnectingConnection, why: CloseReason | Failure, was_open: bool, dropped: bool
     ) -> None:
         """
@@ -48,7 +48,7 @@ class ReconnectingConnectionOwner(Protocol):
         Args:
             line: The affected connection.
             why: The reason.
-            was_open: Whether `connected` was called; false for a failed attempt.
+            was_open: Whether `on_outbound_connected` was called; false for a failed attempt.
             dropped: Whether sent frames may have been lost.
         """
 
@@ -82,35 +82,35 @@ class ReconnectingConnection(ConnectionOwner):
     ) -> None:
         self.url = urls[0]
         self._clock = clock
-        self._jitter = jitter
+        self._random_fraction = jitter
         self._endpoint_for_url = endpoint
-        self._urls = urls
+        self._peer_urls = urls
         self._local_hello = local_hello
-        self._limits = limits
-        self._owner = owner
-        self._connection: PeerConnection | None = None
+        self._connection_limits = limits
+        self._connection_owner = owner
+        self._current_connection: PeerConnection | None = None
         self._pending_dial: Deferred[Any] | None = None
-        self._retry_timer: IDelayedCall | None = None
-        self._failure_count = 0
+        self._redial_timer: IDelayedCall | None = None
+        self._dial_failure_count = 0
         self._is_stopped = False
         self._was_established = False
         # Frames are buffered during the first connection attempt, which is likely to succeed.
-        self._buffered_frames = Outbox()
+        self._frames_awaiting_connection = Outbox()
 
     @property
-    def connected(self) -> bool:
+    def is_connected(self) -> bool:
         """Whether the connection is open, as far as is known."""
-        return self._connection is not None and self._connection.open
+        return self._current_connection is not None and self._current_connection.open
 
     def dial(self) -> None:
         """Dial immediately, unless already connected or connecting."""
-        if self._is_stopped or self._pending_dial is not None or self._connection is not None:
+        if self._is_stopped or self._pending_dial is not None or self._current_connection is not None:
             return
-        if self._retry_timer is not None:
-            self._retry_timer.cancel()
-            self._retry_timer = None
-        self.url = url = self._urls[self._failure_count % len(self._urls)]
-        connection = PeerConnection(self, self._clock, self._limits, self._local_hello)
+        if self._redial_timer is not None:
+            self._redial_timer.cancel()
+            self._redial_timer = None
+        self.url = url = self._peer_urls[self._dial_failure_count % len(self._peer_urls)]
+        connection = PeerConnection(self, self._clock, self._connection_limits, self._local_hello)
         factory = Factory.forProtocol(lambda: connection)
         factory.noisy = False
         # Creating the endpoint may raise: the URL comes from the membership and may be invalid.
@@ -122,30 +122,30 @@ class ReconnectingConnection(ConnectionOwner):
     def stop(self) -> Deferred[None]:
         """Stop reconnecting and close the connection; the Deferred fires once it is closed."""
         self._is_stopped = True
-        self._buffered_frames.take_all()
-        if self._retry_timer is not None:
-            self._retry_timer.cancel()
-            self._retry_timer = None
+        self._frames_awaiting_connection.take_all()
+        if self._redial_timer is not None:
+            self._redial_timer.cancel()
+            self._redial_timer = None
         if self._pending_dial is not None:
             self._pending_dial.cancel()
-        if self._connection is None:
+        if self._current_connection is None:
             return succeed(None)
-        self._connection.disconnect(CloseReason("stopped", "connection is no longer needed"))
-        return self._connection.when_lost()
+        self._current_connection.disconnect(CloseReason("stopped", "connection is no longer needed"))
+        return self._current_connection.when_connection_closed()
 
     def send(self, frames: Sequence[bytes]) -> bool:
         """Send frames in order; return false if some trailing frames, or all, were dropped."""
-        connection = self._connection
+        connection = self._current_connection
         if connection is not None and connection.open:
             return connection.send(frames)
-        if self._failure_count or self._is_stopped:
+        if self._dial_failure_count or self._is_stopped:
             return False
-        return self._buffered_frames.put(frames)
+        return self._frames_awaiting_connection.put(frames)
 
     def _on_connected(self, connection: object) -> None:
         self._pending_dial = None
         assert isinstance(connection, PeerConnection), "the factory builds a PeerConnection"
-        self._connection = connection
+        self._current_connection = connection
         if self._is_stopped:
             connection.disconnect(CloseReason("stopped", "connection is no longer needed"))
         elif connection.is_closing:
@@ -159,43 +159,49 @@ class ReconnectingConnection(ConnectionOwner):
             self._handle_connection_loss(failure)
 
     def _handle_connection_loss(self, reason: CloseReason | Failure) -> None:
-        had_handshake = self._connection is not None and self._connection.remote_hello is not None
+        had_handshake = (
+            self._current_connection is not None and self._current_connection.remote_hello is not None
+        )
         was_open, self._was_established = self._was_established, False
-        self._connection = None
+        self._current_connection = None
         if self._is_stopped:
             return
-        dropped = bool(self._buffered_frames.take_all()) or had_handshake
-        delay = min(RECONNECT_DELAY_SECONDS_MAX, RECONNECT_DELAY_SECONDS * 2 ** min(self._failure_count, 10))
-        self._failure_count += 1
-        self._retry_timer = self._clock.callLater(delay * (0.5 + 0.5 * self._jitter()), self._redial)
-        self._owner.disconnected(self, reason, was_open, dropped)
+        dropped = bool(self._frames_awaiting_connection.take_all()) or had_handshake
+        delay = min(
+            RECONNECT_DELAY_SECONDS_MAX, RECONNECT_DELAY_SECONDS * 2 ** min(self._dial_failure_count, 10)
+        )
+        self._dial_failure_count += 1
+        self._redial_timer = self._clock.callLater(
+            delay * (0.5 + 0.5 * self._random_fraction()), self._redial
+        )
+        self._connection_owner.on_outbound_disconnected(self, reason, was_open, dropped)
 
     def _redial(self) -> None:
-        self._retry_timer = None
+        self._redial_timer = None
         self.dial()
 
     # Called by the connection: see `ConnectionOwner`.
 
     def greet(self, connection: PeerConnection, theirs: Hello) -> Hello | None:
-        return self._owner.greet(connection, theirs)
+        return self._connection_owner.greet(connection, theirs)
 
     def opened(self, connection: PeerConnection) -> None:
-        self._connection = connection  # this may be called before `_on_connected`
-        self._failure_count = 0
+        self._current_connection = connection  # this may be called before `_on_connected`
+        self._dial_failure_count = 0
         self._was_established = True
-        buffered = self._buffered_frames.take_all()
+        buffered = self._frames_awaiting_connection.take_all()
         if buffered:
             connection.send(buffered)
-        self._owner.connected(self)
+        self._connection_owner.on_outbound_connected(self)
 
     def taken(self, connection: PeerConnection, kind: FrameKind, body: bytes) -> None:
-        self._owner.taken(connection, kind, body)
+        self._connection_owner.taken(connection, kind, body)
 
     def heard(self, connection: PeerConnection, received_bytes: int) -> None:
-        self._owner.heard(connection, received_bytes)
+        self._connection_owner.heard(connection, received_bytes)
 
     def on_round_trip_measured(self, connection: PeerConnection, seconds: float) -> None:
-        self._owner.on_round_trip_measured(connection, seconds)
+        self._connection_owner.on_round_trip_measured(connection, seconds)
 
     def lost(self, connection: PeerConnection, why: CloseReason | Failure) -> None:
         if self._pending_dial is None:  # otherwise `_on_connected` handles the loss

@@ -72,12 +72,12 @@ class FrameParser:
 
     def __init__(self, bytes_max: int = HELLO_BYTES_MAX) -> None:
         self.bytes_max = bytes_max
-        self._buffer = bytearray()
+        self._unparsed_bytes = bytearray()
 
     @property
     def has_partial_frame(self) -> bool:
         """Whether a partial frame is buffered."""
-        return bool(self._buffer)
+        return bool(self._unparsed_bytes)
 
     def receive(self, data: bytes) -> Iterator[tuple[FrameKind, bytes]]:
         """
@@ -89,7 +89,7 @@ class FrameParser:
         Raises:
             FrameError: A frame exceeds `bytes_max` or has an unknown kind.
         """
-        buffer = self._buffer
+        buffer = self._unparsed_bytes
         if buffer:
             buffer += data
             data = buffer  # type: ignore[assignment]  # only copies of the bytearray are yielded

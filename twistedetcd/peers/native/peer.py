@@ -34,14 +34,14 @@ class Peer(PeerTraffic):
         self.member = member
         self.urls = urls
         self.outbound_connections = list(outbound)
-        self._replacement_connections: dict[int, ReconnectingConnection] = {}
+        self._new_url_connections_by_lane: dict[int, ReconnectingConnection] = {}
         """Connections to updated URLs; each replaces the old one on connecting, or when that is lost."""
         self._duplicate_connection_times: deque[float] = deque(maxlen=DUPLICATE_CONNECTION_THRESHOLD)
 
     @property
     def all_outbound_connections(self) -> list[ReconnectingConnection]:
         """All outbound connections, including both old and new ones during a URL change."""
-        return [*self.outbound_connections, *self._replacement_connections.values()]
+        return [*self.outbound_connections, *self._new_url_connections_by_lane.values()]
 
     def stop(self) -> None:
         """Close all outbound connections and stop reconnecting."""
@@ -50,10 +50,10 @@ class Peer(PeerTraffic):
 
     def update_urls(self, urls: tuple[str, ...], outbound: Sequence[ReconnectingConnection]) -> None:
         """Update the peer's URLs, keeping the old connections until the new ones are open."""
-        for line in self._replacement_connections.values():
+        for line in self._new_url_connections_by_lane.values():
             line.stop()
         self.urls = urls
-        self._replacement_connections = dict(enumerate(outbound))
+        self._new_url_connections_by_lane = dict(enumerate(outbound))
 
     def update_connected_since(self, now: float, accepted: Sequence[bool]) -> bool:
         """
@@ -67,28 +67,30 @@ class Peer(PeerTraffic):
             Whether the peer changed between active and inactive.
         """
         is_active = all(
-            line.connected or has_inbound
+            line.is_connected or has_inbound
             for line, has_inbound in zip(self.outbound_connections, accepted, strict=True)
         )
         return self.set_active(is_active, now)
 
-    def connected(self, line: ReconnectingConnection) -> None:
+    def on_outbound_connected(self, line: ReconnectingConnection) -> None:
         """Switch to a newly opened connection if it was dialed for a URL change."""
-        for lane in [lane for lane, candidate in self._replacement_connections.items() if candidate is line]:
-            self._replace_connection(lane)
+        for lane in [
+            lane for lane, candidate in self._new_url_connections_by_lane.items() if candidate is line
+        ]:
+            self._switch_to_new_url_connection(lane)
 
-    def disconnected(self, line: ReconnectingConnection) -> None:
+    def on_outbound_disconnected(self, line: ReconnectingConnection) -> None:
         """Replace a lost connection with the one to the peer's new URLs, if a URL change is pending."""
         for lane in [
             lane
             for lane, candidate in enumerate(self.outbound_connections)
-            if candidate is line and lane in self._replacement_connections
+            if candidate is line and lane in self._new_url_connections_by_lane
         ]:
-            self._replace_connection(lane)
+            self._switch_to_new_url_connection(lane)
 
-    def _replace_connection(self, lane: int) -> None:
+    def _switch_to_new_url_connection(self, lane: int) -> None:
         self.outbound_connections[lane].stop()
-        self.outbound_connections[lane] = self._replacement_connections.pop(lane)
+        self.outbound_connections[lane] = self._new_url_connections_by_lane.pop(lane)
 
     def send(self, lane: Lane, frames: Sequence[bytes], accepted: PeerConnection | None) -> bool:
         """
@@ -100,8 +102,8 @@ class Peer(PeerTraffic):
             accepted: The inbound connection, used while the outbound one is not open.
         """
         line = self.outbound_connections[lane]
-        sent = (line if accepted is None or line.connected else accepted).send(frames)
-        self.record_sent(sum(map(len, frames)), sent)
+        sent = (line if accepted is None or line.is_connected else accepted).send(frames)
+        self.record_sent_bytes(sum(map(len, frames)), sent)
         return sent
 
     def record_duplicate_connection(self, now: float) -> bool:

@@ -40,23 +40,23 @@ class PeerRPC:
 
     def __init__(self, clock: IReactorTime, receiver: IRaftReceiver) -> None:
         self._clock = clock
-        self._receiver = receiver
+        self._raft_receiver = receiver
         self._last_request_id = 0
         self._requests_in_flight: dict[int, tuple[int, Deferred[bytes], IDelayedCall]] = {}
-        self._outgoing_counts_by_method: Counter[str] = Counter()
-        self._incoming_counts_by_method: Counter[str] = Counter()
+        self._outgoing_in_flight_counts: Counter[str] = Counter()
+        self._incoming_in_flight_counts: Counter[str] = Counter()
 
     def ask(
         self, member: int, kind: str, body: bytes, timeout_seconds: float, send: Callable[[bytes], object]
     ) -> Deferred[bytes]:
         """Start a peer RPC (see `IPeerTransport.ask`), passing the request frame to ``send``."""
-        if self._outgoing_counts_by_method[kind] >= OUTGOING_RPCS_MAX:
+        if self._outgoing_in_flight_counts[kind] >= OUTGOING_RPCS_MAX:
             return fail(TimeoutError())
         self._last_request_id += 1
         response: Deferred[bytes] = Deferred()
-        self._outgoing_counts_by_method[kind] += 1
-        response.addBoth(_decrement_in_flight_count, self._outgoing_counts_by_method, kind)
-        timeout_call = self._clock.callLater(timeout_seconds, self._on_timeout, self._last_request_id)
+        self._outgoing_in_flight_counts[kind] += 1
+        response.addBoth(_decrement_rpcs_in_flight, self._outgoing_in_flight_counts, kind)
+        timeout_call = self._clock.callLater(timeout_seconds, self._on_request_timeout, self._last_request_id)
         self._requests_in_flight[self._last_request_id] = (member, response, timeout_call)
         method_name = kind.encode()
         data = frame(
@@ -70,7 +70,7 @@ class PeerRPC:
         send(data)
         return response
 
-    def _on_timeout(self, request_id: int) -> None:
+    def _on_request_timeout(self, request_id: int) -> None:
         _, response, _ = self._requests_in_flight.pop(request_id)
         response.errback(TimeoutError())
 
@@ -114,7 +114,7 @@ class PeerRPC:
         if kind is FrameKind.RPC_RESPONSE:
             response.callback(payload)
         else:
-            response.errback(_decode_error(payload))
+            response.errback(_decode_rpc_error(payload))
 
     def _handle_request(self, connection: PeerConnection, request_id: int, payload: bytes) -> None:
         assert connection.remote_hello is not None, "handshake is not complete"
@@ -123,16 +123,21 @@ class PeerRPC:
             method_name = payload[1 : 1 + length].decode()
         except UnicodeDecodeError as error:
             raise FrameError("peer RPC method name is not valid UTF-8") from error
-        if self._incoming_counts_by_method[method_name] >= INCOMING_RPCS_MAX:
-            self._send_error(Failure(TimeoutError()), connection, request_id)
+        if self._incoming_in_flight_counts[method_name] >= INCOMING_RPCS_MAX:
+            self._send_error_response(Failure(TimeoutError()), connection, request_id)
             return
-        self._incoming_counts_by_method[method_name] += 1
+        self._incoming_in_flight_counts[method_name] += 1
         handling = maybeDeferred(
-            self._receiver.answer, connection.remote_hello.sender, method_name, payload[1 + length :]
+            self._raft_receiver.answer, connection.remote_hello.sender, method_name, payload[1 + length :]
         )
-        handling.addBoth(_decrement_in_flight_count, self._incoming_counts_by_method, method_name)
+        handling.addBoth(_decrement_rpcs_in_flight, self._incoming_in_flight_counts, method_name)
         handling.addCallbacks(
-            self._send_response, self._send_error, (connection, request_id), {}, (connection, request_id), {}
+            self._send_response,
+            self._send_error_response,
+            (connection, request_id),
+            {},
+            (connection, request_id),
+            {},
         )
 
     def _send_response(self, body: bytes, connection: PeerConnection, request_id: int) -> None:
@@ -140,11 +145,11 @@ class PeerRPC:
             error = EtcdError(
                 f"peer RPC response is too large ({len(body)} bytes, limit {RPC_RESPONSE_BYTES_MAX})"
             )
-            self._send_error(Failure(error), connection, request_id)
+            self._send_error_response(Failure(error), connection, request_id)
             return
         connection.send([frame(FrameKind.RPC_RESPONSE, _REQUEST_ID_STRUCT.pack(request_id), body)])
 
-    def _send_error(self, failure: Failure, connection: PeerConnection, request_id: int) -> None:
+    def _send_error_response(self, failure: Failure, connection: PeerConnection, request_id: int) -> None:
         error = failure.value
         if isinstance(error, EtcdError):
             code, text = error.code, error.message
@@ -156,14 +161,14 @@ class PeerRPC:
         )
 
 
-def _decrement_in_flight_count(result: bytes | Failure, counts: Counter[str], kind: str) -> bytes | Failure:
+def _decrement_rpcs_in_flight(result: bytes | Failure, counts: Counter[str], kind: str) -> bytes | Failure:
     counts[kind] -= 1
     if not counts[kind]:
         del counts[kind]
     return result
 
 
-def _decode_error(payload: bytes) -> EtcdError:
+def _decode_rpc_error(payload: bytes) -> EtcdError:
     error = EtcdError(payload[1:].decode(errors="replace"))
     try:
         error.code = Code(payload[0])

@@ -67,10 +67,10 @@ class OutgoingSnapshot(ConnectionOwner):
         self._clock = clock
         self._raft_message = message
         self._db_snapshot = image
-        self._check_hello = greet
-        self._on_done: Callable[[OutgoingSnapshot, bool, str], None] | None = on_done
-        self._chunks: Iterator[bytes] = iter(())
-        self._sent_bytes = self._checksum = 0
+        self._validate_peer_hello = greet
+        self._on_transfer_finished: Callable[[OutgoingSnapshot, bool, str], None] | None = on_done
+        self._unsent_chunks: Iterator[bytes] = iter(())
+        self._sent_bytes = self._running_crc = 0
         self._send_or_ack_timer: IDelayedCall | None = None
         self._connection = connection = PeerConnection(self, clock, limits, local_hello)
         self._protocol_factory = Factory.forProtocol(lambda: connection)
@@ -85,7 +85,7 @@ class OutgoingSnapshot(ConnectionOwner):
 
     def _on_connected(self, _: object) -> None:
         self._pending_dial = None
-        if self._on_done is None:
+        if self._on_transfer_finished is None:
             self._connection.disconnect(CloseReason("stopped", "connection is no longer needed"))
 
     def _on_connect_failure(self, failure: Failure) -> None:
@@ -93,12 +93,12 @@ class OutgoingSnapshot(ConnectionOwner):
         self.end_transfer(False, failure.getErrorMessage())
 
     def greet(self, connection: PeerConnection, theirs: Hello) -> None:
-        self._check_hello(connection, theirs)
+        self._validate_peer_hello(connection, theirs)
 
     def opened(self, connection: PeerConnection) -> None:
         connection.send([frame(FrameKind.SNAPSHOT_START, encode_message(self._raft_message))])
         try:
-            self._chunks = self._db_snapshot.chunks()
+            self._unsent_chunks = self._db_snapshot.chunks()
         except (EtcdError, MemberError, OSError) as error:
             self.end_transfer(False, str(error))
         else:
@@ -108,7 +108,7 @@ class OutgoingSnapshot(ConnectionOwner):
         self._schedule_next_chunk()
 
     def _schedule_next_chunk(self) -> None:
-        if self._send_or_ack_timer is None and self._on_done is not None:
+        if self._send_or_ack_timer is None and self._on_transfer_finished is not None:
             self._send_or_ack_timer = self._clock.callLater(0, self._send_next_chunk)
 
     def _send_next_chunk(self) -> None:
@@ -119,7 +119,7 @@ class OutgoingSnapshot(ConnectionOwner):
         deadline, parts, size = self._clock.seconds() + SNAPSHOT_CHUNK_FILL_SECONDS_MAX, list[bytes](), 0
         while size < SNAPSHOT_CHUNK_BYTES and self._clock.seconds() <= deadline:
             try:
-                part = next(self._chunks, None)
+                part = next(self._unsent_chunks, None)
             except (EtcdError, MemberError, OSError) as error:
                 self.end_transfer(False, f"cannot read the database snapshot: {error}", flush=True)
                 return
@@ -127,7 +127,7 @@ class OutgoingSnapshot(ConnectionOwner):
                 break
             parts.append(part)
             size += len(part)
-            self._checksum = crc32c(part, self._checksum)
+            self._running_crc = crc32c(part, self._running_crc)
         else:
             part = b""
         if parts:
@@ -138,15 +138,17 @@ class OutgoingSnapshot(ConnectionOwner):
                 [
                     frame(
                         FrameKind.SNAPSHOT_END,
-                        _SNAPSHOT_TRAILER_STRUCT.pack(self._sent_bytes, self._checksum),
+                        _SNAPSHOT_TRAILER_STRUCT.pack(self._sent_bytes, self._running_crc),
                     )
                 ]
             )
-            self._send_or_ack_timer = self._clock.callLater(SNAPSHOT_ACK_TIMEOUT_SECONDS, self._ack_timed_out)
+            self._send_or_ack_timer = self._clock.callLater(
+                SNAPSHOT_ACK_TIMEOUT_SECONDS, self._on_ack_timeout
+            )
         else:
             self._schedule_next_chunk()
 
-    def _ack_timed_out(self) -> None:
+    def _on_ack_timeout(self) -> None:
         self._send_or_ack_timer = None
         self.end_transfer(
             False, f"peer did not acknowledge the snapshot within {SNAPSHOT_ACK_TIMEOUT_SECONDS:g} s"
@@ -165,7 +167,7 @@ class OutgoingSnapshot(ConnectionOwner):
 
     def end_transfer(self, delivered: bool, reason: str, flush: bool = False) -> None:
         """End the transfer (idempotent).  With ``flush``, flush written data before closing."""
-        on_done, self._on_done = self._on_done, None
+        on_done, self._on_transfer_finished = self._on_transfer_finished, None
         if on_done is None:
             return
         if self._send_or_ack_timer is not None:
@@ -178,9 +180,9 @@ class OutgoingSnapshot(ConnectionOwner):
         self._db_snapshot.close()
         on_done(self, delivered, reason)
 
-    def when_lost(self) -> Deferred[None]:
+    def when_connection_closed(self) -> Deferred[None]:
         """Return a Deferred that fires once the connection is closed."""
-        return succeed(None) if self._pending_dial is not None else self._connection.when_lost()
+        return succeed(None) if self._pending_dial is not None else self._connection.when_connection_closed()
 
 
 class IncomingSnapshot(ConnectionOwner):
@@ -203,12 +205,12 @@ class IncomingSnapshot(ConnectionOwner):
     ) -> None:
         self._log_limiter = log_limiter
         self.member = member
-        self._receiver = receiver
-        self._on_closed = on_closed
-        self._sink: IImageSink | None = None
+        self._raft_receiver = receiver
+        self._on_connection_closed = on_closed
+        self._snapshot_sink: IImageSink | None = None
         self._connection: PeerConnection | None = None
-        self._received_bytes = self._checksum = 0
-        self._is_finishing = False
+        self._received_bytes = self._running_crc = 0
+        self._has_received_end_frame = False
 
     def greet(self, connection: PeerConnection, theirs: Hello) -> Hello | None:
         raise AssertionError("the transport has already completed the handshake")
@@ -217,43 +219,43 @@ class IncomingSnapshot(ConnectionOwner):
         self._connection = connection
 
     def taken(self, connection: PeerConnection, kind: FrameKind, body: bytes) -> None:
-        if self._is_finishing or kind is FrameKind.PING:
+        if self._has_received_end_frame or kind is FrameKind.PING:
             return  # ignore frames that were in flight when we replied
-        if kind is FrameKind.SNAPSHOT_START and self._sink is None:
+        if kind is FrameKind.SNAPSHOT_START and self._snapshot_sink is None:
             try:
-                self._sink = self._receiver.receive_snapshot(_decode_message(body))
+                self._snapshot_sink = self._raft_receiver.receive_snapshot(_decode_raft_message(body))
             except (EtcdError, MemberError, OSError) as error:
                 self._reject_snapshot(str(error))
-        elif self._sink is None or kind not in (FrameKind.SNAPSHOT_CHUNK, FrameKind.SNAPSHOT_END):
+        elif self._snapshot_sink is None or kind not in (FrameKind.SNAPSHOT_CHUNK, FrameKind.SNAPSHOT_END):
             raise FrameError(f"unexpected {kind.name} frame while receiving a snapshot")
         elif kind is FrameKind.SNAPSHOT_CHUNK:
-            self._write_chunk(self._sink, body)
+            self._write_chunk(self._snapshot_sink, body)
         else:
-            self._verify_and_finish(self._sink, body)
+            self._verify_and_store_snapshot(self._snapshot_sink, body)
 
     def _write_chunk(self, sink: IImageSink, body: bytes) -> None:
         self._received_bytes += len(body)
-        self._checksum = crc32c(body, self._checksum)
+        self._running_crc = crc32c(body, self._running_crc)
         try:
             sink.write(body)
         except (MemberError, OSError) as error:
-            self._sink = None  # a failed write aborts the sink
+            self._snapshot_sink = None  # a failed write aborts the sink
             self._reject_snapshot(str(error))
 
-    def _verify_and_finish(self, sink: IImageSink, body: bytes) -> None:
+    def _verify_and_store_snapshot(self, sink: IImageSink, body: bytes) -> None:
         if len(body) != _SNAPSHOT_TRAILER_STRUCT.size or _SNAPSHOT_TRAILER_STRUCT.unpack(body) != (
             self._received_bytes,
-            self._checksum,
+            self._running_crc,
         ):
             raise FrameError("received snapshot is corrupt: length or checksum mismatch")
-        self._is_finishing = True
-        self._sink = None
-        maybeDeferred(sink.finish).addCallbacks(self._on_stored, self._on_failure)
+        self._has_received_end_frame = True
+        self._snapshot_sink = None
+        maybeDeferred(sink.finish).addCallbacks(self._on_snapshot_stored, self._on_storage_failure)
 
-    def _on_stored(self, _: None) -> None:
+    def _on_snapshot_stored(self, _: None) -> None:
         self._send_reply_frame(frame(FrameKind.SNAPSHOT_ACK))
 
-    def _on_failure(self, failure: Failure) -> None:
+    def _on_storage_failure(self, failure: Failure) -> None:
         if not failure.check(EtcdError, MemberError, OSError):
             _log.failure("unexpected error while storing a received database snapshot", failure)
         self._reject_snapshot(failure.getErrorMessage())
@@ -265,7 +267,7 @@ class IncomingSnapshot(ConnectionOwner):
                 peer=f"{self.member:x}",
                 reason=reason,
             )
-        self._is_finishing = True
+        self._has_received_end_frame = True
         self._send_reply_frame(frame(FrameKind.SNAPSHOT_REJECTED, reason.encode()))
 
     def _send_reply_frame(self, data: bytes) -> None:
@@ -273,10 +275,10 @@ class IncomingSnapshot(ConnectionOwner):
             self._connection.send([data])
 
     def lost(self, connection: PeerConnection, why: CloseReason | Failure) -> None:
-        sink, self._sink = self._sink, None
+        sink, self._snapshot_sink = self._snapshot_sink, None
         if sink is not None:
             sink.abort()
-        self._on_closed(self)
+        self._on_connection_closed(self)
 
     def disconnect(self, why: CloseReason) -> None:
         """Close the connection.  A fully received snapshot is still processed."""
@@ -284,7 +286,7 @@ class IncomingSnapshot(ConnectionOwner):
             self._connection.disconnect(why)
 
 
-def _decode_message(body: bytes) -> Message:
+def _decode_raft_message(body: bytes) -> Message:
     try:
         return decode_message(body)
     except ValueError as error:

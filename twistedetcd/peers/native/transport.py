@@ -34,7 +34,7 @@ from twistedetcd.interfaces import (
     IRaftReceiver,
     PeerStatistics,
 )
-from twistedetcd.peers.limits import READ_TIMEOUT_SECONDS, PeerConnectionLimits
+from twistedetcd.peers.limits import PEER_READ_TIMEOUT_SECONDS, PeerConnectionLimits
 from twistedetcd.peers.native.connection import (
     INVALID_FRAME_CODE,
     TRUNCATED_FRAME_CODE,
@@ -49,7 +49,7 @@ from twistedetcd.peers.native.rpc import PeerRPC
 from twistedetcd.peers.native.snapshots import IncomingSnapshot, OutgoingSnapshot
 from twistedetcd.peers.port import PeerNetwork, PeerPortFactory
 from twistedetcd.protocols.log_limit import LogLimiter
-from twistedetcd.protocols.yielding import YieldCPU, never_yield
+from twistedetcd.protocols.yielding import CPUYieldFunction, never_yield
 from twistedetcd.raft.types import URGENT_MESSAGE_TYPES, Message, MessageType
 from twistedetcd.util.log_events import format_address, log_event
 from twistedetcd.wire import decode_message, encode_entry_fields, encode_message
@@ -60,7 +60,7 @@ REPLACED_CONNECTION_GRACE_SECONDS = 1.0
 """Grace period before closing an inbound connection that the peer has replaced."""
 _UNLOGGED_CLOSE_CODES = frozenset({"again", "stopped", "silence", TRUNCATED_FRAME_CODE})
 """Reason codes of ordinary disconnects, which are not logged as rejected connections."""
-_STOPPING_REASON = CloseReason("stopped", "this member is stopping")
+_MEMBER_STOPPING_CLOSE_REASON = CloseReason("stopped", "this member is stopping")
 
 
 @implementer(IPeerTransport, IHTTPCarrier, IPeerObservatory)
@@ -91,19 +91,19 @@ class PeerTransport(ConnectionOwner):
         jitter: Callable[[], float],
         server: str,
         frame_bytes_max: int,
-        give_way: YieldCPU = never_yield,
-        silence_seconds: float = READ_TIMEOUT_SECONDS,
+        give_way: CPUYieldFunction = never_yield,
+        silence_seconds: float = PEER_READ_TIMEOUT_SECONDS,
     ) -> None:
         self.http: IProtocolFactory | None = None
         self._clock = clock
-        self._network = network
-        self._jitter = jitter
+        self._peer_network = network
+        self._random_fraction = jitter
         self._server_version = server
-        self._limits = PeerConnectionLimits(frame_bytes_max, silence_seconds)
+        self._connection_limits = PeerConnectionLimits(frame_bytes_max, silence_seconds)
         self._yield_cpu = give_way
         self._log_limiter = LogLimiter(clock)
-        self._receiver: IRaftReceiver | None = None
-        self._peers: dict[int, Peer] = {}
+        self._raft_receiver: IRaftReceiver | None = None
+        self._peers_by_id: dict[int, Peer] = {}
         self._peers_added_before_start: dict[int, tuple[str, ...]] = {}  # peers added before `start`
         self._removed_members: set[int] = set()
         self._inbound_connections: dict[tuple[int, Lane], PeerConnection] = {}
@@ -122,10 +122,10 @@ class PeerTransport(ConnectionOwner):
         Raises:
             MemberError: A peer URL cannot be bound.
         """
-        self._receiver = receiver
-        self._rpc = PeerRPC(self._clock, receiver)
+        self._raft_receiver = receiver
+        self._peer_rpc = PeerRPC(self._clock, receiver)
         self._port_factory = PeerPortFactory(self._clock, self, self.http, self._log_limiter)
-        self._listening_ports = self._network.listen(self._port_factory)
+        self._listening_ports = self._peer_network.listen(self._port_factory)
         added, self._peers_added_before_start = self._peers_added_before_start, {}
         for member, urls in added.items():
             self.add_peer(member, urls)
@@ -137,21 +137,24 @@ class PeerTransport(ConnectionOwner):
 
     def stop(self) -> Deferred[Any]:
         """Stop listening, fail peer RPCs in flight, and close all peer connections."""
-        if self._receiver is None:
+        if self._raft_receiver is None:
             return succeed(None)
-        self._receiver = None
+        self._raft_receiver = None
         for call in self._delayed_calls:
             call.cancel()
         self._delayed_calls.clear()
-        peers, self._peers = self._peers, {}
+        peers, self._peers_by_id = self._peers_by_id, {}
         outgoing = list(self._outgoing_snapshots.values())
         for transfer in outgoing:
-            transfer.end_transfer(False, _STOPPING_REASON.text)
-        self._rpc.stop()
+            transfer.end_transfer(False, _MEMBER_STOPPING_CLOSE_REASON.text)
+        self._peer_rpc.stop()
         assert self._port_factory is not None, "not started"
         ports, self._listening_ports = self._listening_ports, ()
         stopping: list[Deferred[Any]] = [maybeDeferred(port.stopListening) for port in ports]
-        stopping += [self._port_factory.close_connections(), *(transfer.when_lost() for transfer in outgoing)]
+        stopping += [
+            self._port_factory.close_connections(),
+            *(transfer.when_connection_closed() for transfer in outgoing),
+        ]
         stopping += [line.stop() for peer in peers.values() for line in peer.all_outbound_connections]
         return DeferredList(stopping)
 
@@ -159,28 +162,28 @@ class PeerTransport(ConnectionOwner):
 
     def add_peer(self, member: int, urls: Sequence[str]) -> None:
         """Add a peer and connect to it, or update the URLs of an existing peer."""
-        if self._receiver is None:
+        if self._raft_receiver is None:
             self._peers_added_before_start[member] = tuple(urls)
             return
         self._removed_members.discard(member)
-        peer = self._peers.get(member)
+        peer = self._peers_by_id.get(member)
         if peer is not None and peer.urls == tuple(urls):
             return
         owner = _OutboundEventForwarder(self, member)
         lines = [
             ReconnectingConnection(
                 self._clock,
-                self._jitter,
-                self._network.endpoint,
+                self._random_fraction,
+                self._peer_network.endpoint,
                 tuple(urls),
                 self._build_hello(member, lane),
-                self._limits,
+                self._connection_limits,
                 owner,
             )
             for lane in (Lane.URGENT, Lane.BULK)
         ]
         if peer is None:
-            self._peers[member] = Peer(member, tuple(urls), lines)
+            self._peers_by_id[member] = Peer(member, tuple(urls), lines)
         else:
             peer.update_urls(tuple(urls), lines)
         for line in lines:
@@ -190,7 +193,7 @@ class PeerTransport(ConnectionOwner):
         """Disconnect from a removed peer.  The receiver rejects any connections that it opens later."""
         self._peers_added_before_start.pop(member, None)
         self._removed_members.add(member)
-        peer = self._peers.pop(member, None)
+        peer = self._peers_by_id.pop(member, None)
         if peer is not None:
             peer.stop()
         why = CloseReason("stopped", "peer was removed")
@@ -201,18 +204,18 @@ class PeerTransport(ConnectionOwner):
 
     def active_since(self, member: int) -> float | None:
         """Return the time since which a peer has been connected, or ``None`` if it is inactive."""
-        peer = self._peers.get(member)
+        peer = self._peers_by_id.get(member)
         return None if peer is None else peer.connected_since
 
     def statistics(self) -> Mapping[int, PeerStatistics]:
         """Return each peer's traffic statistics, by member ID."""
-        return {member: peer.statistics() for member, peer in self._peers.items()}
+        return {member: peer.statistics() for member, peer in self._peers_by_id.items()}
 
     # Sending.
 
     def send(self, messages: Sequence[Message]) -> None:
         """Send Raft messages other than snapshots, dropping those that cannot be queued."""
-        if self._receiver is None:
+        if self._raft_receiver is None:
             return
         batches: dict[tuple[int, Lane], list[bytes]] = {}
         encoded: dict[tuple[int, int, int], list[bytes]] = {}
@@ -237,7 +240,7 @@ class PeerTransport(ConnectionOwner):
             self._yield_cpu()
 
     def _send_frames(self, member: int, lane: Lane, frames: Sequence[bytes]) -> None:
-        peer, accepted = self._peers.get(member), self._inbound_connections.get((member, lane))
+        peer, accepted = self._peers_by_id.get(member), self._inbound_connections.get((member, lane))
         if peer is None:
             if accepted is not None and member not in self._removed_members:
                 accepted.send(frames)
@@ -250,8 +253,8 @@ class PeerTransport(ConnectionOwner):
             self._call_later(self._report_unreachable, peer.member)
 
     def _report_unreachable(self, member: int) -> None:
-        if self._receiver is not None:
-            self._receiver.unreachable(member)
+        if self._raft_receiver is not None:
+            self._raft_receiver.unreachable(member)
 
     def _call_later(self, function: Callable[..., None], *arguments: Any, seconds: float = 0.0) -> None:
         """Schedule a call for a later reactor iteration, so that the receiver is never re-entered."""
@@ -265,28 +268,28 @@ class PeerTransport(ConnectionOwner):
 
     def ask(self, member: int, kind: str, body: bytes, timeout_seconds: float) -> Deferred[bytes]:
         """Make an RPC to a peer and return a Deferred that fires with the response body."""
-        if self._receiver is None:
+        if self._raft_receiver is None:
             return fail(TimeoutError())
-        return self._rpc.ask(
+        return self._peer_rpc.ask(
             member, kind, body, timeout_seconds, lambda data: self._send_frames(member, Lane.URGENT, [data])
         )
 
     def send_snapshot(self, message: Message, image: IImage) -> None:
         """Send a database snapshot on a dedicated connection, and report the outcome to Raft."""
-        if self._receiver is None:
+        if self._raft_receiver is None:
             image.close()
             return
         member = message.to
-        peer = self._peers.get(member)
+        peer = self._peers_by_id.get(member)
         if peer is None or member in self._outgoing_snapshots:
             image.close()
-            self._call_later(self._receiver.snapshot_sent, member, False)
+            self._call_later(self._raft_receiver.snapshot_sent, member, False)
             return
         self._outgoing_snapshots[member] = outgoing = OutgoingSnapshot(
             self._clock,
-            self._network.endpoint(peer.outbound_connections[Lane.BULK].url),
+            self._peer_network.endpoint(peer.outbound_connections[Lane.BULK].url),
             self._build_hello(member, Lane.IMAGE),
-            self._limits,
+            self._connection_limits,
             message,
             image,
             self.check_greeting,
@@ -296,20 +299,22 @@ class PeerTransport(ConnectionOwner):
 
     def _on_snapshot_sent(self, outgoing: OutgoingSnapshot, delivered: bool, reason: str) -> None:
         self._outgoing_snapshots.pop(outgoing.member, None)
-        if self._receiver is not None:
+        if self._raft_receiver is not None:
             if not delivered and self._log_limiter.should_log(f"{outgoing.member:x}", f"image: {reason}"):
                 self._log.warn(
                     "failed to send database snapshot to member {peer}: {reason}",
                     peer=f"{outgoing.member:x}",
                     reason=reason,
                 )
-            self._call_later(self._receiver.snapshot_sent, outgoing.member, delivered)
+            self._call_later(self._raft_receiver.snapshot_sent, outgoing.member, delivered)
 
     # Handshakes.
 
     def _build_hello(self, to: int, lane: Lane) -> Hello:
-        assert self._receiver is not None, "not started"
-        return Hello(self._receiver.cluster_id, self._receiver.member_id, to, lane, self._server_version)
+        assert self._raft_receiver is not None, "not started"
+        return Hello(
+            self._raft_receiver.cluster_id, self._raft_receiver.member_id, to, lane, self._server_version
+        )
 
     def check_greeting(self, connection: PeerConnection, theirs: Hello) -> None:
         """
@@ -318,9 +323,9 @@ class PeerTransport(ConnectionOwner):
         Raises:
             CloseReason: The handshake is for another cluster or member, or claims this member's own ID.
         """
-        if self._receiver is None:
-            raise _STOPPING_REASON
-        local_ids = self._receiver.cluster_id, self._receiver.member_id
+        if self._raft_receiver is None:
+            raise _MEMBER_STOPPING_CLOSE_REASON
+        local_ids = self._raft_receiver.cluster_id, self._raft_receiver.member_id
         if theirs.cluster != local_ids[0]:
             raise CloseReason(
                 "cluster",
@@ -339,29 +344,29 @@ class PeerTransport(ConnectionOwner):
 
     def accepted(self) -> PeerConnection:
         """Return the protocol for an inbound connection; see `twistedetcd.peers.port.PeerPortOwner`."""
-        return PeerConnection(self, self._clock, self._limits)
+        return PeerConnection(self, self._clock, self._connection_limits)
 
     # Callbacks of inbound connections; see `twistedetcd.peers.native.connection.ConnectionOwner`.
 
     def greet(self, connection: PeerConnection, theirs: Hello) -> Hello:
         self.check_greeting(connection, theirs)
-        assert self._receiver is not None, "not started"
+        assert self._raft_receiver is not None, "not started"
         try:
-            self._receiver.admit(theirs.sender)
+            self._raft_receiver.admit(theirs.sender)
         except MemberRemovedError as error:
             raise CloseReason(MEMBER_REMOVED_CODE, error.message) from error
         return self._build_hello(theirs.sender, theirs.lane)
 
     def opened(self, connection: PeerConnection) -> None:
         theirs = connection.remote_hello
-        assert theirs is not None and self._receiver is not None, "handshake is not complete"
+        assert theirs is not None and self._raft_receiver is not None, "handshake is not complete"
         member, lane = theirs.sender, theirs.lane
         if lane is Lane.IMAGE:
             previous_transfer = self._incoming_snapshots.get(member)
             if previous_transfer is not None:
                 previous_transfer.disconnect(CloseReason("again", "peer restarted the snapshot transfer"))
             connection.owner = incoming = IncomingSnapshot(
-                self._receiver, member, self._log_limiter, self._on_incoming_snapshot_closed
+                self._raft_receiver, member, self._log_limiter, self._on_incoming_snapshot_closed
             )
             incoming.opened(connection)
             self._incoming_snapshots[member] = incoming
@@ -372,7 +377,7 @@ class PeerTransport(ConnectionOwner):
             # A peer that switches URLs closes the old connection itself; the grace period avoids losing data.
             why = CloseReason("again", "peer opened a new connection")
             self._call_later(replaced.disconnect, why, seconds=REPLACED_CONNECTION_GRACE_SECONDS)
-        peer = self._peers.get(member)
+        peer = self._peers_by_id.get(member)
         if peer is not None:
             if replaced is not None and peer.record_duplicate_connection(self._clock.seconds()):
                 self._log_duplicate_member(member, connection)
@@ -395,7 +400,7 @@ class PeerTransport(ConnectionOwner):
             del self._incoming_snapshots[incoming.member]
 
     def taken(self, connection: PeerConnection, kind: FrameKind, body: bytes) -> None:
-        receiver = self._receiver
+        receiver = self._raft_receiver
         if receiver is None:
             return
         if kind is FrameKind.MESSAGE:
@@ -406,15 +411,15 @@ class PeerTransport(ConnectionOwner):
             except MemberRemovedError:
                 connection.send([frame(FrameKind.REMOVED)])
         elif kind in (FrameKind.RPC_REQUEST, FrameKind.RPC_RESPONSE, FrameKind.RPC_ERROR):
-            self._rpc.handle_frame(connection, kind, body)
+            self._peer_rpc.handle_frame(connection, kind, body)
         elif kind is FrameKind.PING:
-            self._notify_if_removed(connection, receiver)
+            self._notify_peer_if_removed(connection, receiver)
         elif kind is FrameKind.REMOVED:
             receiver.removed()
         else:
             raise FrameError(f"unexpected {kind.name} frame on a Raft connection")
 
-    def _notify_if_removed(self, connection: PeerConnection, receiver: IRaftReceiver) -> None:
+    def _notify_peer_if_removed(self, connection: PeerConnection, receiver: IRaftReceiver) -> None:
         """Notify a peer if it has been removed from the cluster since its handshake."""
         assert connection.remote_hello is not None, "handshake is not complete"
         try:
@@ -423,24 +428,24 @@ class PeerTransport(ConnectionOwner):
             connection.send([frame(FrameKind.REMOVED)])
 
     def heard(self, connection: PeerConnection, received_bytes: int) -> None:
-        if self._receiver is not None:
-            self._receiver.received()
+        if self._raft_receiver is not None:
+            self._raft_receiver.received()
         assert connection.remote_hello is not None, "handshake is not complete"
-        peer = self._peers.get(connection.remote_hello.sender)
+        peer = self._peers_by_id.get(connection.remote_hello.sender)
         if peer is not None:
-            peer.record_received(received_bytes)
+            peer.record_received_bytes(received_bytes)
 
     def lost(self, connection: PeerConnection, why: CloseReason | Failure) -> None:
         theirs = connection.remote_hello
         if theirs is not None and self._inbound_connections.get((theirs.sender, theirs.lane)) is connection:
             del self._inbound_connections[theirs.sender, theirs.lane]
-            peer = self._peers.get(theirs.sender)
+            peer = self._peers_by_id.get(theirs.sender)
             if peer is not None:
                 self._on_peer_disconnected(peer, why)
-                if not peer.outbound_connections[theirs.lane].connected:
+                if not peer.outbound_connections[theirs.lane].is_connected:
                     self._schedule_unreachable_report(peer)  # outgoing messages were using this connection
                     if theirs.lane is Lane.URGENT:
-                        self._rpc.fail_requests_to(theirs.sender)
+                        self._peer_rpc.fail_requests_to(theirs.sender)
         if (
             isinstance(why, CloseReason)
             and why.code not in _UNLOGGED_CLOSE_CODES
@@ -454,7 +459,7 @@ class PeerTransport(ConnectionOwner):
         log_event(
             self._log.info, "established TCP streaming connection with remote peer", remote_peer_id=hex_id
         )
-        if self._refresh_peer_active(peer):
+        if self._update_peer_active_state(peer):
             log_event(self._log.info, "peer became active", peer_id=hex_id)
 
     def _on_peer_disconnected(self, peer: Peer, why: CloseReason | Failure) -> None:
@@ -468,7 +473,7 @@ class PeerTransport(ConnectionOwner):
             remote_peer_id=hex_id,
             error=error,
         )
-        if self._refresh_peer_active(peer):
+        if self._update_peer_active_state(peer):
             log_event(
                 self._log.warn,
                 "peer became inactive (message send to peer failed)",
@@ -476,7 +481,7 @@ class PeerTransport(ConnectionOwner):
                 error=error,
             )
 
-    def _refresh_peer_active(self, peer: Peer) -> bool:
+    def _update_peer_active_state(self, peer: Peer) -> bool:
         """Refresh whether a peer is active; return whether that changed."""
         accepted = [(peer.member, lane) in self._inbound_connections for lane in (Lane.URGENT, Lane.BULK)]
         return peer.update_connected_since(self._clock.seconds(), accepted)
@@ -492,11 +497,11 @@ class PeerTransport(ConnectionOwner):
         dropped: bool,
     ) -> None:
         """Handle a lost outbound connection or a failed connection attempt."""
-        peer = self._peers.get(member)
-        if peer is None or self._receiver is None:
+        peer = self._peers_by_id.get(member)
+        if peer is None or self._raft_receiver is None:
             return
         lost_rpcs = dropped and line is peer.outbound_connections[Lane.URGENT]
-        peer.disconnected(line)
+        peer.on_outbound_disconnected(line)
         if was_open:
             self._on_peer_disconnected(peer, why)
         if dropped:
@@ -510,22 +515,22 @@ class PeerTransport(ConnectionOwner):
                 reason=text,
             )
         if isinstance(why, CloseReason) and why.code == MEMBER_REMOVED_CODE:
-            self._receiver.removed()
+            self._raft_receiver.removed()
         if lost_rpcs:
-            self._rpc.fail_requests_to(member)
+            self._peer_rpc.fail_requests_to(member)
 
     def line_made(self, member: int, line: ReconnectingConnection) -> None:
         """Handle an outbound connection that has completed its handshake."""
-        peer = self._peers.get(member)
+        peer = self._peers_by_id.get(member)
         if peer is not None:
-            peer.connected(line)
+            peer.on_outbound_connected(line)
             self._on_peer_connected(peer)
         if self._log_limiter.forget(f"{member:x}"):
             self._log.info("member {peer} is reachable again", peer=f"{member:x}")
 
     def measured(self, member: int, seconds: float) -> None:
         """Record a round-trip time to a peer."""
-        peer = self._peers.get(member)
+        peer = self._peers_by_id.get(member)
         if peer is not None:
             peer.record_round_trip(seconds)
 
@@ -538,29 +543,29 @@ class _OutboundEventForwarder:
     """Forwards the events of one peer's outbound connections to the transport."""
 
     def __init__(self, transport: PeerTransport, member: int) -> None:
-        self._transport = transport
-        self._member = member
+        self._peer_transport = transport
+        self._remote_member_id = member
 
     def greet(self, connection: PeerConnection, theirs: Hello) -> None:
-        self._transport.check_greeting(connection, theirs)
-        if theirs.sender != self._member:
+        self._peer_transport.check_greeting(connection, theirs)
+        if theirs.sender != self._remote_member_id:
             raise CloseReason(
-                "member", f"member ID mismatch: expected {self._member:x}, got {theirs.sender:x}"
+                "member", f"member ID mismatch: expected {self._remote_member_id:x}, got {theirs.sender:x}"
             )
 
     def taken(self, connection: PeerConnection, kind: FrameKind, body: bytes) -> None:
-        self._transport.taken(connection, kind, body)
+        self._peer_transport.taken(connection, kind, body)
 
     def heard(self, connection: PeerConnection, received_bytes: int) -> None:
-        self._transport.heard(connection, received_bytes)
+        self._peer_transport.heard(connection, received_bytes)
 
     def on_round_trip_measured(self, connection: PeerConnection, seconds: float) -> None:
-        self._transport.measured(self._member, seconds)
+        self._peer_transport.measured(self._remote_member_id, seconds)
 
-    def connected(self, line: ReconnectingConnection) -> None:
-        self._transport.line_made(self._member, line)
+    def on_outbound_connected(self, line: ReconnectingConnection) -> None:
+        self._peer_transport.line_made(self._remote_member_id, line)
 
-    def disconnected(
+    def on_outbound_disconnected(
         self, line: ReconnectingConnection, why: CloseReason | Failure, was_open: bool, dropped: bool
     ) -> None:
-        self._transport.line_lost(self._member, line, why, was_open, dropped)
+        self._peer_transport.line_lost(self._remote_member_id, line, why, was_open, dropped)

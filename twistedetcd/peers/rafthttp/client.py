@@ -19,7 +19,7 @@ from twistedetcd.peers.rafthttp.connection import HTTPConnection, decode_h11_hea
 from twistedetcd.peers.rafthttp.headers import Headers
 from twistedetcd.protocols.http1.client import HTTPRequestError
 
-IDLE_TIMEOUT_SECONDS = 2.0
+IDLE_CONNECTION_TIMEOUT_SECONDS = 2.0
 """How long an unused connection is kept; etcd closes it after five seconds."""
 
 
@@ -49,11 +49,11 @@ class ClientConnection(HTTPConnection):
 
     def __init__(self, clock: IReactorTime, headers: Headers) -> None:
         super().__init__(clock, h11.CLIENT)
-        self._headers = headers
+        self._common_request_headers = headers
         self._response_waiter: Deferred[Response] | None = None
         self._on_body_data: Callable[[bytes], None] | None = None
         self._response_body = bytearray()
-        self.on_close(lambda reason: self._finish_request(Failure(HTTPRequestError(reason))))
+        self.add_close_callback(lambda reason: self._fire_response_waiter(Failure(HTTPRequestError(reason))))
 
     def request(self, request: Request, consume: Callable[[bytes], None] | None = None) -> Deferred[Response]:
         """
@@ -70,7 +70,7 @@ class ClientConnection(HTTPConnection):
             raise HTTPRequestError(self._close_reason)
         self._on_body_data = consume
         self._response_waiter = waiter = Deferred[Response](self._cancel_request)
-        headers = [*self._headers.items(), *request.headers.items()]
+        headers = [*self._common_request_headers.items(), *request.headers.items()]
         body: list[h11.Event] = []
         if request.body is None:
             headers.append(("transfer-encoding", "chunked"))
@@ -84,7 +84,7 @@ class ClientConnection(HTTPConnection):
         self._response_waiter = None
         self.close("request was cancelled")
 
-    def _finish_request(self, result: Response | Failure) -> None:
+    def _fire_response_waiter(self, result: Response | Failure) -> None:
         waiter, self._response_waiter = self._response_waiter, None
         if waiter is not None:
             waiter.callback(result)
@@ -106,11 +106,11 @@ class ClientConnection(HTTPConnection):
             if len(self._response_body) > RPC_RESPONSE_BYTES_MAX:
                 self.close(f"response is larger than {RPC_RESPONSE_BYTES_MAX} bytes")
         elif isinstance(event, h11.Response):
-            self._response = Response(event.status_code, decode_h11_headers(event))
+            self._response_head = Response(event.status_code, decode_h11_headers(event))
             if event.status_code != 200:
                 self._on_body_data = None
             if self._on_body_data is not None:
-                self._finish_request(self._response)
+                self._fire_response_waiter(self._response_head)
         elif isinstance(event, h11.EndOfMessage):
             self._on_response_ended()
 
@@ -123,7 +123,7 @@ class ClientConnection(HTTPConnection):
             self._h11_connection.start_next_cycle()
         else:
             self.close("connection cannot be reused")
-        self._finish_request(self._response._replace(body=self._take_response_body()))
+        self._fire_response_waiter(self._response_head._replace(body=self._take_response_body()))
 
 
 class PeerDialer:
@@ -140,7 +140,7 @@ class PeerDialer:
         self.connections: set[ClientConnection] = set()
         self._clock = clock
         self._endpoint_for_url = endpoint
-        self._headers = headers
+        self._common_request_headers = headers
 
     def connect(self, url: str) -> Deferred[ClientConnection]:
         """Connect to a peer URL; fails with `HTTPRequestError`, or with ``CancelledError`` if cancelled."""
@@ -149,24 +149,24 @@ class PeerDialer:
             result.errback(CancelledError())  # each kind of endpoint reports cancellation differently
             dialing.cancel()
 
-        def failed(failure: Failure) -> None:
+        def on_dial_failed(failure: Failure) -> None:
             if not result.called:
                 result.errback(HTTPRequestError(failure.getErrorMessage()))
 
         result = Deferred[ClientConnection](cancel)
         # The URL comes from the membership or from a peer, and may be invalid.
         dialing = maybeDeferred(self._dial, url).addTimeout(CONNECT_TIMEOUT_SECONDS, self._clock)
-        dialing.addCallbacks(result.callback, failed)
+        dialing.addCallbacks(result.callback, on_dial_failed)
         return result
 
     async def _dial(self, url: str) -> ClientConnection:
         host = quote(urlsplit(url).netloc, safe=":[]") or "localhost"
-        connection = ClientConnection(self._clock, {"host": host, **self._headers})
+        connection = ClientConnection(self._clock, {"host": host, **self._common_request_headers})
         factory = Factory.forProtocol(lambda: connection)
         factory.noisy = False
         await self._endpoint_for_url(url).connect(factory)
         self.connections.add(connection)
-        connection.on_close(lambda _: self.connections.discard(connection))
+        connection.add_close_callback(lambda _: self.connections.discard(connection))
         return connection
 
 
@@ -181,17 +181,17 @@ class PeerClient:
     def __init__(self, dialer: PeerDialer, urls: Sequence[str]) -> None:
         self.urls = urls
         self._dialer = dialer
-        self._failure_count = 0
+        self._url_failure_count = 0
         self._idle_connections: list[tuple[str, ClientConnection]] = []
 
     @property
     def url(self) -> str:
         """The URL to dial next."""
-        return self.urls[self._failure_count % len(self.urls)]
+        return self.urls[self._url_failure_count % len(self.urls)]
 
-    def record_failure(self, url: str) -> None:
+    def record_url_failure(self, url: str) -> None:
         """Record that ``url`` failed, so that the next connection tries the peer's next URL."""
-        self._failure_count += url == self.url
+        self._url_failure_count += url == self.url
 
     async def request(self, request: Request, timeout_seconds: float = inf) -> Response:
         """Send a request and return its response; raise `HTTPRequestError` if there is none."""
@@ -206,8 +206,8 @@ class PeerClient:
             connection.set_close_timeout(timeout_seconds)
             response = await connection.request(request)
         except HTTPRequestError:
-            self.record_failure(url)
+            self.record_url_failure(url)
             raise
-        connection.set_close_timeout(IDLE_TIMEOUT_SECONDS)
+        connection.set_close_timeout(IDLE_CONNECTION_TIMEOUT_SECONDS)
         self._idle_connections.append((url, connection))
         return response

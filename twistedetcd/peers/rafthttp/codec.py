@@ -8,7 +8,7 @@ from enum import Enum
 from twistedetcd.raft.types import NO_MEMBER, Message, MessageType
 from twistedetcd.wire import decode_entry, decode_message, encode_message
 
-APPEND_ENTRIES_MAX = 1 << 18
+ENTRIES_PER_APPEND_MAX = 1 << 18
 """Maximum entries in one append; more than fit into etcd's batches of 1 MiB."""
 _UINT64_BYTES = 8
 _KEEPALIVE_RECORD, _CONTINUATION_RECORD, _FULL_MESSAGE_RECORD = b"\0", b"\1", b"\2"
@@ -65,17 +65,19 @@ class RaftStreamDecoder:
     def __init__(
         self, stream: StreamType, bytes_max: int, sender: int = NO_MEMBER, to: int = NO_MEMBER
     ) -> None:
-        self._new_record_parser = self._parse_append if stream is StreamType.APPEND else self._parse_message
+        self._create_record_parser = (
+            self._parse_append_record if stream is StreamType.APPEND else self._parse_message_record
+        )
         self._message_bytes_max = bytes_max
-        self._sender, self._recipient = sender, to
-        self._term = self._index = self._bytes_needed = 0
-        self._buffer = bytearray()
-        self._start_record()
+        self._sender_id, self._recipient_id = sender, to
+        self._previous_append_term = self._last_appended_index = self._next_field_bytes = 0
+        self._unparsed_bytes = bytearray()
+        self._start_parsing_next_record()
 
     @property
     def unparsed_data(self) -> bytes:
         """The bytes that were received but not consumed yet."""
-        return bytes(self._buffer)
+        return bytes(self._unparsed_bytes)
 
     def receive(self, data: bytes) -> Iterator[Message]:
         """
@@ -84,62 +86,62 @@ class RaftStreamDecoder:
         Raises:
             ValueError: A record is invalid or too large.  The decoder must not be used again.
         """
-        buffer = self._buffer
+        buffer = self._unparsed_bytes
         buffer += data
-        while len(buffer) >= self._bytes_needed:
-            field = bytes(buffer[: self._bytes_needed])
-            del buffer[: self._bytes_needed]
+        while len(buffer) >= self._next_field_bytes:
+            field = bytes(buffer[: self._next_field_bytes])
+            del buffer[: self._next_field_bytes]
             try:
-                self._bytes_needed = self._record_parser.send(field)
+                self._next_field_bytes = self._current_record_parser.send(field)
                 continue
             except StopIteration as parsed:
                 message = parsed.value
-            self._start_record()
+            self._start_parsing_next_record()
             if message is not None:
                 yield message
 
-    def _start_record(self) -> None:
-        self._record_parser = self._new_record_parser()
-        self._bytes_needed = next(self._record_parser)
+    def _start_parsing_next_record(self) -> None:
+        self._current_record_parser = self._create_record_parser()
+        self._next_field_bytes = next(self._current_record_parser)
 
     def _check_message_size(self, size: int) -> int:
         if size > self._message_bytes_max:
             raise ValueError(f"Raft message is larger than {self._message_bytes_max} bytes")
         return size
 
-    def _parse_message(self) -> _RecordParser:
+    def _parse_message_record(self) -> _RecordParser:
         size = self._check_message_size(int.from_bytes((yield _UINT64_BYTES)))
         message = decode((yield size))
         is_keepalive = message.type is MessageType.HEARTBEAT and message.sender == message.to == NO_MEMBER
         return None if is_keepalive else message
 
-    def _parse_append(self) -> _RecordParser:
+    def _parse_append_record(self) -> _RecordParser:
         record_type = yield 1
         if record_type == _KEEPALIVE_RECORD:
             return None
         if record_type == _CONTINUATION_RECORD:
-            return (yield from self._parse_continuation())
+            return (yield from self._parse_continued_append())
         if record_type != _FULL_MESSAGE_RECORD:
             raise ValueError(f"unknown record type {record_type[0]} in an append stream")
-        message = yield from self._parse_message()
+        message = yield from self._parse_message_record()
         if message is not None:
-            self._term = message.term
-            self._index = message.entries[-1].index if message.entries else message.index
+            self._previous_append_term = message.term
+            self._last_appended_index = message.entries[-1].index if message.entries else message.index
         return message
 
-    def _parse_continuation(self) -> _RecordParser:
+    def _parse_continued_append(self) -> _RecordParser:
         """Parse an append that directly follows the previous one, in the same term."""
         count = int.from_bytes((yield _UINT64_BYTES))
-        if count > APPEND_ENTRIES_MAX:
-            raise ValueError(f"Raft message has more than {APPEND_ENTRIES_MAX} entries")
+        if count > ENTRIES_PER_APPEND_MAX:
+            raise ValueError(f"Raft message has more than {ENTRIES_PER_APPEND_MAX} entries")
         entries, total = [], 0
         for _ in range(count):
             size = int.from_bytes((yield _UINT64_BYTES))
             total = self._check_message_size(total + size)
             entries.append(decode_entry((yield size)))
         commit = int.from_bytes((yield _UINT64_BYTES))
-        term, index = self._term, self._index
-        self._index += count
+        term, index = self._previous_append_term, self._last_appended_index
+        self._last_appended_index += count
         return Message(
-            MessageType.APP, self._recipient, self._sender, term, term, index, tuple(entries), commit
+            MessageType.APP, self._recipient_id, self._sender_id, term, term, index, tuple(entries), commit
         )

@@ -20,9 +20,9 @@ from twistedetcd.protocols.tcp import disable_nagle
 from twistedetcd.protocols.tls.verification import describe_tls_failure
 from twistedetcd.protocols.writing import can_write_now, write_now
 
-KEEPALIVE_CHECK_SECONDS = 1.0
+KEEPALIVE_CHECK_INTERVAL_SECONDS = 1.0
 """The interval of keepalives and of timeout checks."""
-STALL_TIMEOUT_SECONDS = 30.0
+STALLED_CONNECTION_TIMEOUT_SECONDS = 30.0
 """A connection is closed when a body in either direction makes no progress for this long."""
 PEER_TIMEOUT_MESSAGE = "timed out waiting for the peer"
 
@@ -53,9 +53,9 @@ class HTTPConnection(Protocol):
         self._h11_connection = h11.Connection(role)
         self._send_queue = Outbox()
         self._close_reason: str | None = None
-        self._close_deadline = self._blocked_since = inf
+        self._close_deadline = self._write_blocked_since = inf
         self._read_timeout_seconds: float | None = None
-        self._is_writing = False
+        self._is_writing_to_transport = False
 
     @property
     def open(self) -> bool:
@@ -65,7 +65,7 @@ class HTTPConnection(Protocol):
     @property
     def is_blocked(self) -> bool:
         """Whether the transport is applying backpressure, so that new data is queued."""
-        return self._blocked_since != inf
+        return self._write_blocked_since != inf
 
     def set_close_timeout(self, seconds: float, reset_on_data: bool = False) -> None:
         """Replace the timeout.  With ``reset_on_data``, received data restarts it."""
@@ -78,7 +78,7 @@ class HTTPConnection(Protocol):
             return
         self._close_reason = reason
         if flush:
-            self.set_close_timeout(KEEPALIVE_CHECK_SECONDS)
+            self.set_close_timeout(KEEPALIVE_CHECK_INTERVAL_SECONDS)
             self.transport.unregisterProducer()
             self.transport.loseConnection()
         else:
@@ -100,9 +100,9 @@ class HTTPConnection(Protocol):
 
     def _write_to_transport(self, data: bytes) -> None:
         if not can_write_now(self.transport):
-            self._is_writing = True
+            self._is_writing_to_transport = True
             getattr(self.transport, "write_now", self.transport.write)(data)
-            self._is_writing = False
+            self._is_writing_to_transport = False
         elif write_now(self.transport, data):
             self.pauseProducing()
 
@@ -114,14 +114,14 @@ class HTTPConnection(Protocol):
 
     def _check_timeout_and_keepalive(self) -> None:
         self._keepalive_timer = self._clock.callLater(
-            KEEPALIVE_CHECK_SECONDS, self._check_timeout_and_keepalive
+            KEEPALIVE_CHECK_INTERVAL_SECONDS, self._check_timeout_and_keepalive
         )
         now = self._clock.seconds()
         if now >= self._close_deadline:
             self._close_reason = self._close_reason or PEER_TIMEOUT_MESSAGE
             self.transport.abortConnection()  # also ends a graceful close that the peer delays
-        elif now - self._blocked_since >= STALL_TIMEOUT_SECONDS:
-            self.close(f"peer has not read for {STALL_TIMEOUT_SECONDS:g} s")
+        elif now - self._write_blocked_since >= STALLED_CONNECTION_TIMEOUT_SECONDS:
+            self.close(f"peer has not read for {STALLED_CONNECTION_TIMEOUT_SECONDS:g} s")
         elif self.keepalive_record and not self.is_blocked:
             self.send_body(self.keepalive_record)
 
@@ -129,7 +129,7 @@ class HTTPConnection(Protocol):
         disable_nagle(self.transport)
         self.transport.registerProducer(self, True)
         self._keepalive_timer = self._clock.callLater(
-            KEEPALIVE_CHECK_SECONDS, self._check_timeout_and_keepalive
+            KEEPALIVE_CHECK_INTERVAL_SECONDS, self._check_timeout_and_keepalive
         )
 
     def dataReceived(self, data: bytes) -> None:
@@ -160,21 +160,21 @@ class HTTPConnection(Protocol):
         self._send_queue.take_all()
         self.closed.callback(self._close_reason)
 
-    def on_close(self, callback: Callable[[str], object]) -> None:
+    def add_close_callback(self, callback: Callable[[str], object]) -> None:
         """Call ``callback`` with the reason once the connection is closed."""
 
-        def call(reason: str) -> str:
+        def notify_and_pass_reason(reason: str) -> str:
             callback(reason)
             return reason
 
-        self.closed.addCallback(call)
+        self.closed.addCallback(notify_and_pass_reason)
 
     def pauseProducing(self) -> None:
-        self._blocked_since = min(self._blocked_since, self._clock.seconds())
+        self._write_blocked_since = min(self._write_blocked_since, self._clock.seconds())
 
     def resumeProducing(self) -> None:
-        self._blocked_since = inf
-        if self._is_writing:
+        self._write_blocked_since = inf
+        if self._is_writing_to_transport:
             return  # paused and resumed within one write; its caller continues sending
         while self._send_queue and self.open and not self.is_blocked:
             self._write_to_transport(self._send_queue.take())

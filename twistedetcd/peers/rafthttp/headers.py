@@ -7,7 +7,7 @@ from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 from urllib.parse import quote
 
-from twistedetcd.util.go_urls import etcd_can_parse
+from twistedetcd.util.go_urls import is_valid_etcd_peer_url
 
 CLUSTER_ID_HEADER = "x-etcd-cluster-id"
 SENDER_HEADER = "x-server-from"
@@ -43,7 +43,7 @@ class AdvertisedMemberInfo(NamedTuple):
     def headers(self, cluster: int, member: int) -> Headers:
         """Return the headers of this member's requests and responses."""
         # etcd parses the URLs of a sender that it does not know yet, and panics if that fails.
-        urls = filter(etcd_can_parse, (quote(url, safe=":/,[]%@") for url in self.urls))
+        urls = filter(is_valid_etcd_peer_url, (quote(url, safe=":/,[]%@") for url in self.urls))
         return {
             CLUSTER_ID_HEADER: f"{cluster:x}",
             SENDER_HEADER: f"{member:x}",

@@ -31,7 +31,7 @@ from twistedetcd.peers.outbox import Outbox
 from twistedetcd.peers.rafthttp import codec, rpc
 from twistedetcd.peers.rafthttp.client import ClientConnection, PeerClient, PeerDialer, Request, Response
 from twistedetcd.peers.rafthttp.codec import StreamType
-from twistedetcd.peers.rafthttp.connection import KEEPALIVE_CHECK_SECONDS, PEER_TIMEOUT_MESSAGE
+from twistedetcd.peers.rafthttp.connection import KEEPALIVE_CHECK_INTERVAL_SECONDS, PEER_TIMEOUT_MESSAGE
 from twistedetcd.peers.rafthttp.headers import (
     PROTOCOLS_HEADER,
     RECIPIENT_HEADER,
@@ -68,9 +68,9 @@ class TransportContext(NamedTuple):
     log_limiter: LogLimiter
     call_later: Callable[..., None]
     """Calls a function with arguments in a later reactor iteration, unless the transport stops first."""
-    on_native_peer: Callable[[int], None]
+    on_native_peer_seen: Callable[[int], None]
     """Reports a peer that refuses streams and may speak the native protocol instead."""
-    removed_senders: set[int]
+    removed_sender_ids: set[int]
     """The IDs of peers whose messages were rejected because they were removed from the cluster."""
 
 
@@ -89,12 +89,12 @@ class Peer(PeerTraffic):
         self.client = PeerClient(context.dialer, urls)
         self.is_in_membership = False
         self.is_etcd: bool | None = None
-        self._context = context
-        self._hex_id = f"{member:x}"
+        self._transport_context = context
+        self._member_id_hex = f"{member:x}"
         self._incoming_streams: set[ClientConnection] = set()
         self._outgoing_streams: dict[StreamType, ServerConnection] = {}
-        self._pipeline_queues: dict[StreamType, Outbox] = {}
-        self._redial_backoffs: dict[StreamType, Deferred[None]] = {}
+        self._post_queues_by_stream: dict[StreamType, Outbox] = {}
+        self._redial_waits_by_stream: dict[StreamType, Deferred[None]] = {}
         self._background_tasks: dict[Deferred[Any], None] = {}
         self._snapshot_upload: Deferred[None] | None = None
         self._rpc_semaphore = DeferredSemaphore(RPC_CONNECTIONS_MAX)
@@ -105,13 +105,15 @@ class Peer(PeerTraffic):
         if not self.is_in_membership:
             self.is_in_membership = True
             for stream in StreamType:
-                self._run_in_background(self._read_stream_forever(stream))
+                self._run_task_ignoring_cancellation(self._read_stream_forever(stream))
 
-    def record_whether_etcd(self, headers: Headers) -> None:
+    def record_peer_implementation(self, headers: Headers) -> None:
         """Record the peer's implementation. Report etcd at once, so that it gets no harmful entry."""
         self.is_etcd = PROTOCOLS_HEADER not in headers
         if self.is_etcd:
-            reported = maybeDeferred(self._context.receiver.answer, self.member, rpc.IS_ETCD_RPC, b"")
+            reported = maybeDeferred(
+                self._transport_context.receiver.answer, self.member, rpc.IS_ETCD_RPC_KIND, b""
+            )
             reported.addErrback(lambda failure: failure.trap(EtcdError))
 
     def stop(self) -> None:
@@ -120,13 +122,13 @@ class Peer(PeerTraffic):
         for writer in writers.values():
             writer.close("peer was removed", flush=True)
         for reader in self._incoming_streams:
-            reader.set_close_timeout(KEEPALIVE_CHECK_SECONDS)
+            reader.set_close_timeout(KEEPALIVE_CHECK_INTERVAL_SECONDS)
         for task in reversed(
             list(self._background_tasks)
         ):  # newest first, so that no waiting RPC gets a slot
             task.cancel()
 
-    def _start_task(self, work: Coroutine[Any, Any, _TaskResult]) -> Deferred[_TaskResult]:
+    def _start_cancellable_task(self, work: Coroutine[Any, Any, _TaskResult]) -> Deferred[_TaskResult]:
         """Run a background coroutine that is cancelled when this peer is stopped."""
 
         def untrack_task(result: Any) -> Any:
@@ -137,8 +139,8 @@ class Peer(PeerTraffic):
         self._background_tasks[task] = None
         return task.addBoth(untrack_task)
 
-    def _run_in_background(self, work: Coroutine[Any, Any, None]) -> None:
-        self._start_task(work).addErrback(lambda failure: failure.trap(CancelledError))
+    def _run_task_ignoring_cancellation(self, work: Coroutine[Any, Any, None]) -> None:
+        self._start_cancellable_task(work).addErrback(lambda failure: failure.trap(CancelledError))
 
     # Receiving.
 
@@ -149,32 +151,32 @@ class Peer(PeerTraffic):
             try:
                 connection = await self._open_stream(stream, url)
             except HTTPRequestError as error:
-                self.client.record_failure(url)
+                self.client.record_url_failure(url)
                 self._log_unreachable(url, str(error))
                 delay = min(2 * delay, RECONNECT_DELAY_SECONDS_MAX)
             else:
                 await self._read_stream(connection)
                 delay = RECONNECT_DELAY_SECONDS
-            await deferLater(self._context.clock, RECONNECT_DELAY_SECONDS)
+            await deferLater(self._transport_context.clock, RECONNECT_DELAY_SECONDS)
             await self._wait_before_redial(stream, delay - RECONNECT_DELAY_SECONDS)
 
     async def _wait_before_redial(self, stream: StreamType, seconds: float) -> None:
         """Wait before redialing the peer; the wait ends early if the peer requests a stream."""
-        self._redial_backoffs[stream] = backoff = Deferred[None]()
-        timer = self._context.clock.callLater(seconds, backoff.callback, None)
+        self._redial_waits_by_stream[stream] = backoff = Deferred[None]()
+        timer = self._transport_context.clock.callLater(seconds, backoff.callback, None)
         try:
             await backoff
         finally:
-            del self._redial_backoffs[stream]
+            del self._redial_waits_by_stream[stream]
             if timer.active():
                 timer.cancel()
 
     async def _open_stream(self, stream: StreamType, url: str) -> ClientConnection:
-        context = self._context
+        context = self._transport_context
         local = context.receiver.member_id
         decoder = codec.RaftStreamDecoder(stream, context.limits.frame_bytes_max, self.member, local)
         request = Request(
-            "GET", f"{STREAM_PATH}{stream.value}/{local:x}", headers={RECIPIENT_HEADER: self._hex_id}
+            "GET", f"{STREAM_PATH}{stream.value}/{local:x}", headers={RECIPIENT_HEADER: self._member_id_hex}
         )
         connection = await context.dialer.connect(url)
         connection.set_close_timeout(context.limits.silence_seconds)
@@ -186,7 +188,7 @@ class Peer(PeerTraffic):
                 f"it runs etcd {response.headers[VERSION_HEADER]}: upgrade it to 3.5 or later"
             )
         if is_rafthttp and response.status in (200, 404):  # 404: it has not heard of this member yet
-            self.record_whether_etcd(response.headers)
+            self.record_peer_implementation(response.headers)
         if is_rafthttp and response.status == 200:
             connection.set_close_timeout(context.limits.silence_seconds, reset_on_data=True)
             return connection
@@ -194,24 +196,28 @@ class Peer(PeerTraffic):
         if is_rafthttp and response.status == 410:
             context.call_later(context.receiver.removed)
         elif not is_rafthttp or speaks_native(response.headers):
-            context.on_native_peer(self.member)
+            context.on_native_peer_seen(self.member)
         raise HTTPRequestError(response.describe() if is_rafthttp else "peer does not serve etcd's protocol")
 
     async def _read_stream(self, connection: ClientConnection) -> None:
         """Track an incoming Raft stream until it closes. The peer is active while both streams are open."""
         self._incoming_streams.add(connection)
-        if self.set_active(len(self._incoming_streams) == len(StreamType), self._context.clock.seconds()):
-            self._log_once(_log.info, "peer became active", peer_id=self._hex_id)
+        if self.set_active(
+            len(self._incoming_streams) == len(StreamType), self._transport_context.clock.seconds()
+        ):
+            self._log_unless_repeated(_log.info, "peer became active", peer_id=self._member_id_hex)
         closed: Deferred[str] = Deferred()
-        connection.on_close(closed.callback)
-        opened_at = self._context.clock.seconds()
+        connection.add_close_callback(closed.callback)
+        opened_at = self._transport_context.clock.seconds()
         reason = await closed
-        now = self._context.clock.seconds()
+        now = self._transport_context.clock.seconds()
         self._incoming_streams.remove(connection)
-        if self.set_active(False, now) and now - opened_at > self._context.limits.silence_seconds:
-            self._context.log_limiter.forget(self._hex_id)  # it had recovered, so this is a new failure
+        if self.set_active(False, now) and now - opened_at > self._transport_context.limits.silence_seconds:
+            self._transport_context.log_limiter.forget(
+                self._member_id_hex
+            )  # it had recovered, so this is a new failure
         message = "peer became inactive (message send to peer failed)"
-        self._log_once(_log.warn, message, peer_id=self._hex_id, error=reason)
+        self._log_unless_repeated(_log.warn, message, peer_id=self._member_id_hex, error=reason)
         if reason == PEER_TIMEOUT_MESSAGE:  # connections that only write cannot detect a partition themselves
             for writer in self._outgoing_streams.values():
                 writer.close(reason)
@@ -223,8 +229,8 @@ class Peer(PeerTraffic):
     ) -> None:
         if not connection.open:
             return
-        receiver = self._context.receiver
-        self.record_received(len(data))
+        receiver = self._transport_context.receiver
+        self.record_received_bytes(len(data))
         try:
             for message in decoder.receive(data):
                 receiver.receive(message)
@@ -232,7 +238,7 @@ class Peer(PeerTraffic):
             self.record_receive_failure()
             connection.close(f"cannot decode Raft message: {error}")
         except MemberRemovedError:
-            self._context.removed_senders.add(
+            self._transport_context.removed_sender_ids.add(
                 message.sender
             )  # a stream has no replies; its next request is refused
             connection.close("peer was removed")
@@ -248,16 +254,16 @@ class Peer(PeerTraffic):
         self._outgoing_streams[stream] = connection
         connection.start_streaming_response()
         connection.keepalive_record = codec.encode_keepalive(stream)
-        connection.on_close(partial(self._detach_outgoing_stream, stream, connection))
-        if stream in self._redial_backoffs:
-            self._redial_backoffs[stream].callback(None)
+        connection.add_close_callback(partial(self._detach_outgoing_stream, stream, connection))
+        if stream in self._redial_waits_by_stream:
+            self._redial_waits_by_stream[stream].callback(None)
 
     def _detach_outgoing_stream(self, stream: StreamType, connection: ServerConnection, reason: str) -> None:
         if self._outgoing_streams.get(stream) is connection:
             del self._outgoing_streams[stream]
             self._report_dropped_messages()
             message = "lost TCP streaming connection with remote peer"
-            self._log_once(_log.warn, message, remote_peer_id=self._hex_id, error=reason)
+            self._log_unless_repeated(_log.warn, message, remote_peer_id=self._member_id_hex, error=reason)
 
     def send(self, stream: StreamType, messages: Sequence[Message]) -> None:
         """Send messages in order on a stream, or through the pipeline if the stream is missing."""
@@ -266,38 +272,38 @@ class Peer(PeerTraffic):
             is_sent = self._outgoing_streams[stream].send_body(b"".join(records))
         else:
             records = [encode_message(message) for message in messages]
-            is_idle = stream not in self._pipeline_queues
-            is_sent = self._pipeline_queues.setdefault(stream, Outbox()).put(records)
+            is_idle = stream not in self._post_queues_by_stream
+            is_sent = self._post_queues_by_stream.setdefault(stream, Outbox()).put(records)
             if is_idle:
-                self._run_in_background(self._post_queued_messages(stream))
-        self.record_sent(sum(map(len, records)), is_sent)
+                self._run_task_ignoring_cancellation(self._post_queued_messages(stream))
+        self.record_sent_bytes(sum(map(len, records)), is_sent)
         if not is_sent:
             self._report_dropped_messages()
 
     async def _post_queued_messages(self, stream: StreamType) -> None:
-        queue, url = self._pipeline_queues[stream], self.client.url
+        queue, url = self._post_queues_by_stream[stream], self.client.url
         try:
             while queue:
                 await self._post_message(queue.take())
         except HTTPRequestError as error:
-            self.record_sent(0, False)
+            self.record_sent_bytes(0, False)
             self._report_dropped_messages()
             self._log_unreachable(url, str(error))
         finally:
-            del self._pipeline_queues[stream]
+            del self._post_queues_by_stream[stream]
 
     async def _post_message(self, data: bytes) -> None:
-        context = self._context
+        context = self._transport_context
         request = Request("POST", PIPELINE_PATH, data, rpc.PROTOBUF_HEADERS)
         response = await self.client.request(request, context.limits.silence_seconds)
         # etcd also sends 403 for a wrong recipient, and for a message forwarded from a removed member.
         is_removal = response.status == 403 and b"removed" in response.body
         if is_removal and codec.decode(data).sender == context.receiver.member_id:
             context.call_later(context.receiver.removed)
-        _check_response_accepted(response)
+        _require_no_content_status(response)
 
     def _report_dropped_messages(self) -> None:
-        context = self._context
+        context = self._transport_context
         if self.should_report_unreachable(context.clock.seconds()):
             context.call_later(context.receiver.unreachable, self.member)
 
@@ -310,55 +316,64 @@ class Peer(PeerTraffic):
 
     def send_snapshot(self, message: Message, image: IImage) -> None:
         """Send a snapshot, close it, and report the outcome to the receiver."""
-        self._snapshot_upload = self._start_task(self._send_snapshot(message, image))
+        self._snapshot_upload = self._start_cancellable_task(self._upload_snapshot(message, image))
         self._snapshot_upload.addBoth(self._on_snapshot_sent, image)
 
-    async def _send_snapshot(self, message: Message, image: IImage) -> None:
-        connection = await self._context.dialer.connect(self.client.url)
-        _check_response_accepted(await SnapshotUpload(self._context.clock, connection, image).send(message))
+    async def _upload_snapshot(self, message: Message, image: IImage) -> None:
+        connection = await self._transport_context.dialer.connect(self.client.url)
+        _require_no_content_status(
+            await SnapshotUpload(self._transport_context.clock, connection, image).send(message)
+        )
 
     def _on_snapshot_sent(self, failure: Failure | None, image: IImage) -> None:
-        context = self._context
+        context = self._transport_context
         self._snapshot_upload = None
         image.close()
         context.call_later(context.receiver.snapshot_sent, self.member, failure is None)
         if failure is not None:
             failure.trap(HTTPRequestError, CancelledError)
             reason = failure.getErrorMessage() or "peer was disconnected"
-            if context.log_limiter.should_log(self._hex_id, f"snapshot: {reason}"):
+            if context.log_limiter.should_log(self._member_id_hex, f"snapshot: {reason}"):
                 text = "failed to send database snapshot to member {peer}: {reason}"
-                _log.warn(text, peer=self._hex_id, reason=reason)
+                _log.warn(text, peer=self._member_id_hex, reason=reason)
 
     def ask(self, kind: str, body: bytes, timeout_seconds: float) -> Deferred[bytes]:
         """Make an RPC to this peer over HTTP and return the response body."""
         if self.is_etcd is None or len(self._rpc_semaphore.waiting) >= OUTGOING_RPCS_MAX:
             return fail(TimeoutError())
-        pending = self._start_task(rpc.ask(partial(self._send_rpc, kind), self.is_etcd, kind, body))
-        return pending.addTimeout(timeout_seconds, self._context.clock).addErrback(_raise_as_timeout_error)
+        pending = self._start_cancellable_task(
+            rpc.ask(partial(self._send_rpc, kind), self.is_etcd, kind, body)
+        )
+        return pending.addTimeout(timeout_seconds, self._transport_context.clock).addErrback(
+            _raise_as_timeout_error
+        )
 
     async def _send_rpc(self, kind: str, request: Request) -> Response:
         async with self._rpc_semaphore:
-            started_at = self._context.clock.seconds()
-            headers = {**request.headers, RECIPIENT_HEADER: self._hex_id}
+            started_at = self._transport_context.clock.seconds()
+            headers = {**request.headers, RECIPIENT_HEADER: self._member_id_hex}
             response = await self.client.request(request._replace(headers=headers))
         if kind == "time":  # the periodic probe, which a peer answers at once
-            self.record_round_trip(self._context.clock.seconds() - started_at)
+            self.record_round_trip(self._transport_context.clock.seconds() - started_at)
         return response
 
     # Logging.
 
     def _log_unreachable(self, url: str, reason: str) -> None:
-        if self._context.log_limiter.should_log(self._hex_id, reason):
+        if self._transport_context.log_limiter.should_log(self._member_id_hex, reason):
             _log.warn(
-                "cannot reach member {peer} at {url}: {reason}", peer=self._hex_id, url=url, reason=reason
+                "cannot reach member {peer} at {url}: {reason}",
+                peer=self._member_id_hex,
+                url=url,
+                reason=reason,
             )
 
-    def _log_once(self, emit: Callable[..., None], message: str, **fields: str) -> None:
-        if self._context.log_limiter.should_log(self._hex_id, f"{message} {fields}"):
+    def _log_unless_repeated(self, emit: Callable[..., None], message: str, **fields: str) -> None:
+        if self._transport_context.log_limiter.should_log(self._member_id_hex, f"{message} {fields}"):
             log_event(emit, message, **fields)
 
 
-def _check_response_accepted(response: Response) -> None:
+def _require_no_content_status(response: Response) -> None:
     if response.status != 204:
         raise HTTPRequestError(response.describe())
 

@@ -48,8 +48,8 @@ class PeerRequestRouter:
         local_headers: Headers,
         peer_for_sender: Callable[[int, Headers], Peer | None],
     ) -> None:
-        self._context = context
-        self._receiver = context.receiver
+        self._transport_context = context
+        self._raft_receiver = context.receiver
         self._local_headers = local_headers
         self._peer_for_sender = peer_for_sender
 
@@ -62,32 +62,32 @@ class PeerRequestRouter:
             return BufferedBody(0, lambda _: _respond_to_probe(connection))
         if match := _STREAM_PATH_PATTERN.fullmatch(path):
             _check_http_method(method, "GET")
-            sender = self._admit_sender(match[2], headers, is_stream=True)
+            sender = self._validate_sender(match[2], headers, is_stream=True)
             stream = codec.StreamType(match[1])
-            return BufferedBody(0, lambda _: self._serve_stream(connection, stream, sender, headers))
+            return BufferedBody(0, lambda _: self._serve_raft_stream(connection, stream, sender, headers))
         if not path.startswith(PIPELINE_PATH):
             # etcd uses other connections for these, and would take a 404 to mean that a lease has expired.
             raise RequestRejectedError(421, "paths outside /raft need a separate connection")
         if path not in (PIPELINE_PATH, snapshots.SNAPSHOT_PATH) and not path.startswith(rpc.RPC_PATH_PREFIX):
             raise RequestRejectedError(404, "unknown path")
         _check_http_method(method, "POST")
-        sender = self._admit_sender(headers.get(SENDER_HEADER, ""), headers, is_stream=False)
+        sender = self._validate_sender(headers.get(SENDER_HEADER, ""), headers, is_stream=False)
         peer = self._peer_for_sender(sender, headers)
         connection.is_from_member = True
-        bytes_max = self._context.limits.frame_bytes_max
+        bytes_max = self._transport_context.limits.frame_bytes_max
         if path == PIPELINE_PATH:
-            return BufferedBody(bytes_max, partial(self._serve_message, connection, peer))
+            return BufferedBody(bytes_max, partial(self._serve_posted_raft_message, connection, peer))
         if path == snapshots.SNAPSHOT_PATH:
-            return snapshots.SnapshotBodySink(connection, self._receiver, bytes_max)
+            return snapshots.SnapshotBodySink(connection, self._raft_receiver, bytes_max)
         kind = unquote(path.removeprefix(rpc.RPC_PATH_PREFIX))
         return BufferedBody(RPC_REQUEST_BYTES_MAX, partial(self._serve_rpc, connection, sender, kind))
 
-    def _admit_sender(self, sender_text: str, headers: Headers, is_stream: bool) -> int:
+    def _validate_sender(self, sender_text: str, headers: Headers, is_stream: bool) -> int:
         check_peer_compatible(headers, self._local_headers)
         sender = parse_member_id(sender_text)
         try:
-            self._receiver.admit(sender)
-            if sender in self._context.removed_senders:
+            self._raft_receiver.admit(sender)
+            if sender in self._transport_context.removed_sender_ids:
                 raise MemberRemovedError
         except MemberRemovedError as error:
             raise RequestRejectedError(410 if is_stream else 403, error.message) from error
@@ -95,13 +95,13 @@ class PeerRequestRouter:
             RECIPIENT_HEADER
         ) != self._local_headers[SENDER_HEADER]:
             raise RequestRejectedError(412, "the request is addressed to another member")
-        if sender == self._receiver.member_id:
+        if sender == self._raft_receiver.member_id:
             raise RequestRejectedError(412, "the sender uses this member's own ID")
         if speaks_native(headers) and speaks_native(self._local_headers):
             raise RequestRejectedError(412, "both members speak twistedetcd's protocol; switching to it")
         return sender
 
-    def _serve_stream(
+    def _serve_raft_stream(
         self, connection: ServerConnection, stream: codec.StreamType, sender: int, headers: Headers
     ) -> None:
         peer = self._peer_for_sender(sender, headers)
@@ -110,20 +110,22 @@ class PeerRequestRouter:
         connection.is_from_member = True
         peer.attach_outgoing_stream(stream, connection)
 
-    def _serve_message(self, connection: ServerConnection, peer: Peer | None, body: bytes) -> None:
+    def _serve_posted_raft_message(
+        self, connection: ServerConnection, peer: Peer | None, body: bytes
+    ) -> None:
         if peer is not None:
-            peer.record_received(len(body))
+            peer.record_received_bytes(len(body))
         try:
-            self._receiver.receive(codec.decode(body))
+            self._raft_receiver.receive(codec.decode(body))
         except ValueError as error:
             raise RequestRejectedError(400, f"cannot decode Raft message: {error}") from error
         except MemberRemovedError as error:
             raise RequestRejectedError(403, error.message) from error
         connection.respond(204)
-        self._receiver.received()
+        self._raft_receiver.received()
 
     def _serve_rpc(self, connection: ServerConnection, sender: int, kind: str, body: bytes) -> None:
-        handling = maybeDeferred(self._receiver.answer, sender, kind, body)
+        handling = maybeDeferred(self._raft_receiver.answer, sender, kind, body)
         handling.addCallbacks(partial(connection.respond, 200), partial(_respond_with_rpc_error, connection))
 
 

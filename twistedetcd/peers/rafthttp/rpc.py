@@ -29,7 +29,7 @@ RPC_PATH_PREFIX = "/raft/rpc/"
 PROBING_PATH = "/raft/probing"
 ERROR_CODE_HEADER = "x-twistedetcd-code"
 """The response header with the status code of a failed RPC, whose message is the body."""
-IS_ETCD_RPC = "is-etcd"
+IS_ETCD_RPC_KIND = "is-etcd"
 """The RPC that tells the local member that its sender is etcd. It never crosses the network."""
 PROTOBUF_HEADERS = {"content-type": "application/protobuf"}
 _MALFORMED_RESPONSE_ERRORS = (
@@ -42,25 +42,29 @@ _MALFORMED_RESPONSE_ERRORS = (
     DecodeError,
 )
 
-SendRequest = Callable[[Request], Awaitable[Response]]
+SendRequestFunction = Callable[[Request], Awaitable[Response]]
 
 
-async def ask(send: SendRequest, is_etcd: bool, kind: str, body: bytes) -> bytes:
+async def ask(send: SendRequestFunction, is_etcd: bool, kind: str, body: bytes) -> bytes:
     """
     Make a peer RPC through ``send``, and return the response body in twistedetcd's format.
 
     Raises:
         EtcdError: The peer's error; ``UnsupportedError`` if the peer is etcd and has no route for the RPC.
     """
-    if is_etcd and kind not in ETCD_RPC_SENDERS:
+    if is_etcd and kind not in ETCD_RPC_FUNCTIONS_BY_KIND:
         raise errors.UnsupportedError(f"etcd members do not support the peer RPC {kind!r}")
     try:
-        return await (ETCD_RPC_SENDERS[kind](send, body) if is_etcd else _send_generic_rpc(send, kind, body))
+        return await (
+            ETCD_RPC_FUNCTIONS_BY_KIND[kind](send, body)
+            if is_etcd
+            else _send_twistedetcd_rpc(send, kind, body)
+        )
     except _MALFORMED_RESPONSE_ERRORS as error:
         raise errors.BadAnswerError from error
 
 
-async def _send_generic_rpc(send: SendRequest, kind: str, body: bytes) -> bytes:
+async def _send_twistedetcd_rpc(send: SendRequestFunction, kind: str, body: bytes) -> bytes:
     response = await send(Request("POST", RPC_PATH_PREFIX + quote(kind, safe=""), body))
     if ERROR_CODE_HEADER in response.headers:
         raise EtcdError.told(Code(int(response.headers[ERROR_CODE_HEADER])), response.body.decode())
@@ -69,7 +73,7 @@ async def _send_generic_rpc(send: SendRequest, kind: str, body: bytes) -> bytes:
     return response.body
 
 
-def _body_or_raise(response: Response) -> bytes:
+def _successful_response_body(response: Response) -> bytes:
     if response.status != 200:
         raise EtcdError(f"twistedetcd: an etcd member rejected the request with {response.describe()}")
     return response.body
@@ -81,21 +85,21 @@ def _lease_response_body(response: Response) -> bytes:
     return response.body
 
 
-async def _fetch_capabilities(send: SendRequest, body: bytes) -> bytes:
+async def _fetch_capabilities(send: SendRequestFunction, body: bytes) -> bytes:
     return b"etcd"
 
 
-async def _fetch_version(send: SendRequest, body: bytes) -> bytes:
-    version: str = json.loads(_body_or_raise(await send(Request("GET", "/version"))))["etcdserver"]
+async def _fetch_server_version(send: SendRequestFunction, body: bytes) -> bytes:
+    version: str = json.loads(_successful_response_body(await send(Request("GET", "/version"))))["etcdserver"]
     return version.encode()
 
 
-async def _fetch_peer_time(send: SendRequest, body: bytes) -> bytes:
-    now = json.loads(_body_or_raise(await send(Request("GET", PROBING_PATH))))["Now"]
+async def _fetch_peer_time(send: SendRequestFunction, body: bytes) -> bytes:
+    now = json.loads(_successful_response_body(await send(Request("GET", PROBING_PATH))))["Now"]
     return round(datetime.fromisoformat(now).timestamp() * 1e9).to_bytes(8)
 
 
-async def _renew_lease(send: SendRequest, body: bytes) -> bytes:
+async def _renew_lease(send: SendRequestFunction, body: bytes) -> bytes:
     request = LeaseKeepAliveRequest(ID=int.from_bytes(body, signed=True))
     response = await send(Request("POST", "/leases", request.SerializeToString(), PROTOBUF_HEADERS))
     ttl = (
@@ -104,7 +108,7 @@ async def _renew_lease(send: SendRequest, body: bytes) -> bytes:
     return ttl.to_bytes(8, signed=True)
 
 
-async def _fetch_lease_ttl(send: SendRequest, body: bytes) -> bytes:
+async def _fetch_lease_ttl(send: SendRequestFunction, body: bytes) -> bytes:
     ttl_request = LeaseTimeToLiveRequest.FromString(body)
     ttl_request.DiscardUnknownFields()
     request = LeaseInternalRequest(LeaseTimeToLiveRequest=ttl_request)
@@ -116,7 +120,7 @@ async def _fetch_lease_ttl(send: SendRequest, body: bytes) -> bytes:
     return result.SerializeToString()
 
 
-async def _promote_member(send: SendRequest, body: bytes) -> bytes:
+async def _promote_member(send: SendRequestFunction, body: bytes) -> bytes:
     member, token = int.from_bytes(body[:8]), body[8:]
     headers = {"authorization": quote(token)} if token else {}
     response = await send(Request("POST", f"/members/promote/{member}", b"", headers))
@@ -125,20 +129,20 @@ async def _promote_member(send: SendRequest, body: bytes) -> bytes:
     if response.status == 412:
         is_lagging = errors.LearnerNotReadyError.message.encode() in response.body
         raise errors.LearnerNotReadyError if is_lagging else errors.MemberNotLearnerError
-    return _body_or_raise(response)
+    return _successful_response_body(response)
 
 
-async def _fetch_kv_hash(send: SendRequest, body: bytes) -> bytes:
+async def _fetch_kv_hash(send: SendRequestFunction, body: bytes) -> bytes:
     query = json.dumps({"revision": int.from_bytes(body)}).encode()
     request = Request("GET", "/members/hashkv", query, {"content-type": "application/json"})
-    result = json.loads(_body_or_raise(await send(request)))
+    result = json.loads(_successful_response_body(await send(request)))
     fields = {name: result.get(name, 0) for name in ("hash", "compact_revision", "hash_revision")}
     return HashKVResponse(**fields).SerializeToString()
 
 
-ETCD_RPC_SENDERS: dict[str, Callable[[SendRequest, bytes], Awaitable[bytes]]] = {
+ETCD_RPC_FUNCTIONS_BY_KIND: dict[str, Callable[[SendRequestFunction, bytes], Awaitable[bytes]]] = {
     "capabilities": _fetch_capabilities,
-    "version": _fetch_version,
+    "version": _fetch_server_version,
     "time": _fetch_peer_time,
     "lease-renew": _renew_lease,
     "lease-ttl": _fetch_lease_ttl,

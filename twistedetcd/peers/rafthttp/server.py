@@ -12,14 +12,14 @@ from twisted.internet.interfaces import IAddress, IReactorTime
 
 from twistedetcd.peers.limits import HANDSHAKE_TIMEOUT_SECONDS
 from twistedetcd.peers.rafthttp.connection import (
-    KEEPALIVE_CHECK_SECONDS,
-    STALL_TIMEOUT_SECONDS,
+    KEEPALIVE_CHECK_INTERVAL_SECONDS,
+    STALLED_CONNECTION_TIMEOUT_SECONDS,
     HTTPConnection,
     decode_h11_headers,
 )
 from twistedetcd.peers.rafthttp.headers import Headers, RequestRejectedError
 
-IDLE_TIMEOUT_SECONDS = 60.0
+IDLE_CONNECTION_TIMEOUT_SECONDS = 60.0
 """Timeout for the next request on a connection."""
 
 
@@ -40,20 +40,20 @@ class BufferedBody:
     """Collects a request body of at most ``bytes_max``, and passes it to ``handle``."""
 
     def __init__(self, bytes_max: int, handle: Callable[[bytes], object]) -> None:
-        self._bytes_max = bytes_max
+        self._body_bytes_max = bytes_max
         self._on_complete_body = handle
-        self._data = bytearray()
+        self._body_buffer = bytearray()
 
     def write(self, data: bytes) -> None:
-        if len(self._data) + len(data) > self._bytes_max:
-            raise RequestRejectedError(400, f"request body is larger than {self._bytes_max} bytes")
-        self._data += data
+        if len(self._body_buffer) + len(data) > self._body_bytes_max:
+            raise RequestRejectedError(400, f"request body is larger than {self._body_bytes_max} bytes")
+        self._body_buffer += data
 
     def end(self) -> None:
-        self._on_complete_body(bytes(self._data))
+        self._on_complete_body(bytes(self._body_buffer))
 
     def abort(self) -> None:
-        self._data.clear()
+        self._body_buffer.clear()
 
 
 class ServerConnection(HTTPConnection):
@@ -79,13 +79,13 @@ class ServerConnection(HTTPConnection):
     ) -> None:
         super().__init__(clock, h11.SERVER)
         self.is_from_member = False
-        self._headers = headers
+        self._common_response_headers = headers
         self._route_request = route
-        self._log_rejection = log
+        self._log_rejected_request = log
         self._body_sink: RequestBodySink | None = None
         self._request_method = ""
         self.set_close_timeout(HANDSHAKE_TIMEOUT_SECONDS)
-        self.on_close(self._on_connection_lost)
+        self.add_close_callback(self._on_connection_lost)
 
     def start_streaming_response(self) -> None:
         """Send the headers of a response whose body never ends."""
@@ -105,22 +105,22 @@ class ServerConnection(HTTPConnection):
         elif self._h11_connection.our_state is self._h11_connection.their_state is h11.DONE:
             self._h11_connection.start_next_cycle()
             self._request_method = ""
-            self.set_close_timeout(IDLE_TIMEOUT_SECONDS)
+            self.set_close_timeout(IDLE_CONNECTION_TIMEOUT_SECONDS)
         elif self._request_method == "POST" and self._h11_connection.their_state is h11.SEND_BODY:
             # Discard the body for a moment: closing now would reset the connection and lose the response.
             self._close_reason = "request was rejected"
-            self.set_close_timeout(KEEPALIVE_CHECK_SECONDS)
+            self.set_close_timeout(KEEPALIVE_CHECK_INTERVAL_SECONDS)
         else:
             self.close("the last response was sent", flush=True)
 
     def reject(self, error: RequestRejectedError) -> None:
         """Log a rejection, send it as the response, and close the connection."""
-        self._abort_body()
-        self._log_rejection(self.transport.getPeer(), str(error))
+        self._abort_request_body()
+        self._log_rejected_request(self.transport.getPeer(), str(error))
         self.respond(error.status, f"{error}\n".encode(), {"connection": "close"})
 
     def _build_response(self, status: int, headers: Headers) -> h11.Response:
-        fields = [*self._headers.items(), *headers.items()]
+        fields = [*self._common_response_headers.items(), *headers.items()]
         return h11.Response(status_code=status, headers=fields, reason=HTTPStatus(status).phrase)
 
     def _handle_h11_event(self, event: h11.Event) -> None:
@@ -130,7 +130,7 @@ class ServerConnection(HTTPConnection):
                 self._body_sink = self._route_request(
                     self, self._request_method, event.target.decode(), decode_h11_headers(event)
                 )
-                self.set_close_timeout(STALL_TIMEOUT_SECONDS, reset_on_data=self.is_from_member)
+                self.set_close_timeout(STALLED_CONNECTION_TIMEOUT_SECONDS, reset_on_data=self.is_from_member)
             elif self._body_sink is not None and isinstance(event, h11.Data):
                 self._body_sink.write(bytes(event.data))
             elif self._body_sink is not None:
@@ -148,10 +148,10 @@ class ServerConnection(HTTPConnection):
 
     def _on_connection_lost(self, reason: str) -> None:
         if self._body_sink is not None:
-            self._log_rejection(self.transport.getPeer(), f"request body is truncated: {reason}")
-        self._abort_body()
+            self._log_rejected_request(self.transport.getPeer(), f"request body is truncated: {reason}")
+        self._abort_request_body()
 
-    def _abort_body(self) -> None:
+    def _abort_request_body(self) -> None:
         body, self._body_sink = self._body_sink, None
         if body is not None:
             body.abort()

@@ -38,7 +38,7 @@ class SnapshotUpload:
     def __init__(self, clock: IReactorTime, connection: ClientConnection, image: IImage) -> None:
         self._clock = clock
         self._connection = connection
-        self._chunks = self._read_chunks(image)
+        self._unsent_chunks = self._read_chunks(image)
 
     async def send(self, message: Message) -> Response:
         """Return the peer's response, or raise ``HTTPRequestError``.  The connection is closed either way."""
@@ -46,14 +46,14 @@ class SnapshotUpload:
         request = Request("POST", SNAPSHOT_PATH, None, {"content-type": "application/octet-stream"})
         response = connection.request(request)
         connection.send_body(encode(StreamType.MESSAGE, message))
-        self._send_timer = self._clock.callLater(0, self._send_chunk)
+        self._next_chunk_timer = self._clock.callLater(0, self._send_chunk)
         connection.on_send_queue_drained = self._schedule_next_chunk
         try:
             return await response
         finally:
             connection.close("snapshot transfer ended")
-            if self._send_timer.active():
-                self._send_timer.cancel()
+            if self._next_chunk_timer.active():
+                self._next_chunk_timer.cancel()
 
     def _read_chunks(self, image: IImage) -> Iterator[bytes]:
         chunk, deadline = bytearray(), self._clock.seconds() + SNAPSHOT_CHUNK_FILL_SECONDS_MAX
@@ -65,15 +65,15 @@ class SnapshotUpload:
         yield bytes(chunk)
 
     def _schedule_next_chunk(self) -> None:
-        if not self._send_timer.active():
-            self._send_timer = self._clock.callLater(0, self._send_chunk)
+        if not self._next_chunk_timer.active():
+            self._next_chunk_timer = self._clock.callLater(0, self._send_chunk)
 
     def _send_chunk(self) -> None:
         connection = self._connection
         if connection.is_blocked or not connection.open:
             return
         try:
-            chunk = next(self._chunks, None)
+            chunk = next(self._unsent_chunks, None)
         except _STORAGE_ERRORS as error:
             connection.close(f"cannot read the database snapshot: {error}", flush=True)
             return
@@ -92,24 +92,24 @@ class SnapshotBodySink:
 
     def __init__(self, connection: ServerConnection, receiver: IRaftReceiver, bytes_max: int) -> None:
         self._connection = connection
-        self._receiver = receiver
-        self._decoder = RaftStreamDecoder(StreamType.MESSAGE, bytes_max)
-        self._sink: IImageSink | None = None
+        self._raft_receiver = receiver
+        self._raft_message_decoder = RaftStreamDecoder(StreamType.MESSAGE, bytes_max)
+        self._snapshot_sink: IImageSink | None = None
 
     def write(self, data: bytes) -> None:
         try:
-            if self._sink is not None:
-                self._sink.write(data)
-            elif (message := self._decode_message(data)) is not None:
-                self._sink = sink = self._receiver.receive_snapshot(message)
-                sink.write(self._decoder.unparsed_data)
+            if self._snapshot_sink is not None:
+                self._snapshot_sink.write(data)
+            elif (message := self._decode_leading_raft_message(data)) is not None:
+                self._snapshot_sink = sink = self._raft_receiver.receive_snapshot(message)
+                sink.write(self._raft_message_decoder.unparsed_data)
         except _STORAGE_ERRORS as error:
-            self._sink = None  # a failed write aborts the sink
-            raise _storage_rejection(str(error)) from error
+            self._snapshot_sink = None  # a failed write aborts the sink
+            raise _build_storage_failure_error(str(error)) from error
 
-    def _decode_message(self, data: bytes) -> Message | None:
+    def _decode_leading_raft_message(self, data: bytes) -> Message | None:
         try:
-            message = next(self._decoder.receive(data), None)
+            message = next(self._raft_message_decoder.receive(data), None)
         except ValueError as error:
             raise RequestRejectedError(400, f"cannot decode Raft message: {error}") from error
         if message is not None and message.type is not MessageType.SNAP:
@@ -117,21 +117,21 @@ class SnapshotBodySink:
         return message
 
     def end(self) -> None:
-        if self._sink is None:
+        if self._snapshot_sink is None:
             raise RequestRejectedError(400, "snapshot request ends within its Raft message")
-        maybeDeferred(self._sink.finish).addCallbacks(
-            lambda _: self._connection.respond(204), self._on_failure
+        maybeDeferred(self._snapshot_sink.finish).addCallbacks(
+            lambda _: self._connection.respond(204), self._on_storage_failure
         )
 
-    def _on_failure(self, failure: Failure) -> None:
+    def _on_storage_failure(self, failure: Failure) -> None:
         if not failure.check(*_STORAGE_ERRORS):
             _log.failure("unexpected error while storing a received database snapshot", failure)
-        self._connection.reject(_storage_rejection(failure.getErrorMessage()))
+        self._connection.reject(_build_storage_failure_error(failure.getErrorMessage()))
 
     def abort(self) -> None:
-        if self._sink is not None:
-            self._sink.abort()
+        if self._snapshot_sink is not None:
+            self._snapshot_sink.abort()
 
 
-def _storage_rejection(reason: str) -> RequestRejectedError:
+def _build_storage_failure_error(reason: str) -> RequestRejectedError:
     return RequestRejectedError(500, f"cannot store the database snapshot: {reason}")

@@ -48,7 +48,7 @@ class RaftHTTPTransport:
         http: An optional factory for requests outside ``/raft``; set it before `start`.
         peers: The members that this transport sends to.
         on_peer_request: Called with the sender of a valid request, before it is served.
-        on_native_peer: Called with a peer that refuses streams and may speak the native protocol instead.
+        on_native_peer_seen: Called with a peer that refuses streams and may speak the native protocol.
     """
 
     def __init__(
@@ -61,13 +61,13 @@ class RaftHTTPTransport:
         self.http: IProtocolFactory | None = None
         self.peers: dict[int, Peer] = {}
         self.on_peer_request: Callable[[int], None] = lambda member: None
-        self.on_native_peer: Callable[[int], None] = lambda member: None
+        self.on_native_peer_seen: Callable[[int], None] = lambda member: None
         self._clock = clock
-        self._network = network
-        self._advertised_info = advertised
-        self._limits = limits
+        self._peer_network = network
+        self._advertised_member_info = advertised
+        self._connection_limits = limits
         self._log_limiter = LogLimiter(clock)
-        self._context: TransportContext | None = None
+        self._transport_context: TransportContext | None = None
         self._peers_added_before_start: dict[int, Sequence[str]] = {}
         self._removed_members: set[int] = set()
         self._listening_ports: Sequence[IListeningPort] = ()
@@ -81,23 +81,25 @@ class RaftHTTPTransport:
             MemberError: A peer URL cannot be bound.
         """
         port = PeerPortFactory(self._clock, self, self.http, self._log_limiter)
-        self._listening_ports = self._network.listen(port)
-        self.start_on_port(port, receiver)
+        self._listening_ports = self._peer_network.listen(port)
+        self.start_on_shared_port(port, receiver)
 
-    def start_on_port(self, port: PeerPortFactory, receiver: IRaftReceiver) -> None:
+    def start_on_shared_port(self, port: PeerPortFactory, receiver: IRaftReceiver) -> None:
         """Start on a peer port that is already listening."""
-        self._local_headers = self._advertised_info.headers(receiver.cluster_id, receiver.member_id)
-        self._context = TransportContext(
+        self._local_headers = self._advertised_member_info.headers(receiver.cluster_id, receiver.member_id)
+        self._transport_context = TransportContext(
             clock=self._clock,
             receiver=receiver,
-            dialer=PeerDialer(self._clock, self._network.endpoint, self._local_headers),
-            limits=self._limits,
+            dialer=PeerDialer(self._clock, self._peer_network.endpoint, self._local_headers),
+            limits=self._connection_limits,
             log_limiter=self._log_limiter,
             call_later=self._call_later,
-            on_native_peer=self.on_native_peer,
-            removed_senders=set(),
+            on_native_peer_seen=self.on_native_peer_seen,
+            removed_sender_ids=set(),
         )
-        self._request_router = PeerRequestRouter(self._context, self._local_headers, self._peer_for_sender)
+        self._request_router = PeerRequestRouter(
+            self._transport_context, self._local_headers, self._peer_for_sender
+        )
         self._port_factory = port
         port.rafthttp = self
         while self._peers_added_before_start:
@@ -110,7 +112,7 @@ class RaftHTTPTransport:
 
     def stop(self) -> Deferred[Any]:
         """Stop listening, cancel requests in flight, and close all peer connections."""
-        context, self._context = self._context, None
+        context, self._transport_context = self._transport_context, None
         if context is None:
             return succeed(None)
         while self._delayed_calls:
@@ -135,7 +137,7 @@ class RaftHTTPTransport:
             self._delayed_calls.discard(delayed_call)
             function(*arguments)
 
-        if self._context is not None:
+        if self._transport_context is not None:
             delayed_call = self._clock.callLater(0, call)
             self._delayed_calls.add(delayed_call)
 
@@ -144,11 +146,11 @@ class RaftHTTPTransport:
     def add_peer(self, member: int, urls: Sequence[str]) -> None:
         """Add a peer and connect to it, or update the URLs of an existing peer."""
         self._removed_members.discard(member)
-        if self._context is None:
+        if self._transport_context is None:
             self._peers_added_before_start[member] = urls
             return
         if member not in self.peers:
-            self.peers[member] = Peer(self._context, member, urls)
+            self.peers[member] = Peer(self._transport_context, member, urls)
         self.peers[member].add_to_membership(urls)
 
     def remove_peer(self, member: int) -> None:
@@ -163,7 +165,7 @@ class RaftHTTPTransport:
             self.peers.pop(member).stop()
 
     def _peer_for_sender(self, sender: int, headers: Headers) -> Peer | None:
-        if self._context is None or sender in self._removed_members:
+        if self._transport_context is None or sender in self._removed_members:
             return None
         self.on_peer_request(sender)
         peer = self.peers.get(sender)
@@ -172,9 +174,11 @@ class RaftHTTPTransport:
             unknown = [member for member, known in self.peers.items() if not known.is_in_membership]
             if len(unknown) >= NON_MEMBER_SENDERS_MAX:
                 self.disconnect_peer(unknown[0])
-            peer = self.peers[sender] = Peer(self._context, sender, headers[PEER_URLS_HEADER].split(","))
+            peer = self.peers[sender] = Peer(
+                self._transport_context, sender, headers[PEER_URLS_HEADER].split(",")
+            )
         if peer is not None:
-            peer.record_whether_etcd(headers)
+            peer.record_peer_implementation(headers)
         return peer
 
     def active_since(self, member: int) -> float | None:
@@ -204,8 +208,8 @@ class RaftHTTPTransport:
             peer.send_snapshot(message, image)
             return
         image.close()
-        if self._context is not None:
-            self._call_later(self._context.receiver.snapshot_sent, message.to, False)
+        if self._transport_context is not None:
+            self._call_later(self._transport_context.receiver.snapshot_sent, message.to, False)
 
     def ask(self, member: int, kind: str, body: bytes, timeout_seconds: float) -> Deferred[bytes]:
         """Make an RPC to a peer and return a Deferred that fires with the response body."""

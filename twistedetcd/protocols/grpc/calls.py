@@ -6,9 +6,13 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
 from twistedetcd.errors import Code
-from twistedetcd.protocols.grpc.compression import GZIP, gzip_if_smaller
-from twistedetcd.protocols.grpc.counting import DISCARDED_COUNTERS, CallCountsForLabel
-from twistedetcd.protocols.grpc.metadata import decode_binary_values, encode_valid_metadata, percent_encode
+from twistedetcd.protocols.grpc.compression import GZIP_ENCODING, gzip_if_smaller
+from twistedetcd.protocols.grpc.counting import UNREPORTED_CALL_COUNTS, CallCountsForLabel
+from twistedetcd.protocols.grpc.metadata import (
+    decode_binary_header,
+    percent_encode,
+    validate_and_encode_metadata,
+)
 from twistedetcd.protocols.http2.framing import FRAME_BYTES_MAX, ResponseTemplate, Stream
 from twistedetcd.protocols.http2.hpack import Header, encode
 
@@ -20,8 +24,8 @@ SMALL_MESSAGE_BYTES_MAX = 2048  # smaller responses bypass backpressure
 UNREAD_LIMIT_ERROR_MESSAGE = "grpc: too many bytes of responses unread on this connection"
 ACCEPT_ENCODING_HEADER: Header = (b"grpc-accept-encoding", b"gzip")
 
-_RESPONSE_HEADERS: list[Header] = [(b":status", b"200"), (b"content-type", b"application/grpc")]
-_OK_RESPONSE = ResponseTemplate(encode(_RESPONSE_HEADERS), encode([(b"grpc-status", b"0")]))
+_DEFAULT_RESPONSE_HEADERS: list[Header] = [(b":status", b"200"), (b"content-type", b"application/grpc")]
+_OK_RESPONSE_TEMPLATE = ResponseTemplate(encode(_DEFAULT_RESPONSE_HEADERS), encode([(b"grpc-status", b"0")]))
 
 
 def message_prefix(length: int) -> bytes:
@@ -29,7 +33,7 @@ def message_prefix(length: int) -> bytes:
     return b"\0" + length.to_bytes(4, "big")
 
 
-_MESSAGE_PREFIXES = [message_prefix(length) for length in range(SMALL_MESSAGE_BYTES_MAX)]
+_MESSAGE_PREFIXES_BY_LENGTH = [message_prefix(length) for length in range(SMALL_MESSAGE_BYTES_MAX)]
 
 
 class Receiver(Protocol):
@@ -141,7 +145,7 @@ class Request(NamedTuple):
     headers: tuple[Header, ...]  # without grpc-timeout
     refusal: Refusal | None
     terms: Any = None  # metadata as parsed by the application
-    calls: CallCountsForLabel = DISCARDED_COUNTERS
+    calls: CallCountsForLabel = UNREPORTED_CALL_COUNTS
 
     def metadata(self, name: bytes) -> bytes | None:
         """The first value of a header, or ``None``."""
@@ -153,7 +157,7 @@ class Request(NamedTuple):
     def binary_metadata(self, name: bytes) -> list[bytes]:
         """All values of a header whose name ends with ``-bin``, decoded."""
         return [
-            value for key, coded in self.headers if key == name for value in decode_binary_values(coded) or ()
+            value for key, coded in self.headers if key == name for value in decode_binary_header(coded) or ()
         ]
 
 
@@ -176,7 +180,7 @@ class Call(Stream):
     Executes the call again. If a read handler sets it, a large response that exceeds the connection's buffer
     limit is discarded, and recomputed once the client has caught up.
     """
-    _is_compressing = False
+    _is_response_compressed = False
     _response_metadata: tuple[Header, ...] = ()
     _withheld_window_bytes: int | None = None  # request bytes withheld from flow control while paused
 
@@ -191,17 +195,17 @@ class Call(Stream):
             self.finish()
             return
         if length < SMALL_MESSAGE_BYTES_MAX:
-            prefix = _MESSAGE_PREFIXES[length]
+            prefix = _MESSAGE_PREFIXES_BY_LENGTH[length]
         elif self._fail_or_postpone_response(length):
             return
         else:
             prefix = message_prefix(length)
         self.done = True
-        connection.unary_calls_in_flight -= 1
+        connection.pending_unary_call_count -= 1
         if not connection.has_output:
             connection.has_output = True
             connection.wake()
-        connection.http2.respond(self, _OK_RESPONSE, prefix, message)
+        connection.http2.respond(self, _OK_RESPONSE_TEMPLATE, prefix, message)
 
     def reply_in_parts(self, parts: Sequence[bytes]) -> None:
         """Send a large unary response in chunks, without copying them before flow control allows."""
@@ -212,16 +216,16 @@ class Call(Stream):
             self.reply(b"".join(parts))
         elif not self._fail_or_postpone_response(length):
             self.done = True
-            self.connection.unary_calls_in_flight -= 1
+            self.connection.pending_unary_call_count -= 1
             self.connection.mark_output_pending()
             prefix = message_prefix(length)
-            self.connection.http2.respond_in_parts(self, _OK_RESPONSE, prefix, *parts)
+            self.connection.http2.respond_in_parts(self, _OK_RESPONSE_TEMPLATE, prefix, *parts)
 
     def _fail_or_postpone_response(self, length: int) -> bool:
         """Fail or postpone the call if a large response cannot be sent now; return true if so."""
         problem = None
         if self.again is None or length > SENT_MESSAGE_BYTES_MAX:
-            problem = self._reason_not_to_send(length)
+            problem = self._find_response_size_error(length)
         elif self.connection.can_send_large_response(self):
             self.uses_backpressure = True
         elif self.connection.postpone_read(self):
@@ -233,7 +237,7 @@ class Call(Stream):
             self.fail(Code.RESOURCE_EXHAUSTED, problem)
         return problem is not None
 
-    def _reason_not_to_send(self, length: int) -> str | None:
+    def _find_response_size_error(self, length: int) -> str | None:
         """Return an error message if the response is too large or the connection is overloaded."""
         if length > SENT_MESSAGE_BYTES_MAX:
             return f"grpc: trying to send message larger than max ({length} vs. {SENT_MESSAGE_BYTES_MAX})"
@@ -251,14 +255,14 @@ class Call(Stream):
         """
         if self.started:
             raise ValueError("cannot set metadata after the response has begun")
-        self._response_metadata = encode_valid_metadata(metadata)
+        self._response_metadata = validate_and_encode_metadata(metadata)
         self.plain = False
 
     def compress(self) -> None:
         """Gzip those messages of a response that get smaller.  Ignored once the response has begun."""
         if not self.started:
             self.plain = False
-            self._is_compressing = True
+            self._is_response_compressed = True
 
     def send(self, message: bytes) -> int:
         """
@@ -270,13 +274,13 @@ class Call(Stream):
         if self.done:
             return 0
         length = len(message)
-        if length < SMALL_MESSAGE_BYTES_MAX and not self._is_compressing:
-            return self.send_prefixed(_MESSAGE_PREFIXES[length] + message)
-        if length > SENT_MESSAGE_BYTES_MAX and (problem := self._reason_not_to_send(length)):
+        if length < SMALL_MESSAGE_BYTES_MAX and not self._is_response_compressed:
+            return self.send_prefixed(_MESSAGE_PREFIXES_BY_LENGTH[length] + message)
+        if length > SENT_MESSAGE_BYTES_MAX and (problem := self._find_response_size_error(length)):
             self.break_off(Code.RESOURCE_EXHAUSTED, problem)
             return 0
         flag = b"\0"
-        if self._is_compressing and (smaller := gzip_if_smaller(message)) is not None:
+        if self._is_response_compressed and (smaller := gzip_if_smaller(message)) is not None:
             flag, message = b"\1", smaller
         return self.send_prefixed(flag + len(message).to_bytes(4, "big") + message)
 
@@ -289,12 +293,14 @@ class Call(Stream):
         http2 = self.connection.http2
         if not self.started:
             self.started = True
-            http2.send_headers(self, _OK_RESPONSE.head if self.plain else encode(self._response_headers()))
+            http2.send_headers(
+                self, _OK_RESPONSE_TEMPLATE.head if self.plain else encode(self._build_response_headers())
+            )
         return http2.send_data(self, messages)
 
-    def _response_headers(self) -> list[Header]:
-        coding = [(b"grpc-encoding", GZIP)] if self._is_compressing else []
-        return [*_RESPONSE_HEADERS, *coding, *self._response_metadata]
+    def _build_response_headers(self) -> list[Header]:
+        coding = [(b"grpc-encoding", GZIP_ENCODING)] if self._is_response_compressed else []
+        return [*_DEFAULT_RESPONSE_HEADERS, *coding, *self._response_metadata]
 
     def finish(self, trailers: Iterable[Header] = ()) -> None:
         """
@@ -304,8 +310,8 @@ class Call(Stream):
             ValueError: The trailing metadata is invalid or too large.
         """
         if not self.done:
-            custom = encode(list(encode_valid_metadata(trailers))) if trailers else b""
-            self._end_with_trailers(_OK_RESPONSE.trailers + custom, b"200")
+            custom = encode(list(validate_and_encode_metadata(trailers))) if trailers else b""
+            self._end_with_trailers(_OK_RESPONSE_TEMPLATE.trailers + custom, b"200")
 
     def fail(
         self, code: Code, message: str, http_status: bytes = b"200", trailers: Iterable[Header] = ()
@@ -319,11 +325,11 @@ class Call(Stream):
         if not self.done:
             self.request.calls.refused[code] += 1
             status = [(b"grpc-status", b"%d" % code), (b"grpc-message", percent_encode(message))]
-            self._end_with_trailers(encode([*status, *encode_valid_metadata(trailers)]), http_status)
+            self._end_with_trailers(encode([*status, *validate_and_encode_metadata(trailers)]), http_status)
 
     def refuse(self, refusal: Refusal) -> None:
         """Fail the call because of its request headers."""
-        if refusal.code is Code.UNIMPLEMENTED and self.request.encoding not in (b"identity", GZIP):
+        if refusal.code is Code.UNIMPLEMENTED and self.request.encoding not in (b"identity", GZIP_ENCODING):
             self._response_metadata = (ACCEPT_ENCODING_HEADER,)
         self.fail(*refusal)
 
@@ -362,7 +368,7 @@ class Call(Stream):
         if not self.done:
             self.done = True
             self.request.calls.refused[Code.CANCELLED] += 1
-            notify = self._cancellation_callback()
+            notify = self._get_cancellation_callback()
             if self.connection is not None:
                 self.connection.remove_call(self)
             if notify is not None:
@@ -371,7 +377,7 @@ class Call(Stream):
     def break_off(self, code: Code, message: str) -> None:
         """Fail the call and notify its handler of the cancellation."""
         if not self.done:
-            notify = self._cancellation_callback()
+            notify = self._get_cancellation_callback()
             self.fail(code, message)
             if notify is not None:
                 notify()
@@ -381,5 +387,5 @@ class Call(Stream):
         self.rejected = True
         self.break_off(code, message)
 
-    def _cancellation_callback(self) -> Callable[[], None] | None:
+    def _get_cancellation_callback(self) -> Callable[[], None] | None:
         return self.on_cancelled if self.receiver is None else self.receiver.cancelled

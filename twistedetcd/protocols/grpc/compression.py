@@ -6,7 +6,7 @@ import zlib
 
 from twistedetcd.errors import Code
 
-GZIP = b"gzip"
+GZIP_ENCODING = b"gzip"
 COMPRESSIBLE_BYTES_MAX = 256 * 1024  # bounds compression time to a few milliseconds
 COMPRESSIBLE_BYTES_MIN = 256  # smaller messages do not shrink
 _COMPRESSION_LEVEL = 1

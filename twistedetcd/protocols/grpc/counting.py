@@ -41,7 +41,7 @@ class CallTotals(NamedTuple):
     """Completed calls by status code."""
 
 
-DISCARDED_COUNTERS = CallCountsForLabel()
+UNREPORTED_CALL_COUNTS = CallCountsForLabel()
 """Placeholder counters for calls that are excluded from metrics; never reported."""
 
 
@@ -66,13 +66,13 @@ class ClientTrafficCounters:
 
 ClientTrafficLookup = Callable[["ServerCall"], ClientTrafficCounters]
 """Returns the counters of a call's client."""
-UNATTRIBUTED_TRAFFIC = ClientTrafficCounters(is_stale=True)
+UNATTRIBUTED_TRAFFIC_COUNTERS = ClientTrafficCounters(is_stale=True)
 """Placeholder counters for traffic from an unidentified client; never reported."""
 
 
-def unattributed_traffic(call: ServerCall) -> ClientTrafficCounters:
+def get_unattributed_counters(call: ServerCall) -> ClientTrafficCounters:
     """Return one shared set of traffic counters for every call, when clients are not tracked separately."""
-    return UNATTRIBUTED_TRAFFIC
+    return UNATTRIBUTED_TRAFFIC_COUNTERS
 
 
 class CallCounters:
@@ -93,11 +93,11 @@ class CallCounters:
     def __init__(
         self,
         label: Callable[[Request], Hashable] = lambda request: None,
-        traffic_of: ClientTrafficLookup = unattributed_traffic,
+        traffic_of: ClientTrafficLookup = get_unattributed_counters,
     ) -> None:
         self.traffic_of = traffic_of
         self._label_for_request = label
-        self._counters_by_label: dict[Hashable, CallCountsForLabel] = {}
+        self._call_counts_by_label: dict[Hashable, CallCountsForLabel] = {}
         self.received_bytes = self.sent_bytes = 0
         self.active_call_getters: list[Callable[[], Iterable[Call]]] = []
 
@@ -105,10 +105,10 @@ class CallCounters:
         """Return the call counters for a request's metric label, creating them on first use."""
         label = self._label_for_request(request)
         if label is None or (
-            label not in self._counters_by_label and len(self._counters_by_label) >= METRIC_LABELS_MAX
+            label not in self._call_counts_by_label and len(self._call_counts_by_label) >= METRIC_LABELS_MAX
         ):
-            return DISCARDED_COUNTERS
-        return self._counters_by_label.setdefault(label, CallCountsForLabel())
+            return UNREPORTED_CALL_COUNTS
+        return self._call_counts_by_label.setdefault(label, CallCountsForLabel())
 
     def totals(self) -> dict[Hashable, CallTotals]:
         """Return the current totals by label."""
@@ -117,7 +117,7 @@ class CallCounters:
         )
         return {
             label: _compute_call_totals(calls, running[id(calls)])
-            for label, calls in self._counters_by_label.items()
+            for label, calls in self._call_counts_by_label.items()
         }
 
 

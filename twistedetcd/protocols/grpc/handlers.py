@@ -62,7 +62,7 @@ def unary(
         responding = maybeDeferred(handle, request, call)
         call.on_cancelled = responding.cancel
         responding.addCallback(lambda response: call.reply(serialize(response)))
-        responding.addErrback(_fail_call, call)
+        responding.addErrback(_fail_call_from_failure, call)
 
     # Application methods are served over gRPC only, so their calls are always `Call` objects.
     return Method(unary=cast("Callable[[ServerCall, bytes], None]", handle_unary_call))
@@ -81,10 +81,10 @@ def streaming(
         handle: Takes a request iterator and the `Call`; yields responses. Backpressure applies both ways.
         serialize: Encodes a response.
     """
-    return Method(stream=lambda call: _HandlerStream(cast(Call, call), parse, handle, serialize))
+    return Method(stream=lambda call: _AsyncGeneratorReceiver(cast(Call, call), parse, handle, serialize))
 
 
-class _HandlerStream:
+class _AsyncGeneratorReceiver:
     """Feeds a streaming call's requests to an async generator, and sends the responses that it yields."""
 
     def __init__(
@@ -94,63 +94,63 @@ class _HandlerStream:
         handle: Callable[[AsyncIterator[Any], Call], AsyncIterator[Any]],
         serialize: ResponseSerializer,
     ) -> None:
-        self._call, self._parse, self._serialize = call, parse, serialize
+        self._grpc_call, self._deserialize_request, self._serialize_response = call, parse, serialize
         self._queued_requests: deque[bytes] = deque()
         self._is_half_closed = False
-        self._request_waiter: Deferred[None] | None = None
-        self._writable_waiter: Deferred[None] | None = None
+        self._next_request_deferred: Deferred[None] | None = None
+        self._send_queue_drained_deferred: Deferred[None] | None = None
         self._handler_task = Deferred.fromCoroutine(self._run_handler(handle))
-        self._handler_task.addErrback(_fail_call, call)
+        self._handler_task.addErrback(_fail_call_from_failure, call)
 
     def message_received(self, message: bytes) -> None:
         self._queued_requests.append(message)
         if len(self._queued_requests) >= REQUESTS_QUEUED_MAX:
-            self._call.pause()
-        self._wake_reader()
+            self._grpc_call.pause()
+        self._wake_request_iterator()
 
     def half_closed(self) -> None:
         self._is_half_closed = True
-        self._wake_reader()
+        self._wake_request_iterator()
 
     def cancelled(self) -> None:
         self._queued_requests.clear()
         self._handler_task.cancel()
 
     def writable(self) -> None:
-        waiter, self._writable_waiter = self._writable_waiter, None
+        waiter, self._send_queue_drained_deferred = self._send_queue_drained_deferred, None
         if waiter is not None:
             waiter.callback(None)
 
-    def _wake_reader(self) -> None:
-        waiter, self._request_waiter = self._request_waiter, None
+    def _wake_request_iterator(self) -> None:
+        waiter, self._next_request_deferred = self._next_request_deferred, None
         if waiter is not None:
             waiter.callback(None)
 
     async def _iter_requests(self) -> AsyncIterator[Any]:
         while self._queued_requests or not self._is_half_closed:
             if not self._queued_requests:
-                self._call.resume()
-                self._request_waiter = Deferred()
-                await self._request_waiter
+                self._grpc_call.resume()
+                self._next_request_deferred = Deferred()
+                await self._next_request_deferred
                 continue
             raw = self._queued_requests.popleft()
             try:
-                request = self._parse(raw)
+                request = self._deserialize_request(raw)
             except Exception as error:
                 raise StatusError(Code.INTERNAL, f"grpc: error unmarshalling request: {error}") from error
             yield request
 
     async def _run_handler(self, handle: Callable[[AsyncIterator[Any], Call], AsyncIterator[Any]]) -> None:
-        responses: Any = handle(self._iter_requests(), self._call)
+        responses: Any = handle(self._iter_requests(), self._grpc_call)
         async with aclosing(responses):
             async for response in responses:
-                if self._call.send(self._serialize(response)) > RESPONSE_BYTES_QUEUED_MAX:
-                    self._writable_waiter = Deferred()
-                    await self._writable_waiter
-        self._call.finish()
+                if self._grpc_call.send(self._serialize_response(response)) > RESPONSE_BYTES_QUEUED_MAX:
+                    self._send_queue_drained_deferred = Deferred()
+                    await self._send_queue_drained_deferred
+        self._grpc_call.finish()
 
 
-def _fail_call(failure: Failure, call: Call) -> None:
+def _fail_call_from_failure(failure: Failure, call: Call) -> None:
     """End the call of a handler that raised."""
     error = failure.value
     if isinstance(error, StatusError):

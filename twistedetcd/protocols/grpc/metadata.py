@@ -12,8 +12,8 @@ from twistedetcd.protocols.http2.hpack import Header
 METADATA_BYTES_MAX = 8192  # of one header block, which must fit one frame
 STATUS_TEXT_BYTES_MAX = 4096  # must fit one frame when encoded, even if it quotes client input
 _BINARY_HEADER_SUFFIX = b"-bin"
-_VALID_NAME_PATTERN = re.compile(rb"[0-9a-z_.-]+")
-_VALID_VALUE_PATTERN = re.compile(rb"[ -~]*")
+_METADATA_NAME_PATTERN = re.compile(rb"[0-9a-z_.-]+")
+_METADATA_VALUE_PATTERN = re.compile(rb"[ -~]*")
 _RESERVED_NAME_PATTERN = re.compile(rb"grpc-.*|content-type|te")
 _TIMEOUT_DIGITS_MAX = 8
 _SECONDS_BY_TIMEOUT_UNIT = {b"H": 3600.0, b"M": 60.0, b"S": 1.0, b"m": 1e-3, b"u": 1e-6, b"n": 1e-9}
@@ -62,7 +62,7 @@ def parse_grpc_timeout(value: bytes) -> tuple[float, str | None]:
     return 0.0, f'malformed grpc-timeout: {problem}: "{header_text(value)}"'
 
 
-def decode_binary_values(coded: bytes) -> list[bytes] | None:
+def decode_binary_header(coded: bytes) -> list[bytes] | None:
     """Decode the comma-separated base64 values of a ``-bin`` header; return ``None`` if invalid."""
     try:
         return [b64decode(value + b"=" * (-len(value) % 4), validate=True) for value in coded.split(b",")]
@@ -73,7 +73,7 @@ def decode_binary_values(coded: bytes) -> list[bytes] | None:
 def find_binary_header_error(headers: list[Header]) -> str | None:
     """Return an error message for the first invalid ``-bin`` header, or ``None``."""
     for name, value in headers:
-        if name.endswith(_BINARY_HEADER_SUFFIX) and decode_binary_values(value) is None:
+        if name.endswith(_BINARY_HEADER_SUFFIX) and decode_binary_header(value) is None:
             return (
                 f'malformed binary metadata "{header_text(value)}" in header "{header_text(name)}": '
                 "illegal base64 data"
@@ -81,7 +81,7 @@ def find_binary_header_error(headers: list[Header]) -> str | None:
     return None
 
 
-def encode_valid_metadata(metadata: Iterable[Header]) -> tuple[Header, ...]:
+def validate_and_encode_metadata(metadata: Iterable[Header]) -> tuple[Header, ...]:
     """
     Validate application metadata and encode it as headers.
 
@@ -95,9 +95,9 @@ def encode_valid_metadata(metadata: Iterable[Header]) -> tuple[Header, ...]:
         ]
     )
     for name, value in headers:
-        if not _VALID_NAME_PATTERN.fullmatch(name) or _RESERVED_NAME_PATTERN.fullmatch(name):
+        if not _METADATA_NAME_PATTERN.fullmatch(name) or _RESERVED_NAME_PATTERN.fullmatch(name):
             raise ValueError(f"invalid or reserved metadata name {name!r}")
-        if not _VALID_VALUE_PATTERN.fullmatch(value):
+        if not _METADATA_VALUE_PATTERN.fullmatch(value):
             raise ValueError(f"metadata that is not printable ASCII needs a name ending in -bin: {name!r}")
     if sum([len(name) + len(value) for name, value in headers]) > METADATA_BYTES_MAX:
         raise ValueError(f"metadata exceeds the limit of {METADATA_BYTES_MAX} bytes")

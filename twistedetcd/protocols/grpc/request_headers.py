@@ -12,7 +12,7 @@ from typing import Any
 
 from twistedetcd.errors import Code
 from twistedetcd.protocols.grpc.calls import Method, Refusal, Request
-from twistedetcd.protocols.grpc.compression import GZIP
+from twistedetcd.protocols.grpc.compression import GZIP_ENCODING
 from twistedetcd.protocols.grpc.counting import CallCounters
 from twistedetcd.protocols.grpc.metadata import (
     find_binary_header_error,
@@ -26,21 +26,21 @@ TIMEOUT_HEADER = b"grpc-timeout"
 """The name of the gRPC timeout header, whose value differs from call to call."""
 
 _IDENTITY_ENCODING = b"identity"
-_UNSUPPORTED_MEDIA_TYPE = b"415"
-_BAD_REQUEST = b"400"
-_METHOD_NOT_ALLOWED = b"405"
+_HTTP_UNSUPPORTED_MEDIA_TYPE = b"415"
+_HTTP_BAD_REQUEST = b"400"
+_HTTP_METHOD_NOT_ALLOWED = b"405"
 
 
 def parse_timeout_header(value: bytes) -> float | Refusal:
     """Convert a ``grpc-timeout`` header value to seconds."""
     seconds, problem = parse_grpc_timeout(value)
-    return Refusal(Code.INTERNAL, problem, _BAD_REQUEST) if problem else seconds
+    return Refusal(Code.INTERNAL, problem, _HTTP_BAD_REQUEST) if problem else seconds
 
 
-def find_rejection_status(request: Request, varying_value: float | Refusal | None) -> Refusal | None:
+def find_request_refusal(request: Request, varying_value: float | Refusal | None) -> Refusal | None:
     """Return the reason to reject a request, if any. A bad content type precedes a bad timeout."""
     if isinstance(varying_value, Refusal) and (
-        request.refusal is None or request.refusal.http_status != _UNSUPPORTED_MEDIA_TYPE
+        request.refusal is None or request.refusal.http_status != _HTTP_UNSUPPORTED_MEDIA_TYPE
     ):
         return varying_value
     return request.refusal
@@ -55,26 +55,26 @@ class RequestParser:
         terms: Callable[[Request], Any] | None,
         counters: CallCounters | None = None,
     ) -> None:
-        self._methods = methods
+        self._methods_by_path = methods
         self._parse_metadata = terms
-        self._counters = counters
+        self._call_counters = counters
 
     def parse_request_headers(self, headers: list[Header]) -> Request:
         """Parse request headers; called once per distinct header list, ignoring ``grpc-timeout``."""
         fields = dict(reversed(headers))  # the first of a repeated name wins
         encoding = fields.get(b"grpc-encoding", _IDENTITY_ENCODING)
-        refusal = self._find_rejection_status(headers, fields, encoding)
-        method = self._methods[fields[b":path"]] if refusal is None else Method()
+        refusal = self._find_header_refusal(headers, fields, encoding)
+        method = self._methods_by_path[fields[b":path"]] if refusal is None else Method()
         request = Request(method.unary, method.stream, encoding, tuple(headers), refusal)
         if self._parse_metadata is not None:
             request = request._replace(terms=self._parse_metadata(request))
         return (
             request
-            if self._counters is None
-            else request._replace(calls=self._counters.counts_for_request(request))
+            if self._call_counters is None
+            else request._replace(calls=self._call_counters.counts_for_request(request))
         )
 
-    def _find_rejection_status(
+    def _find_header_refusal(
         self, headers: list[Header], fields: Mapping[bytes, bytes], encoding: bytes
     ) -> Refusal | None:
         content_type = fields.get(b"content-type", b"")
@@ -83,18 +83,18 @@ class RequestParser:
             return Refusal(
                 Code.INVALID_ARGUMENT,
                 f'invalid gRPC request content-type "{value_text}"',
-                _UNSUPPORTED_MEDIA_TYPE,
+                _HTTP_UNSUPPORTED_MEDIA_TYPE,
             )
         problem = find_binary_header_error(headers) or _find_duplicate_host_error(headers)
         if problem:
-            return Refusal(Code.INTERNAL, problem, _BAD_REQUEST)
+            return Refusal(Code.INTERNAL, problem, _HTTP_BAD_REQUEST)
         if fields[b":method"] != b"POST":
             value_text = header_text(fields[b":method"])
             problem = f'Received a HEADERS frame with :method "{value_text}" which should be POST'
-            return Refusal(Code.INTERNAL, problem, _METHOD_NOT_ALLOWED)
-        if fields[b":path"] not in self._methods:
+            return Refusal(Code.INTERNAL, problem, _HTTP_METHOD_NOT_ALLOWED)
+        if fields[b":path"] not in self._methods_by_path:
             return Refusal(Code.UNIMPLEMENTED, self._unknown_method_message(header_text(fields[b":path"])))
-        if encoding not in (_IDENTITY_ENCODING, GZIP):
+        if encoding not in (_IDENTITY_ENCODING, GZIP_ENCODING):
             value_text = header_text(encoding)
             return Refusal(
                 Code.UNIMPLEMENTED, f'grpc: Decompressor is not installed for grpc-encoding "{value_text}"'
@@ -106,7 +106,7 @@ class RequestParser:
         if not slash:
             return f'malformed method name: "{path}"'
         service_prefix = f"/{service}/".encode("utf-8", "surrogateescape")
-        if any(served.startswith(service_prefix) for served in self._methods):
+        if any(served.startswith(service_prefix) for served in self._methods_by_path):
             return f"unknown method {name} for service {service}"
         return f"unknown service {service}"
 

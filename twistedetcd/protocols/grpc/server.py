@@ -21,11 +21,15 @@ from twistedetcd.protocols.grpc.calls import (
     Request,
 )
 from twistedetcd.protocols.grpc.compression import DecompressionError, gunzip
-from twistedetcd.protocols.grpc.counting import UNATTRIBUTED_TRAFFIC, CallCounters, unattributed_traffic
+from twistedetcd.protocols.grpc.counting import (
+    UNATTRIBUTED_TRAFFIC_COUNTERS,
+    CallCounters,
+    get_unattributed_counters,
+)
 from twistedetcd.protocols.grpc.request_headers import (
     TIMEOUT_HEADER,
     RequestParser,
-    find_rejection_status,
+    find_request_refusal,
     parse_timeout_header,
 )
 from twistedetcd.protocols.http2.framing import QUEUED_RESPONSE_BYTES_MAX, EventKind
@@ -48,7 +52,15 @@ MESSAGE_BYTES_MAX = 4 * 1024 * 1024
 POSTPONED_READS_MAX = 1000  # reads postponed by backpressure, per connection
 PARTIAL_BODY_BYTES_MAX = 48 * 1024 * 1024  # bodies not complete yet, over all calls of a connection
 
-_STREAM_OPENED, _WHOLE_REQUEST, _DATA_RECEIVED, _STREAM_ENDED, _STREAM_RESET, _STREAM_WRITABLE, _ = EventKind
+(
+    _STREAM_OPENED_EVENT,
+    _WHOLE_REQUEST_EVENT,
+    _DATA_RECEIVED_EVENT,
+    _STREAM_ENDED_EVENT,
+    _STREAM_RESET_EVENT,
+    _STREAM_WRITABLE_EVENT,
+    _,
+) = EventKind
 
 
 class Connection:
@@ -82,9 +94,9 @@ class Connection:
         """The common name of the client certificate, if one was presented."""
         self.peer: Any = None
         """The client's ``IAddress``."""
-        self.traffic = UNATTRIBUTED_TRAFFIC
+        self.traffic = UNATTRIBUTED_TRAFFIC_COUNTERS
         """The counters of the latest caller, to which the connection's bytes are attributed."""
-        self._client_traffic_for_call = unattributed_traffic if counters is None else counters.traffic_of
+        self._get_traffic_counters = get_unattributed_counters if counters is None else counters.traffic_of
         self._last_caller_metadata: Any = None
         parser = RequestParser(methods, terms, counters)
         self._on_handler_failure = failed
@@ -101,50 +113,54 @@ class Connection:
         self.has_output = True
         self.streaming_call_count = 0
         """Streaming calls in progress; they end when the client likes, so they do not count as load."""
-        self.unary_calls_in_flight = 0
+        self.pending_unary_call_count = 0
         """The number of unary calls that await a handler's response."""
         self.transport_buffered_bytes = (
             0  # output returned by `take_output`, but not by the transport; the owner counts it
         )
         self.unread_bytes_max = QUEUED_RESPONSE_BYTES_MAX  # above it calls fail
-        self._was_overloaded = False  # as of the last large response
-        self.postponed_reads: dict[Call, None] = {}
+        self._was_unread_limit_exceeded = False  # as of the last large response
+        self.postponed_read_calls: dict[Call, None] = {}
         """Reads to execute again, in order, once the client has consumed earlier responses."""
         self._last_resumed_read: Call | None = None  # the most recently resumed read
-        self._has_deadlines = False
+        self._has_call_deadlines = False
         self.deadline = inf  # the earliest call deadline at the last `check_timeouts`
         self._partial_body_bytes = 0
 
-    def unread_bytes(self) -> int:
+    def unread_response_bytes(self) -> int:
         """Return the unsent response bytes: blocked by flow control, queued, or awaiting the transport."""
         return self.http2.queued_response_bytes + self.http2.output_body_bytes + self.transport_buffered_bytes
 
     def is_overloaded(self) -> bool:
         """Return whether the responses buffered without backpressure exceed `unread_bytes_max`."""
-        self._was_overloaded = self.unread_bytes() - self.http2.backpressured_bytes > self.unread_bytes_max
-        return self._was_overloaded
+        self._was_unread_limit_exceeded = (
+            self.unread_response_bytes() - self.http2.queued_backpressured_bytes > self.unread_bytes_max
+        )
+        return self._was_unread_limit_exceeded
 
     def can_send_large_response(self, call: Call) -> bool:
         """Return whether a large read response may be sent now. Postponed reads have priority."""
         return call is self._last_resumed_read or (
-            not self.postponed_reads and self.unread_bytes() <= self.unread_bytes_max
+            not self.postponed_read_calls and self.unread_response_bytes() <= self.unread_bytes_max
         )
 
     def postpone_read(self, call: Call) -> bool:
         """Queue a read RPC until buffer space is free for its response; return false if the queue is full."""
-        if len(self.postponed_reads) >= POSTPONED_READS_MAX:
+        if len(self.postponed_read_calls) >= POSTPONED_READS_MAX:
             return False
-        self.postponed_reads[call] = None
-        self.unary_calls_in_flight -= 1  # postponed calls must not stop WINDOW_UPDATE frames from being read
+        self.postponed_read_calls[call] = None
+        self.pending_unary_call_count -= (
+            1  # postponed calls must not stop WINDOW_UPDATE frames from being read
+        )
         return True
 
     def resume(self) -> None:
         """Execute the oldest postponed read, if buffer space is free and the previous one has finished."""
         is_free = self._last_resumed_read is None or self._last_resumed_read.done
-        if self.postponed_reads and is_free and self.unread_bytes() <= self.unread_bytes_max:
-            self._last_resumed_read = call = next(iter(self.postponed_reads))
-            del self.postponed_reads[call]
-            self.unary_calls_in_flight += 1
+        if self.postponed_read_calls and is_free and self.unread_response_bytes() <= self.unread_bytes_max:
+            self._last_resumed_read = call = next(iter(self.postponed_read_calls))
+            del self.postponed_read_calls[call]
+            self.pending_unary_call_count += 1
             assert call.again is not None, "only reads that can be repeated are postponed"
             try:
                 call.again()
@@ -174,32 +190,32 @@ class Connection:
         served = 0
         limit = self._message_bytes_max
         for kind, call, argument in self.http2.receive(data, now):
-            if kind is _STREAM_OPENED:
+            if kind is _STREAM_OPENED_EVENT:
                 call.connection = self
                 request = call.request
                 request.calls.started += 1
                 if request.terms != self._last_caller_metadata or self.traffic.is_stale:
                     self.traffic, self._last_caller_metadata = (
-                        self._client_traffic_for_call(call),
+                        self._get_traffic_counters(call),
                         request.terms,
                     )
                 self.traffic.requests += 1
                 varying_value = call.per_call_header_value
                 if varying_value is not None and varying_value.__class__ is float:
                     call.deadline = now + varying_value
-                    self._has_deadlines = True
+                    self._has_call_deadlines = True
                 elif varying_value is not None or request.unary is None:
                     self._on_stream_opened(call)
                     continue
                 if request.unary is None:
                     self._on_stream_opened(call)
-            elif kind is _WHOLE_REQUEST:
+            elif kind is _WHOLE_REQUEST_EVENT:
                 unary = call.request.unary
                 if (
                     unary is not None
                     and argument[:1] == b"\0"
                     and int.from_bytes(argument[1:5], "big") == len(argument) - 5 <= limit
-                    and not self._was_overloaded
+                    and not self._was_unread_limit_exceeded
                 ):
                     served += 1
                     try:
@@ -209,19 +225,19 @@ class Connection:
                 else:
                     self._on_data(call, argument)
                     served += self._on_request_ended(call)
-            elif kind is _DATA_RECEIVED:
+            elif kind is _DATA_RECEIVED_EVENT:
                 self._on_data(call, argument)
-            elif kind is _STREAM_ENDED:
+            elif kind is _STREAM_ENDED_EVENT:
                 served += self._on_request_ended(call)
-            elif kind is _STREAM_RESET:
+            elif kind is _STREAM_RESET_EVENT:
                 call.cancel()
-            elif kind is _STREAM_WRITABLE:
-                self._on_writable(call)
+            elif kind is _STREAM_WRITABLE_EVENT:
+                self._notify_receiver_writable(call)
         if self.http2.out or self.http2.draining:  # a drained connection may have lost its last call
             self.mark_output_pending()
         self.traffic.received_bytes += len(data)
         self.traffic.peer = self.peer
-        self.unary_calls_in_flight += served
+        self.pending_unary_call_count += served
         return served
 
     def pause_output(self) -> None:
@@ -231,7 +247,7 @@ class Connection:
     def resume_output(self) -> None:
         """Flush buffered output after the transport resumes."""
         for _, call, _ in self.http2.resume_output():
-            self._on_writable(call)
+            self._notify_receiver_writable(call)
         if self.http2.out:
             self.mark_output_pending()
 
@@ -242,16 +258,16 @@ class Connection:
         ``reading`` says whether the transport is currently being read.
         """
         for kind, call, _ in self.http2.check_timeouts(now, reading):
-            if kind is _STREAM_RESET:
+            if kind is _STREAM_RESET_EVENT:
                 call.cancel()
             else:
                 self.mark_output_pending()
-        if self._has_deadlines:
+        if self._has_call_deadlines:
             for call in list(self.http2.streams.values()):
                 if call.deadline is not None and call.deadline <= now:
                     call.break_off(Code.DEADLINE_EXCEEDED, "context deadline exceeded")
             deadlines = [call.deadline for call in self.http2.streams.values() if call.deadline is not None]
-            self._has_deadlines = bool(deadlines)
+            self._has_call_deadlines = bool(deadlines)
             self.deadline = min(deadlines, default=inf)
 
     @property
@@ -260,8 +276,8 @@ class Connection:
         return bool(
             self.has_output
             or self.http2.has_incomplete_input
-            or self.postponed_reads
-            or self.unread_bytes() > 0
+            or self.postponed_read_calls
+            or self.unread_response_bytes() > 0
         )
 
     def connection_lost(self) -> None:
@@ -290,10 +306,10 @@ class Connection:
         if call.receiver is not None:
             self.streaming_call_count -= 1
             call.receiver = None  # it refers to the call, and the cycle would wait for the garbage collector
-        elif call in self.postponed_reads:
-            del self.postponed_reads[call]
-        elif call.request.unary is not None and call.remote_closed and not call.rejected:
-            self.unary_calls_in_flight -= 1
+        elif call in self.postponed_read_calls:
+            del self.postponed_read_calls[call]
+        elif call.request.unary is not None and call.is_remote_closed and not call.rejected:
+            self.pending_unary_call_count -= 1
 
     def ping(self) -> None:
         """Ping the client, to see whether it is alive."""
@@ -315,7 +331,7 @@ class Connection:
         refusal = (
             request.refusal
             if call.per_call_header_value is None
-            else find_rejection_status(request, call.per_call_header_value)
+            else find_request_refusal(request, call.per_call_header_value)
         )
         if refusal is not None:
             call.request = request._replace(unary=None, stream=None)  # what still comes is dropped
@@ -327,7 +343,7 @@ class Connection:
                 call.receiver = receiver
 
     @staticmethod
-    def _on_writable(call: Call) -> None:
+    def _notify_receiver_writable(call: Call) -> None:
         if call.receiver is not None and not call.done:
             call.receiver.writable()
 
@@ -357,7 +373,7 @@ class Connection:
                 self.traffic.requests += 1
                 call.receiver.message_received(message)
         elif len(call.partial) >= 5:
-            self._reject_if_too_large(call, int.from_bytes(call.partial[1:5], "big"))
+            self._reject_if_message_oversized(call, int.from_bytes(call.partial[1:5], "big"))
         if self._partial_body_bytes > PARTIAL_BODY_BYTES_MAX:
             call.reject(Code.RESOURCE_EXHAUSTED, "grpc: too many unfinished messages on this connection")
         call.taken(len(data))
@@ -382,7 +398,7 @@ class Connection:
         if call.partial:
             call.reject(Code.INTERNAL, "grpc: a unary request has one message, more bytes followed it")
             return 0
-        if self._was_overloaded and self.is_overloaded():
+        if self._was_unread_limit_exceeded and self.is_overloaded():
             call.reject(Code.RESOURCE_EXHAUSTED, UNREAD_LIMIT_ERROR_MESSAGE)
             return 0
         try:
@@ -404,7 +420,7 @@ class Connection:
         if partial is None or len(partial) < 5:
             return None
         length = int.from_bytes(partial[1:5], "big")
-        if self._reject_if_too_large(call, length) or len(partial) < length + 5:
+        if self._reject_if_message_oversized(call, length) or len(partial) < length + 5:
             return None
         compressed = partial[0]
         message = bytes(partial[5 : length + 5])
@@ -425,7 +441,7 @@ class Connection:
             call.reject(error.code, str(error))
             return None
 
-    def _reject_if_too_large(self, call: Call, length: int) -> bool:
+    def _reject_if_message_oversized(self, call: Call, length: int) -> bool:
         if length <= self._message_bytes_max:
             return False
         call.reject(

@@ -28,7 +28,7 @@ from twistedetcd.protocols.grpc.calls import SMALL_MESSAGE_BYTES_MAX
 from twistedetcd.protocols.http2.framing import ErrorCode
 from twistedetcd.protocols.http2.hpack import Header, encode
 
-_NOT_GRPC_STATUS = b"415"  # the status that only a request with another content-type is refused with
+_NON_GRPC_HTTP_STATUS = b"415"  # the status that only a request with another content-type is refused with
 _CONNECTION_SPECIFIC_HEADERS = {
     b"connection",
     b"keep-alive",
@@ -53,7 +53,7 @@ class Connection(server.Connection):
 
     def _on_stream_opened(self, call: server.Call) -> None:
         refusal = call.request.refusal  # known once for each distinct header list
-        if self.build_http_bridge is None or refusal is None or refusal.http_status != _NOT_GRPC_STATUS:
+        if self.build_http_bridge is None or refusal is None or refusal.http_status != _NON_GRPC_HTTP_STATUS:
             super()._on_stream_opened(call)
         elif self.is_overloaded():
             call.done = True
@@ -83,30 +83,30 @@ class HTTPBridge:
     def __init__(
         self, call: server.Call, http: IProtocolFactory, transport: ITransport, clock: IReactorTime
     ) -> None:
-        self._call = call
+        self._http2_call = call
         self._http_factory = http
-        self._transport = transport
+        self._connection_transport = transport
         self._clock = clock
-        self._protocol: IProtocol | None = None
-        self._producer: Any = None
-        self._is_producing = True
-        self._is_chunked = False
-        self._has_body_started = False
+        self._http1_protocol: IProtocol | None = None
+        self._response_producer: Any = None
+        self._is_producer_running = True
+        self._is_request_chunked = False
+        self._has_response_body_started = False
         self._reserved_response_bytes = 0
-        self._partial_headers: bytes | None = b""  # partial response headers; `None` once sent
+        self._partial_response_headers: bytes | None = b""  # partial response headers; `None` once sent
 
     # Receiver methods.
 
     def start_http_request(self) -> None:
         """Build the HTTP protocol and pass it the request headers."""
-        self._protocol = self._http_factory.buildProtocol(self.getPeer())
-        assert self._protocol is not None, "the HTTP factory builds a protocol for every address"
-        self._protocol.makeConnection(self)
-        self._protocol.dataReceived(self._encode_request_headers())
+        self._http1_protocol = self._http_factory.buildProtocol(self.getPeer())
+        assert self._http1_protocol is not None, "the HTTP factory builds a protocol for every address"
+        self._http1_protocol.makeConnection(self)
+        self._http1_protocol.dataReceived(self._encode_request_headers())
 
     def _encode_request_headers(self) -> bytes:
         pseudo, fields = {}, []
-        for name, value in self._call.request.headers:
+        for name, value in self._http2_call.request.headers:
             if name[:1] == b":":
                 pseudo[name] = value
             elif name != b"expect":  # flow control makes 100-continue unnecessary
@@ -115,7 +115,7 @@ class HTTPBridge:
         if b":authority" in pseudo and b"host" not in names:
             fields.append((b"host", pseudo[b":authority"]))
         if b"content-length" not in names:  # there may be a body, also if the request is complete already
-            self._is_chunked = True
+            self._is_request_chunked = True
             fields.append((b"transfer-encoding", b"chunked"))
         lines = [b"%b %b HTTP/1.0" % (pseudo[b":method"], pseudo[b":path"])]
         lines += [b"%b: %b" % field for field in fields]
@@ -123,14 +123,14 @@ class HTTPBridge:
 
     def message_received(self, message: bytes) -> None:
         """Forward a chunk of the request body."""
-        if message and not self._call.done and self._protocol is not None:
-            framed = b"%x\r\n%b\r\n" % (len(message), message) if self._is_chunked else message
-            self._protocol.dataReceived(framed)
+        if message and not self._http2_call.done and self._http1_protocol is not None:
+            framed = b"%x\r\n%b\r\n" % (len(message), message) if self._is_request_chunked else message
+            self._http1_protocol.dataReceived(framed)
 
     def half_closed(self) -> None:
         """Forward the end of the request body."""
-        if self._is_chunked and self._protocol is not None:
-            self._protocol.dataReceived(b"0\r\n\r\n")
+        if self._is_request_chunked and self._http1_protocol is not None:
+            self._http1_protocol.dataReceived(b"0\r\n\r\n")
 
     def cancelled(self) -> None:
         """Report cancellation to the protocol as a lost connection."""
@@ -138,16 +138,16 @@ class HTTPBridge:
 
     def writable(self) -> None:
         """Resume the producer after the send queue has drained."""
-        if self._producer is not None and not self._is_producing:
-            self._is_producing = True
-            self._producer.resumeProducing()
+        if self._response_producer is not None and not self._is_producer_running:
+            self._is_producer_running = True
+            self._response_producer.resumeProducing()
 
     # Transport methods.
 
     @property
     def disconnecting(self) -> bool:
         """Whether the response is complete."""
-        return self._call.done
+        return self._http2_call.done
 
     def reserve(self, length: int) -> bool:
         """
@@ -156,8 +156,11 @@ class HTTPBridge:
         Returns:
             False if the limit is reached; the caller must then discard the response.
         """
-        connection: Any = self._call.connection
-        if connection.reserved_response_bytes + connection.unread_bytes() > connection.unread_bytes_max:
+        connection: Any = self._http2_call.connection
+        if (
+            connection.reserved_response_bytes + connection.unread_response_bytes()
+            > connection.unread_bytes_max
+        ):
             return False
         connection.reserved_response_bytes += length
         self._reserved_response_bytes += length
@@ -165,25 +168,25 @@ class HTTPBridge:
 
     def write(self, data: bytes) -> None:
         """Forward HTTP/1.1 response bytes to the stream."""
-        if self._call.done:
+        if self._http2_call.done:
             return
-        if self._partial_headers is not None:
-            data = self._send_response_headers(self._partial_headers + data)
+        if self._partial_response_headers is not None:
+            data = self._send_response_headers(self._partial_response_headers + data)
         if (
-            not self._has_body_started
+            not self._has_response_body_started
             and len(data) >= SMALL_MESSAGE_BYTES_MAX
-            and self._call.connection.is_overloaded()
+            and self._http2_call.connection.is_overloaded()
         ):
             # Requests that arrive together are all admitted before any response is counted.
-            self._finish_call()
-            self._call.connection.http2.reset(self._call, ErrorCode.ENHANCE_YOUR_CALM)
+            self._mark_call_done()
+            self._http2_call.connection.http2.reset(self._http2_call, ErrorCode.ENHANCE_YOUR_CALM)
         elif data:
-            self._has_body_started = True
-            self._call.connection.mark_output_pending()
-            queued_bytes = self._call.connection.http2.send_data(self._call, data)
-            if queued_bytes and self._producer is not None and self._is_producing:
-                self._is_producing = False
-                self._producer.pauseProducing()
+            self._has_response_body_started = True
+            self._http2_call.connection.mark_output_pending()
+            queued_bytes = self._http2_call.connection.http2.send_data(self._http2_call, data)
+            if queued_bytes and self._response_producer is not None and self._is_producer_running:
+                self._is_producer_running = False
+                self._response_producer.pauseProducing()
 
     def writeSequence(self, data: Any) -> None:
         """Write several chunks of the HTTP response."""
@@ -191,73 +194,73 @@ class HTTPBridge:
 
     def _send_response_headers(self, data: bytes) -> bytes:
         """Send the response headers, including 1xx responses, and return the remaining bytes."""
-        while self._partial_headers is not None:
+        while self._partial_response_headers is not None:
             head, is_whole, rest = data.partition(b"\r\n\r\n")
             if not is_whole:
-                self._partial_headers = data
+                self._partial_response_headers = data
                 return b""
             fields = _to_http2_headers(head)
-            self._call.connection.mark_output_pending()
-            self._call.connection.http2.send_headers(self._call, encode(fields))
+            self._http2_call.connection.mark_output_pending()
+            self._http2_call.connection.http2.send_headers(self._http2_call, encode(fields))
             if not fields[0][1].startswith(b"1"):
-                self._partial_headers = None
+                self._partial_response_headers = None
             data = rest
         return data
 
     def loseConnection(self) -> None:
         """End the response, or reset the stream if no headers were sent."""
-        if self._call.done:
+        if self._http2_call.done:
             return
-        if self._partial_headers is not None:
+        if self._partial_response_headers is not None:
             self.abortConnection()
             return
-        self._finish_call()
-        self._call.connection.http2.send_trailers(self._call, b"")
+        self._mark_call_done()
+        self._http2_call.connection.http2.send_trailers(self._http2_call, b"")
 
     def abortConnection(self) -> None:
         """Reset the stream."""
-        if not self._call.done:
-            self._finish_call()
-            self._call.connection.http2.reset(self._call, ErrorCode.CANCEL)
+        if not self._http2_call.done:
+            self._mark_call_done()
+            self._http2_call.connection.http2.reset(self._http2_call, ErrorCode.CANCEL)
 
-    def _finish_call(self) -> None:
-        self._call.done = True
-        self._call.connection.mark_output_pending()
-        self._call.connection.remove_call(self._call)
+    def _mark_call_done(self) -> None:
+        self._http2_call.done = True
+        self._http2_call.connection.mark_output_pending()
+        self._http2_call.connection.remove_call(self._http2_call)
         self._clock.callLater(0, self._notify_connection_lost, ConnectionDone())
 
     def _notify_connection_lost(self, reason: Exception) -> None:
-        connection: Any = self._call.connection
+        connection: Any = self._http2_call.connection
         connection.reserved_response_bytes -= self._reserved_response_bytes
         self._reserved_response_bytes = 0
-        protocol, self._protocol = self._protocol, None
-        self._producer = None
+        protocol, self._http1_protocol = self._http1_protocol, None
+        self._response_producer = None
         if protocol is not None:
             protocol.connectionLost(Failure(reason))
 
     def getPeer(self) -> IAddress:
         """Return the client's address."""
-        return self._transport.getPeer()
+        return self._connection_transport.getPeer()
 
     def getHost(self) -> IAddress:
         """Return the server's address on this connection."""
-        return self._transport.getHost()
+        return self._connection_transport.getHost()
 
     def registerProducer(self, producer: Any, streaming: bool) -> None:
         """Register a push producer, which is paused while flow control blocks the response."""
-        self._producer = producer
+        self._response_producer = producer
 
     def unregisterProducer(self) -> None:
         """Detach the producer of the HTTP response."""
-        self._producer = None
+        self._response_producer = None
 
     def pauseProducing(self) -> None:
         """Pause the request body once the client has used up its flow control window."""
-        self._call.pause()
+        self._http2_call.pause()
 
     def resumeProducing(self) -> None:
         """Resume receiving the request body."""
-        self._call.resume()
+        self._http2_call.resume()
 
     def stopProducing(self) -> None:
         """End this HTTP exchange by calling ``loseConnection``."""

@@ -28,7 +28,7 @@ RESPONSE_TIMEOUT_SECONDS = 10.0
 """Timeout for a complete response."""
 
 
-_REQUEST_ERRORS = (
+_REQUEST_ERROR_TYPES = (
     CancelledError,
     ConnectError,
     ConnectingCancelledError,
@@ -51,23 +51,23 @@ class HTTPRequestError(Exception):
     """A request failed, or its response was not a complete one with status 200."""
 
 
-def _describe_error(error: Exception) -> str:
+def _describe_request_error(error: Exception) -> str:
     reasons: list[Failure] = getattr(error, "reasons", [])  # Twisted may wrap several failures
     text = "; ".join(reason.getErrorMessage() for reason in reasons) or str(error)
     return text or type(error).__name__
 
 
-def _timeout_failure(result: object, seconds: float) -> Failure:
+def _make_timeout_failure(result: object, seconds: float) -> Failure:
     return Failure(HTTPRequestError(f"no response within {seconds:g} s"))
 
 
 @implementer(IAgentEndpointFactory)
-class _EndpointFactory:
+class _AgentEndpointFactory:
     def __init__(self, endpoint: Callable[[str], IStreamClientEndpoint]) -> None:
-        self._endpoint = endpoint
+        self._endpoint_for_url = endpoint
 
     def endpointForURI(self, uri: URI) -> IStreamClientEndpoint:
-        return self._endpoint(uri.toBytes().decode())
+        return self._endpoint_for_url(uri.toBytes().decode())
 
 
 class HTTPClient:
@@ -82,21 +82,21 @@ class HTTPClient:
     def __init__(self, reactor: IReactorTime, endpoint: Callable[[str], IStreamClientEndpoint]) -> None:
         self._reactor: Any = reactor
         self._agent = Agent.usingEndpointFactory(
-            reactor, _EndpointFactory(endpoint), HTTPConnectionPool(reactor, persistent=False)
+            reactor, _AgentEndpointFactory(endpoint), HTTPConnectionPool(reactor, persistent=False)
         )
 
     async def get(self, url: str) -> HTTPResponse:
         """Fetch ``url``; raise `HTTPRequestError` on failure, timeout or an oversized response."""
-        fetching: Deferred[HTTPResponse] = Deferred.fromCoroutine(self._get(url))
-        return await fetching.addTimeout(RESPONSE_TIMEOUT_SECONDS, self._reactor, _timeout_failure)
+        fetching: Deferred[HTTPResponse] = Deferred.fromCoroutine(self._get_without_timeout(url))
+        return await fetching.addTimeout(RESPONSE_TIMEOUT_SECONDS, self._reactor, _make_timeout_failure)
 
-    async def _get(self, url: str) -> HTTPResponse:
+    async def _get_without_timeout(self, url: str) -> HTTPResponse:
         try:
             response: IResponse = await self._agent.request(b"GET", url.encode())
-        except _REQUEST_ERRORS as error:
-            raise HTTPRequestError(_describe_error(error)) from error
+        except _REQUEST_ERROR_TYPES as error:
+            raise HTTPRequestError(_describe_request_error(error)) from error
         body: Deferred[bytes] = Deferred(lambda _: reader.close())
-        reader = _BodyReader(body)
+        reader = _ResponseBodyReader(body)
         response.deliverBody(reader)
         data = await body
         if response.code != 200:
@@ -108,16 +108,16 @@ class HTTPClient:
         return HTTPResponse(data, headers)
 
 
-class _BodyReader(Protocol):
+class _ResponseBodyReader(Protocol):
     transport: Any
 
     def __init__(self, done: Deferred[bytes]) -> None:
         self._body_deferred: Deferred[bytes] | None = done
-        self._data = bytearray()
+        self._received_body = bytearray()
 
     def dataReceived(self, data: bytes) -> None:
-        self._data += data
-        if len(self._data) > RESPONSE_BYTES_MAX and self._body_deferred is not None:
+        self._received_body += data
+        if len(self._received_body) > RESPONSE_BYTES_MAX and self._body_deferred is not None:
             done = self._body_deferred
             self.close()
             done.errback(HTTPRequestError(f"response has more than {RESPONSE_BYTES_MAX} bytes"))
@@ -131,7 +131,7 @@ class _BodyReader(Protocol):
         if self._body_deferred is None:
             return
         if reason.check(ResponseDone, PotentialDataLoss):
-            self._body_deferred.callback(bytes(self._data))
+            self._body_deferred.callback(bytes(self._received_body))
         elif reason.check(ConnectionDone):
             self._body_deferred.errback(HTTPRequestError("response is truncated"))
         else:

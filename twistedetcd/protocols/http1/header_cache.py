@@ -37,17 +37,17 @@ class HeaderCache:
     """A site's parsed request headers, keyed by their bytes and by whether TLS was used."""
 
     def __init__(self) -> None:
-        self._entries: dict[tuple[bytes, bool], HeaderCacheEntry] = {}
+        self._entries_by_header_block: dict[tuple[bytes, bool], HeaderCacheEntry] = {}
 
     def find(self, header_block: bytes, is_secure: bool) -> HeaderCacheEntry | None:
         """Return the cached entry for these request headers, if any."""
-        return self._entries.get((header_block, is_secure))
+        return self._entries_by_header_block.get((header_block, is_secure))
 
     def add(self, header_block: bytes, is_secure: bool, entry: HeaderCacheEntry) -> None:
         """Cache an entry for these request headers."""
-        if len(self._entries) >= HEADER_CACHE_ENTRIES_MAX:
-            self._entries.clear()
-        self._entries[header_block, is_secure] = entry
+        if len(self._entries_by_header_block) >= HEADER_CACHE_ENTRIES_MAX:
+            self._entries_by_header_block.clear()
+        self._entries_by_header_block[header_block, is_secure] = entry
 
 
 class Connection(Protocol):
@@ -60,7 +60,7 @@ class Connection(Protocol):
         """Send a response; ``trailing_data`` is the input that followed its request."""
 
 
-class CachedRequest:
+class CachedHeadersRequest:
     """
     A request with cached headers.  It implements the part of `twisted.web`'s request that an API needs.
 
@@ -69,37 +69,37 @@ class CachedRequest:
         connection: Sends the response.
 
     Attributes:
-        is_fully_received: Whether the body is complete.
+        received: Whether the body is complete.
         trailing_data: Input that followed the request.
     """
 
     def __init__(self, entry: HeaderCacheEntry, connection: Connection) -> None:
         self._cache_entry = entry
-        self._connection = connection
+        self._http_channel = connection
         self._response_status = 200
         self._encoded_response_headers = entry.encoded_response_headers
         self._response_body = b""
-        self.is_fully_received = False
-        self._finished_deferred: Deferred[None] | None = None
+        self.received = False
+        self._notify_finish_deferred: Deferred[None] | None = None
         self.trailing_data = b""
 
     def data_received(self, data: bytes) -> None:
         """Buffer input, and dispatch the request once its body is complete."""
         self.trailing_data = rest = self.trailing_data + data if self.trailing_data else data
         length = self._cache_entry.body_bytes
-        if not self.is_fully_received and len(rest) >= length:
-            self.is_fully_received = True
+        if not self.received and len(rest) >= length:
+            self.received = True
             self.trailing_data = rest[length:]
             self._cache_entry.request_handler(self, rest[:length])
 
     def getClientAddress(self) -> object:
         """Return the client's address."""
-        return self._connection.getPeer()
+        return self._http_channel.getPeer()
 
     def notifyFinish(self) -> Deferred[None]:
         """Return a Deferred that fails if the connection is lost before the response is sent."""
-        self._finished_deferred = Deferred()
-        return self._finished_deferred
+        self._notify_finish_deferred = Deferred()
+        return self._notify_finish_deferred
 
     def setResponseCode(self, status: int) -> None:
         """Set the HTTP response's status code."""
@@ -115,7 +115,7 @@ class CachedRequest:
 
     def finish(self) -> None:
         """Send the response."""
-        self._finished_deferred = None
+        self._notify_finish_deferred = None
         reason = RESPONSES.get(self._response_status, b"Unknown Status")
         header_block = b"HTTP/1.1 %d %b\r\nDate: %b\r\n%b\r\n" % (
             self._response_status,
@@ -130,10 +130,10 @@ class CachedRequest:
             b"",
             b"",
         )
-        self._connection.send_response(header_block + body, rest)
+        self._http_channel.send_response(header_block + body, rest)
 
     def connection_lost(self, reason: Failure) -> None:
         """Notify the handler that the connection was lost."""
-        ended, self._finished_deferred = self._finished_deferred, None
+        ended, self._notify_finish_deferred = self._notify_finish_deferred, None
         if ended is not None:
             ended.errback(reason)

@@ -25,18 +25,18 @@ from zope.interface import implementer
 from twistedetcd.protocols.http1.header_cache import (
     FAST_PATH_BODY_BYTES_MAX,
     HEADERS_TERMINATOR,
-    CachedRequest,
+    CachedHeadersRequest,
     HeaderCache,
     HeaderCacheEntry,
     RequestHandler,
 )
-from twistedetcd.protocols.http1.websocket import asks_for_websocket
+from twistedetcd.protocols.http1.websocket import is_websocket_upgrade
 from twistedetcd.protocols.writing import can_write_now, write_now
 
 IGNORED_BODY_BYTES_MAX = 64 * 1024  # for requests whose body is ignored; a larger one closes the connection
-TOTAL_BODY_BYTES_MAX = 256 * 1024 * 1024
+SITE_BUFFERED_BODY_BYTES_MAX = 256 * 1024 * 1024
 """Limit on the total size of incomplete bodies; a request that would exceed it is rejected."""
-_PER_RESPONSE_HEADERS = {b"Date", b"Content-Type", b"Content-Length"}
+_UNCACHEABLE_HEADER_NAMES = {b"Date", b"Content-Type", b"Content-Length"}
 PIPELINED_BYTES_MAX = 64 * 1024
 """Pipelined input that may wait behind a request in flight before the connection stops reading."""
 BODY_SLICE_BYTES = 4096
@@ -73,7 +73,7 @@ class Request(SiteRequest):
     A request whose body is counted, and kept only if it is read.  No form is parsed.
 
     Attributes:
-        is_fully_received: Whether the whole request has arrived.
+        received: Whether the whole request has arrived.
         is_streaming: Whether it is dispatched before its body is complete.
         body_bytes: The size of the body so far.
         is_api_call: Whether it is an API call, whose body is read.
@@ -81,16 +81,16 @@ class Request(SiteRequest):
 
     channel: Any
     content: Any
-    is_fully_received = False
+    received = False
     is_streaming = False
     _body_receiver: BodyReceiver | None = None
     _body_slice_timer: IDelayedCall | None = None
-    _paused_by_application = False  # by the application
+    _is_paused_by_application = False  # by the application
     _is_transport_paused = False  # the pause state last applied to the transport
-    _is_refused = False
-    _is_message_stream = False
+    _is_rejected_as_oversized = False
+    _has_multi_message_body = False
     is_api_call = False
-    body_bytes = _buffered_bytes = 0
+    body_bytes = _buffered_body_bytes = 0
 
     def __init__(self, *arguments: Any, **keywords: Any) -> None:
         super().__init__(*arguments, **keywords)
@@ -103,14 +103,14 @@ class Request(SiteRequest):
         self.is_api_call = bodies.bytes_max > 0 and path.startswith(bodies.path_prefixes)
         self._body_bytes_max = bodies.bytes_max if self.is_api_call else IGNORED_BODY_BYTES_MAX
         if self.is_api_call:
-            self._is_message_stream = bodies.is_streaming_path(path)
+            self._has_multi_message_body = bodies.is_streaming_path(path)
             self.is_streaming = (
-                self._is_message_stream if length is None else length == 0 and asks_for_websocket(self)
+                self._has_multi_message_body if length is None else length == 0 and is_websocket_upgrade(self)
             )
         if length is not None and length > self._body_bytes_max:
             self._reject_oversized_body()
 
-    def dispatch_before_body(self, command: bytes, path: bytes, version: bytes) -> None:
+    def begin(self, command: bytes, path: bytes, version: bytes) -> None:
         """Dispatch the request before its body has arrived."""
         self.setHeader(b"Connection", b"close")  # the response may end before the request does
         super().requestReceived(command, _to_origin_form(path), version)
@@ -118,10 +118,10 @@ class Request(SiteRequest):
     def deliver_body(self, receiver: BodyReceiver) -> None:
         """Deliver the body to ``receiver``: a single message at once, a stream of messages in slices."""
         self._body_receiver = receiver
-        if self.is_fully_received and self._is_message_stream:
+        if self.received and self._has_multi_message_body:
             self._undelivered_body += self.content.read()
             self._deliver_body_slice(receiver)
-        elif self.is_fully_received:
+        elif self.received:
             receiver.data_received(self.content.read())
             receiver.half_closed()
 
@@ -134,26 +134,29 @@ class Request(SiteRequest):
                 b"%b: %b\r\n" % (name, value)
                 for name, values in headers
                 for value in values
-                if name not in _PER_RESPONSE_HEADERS
+                if name not in _UNCACHEABLE_HEADER_NAMES
             ]
             self.channel.cache_headers(HeaderCacheEntry(self.body_bytes, b"".join(fields), serve))
 
     def handleContentChunk(self, data: bytes) -> None:
-        if self.finished or self._is_refused:
+        if self.finished or self._is_rejected_as_oversized:
             return
         self.body_bytes += len(data)
-        if self.is_api_call and self.channel.site.buffered_body_bytes + len(data) > TOTAL_BODY_BYTES_MAX:
+        if (
+            self.is_api_call
+            and self.channel.site.buffered_body_bytes + len(data) > SITE_BUFFERED_BODY_BYTES_MAX
+        ):
             self._reject_oversized_body()
         elif self._body_receiver is not None:
             self._undelivered_body += data
             if self._body_slice_timer is None:
                 self._deliver_body_slice(self._body_receiver)
             else:
-                self._set_buffered_bytes(self._buffered_bytes + len(data))
+                self._set_buffered_body_bytes(self._buffered_body_bytes + len(data))
         elif self.body_bytes > self._body_bytes_max:
             self._reject_oversized_body()
         elif self.is_api_call:
-            self._set_buffered_bytes(self.body_bytes)
+            self._set_buffered_body_bytes(self.body_bytes)
             self.content.write(data)
 
     def _deliver_body_slice(self, receiver: BodyReceiver) -> None:
@@ -165,12 +168,12 @@ class Request(SiteRequest):
             held = receiver.data_received(chunk)
             if self.finished:
                 return
-            self._set_buffered_bytes(held + len(self._undelivered_body))
+            self._set_buffered_body_bytes(held + len(self._undelivered_body))
             if self._undelivered_body:
                 self._body_slice_timer = self.channel.site.clock.callLater(
                     0, self._deliver_body_slice, receiver
                 )
-            elif self.is_fully_received:
+            elif self.received:
                 receiver.half_closed()
         except BaseException:
             self.channel.loseConnection()
@@ -178,14 +181,14 @@ class Request(SiteRequest):
         self._pause_or_resume_reading()
 
     def requestReceived(self, command: bytes, path: bytes, version: bytes) -> None:
-        if self._is_refused:
+        if self._is_rejected_as_oversized:
             return
-        self.is_fully_received = True
+        self.received = True
         if self._body_receiver is not None:
             if self._body_slice_timer is None:
                 self._body_receiver.half_closed()
             return
-        self._set_buffered_bytes(0)
+        self._set_buffered_body_bytes(0)
         self.content.seek(0)
         super().requestReceived(command, _to_origin_form(path), version)
 
@@ -199,40 +202,36 @@ class Request(SiteRequest):
 
     def _discard_body(self) -> None:
         """Discard the buffered body."""
-        self._set_buffered_bytes(0)
+        self._set_buffered_body_bytes(0)
         self._undelivered_body.clear()
         if self._body_slice_timer is not None:
             self._body_slice_timer.cancel()
             self._body_slice_timer = None
 
-    def _set_buffered_bytes(self, length: int) -> None:
+    def _set_buffered_body_bytes(self, length: int) -> None:
         """Record how many body bytes are buffered."""
-        if length != self._buffered_bytes:
-            self.channel.site.buffered_body_bytes += length - self._buffered_bytes
-            self._buffered_bytes = length
+        if length != self._buffered_body_bytes:
+            self.channel.site.buffered_body_bytes += length - self._buffered_body_bytes
+            self._buffered_body_bytes = length
 
     def pauseProducing(self) -> None:
         """Stop reading the body; data that was already read is still delivered."""
-        self._paused_by_application = self.is_streaming and not self.is_fully_received
+        self._is_paused_by_application = self.is_streaming and not self.received
         self._pause_or_resume_reading()
 
     def resumeProducing(self) -> None:
         """Resume reading the body."""
-        self._paused_by_application = False
+        self._is_paused_by_application = False
         self._pause_or_resume_reading()
 
     @property
-    def is_reading_paused(self) -> bool:
+    def paused(self) -> bool:
         """Whether reading the body is paused."""
-        return self._paused_by_application or self._body_slice_timer is not None
+        return self._is_paused_by_application or self._body_slice_timer is not None
 
     def _pause_or_resume_reading(self) -> None:
-        if (
-            self.is_reading_paused != self._is_transport_paused
-            and not self.finished
-            and self.channel is not None
-        ):
-            self._is_transport_paused = self.is_reading_paused
+        if self.paused != self._is_transport_paused and not self.finished and self.channel is not None:
+            self._is_transport_paused = self.paused
             self.channel.pause_or_resume_reading()
 
     def setHeader(self, name: Any, value: Any) -> None:
@@ -241,8 +240,8 @@ class Request(SiteRequest):
 
     def _reject_oversized_body(self) -> None:
         """Respond with status 413 and close the connection without reading the rest of the body."""
-        if not self._is_refused:
-            self._is_refused = True
+        if not self._is_rejected_as_oversized:
+            self._is_rejected_as_oversized = True
             self.requestHeaders.removeHeader(b"Expect")
             if not self.startedWriting:
                 self.channel.write(
@@ -282,20 +281,20 @@ class Channel(HTTPChannel):
     _is_websocket = False
     _is_send_buffer_full = False  # the transport's send buffer
     _bytes_fed_to_parser = 0  # passed to `twisted.web` since it was last idle
-    _header_block = b""  # the current request's headers, if they arrived in one read
-    _cached_request: CachedRequest | None = None
+    _request_header_block = b""  # the current request's headers, if they arrived in one read
+    _fast_path_request: CachedHeadersRequest | None = None
     _pipelined_input = b""
     _pipelined_input_timer: IDelayedCall | None = None
 
     def connectionMade(self) -> None:
-        self._is_secure = self.isSecure()
-        self._raw_transport = self.transport
+        self._uses_tls = self.isSecure()
+        self._unwrapped_transport = self.transport
         # Bypass wrappers that forward writes unchanged, but not others such as TLS.
         while (
-            isinstance(self._raw_transport, ProtocolWrapper)
-            and type(self._raw_transport).write is ProtocolWrapper.write
+            isinstance(self._unwrapped_transport, ProtocolWrapper)
+            and type(self._unwrapped_transport).write is ProtocolWrapper.write
         ):
-            self._raw_transport = self._raw_transport.transport
+            self._unwrapped_transport = self._unwrapped_transport.transport
         super().connectionMade()
 
     def dataReceived(self, data: bytes) -> None:
@@ -305,13 +304,13 @@ class Channel(HTTPChannel):
             self._pipelined_input += data
             self.pause_or_resume_reading()
         else:
-            self._parse_input(data)
+            self._parse_request_bytes(data)
 
     def _has_request_in_flight(self) -> bool:
         """Whether a request has been received completely and its response has not ended."""
-        if self._cached_request is not None:
-            return self._cached_request.is_fully_received
-        return bool(self.requests) and self.requests[0].is_fully_received
+        if self._fast_path_request is not None:
+            return self._fast_path_request.received
+        return bool(self.requests) and self.requests[0].received
 
     def _must_buffer_input(self) -> bool:
         """Whether further HTTP input must stay buffered instead of being parsed."""
@@ -319,21 +318,21 @@ class Channel(HTTPChannel):
             return False  # it is the connection's last request, and paces its own input
         return self._is_send_buffer_full or self._has_request_in_flight()
 
-    def _parse_input(self, data: bytes) -> None:
-        if self._cached_request is None and not self._bytes_fed_to_parser:
+    def _parse_request_bytes(self, data: bytes) -> None:
+        if self._fast_path_request is None and not self._bytes_fed_to_parser:
             data = _convert_lf_to_crlf(data)
             end = data.find(HEADERS_TERMINATOR) + len(HEADERS_TERMINATOR)
-            self._header_block = data[:end] if end >= len(HEADERS_TERMINATOR) else b""
-            entry = self.site.header_cache.find(self._header_block, self._is_secure)
+            self._request_header_block = data[:end] if end >= len(HEADERS_TERMINATOR) else b""
+            entry = self.site.header_cache.find(self._request_header_block, self._uses_tls)
             if entry is not None:
-                self._cached_request = CachedRequest(entry, self)
+                self._fast_path_request = CachedHeadersRequest(entry, self)
                 data = data[end:]
-        if self._cached_request is None:
+        if self._fast_path_request is None:
             self._bytes_fed_to_parser += len(data)
             super().dataReceived(data)
             return
         self.resetTimeout()
-        self._cached_request.data_received(data)
+        self._fast_path_request.data_received(data)
 
     def lineReceived(self, line: bytes) -> None:
         """Record the request line, which Twisted only exposes after the body."""
@@ -348,11 +347,11 @@ class Channel(HTTPChannel):
 
     def send_response(self, response: bytes, rest: bytes) -> None:
         """Send an HTTP response; ``rest`` is the input that followed its request."""
-        if can_write_now(self._raw_transport):
-            write_now(self._raw_transport, response)
+        if can_write_now(self._unwrapped_transport):
+            write_now(self._unwrapped_transport, response)
         else:
             self.transport.write(response)
-        self._cached_request = None
+        self._fast_path_request = None
         if rest or self._pipelined_input:
             self._pipelined_input = rest + self._pipelined_input
             self._schedule_pipelined_input()
@@ -379,7 +378,7 @@ class Channel(HTTPChannel):
             self._pipelined_input[PIPELINED_BYTES_MAX:],
         )
         try:
-            self._parse_input(data)
+            self._parse_request_bytes(data)
         except BaseException:
             self.transport.abortConnection()  # as the reactor does when dataReceived raises
             raise
@@ -387,12 +386,12 @@ class Channel(HTTPChannel):
 
     def cache_headers(self, entry: HeaderCacheEntry) -> None:
         """Cache the current request's headers, unless other input arrived with the request."""
-        is_only_input = self._bytes_fed_to_parser == len(self._header_block) + entry.body_bytes
+        is_only_input = self._bytes_fed_to_parser == len(self._request_header_block) + entry.body_bytes
         if is_only_input and self.persistent and entry.body_bytes <= FAST_PATH_BODY_BYTES_MAX:
-            self.site.header_cache.add(self._header_block, self._is_secure, entry)
+            self.site.header_cache.add(self._request_header_block, self._uses_tls, entry)
 
     def loseConnection(self) -> None:
-        if self._is_secure and not self.transport.disconnecting:
+        if self._uses_tls and not self.transport.disconnecting:
             self.transport.resumeProducing()  # TLS closes only once it has read the client's close_notify
         super().loseConnection()
 
@@ -401,7 +400,7 @@ class Channel(HTTPChannel):
         if self._pipelined_input_timer is not None:
             self._pipelined_input_timer.cancel()
             self._pipelined_input_timer = None
-        cached_request, self._cached_request = self._cached_request, None
+        cached_request, self._fast_path_request = self._fast_path_request, None
         if cached_request is not None:
             cached_request.connection_lost(reason)
         super().connectionLost(reason)
@@ -415,14 +414,14 @@ class Channel(HTTPChannel):
             if self.length == 0:
                 self._is_websocket = True
                 self.length = None  # all that follows is for the request
-            request.dispatch_before_body(*self.request_line)
+            request.begin(*self.request_line)
 
     def rawDataReceived(self, data: bytes) -> None:
         request = self.requests[0] if self.requests else None
         if self._is_websocket:
             if request is not None:
                 request.handleContentChunk(data)
-        elif request is None or not (request.is_streaming and request.is_fully_received):
+        elif request is None or not (request.is_streaming and request.received):
             super().rawDataReceived(data)  # input after a streaming request is discarded
 
     def allContentReceived(self) -> None:
@@ -448,9 +447,7 @@ class Channel(HTTPChannel):
         if self.transport.disconnecting:
             return
         if self.requests and self.requests[0].is_streaming:
-            pause = (
-                self._is_send_buffer_full or bool(self._pipelined_input) or self.requests[0].is_reading_paused
-            )
+            pause = self._is_send_buffer_full or bool(self._pipelined_input) or self.requests[0].paused
         elif self._has_request_in_flight():
             pause = (
                 len(self._pipelined_input) > PIPELINED_BYTES_MAX
@@ -467,9 +464,9 @@ class Channel(HTTPChannel):
         that it was waiting for goes to another client.
         """
         request = self.requests[0] if self.requests else None
-        if request is not None and request.is_fully_received and not request.is_api_call:
+        if request is not None and request.received and not request.is_api_call:
             self.persistent = False
-        elif request is None and self._cached_request is None:
+        elif request is None and self._fast_path_request is None:
             self.loseConnection()
         else:
             self.transport.abortConnection()  # the client may never read the buffered output

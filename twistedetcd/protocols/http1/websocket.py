@@ -14,7 +14,7 @@ from wsproto.handshake import H11Handshake
 from wsproto.utilities import RemoteProtocolError
 
 
-def asks_for_websocket(request: Any) -> bool:
+def is_websocket_upgrade(request: Any) -> bool:
     """Return whether a request asks for a WebSocket upgrade."""
     return _header_has_token(request, b"Connection", b"upgrade") and _header_has_token(
         request, b"Upgrade", b"websocket"
@@ -52,10 +52,10 @@ class WebSocket:
     defaultContentType = None
 
     def __init__(self, request: Any, subprotocols: tuple[str, ...] = ()) -> None:
-        self._request = request
+        self._upgrade_request = request
         self._body_receiver: Any = None
-        self._buffered_bytes = 0
-        self._connection = self._handshake(subprotocols)
+        self._receiver_buffered_bytes = 0
+        self._wsproto_connection = self._accept_handshake(subprotocols)
         self.path: bytes = request.path
         self.requestHeaders = Headers()
         self.responseHeaders = Headers()
@@ -65,8 +65,8 @@ class WebSocket:
         self.pauseProducing = request.pauseProducing
         self.resumeProducing = request.resumeProducing
 
-    def _handshake(self, subprotocols: tuple[str, ...]) -> Connection:
-        request = self._request
+    def _accept_handshake(self, subprotocols: tuple[str, ...]) -> Connection:
+        request = self._upgrade_request
         if request.method != b"GET":
             raise WebSocketHandshakeError("a WebSocket handshake must use GET")
         headers = [
@@ -87,27 +87,27 @@ class WebSocket:
     def deliver_body(self, receiver: Any) -> None:
         """Deliver incoming messages to ``receiver``, one per line."""
         self._body_receiver = receiver
-        self._request.deliver_body(self)
+        self._upgrade_request.deliver_body(self)
 
     def data_received(self, data: bytes) -> int:
         """Decode WebSocket frames; return how many bytes the receiver still buffers."""
-        if self._connection.state is not ConnectionState.OPEN:
+        if self._wsproto_connection.state is not ConnectionState.OPEN:
             return 0
-        self._connection.receive_data(data)
-        for event in self._connection.events():
+        self._wsproto_connection.receive_data(data)
+        for event in self._wsproto_connection.events():
             if isinstance(event, Message):
                 piece = event.data.encode() if isinstance(event, TextMessage) else bytes(event.data)
-                self._buffered_bytes = self._body_receiver.data_received(
+                self._receiver_buffered_bytes = self._body_receiver.data_received(
                     piece + b"\n" if event.message_finished else piece
                 )
             elif isinstance(event, Ping):
-                self._request.write(self._connection.send(event.response()))
+                self._upgrade_request.write(self._wsproto_connection.send(event.response()))
             elif isinstance(event, CloseConnection):  # a close frame or a protocol violation
-                self._request.write(self._connection.send(event.response()))
-                self._request.channel.loseConnection()  # notifyFinish informs the application
-            if self._connection.state is not ConnectionState.OPEN:
+                self._upgrade_request.write(self._wsproto_connection.send(event.response()))
+                self._upgrade_request.channel.loseConnection()  # notifyFinish informs the application
+            if self._wsproto_connection.state is not ConnectionState.OPEN:
                 return 0
-        return self._buffered_bytes
+        return self._receiver_buffered_bytes
 
     def half_closed(self) -> None:
         """Do nothing; the body ends only with the connection."""
@@ -120,11 +120,15 @@ class WebSocket:
 
     def write(self, line: bytes) -> None:
         """Send a message."""
-        if self._connection.state is ConnectionState.OPEN:
-            self._request.write(self._connection.send(TextMessage(line.rstrip(b"\n").decode())))
+        if self._wsproto_connection.state is ConnectionState.OPEN:
+            self._upgrade_request.write(
+                self._wsproto_connection.send(TextMessage(line.rstrip(b"\n").decode()))
+            )
 
     def finish(self) -> None:
         """Send a close frame and close the connection."""
-        if self._connection.state is ConnectionState.OPEN:
-            self._request.write(self._connection.send(CloseConnection(CloseReason.NORMAL_CLOSURE)))
-        self._request.finish()
+        if self._wsproto_connection.state is ConnectionState.OPEN:
+            self._upgrade_request.write(
+                self._wsproto_connection.send(CloseConnection(CloseReason.NORMAL_CLOSURE))
+            )
+        self._upgrade_request.finish()

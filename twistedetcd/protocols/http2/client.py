@@ -9,19 +9,19 @@ from __future__ import annotations
 from typing import Any
 
 from twistedetcd.protocols.http2.control import BaseConnection
-from twistedetcd.protocols.http2.floods import EMPTY_FRAME_LIMIT
+from twistedetcd.protocols.http2.floods import EMPTY_DATA_FRAME_LIMIT
 from twistedetcd.protocols.http2.framing import (
     CACHED_HEADER_BLOCKS_MAX,
     CONNECTION_RECEIVE_WINDOW,
     DATA,
-    DEFAULT_WINDOW,
+    DEFAULT_WINDOW_BYTES,
     END_STREAM,
     FRAME_BYTES_MAX,
     PADDED,
     PREFACE,
     RST_STREAM,
-    SETTING_STRUCT,
     SETTINGS,
+    SETTINGS_ENTRY_STRUCT,
     STREAM_RECEIVE_WINDOW,
     STREAMS_MAX,
     WINDOW_MAX,
@@ -37,7 +37,7 @@ from twistedetcd.protocols.http2.framing import (
     unpack_frame_header,
 )
 from twistedetcd.protocols.http2.hpack import Decoder, HeaderBlockError, HeaderListTooLargeError
-from twistedetcd.protocols.http2.sending import BYTES_PER_TURN_MAX
+from twistedetcd.protocols.http2.sending import BODY_BYTES_PER_TURN_MAX
 
 HeaderFields = dict[bytes, bytes]
 """Decoded header fields.  If a name is repeated, the last value wins."""
@@ -76,31 +76,31 @@ class ClientConnection(BaseConnection):
         super().__init__(STREAMS_MAX, None)
         self.goaway_reason: str | None = None
         self.streams_max = STREAMS_MAX
-        self._last_stream_id = -1
+        self._highest_stream_id = -1
         self._hpack_decoder = Decoder()
-        self._header_cache: dict[bytes, HeaderFields] = {}
-        settings = SETTING_STRUCT.pack(2, 0) + SETTING_STRUCT.pack(
+        self._header_fields_by_block: dict[bytes, HeaderFields] = {}
+        settings = SETTINGS_ENTRY_STRUCT.pack(2, 0) + SETTINGS_ENTRY_STRUCT.pack(
             4, STREAM_RECEIVE_WINDOW
         )  # no ENABLE_PUSH; INITIAL_WINDOW_SIZE
-        increment = (CONNECTION_RECEIVE_WINDOW - DEFAULT_WINDOW).to_bytes(4, "big")
+        increment = (CONNECTION_RECEIVE_WINDOW - DEFAULT_WINDOW_BYTES).to_bytes(4, "big")
         self.out += [PREFACE, frame(SETTINGS, 0, 0, settings), frame(WINDOW_UPDATE, 0, 0, increment)]
 
     @property
     def ready(self) -> bool:
         """Whether the server's initial SETTINGS frame has arrived."""
-        return not self._awaiting_settings
+        return not self._is_awaiting_peer_settings
 
     @property
     def can_open_stream(self) -> bool:
         """Whether the concurrency limit and the remaining stream IDs allow another stream."""
-        return len(self.streams) < self.streams_max and self._last_stream_id < WINDOW_MAX - 2
+        return len(self.streams) < self.streams_max and self._highest_stream_id < WINDOW_MAX - 2
 
     # Requests.
 
     def open(self, block: bytes, request: Any) -> ClientStream:
         """Open a stream with a header block that fits in one frame, and attach ``request`` to it."""
-        self._last_stream_id += 2
-        stream = ClientStream(self._last_stream_id, request, self._peer_initial_window, False)
+        self._highest_stream_id += 2
+        stream = ClientStream(self._highest_stream_id, request, self._peer_initial_window, False)
         self.streams[stream.id] = stream
         super().send_headers(stream, block)
         return stream
@@ -112,7 +112,7 @@ class ClientConnection(BaseConnection):
         stream.half_closed = end
         length = len(body)
         sendable_bytes = min(FRAME_BYTES_MAX, stream.send_window, self.send_window)
-        may_send = stream.queue is None and self.output_body_bytes < BYTES_PER_TURN_MAX
+        may_send = stream.queue is None and self.output_body_bytes < BODY_BYTES_PER_TURN_MAX
         if end and may_send and length <= sendable_bytes:
             stream.send_window -= length
             self.send_window -= length
@@ -136,8 +136,8 @@ class ClientConnection(BaseConnection):
 
     def _parse_frames(self, data: bytes, events: list[Event]) -> None:
         at, end = 0, len(data)
-        if self._awaiting_settings:
-            self._check_preface(data)
+        if self._is_awaiting_peer_settings:
+            self._check_server_preface(data)
         while end - at >= 9:
             high, low, kind, flags, stream_id = unpack_frame_header(data, at)
             length = high << 8 | low
@@ -155,10 +155,10 @@ class ClientConnection(BaseConnection):
             except StreamFaultError as fault:  # treated as a connection error (RFC 9113, 5.4.1)
                 raise ConnectionFaultError(fault.code, str(fault)) from fault
         self._input_buffer = data[at:]
-        self._update_windows(events)
+        self._resume_streams_and_refill_window(events)
 
     @staticmethod
-    def _check_preface(data: bytes) -> None:
+    def _check_server_preface(data: bytes) -> None:
         """Reject a server whose first frame is not SETTINGS (RFC 9113, 3.4), based on its first bytes."""
         if data.startswith(TLS_ALERT_PREFIX):
             raise ConnectionFaultError(ErrorCode.PROTOCOL_ERROR, "the server expects TLS; use https://")
@@ -187,14 +187,14 @@ class ClientConnection(BaseConnection):
         if flags & END_STREAM:
             self._on_response_ended(stream, stream.response_headers, events)
         elif not data:
-            self._flood_token_buckets.spend_tokens(EMPTY_FRAME_LIMIT, self._last_received_at)
+            self._flood_token_buckets.spend_tokens(EMPTY_DATA_FRAME_LIMIT, self._last_received_at)
 
     def _on_headers(self, flags: int, stream_id: int, payload: bytes, events: list[Event]) -> None:
         self._check_stream_not_idle(stream_id, "HEADERS")
         super()._on_headers(flags, stream_id, payload, events)
 
     def _on_header_block(self, stream_id: int, flags: int, block: bytes, events: list[Event]) -> None:
-        fields = self._header_cache.get(block) or self._decode_header_block(block)
+        fields = self._header_fields_by_block.get(block) or self._decode_header_block(block)
         stream: ClientStream | None = self.streams.get(stream_id)
         if stream is None:
             return
@@ -216,10 +216,12 @@ class ClientConnection(BaseConnection):
             fields = dict(self._hpack_decoder.decode(block))
         except (HeaderBlockError, HeaderListTooLargeError) as error:
             raise ConnectionFaultError(ErrorCode.COMPRESSION_ERROR, str(error)) from error
-        if self._hpack_decoder.table_changed:  # the HPACK dynamic table changed, so cached blocks are stale
-            self._header_cache.clear()
-        elif len(self._header_cache) < CACHED_HEADER_BLOCKS_MAX and len(block) < FRAME_BYTES_MAX:
-            self._header_cache[block] = fields
+        if (
+            self._hpack_decoder.has_table_changed
+        ):  # the HPACK dynamic table changed, so cached blocks are stale
+            self._header_fields_by_block.clear()
+        elif len(self._header_fields_by_block) < CACHED_HEADER_BLOCKS_MAX and len(block) < FRAME_BYTES_MAX:
+            self._header_fields_by_block[block] = fields
         return fields
 
     def _on_response_ended(self, stream: ClientStream, fields: HeaderFields, events: list[Event]) -> None:
@@ -231,7 +233,7 @@ class ClientConnection(BaseConnection):
 
     def _on_settings(self, flags: int, stream_id: int, payload: bytes, events: list[Event]) -> None:
         super()._on_settings(flags, stream_id, payload, events)
-        self.streams_max = dict(SETTING_STRUCT.iter_unpack(payload)).get(3, self.streams_max)
+        self.streams_max = dict(SETTINGS_ENTRY_STRUCT.iter_unpack(payload)).get(3, self.streams_max)
 
     def _on_goaway(self, flags: int, stream_id: int, payload: bytes, events: list[Event]) -> None:
         super()._on_goaway(flags, stream_id, payload, events)

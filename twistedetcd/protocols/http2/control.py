@@ -3,15 +3,15 @@
 from __future__ import annotations
 
 from twistedetcd.protocols.http2.floods import (
-    BYTES_PER_FREE_TINY_UPDATE,
     NO_OP_FRAME_LIMIT,
     PRIORITY_FRAME_LIMIT,
     REFUSED_STREAM_LIMIT,
+    SENT_BYTES_PER_EXEMPT_UPDATE,
     SETTINGS_FRAME_LIMIT,
     STREAM_ERROR_LIMIT,
     STREAM_RESET_LIMIT,
     TINY_UPDATE_LIMIT,
-    TINY_UPDATE_THRESHOLD_BYTES,
+    TINY_WINDOW_INCREMENT_BYTES,
     WINDOW_UPDATE_ALLOWANCE,
     TokenBuckets,
 )
@@ -21,7 +21,7 @@ from twistedetcd.protocols.http2.framing import (
     CONTINUATION,
     CONTINUATIONS_MAX,
     CONTROL_REPLIES_MAX,
-    DEFAULT_WINDOW,
+    DEFAULT_WINDOW_BYTES,
     END_HEADERS,
     FRAME_BYTES_MAX,
     GOAWAY,
@@ -31,8 +31,8 @@ from twistedetcd.protocols.http2.framing import (
     PING,
     PRIORITY_FLAG,
     RST_STREAM,
-    SETTING_STRUCT,
     SETTINGS,
+    SETTINGS_ENTRY_STRUCT,
     STREAM_RECEIVE_WINDOW,
     WINDOW_MAX,
     WINDOW_UPDATE,
@@ -52,7 +52,7 @@ DRAIN_PING_PAYLOAD = b"draining"
 KEEPALIVE_PING_PAYLOAD = b"anybody?"
 RESET_STREAMS_TRACKED_MAX = 4096  # locally reset streams for which late frames are still tolerated
 _PING_ACK_HEADER = frame(PING, ACK, 0, bytes(8))[:-8]
-_FRAME_HANDLERS = (  # by frame type
+_FRAME_HANDLER_NAMES = (  # by frame type
     "_on_data", "_on_headers", "_on_priority", "_on_rst_stream", "_on_settings",
     "_on_push_promise", "_on_ping", "_on_goaway", "_on_window_update", "_on_continuation",
 )  # fmt: skip
@@ -70,22 +70,22 @@ class BaseConnection(FrameSender):
     """
 
     __slots__ = (
-        "_awaiting_settings",
         "_bytes_since_window_update",
         "_flood_token_buckets",
-        "_goaway_last_id",
-        "_granted_window_bytes",
+        "_goaway_last_stream_id",
         "_has_send_window_grown",
+        "_highest_stream_id",
         "_input_buffer",
+        "_is_awaiting_peer_settings",
         "_last_received_at",
-        "_last_stream_id",
+        "_locally_reset_stream_ids",
         "_partial_header_block",
         "_peer_hpack_table_bytes",
         "_peer_initial_window",
-        "_ping_strikes",
-        "_pings_unanswered",
-        "_reset_stream_ids",
+        "_ping_rate_enforcer",
         "_tiny_window_update_count",
+        "_total_send_window_granted",
+        "_unacknowledged_ping_count",
         "_unsent_control_reply_count",
         "_window_update_count",
         "closed",
@@ -104,20 +104,22 @@ class BaseConnection(FrameSender):
         )
         self._bytes_since_window_update = 0  # bytes of DATA since our last WINDOW_UPDATE for the connection
         self._last_received_at = 0.0
-        self._awaiting_settings = True
-        self._last_stream_id = 0
-        self._peer_initial_window = DEFAULT_WINDOW
+        self._is_awaiting_peer_settings = True
+        self._highest_stream_id = 0
+        self._peer_initial_window = DEFAULT_WINDOW_BYTES
         self._peer_hpack_table_bytes = HPACK_TABLE_BYTES
         self._has_send_window_grown = False
         self._unsent_control_reply_count = 0
         self._flood_token_buckets = TokenBuckets()
-        self._ping_strikes = pings
-        self._pings_unanswered = 0
+        self._ping_rate_enforcer = pings
+        self._unacknowledged_ping_count = 0
         self._window_update_count = 0
         self._tiny_window_update_count = 0
-        self._granted_window_bytes = DEFAULT_WINDOW  # total connection window granted by the peer
-        self._goaway_last_id = WINDOW_MAX  # last stream ID in our GOAWAY; must not increase (RFC 9113, 6.8)
-        self._reset_stream_ids: dict[int, None] = {}  # recently reset by this side, oldest first
+        self._total_send_window_granted = DEFAULT_WINDOW_BYTES  # total connection window granted by the peer
+        self._goaway_last_stream_id = (
+            WINDOW_MAX  # last stream ID in our GOAWAY; must not increase (RFC 9113, 6.8)
+        )
+        self._locally_reset_stream_ids: dict[int, None] = {}  # recently reset by this side, oldest first
 
     # Incoming frames.
 
@@ -150,7 +152,7 @@ class BaseConnection(FrameSender):
     def _handle_frame(
         self, kind: int, flags: int, stream_id: int, payload: bytes, events: list[Event]
     ) -> None:
-        if self._awaiting_settings and kind != SETTINGS:
+        if self._is_awaiting_peer_settings and kind != SETTINGS:
             raise ConnectionFaultError(ErrorCode.PROTOCOL_ERROR, "the first frame is not SETTINGS")
         if self._partial_header_block is not None and (
             kind != CONTINUATION or self._partial_header_block[0] != stream_id
@@ -159,7 +161,7 @@ class BaseConnection(FrameSender):
                 ErrorCode.PROTOCOL_ERROR, "a header block was interrupted by another frame"
             )
         if kind <= CONTINUATION:
-            getattr(self, _FRAME_HANDLERS[kind])(flags, stream_id, payload, events)
+            getattr(self, _FRAME_HANDLER_NAMES[kind])(flags, stream_id, payload, events)
         else:  # RFC 9113, 5.5: unknown types are ignored
             self._flood_token_buckets.spend_tokens(NO_OP_FRAME_LIMIT, self._last_received_at)
 
@@ -216,7 +218,7 @@ class BaseConnection(FrameSender):
         self._check_stream_not_idle(stream_id, "RST_STREAM")
         stream = self._remove_stream(stream_id)
         if stream is not None:  # a reset may follow a complete response (RFC 9113, 8.1)
-            if not stream.headers_sent:  # only on a server: a client's stream starts by sending HEADERS
+            if not stream.has_sent_headers:  # only on a server: a client's stream starts by sending HEADERS
                 self._flood_token_buckets.spend_tokens(STREAM_RESET_LIMIT, self._last_received_at)
             events.append((EventKind.RESET, stream, int.from_bytes(payload, "big")))
 
@@ -225,7 +227,7 @@ class BaseConnection(FrameSender):
 
     def _check_stream_not_idle(self, stream_id: int, what: str) -> None:
         """Reject a frame on an idle stream (RFC 9113, 5.1).  Without push, even IDs are always idle."""
-        if stream_id > self._last_stream_id or stream_id & 1 == 0:
+        if stream_id > self._highest_stream_id or stream_id & 1 == 0:
             raise ConnectionFaultError(ErrorCode.PROTOCOL_ERROR, f"{what} on idle stream {stream_id}")
 
     def _on_settings(self, flags: int, stream_id: int, payload: bytes, events: list[Event]) -> None:
@@ -234,14 +236,14 @@ class BaseConnection(FrameSender):
         if len(payload) % 6 or (flags & ACK and payload):
             raise ConnectionFaultError(ErrorCode.FRAME_SIZE_ERROR, "invalid SETTINGS size")
         if flags & ACK:
-            if self._awaiting_settings:
+            if self._is_awaiting_peer_settings:
                 raise ConnectionFaultError(ErrorCode.PROTOCOL_ERROR, "the first SETTINGS frame is an ACK")
             self._flood_token_buckets.spend_tokens(NO_OP_FRAME_LIMIT, self._last_received_at)
             return
-        self._awaiting_settings = False
+        self._is_awaiting_peer_settings = False
         self._flood_token_buckets.spend_tokens(SETTINGS_FRAME_LIMIT, self._last_received_at)
         initial_window = self._peer_initial_window
-        for name, value in SETTING_STRUCT.iter_unpack(payload):
+        for name, value in SETTINGS_ENTRY_STRUCT.iter_unpack(payload):
             if name == 4:  # INITIAL_WINDOW_SIZE, also for streams already open (RFC 9113, 6.9.2)
                 if value > WINDOW_MAX:
                     raise ConnectionFaultError(ErrorCode.FLOW_CONTROL_ERROR, "invalid INITIAL_WINDOW_SIZE")
@@ -262,7 +264,7 @@ class BaseConnection(FrameSender):
                 if stream.send_window > WINDOW_MAX:
                     raise ConnectionFaultError(ErrorCode.FLOW_CONTROL_ERROR, "invalid INITIAL_WINDOW_SIZE")
                 if stream.queue is not None and stream.send_window > 0:
-                    self._ready_streams[stream.id] = stream
+                    self._streams_ready_to_send[stream.id] = stream
         self.out.append(frame(SETTINGS, ACK, 0))
         self._count_control_reply()
 
@@ -272,16 +274,16 @@ class BaseConnection(FrameSender):
         if len(payload) != 8:
             raise ConnectionFaultError(ErrorCode.FRAME_SIZE_ERROR, "invalid PING size")
         if flags & ACK:
-            if not self._pings_unanswered:
+            if not self._unacknowledged_ping_count:
                 self._flood_token_buckets.spend_tokens(NO_OP_FRAME_LIMIT, self._last_received_at)
                 return
-            self._pings_unanswered -= 1
+            self._unacknowledged_ping_count -= 1
             if payload == DRAIN_PING_PAYLOAD:
                 self.finish_draining()
             return
-        if self._ping_strikes is not None:
-            sent_since_ping, self.has_sent_since_ping = self.has_sent_since_ping, False
-            self._ping_strikes.record_ping(self._last_received_at, bool(self.streams), sent_since_ping)
+        if self._ping_rate_enforcer is not None:
+            sent_since_ping, self.has_sent_frames_since_ping = self.has_sent_frames_since_ping, False
+            self._ping_rate_enforcer.record_ping(self._last_received_at, bool(self.streams), sent_since_ping)
         self.out.append(_PING_ACK_HEADER + payload)
         self._count_control_reply()
 
@@ -298,23 +300,23 @@ class BaseConnection(FrameSender):
         increment = int.from_bytes(payload, "big") & 0x7FFFFFFF
         self._window_update_count += 1
         if self._window_update_count > WINDOW_UPDATE_ALLOWANCE:
-            sent = self._granted_window_bytes - self.send_window
+            sent = self._total_send_window_granted - self.send_window
             if self._window_update_count - WINDOW_UPDATE_ALLOWANCE > sent // 2:
                 raise ConnectionFaultError(ErrorCode.ENHANCE_YOUR_CALM, "too many WINDOW_UPDATE frames")
         if stream_id == 0:
             if increment == 0:
                 raise ConnectionFaultError(ErrorCode.PROTOCOL_ERROR, "WINDOW_UPDATE increment is 0")
-            if increment < TINY_UPDATE_THRESHOLD_BYTES and self.queued_response_bytes:
+            if increment < TINY_WINDOW_INCREMENT_BYTES and self.queued_response_bytes:
                 self._count_tiny_window_update()
             self.send_window += increment
-            self._granted_window_bytes += increment
+            self._total_send_window_granted += increment
             if self.send_window > WINDOW_MAX:
                 raise ConnectionFaultError(
                     ErrorCode.FLOW_CONTROL_ERROR,
                     "connection window overflow: WINDOW_UPDATE exceeds 2^31-1 bytes",
                 )
             if (
-                self._ready_streams
+                self._streams_ready_to_send
             ):  # Go clients send an update after most responses, although nothing waits for it
                 self._has_send_window_grown = True
             return
@@ -324,7 +326,7 @@ class BaseConnection(FrameSender):
             return
         if increment == 0:
             raise StreamFaultError(stream_id, ErrorCode.PROTOCOL_ERROR, "WINDOW_UPDATE increment is 0")
-        if increment < TINY_UPDATE_THRESHOLD_BYTES and stream.queue is not None:
+        if increment < TINY_WINDOW_INCREMENT_BYTES and stream.queue is not None:
             self._count_tiny_window_update()
         stream.send_window += increment
         if stream.send_window > WINDOW_MAX:
@@ -334,19 +336,19 @@ class BaseConnection(FrameSender):
                 "stream window overflow: WINDOW_UPDATE exceeds 2^31-1 bytes",
             )
         if stream.queue is not None and stream.send_window > 0:
-            self._ready_streams[stream_id] = stream
+            self._streams_ready_to_send[stream_id] = stream
             self._has_send_window_grown = True  # send after the whole chunk, so that several updates coalesce
 
     def _count_tiny_window_update(self) -> None:
         """Rate-limit tiny window updates, allowing for clients that acknowledge each small frame."""
         self._tiny_window_update_count += 1
-        sent = self._granted_window_bytes - self.send_window
-        if self._tiny_window_update_count > sent // BYTES_PER_FREE_TINY_UPDATE:
+        sent = self._total_send_window_granted - self.send_window
+        if self._tiny_window_update_count > sent // SENT_BYTES_PER_EXEMPT_UPDATE:
             self._flood_token_buckets.spend_tokens(TINY_UPDATE_LIMIT, self._last_received_at)
 
     # Outgoing frames.
 
-    def _update_windows(self, events: list[Event]) -> None:
+    def _resume_streams_and_refill_window(self, events: list[Event]) -> None:
         """Resume unblocked streams and replenish the connection's receive window, after a chunk of input."""
         if self._has_send_window_grown:
             self._has_send_window_grown = False
@@ -361,15 +363,17 @@ class BaseConnection(FrameSender):
 
     def acknowledge_data(self, stream: Stream, length: int) -> None:
         """Return ``length`` bytes that the caller has processed to the stream's receive window."""
-        stream.unconsumed_bytes += length
+        stream.consumed_since_window_update += length
         if (
-            stream.unconsumed_bytes >= STREAM_RECEIVE_WINDOW // 2
-            and not stream.remote_closed
+            stream.consumed_since_window_update >= STREAM_RECEIVE_WINDOW // 2
+            and not stream.is_remote_closed
             and stream.id in self.streams
         ):
-            stream.receive_window += stream.unconsumed_bytes
-            self.out.append(frame(WINDOW_UPDATE, 0, stream.id, stream.unconsumed_bytes.to_bytes(4, "big")))
-            stream.unconsumed_bytes = 0
+            stream.receive_window += stream.consumed_since_window_update
+            self.out.append(
+                frame(WINDOW_UPDATE, 0, stream.id, stream.consumed_since_window_update.to_bytes(4, "big"))
+            )
+            stream.consumed_since_window_update = 0
 
     def _count_control_reply(self) -> None:
         """Bound the replies queued for a peer that does not read them (CVE-2019-9512, CVE-2019-9515)."""
@@ -379,7 +383,7 @@ class BaseConnection(FrameSender):
                 ErrorCode.ENHANCE_YOUR_CALM, "too many control frames unread by the peer"
             )
 
-    def _fail_stream(self, fault: StreamFaultError, events: list[Event]) -> None:
+    def _reset_stream_on_error(self, fault: StreamFaultError, events: list[Event]) -> None:
         limit = REFUSED_STREAM_LIMIT if fault.code is ErrorCode.REFUSED_STREAM else STREAM_ERROR_LIMIT
         self._flood_token_buckets.spend_tokens(limit, self._last_received_at, fault.cost)
         self.out.append(frame(RST_STREAM, 0, fault.stream_id, int(fault.code).to_bytes(4, "big")))
@@ -391,9 +395,9 @@ class BaseConnection(FrameSender):
             self._record_reset_stream(fault.stream_id)
 
     def _record_reset_stream(self, stream_id: int) -> None:
-        self._reset_stream_ids[stream_id] = None
-        if len(self._reset_stream_ids) > RESET_STREAMS_TRACKED_MAX:
-            del self._reset_stream_ids[next(iter(self._reset_stream_ids))]
+        self._locally_reset_stream_ids[stream_id] = None
+        if len(self._locally_reset_stream_ids) > RESET_STREAMS_TRACKED_MAX:
+            del self._locally_reset_stream_ids[next(iter(self._locally_reset_stream_ids))]
 
     def reset_output_counters(self) -> None:
         """Reset the output counters; call this after passing ``out`` to the transport."""
@@ -403,7 +407,7 @@ class BaseConnection(FrameSender):
     def ping(self, payload: bytes = KEEPALIVE_PING_PAYLOAD) -> None:
         """Send a ping, to see whether the peer is alive."""
         if not self.closed:
-            self._pings_unanswered += 1
+            self._unacknowledged_ping_count += 1
             self.out.append(frame(PING, 0, 0, payload))
 
     def drain(self) -> None:
@@ -422,8 +426,8 @@ class BaseConnection(FrameSender):
         if not self.closed and not self.draining:
             self.has_sent_goaway = self.draining = True
             self._effective_streams_max = 0
-            self._goaway_last_id = self._last_stream_id
-            self.out.append(_encode_goaway(self._goaway_last_id, ErrorCode.NO_ERROR))
+            self._goaway_last_stream_id = self._highest_stream_id
+            self.out.append(_encode_goaway(self._goaway_last_stream_id, ErrorCode.NO_ERROR))
 
     def terminate(self, fault: ConnectionFaultError) -> None:
         """Queue a GOAWAY frame for a connection error, and discard all streams and buffered input."""
@@ -431,9 +435,11 @@ class BaseConnection(FrameSender):
         self.closed = True
         self.connection_error = fault
         self.streams.clear()
-        self._ready_streams.clear()
+        self._streams_ready_to_send.clear()
         self.out.append(
-            _encode_goaway(min(self._last_stream_id, self._goaway_last_id), fault.code, fault.reason.encode())
+            _encode_goaway(
+                min(self._highest_stream_id, self._goaway_last_stream_id), fault.code, fault.reason.encode()
+            )
         )
 
 

@@ -11,8 +11,8 @@ _PSEUDO_HEADERS = frozenset((b":method", b":scheme", b":path", b":authority"))
 _CONNECTION_SPECIFIC_HEADERS = frozenset(
     (b"connection", b"keep-alive", b"proxy-connection", b"transfer-encoding", b"upgrade")
 )
-_CACHED_NAME_LISTS_MAX = 256
-_CACHED_NAME_LIST_LENGTH_MAX = 64  # longer lists of header names are not cached
+_HEADER_NAMES_CACHE_SIZE = 256
+_CACHEABLE_HEADER_COUNT_MAX = 64  # longer lists of header names are not cached
 _CONTENT_LENGTH_DIGITS_MAX = 18
 
 # Visible ASCII without capitals and without the colon.
@@ -25,7 +25,7 @@ def find_request_headers_error(headers: list[Header]) -> str | None:
     names = tuple([name for name, _ in headers])
     problem = (
         _find_name_list_error(names)
-        if len(names) <= _CACHED_NAME_LIST_LENGTH_MAX
+        if len(names) <= _CACHEABLE_HEADER_COUNT_MAX
         else _find_name_list_error.__wrapped__(names)
     )
     return problem or _find_header_values_error(headers) or _find_content_length_error(headers)
@@ -61,7 +61,7 @@ def content_length(headers: list[Header]) -> int | None:
     return None
 
 
-@lru_cache(maxsize=_CACHED_NAME_LISTS_MAX)  # a client that changes values still sends the same names
+@lru_cache(maxsize=_HEADER_NAMES_CACHE_SIZE)  # a client that changes values still sends the same names
 def _find_name_list_error(names: tuple[bytes, ...]) -> str | None:
     seen = set()
     regular = False

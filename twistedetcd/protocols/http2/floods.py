@@ -36,16 +36,16 @@ REFUSED_STREAM_LIMIT = FloodRateLimit(
     "streams above the limit", 10_000, 1000
 )  # normal until the client sees our SETTINGS
 SETTINGS_FRAME_LIMIT = FloodRateLimit("SETTINGS frames", 100, 1)  # CVE-2019-9515
-EMPTY_FRAME_LIMIT = FloodRateLimit("empty DATA frames", 1000, 100)  # CVE-2019-9518
+EMPTY_DATA_FRAME_LIMIT = FloodRateLimit("empty DATA frames", 1000, 100)  # CVE-2019-9518
 PRIORITY_FRAME_LIMIT = FloodRateLimit("PRIORITY frames", 1000, 100)  # CVE-2019-9513
 NO_OP_FRAME_LIMIT = FloodRateLimit("no-op frames", 1000, 100)  # unknown types, GOAWAY, unsolicited ACKs
 TINY_UPDATE_LIMIT = FloodRateLimit("tiny window updates", 1000, 100)  # data dribble, CVE-2019-9511
 
 OVERSIZED_HEADERS_TOKEN_COST = 10
 """Tokens taken from `STREAM_ERROR_LIMIT` for an oversized header list, which must be decoded anyway."""
-TINY_UPDATE_THRESHOLD_BYTES = 64
+TINY_WINDOW_INCREMENT_BYTES = 64
 """A smaller WINDOW_UPDATE counts against `TINY_UPDATE_LIMIT` if data is waiting for that window."""
-BYTES_PER_FREE_TINY_UPDATE = 1024
+SENT_BYTES_PER_EXEMPT_UPDATE = 1024
 """One tiny update is exempt from the limit for each this many body bytes sent."""
 WINDOW_UPDATE_ALLOWANCE = 10_000
 """WINDOW_UPDATE frames allowed per connection, plus one for every two body bytes sent."""
@@ -54,10 +54,10 @@ WINDOW_UPDATE_ALLOWANCE = 10_000
 class TokenBuckets:
     """The token buckets of one connection, created on first use."""
 
-    __slots__ = ("_tokens_by_event",)
+    __slots__ = ("_buckets_by_limit_name",)
 
     def __init__(self) -> None:
-        self._tokens_by_event: dict[str, tuple[float, float]] = {}  # tokens, and when they were counted
+        self._buckets_by_limit_name: dict[str, tuple[float, float]] = {}  # tokens, and when they were counted
 
     def spend_tokens(self, limit: FloodRateLimit, now: float, cost: int = 1) -> None:
         """
@@ -66,8 +66,8 @@ class TokenBuckets:
         Raises:
             ConnectionFaultError: The bucket has too few tokens.
         """
-        tokens, at = self._tokens_by_event.get(limit.event_description, (limit.burst, now))
+        tokens, at = self._buckets_by_limit_name.get(limit.event_description, (limit.burst, now))
         tokens = min(limit.burst, tokens + (now - at) * limit.per_second) - cost
         if tokens < 0:
             raise ConnectionFaultError(ErrorCode.ENHANCE_YOUR_CALM, f"too many {limit.event_description}")
-        self._tokens_by_event[limit.event_description] = tokens, now
+        self._buckets_by_limit_name[limit.event_description] = tokens, now

@@ -23,7 +23,7 @@ CONTROL_REPLIES_MAX = 1000  # PING and SETTINGS acknowledgements not yet written
 STREAMS_MAX = 100_000  # on one connection, also when no limit was announced
 QUEUED_RESPONSE_BYTES_MAX = 48 * 1024 * 1024  # queued response bytes above which new streams are refused
 SEND_QUEUE_OVERHEAD_BYTES = 1024  # memory charged for each blocked stream, in addition to its data
-DEFAULT_WINDOW = 65535
+DEFAULT_WINDOW_BYTES = 65535
 HPACK_TABLE_BYTES = 4096  # SETTINGS_HEADER_TABLE_SIZE, left at its default by us
 WINDOW_MAX = 2**31 - 1
 PRECOMPUTED_DATA_HEADER_COUNT = 1024  # DATA frame headers are precomputed for smaller responses
@@ -39,7 +39,7 @@ _FRAME_HEADER_STRUCT = Struct(">HBBBL")  # length's upper 16 bits, its lower 8, 
 unpack_frame_header = _FRAME_HEADER_STRUCT.unpack_from
 pack_frame_header = _FRAME_HEADER_STRUCT.pack
 pack_stream_id = Struct(">L").pack
-SETTING_STRUCT = Struct(">HL")
+SETTINGS_ENTRY_STRUCT = Struct(">HL")
 
 
 class ErrorCode(IntEnum):
@@ -83,7 +83,7 @@ def frame(kind: int, flags: int, stream_id: int, payload: bytes = b"") -> bytes:
     return pack_frame_header(length >> 8, length & 0xFF, kind, flags, stream_id) + payload
 
 
-def data_header_prefix(length: int) -> bytes:
+def data_frame_header_prefix(length: int) -> bytes:
     """Return a DATA frame's header without the trailing stream ID."""
     return pack_frame_header(length >> 8, length & 0xFF, DATA, 0, 0)[:5]
 
@@ -155,30 +155,30 @@ class Stream:
         id: The stream ID.
         request: The result of ``interpret`` for the request headers.
         send_window: The flow-control window for sending; a SETTINGS frame can make it negative.
-        body_started: Whether part of the body has arrived.
+        has_body_started: Whether part of the body has arrived.
         per_call_header_value: The result of ``interpret_varying``, if that header was present.
         expected_body_bytes: Body bytes still expected, if content-length was given.
-        remote_closed: Whether the request is complete.
-        headers_sent: Whether this side has sent headers.
-        uses_backpressure: Whether the response is paced; see `FrameSender.backpressured_bytes`.
+        is_remote_closed: Whether the request is complete.
+        has_sent_headers: Whether this side has sent headers.
+        uses_backpressure: Whether the response is paced; see `FrameSender.queued_backpressured_bytes`.
         queue: Data blocked by flow control, or ``None``.
     """
 
     # Class-level defaults make construction cheap; most streams never change them.
-    body_started = False
+    has_body_started = False
     expected_body_bytes: int | None = None
     per_call_header_value: Any = None
-    headers_sent = False
+    has_sent_headers = False
     uses_backpressure = False
     receive_window = STREAM_RECEIVE_WINDOW
-    unconsumed_bytes = 0
+    consumed_since_window_update = 0
     queue: SendQueue | None = None
 
-    def __init__(self, stream_id: int, request: Any, send_window: int, remote_closed: bool) -> None:
+    def __init__(self, stream_id: int, request: Any, send_window: int, is_remote_closed: bool) -> None:
         self.id = stream_id
         self.request = request
         self.send_window = send_window
-        self.remote_closed = remote_closed
+        self.is_remote_closed = is_remote_closed
 
 
 class ResponseTemplate:
@@ -195,7 +195,7 @@ class ResponseTemplate:
 
     def headers_and_data_prefix(self, length: int) -> bytes:
         """Return the header block followed by the start of a DATA frame of ``length`` bytes."""
-        return self.head + data_header_prefix(length)
+        return self.head + data_frame_header_prefix(length)
 
 
 def strip_padding(payload: bytes) -> bytes:

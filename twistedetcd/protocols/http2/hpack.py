@@ -2,7 +2,7 @@
 HPACK header compression (RFC 7541), optimized for clients whose headers change on every call.
 
 The static table comes from the ``hpack`` library, whose general decoder takes about 18 µs per gRPC request.
-This decoder omits text decoding and sensitivity flags.  `Decoder.table_changed` reports changes to the
+This decoder omits text decoding and sensitivity flags.  `Decoder.has_table_changed` reports changes to the
 dynamic table, which invalidate cached blocks.
 """
 
@@ -17,8 +17,10 @@ Header = tuple[bytes, bytes]
 _STATIC_TABLE: tuple[Header, ...] = ((b"", b""), *HeaderTable.STATIC_TABLE)
 _STATIC_INDEX_BY_HEADER = {header: index for index, header in enumerate(_STATIC_TABLE) if index}
 _LAST_STATIC_INDEX = len(_STATIC_TABLE) - 1
-_NEWEST_ENTRY_OCTET = 0x80 | (_LAST_STATIC_INDEX + 1)  # an indexed field, the newest in the dynamic table
-_ENTRY_OVERHEAD = 32  # RFC 7541, 4.1
+_FIRST_DYNAMIC_INDEX_OCTET = 0x80 | (
+    _LAST_STATIC_INDEX + 1
+)  # an indexed field, the newest in the dynamic table
+_TABLE_ENTRY_OVERHEAD_BYTES = 32  # RFC 7541, 4.1
 _STATIC_ENTRY_BYTES_MAX = max(len(name) + len(value) for name, value in _STATIC_TABLE)
 _INTEGER_OCTETS_MAX = 5  # enough for 2**31; a longer encoding is an attack or a bug (RFC 7541, 5.1)
 
@@ -42,12 +44,14 @@ class Decoder:
 
     def __init__(self, table_bytes_max: int = 4096, list_bytes_max: int = 65536) -> None:
         self._dynamic_table: list[Header] = []  # newest last, so that index 62 is [-1]; a hundred at most
-        self._table_bytes = 0
-        self._table_capacity = table_bytes_max
-        self._table_capacity_max = table_bytes_max
+        self._dynamic_table_bytes = 0
+        self._table_capacity_bytes = table_bytes_max
+        self._advertised_table_bytes = table_bytes_max
         self._header_list_bytes_max = list_bytes_max
-        self._field_bytes_max = max(table_bytes_max, _STATIC_ENTRY_BYTES_MAX) + _ENTRY_OVERHEAD
-        self.table_changed = False
+        self._indexed_field_bytes_max = (
+            max(table_bytes_max, _STATIC_ENTRY_BYTES_MAX) + _TABLE_ENTRY_OVERHEAD_BYTES
+        )
+        self.has_table_changed = False
         """Whether the last block resized the dynamic table or inserted an entry, even an oversized one."""
 
     def decode(self, block: bytes) -> list[Header]:
@@ -60,7 +64,7 @@ class Decoder:
             HeaderBlockError: The block is malformed.
             HeaderListTooLargeError: The header list is too large; the dynamic table was still updated.
         """
-        self.table_changed = False
+        self.has_table_changed = False
         headers: list[Header] = []
         table = self._dynamic_table
         at, end = 0, len(block)
@@ -69,10 +73,10 @@ class Decoder:
                 octet = block[at]
                 at += 1
                 if octet > 0x80:  # indexed field: static, dynamic, or with a multi-octet index
-                    if octet < _NEWEST_ENTRY_OCTET:
+                    if octet < _FIRST_DYNAMIC_INDEX_OCTET:
                         headers.append(_STATIC_TABLE[octet & 0x7F])
                     elif octet < 0xFF:
-                        headers.append(table[_NEWEST_ENTRY_OCTET - 1 - octet])
+                        headers.append(table[_FIRST_DYNAMIC_INDEX_OCTET - 1 - octet])
                     else:
                         index, at = self._decode_integer(block, at, 0x7F)
                         headers.append(table[_LAST_STATIC_INDEX - index])
@@ -99,13 +103,13 @@ class Decoder:
         except HuffmanError as error:
             raise HeaderBlockError(str(error)) from error
         # Cheap upper bound: an indexed field fits the table, and Huffman decoding at most doubles a literal.
-        if len(headers) * self._field_bytes_max + 2 * end > self._header_list_bytes_max:
+        if len(headers) * self._indexed_field_bytes_max + 2 * end > self._header_list_bytes_max:
             self._check_header_list_size(headers)
         return headers
 
     def _check_header_list_size(self, headers: list[Header]) -> None:
         list_bytes = sum([len(name) + len(value) for name, value in headers])
-        list_bytes += len(headers) * _ENTRY_OVERHEAD
+        list_bytes += len(headers) * _TABLE_ENTRY_OVERHEAD_BYTES
         if list_bytes > self._header_list_bytes_max:
             raise HeaderListTooLargeError(
                 f"header list of {list_bytes} bytes exceeds the limit of {self._header_list_bytes_max}"
@@ -147,31 +151,31 @@ class Decoder:
         return decode_huffman(raw) if octet >= 0x80 else raw, end
 
     def _insert_table_entry(self, header: Header) -> None:
-        self.table_changed = True
+        self.has_table_changed = True
         name, value = header
-        size = len(name) + len(value) + _ENTRY_OVERHEAD
-        if self._table_bytes + size > self._table_capacity:
-            self._evict_table_entries(self._table_capacity - size)
-            if size > self._table_capacity:
+        size = len(name) + len(value) + _TABLE_ENTRY_OVERHEAD_BYTES
+        if self._dynamic_table_bytes + size > self._table_capacity_bytes:
+            self._evict_table_entries(self._table_capacity_bytes - size)
+            if size > self._table_capacity_bytes:
                 return
         self._dynamic_table.append(header)
-        self._table_bytes += size
+        self._dynamic_table_bytes += size
 
     def _resize_table(self, capacity: int) -> None:
-        if capacity > self._table_capacity_max:
+        if capacity > self._advertised_table_bytes:
             raise HeaderBlockError(
-                f"HPACK table size {capacity} exceeds the advertised limit of {self._table_capacity_max}"
+                f"HPACK table size {capacity} exceeds the advertised limit of {self._advertised_table_bytes}"
             )
-        self.table_changed = True
-        self._table_capacity = capacity
+        self.has_table_changed = True
+        self._table_capacity_bytes = capacity
         self._evict_table_entries(capacity)
 
     def _evict_table_entries(self, bytes_max: int) -> None:
         """Drop the oldest entries until at most ``bytes_max`` bytes remain (all, if it is negative)."""
         table = self._dynamic_table
-        while table and self._table_bytes > bytes_max:
+        while table and self._dynamic_table_bytes > bytes_max:
             name, value = table[0]
-            self._table_bytes -= len(name) + len(value) + _ENTRY_OVERHEAD
+            self._dynamic_table_bytes -= len(name) + len(value) + _TABLE_ENTRY_OVERHEAD_BYTES
             del table[0]
 
 
@@ -187,11 +191,17 @@ def encode(headers: list[Header]) -> bytes:
         if index:
             parts.append(bytes([0x80 | index]))
         else:
-            parts += [b"\x00", _encode_length(len(name)), name, _encode_length(len(value)), value]
+            parts += [
+                b"\x00",
+                _encode_string_length(len(name)),
+                name,
+                _encode_string_length(len(value)),
+                value,
+            ]
     return b"".join(parts)
 
 
-def _encode_length(value: int) -> bytes:
+def _encode_string_length(value: int) -> bytes:
     if value < 0x7F:
         return bytes([value])
     octets = bytearray([0x7F])

@@ -9,7 +9,9 @@ from __future__ import annotations
 
 from hpack.huffman_table import HUFFMAN_COMPLETE, HUFFMAN_EMIT_SYMBOL, HUFFMAN_FAIL, HUFFMAN_TABLE
 
-_transition_cache: dict[int, tuple[int, bytes]] = {}  # state and octet -> next state and decoded symbols
+_state_transition_cache: dict[
+    int, tuple[int, bytes]
+] = {}  # state and octet -> next state and decoded symbols
 """Cached transitions, at most 256 * 256.  States are stored shifted left by eight bits."""
 
 # Accepting states: at a symbol boundary, or within valid all-ones padding.
@@ -22,21 +24,21 @@ class HuffmanError(ValueError):
 
 def decode_huffman(data: bytes) -> bytes:
     """Decode a Huffman-coded string, or raise `HuffmanError` if it is malformed."""
-    steps = _transition_cache
+    steps = _state_transition_cache
     state = 0
     decoded = bytearray()
     for octet in data:
         try:
             state, symbols = steps[state + octet]
         except KeyError:
-            state, symbols = _compute_transition(state + octet)
+            state, symbols = _compute_state_transition(state + octet)
         decoded += symbols
     if state not in _ACCEPTING_STATES:
         raise HuffmanError("a Huffman string has invalid padding")
     return bytes(decoded)
 
 
-def _compute_transition(state_and_octet: int) -> tuple[int, bytes]:
+def _compute_state_transition(state_and_octet: int) -> tuple[int, bytes]:
     state, octet = state_and_octet >> 8, state_and_octet & 0xFF
     symbols = bytearray()
     for half in (octet >> 4, octet & 0xF):
@@ -45,5 +47,5 @@ def _compute_transition(state_and_octet: int) -> tuple[int, bytes]:
             raise HuffmanError("a Huffman string contains the end-of-string symbol")
         if flags & HUFFMAN_EMIT_SYMBOL:
             symbols.append(symbol)
-    step = _transition_cache[state_and_octet] = state << 8, bytes(symbols)
+    step = _state_transition_cache[state_and_octet] = state << 8, bytes(symbols)
     return step

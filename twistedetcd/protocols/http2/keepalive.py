@@ -14,8 +14,8 @@ from twistedetcd.protocols.http2.framing import ConnectionFaultError, ErrorCode
 PING_STRIKES_MAX = 2  # early pings tolerated before the connection is closed
 IDLE_PING_INTERVAL_SECONDS_MIN = 7200.0  # minimum client ping interval without active calls
 PING_INTERVAL_SECONDS_MIN = 1.0  # lower bound on the policy's ping interval
-TOO_MANY_PINGS = "too_many_pings"  # gRPC clients reduce their ping rate on this GOAWAY reason
-MAX_AGE_JITTER = 0.1  # jitter on the maximum age, so that clients do not all reconnect at once
+TOO_MANY_PINGS_REASON = "too_many_pings"  # gRPC clients reduce their ping rate on this GOAWAY reason
+MAX_AGE_JITTER_FRACTION = 0.1  # jitter on the maximum age, so that clients do not all reconnect at once
 _GOLDEN_RATIO = 0.618033988749895  # the fractional parts of its multiples are evenly distributed
 
 
@@ -49,9 +49,9 @@ class PingStrikes:
     """
 
     def __init__(self, ping_min_seconds: float) -> None:
-        self._ping_min_seconds = ping_min_seconds
+        self._min_ping_interval_seconds = ping_min_seconds
         self._last_ping_at: float | None = None
-        self._strikes = 0
+        self._early_ping_count = 0
 
     def record_ping(self, now: float, has_calls: bool, sent_since_ping: bool) -> None:
         """
@@ -67,13 +67,13 @@ class PingStrikes:
         """
         last, self._last_ping_at = self._last_ping_at, now
         if sent_since_ping:
-            self._strikes = 0
+            self._early_ping_count = 0
             return
-        interval_min = self._ping_min_seconds if has_calls else IDLE_PING_INTERVAL_SECONDS_MIN
+        interval_min = self._min_ping_interval_seconds if has_calls else IDLE_PING_INTERVAL_SECONDS_MIN
         if last is not None and now - last < interval_min:
-            self._strikes += 1
-            if self._strikes > PING_STRIKES_MAX:
-                raise ConnectionFaultError(ErrorCode.ENHANCE_YOUR_CALM, TOO_MANY_PINGS)
+            self._early_ping_count += 1
+            if self._early_ping_count > PING_STRIKES_MAX:
+                raise ConnectionFaultError(ErrorCode.ENHANCE_YOUR_CALM, TOO_MANY_PINGS_REASON)
 
 
 class KeepaliveAction(Enum):
@@ -100,38 +100,38 @@ class ConnectionLifetime:
 
     def __init__(self, policy: KeepalivePolicy, now: float, number: int = 0) -> None:
         self.last_activity_at = now
-        self._policy = policy
-        self._pinged_at: float | None = None
+        self._keepalive_policy = policy
+        self._ping_sent_at: float | None = None
         self._idle_since: float | None = now
-        spread = 1 + MAX_AGE_JITTER * (2 * (number * _GOLDEN_RATIO % 1) - 1)
+        spread = 1 + MAX_AGE_JITTER_FRACTION * (2 * (number * _GOLDEN_RATIO % 1) - 1)
         self._max_age_deadline = None if policy.age_seconds is None else now + policy.age_seconds * spread
         self._is_draining = False
 
     def check(self, now: float, has_calls: bool) -> KeepaliveAction:
         """Return the action that the caller must take now.  Call this periodically, or at `next_deadline`."""
-        policy = self._policy
-        if self._pinged_at is not None:
-            if self.last_activity_at >= self._pinged_at:
-                self._pinged_at = None
-            elif now - self._pinged_at >= policy.timeout_seconds:
+        policy = self._keepalive_policy
+        if self._ping_sent_at is not None:
+            if self.last_activity_at >= self._ping_sent_at:
+                self._ping_sent_at = None
+            elif now - self._ping_sent_at >= policy.timeout_seconds:
                 return KeepaliveAction.ABORT
         elif now - self.last_activity_at >= max(policy.interval_seconds, PING_INTERVAL_SECONDS_MIN):
-            self._pinged_at = now
+            self._ping_sent_at = now
             return KeepaliveAction.PING
         if has_calls:
             self._idle_since = None
         elif self._idle_since is None:
             self._idle_since = now
-        return self._check_age_and_idle(now)
+        return self._check_age_and_idle_limits(now)
 
     @property
     def next_deadline(self) -> float:
         """The time at which `check` is next needed, if no data arrives and no call starts or ends."""
-        policy = self._policy
-        if self._pinged_at is None:
+        policy = self._keepalive_policy
+        if self._ping_sent_at is None:
             due = [self.last_activity_at + max(policy.interval_seconds, PING_INTERVAL_SECONDS_MIN)]
         else:
-            due = [self._pinged_at + policy.timeout_seconds]
+            due = [self._ping_sent_at + policy.timeout_seconds]
         if self._max_age_deadline is not None:
             if not self._is_draining:
                 due.append(self._max_age_deadline)
@@ -141,8 +141,8 @@ class ConnectionLifetime:
             due.append(self._idle_since + policy.idle_seconds)
         return min(due)
 
-    def _check_age_and_idle(self, now: float) -> KeepaliveAction:
-        policy = self._policy
+    def _check_age_and_idle_limits(self, now: float) -> KeepaliveAction:
+        policy = self._keepalive_policy
         old = self._max_age_deadline is not None and now >= self._max_age_deadline
         if self._is_draining:
             grace = policy.age_grace_seconds

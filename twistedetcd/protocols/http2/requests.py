@@ -49,30 +49,34 @@ class RequestHeaderReader:
         varying: bytes = b"",
         interpret_varying: PerCallHeaderParser | None = None,
     ) -> None:
-        self.requests_by_block: dict[bytes, Any] = {}
+        self.requests_by_header_block: dict[bytes, Any] = {}
         """Cached requests, by encoded header block."""
         self.per_call_values_by_block: dict[bytes, PerCallHeaderValues] = {}
         """The `PerCallHeaderValues` of each cached block that has one."""
-        self._cached_block_bytes = 0
+        self._header_block_cache_bytes = 0
         self._last_header_fields: list[Header] | None = None
-        self._last_request: tuple[Any, int | None] = (None, None)
-        self._requests_by_fields: dict[tuple[Header, ...], tuple[Any, int | None]] = {}
-        self._cached_field_bytes = 0
+        self._last_parsed_request: tuple[Any, int | None] = (None, None)
+        self._requests_by_header_list: dict[tuple[Header, ...], tuple[Any, int | None]] = {}
+        self._header_list_cache_bytes = 0
         self._hpack_decoder = Decoder(list_bytes_max=HEADER_LIST_BYTES_MAX)
         self._parse_header_list = interpret
         self._per_call_header_name = varying
         self._parse_per_call_header = interpret_varying
 
-    def request_for_block(self, stream_id: int, block: bytes) -> tuple[Any, PerCallHeaderValues | None]:
+    def request_for_header_block(
+        self, stream_id: int, block: bytes
+    ) -> tuple[Any, PerCallHeaderValues | None]:
         """Return the parsed request for an HPACK header block, decoding the block on a cache miss."""
-        request = self.requests_by_block.get(block)
+        request = self.requests_by_header_block.get(block)
         return (
-            self.parse_uncached_block(stream_id, block)
+            self.parse_uncached_header_block(stream_id, block)
             if request is None
             else (request, self.per_call_values_by_block.get(block))
         )
 
-    def parse_uncached_block(self, stream_id: int, block: bytes) -> tuple[Any, PerCallHeaderValues | None]:
+    def parse_uncached_header_block(
+        self, stream_id: int, block: bytes
+    ) -> tuple[Any, PerCallHeaderValues | None]:
         """
         Decode and validate an HPACK header block that is not cached.
 
@@ -92,24 +96,24 @@ class RequestHeaderReader:
                     raise StreamFaultError(stream_id, ErrorCode.PROTOCOL_ERROR, problem)
                 varying_value = self._parse_per_call_header(value)
         if headers != self._last_header_fields:  # quick, since fields from the table are the same objects
-            self._last_request = self._parse_fields(stream_id, headers)
+            self._last_parsed_request = self._request_for_header_list(stream_id, headers)
             self._last_header_fields = headers
-        request, length = self._last_request
+        request, length = self._last_parsed_request
         extra = None if length is None and varying_value is None else (length, varying_value)
-        if not self._hpack_decoder.table_changed and len(headers) <= CACHED_BLOCK_FIELDS_MAX:
-            self._cache_request_by_block(block, request, extra)
+        if not self._hpack_decoder.has_table_changed and len(headers) <= CACHED_BLOCK_FIELDS_MAX:
+            self._cache_by_header_block(block, request, extra)
         return request, extra
 
-    def _parse_fields(self, stream_id: int, headers: list[Header]) -> tuple[Any, int | None]:
+    def _request_for_header_list(self, stream_id: int, headers: list[Header]) -> tuple[Any, int | None]:
         """Return the request and content-length for a header list, validating it on a cache miss."""
         fields = tuple(headers)
-        parsed = self._requests_by_fields.get(fields)
+        parsed = self._requests_by_header_list.get(fields)
         if parsed is None:
             problem = find_request_headers_error(headers)
             if problem:
                 raise StreamFaultError(stream_id, ErrorCode.PROTOCOL_ERROR, problem)
             parsed = self._parse_header_list(headers), content_length(headers)
-            self._cache_request_by_fields(fields, parsed)
+            self._cache_by_header_list(fields, parsed)
         return parsed
 
     def read_trailers(self, stream_id: int, block: bytes) -> list[Header]:
@@ -152,36 +156,36 @@ class RequestHeaderReader:
             ) from error
         finally:
             if (
-                decoder.table_changed and self.requests_by_block
+                decoder.has_table_changed and self.requests_by_header_block
             ):  # the same octets would now mean something else
-                self._clear_block_cache()
+                self._clear_header_block_cache()
 
-    def _cache_request_by_block(self, block: bytes, request: Any, extra: PerCallHeaderValues | None) -> None:
-        self._cached_block_bytes += len(block)
+    def _cache_by_header_block(self, block: bytes, request: Any, extra: PerCallHeaderValues | None) -> None:
+        self._header_block_cache_bytes += len(block)
         if (
-            len(self.requests_by_block) == CACHED_HEADER_BLOCKS_MAX
-            or self._cached_block_bytes > CACHED_HEADER_BYTES_MAX
+            len(self.requests_by_header_block) == CACHED_HEADER_BLOCKS_MAX
+            or self._header_block_cache_bytes > CACHED_HEADER_BYTES_MAX
         ):
-            self._clear_block_cache()
-            self._cached_block_bytes = len(block)
-        self.requests_by_block[block] = request
+            self._clear_header_block_cache()
+            self._header_block_cache_bytes = len(block)
+        self.requests_by_header_block[block] = request
         if extra is not None:
             self.per_call_values_by_block[block] = extra
 
-    def _clear_block_cache(self) -> None:
-        self.requests_by_block.clear()
+    def _clear_header_block_cache(self) -> None:
+        self.requests_by_header_block.clear()
         self.per_call_values_by_block.clear()
-        self._cached_block_bytes = 0
+        self._header_block_cache_bytes = 0
 
-    def _cache_request_by_fields(self, fields: tuple[Header, ...], parsed: tuple[Any, int | None]) -> None:
+    def _cache_by_header_list(self, fields: tuple[Header, ...], parsed: tuple[Any, int | None]) -> None:
         size = sum([len(name) + len(value) for name, value in fields])
         if len(fields) > CACHED_BLOCK_FIELDS_MAX or size > CACHED_HEADER_BYTES_MAX:
             return
-        self._cached_field_bytes += size
+        self._header_list_cache_bytes += size
         if (
-            len(self._requests_by_fields) == CACHED_HEADER_BLOCKS_MAX
-            or self._cached_field_bytes > CACHED_HEADER_BYTES_MAX
+            len(self._requests_by_header_list) == CACHED_HEADER_BLOCKS_MAX
+            or self._header_list_cache_bytes > CACHED_HEADER_BYTES_MAX
         ):
-            self._requests_by_fields.clear()
-            self._cached_field_bytes = size
-        self._requests_by_fields[fields] = parsed
+            self._requests_by_header_list.clear()
+            self._header_list_cache_bytes = size
+        self._requests_by_header_list[fields] = parsed

@@ -14,7 +14,7 @@ from typing import Any
 
 from twistedetcd.protocols.http2.framing import (
     DATA,
-    DEFAULT_WINDOW,
+    DEFAULT_WINDOW_BYTES,
     END_HEADERS,
     FRAME_BYTES_MAX,
     HEADERS,
@@ -28,13 +28,13 @@ from twistedetcd.protocols.http2.framing import (
     ResponseTemplate,
     SendQueue,
     Stream,
-    data_header_prefix,
+    data_frame_header_prefix,
     frame,
     pack_frame_header,
     pack_stream_id,
 )
 
-BYTES_PER_TURN_MAX = 1 << 20
+BODY_BYTES_PER_TURN_MAX = 1 << 20
 """Maximum body bytes in ``out``.  The rest waits for a later reactor turn, for fairness between streams."""
 _HPACK_ZERO_SIZE_UPDATE = b"\x20"  # RFC 7541, 6.3
 
@@ -51,17 +51,17 @@ class FrameSender:
 
     # Beyond 30 attributes, CPython gives each connection a dictionary of its own, which is slower.
     __slots__ = (
+        "_configured_streams_max",
         "_effective_streams_max",
         "_is_hpack_size_update_due",
         "_is_output_paused",
-        "_ready_streams",
-        "_streams_max",
-        "backpressured_bytes",
+        "_streams_ready_to_send",
         "draining",
+        "has_sent_frames_since_ping",
         "has_sent_goaway",
-        "has_sent_since_ping",
         "out",
         "output_body_bytes",
+        "queued_backpressured_bytes",
         "queued_response_bytes",
         "send_window",
         "streams",
@@ -78,15 +78,17 @@ class FrameSender:
         """Whether a graceful GOAWAY has been sent."""
         self.draining = False
         """Whether new streams are refused."""
-        self.has_sent_since_ping = False
+        self.has_sent_frames_since_ping = False
         """Whether HEADERS or DATA were sent since this flag was last cleared."""
-        self._ready_streams: OrderedDict[int, Any] = OrderedDict()  # blocked only at the connection level
-        self.send_window = DEFAULT_WINDOW
+        self._streams_ready_to_send: OrderedDict[int, Any] = (
+            OrderedDict()
+        )  # blocked only at the connection level
+        self.send_window = DEFAULT_WINDOW_BYTES
         self.queued_response_bytes = 0
         """Queued response bytes, plus a fixed overhead for each blocked stream."""
-        self.backpressured_bytes = 0
+        self.queued_backpressured_bytes = 0
         """The part of ``queued_response_bytes`` produced with backpressure, which never causes refusals."""
-        self._streams_max = streams_max
+        self._configured_streams_max = streams_max
         self._effective_streams_max = streams_max  # 0 while no new stream may begin
         self._is_output_paused = False
         self._is_hpack_size_update_due = False
@@ -99,11 +101,11 @@ class FrameSender:
             # A smaller table size must be acknowledged, although the table is unused (RFC 9113, 4.3.1).
             self._is_hpack_size_update_due = False
             block = _HPACK_ZERO_SIZE_UPDATE + block
-        self.has_sent_since_ping = stream.headers_sent = True
+        self.has_sent_frames_since_ping = stream.has_sent_headers = True
         self.out.append(frame(HEADERS, END_HEADERS | end, stream.id, block))
         if end:
             self._remove_stream(stream.id)
-            self._reset_after_response(stream)
+            self._reset_stream_after_response(stream)
 
     def send_data(self, stream: Stream, *parts: bytes) -> int:
         """Send body data as far as flow control allows, and return the bytes left queued on the stream."""
@@ -117,13 +119,13 @@ class FrameSender:
                 and size <= stream.send_window
                 and size <= self.send_window
                 and not self._is_output_paused
-                and self.output_body_bytes < BYTES_PER_TURN_MAX
+                and self.output_body_bytes < BODY_BYTES_PER_TURN_MAX
             ):
                 # Fast path: a small streaming message bypasses the queue.
                 stream.send_window -= size
                 self.send_window -= size
                 self.output_body_bytes += size
-                self.has_sent_since_ping = True
+                self.has_sent_frames_since_ping = True
                 self.out += (pack_frame_header(size >> 8, size & 0xFF, DATA, 0, stream.id), parts[0])
                 return 0
         for part in parts:
@@ -162,7 +164,7 @@ class FrameSender:
             return
         if self.streams.pop(stream.id, None) is None:
             return
-        self.has_sent_since_ping = True
+        self.has_sent_frames_since_ping = True
         self.send_window -= length
         stream_id = pack_stream_id(stream.id)
         if length < PRECOMPUTED_DATA_HEADER_COUNT:
@@ -181,16 +183,16 @@ class FrameSender:
             stream_id,
             response.trailers,
         )
-        if not stream.remote_closed:
-            self._reset_after_response(stream)
+        if not stream.is_remote_closed:
+            self._reset_stream_after_response(stream)
 
     def respond_in_parts(self, stream: Stream, response: ResponseTemplate, *parts: bytes) -> None:
         """Send a complete response from several body parts, without joining them first."""
         self.send_headers(stream, response.head)
         length = sum(map(len, parts))
         if (
-            length <= min(BYTES_PER_TURN_MAX, stream.send_window, self.send_window)
-            and self.output_body_bytes < BYTES_PER_TURN_MAX
+            length <= min(BODY_BYTES_PER_TURN_MAX, stream.send_window, self.send_window)
+            and self.output_body_bytes < BODY_BYTES_PER_TURN_MAX
             and stream.queue is None
             and not self._is_output_paused
             and stream.id in self.streams
@@ -216,12 +218,12 @@ class FrameSender:
             for piece in pieces:
                 length = len(piece)
                 if length > free_bytes:
-                    out[start] = data_header_prefix(FRAME_BYTES_MAX - free_bytes)
+                    out[start] = data_frame_header_prefix(FRAME_BYTES_MAX - free_bytes)
                     start, free_bytes = len(out), FRAME_BYTES_MAX
                     out += (b"", stream_id)
                 out.append(piece)
                 free_bytes -= length
-        out[start] = data_header_prefix(FRAME_BYTES_MAX - free_bytes)
+        out[start] = data_frame_header_prefix(FRAME_BYTES_MAX - free_bytes)
 
     def reset(self, stream: Stream, code: ErrorCode) -> None:
         """Close a stream with RST_STREAM."""
@@ -245,14 +247,14 @@ class FrameSender:
         while queue.parts and stream.send_window > 0 and self._may_send_data_frame():
             self._send_next_data_frame(stream, queue)
         if queue.parts and stream.send_window > 0:
-            self._ready_streams[stream.id] = stream
+            self._streams_ready_to_send[stream.id] = stream
         return queue.bytes
 
     def _may_send_data_frame(self) -> bool:
         """Return whether another DATA frame may be sent in this reactor turn."""
         return (
             self.send_window > 0
-            and self.output_body_bytes < BYTES_PER_TURN_MAX
+            and self.output_body_bytes < BODY_BYTES_PER_TURN_MAX
             and not self._is_output_paused
         )
 
@@ -263,19 +265,19 @@ class FrameSender:
         self.send_window -= len(piece)
         self._update_queued_bytes(-len(piece), stream.uses_backpressure)
         self.output_body_bytes += len(piece)
-        self.has_sent_since_ping = True
+        self.has_sent_frames_since_ping = True
         self.out.append(frame(DATA, 0, stream.id, piece))
         if not queue.parts:
             stream.queue = None
-            self._ready_streams.pop(stream.id, None)
+            self._streams_ready_to_send.pop(stream.id, None)
             self._update_queued_bytes(-SEND_QUEUE_OVERHEAD_BYTES)
             if queue.trailers is not None:
                 self.send_headers(stream, queue.trailers, end=True)
 
     def _resume_blocked_streams(self, events: list[Event]) -> None:
         """Serve the waiting streams round-robin, one frame each, so that none waits for a whole response."""
-        while self._ready_streams and self._may_send_data_frame():
-            _, stream = self._ready_streams.popitem(last=False)
+        while self._streams_ready_to_send and self._may_send_data_frame():
+            _, stream = self._streams_ready_to_send.popitem(last=False)
             if stream.send_window <= 0:
                 continue  # its WINDOW_UPDATE makes it ready again
             self._send_next_data_frame(stream, stream.queue)
@@ -283,12 +285,12 @@ class FrameSender:
                 if stream.id in self.streams:
                     events.append((EventKind.WRITABLE, stream, None))
             elif stream.send_window > 0:
-                self._ready_streams[stream.id] = stream
+                self._streams_ready_to_send[stream.id] = stream
 
     @property
     def ready(self) -> bool:
         """Whether flow control allows any stream to send queued data."""
-        return bool(self._ready_streams) and self.send_window > 0
+        return bool(self._streams_ready_to_send) and self.send_window > 0
 
     def _remove_stream(self, stream_id: int) -> Any:
         """Remove a stream and its queue; return the stream, or ``None`` if it is unknown."""
@@ -297,24 +299,25 @@ class FrameSender:
             self._update_queued_bytes(-stream.queue.bytes, stream.uses_backpressure)
             self._update_queued_bytes(-SEND_QUEUE_OVERHEAD_BYTES)
             stream.queue = None
-            self._ready_streams.pop(stream_id, None)
+            self._streams_ready_to_send.pop(stream_id, None)
         return stream
 
     def _record_reset_stream(self, stream_id: int) -> None:
         """Record a locally reset stream, on which the peer may still be sending."""
         raise NotImplementedError
 
-    def _reset_after_response(self, stream: Stream) -> None:
+    def _reset_stream_after_response(self, stream: Stream) -> None:
         """Tell a peer that is still sending to stop, as the response is complete (RFC 9113, 8.1)."""
-        if not stream.remote_closed:
+        if not stream.is_remote_closed:
             self.out.append(frame(RST_STREAM, 0, stream.id, int(ErrorCode.NO_ERROR).to_bytes(4, "big")))
             self._record_reset_stream(stream.id)
 
     def _update_queued_bytes(self, change: int, paced: bool = False) -> None:
         self.queued_response_bytes += change
         if paced:
-            self.backpressured_bytes += change
+            self.queued_backpressured_bytes += change
         refusing = (
-            self.draining or self.queued_response_bytes - self.backpressured_bytes > QUEUED_RESPONSE_BYTES_MAX
+            self.draining
+            or self.queued_response_bytes - self.queued_backpressured_bytes > QUEUED_RESPONSE_BYTES_MAX
         )
-        self._effective_streams_max = 0 if refusing else self._streams_max
+        self._effective_streams_max = 0 if refusing else self._configured_streams_max

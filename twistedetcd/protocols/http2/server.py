@@ -9,11 +9,11 @@ from __future__ import annotations
 
 from twistedetcd.protocols.http2.control import BaseConnection
 from twistedetcd.protocols.http2.fields import find_trailers_error
-from twistedetcd.protocols.http2.floods import EMPTY_FRAME_LIMIT
+from twistedetcd.protocols.http2.floods import EMPTY_DATA_FRAME_LIMIT
 from twistedetcd.protocols.http2.framing import (
     CONNECTION_RECEIVE_WINDOW,
     DATA,
-    DEFAULT_WINDOW,
+    DEFAULT_WINDOW_BYTES,
     END_HEADERS,
     END_STREAM,
     FRAME_BYTES_MAX,
@@ -22,8 +22,8 @@ from twistedetcd.protocols.http2.framing import (
     INCOMPLETE_INPUT_SECONDS_MAX,
     PADDED,
     PREFACE,
-    SETTING_STRUCT,
     SETTINGS,
+    SETTINGS_ENTRY_STRUCT,
     STREAM_RECEIVE_WINDOW,
     STREAMS_MAX,
     WINDOW_UPDATE,
@@ -41,9 +41,15 @@ from twistedetcd.protocols.http2.keepalive import PingStrikes
 from twistedetcd.protocols.http2.requests import HeaderListParser, PerCallHeaderParser, RequestHeaderReader
 
 # Module globals avoid an enum attribute lookup on the hot path.
-_STREAM_OPENED, _WHOLE_REQUEST, _DATA_RECEIVED, _STREAM_ENDED, _STREAM_RESET, _, _CONNECTION_TERMINATED = (
-    EventKind
-)
+(
+    _STREAM_OPENED_EVENT,
+    _WHOLE_REQUEST_EVENT,
+    _DATA_RECEIVED_EVENT,
+    _STREAM_ENDED_EVENT,
+    _STREAM_RESET_EVENT,
+    _,
+    _CONNECTION_TERMINATED_EVENT,
+) = EventKind
 
 
 class ServerConnection(BaseConnection):
@@ -73,28 +79,28 @@ class ServerConnection(BaseConnection):
             STREAMS_MAX if max_concurrent_streams is None else min(STREAMS_MAX, max_concurrent_streams), pings
         )
         self._stream_class = stream_class
-        self._request_reader = RequestHeaderReader(interpret, varying, interpret_varying)
-        self._awaiting_preface = True
+        self._request_header_reader = RequestHeaderReader(interpret, varying, interpret_varying)
+        self._is_awaiting_preface = True
         self._input_incomplete_since: float | None = None
         settings = [(4, STREAM_RECEIVE_WINDOW), (6, HEADER_LIST_BYTES_MAX)]
         if max_concurrent_streams is not None:
             settings.append((3, max_concurrent_streams))
         self.out.append(
-            frame(SETTINGS, 0, 0, b"".join(SETTING_STRUCT.pack(*setting) for setting in settings))
+            frame(SETTINGS, 0, 0, b"".join(SETTINGS_ENTRY_STRUCT.pack(*setting) for setting in settings))
         )
         self.out.append(
-            frame(WINDOW_UPDATE, 0, 0, (CONNECTION_RECEIVE_WINDOW - DEFAULT_WINDOW).to_bytes(4, "big"))
+            frame(WINDOW_UPDATE, 0, 0, (CONNECTION_RECEIVE_WINDOW - DEFAULT_WINDOW_BYTES).to_bytes(4, "big"))
         )
 
     def _on_connection_error(self, fault: ConnectionFaultError, events: list[Event]) -> None:
-        events += [(_STREAM_RESET, stream, fault.code) for stream in self.streams.values()]
+        events += [(_STREAM_RESET_EVENT, stream, fault.code) for stream in self.streams.values()]
         self.terminate(fault)
-        events.append((_CONNECTION_TERMINATED, None, fault))
+        events.append((_CONNECTION_TERMINATED_EVENT, None, fault))
 
     @property
     def has_incomplete_input(self) -> bool:
         """Whether a frame, a header block or the connection preface is still incomplete."""
-        return bool(self._input_buffer or self._partial_header_block or self._awaiting_settings)
+        return bool(self._input_buffer or self._partial_header_block or self._is_awaiting_peer_settings)
 
     def check_timeouts(self, now: float, reading: bool) -> list[Event]:
         """
@@ -112,7 +118,7 @@ class ServerConnection(BaseConnection):
         elif now - self._input_incomplete_since > INCOMPLETE_INPUT_SECONDS_MAX:
             what = (
                 "SETTINGS"
-                if self._awaiting_settings
+                if self._is_awaiting_peer_settings
                 else "header block"
                 if self._partial_header_block
                 else "frame"
@@ -124,19 +130,19 @@ class ServerConnection(BaseConnection):
 
     def _parse_frames(self, data: bytes, events: list[Event]) -> None:
         at, end = 0, len(data)
-        if self._awaiting_preface:
+        if self._is_awaiting_preface:
             if not data.startswith(PREFACE[:end]):
                 raise ConnectionFaultError(ErrorCode.PROTOCOL_ERROR, "not an HTTP/2 preface")
             if end < len(PREFACE):
                 self._input_buffer = data
                 return
             at = len(PREFACE)
-            self._awaiting_preface = False
-        requests = self._request_reader
+            self._is_awaiting_preface = False
+        requests = self._request_header_reader
         cached, extras, read = (
-            requests.requests_by_block,
+            requests.requests_by_header_block,
             requests.per_call_values_by_block,
-            requests.parse_uncached_block,
+            requests.parse_uncached_header_block,
         )
         streams = self.streams
         while end - at >= 9:
@@ -153,15 +159,15 @@ class ServerConnection(BaseConnection):
             # Fast paths: a whole body in one frame, a frame that does not end its body, and plain HEADERS.
             if kind == DATA and flags <= END_STREAM and self._partial_header_block is None:
                 stream = streams.get(stream_id)
-                if stream is not None and not stream.remote_closed:
+                if stream is not None and not stream.is_remote_closed:
                     if (
                         flags
-                        and not stream.body_started
+                        and not stream.has_body_started
                         and (stream.expected_body_bytes is None or stream.expected_body_bytes == length)
                     ):
-                        stream.remote_closed = True
+                        stream.is_remote_closed = True
                         self._bytes_since_window_update += length
-                        events.append((_WHOLE_REQUEST, stream, data[start:stop]))
+                        events.append((_WHOLE_REQUEST_EVENT, stream, data[start:stop]))
                         at = stop
                         continue
                     if (
@@ -169,10 +175,10 @@ class ServerConnection(BaseConnection):
                         and stream.expected_body_bytes is None
                         and 0 < length <= stream.receive_window
                     ):
-                        stream.body_started = True
+                        stream.has_body_started = True
                         stream.receive_window -= length
                         self._bytes_since_window_update += length
-                        events.append((_DATA_RECEIVED, stream, data[start:stop]))
+                        events.append((_DATA_RECEIVED_EVENT, stream, data[start:stop]))
                         at = stop
                         continue
             try:
@@ -180,12 +186,12 @@ class ServerConnection(BaseConnection):
                     kind == HEADERS
                     and flags == END_HEADERS
                     and stream_id & 1
-                    and self._last_stream_id < stream_id < 1 << 31
+                    and self._highest_stream_id < stream_id < 1 << 31
                     and self._partial_header_block is None
                     and len(streams) < self._effective_streams_max
-                    and not self._awaiting_settings
+                    and not self._is_awaiting_peer_settings
                 ):
-                    self._last_stream_id = stream_id
+                    self._highest_stream_id = stream_id
                     block = data[start:stop]
                     request = cached.get(block)
                     if request is None:
@@ -196,17 +202,17 @@ class ServerConnection(BaseConnection):
                     if extra is not None:
                         stream.expected_body_bytes, stream.per_call_header_value = extra
                     streams[stream_id] = stream
-                    events.append((_STREAM_OPENED, stream, None))
+                    events.append((_STREAM_OPENED_EVENT, stream, None))
                 else:
                     self._handle_frame(kind, flags, stream_id & 0x7FFFFFFF, data[start:stop], events)
             except StreamFaultError as fault:
-                self._fail_stream(fault, events)
+                self._reset_stream_on_error(fault, events)
             at = stop
         if at and self._partial_header_block is None:
             self._input_incomplete_since = None
         self._input_buffer = data[at:]
         if self._has_send_window_grown or self._bytes_since_window_update > CONNECTION_RECEIVE_WINDOW // 2:
-            self._update_windows(events)
+            self._resume_streams_and_refill_window(events)
 
     def _on_data(self, flags: int, stream_id: int, payload: bytes, events: list[Event]) -> None:
         length = len(payload)
@@ -214,14 +220,16 @@ class ServerConnection(BaseConnection):
         self._bytes_since_window_update += length
         stream = self.streams.get(stream_id)
         if stream is None:
-            if stream_id in self._reset_stream_ids:  # sent before the peer saw our RST_STREAM (RFC 9113, 5.1)
+            if (
+                stream_id in self._locally_reset_stream_ids
+            ):  # sent before the peer saw our RST_STREAM (RFC 9113, 5.1)
                 if not length:
-                    self._flood_token_buckets.spend_tokens(EMPTY_FRAME_LIMIT, self._last_received_at)
+                    self._flood_token_buckets.spend_tokens(EMPTY_DATA_FRAME_LIMIT, self._last_received_at)
                 return
             raise StreamFaultError(stream_id, ErrorCode.STREAM_CLOSED, "DATA on a closed stream")
-        if stream.remote_closed:
+        if stream.is_remote_closed:
             raise StreamFaultError(stream_id, ErrorCode.STREAM_CLOSED, "DATA after END_STREAM")
-        stream.body_started = True
+        stream.has_body_started = True
         stream.receive_window -= length
         if stream.receive_window < 0:
             raise StreamFaultError(
@@ -232,15 +240,15 @@ class ServerConnection(BaseConnection):
             self.acknowledge_data(stream, length - len(data))
         ended = bool(flags & END_STREAM)
         if not data and not ended:
-            self._flood_token_buckets.spend_tokens(EMPTY_FRAME_LIMIT, self._last_received_at)
+            self._flood_token_buckets.spend_tokens(EMPTY_DATA_FRAME_LIMIT, self._last_received_at)
         if stream.expected_body_bytes is not None:
             stream.expected_body_bytes -= len(data)
             self._check_content_length(stream, ended)
         if data:
-            events.append((_DATA_RECEIVED, stream, data))
+            events.append((_DATA_RECEIVED_EVENT, stream, data))
         if ended:
-            stream.remote_closed = True
-            events.append((_STREAM_ENDED, stream, None))
+            stream.is_remote_closed = True
+            events.append((_STREAM_ENDED_EVENT, stream, None))
 
     @staticmethod
     def _check_content_length(stream: Stream, ended: bool) -> None:
@@ -253,11 +261,11 @@ class ServerConnection(BaseConnection):
     def _on_header_block(self, stream_id: int, flags: int, block: bytes, events: list[Event]) -> None:
         ended = bool(flags & END_STREAM)
         stream = self.streams.get(stream_id)
-        if stream is not None or stream_id <= self._last_stream_id:
+        if stream is not None or stream_id <= self._highest_stream_id:
             self._on_trailers(stream_id, stream, block, ended, events)
             return
-        self._last_stream_id = stream_id
-        request, extra = self._request_reader.request_for_block(stream_id, block)
+        self._highest_stream_id = stream_id
+        request, extra = self._request_header_reader.request_for_header_block(stream_id, block)
         if len(self.streams) >= self._effective_streams_max:
             raise StreamFaultError(
                 stream_id, ErrorCode.REFUSED_STREAM, "server accepts no more streams on this connection"
@@ -267,24 +275,24 @@ class ServerConnection(BaseConnection):
             stream.expected_body_bytes, stream.per_call_header_value = extra
             self._check_content_length(stream, ended)
         self.streams[stream_id] = stream
-        events.append((_STREAM_OPENED, stream, None))
+        events.append((_STREAM_OPENED_EVENT, stream, None))
         if ended:
-            events.append((_STREAM_ENDED, stream, None))
+            events.append((_STREAM_ENDED_EVENT, stream, None))
 
     def _on_trailers(
         self, stream_id: int, stream: Stream | None, block: bytes, ended: bool, events: list[Event]
     ) -> None:
-        headers = self._request_reader.read_trailers(stream_id, block)
+        headers = self._request_header_reader.read_trailers(stream_id, block)
         if stream is None:
             # Trailers may still be in flight after our reset, but IDs cannot be reused (RFC 9113, 5.1.1).
             if any(name[:1] == b":" for name, _ in headers):
                 raise ConnectionFaultError(
                     ErrorCode.PROTOCOL_ERROR, f"stream ID {stream_id} is reused or out of order"
                 )
-            if stream_id not in self._reset_stream_ids:
+            if stream_id not in self._locally_reset_stream_ids:
                 raise ConnectionFaultError(ErrorCode.STREAM_CLOSED, f"HEADERS on closed stream {stream_id}")
             return
-        if stream.remote_closed:
+        if stream.is_remote_closed:
             raise StreamFaultError(stream_id, ErrorCode.STREAM_CLOSED, "HEADERS after END_STREAM")
         problem = find_trailers_error(headers)
         if problem or not ended:
@@ -292,5 +300,5 @@ class ServerConnection(BaseConnection):
                 stream_id, ErrorCode.PROTOCOL_ERROR, problem or "trailers without END_STREAM"
             )
         self._check_content_length(stream, ended)
-        stream.remote_closed = True
-        events.append((_STREAM_ENDED, stream, None))
+        stream.is_remote_closed = True
+        events.append((_STREAM_ENDED_EVENT, stream, None))

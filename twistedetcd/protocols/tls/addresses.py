@@ -73,7 +73,7 @@ async def find_address_mismatch(certificate: x509.Certificate, host: str, names:
         listed, addresses = subject_alt_names(certificate)
     except ValueError as error:
         return f"tls: failed to parse certificate from the other side: {error}"
-    address = _normalized_address(host)
+    address = _parse_normalized_ip(host)
     if address in addresses or not (listed or addresses):
         return ""
     if not listed:
@@ -82,7 +82,7 @@ async def find_address_mismatch(certificate: x509.Certificate, host: str, names:
     failure = ""
     try:
         found = [name.lower().removesuffix(".") for name in await names.reverse_lookup(str(address))]
-        if any(_matches_pattern(pattern, name) for pattern in wanted for name in found):
+        if any(_matches_dns_wildcard(pattern, name) for pattern in wanted for name in found):
             return ""
     except OSError as error:
         failure = f" ({error})"
@@ -90,7 +90,7 @@ async def find_address_mismatch(certificate: x509.Certificate, host: str, names:
         if name.startswith("*."):
             continue
         try:
-            if address in map(_normalized_address, await names.forward_lookup(name)):
+            if address in map(_parse_normalized_ip, await names.forward_lookup(name)):
                 return ""
         except (OSError, UnicodeError) as error:  # UnicodeError: an invalid hostname
             failure = f" ({error})"
@@ -100,12 +100,12 @@ async def find_address_mismatch(certificate: x509.Certificate, host: str, names:
     )
 
 
-def _matches_pattern(pattern: str, name: str) -> bool:
+def _matches_dns_wildcard(pattern: str, name: str) -> bool:
     """Return whether a name matches a pattern, in which ``*`` matches one or more labels."""
     return name.endswith(pattern[1:]) if pattern.startswith("*.") else name == pattern
 
 
-def _normalized_address(host: str) -> IPv4Address | IPv6Address:
+def _parse_normalized_ip(host: str) -> IPv4Address | IPv6Address:
     """Parse an address, dropping its zone and unwrapping an IPv4-mapped IPv6 address."""
     address = ip_address(host.partition("%")[0])
     return getattr(address, "ipv4_mapped", None) or address

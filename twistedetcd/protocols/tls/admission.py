@@ -51,7 +51,7 @@ class CertificateCheckFactory(WrappingFactory):
         self.protocol = _CertificateCheckProtocol
         self.check = check
         self.closes_on_failed_check = closes_on_failed_check
-        self._on_check_failed = report
+        self._on_certificate_mismatch = report
         self._log_limiter = LogLimiter(clock)
 
     def buildProtocol(self, addr: IAddress | None) -> ProtocolWrapper | None:  # type: ignore[override]
@@ -62,7 +62,7 @@ class CertificateCheckFactory(WrappingFactory):
     def report_failure(self, address: Any, reason: str) -> None:
         """Report a failed check, with rate limiting."""
         if self._log_limiter.should_log(address.host, reason):
-            self._on_check_failed(format_host_port(address.host, address.port), reason)
+            self._on_certificate_mismatch(format_host_port(address.host, address.port), reason)
 
 
 @implementer(IHandshakeListener)
@@ -83,7 +83,7 @@ class _CertificateCheckProtocol(ProtocolWrapper):
         checking = Deferred.fromCoroutine(
             self._check_certificate(certificate.to_cryptography(), self.transport.getPeer())
         )
-        checking.addErrback(self._on_check_failure)
+        checking.addErrback(self._on_check_exception)
 
     async def _check_certificate(self, certificate: x509.Certificate, address: Any) -> None:
         problem = await self.factory.check(certificate, address.host)
@@ -91,14 +91,14 @@ class _CertificateCheckProtocol(ProtocolWrapper):
             return  # it was lost meanwhile
         if problem:
             self.factory.report_failure(address, problem)
-        self._on_check_result(not problem or not self.factory.closes_on_failed_check)
+        self._admit_or_close_connection(not problem or not self.factory.closes_on_failed_check)
 
-    def _on_check_failure(self, failure: Failure) -> None:
+    def _on_check_exception(self, failure: Failure) -> None:
         self._log.failure("certificate check failed unexpectedly; closing the connection", failure)
         if self._buffered_input is not None:
-            self._on_check_result(False)
+            self._admit_or_close_connection(False)
 
-    def _on_check_result(self, is_admitted: bool) -> None:
+    def _admit_or_close_connection(self, is_admitted: bool) -> None:
         buffered, self._buffered_input = self._buffered_input, None
         self.transport.resumeProducing()
         if not is_admitted:

@@ -29,17 +29,17 @@ CertificateChainGetter = Callable[[], list[X509]]
 CertificateVerifier = Callable[[X509, int, int, CertificateChainGetter], int]
 """Maps a certificate, its ``X509VerificationCodes`` result, its depth and its chain to the final result."""
 
-_VERIFY_OK = SSL.X509VerificationCodes.OK
+_X509_VERIFY_OK = SSL.X509VerificationCodes.OK
 _log = Logger()
 
-_VERIFY_MODE = SSL.VERIFY_PEER | SSL.VERIFY_FAIL_IF_NO_PEER_CERT
-_VerifyCallback = CFUNCTYPE(c_int, c_int, c_void_p)
-_ALPNSelectCallback = CFUNCTYPE(
+_REQUIRE_PEER_CERT_MODE = SSL.VERIFY_PEER | SSL.VERIFY_FAIL_IF_NO_PEER_CERT
+_VerifyCallbackCType = CFUNCTYPE(c_int, c_int, c_void_p)
+_ALPNSelectCallbackCType = CFUNCTYPE(
     c_int, c_void_p, POINTER(c_void_p), POINTER(c_ubyte), c_void_p, c_uint, c_void_p
 )
 
 
-def set_verifier(connection: SSL.Connection, verify: CertificateVerifier) -> object:
+def set_certificate_verifier(connection: SSL.Connection, verify: CertificateVerifier) -> object:
     """
     Require a peer certificate, and call ``verify`` on its chain from the CA down until one is rejected.
 
@@ -47,17 +47,17 @@ def set_verifier(connection: SSL.Connection, verify: CertificateVerifier) -> obj
         An object that the caller must keep alive as long as the connection.
     """
     with suppress(AttributeError, TypeError):
-        return _set_native_verifier(connection, verify)
+        return _set_ctypes_verify_callback(connection, verify)
     connection.set_verify(
-        _VERIFY_MODE,
+        _REQUIRE_PEER_CERT_MODE,
         lambda _, certificate, code, depth, ok: (
-            verify(certificate, _VERIFY_OK if ok else code, depth, list) == _VERIFY_OK
+            verify(certificate, _X509_VERIFY_OK if ok else code, depth, list) == _X509_VERIFY_OK
         ),
     )
     return None
 
 
-def _set_native_verifier(connection: SSL.Connection, verify: CertificateVerifier) -> object:
+def _set_ctypes_verify_callback(connection: SSL.Connection, verify: CertificateVerifier) -> object:
     # Resolve every private name now: during the handshake it is too late to fall back.
     get_certificate, get_depth = lib.X509_STORE_CTX_get_current_cert, lib.X509_STORE_CTX_get_error_depth
     get_error, set_error = lib.X509_STORE_CTX_get_error, lib.X509_STORE_CTX_set_error
@@ -76,7 +76,7 @@ def _set_native_verifier(connection: SSL.Connection, verify: CertificateVerifier
             store = ffi.cast("X509_STORE_CTX *", address)
             certificate = get_certificate(store)
             retain(certificate)
-            openssl_code = _VERIFY_OK if ok else get_error(store)
+            openssl_code = _X509_VERIFY_OK if ok else get_error(store)
             code = verify(wrap(certificate), openssl_code, get_depth(store), lambda: chain(store))
             while pop_error():  # left by a signature check against the wrong CA; it would fail the next read
                 pass
@@ -84,14 +84,16 @@ def _set_native_verifier(connection: SSL.Connection, verify: CertificateVerifier
         except BaseException:  # exceptions cannot propagate through OpenSSL
             _log.failure("certificate verification failed unexpectedly; rejecting the certificate")
             return 0
-        return int(code == _VERIFY_OK)
+        return int(code == _X509_VERIFY_OK)
 
-    function = _VerifyCallback(callback)
-    lib.SSL_set_verify(connection._ssl, _VERIFY_MODE, _cast_function_pointer(function, lib.SSL_set_verify, 2))
+    function = _VerifyCallbackCType(callback)
+    lib.SSL_set_verify(
+        connection._ssl, _REQUIRE_PEER_CERT_MODE, _cast_function_pointer(function, lib.SSL_set_verify, 2)
+    )
     return function
 
 
-def set_store_purpose(store: X509Store, verifies_clients: bool) -> bool:
+def set_trust_store_purpose(store: X509Store, verifies_clients: bool) -> bool:
     """Make a store check key usage as a TLS handshake does; return whether that is possible."""
     try:
         purpose = lib.X509_PURPOSE_SSL_CLIENT if verifies_clients else lib.X509_PURPOSE_SSL_SERVER
@@ -134,7 +136,7 @@ def _build_alpn_callback(preferred: tuple[bytes, ...]) -> Any:
                 return selected
         return no_match
 
-    return _ALPNSelectCallback(callback)
+    return _ALPNSelectCallbackCType(callback)
 
 
 def _alpn_protocol_offsets(names: bytes) -> dict[bytes, int]:

@@ -13,7 +13,7 @@ from collections.abc import Iterator, Sequence
 from cryptography import x509
 from OpenSSL import SSL, crypto
 
-from twistedetcd.protocols.tls.callbacks import set_store_purpose
+from twistedetcd.protocols.tls.callbacks import set_trust_store_purpose
 
 
 def stores_for_same_name_cas(
@@ -23,16 +23,16 @@ def stores_for_same_name_cas(
     names = Counter(ca.subject for ca in trusted)
     stores = []
     for ca in trusted:
-        if names[ca.subject] > 1 and _meets_security_level(ca):
+        if names[ca.subject] > 1 and _meets_openssl_security_level(ca):
             store = crypto.X509Store()
             store.set_flags(crypto.X509StoreFlags.PARTIAL_CHAIN)
             store.add_cert(crypto.X509.from_cryptography(ca))
-            if set_store_purpose(store, verifies_clients):  # key usage would otherwise go unchecked
+            if set_trust_store_purpose(store, verifies_clients):  # key usage would otherwise go unchecked
                 stores.append(store)
     return stores
 
 
-def _meets_security_level(ca: x509.Certificate) -> bool:
+def _meets_openssl_security_level(ca: x509.Certificate) -> bool:
     """Return whether a CA meets the TLS security level, which a trust store alone does not enforce."""
     try:
         SSL.Context(SSL.TLS_METHOD).use_certificate(ca)
@@ -41,7 +41,7 @@ def _meets_security_level(ca: x509.Certificate) -> bool:
     return True
 
 
-def verified_chains(
+def iter_verified_chains(
     stores: Sequence[crypto.X509Store], chain: Sequence[crypto.X509]
 ) -> Iterator[list[crypto.X509]]:
     """Yield each fully verified chain from ``chain[0]`` to a store's CA.  None of ``chain`` is trusted."""

@@ -21,7 +21,7 @@ LOGGED_NAME_LENGTH_MAX = 200  # characters of a peer-supplied name to include in
 
 _CRL_PEM_HEADER = b"-----BEGIN X509 CRL-----"
 
-_ParsedFile = TypeVar("_ParsedFile")
+_ParsedFileT = TypeVar("_ParsedFileT")
 PrivateKey: TypeAlias = RSAPrivateKey | EllipticCurvePrivateKey | Ed25519PrivateKey | Ed448PrivateKey
 
 
@@ -32,7 +32,7 @@ def read_certificates(path: str) -> list[x509.Certificate]:
 
 def read_key(path: str) -> PrivateKey:
     """Load a PEM private key; raise `TLSFileError` if it is missing, encrypted or unsupported."""
-    return _read_and_parse_file(path, "private key", _parse_key)
+    return _read_and_parse_file(path, "private key", _parse_private_key)
 
 
 def read_revoked_serials(path: str) -> frozenset[int]:
@@ -45,7 +45,7 @@ def read_revoked_serials(path: str) -> frozenset[int]:
     return _read_and_parse_file(path, "revocation list", _parse_revoked_serials)
 
 
-def _read_and_parse_file(path: str, what: str, parse: Callable[[bytes], _ParsedFile]) -> _ParsedFile:
+def _read_and_parse_file(path: str, what: str, parse: Callable[[bytes], _ParsedFileT]) -> _ParsedFileT:
     try:
         with open(path, "rb") as file:
             data = file.read()
@@ -58,7 +58,7 @@ def _read_and_parse_file(path: str, what: str, parse: Callable[[bytes], _ParsedF
         raise TLSFileError(f"{path} holds no usable {what}: {reason}") from error
 
 
-def _parse_key(data: bytes) -> PrivateKey:
+def _parse_private_key(data: bytes) -> PrivateKey:
     key = load_pem_private_key(data, password=None)
     if not isinstance(key, PrivateKey):
         raise ValueError("unsupported key type; use RSA, ECDSA, Ed25519 or Ed448")
@@ -105,7 +105,7 @@ def subject_alt_names(certificate: x509.Certificate) -> tuple[list[str], list[IP
     return names.get_values_for_type(x509.DNSName), addresses
 
 
-def matches_host(certificate: x509.Certificate, host: str) -> bool:
+def certificate_matches_host(certificate: x509.Certificate, host: str) -> bool:
     """
     Return whether a certificate's subject alternative names match a host.
 
@@ -123,10 +123,10 @@ def matches_host(certificate: x509.Certificate, host: str) -> bool:
         return ip_address(host.removeprefix("[").removesuffix("]")) in addresses
     except ValueError:
         labels = host.lower().removesuffix(".").split(".")
-    return all(labels) and any(_matches_pattern(name.lower().split("."), labels) for name in names)
+    return all(labels) and any(_matches_dns_labels(name.lower().split("."), labels) for name in names)
 
 
-def _matches_pattern(pattern: list[str], labels: list[str]) -> bool:
+def _matches_dns_labels(pattern: list[str], labels: list[str]) -> bool:
     return len(pattern) == len(labels) and pattern[0] in ("*", labels[0]) and pattern[1:] == labels[1:]
 
 

@@ -49,7 +49,9 @@ __all__ = [
 TLS_VERSIONS_BY_NAME = {"TLS1.2": SSL.TLS1_2_VERSION, "TLS1.3": SSL.TLS1_3_VERSION}
 """The supported TLS versions, in ascending order."""
 
-_NO_AUTO_CHAIN = 0x8  # SSL_MODE_NO_AUTO_CHAIN: send the certificates in the file, not also trusted ones
+_SSL_MODE_NO_AUTO_CHAIN = (
+    0x8  # SSL_MODE_NO_AUTO_CHAIN: send the certificates in the file, not also trusted ones
+)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -91,13 +93,13 @@ class TLSOptions:
 
 
 @dataclass(frozen=True, slots=True)
-class _LoadedContext:
+class _LoadedTLSContext:
     context: SSL.Context
     same_name_ca_stores: Sequence[crypto.X509Store]
     revoked_serials: frozenset[int] = frozenset()
 
 
-class _ContextCache:
+class _TLSContextCache:
     """
     Caches a TLS context, and reloads it when one of its files changes.
 
@@ -108,35 +110,35 @@ class _ContextCache:
 
     _log = Logger()
 
-    def __init__(self, paths: Sequence[str], read: Callable[[], _LoadedContext]) -> None:
-        self._paths = tuple(filter(None, paths))
+    def __init__(self, paths: Sequence[str], read: Callable[[], _LoadedTLSContext]) -> None:
+        self._tls_file_paths = tuple(filter(None, paths))
         self._load_certificate_files = read
-        self._file_signatures: tuple[object, ...] = ()
-        self._loaded_context: _LoadedContext | None = None
+        self._file_stat_fingerprints: tuple[object, ...] = ()
+        self._loaded_context: _LoadedTLSContext | None = None
 
-    def load(self) -> _LoadedContext:
+    def load(self) -> _LoadedTLSContext:
         """Reload the files unconditionally."""
         # Stat first, so that a change during the read is detected next time.
-        self._file_signatures = self._stat_files()
+        self._file_stat_fingerprints = self._read_stat_fingerprints()
         self._loaded_context = self._load_certificate_files()
         return self._loaded_context
 
-    def current(self) -> _LoadedContext:
+    def current(self) -> _LoadedTLSContext:
         """Return the current context, reloading it if a file has changed."""
         if self._loaded_context is None:
             return self.load()
-        if self._stat_files() != self._file_signatures:
+        if self._read_stat_fingerprints() != self._file_stat_fingerprints:
             try:
                 self.load()
             except TLSFileError as error:
                 self._log.warn("cannot reload TLS files; keeping the previous ones: {error}", error=error)
         return self._loaded_context
 
-    def _stat_files(self) -> tuple[object, ...]:
-        return tuple(map(_file_signature, self._paths))
+    def _read_stat_fingerprints(self) -> tuple[object, ...]:
+        return tuple(map(_stat_fingerprint, self._tls_file_paths))
 
 
-def _file_signature(path: str) -> tuple[int, int, int] | None:
+def _stat_fingerprint(path: str) -> tuple[int, int, int] | None:
     try:
         found = os.stat(path)
     except (OSError, ValueError):  # reading the file reports the error
@@ -150,26 +152,26 @@ class ServerTLS:
     """Creates server-side TLS connections from the current contents of the configured files."""
 
     def __init__(self, options: TLSOptions) -> None:
-        self._options = options
+        self._tls_options = options
         # As with etcd, a CA file alone demands certificates that are signed by it.
-        self._requires_certificate = options.client_cert_auth or bool(options.trusted_ca_file)
+        self._requires_client_certificate = options.client_cert_auth or bool(options.trusted_ca_file)
         paths = (options.cert_file, options.key_file, options.trusted_ca_file, options.crl_file)
-        self._context_cache = _ContextCache(paths, self._load_certificate_files)
+        self._context_cache = _TLSContextCache(paths, self._load_certificate_files)
 
     def load(self) -> None:
         """Load the configured files; raise `TLSFileError` if they are unusable."""
         self._context_cache.load()
 
-    def _load_certificate_files(self) -> _LoadedContext:
-        options = self._options
+    def _load_certificate_files(self) -> _LoadedTLSContext:
+        options = self._tls_options
         context = _new_ssl_context(SSL.TLS_SERVER_METHOD, options)
         _load_key_pair(context, options.cert_file, options.key_file)
         trusted = []
-        if self._requires_certificate and options.trusted_ca_file:
+        if self._requires_client_certificate and options.trusted_ca_file:
             trusted = _add_trusted_cas(context, options.trusted_ca_file)
             for ca in trusted:
                 context.add_client_ca(ca)
-        elif self._requires_certificate:
+        elif self._requires_client_certificate:
             context.set_default_verify_paths()
         # A resumed session would bypass the revocation check.
         context.set_session_cache_mode(SSL.SESS_CACHE_OFF)
@@ -177,13 +179,13 @@ class ServerTLS:
         if options.protocols:
             set_alpn_preference(context, options.protocols)
         revoked = read_revoked_serials(options.crl_file) if options.crl_file else frozenset()
-        return _LoadedContext(context, stores_for_same_name_cas(trusted, verifies_clients=True), revoked)
+        return _LoadedTLSContext(context, stores_for_same_name_cas(trusted, verifies_clients=True), revoked)
 
     def serverConnectionForTLS(self, tlsProtocol: TLSMemoryBIOProtocol) -> SSL.Connection:
         """Create the OpenSSL connection for an accepted client."""
-        options, loaded = self._options, self._context_cache.current()
+        options, loaded = self._tls_options, self._context_cache.current()
         connection = VerifyingConnection(loaded.context)
-        if self._requires_certificate:
+        if self._requires_client_certificate:
             connection.require_certificate(
                 CertificateRules(options.allowed_cns, options.allowed_hostnames, loaded.revoked_serials),
                 loaded.same_name_ca_stores,
@@ -200,7 +202,7 @@ class ClientTLS:
             self._key_pair_paths = options.client_cert_file, options.client_key_file
         else:
             self._key_pair_paths = options.cert_file, options.key_file
-        self.context_cache = _ContextCache(
+        self.context_cache = _TLSContextCache(
             (*self._key_pair_paths, options.trusted_ca_file), self._load_certificate_files
         )
 
@@ -208,7 +210,7 @@ class ClientTLS:
         """Load the configured files; raise `TLSFileError` if they are unusable."""
         self.context_cache.load()
 
-    def _load_certificate_files(self) -> _LoadedContext:
+    def _load_certificate_files(self) -> _LoadedTLSContext:
         options = self.options
         context = _new_ssl_context(SSL.TLS_CLIENT_METHOD, options)
         if any(self._key_pair_paths):
@@ -220,7 +222,7 @@ class ClientTLS:
             context.set_default_verify_paths()
         if options.protocols:
             context.set_alpn_protos(list(options.protocols))
-        return _LoadedContext(context, stores_for_same_name_cas(trusted, verifies_clients=False))
+        return _LoadedTLSContext(context, stores_for_same_name_cas(trusted, verifies_clients=False))
 
     def creator(self, host: str) -> IOpenSSLClientConnectionCreator:
         """Return a connection creator that verifies ``host``, an IP address or a name also sent as SNI."""
@@ -230,24 +232,28 @@ class ClientTLS:
 @implementer(IOpenSSLClientConnectionCreator)
 class _ClientConnectionCreator:
     def __init__(self, tls: ClientTLS, host: str) -> None:
-        self._tls = tls
-        self._host, self._server_name = host, b""
+        self._client_tls = tls
+        self._expected_hostname, self._sni_hostname = host, b""
         try:
             ip_address(host)
         except ValueError:
             with suppress(UnicodeError):  # an invalid name such as a..b fails to resolve anyway
-                self._server_name = host.removesuffix(".").encode("idna")  # the dot is not sent (RFC 6066, 3)
-                self._host = self._server_name.decode()
+                self._sni_hostname = host.removesuffix(".").encode(
+                    "idna"
+                )  # the dot is not sent (RFC 6066, 3)
+                self._expected_hostname = self._sni_hostname.decode()
 
     def clientConnectionForTLS(self, tlsProtocol: TLSMemoryBIOProtocol) -> SSL.Connection:
         """Create the OpenSSL connection for an outgoing TLS handshake."""
-        options, loaded = self._tls.options, self._tls.context_cache.current()
+        options, loaded = self._client_tls.options, self._client_tls.context_cache.current()
         connection = VerifyingConnection(loaded.context)
-        if self._server_name:
-            connection.set_tlsext_host_name(self._server_name)
+        if self._sni_hostname:
+            connection.set_tlsext_host_name(self._sni_hostname)
         if not options.skip_verify:
             connection.require_certificate(
-                CertificateRules(options.allowed_cns, options.allowed_hostnames, host=self._host),
+                CertificateRules(
+                    options.allowed_cns, options.allowed_hostnames, host=self._expected_hostname
+                ),
                 loaded.same_name_ca_stores,
             )
         return connection
@@ -255,7 +261,7 @@ class _ClientConnectionCreator:
 
 def _new_ssl_context(method: int, options: TLSOptions) -> SSL.Context:
     context = SSL.Context(method)
-    context.set_mode(_NO_AUTO_CHAIN)
+    context.set_mode(_SSL_MODE_NO_AUTO_CHAIN)
     context.set_min_proto_version(TLS_VERSIONS_BY_NAME[options.min_version or "TLS1.2"])
     if options.max_version:
         context.set_max_proto_version(TLS_VERSIONS_BY_NAME[options.max_version])

@@ -12,13 +12,13 @@ from OpenSSL import SSL, crypto
 from twisted.internet.error import ConnectionAborted
 from twisted.python.failure import Failure
 
-from twistedetcd.protocols.tls.callbacks import CertificateChainGetter, set_verifier
-from twistedetcd.protocols.tls.candidates import verified_chains
+from twistedetcd.protocols.tls.callbacks import CertificateChainGetter, set_certificate_verifier
+from twistedetcd.protocols.tls.candidates import iter_verified_chains
 from twistedetcd.protocols.tls.certificates import (
+    certificate_matches_host,
     common_name,
     describe_certificate,
     hostname_mismatch_message,
-    matches_host,
 )
 
 
@@ -54,7 +54,7 @@ def describe_tls_failure(source: object) -> str:
 
 
 _NOT_TLS_MESSAGE = "tls: first record does not look like a TLS handshake"
-_GO_ERROR_MESSAGES = {
+_GO_MESSAGES_BY_OPENSSL_ERROR = {
     "http request": _NOT_TLS_MESSAGE,
     "https proxy request": _NOT_TLS_MESSAGE,
     "wrong version number": _NOT_TLS_MESSAGE,
@@ -64,7 +64,7 @@ _GO_ERROR_MESSAGES = {
     "no shared cipher": "tls: no cipher suite supported by both client and server",
 }
 """OpenSSL's error messages, mapped to the Go equivalents that etcd logs."""
-_GO_ALERT_NAMES = {
+_GO_NAMES_BY_OPENSSL_ALERT = {
     "bad record mac": "bad record MAC",
     "certificate expired": "expired certificate",
     "certificate revoked": "revoked certificate",
@@ -86,8 +86,8 @@ def describe_error(error: SSL.Error) -> str:
     message = str(queue[0][-1])
     _, alert, name = message.partition(" alert ")
     if alert:
-        return f"remote error: tls: {_GO_ALERT_NAMES.get(name, name)}"
-    return _GO_ERROR_MESSAGES.get(message, message)
+        return f"remote error: tls: {_GO_NAMES_BY_OPENSSL_ALERT.get(name, name)}"
+    return _GO_MESSAGES_BY_OPENSSL_ERROR.get(message, message)
 
 
 class VerifyingConnection(SSL.Connection):
@@ -103,7 +103,7 @@ class VerifyingConnection(SSL.Connection):
         super().__init__(context, None)
         self.handshake_completed = False
         self.refusal_reason = ""
-        self._chain_verifier: object = None
+        self._retained_verify_callback: object = None
 
     def require_certificate(
         self, rules: CertificateRules, candidates: Sequence[crypto.X509Store] = ()
@@ -123,18 +123,18 @@ class VerifyingConnection(SSL.Connection):
             if rejection is None:
                 return openssl_code  # OK
             if candidates and openssl_code not in _WEAK_CERTIFICATE_CODES:
-                for verified in verified_chains(candidates, chain()):
+                for verified in iter_verified_chains(candidates, chain()):
                     rejections = (
-                        rules.verify(one, _VerificationCode.OK, level) for level, one in enumerate(verified)
+                        rules.verify(one, _X509VerifyCode.OK, level) for level, one in enumerate(verified)
                     )
                     if (first := next(filter(None, rejections), None)) is None:
-                        return int(_VerificationCode.OK)
+                        return int(_X509VerifyCode.OK)
                     rejection = first
             if (this := connection()) is not None:
                 this.refusal_reason = rejection.reason
             return rejection.code
 
-        self._chain_verifier = set_verifier(self, verify)
+        self._retained_verify_callback = set_certificate_verifier(self, verify)
 
     def do_handshake(self) -> None:
         """Continue the handshake; an error says why it failed."""
@@ -148,18 +148,18 @@ class VerifyingConnection(SSL.Connection):
         self.handshake_completed = True
 
 
-_VerificationCode = SSL.X509VerificationCodes
+_X509VerifyCode = SSL.X509VerificationCodes
 _UNKNOWN_AUTHORITY_CODES = {
-    _VerificationCode.ERR_DEPTH_ZERO_SELF_SIGNED_CERT,
-    _VerificationCode.ERR_SELF_SIGNED_CERT_IN_CHAIN,
-    _VerificationCode.ERR_UNABLE_TO_GET_ISSUER_CERT,
-    _VerificationCode.ERR_UNABLE_TO_GET_ISSUER_CERT_LOCALLY,
-    _VerificationCode.ERR_UNABLE_TO_VERIFY_LEAF_SIGNATURE,
-    _VerificationCode.ERR_CERT_SIGNATURE_FAILURE,
+    _X509VerifyCode.ERR_DEPTH_ZERO_SELF_SIGNED_CERT,
+    _X509VerifyCode.ERR_SELF_SIGNED_CERT_IN_CHAIN,
+    _X509VerifyCode.ERR_UNABLE_TO_GET_ISSUER_CERT,
+    _X509VerifyCode.ERR_UNABLE_TO_GET_ISSUER_CERT_LOCALLY,
+    _X509VerifyCode.ERR_UNABLE_TO_VERIFY_LEAF_SIGNATURE,
+    _X509VerifyCode.ERR_CERT_SIGNATURE_FAILURE,
 }
 _WEAK_CERTIFICATE_CODES = (66, 67, 68)
 """``EE_KEY_TOO_SMALL``, ``CA_KEY_TOO_SMALL`` and ``CA_MD_TOO_WEAK``, which only the handshake checks."""
-_BAD_CERTIFICATE_CODE = _VerificationCode.ERR_CERT_REJECTED
+_BAD_CERTIFICATE_CODE = _X509VerifyCode.ERR_CERT_REJECTED
 """The verification error code for which OpenSSL sends the alert ``bad certificate``."""
 _RFC3339 = "%Y-%m-%dT%H:%M:%SZ"
 
@@ -197,7 +197,7 @@ class CertificateRules:
         """
         try:
             certificate = presented.to_cryptography()
-            rejection = self._find_rejection(certificate, openssl_code, depth)
+            rejection = self._find_certificate_rejection(certificate, openssl_code, depth)
             name = describe_certificate(certificate)
         except ValueError as error:
             return CertificateRejection(f"tls: failed to parse certificate from the other side: {error}")
@@ -206,10 +206,10 @@ class CertificateRules:
         code = rejection.code if self.host is None else _BAD_CERTIFICATE_CODE
         return CertificateRejection(f"{rejection.reason} (certificate of {name})", code)
 
-    def _find_rejection(
+    def _find_certificate_rejection(
         self, certificate: x509.Certificate, openssl_code: int, depth: int
     ) -> CertificateRejection | None:
-        if openssl_code != _VerificationCode.OK:
+        if openssl_code != _X509VerifyCode.OK:
             rejection = _translate_openssl_error(certificate, openssl_code)
             return rejection._replace(reason=f"tls: failed to verify certificate: x509: {rejection.reason}")
         if (serial := certificate.serial_number) in self.revoked_serials:
@@ -217,13 +217,13 @@ class CertificateRules:
             return CertificateRejection(f"transport: certificate serial {octets.hex()} revoked")
         if depth:
             return None
-        if self.host is not None and not matches_host(certificate, self.host):
+        if self.host is not None and not certificate_matches_host(certificate, self.host):
             return CertificateRejection(
                 f"tls: failed to verify certificate: {hostname_mismatch_message(certificate, self.host)}"
             )
         if (self.allowed_common_names and common_name(certificate) not in self.allowed_common_names) or (
             self.allowed_hostnames
-            and not any(matches_host(certificate, allowed) for allowed in self.allowed_hostnames)
+            and not any(certificate_matches_host(certificate, allowed) for allowed in self.allowed_hostnames)
         ):
             return CertificateRejection("client certificate authentication failed")
         return None
@@ -233,17 +233,17 @@ def _translate_openssl_error(certificate: x509.Certificate, code: int) -> Certif
     """Translate an OpenSSL verification error into Go's message and alert."""
     if code in _UNKNOWN_AUTHORITY_CODES:
         return CertificateRejection(
-            "certificate signed by unknown authority", _VerificationCode.ERR_UNABLE_TO_GET_ISSUER_CERT_LOCALLY
+            "certificate signed by unknown authority", _X509VerifyCode.ERR_UNABLE_TO_GET_ISSUER_CERT_LOCALLY
         )
-    if code in (_VerificationCode.ERR_CERT_HAS_EXPIRED, _VerificationCode.ERR_CERT_NOT_YET_VALID):
+    if code in (_X509VerifyCode.ERR_CERT_HAS_EXPIRED, _X509VerifyCode.ERR_CERT_NOT_YET_VALID):
         # Go includes the current time, which would defeat the log's duplicate suppression.
         valid = (
             f"{certificate.not_valid_before_utc:{_RFC3339}} to {certificate.not_valid_after_utc:{_RFC3339}}"
         )
         return CertificateRejection(
             f"certificate has expired or is not yet valid: valid from {valid}",
-            _VerificationCode.ERR_CERT_HAS_EXPIRED,
+            _X509VerifyCode.ERR_CERT_HAS_EXPIRED,
         )
-    if code == _VerificationCode.ERR_INVALID_PURPOSE:
+    if code == _X509VerifyCode.ERR_INVALID_PURPOSE:
         return CertificateRejection("certificate specifies an incompatible key usage")
     return CertificateRejection(f"OpenSSL's check {code} failed")

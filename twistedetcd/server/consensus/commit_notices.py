@@ -12,7 +12,7 @@ COMMIT_NOTICE_DELAY_SECONDS = 0.001
 """How long a leader waits for an append that can carry the commit index."""
 
 
-def carry_only_commit_index(messages: Sequence[Message]) -> bool:
+def are_commit_only_messages(messages: Sequence[Message]) -> bool:
     """Whether messages carry a commit index and no entries."""
     return all(message.type is MessageType.APP and not message.entries for message in messages)
 
@@ -23,21 +23,21 @@ class CommitNotices:
     def __init__(self, clock: IReactorTime, send: Callable[[Sequence[Message]], None]) -> None:
         self._clock = clock
         self._send_messages = send
-        self._delayed_by_member: dict[int, Message] = {}  # by member
+        self._delayed_notice_by_member: dict[int, Message] = {}  # by member
         self._flush_timer: IDelayedCall | None = None
 
     def delay(self, messages: Sequence[Message]) -> None:
         """Queue commit-only messages, keeping the latest for each member."""
         for message in messages:
-            self._delayed_by_member[message.to] = message
+            self._delayed_notice_by_member[message.to] = message
         if self._flush_timer is None:
             self._flush_timer = self._clock.callLater(COMMIT_NOTICE_DELAY_SECONDS, self._send_delayed_notices)
 
-    def prepend_delayed(self, messages: Sequence[Message]) -> Sequence[Message]:
+    def prepend_delayed_notices(self, messages: Sequence[Message]) -> Sequence[Message]:
         """Prepend the delayed commit updates to ``messages``, except where an append supersedes them."""
-        if not self._delayed_by_member:
+        if not self._delayed_notice_by_member:
             return messages
-        delayed, self._delayed_by_member = self._delayed_by_member, {}
+        delayed, self._delayed_notice_by_member = self._delayed_notice_by_member, {}
         self.stop()
         for message in messages:
             if message.type is MessageType.APP:
@@ -46,7 +46,7 @@ class CommitNotices:
 
     def _send_delayed_notices(self) -> None:
         self._flush_timer = None
-        self._send_messages(self.prepend_delayed(()))
+        self._send_messages(self.prepend_delayed_notices(()))
 
     def stop(self) -> None:
         """Cancel the timer that sends delayed commit index updates."""

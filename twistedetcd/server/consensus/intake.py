@@ -14,17 +14,17 @@ from twistedetcd.auth.store import ROOT, AuthStore, Caller
 from twistedetcd.errors import EtcdError, NotSupportedForLearnerError, TimeoutError
 from twistedetcd.raft.types import Entry
 from twistedetcd.server.consensus.proposals import OVERLOAD_EXEMPT_KINDS, Proposals
-from twistedetcd.server.consensus.readindex import ExecuteRead, ReadIndex
+from twistedetcd.server.consensus.readindex import ReadHandler, ReadIndex
 from twistedetcd.server.refusals import OverloadRejections
 from twistedetcd.server.request_latency import SlowRequestLog
 from twistedetcd.server.storage.quota import Quota
 from twistedetcd.server.wait import DeferredWaiter, Waiter
 
-PROPOSALS_MAX = 5000
+QUEUED_PROPOSALS_MAX = 5000
 """Maximum number of queued proposals; further requests are rejected, except for `OVERLOAD_EXEMPT_KINDS`."""
 QUEUED_PROPOSAL_BYTES_MAX = 64 * 1024 * 1024
 """Maximum size of the proposals that wait for capacity."""
-STALLED_DEADLINE_SWEEPS_MAX = 10
+STALLED_SWEEPS_BEFORE_BYTE_LIMIT = 10
 """That size limit applies after so many `RequestIntake.expire` calls with no leader or in one WAL save."""
 
 
@@ -48,13 +48,13 @@ class RequestIntake:
 
     Args:
         proposals: Holds the admitted writes.
-        reads: Holds the admitted linearizable reads.
+        read_index_tracker: Holds the admitted linearizable reads.
         encoder: Gives requests their ids.
         conditions: The member state that determines whether a request is admitted.
-        wake: Schedules a flush to raft for the end of this reactor turn.
+        schedule_raft_flush: Schedules a flush to raft for the end of this reactor turn.
 
     Attributes:
-        close_error: The error that all requests get once the member is stopping; ``None`` before.
+        error_after_close: The error that all requests get once the member is stopping; ``None`` before.
         is_log_full: Set while further entries would only fill memory, whether they are this member's or not.
         is_leader_lost: Returns whether proposals should wait for the next leader.
     """
@@ -62,24 +62,24 @@ class RequestIntake:
     def __init__(
         self,
         proposals: Proposals,
-        reads: ReadIndex,
+        read_index_tracker: ReadIndex,
         encoder: RequestEncoder,
         conditions: AdmissionConditions,
-        wake: Callable[[], None],
+        schedule_raft_flush: Callable[[], None],
     ) -> None:
         self.proposals = proposals
-        self.reads = reads
+        self.read_index_tracker = read_index_tracker
         self.new_request_id = encoder.allocate_id
-        self.wake = wake
-        self.close_error: EtcdError | None = None
+        self.schedule_raft_flush = schedule_raft_flush
+        self.error_after_close: EtcdError | None = None
         self.is_log_full = False
         self.is_leader_lost: Callable[[], bool] = lambda: False
         self._encode_request = encoder.encode
         self._admission_conditions = conditions
         self._quota = conditions.quota
-        self._proposals_max = PROPOSALS_MAX
-        self._stalled_deadline_sweeps = 0
-        self._may_have_exempt_proposals = False
+        self._queued_proposals_max = QUEUED_PROPOSALS_MAX
+        self._stalled_sweep_count = 0
+        self._may_have_overload_exempt = False
         """Whether to search the queue for requests that need not wait for capacity."""
         self._shared_request_deadline = 0.0
         """The deadline shared by the requests of one reactor turn, to avoid a clock read for each."""
@@ -107,8 +107,8 @@ class RequestIntake:
         Raises:
             EtcdError: The request is too large, a queue or the quota is full, or the member is stopping.
         """
-        if self.close_error is not None:
-            raise self.close_error
+        if self.error_after_close is not None:
+            raise self.error_after_close
         data = self._encode_request(kind, raw, caller)
         if len(data) > self._quota.entry_bytes_max:
             self._quota.check(kind, message, len(data))
@@ -116,9 +116,9 @@ class RequestIntake:
         if not queued:
             if self._admission_conditions.is_learner():
                 raise NotSupportedForLearnerError
-            self._proposals_max = PROPOSALS_MAX
-            self._set_deadline_and_wake()
-        elif len(queued) >= self._proposals_max and kind not in OVERLOAD_EXEMPT_KINDS:
+            self._queued_proposals_max = QUEUED_PROPOSALS_MAX
+            self._set_deadline_and_schedule_flush()
+        elif len(queued) >= self._queued_proposals_max and kind not in OVERLOAD_EXEMPT_KINDS:
             raise self._admission_conditions.overload_rejections.refuse("writes")
         request = Request(kind, message) if caller is None else Request(kind, message, *caller)
         self.proposals.add(data, request, waiter, self._shared_request_deadline)
@@ -126,7 +126,7 @@ class RequestIntake:
     def propose_internal(self, kind: str, message: Message, waiter: Waiter | None) -> None:
         """Propose a request of the member itself. No limit applies: WAL replay may have filled the queues."""
         self.proposals.add(
-            *self._encode_internal_request(kind, message), waiter, self._set_deadline_and_wake()
+            *self._encode_internal_request(kind, message), waiter, self._set_deadline_and_schedule_flush()
         )
 
     def propose_as_leader(self, kind: str, message: Message, waiter: Waiter | None) -> None:
@@ -136,15 +136,15 @@ class RequestIntake:
         Raises:
             EtcdError: This member is not the leader, or is stopping.
         """
-        if self.close_error is not None:
-            raise self.close_error
+        if self.error_after_close is not None:
+            raise self.error_after_close
         self.proposals.add_as_leader(
-            *self._encode_internal_request(kind, message), waiter, self._set_deadline_and_wake()
+            *self._encode_internal_request(kind, message), waiter, self._set_deadline_and_schedule_flush()
         )
 
     def _encode_internal_request(self, kind: str, message: Message) -> tuple[bytes, Request]:
         """Encode a request of the member itself, which acts with root's permissions."""
-        self._may_have_exempt_proposals = True
+        self._may_have_overload_exempt = True
         auth = self._admission_conditions.auth
         caller = Caller(ROOT, auth.revision) if auth.enabled else None
         request = Request(kind, message) if caller is None else Request(kind, message, *caller)
@@ -156,7 +156,7 @@ class RequestIntake:
 
         The sender never repeats them, so its clients would otherwise time out.
         """
-        deadline = self._set_deadline_and_wake()
+        deadline = self._set_deadline_and_schedule_flush()
         queued = self.proposals.queued
         size, dropped = sum(map(len, queued)), 0
         for entry in entries:
@@ -164,7 +164,7 @@ class RequestIntake:
                 continue
             request = decode(entry.data)
             if request.kind in OVERLOAD_EXEMPT_KINDS or (
-                len(queued) < PROPOSALS_MAX and size < QUEUED_PROPOSAL_BYTES_MAX
+                len(queued) < QUEUED_PROPOSALS_MAX and size < QUEUED_PROPOSAL_BYTES_MAX
             ):
                 size += len(entry.data)
                 self.proposals.add(entry.data, request, None, deadline)
@@ -176,28 +176,28 @@ class RequestIntake:
     def flush(self) -> None:
         """Pass the queued proposals to raft, which must know a leader."""
         proposals, conditions = self.proposals, self._admission_conditions
-        self._stalled_deadline_sweeps = 0
+        self._stalled_sweep_count = 0
         if proposals.queued and not self.is_leader_lost():
             if not (self.is_log_full or conditions.is_overloaded()):
                 proposals.propose()
-            elif self._may_have_exempt_proposals:
-                self._may_have_exempt_proposals = False
+            elif self._may_have_overload_exempt:
+                self._may_have_overload_exempt = False
                 proposals.propose(only_exempt=True)
         if proposals.queued:
             self._limit_queued_bytes()
-        if proposals.conf_changes:
+        if proposals.queued_conf_changes:
             proposals.propose_conf_changes()
 
     def _limit_queued_bytes(self) -> None:
         is_full = sum(map(len, self.proposals.queued)) >= QUEUED_PROPOSAL_BYTES_MAX
-        self._proposals_max = 0 if is_full else PROPOSALS_MAX
+        self._queued_proposals_max = 0 if is_full else QUEUED_PROPOSALS_MAX
 
-    def _set_deadline_and_wake(self) -> float:
+    def _set_deadline_and_schedule_flush(self) -> float:
         self._shared_request_deadline = self._admission_conditions.deadline()
-        self.wake()
+        self.schedule_raft_flush()
         return self._shared_request_deadline
 
-    def read(self, execute: ExecuteRead, call: object, request: object, for_learners: bool = False) -> None:
+    def read(self, execute: ReadHandler, call: object, request: object, for_learners: bool = False) -> None:
         """
         Perform a linearizable read, batched with the others of this turn.
 
@@ -211,15 +211,15 @@ class RequestIntake:
         Raises:
             EtcdError: The member is a learner, or is stopping.
         """
-        if self.close_error is not None:
-            raise self.close_error
-        arrived = self.reads.new_reads
+        if self.error_after_close is not None:
+            raise self.error_after_close
+        arrived = self.read_index_tracker.queued_reads
         if not arrived or self._has_learner_reads:
             if self._admission_conditions.is_learner():
                 if not for_learners:
                     raise NotSupportedForLearnerError
                 self._has_learner_reads = True
-            self._set_deadline_and_wake()
+            self._set_deadline_and_schedule_flush()
         arrived.append((execute, call, request, self._shared_request_deadline))
 
     def wait_for_read_index(self, for_learners: bool = False) -> Deferred[None]:
@@ -250,18 +250,18 @@ class RequestIntake:
             now, [(proposal.deadline, proposal.request.message, proposal.waiter) for proposal in expired]
         )
         if self.proposals.queued:
-            self._stalled_deadline_sweeps += 1
-            if self._stalled_deadline_sweeps >= STALLED_DEADLINE_SWEEPS_MAX:
+            self._stalled_sweep_count += 1
+            if self._stalled_sweep_count >= STALLED_SWEEPS_BEFORE_BYTE_LIMIT:
                 self._limit_queued_bytes()
-            self._may_have_exempt_proposals = True
-            self.wake()  # there may be capacity by now
-        self.reads.expire_and_retry(now, TimeoutError())
+            self._may_have_overload_exempt = True
+            self.schedule_raft_flush()  # there may be capacity by now
+        self.read_index_tracker.expire_reads_and_retry(now, TimeoutError())
 
     def close(self, error: EtcdError) -> None:
         """Reject all further requests with ``error``."""
-        self.close_error = error
+        self.error_after_close = error
 
     def fail_all(self, error: EtcdError) -> None:
         """Fail the requests in flight."""
         self.proposals.fail_all(error)
-        self.reads.fail_all(error)
+        self.read_index_tracker.fail_all(error)

@@ -21,16 +21,16 @@ class LeaderChangeRecorder:
 
     def __init__(self, local_id: int) -> None:
         self._local_id_hex = f"{local_id:x}"
-        self._leader_id, self._role = NO_MEMBER, Role.FOLLOWER
+        self._last_leader_id, self._last_raft_role = NO_MEMBER, Role.FOLLOWER
         self.leader_change_count = self.late_heartbeat_count = 0
 
-    def record_change(self, state: SoftState, term: int) -> None:
+    def record_soft_state(self, state: SoftState, term: int) -> None:
         """Record a change of this member's role or leader."""
-        if state.role is not self._role:
-            self._role = state.role
+        if state.role is not self._last_raft_role:
+            self._last_raft_role = state.role
             role = state.role.name.lower().replace("_", "-")
             self._log.info("{id} became {role} at term {term}", id=self._local_id_hex, role=role, term=term)
-        before, self._leader_id = self._leader_id, state.lead
+        before, self._last_leader_id = self._last_leader_id, state.lead
         if state.lead == before:
             return
         if state.lead == NO_MEMBER:

@@ -22,9 +22,9 @@ class LogTrimmer:
     """Limits the applied entries kept in memory to ``entries_max`` and ``bytes_max``."""
 
     def __init__(self, storage: MemoryStorage, entries_max: int, bytes_max: int = CATCH_UP_BYTES_MAX) -> None:
-        self._storage = storage
-        self._entries_max = entries_max
-        self._bytes_max = bytes_max
+        self._memory_storage = storage
+        self._retained_entries_max = entries_max
+        self._retained_bytes_max = bytes_max
         # The last index and the size in bytes of each retained run of entries.
         self._retained_batch_sizes: deque[tuple[int, int]] = deque()
         self._retained_bytes = 0
@@ -38,7 +38,7 @@ class LogTrimmer:
             conf_state: The configuration at that index.
             snapshot_in_flight: Raises the entry limit, but not the byte limit.
         """
-        storage = self._storage
+        storage = self._memory_storage
         if applied > storage.snapshot().index:
             storage.create_snapshot(applied, conf_state)  # for followers that need dropped entries
         if sum(map(len, conf_state[:4])) == 1:
@@ -51,10 +51,10 @@ class LogTrimmer:
 
     def drop(self, applied: int, conf_state: ConfState) -> None:
         """Drop all entries up to ``applied``, whatever the limits."""
-        if applied >= self._storage.first_index():
-            if applied > self._storage.snapshot().index:
-                self._storage.create_snapshot(applied, conf_state)
-            self._storage.compact(applied)
+        if applied >= self._memory_storage.first_index():
+            if applied > self._memory_storage.snapshot().index:
+                self._memory_storage.create_snapshot(applied, conf_state)
+            self._memory_storage.compact(applied)
             self.reset()
 
     def reset(self) -> None:
@@ -64,15 +64,17 @@ class LogTrimmer:
 
     def _drop_excess_batches(self, applied: int, snapshot_in_flight: bool) -> int:
         """Return the index up to which entries need not be kept for followers."""
-        storage, runs = self._storage, self._retained_batch_sizes
+        storage, runs = self._memory_storage, self._retained_batch_sizes
         first = runs[-1][0] + 1 if runs else storage.first_index()
         if first <= applied:
             size = sum([len(entry.data) for entry in storage.entries(first, applied + 1, NO_LIMIT)])
             runs.append((applied, size))
             self._retained_bytes += size
         compact_index = 0
-        entries_max = SNAPSHOT_IN_FLIGHT_ENTRIES_MAX if snapshot_in_flight else self._entries_max
-        while runs and (runs[0][0] <= applied - entries_max or self._retained_bytes > self._bytes_max):
+        entries_max = SNAPSHOT_IN_FLIGHT_ENTRIES_MAX if snapshot_in_flight else self._retained_entries_max
+        while runs and (
+            runs[0][0] <= applied - entries_max or self._retained_bytes > self._retained_bytes_max
+        ):
             compact_index, size = runs.popleft()
             self._retained_bytes -= size
         return compact_index

@@ -7,12 +7,12 @@ from twisted.logger import Logger
 
 from twistedetcd.apply import request as kinds
 from twistedetcd.cluster.member import Member
-from twistedetcd.cluster.roster import MemberRegistry, is_promotion
+from twistedetcd.cluster.roster import MemberRegistry, is_learner_promotion
 from twistedetcd.errors import NameTooLongError
-from twistedetcd.raft.changebytes import decode_change
+from twistedetcd.raft.changebytes import decode_conf_change
 from twistedetcd.raft.errors import ConfChangeError
 from twistedetcd.raft.types import ConfChange, ConfChangeType, Entry, EntryType
-from twistedetcd.util.go_urls import etcd_can_parse
+from twistedetcd.util.go_urls import is_valid_etcd_peer_url
 
 _log = Logger()
 
@@ -31,11 +31,11 @@ def validate_forwarded_proposal(entry: Entry, roster: MemberRegistry) -> Entry |
         if entry.type == EntryType.NORMAL:
             data = kinds.canonicalize_entry(entry.data)
             return entry if data == entry.data else entry._replace(data=data)
-        change = decode_change(entry)
+        change = decode_conf_change(entry)
         if not isinstance(change, ConfChange):
             return None  # members never propose joint changes, and the roster cannot apply them
         ConfChangeType(change.type)
-        roster.validate_change(change)
+        roster.validate_conf_change(change)
         _check_peer_urls(change)
     except (ConfChangeError, DecodeError, ValueError, RecursionError, NameTooLongError) as error:
         _log.warn("dropped a forwarded proposal that a member could not apply: {error}", error=str(error))
@@ -45,8 +45,8 @@ def validate_forwarded_proposal(entry: Entry, roster: MemberRegistry) -> Entry |
 
 def _check_peer_urls(change: ConfChange) -> None:
     """Raise `ValueError` for new peer URLs that crash etcd. Earlier releases and etcd itself forward them."""
-    if not change.node_id or change.type == ConfChangeType.REMOVE_NODE or is_promotion(change):
+    if not change.node_id or change.type == ConfChangeType.REMOVE_NODE or is_learner_promotion(change):
         return
     urls = Member.from_json(change.context).peer_urls
-    if not urls or not all(etcd_can_parse(url.strip(" \t\r\n")) for url in urls):
+    if not urls or not all(is_valid_etcd_peer_url(url.strip(" \t\r\n")) for url in urls):
         raise ValueError(f"the peer URLs {list(urls)} of member {change.node_id:x} are invalid")

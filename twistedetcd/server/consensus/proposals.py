@@ -70,24 +70,24 @@ class Proposals:
         self._last_seen_term = 0
         self._earlier_term_proposals: list[Proposal] = []
         """The pending requests that were proposed in an earlier raft term."""
-        self._earlier_term_deadline = inf
-        self.conf_changes: list[ConfChange] = []
+        self._earlier_term_grace_deadline = inf
+        self.queued_conf_changes: list[ConfChange] = []
         """The membership changes not yet passed to raft. Read-only."""
-        self._proposals_by_data_identity: dict[int, Proposal] = {}
-        self._by_request_id: dict[int, Proposal] = {}
+        self._proposals_by_object_id: dict[int, Proposal] = {}
+        self._proposals_by_request_id: dict[int, Proposal] = {}
         self._required_term_by_proposal: dict[int, int] = {}
         """For queued proposals that only one term's leader may make: that term, by the data's identity."""
 
     def __len__(self) -> int:
-        return len(self._proposals_by_data_identity) + len(self._by_request_id)
+        return len(self._proposals_by_object_id) + len(self._proposals_by_request_id)
 
     def __iter__(self) -> Iterator[Proposal]:
-        return chain(self._proposals_by_data_identity.values(), self._by_request_id.values())
+        return chain(self._proposals_by_object_id.values(), self._proposals_by_request_id.values())
 
     def add(self, data: bytes, request: Request, waiter: Waiter | None, deadline: float) -> None:
         """Queue a request until the next `propose`. Deadlines must not decrease."""
         self.queued.append(data)
-        self._proposals_by_data_identity[id(data)] = _construct_named_tuple(
+        self._proposals_by_object_id[id(data)] = _construct_named_tuple(
             Proposal, (data, request, waiter, deadline)
         )
 
@@ -105,7 +105,7 @@ class Proposals:
 
     def add_conf_change(self, change: ConfChange) -> None:
         """Queue a membership change."""
-        self.conf_changes.append(change)
+        self.queued_conf_changes.append(change)
 
     def propose(self, only_exempt: bool = False) -> None:
         """Pass the queued requests, or only the overload-exempt ones, to raft, which must know a leader."""
@@ -121,7 +121,7 @@ class Proposals:
             for data in self.queued:
                 (
                     proposed
-                    if self._proposals_by_data_identity[id(data)].request.kind in OVERLOAD_EXEMPT_KINDS
+                    if self._proposals_by_object_id[id(data)].request.kind in OVERLOAD_EXEMPT_KINDS
                     else held
                 ).append(data)
         try:
@@ -138,14 +138,14 @@ class Proposals:
 
     def take(self, data: bytes) -> Proposal | None:
         """Remove and return the request of a committed entry; ``None`` if it is not in flight here."""
-        found = self._proposals_by_data_identity.pop(id(data), None)
-        if found is None and self._by_request_id:
-            return self._by_request_id.pop(request_id(data), None)
+        found = self._proposals_by_object_id.pop(id(data), None)
+        if found is None and self._proposals_by_request_id:
+            return self._proposals_by_request_id.pop(request_id(data), None)
         return found
 
-    def reject_forwarded(self, forwarded_id: int, error: EtcdError) -> None:
+    def fail_forwarded_proposal(self, forwarded_id: int, error: EtcdError) -> None:
         """Fail the forwarded request with this request id, which the leader has refused to append."""
-        proposal = self._by_request_id.pop(forwarded_id, None)
+        proposal = self._proposals_by_request_id.pop(forwarded_id, None)
         if proposal is not None:
             self._fail_proposal(proposal, error)
 
@@ -163,7 +163,7 @@ class Proposals:
         self._expire_earlier_term_proposals(now)
         expired = [
             table.pop(key)
-            for table in (self._proposals_by_data_identity, self._by_request_id)
+            for table in (self._proposals_by_object_id, self._proposals_by_request_id)
             for key, _ in list(takewhile(lambda item: item[1].deadline <= now, table.items()))
         ]
         if expired:
@@ -178,7 +178,7 @@ class Proposals:
         self._earlier_term_proposals = [
             proposal for proposal in self if proposal.waiter is not None and id(proposal.data) not in queued
         ]
-        self._earlier_term_deadline = inf
+        self._earlier_term_grace_deadline = inf
 
     def _expire_earlier_term_proposals(self, now: float) -> None:
         """Fail the requests that a deposed leader has most likely lost. Their outcome is unknown."""
@@ -186,8 +186,10 @@ class Proposals:
             self._on_new_term()
         if not self._earlier_term_proposals or self.applied_term < self._last_seen_term:
             return
-        self._earlier_term_deadline = min(self._earlier_term_deadline, now + OLD_TERM_PROPOSAL_GRACE_SECONDS)
-        if now >= self._earlier_term_deadline:
+        self._earlier_term_grace_deadline = min(
+            self._earlier_term_grace_deadline, now + OLD_TERM_PROPOSAL_GRACE_SECONDS
+        )
+        if now >= self._earlier_term_grace_deadline:
             orphans, self._earlier_term_proposals = self._earlier_term_proposals, []
             for orphan in orphans:
                 if (proposal := self.take(orphan.data)) is not None:
@@ -196,8 +198,8 @@ class Proposals:
     def fail_all(self, error: EtcdError) -> None:
         """Fail every request, because the member is stopping."""
         proposals = list(self)
-        self._proposals_by_data_identity.clear()
-        self._by_request_id.clear()
+        self._proposals_by_object_id.clear()
+        self._proposals_by_request_id.clear()
         self._prune_queued_proposals()
         for proposal in proposals:
             self._fail_proposal(proposal, error)
@@ -209,7 +211,7 @@ class Proposals:
 
     def _prune_queued_proposals(self) -> None:
         """Make sure that a request is not proposed after its client has received an error."""
-        live = self._proposals_by_data_identity
+        live = self._proposals_by_object_id
         self.queued = [data for data in self.queued if id(data) in live]
         self._required_term_by_proposal = {
             key: term for key, term in self._required_term_by_proposal.items() if key in live
@@ -218,7 +220,7 @@ class Proposals:
     def _drop_stale_leader_proposals(self) -> None:
         current = self._raft.term if self._raft.role is Role.LEADER else 0
         dropped = [
-            self._proposals_by_data_identity.pop(key)
+            self._proposals_by_object_id.pop(key)
             for key, term in self._required_term_by_proposal.items()
             if term != current
         ]
@@ -232,7 +234,7 @@ class Proposals:
         while checked < len(self.queued):
             unchecked = self.queued[checked:]
             dropped = [
-                (self._proposals_by_data_identity.pop(id(data)), error)
+                (self._proposals_by_object_id.pop(id(data)), error)
                 for data in unchecked
                 if (error := screen(data))
             ]
@@ -243,16 +245,16 @@ class Proposals:
                 self._fail_proposal(proposal, error)
 
     def _forward_to_leader(self, queued: list[bytes]) -> None:
-        for batch in _split_into_batches(queued, FORWARDED_BATCH_BYTES_MAX):
+        for batch in _split_proposal_batches(queued, FORWARDED_BATCH_BYTES_MAX):
             self._raft.propose(batch)
             for data in batch:
-                proposal = self._proposals_by_data_identity.pop(id(data))
+                proposal = self._proposals_by_object_id.pop(id(data))
                 if proposal.waiter is not None:
-                    self._by_request_id[request_id(data)] = proposal
+                    self._proposals_by_request_id[request_id(data)] = proposal
 
     def propose_conf_changes(self) -> None:
         """Pass the queued membership changes to raft, which must know a leader."""
-        changes, self.conf_changes = self.conf_changes, []
+        changes, self.queued_conf_changes = self.queued_conf_changes, []
         for change in changes:
             try:
                 self._raft.propose_conf_change(change)
@@ -260,7 +262,7 @@ class Proposals:
                 self._log.debug("raft dropped a membership change: {error}", error=error)
 
 
-def _split_into_batches(proposals: Sequence[bytes], bytes_max: int) -> Iterator[list[bytes]]:
+def _split_proposal_batches(proposals: Sequence[bytes], bytes_max: int) -> Iterator[list[bytes]]:
     """Split proposals, in order, into batches of at most ``bytes_max``; a larger one is its own batch."""
     batch: list[bytes] = []
     size = 0

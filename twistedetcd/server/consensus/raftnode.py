@@ -36,7 +36,7 @@ from twistedetcd.raft.types import (
     Snapshot,
     SoftState,
 )
-from twistedetcd.server.consensus.commit_notices import CommitNotices, carry_only_commit_index
+from twistedetcd.server.consensus.commit_notices import CommitNotices, are_commit_only_messages
 from twistedetcd.server.consensus.intake import RequestIntake
 from twistedetcd.server.consensus.leadership import LeaderChangeRecorder
 from twistedetcd.server.consensus.log_trimmer import TRIM_INTERVAL_ENTRIES, LogTrimmer
@@ -94,7 +94,7 @@ _IDLE, _PROCESSING, _SAVING, _AWAITING_APPLY = (
 )
 
 
-class _PendingSnapshotRecord(NamedTuple):
+class _PendingWALSnapshotRecord(NamedTuple):
     snapshot: Snapshot
     recorded: Deferred[None]
 
@@ -138,12 +138,12 @@ class RaftNode:
     ) -> None:
         self._clock = clock
         self._raft = raft
-        self._storage = log.memory_storage
+        self._memory_storage = log.memory_storage
         self.wal = log.wal
-        self._tick_seconds = tick_seconds
+        self._tick_interval_seconds = tick_seconds
         self._apply_loop = apply
-        self._on_failure = failed
-        self._peers = peers
+        self._on_fatal_error = failed
+        self._peer_sender = peers
         self._tick_timer: IDelayedCall | None = None
         self._next_tick_at = 0.0
         self._ready_loop_state = _IDLE
@@ -151,17 +151,17 @@ class RaftNode:
         """How long the WAL save in flight has taken."""
         self._had_heartbeat_this_tick = False
         """Whether a heartbeat arrived in this tick while the log is full."""
-        self._stopped = False
+        self._is_stopped = False
         self._stop_waiters: list[Deferred[None]] = []
         self._log_trimmer = LogTrimmer(log.memory_storage, log.catch_up_entries)
-        self._next_trim_index = 0
+        self._next_log_trim_index = 0
         self._trim_interval_entries = min(TRIM_INTERVAL_ENTRIES, max(1, log.catch_up_entries))
-        self._pending_snapshot_record: _PendingSnapshotRecord | None = None
+        self._pending_snapshot_record: _PendingWALSnapshotRecord | None = None
         """A snapshot that is to be recorded in the WAL, or is being recorded."""
         self._unsent_messages: Sequence[Message] = ()
         """Messages held until the current Ready is durable and its membership changes are applied."""
         self._commit_notices = CommitNotices(clock, self._send_delayed_messages)
-        self._last_dispatched_index = 0
+        self._last_index_sent_to_apply = 0
         """The last index passed to the apply loop."""
         self._deferred_snapshot_message: Message | None = None
         """A received snapshot that waits until this node is idle and all earlier entries are applied."""
@@ -171,7 +171,7 @@ class RaftNode:
         self.applied_index, self.applied_term = log.applied_index_and_term
         """Index and term of the last applied entry."""
         self.intake = intake
-        self.reads = intake.reads
+        self.read_index_tracker = intake.read_index_tracker
         self.on_tick: list[Callable[[], None]] = []
         """Called after each tick."""
         self.on_leader_change: list[Callable[[int], None]] = []
@@ -195,7 +195,7 @@ class RaftNode:
 
     def start(self) -> None:
         """Start ticking and process raft's pending work."""
-        self._arm_tick_timer(self._tick_seconds)
+        self._arm_tick_timer(self._tick_interval_seconds)
         self._process_ready()
         self._campaign_if_sole_voter()
         self._process_ready()
@@ -213,7 +213,7 @@ class RaftNode:
 
     def stop(self) -> Deferred[None]:
         """Stop driving raft; fires once any WAL save in flight has completed."""
-        self._stopped = True
+        self._is_stopped = True
         if self._tick_timer is not None:
             self._tick_timer.cancel()
             self._tick_timer = None
@@ -233,9 +233,11 @@ class RaftNode:
     def _tick(self) -> None:
         # A late tick does not delay those after it.  After a long pause, missed ticks are not made up for.
         lateness = max(0.0, self._clock.seconds() - self._next_tick_at)
-        if lateness > self._tick_seconds and self.is_leader and not self._raft.is_sole_voter:
-            self.leadership.record_late_heartbeat(self._tick_seconds, lateness - self._tick_seconds)
-        self._arm_tick_timer(self._tick_seconds - min(lateness, self._tick_seconds / 2))
+        if lateness > self._tick_interval_seconds and self.is_leader and not self._raft.is_sole_voter:
+            self.leadership.record_late_heartbeat(
+                self._tick_interval_seconds, lateness - self._tick_interval_seconds
+            )
+        self._arm_tick_timer(self._tick_interval_seconds - min(lateness, self._tick_interval_seconds / 2))
         self.wal_save_elapsed_ticks += self._ready_loop_state is _SAVING
         self._had_heartbeat_this_tick = False
         self._raft.tick()
@@ -261,19 +263,22 @@ class RaftNode:
 
     def flush(self) -> None:
         """Pass the queued reads and proposals to raft, and process the resulting Readys."""
-        if self._ready_loop_state is not _IDLE or self._stopped:
+        if self._ready_loop_state is not _IDLE or self._is_stopped:
             if (
-                not self._stopped
-                and self._may_proceed_while_saving
+                not self._is_stopped
+                and self._may_heartbeat_during_save
                 and self._raft.lead == self._known_leader_id != NO_MEMBER
             ):
                 self._serve_reads_during_save()
-            if not self._stopped and (
-                self._ready_loop_state is _AWAITING_APPLY or self._may_proceed_while_saving
+            if not self._is_stopped and (
+                self._ready_loop_state is _AWAITING_APPLY or self._may_heartbeat_during_save
             ):
                 self._send_heartbeats()
             return
-        if self._deferred_snapshot_message is not None and self.applied_index >= self._last_dispatched_index:
+        if (
+            self._deferred_snapshot_message is not None
+            and self.applied_index >= self._last_index_sent_to_apply
+        ):
             held, self._deferred_snapshot_message = self._deferred_snapshot_message, None
             self.step(held)
         lead = self._raft.lead
@@ -282,7 +287,7 @@ class RaftNode:
             lead = self._raft.lead
         if lead != NO_MEMBER:
             # Reads come first: they need not wait for what is proposed only now.
-            if self.reads.new_reads:
+            if self.read_index_tracker.queued_reads:
                 self._start_linearizable_reads()
             self.intake.flush()
         self._process_ready()
@@ -290,33 +295,33 @@ class RaftNode:
     def _start_linearizable_reads(self) -> None:
         index = self._raft.immediate_read_index()
         if index is None:
-            self.reads.request_index(self._clock.seconds())
+            self.read_index_tracker.request_index_for_queued(self._clock.seconds())
             return
         if self._ready_loop_state is _SAVING:
             # A single member counts entries as committed while it saves them, but no client has seen them.
-            index = min(index, self._storage.last_index())
+            index = min(index, self._memory_storage.last_index())
         try:
-            self.reads.confirm_locally(index, self.applied_index)
+            self.read_index_tracker.confirm_reads_locally(index, self.applied_index)
         except Exception:
-            self._fail_and_stop(Failure())  # as in `_process_ready`
+            self._stop_on_fatal_error(Failure())  # as in `_process_ready`
 
     def _serve_reads_during_save(self) -> None:
         """Make progress on linearizable reads and lease renewals, which do not depend on the WAL save."""
-        if self.reads.new_reads:
+        if self.read_index_tracker.queued_reads:
             self._start_linearizable_reads()
-        while not self._stopped:
+        while not self._is_stopped:
             states, messages = self._raft.take_read_index_output()
             if messages:
-                self._peers.send(messages)
+                self._peer_sender.send(messages)
             if not states:
                 return
             try:
-                self._confirm_reads(states)  # may ask for the next read index
+                self._handle_read_states(states)  # may ask for the next read index
             except Exception:
-                self._fail_and_stop(Failure())
+                self._stop_on_fatal_error(Failure())
 
     @property
-    def _may_proceed_while_saving(self) -> bool:
+    def _may_heartbeat_during_save(self) -> bool:
         """
         Whether heartbeats and reads may proceed during the WAL save in flight; the term must be durable.
 
@@ -326,16 +331,16 @@ class RaftNode:
         return (
             self._ready_loop_state is _SAVING
             and self.wal_save_elapsed_ticks < raft.config.election_ticks
-            and self._storage.initial_state()[0].term == raft.term
+            and self._memory_storage.initial_state()[0].term == raft.term
         )
 
     def _send_heartbeats(self) -> None:
         """Send heartbeats while waiting for the disk or a change of membership, to prevent an election."""
         heartbeats = self._raft.take_heartbeats()
         if heartbeats:
-            self._peers.send(heartbeats)
+            self._peer_sender.send(heartbeats)
 
-    def when_advanced(self, callback: Callable[[], None]) -> None:
+    def call_after_raft_advance(self, callback: Callable[[], None]) -> None:
         """Call ``callback`` once raft has advanced past this Ready and accepts a membership change."""
         self._callbacks_after_advance.append(callback)
 
@@ -343,10 +348,10 @@ class RaftNode:
 
     def step(self, message: Message) -> None:
         """Pass a peer's message to raft, dropping it if raft rejects it."""
-        if self._stopped:
+        if self._is_stopped:
             return
         if message.type is MessageType.SNAP and (
-            self._ready_loop_state is not _IDLE or self.applied_index < self._last_dispatched_index
+            self._ready_loop_state is not _IDLE or self.applied_index < self._last_index_sent_to_apply
         ):
             # A snapshot resets raft's log, so entries being saved or applied must finish first.
             self._deferred_snapshot_message = message  # of several, the last one is the newest
@@ -367,9 +372,9 @@ class RaftNode:
         except LogLostError as error:
             # This member may have lost a vote that it gave, or entries that it acknowledged.
             reason = f"{error}  If so, remove this member from the cluster and add it again."
-            self._fail_and_stop(Failure(MemberError(reason)))
+            self._stop_on_fatal_error(Failure(MemberError(reason)))
         except InvariantError:
-            self._fail_and_stop(Failure())
+            self._stop_on_fatal_error(Failure())
 
     def _withhold_incoming_message(self, message: Message) -> bool:
         """Keep a message from a full member's raft if it would add entries; return whether it did."""
@@ -409,10 +414,10 @@ class RaftNode:
             StoppedError: The node was stopped or the WAL failed.
         """
         assert self._pending_snapshot_record is None, "another snapshot is still being recorded in the WAL"
-        if self._stopped:
+        if self._is_stopped:
             return fail(StoppedError())
         recorded: Deferred[None] = Deferred()
-        self._pending_snapshot_record = _PendingSnapshotRecord(snapshot, recorded)
+        self._pending_snapshot_record = _PendingWALSnapshotRecord(snapshot, recorded)
         self._process_ready()
         return recorded
 
@@ -423,7 +428,7 @@ class RaftNode:
         self._ready_loop_state = _PROCESSING
         raft = self._raft
         try:
-            while not self._stopped:
+            while not self._is_stopped:
                 if self._pending_snapshot_record is not None and not self._save_snapshot_record(
                     self._pending_snapshot_record.snapshot
                 ):
@@ -432,110 +437,112 @@ class RaftNode:
                     break
                 ready = raft.ready()
                 if ready.soft_state is not None:
-                    self._record_leader(ready.soft_state)
+                    self._handle_soft_state(ready.soft_state)
                 if ready.read_states:
-                    self._confirm_reads(ready.read_states)  # reads do not depend on this save
+                    self._handle_read_states(ready.read_states)  # reads do not depend on this save
                 if ready.messages:
                     self._unsent_messages = ready.messages
                     if raft.role is Role.LEADER and not _may_delay_messages(ready):
-                        self._flush_messages()
+                        self._send_unsent_messages()
                 if ready.snapshot is not None:
-                    saving = Deferred.fromCoroutine(self._save_snapshot(ready, ready.snapshot))
-                    self._await_wal_save(saving, partial(self._install_snapshot, ready, ready.snapshot))
+                    saving = Deferred.fromCoroutine(self._save_received_snapshot(ready, ready.snapshot))
+                    self._await_wal_save(
+                        saving, partial(self._install_received_snapshot, ready, ready.snapshot)
+                    )
                     return
                 if ready.entries or ready.must_sync:
                     saved = self.wal.save(ready.hard_state, ready.entries)
                     if not saved.called or saved.paused:  # paused: chained to an unfinished Deferred
-                        self._resume_when_saved(saved, ready)
+                        self._finish_ready_after_save(saved, ready)
                         return
                     if isinstance(saved.result, Failure):
-                        saved.addErrback(self._fail_and_stop)
+                        saved.addErrback(self._stop_on_fatal_error)
                         return
-                self._finish_saved_ready(ready)
+                self._finish_durable_ready(ready)
                 if ready.hard_state is not None and not ready.must_sync:
                     # Only the commit index changed: the WAL buffers it without an fsync.
                     buffered = self.wal.save(ready.hard_state, ())
                     if not buffered.called or buffered.paused or isinstance(buffered.result, Failure):
-                        buffered.addErrback(self._fail_and_stop)
+                        buffered.addErrback(self._stop_on_fatal_error)
                 if self._ready_loop_state is _AWAITING_APPLY:
                     return
         except Exception:
             # An entry that cannot be applied here would make this member differ from the others: stop.
-            self._fail_and_stop(Failure())
+            self._stop_on_fatal_error(Failure())
             return
         self._ready_loop_state = _IDLE
 
-    def _record_leader(self, soft_state: SoftState) -> None:
-        self.leadership.record_change(soft_state, self._raft.term)
+    def _handle_soft_state(self, soft_state: SoftState) -> None:
+        self.leadership.record_soft_state(soft_state, self._raft.term)
         if soft_state.lead not in (NO_MEMBER, self._known_leader_id):
             if self._known_leader_id != NO_MEMBER:
-                self.reads.leader_changed()
+                self.read_index_tracker.leader_changed()
             self._known_leader_id = soft_state.lead
         for callback in self.on_leader_change:
             callback(soft_state.lead)
 
-    def _flush_messages(self) -> None:
+    def _send_unsent_messages(self) -> None:
         messages, self._unsent_messages = self._unsent_messages, ()
-        self._peers.send(self._commit_notices.prepend_delayed(messages))
+        self._peer_sender.send(self._commit_notices.prepend_delayed_notices(messages))
 
     def _send_or_delay_messages(self) -> None:
         """Send a leader's messages, delaying commit-only ones until the next append."""
-        if not carry_only_commit_index(self._unsent_messages):
-            self._flush_messages()
-        elif not self._stopped:
+        if not are_commit_only_messages(self._unsent_messages):
+            self._send_unsent_messages()
+        elif not self._is_stopped:
             self._commit_notices.delay(self._unsent_messages)
             self._unsent_messages = ()
 
     def _send_delayed_messages(self, messages: Sequence[Message]) -> None:
-        self._peers.send(messages)  # but not `_unsent_messages`, which may not be durable
+        self._peer_sender.send(messages)  # but not `_unsent_messages`, which may not be durable
 
-    def _fail_unless_stopped(self, failure: Failure) -> None:
-        if not self._stopped:
-            self._fail_and_stop(failure)
+    def _report_failure_if_running(self, failure: Failure) -> None:
+        if not self._is_stopped:
+            self._stop_on_fatal_error(failure)
 
-    async def _save_snapshot(self, ready: Ready, snapshot: Snapshot) -> None:
+    async def _save_received_snapshot(self, ready: Ready, snapshot: Snapshot) -> None:
         """
         Begin to replace this member's log and store with a received snapshot.
 
         1. Make the snapshot file durable.
         2. Save the snapshot record and hard state to the WAL, then the following entries.
-        3. Replace the store, in `_install_snapshot`.
+        3. Replace the store, in `_install_received_snapshot`.
 
         After a crash at any point, a restart finds either the complete old state or the snapshot.
         """
-        await self._peers.save_snapshot(snapshot)
+        await self._peer_sender.save_snapshot(snapshot)
         await self.wal.save_snapshot(snapshot.index, snapshot.term, snapshot.conf_state, ready.hard_state)
         if ready.entries:
             await self.wal.save(None, ready.entries)
 
-    def _install_snapshot(self, ready: Ready, snapshot: Snapshot) -> None:
-        self._storage.apply_snapshot(snapshot)
+    def _install_received_snapshot(self, ready: Ready, snapshot: Snapshot) -> None:
+        self._memory_storage.apply_snapshot(snapshot)
         self._log_trimmer.reset()
-        self._last_dispatched_index = snapshot.index
+        self._last_index_sent_to_apply = snapshot.index
         # Until the store is replaced, this member responds to peers and votes, but applies nothing.
-        self._peers.install(snapshot).addErrback(self._fail_unless_stopped)
+        self._peer_sender.install(snapshot).addErrback(self._report_failure_if_running)
         self.wal.release_to(snapshot.index)
-        self._finish_saved_ready(ready)
+        self._finish_durable_ready(ready)
 
-    def _resume_when_saved(self, saved: Deferred[None], ready: Ready) -> None:
+    def _finish_ready_after_save(self, saved: Deferred[None], ready: Ready) -> None:
         """Resume when a WAL save completes, meanwhile applying committed entries that are durable."""
         durable_entries = ready.committed if _are_entries_in_wal(ready.committed, ready.entries) else ()
         rest = ready._replace(committed=()) if durable_entries else ready
-        self._await_wal_save(saved, partial(self._finish_saved_ready, rest))
+        self._await_wal_save(saved, partial(self._finish_durable_ready, rest))
         if durable_entries:
-            self._apply_committed(durable_entries)
-            self.reads.applied_to(self.applied_index)
+            self._apply_committed_entries(durable_entries)
+            self.read_index_tracker.applied_to(self.applied_index)
 
     def _await_wal_save(self, saving: Deferred[None], on_saved: Callable[[], None]) -> None:
         """Stay in the saving state until ``saving`` fires; then call ``on_saved`` and resume."""
         self._ready_loop_state = _SAVING
-        saving.addBoth(self._on_wal_save_ended, on_saved).addErrback(self._fail_and_stop)
+        saving.addBoth(self._on_wal_save_ended, on_saved).addErrback(self._stop_on_fatal_error)
 
     def _on_wal_save_ended(self, result: Failure | None, on_saved: Callable[[], None]) -> Failure | None:
         self._ready_loop_state, self.wal_save_elapsed_ticks = _PROCESSING, 0
-        if self._stopped:
+        if self._is_stopped:
             if isinstance(result, Failure):
-                self._on_failure(result)
+                self._on_fatal_error(result)
             while self._stop_waiters:
                 self._stop_waiters.pop(0).callback(None)
         elif isinstance(result, Failure):
@@ -559,14 +566,14 @@ class RaftNode:
 
     def _save_snapshot_record(self, snapshot: Snapshot) -> bool:
         """Write a snapshot record to the WAL; return whether that succeeded synchronously."""
-        state, _ = self._storage.initial_state()
+        state, _ = self._memory_storage.initial_state()
         assert snapshot.index <= state.commit, "the snapshot is beyond the commit index"
         saved = self.wal.save_snapshot(snapshot.index, snapshot.term, snapshot.conf_state, state)
         if not saved.called or saved.paused:  # paused: chained to an unfinished Deferred
             self._await_wal_save(saved, self._notify_snapshot_recorded)
             return False
         if isinstance(saved.result, Failure):
-            saved.addErrback(self._fail_and_stop)
+            saved.addErrback(self._stop_on_fatal_error)
             return False
         self._notify_snapshot_recorded()
         return True
@@ -576,29 +583,29 @@ class RaftNode:
         if record is not None:
             record.recorded.callback(None)
 
-    def _finish_saved_ready(self, ready: Ready) -> None:
+    def _finish_durable_ready(self, ready: Ready) -> None:
         """Finish a Ready that is durable: send, apply, advance."""
         if ready.hard_state is not None:
-            self._storage.set_hard_state(ready.hard_state)
+            self._memory_storage.set_hard_state(ready.hard_state)
         if ready.entries:
-            self._storage.append(ready.entries)
+            self._memory_storage.append(ready.entries)
         committed = ready.committed
         changes = _has_conf_changes(committed)
         # A follower sends first, since the leader waits for it; a leader applies first, since clients wait.
         if self._unsent_messages and not changes and self._raft.role is not Role.LEADER:
-            self._flush_messages()
+            self._send_unsent_messages()
         if committed:
-            self._apply_committed(committed)
-            if self.applied_index < self._last_dispatched_index and changes:
+            self._apply_committed_entries(committed)
+            if self.applied_index < self._last_index_sent_to_apply and changes:
                 # A membership change must be applied before raft accepts the next one.
                 self._ready_loop_state = _AWAITING_APPLY
         if self._ready_loop_state is not _AWAITING_APPLY:
-            self._advance()
+            self._advance_raft()
         if committed:
-            self.reads.applied_to(self.applied_index)
-        if self.applied_index > self._next_trim_index:
-            self._next_trim_index = self.applied_index + self._trim_interval_entries
-            snapshot_in_flight = self._peers.is_sending_snapshot
+            self.read_index_tracker.applied_to(self.applied_index)
+        if self.applied_index > self._next_log_trim_index:
+            self._next_log_trim_index = self.applied_index + self._trim_interval_entries
+            snapshot_in_flight = self._peer_sender.is_sending_snapshot
             self._log_trimmer.compact(
                 self.applied_index, self._raft.status().configuration, snapshot_in_flight
             )
@@ -608,8 +615,8 @@ class RaftNode:
             ):
                 changed()
 
-    def _apply_committed(self, committed: Sequence[Entry]) -> None:
-        self._last_dispatched_index = last = committed[-1].index
+    def _apply_committed_entries(self, committed: Sequence[Entry]) -> None:
+        self._last_index_sent_to_apply = last = committed[-1].index
         applied_index = min(self._apply_loop(committed), last)
         if applied_index >= committed[0].index:
             self.applied_index = applied_index
@@ -620,30 +627,32 @@ class RaftNode:
         """Record that postponed entries have been applied up to ``index``."""
         self.applied_index, self.applied_term = index, term
         self.after_apply()
-        self.reads.applied_to(index)
-        if self._ready_loop_state is _AWAITING_APPLY and index >= self._last_dispatched_index:
+        self.read_index_tracker.applied_to(index)
+        if self._ready_loop_state is _AWAITING_APPLY and index >= self._last_index_sent_to_apply:
             self._ready_loop_state = _PROCESSING
-            self._advance()
+            self._advance_raft()
             self._resume_ready_loop()
 
-    def _advance(self) -> None:
+    def _advance_raft(self) -> None:
         if self._unsent_messages and self._raft.role is Role.LEADER:
             self._send_or_delay_messages()
         elif self._unsent_messages:
-            self._flush_messages()  # votes may depend on the membership that was just applied
+            self._send_unsent_messages()  # votes may depend on the membership that was just applied
         self._raft.advance()
         if self._callbacks_after_advance:
             advanced, self._callbacks_after_advance = self._callbacks_after_advance, []
             for callback in advanced:
                 callback()
 
-    def _confirm_reads(self, states: Sequence[ReadState]) -> None:
-        self.reads.handle_read_states(states, self.applied_index)
-        if self.reads.new_reads:
-            self.reads.request_index(self._clock.seconds())  # for reads that arrived in the meantime
+    def _handle_read_states(self, states: Sequence[ReadState]) -> None:
+        self.read_index_tracker.handle_read_states(states, self.applied_index)
+        if self.read_index_tracker.queued_reads:
+            self.read_index_tracker.request_index_for_queued(
+                self._clock.seconds()
+            )  # for reads that arrived in the meantime
 
-    def _fail_and_stop(self, failure: Failure) -> None:
-        self._on_failure(failure)  # first, so that the member reports this failure, and not that it stops
+    def _stop_on_fatal_error(self, failure: Failure) -> None:
+        self._on_fatal_error(failure)  # first, so that the member reports this failure, and not that it stops
         self.stop()
 
 

@@ -20,11 +20,11 @@ from twistedetcd.util.statistics import memory_latency_histogram
 
 READ_INDEX_RETRY_SECONDS = 0.5  # delay before a ReadIndex request is repeated
 
-ExecuteRead = Callable[[Any, Any], None]
+ReadHandler = Callable[[Any, Any], None]
 """Executes a read, given the call and its request."""
 
 
-def run_when_confirmed(call: Any, callback: Callable[[], None]) -> None:
+def run_after_read_index(call: Any, callback: Callable[[], None]) -> None:
     """
     Run ``callback``. A read with this handler waits only for a quorum to confirm leadership.
 
@@ -33,7 +33,7 @@ def run_when_confirmed(call: Any, callback: Callable[[], None]) -> None:
     callback()
 
 
-Read = tuple[ExecuteRead, Any, Any, float]
+Read = tuple[ReadHandler, Any, Any, float]
 """A pending read: its function, call, request and deadline."""
 
 
@@ -62,9 +62,9 @@ class ReadIndex:
     ) -> None:
         self._slow_request_log = slow_log
         # In each list, reads are in the order of their deadlines.
-        self.new_reads: list[Read] = []
+        self.queued_reads: list[Read] = []
         self._reads_in_flight: list[Read] = []
-        self._request_contexts: set[bytes] = set()
+        self._contexts_in_flight: set[bytes] = set()
         self._next_request_context = next_context
         self._request_read_index = read_index
         self._index_requested_at = 0.0
@@ -74,32 +74,36 @@ class ReadIndex:
         # Confirmed reads that wait for their index to be applied, in ascending order.
         self._confirmed_reads: deque[tuple[int, list[Read]]] = deque()
 
-    def request_index(self, now: float) -> None:
+    def request_index_for_queued(self, now: float) -> None:
         """Send a ReadIndex request for the new reads, unless one is in flight."""
-        if self.new_reads and not self._reads_in_flight:
-            self._reads_in_flight, self.new_reads = self.new_reads, []
-            self._send_request(now)
+        if self.queued_reads and not self._reads_in_flight:
+            self._reads_in_flight, self.queued_reads = self.queued_reads, []
+            self._send_read_index_request(now)
 
-    def confirm_locally(self, index: int, applied: int) -> None:
+    def confirm_reads_locally(self, index: int, applied: int) -> None:
         """Confirm the new reads at ``index``, which raft provided without a quorum round trip."""
-        arrived, self.new_reads = self.new_reads, []
+        arrived, self.queued_reads = self.queued_reads, []
         self._queue_confirmed_reads(index, arrived, applied)
         self.applied_to(applied)
 
-    def expire_and_retry(self, now: float, error: EtcdError) -> None:
+    def expire_reads_and_retry(self, now: float, error: EtcdError) -> None:
         """Fail the reads whose deadline has passed, and repeat an overdue ReadIndex request."""
         expired: list[Read] = []
-        for reads in (self._reads_in_flight, *(reads for _, reads in self._confirmed_reads), self.new_reads):
+        for reads in (
+            self._reads_in_flight,
+            *(reads for _, reads in self._confirmed_reads),
+            self.queued_reads,
+        ):
             count = 0
             while count < len(reads) and reads[count][3] <= now:
                 count += 1
             expired += reads[:count]
             del reads[:count]
         if not self._reads_in_flight:
-            self._request_contexts.clear()
+            self._contexts_in_flight.clear()
         elif now - self._index_requested_at >= READ_INDEX_RETRY_SECONDS:
             self.retry_count += 1
-            self._send_request(now)
+            self._send_read_index_request(now)
         self.failed_count += len(expired)
         if expired:
             self._slow_request_log.report(
@@ -107,28 +111,28 @@ class ReadIndex:
             )
         _fail_reads(expired, error)
 
-    def _send_request(self, now: float) -> None:
+    def _send_read_index_request(self, now: float) -> None:
         self._index_requested_at = now
         context = self._next_request_context.to_bytes(8, "big")
         self._next_request_context += 1
-        self._request_contexts.add(context)
+        self._contexts_in_flight.add(context)
         self._request_read_index(context)
 
     def handle_read_states(self, states: Sequence[ReadState], applied: int) -> None:
         """Handle ReadIndex responses, executing the reads whose index is already applied."""
         for state in states:
-            if state.context in self._request_contexts:
+            if state.context in self._contexts_in_flight:
                 in_flight, self._reads_in_flight = self._reads_in_flight, []
-                self._request_contexts.clear()
+                self._contexts_in_flight.clear()
                 self._queue_confirmed_reads(state.index, in_flight, applied)
         self.applied_to(applied)
 
     def _queue_confirmed_reads(self, index: int, reads: list[Read], applied: int) -> None:
         """Queue reads for execution once ``index`` is applied."""
         if index > applied:
-            early = [read for read in reads if read[0] is run_when_confirmed]
+            early = [read for read in reads if read[0] is run_after_read_index]
             if early:
-                reads = [read for read in reads if read[0] is not run_when_confirmed]
+                reads = [read for read in reads if read[0] is not run_after_read_index]
                 self._confirmed_reads.appendleft((0, early))
         self._confirmed_reads.append((index, reads))
 
@@ -158,7 +162,7 @@ class ReadIndex:
     def leader_changed(self) -> None:
         """Fail the reads whose ReadIndex request went to the previous leader."""
         in_flight, self._reads_in_flight = self._reads_in_flight, []
-        self._request_contexts.clear()
+        self._contexts_in_flight.clear()
         _fail_reads(in_flight, LeaderChangedError())
 
     def fail_all(self, error: EtcdError) -> None:
@@ -166,11 +170,11 @@ class ReadIndex:
         waiting = (
             [read for _, reads in self._confirmed_reads for read in reads]
             + self._reads_in_flight
-            + self.new_reads
+            + self.queued_reads
         )
         self._confirmed_reads.clear()
-        self._reads_in_flight, self.new_reads = [], []
-        self._request_contexts.clear()
+        self._reads_in_flight, self.queued_reads = [], []
+        self._contexts_in_flight.clear()
         _fail_reads(waiting, error)
 
 

@@ -19,7 +19,7 @@ from twistedetcd.apply import request as kinds
 from twistedetcd.cluster.members import Cluster, Member
 from twistedetcd.errors import EtcdError
 from twistedetcd.pb.raft_internal_pb2 import AppliersSetRequest
-from twistedetcd.server.coordination.capabilities import has_ever_started
+from twistedetcd.server.coordination.capabilities import has_member_ever_started
 from twistedetcd.server.coordination.peers import Peers
 from twistedetcd.server.wait import Waiter
 
@@ -49,45 +49,45 @@ class ApplierNegotiation:
         self._local_id = local_id
         self._configured_appliers = wanted
         self._peers = peers
-        self._propose = propose
-        self._may_be_etcd = may_be_etcd
+        self._propose_request = propose
+        self._may_be_go_etcd = may_be_etcd
         self._poll_timer: IDelayedCall | None = None
-        self._poll_generation = 0  # incremented on role changes, to ignore stale responses
+        self._role_change_count = 0  # incremented on role changes, to ignore stale responses
         self._last_logged_mismatch = ""
         peers.rpc_handlers[APPLIERS_RPC] = lambda body: succeed(wanted.encode())
 
     def start_as_leader(self) -> None:
         """Start polling the members; called on becoming leader."""
         self.stop()
-        self._poll_members()
+        self._poll_member_appliers()
 
     def stop(self) -> None:
         """Stop polling the members and ignore outstanding responses."""
-        self._poll_generation += 1
+        self._role_change_count += 1
         if self._poll_timer is not None:
             self._poll_timer.cancel()
             self._poll_timer = None
 
-    def _poll_members(self) -> None:
+    def _poll_member_appliers(self) -> None:
         self._poll_timer = None
         if self._configured_appliers == self._cluster.appliers:
             return
-        self._poll_timer = self._clock.callLater(APPLIER_POLL_INTERVAL_SECONDS, self._poll_members)
+        self._poll_timer = self._clock.callLater(APPLIER_POLL_INTERVAL_SECONDS, self._poll_member_appliers)
         others = [member for member in self._cluster.members if member.id != self._local_id]
-        queries = [self._query_plugins(member.id) for member in others]
-        DeferredList(queries).addCallback(self._handle_responses, others, self._poll_generation)
+        queries = [self._query_member_appliers(member.id) for member in others]
+        DeferredList(queries).addCallback(self._handle_applier_responses, others, self._role_change_count)
 
-    def _query_plugins(self, member_id: int) -> Deferred[str | None]:
+    def _query_member_appliers(self, member_id: int) -> Deferred[str | None]:
         response = self._peers.ask(member_id, APPLIERS_RPC, b"", RPC_TIMEOUT_SECONDS)
         return response.addCallbacks(
             lambda text: text.decode(), lambda failure: failure.trap(EtcdError) and None
         )
 
-    def _handle_responses(
+    def _handle_applier_responses(
         self, results: list[tuple[bool, Any]], others: list[Member], generation: int
     ) -> None:
         queried_ids = {self._local_id, *(member.id for member in others)}
-        if generation != self._poll_generation or any(
+        if generation != self._role_change_count or any(
             member.id not in queried_ids for member in self._cluster.members
         ):
             return
@@ -95,18 +95,18 @@ class ApplierNegotiation:
             member.name or f"{member.id:x}"
             for member, (_, plugins) in zip(others, results, strict=True)
             if plugins != self._configured_appliers
-            and (plugins is not None or has_ever_started(member) or self._may_be_etcd(member))
+            and (plugins is not None or has_member_ever_started(member) or self._may_be_go_etcd(member))
         ]
         if differing:
-            self._log_mismatch(", ".join(differing))
+            self._log_applier_mismatch(", ".join(differing))
             return
         request = AppliersSetRequest(appliers=self._configured_appliers)
         try:
-            self._propose(kinds.APPLIERS_SET, request, None)
+            self._propose_request(kinds.APPLIERS_SET, request, None)
         except EtcdError as error:  # retried at the next poll
             self._log.debug("failed to propose the applier plugins: {error}", error=error)
 
-    def _log_mismatch(self, differing: str) -> None:
+    def _log_applier_mismatch(self, differing: str) -> None:
         if differing != self._last_logged_mismatch:
             self._last_logged_mismatch = differing
             self._log.warn(

@@ -44,8 +44,8 @@ _LOCAL_CAPABILITIES = frozenset(
         kinds.ETCD_HASH_CAPABILITY,
     }
 )
-_ETCD_CAPABILITIES = _LOCAL_CAPABILITIES - {kinds.APPLIERS_SET} | {ETCD_CAPABILITY}
-_NEVER_REPLIED_MESSAGE = (
+_GO_ETCD_CAPABILITIES = _LOCAL_CAPABILITIES - {kinds.APPLIERS_SET} | {ETCD_CAPABILITY}
+_PEER_NEVER_REPLIED_MESSAGE = (
     "has never reported its release, and an earlier one would misapply this request: start it or remove it"
 )
 _EARLIER_RELEASE_MESSAGE = (
@@ -85,11 +85,11 @@ class Capabilities:
         self._peers = peers
         self._write_capabilities_file = saved.save
         self._peer_capabilities: dict[int, frozenset[str]] = {}
-        self._connected_since_at_last_reply: dict[int, float | None] = {}
+        self._replying_connection_start: dict[int, float | None] = {}
         """For each member, the start time of the connection on which it last reported capabilities."""
         self._queries_in_flight: set[tuple[int, float | None]] = set()
         self._poll_timer: IDelayedCall | None = None
-        self.on_reply: list[Callable[[int], None]] = []
+        self.on_capabilities_received: list[Callable[[int], None]] = []
         """Called with a member's id after its reply is recorded."""
         try:
             lines = map(str.split, saved.content.decode().splitlines())
@@ -99,13 +99,13 @@ class Capabilities:
         encoded = " ".join(sorted(_LOCAL_CAPABILITIES)).encode()
         peers.rpc_handlers[CAPABILITIES_RPC] = lambda body: succeed(encoded)
 
-    def poll_outdated_members(self) -> None:
+    def poll_stale_capabilities(self) -> None:
         """Poll the capabilities of members whose release is unknown or older, until all are up to date."""
         self.stop()
         if outdated := [
             member for member in self._cluster.members if not self._has_current_capabilities(member)
         ]:
-            self._poll_timer = self._clock.callLater(CAPABILITY_POLL_SECONDS, self.poll_outdated_members)
+            self._poll_timer = self._clock.callLater(CAPABILITY_POLL_SECONDS, self.poll_stale_capabilities)
             for member in outdated:
                 self._query_capabilities(member.id)
 
@@ -134,24 +134,32 @@ class Capabilities:
         while members := [member for member in self._cluster.members if member.id not in queried_ids]:
             queried_ids.update(member.id for member in members)
             await DeferredList(
-                [self._query_capabilities(peer.id) for peer in members if self._should_await_reply(peer)]
+                [
+                    self._query_capabilities(peer.id)
+                    for peer in members
+                    if self._should_await_capabilities(peer)
+                ]
             )
             for member in members:
                 known = self._peer_capabilities.get(member.id)
-                if known is None and silently_misapplied and has_ever_started(member):
-                    raise NotCapableError(f"{_describe_member(member)} {_NEVER_REPLIED_MESSAGE}")
+                if known is None and silently_misapplied and has_member_ever_started(member):
+                    raise NotCapableError(f"{_describe_member(member)} {_PEER_NEVER_REPLIED_MESSAGE}")
                 if known is not None and kind not in known:
                     raise NotCapableError(f"{_describe_member(member)} {_EARLIER_RELEASE_MESSAGE}")
 
-    async def any_peer_lacks(self, capability: str) -> bool:
+    async def any_peer_lacks_capability(self, capability: str) -> bool:
         """Return whether any peer is known to lack a capability, first querying reconnected peers."""
         others = [member for member in self._cluster.members if member.id != self._local_id]
         await DeferredList(
-            [self._query_capabilities(peer.id) for peer in others if self._has_reconnected(peer.id)]
+            [
+                self._query_capabilities(peer.id)
+                for peer in others
+                if self._has_reconnected_since_reply(peer.id)
+            ]
         )
-        return bool(self.members_lacking(capability))
+        return bool(self.members_without_capability(capability))
 
-    def members_lacking(self, capability: str) -> list[Member]:
+    def members_without_capability(self, capability: str) -> list[Member]:
         """Return the other members that lacked a capability when they last replied."""
         others = (member for member in self._cluster.members if member.id != self._local_id)
         return [
@@ -163,7 +171,7 @@ class Capabilities:
     def record_etcd_member(self, member: int) -> None:
         """Record that the transport has identified a member as Go etcd."""
         if not self.is_etcd(member):
-            self._record_reply(_ETCD_CAPABILITIES, member)
+            self._record_peer_capabilities(_GO_ETCD_CAPABILITIES, member)
 
     def is_etcd(self, member: int) -> bool | None:
         """Return whether a member was Go etcd when it last replied; ``None`` if it never has."""
@@ -179,39 +187,39 @@ class Capabilities:
         connection = member, self._peers.active_since(member)
         if connection[1] is None:
             self._query_capabilities(member)
-        elif self._has_reconnected(member) and connection not in self._queries_in_flight:
+        elif self._has_reconnected_since_reply(member) and connection not in self._queries_in_flight:
             self._queries_in_flight.add(connection)
             self._query_capabilities(member).addCallback(
                 lambda _: self._queries_in_flight.discard(connection)
             )
 
-    def _has_reconnected(self, member: int) -> bool:
-        return self._peers.active_since(member) not in (None, self._connected_since_at_last_reply.get(member))
+    def _has_reconnected_since_reply(self, member: int) -> bool:
+        return self._peers.active_since(member) not in (None, self._replying_connection_start.get(member))
 
     def _has_current_capabilities(self, member: Member) -> bool:
         known = self._peer_capabilities.get(member.id, ())
         return member.id == self._local_id or ETCD_CAPABILITY in known or _LOCAL_CAPABILITIES.issubset(known)
 
-    def _should_await_reply(self, member: Member) -> bool:
+    def _should_await_capabilities(self, member: Member) -> bool:
         # A connected member is always asked again, because it may have been rolled back.
         connected = self._peers.active_since(member.id) is not None
-        return connected or (has_ever_started(member) and not self._has_current_capabilities(member))
+        return connected or (has_member_ever_started(member) and not self._has_current_capabilities(member))
 
     def _query_capabilities(self, member: int) -> Deferred[None]:
         reply = self._peers.ask(member, CAPABILITIES_RPC, b"", RPC_TIMEOUT_SECONDS)
         names = reply.addCallbacks(lambda words: frozenset(words.decode().split()), _capabilities_from_error)
-        return names.addCallback(self._record_reply, member)
+        return names.addCallback(self._record_peer_capabilities, member)
 
-    def _record_reply(self, names: frozenset[str] | None, member: int) -> None:
+    def _record_peer_capabilities(self, names: frozenset[str] | None, member: int) -> None:
         if names is None:
             return
-        self._connected_since_at_last_reply[member] = self._peers.active_since(member)
+        self._replying_connection_start[member] = self._peers.active_since(member)
         if ETCD_CAPABILITY in names:
-            names = _ETCD_CAPABILITIES
+            names = _GO_ETCD_CAPABILITIES
         if names != self._peer_capabilities.get(member):
             self._peer_capabilities[member] = names
             self._save_capabilities()
-        for notify in self.on_reply:
+        for notify in self.on_capabilities_received:
             notify(member)
 
     def _save_capabilities(self) -> None:
@@ -220,14 +228,14 @@ class Capabilities:
             for member_id, known in self._peer_capabilities.items()
             if not self._cluster.is_removed(member_id)
         ]
-        self._write_capabilities_file("".join(lines).encode()).addErrback(self._save_failed)
+        self._write_capabilities_file("".join(lines).encode()).addErrback(self._on_capabilities_save_failed)
 
-    def _save_failed(self, failure: Failure) -> None:
+    def _on_capabilities_save_failed(self, failure: Failure) -> None:
         failure.trap(OSError)
         self._log.warn("failed to save the capabilities file: {error}", error=failure.getErrorMessage())
 
 
-def has_ever_started(member: Member) -> bool:
+def has_member_ever_started(member: Member) -> bool:
     """Return whether a member has ever run; it publishes its client URLs when it first joins."""
     return bool(member.client_urls)
 

@@ -18,7 +18,7 @@ DRIFT_CHECK_INTERVAL_SECONDS = 30.0
 RPC_TIMEOUT_SECONDS = 1.0
 DRIFT_WARNING_SECONDS = 1.0
 """Clock drift above which a warning is logged."""
-TIME_RPC = "time"
+WALL_CLOCK_RPC = "time"
 """The peer RPC that returns Unix time in nanoseconds, in eight bytes. Older releases may reject it."""
 
 
@@ -37,24 +37,26 @@ class ClockDriftMonitor:
         self._clock = clock
         self._wall_clock = wall
         self._peers = peers
-        self._peer_ids = others
-        self._probe_timer: IDelayedCall | None = None
-        peers.rpc_handlers[TIME_RPC] = lambda body: succeed(round(wall() * 1e9).to_bytes(8, "big"))
+        self._get_peer_ids = others
+        self._drift_check_timer: IDelayedCall | None = None
+        peers.rpc_handlers[WALL_CLOCK_RPC] = lambda body: succeed(round(wall() * 1e9).to_bytes(8, "big"))
 
     def start(self) -> None:
         """Probe the peers' clocks now and at every interval."""
-        self._probe_timer = self._clock.callLater(DRIFT_CHECK_INTERVAL_SECONDS, self.start)
-        for member in self._peer_ids():
-            probe: Deferred[Any] = self._peers.ask(member, TIME_RPC, b"", RPC_TIMEOUT_SECONDS)
-            probe.addCallback(self._check_drift, member, self._clock.seconds()).addErrback(self._probe_failed)
+        self._drift_check_timer = self._clock.callLater(DRIFT_CHECK_INTERVAL_SECONDS, self.start)
+        for member in self._get_peer_ids():
+            probe: Deferred[Any] = self._peers.ask(member, WALL_CLOCK_RPC, b"", RPC_TIMEOUT_SECONDS)
+            probe.addCallback(self._check_peer_drift, member, self._clock.seconds()).addErrback(
+                self._on_time_query_failed
+            )
 
     def stop(self) -> None:
         """Stop probing the peers' clocks."""
-        if self._probe_timer is not None:
-            self._probe_timer.cancel()
-            self._probe_timer = None
+        if self._drift_check_timer is not None:
+            self._drift_check_timer.cancel()
+            self._drift_check_timer = None
 
-    def _check_drift(self, response: bytes, member: int, sent_at: float) -> None:
+    def _check_peer_drift(self, response: bytes, member: int, sent_at: float) -> None:
         round_trip = self._clock.seconds() - sent_at
         # Assume that the peer read its clock halfway through the round trip.
         drift = abs(decode_uint64(response) / 1e9 - (self._wall_clock() - round_trip / 2))
@@ -67,6 +69,6 @@ class ClockDriftMonitor:
                 rtt=seconds(round_trip),
             )
 
-    def _probe_failed(self, failure: Failure) -> None:
+    def _on_time_query_failed(self, failure: Failure) -> None:
         """Skip a peer that is unreachable or runs an older release."""
         failure.trap(EtcdError)

@@ -21,7 +21,7 @@ from twistedetcd.raft.types import NO_MEMBER
 from twistedetcd.server.consensus.raftnode import RaftNode
 from twistedetcd.server.coordination.applier_negotiation import ApplierNegotiation
 from twistedetcd.server.coordination.capabilities import Capabilities, SavedCapabilities
-from twistedetcd.server.coordination.etcd_members import EtcdMembers
+from twistedetcd.server.coordination.etcd_members import GoEtcdGuard
 from twistedetcd.server.coordination.fast_failover import FastFailover
 from twistedetcd.server.coordination.local_role import LocalRole
 from twistedetcd.server.coordination.membership import Membership
@@ -78,7 +78,7 @@ class Clustering:
         self._leaderless_since = -inf
         """When this member last lost its leader."""
         self._stop_after_removal_timer: IDelayedCall | None = None
-        self._node = node
+        self._raft_node = node
         self.role = role
         self.peers = peers
         self.membership = Membership(
@@ -91,11 +91,11 @@ class Clustering:
             self.members_changed,
         )
         self.capabilities = Capabilities(clock, cluster, identity.id, self.peers, options.saved_capabilities)
-        cluster.on_attributes_published.append(self.capabilities.poll_outdated_members)
-        self.etcd_members = EtcdMembers(cluster, node, peers, self.capabilities)
-        self.membership.check_promotion = self.etcd_members.check_promotion
+        cluster.on_attributes_published.append(self.capabilities.poll_stale_capabilities)
+        self.go_etcd_guard = GoEtcdGuard(cluster, node, peers, self.capabilities)
+        self.membership.check_promotion = self.go_etcd_guard.check_promotion
         self._leadership_transfer = LeadershipTransfer(
-            clock, cluster, identity.id, self.peers.available_since, intake.wake
+            clock, cluster, identity.id, self.peers.available_since, intake.schedule_raft_flush
         )
         self.versions = VersionMonitor(
             clock,
@@ -113,20 +113,20 @@ class Clustering:
             options.appliers,
             self.peers,
             intake.propose_as_leader,
-            self.etcd_members.may_be_etcd,
+            self.go_etcd_guard.may_be_etcd,
         )
         self._attribute_publisher = AttributePublisher(clock, identity, cluster, intake.propose_internal)
         self._should_advance_election_ticks = options.advance_initial_ticks
         self._election_tick_advancer = ElectionTickAdvancer(
             clock,
             self._count_connected_peers,
-            lambda: self._leader_id != NO_MEMBER,
+            lambda: self._get_leader_id != NO_MEMBER,
             node.advance_election_ticks,
         )
         if node.raft.config.pre_vote:
-            failover = FastFailover(node, self._is_connected, lambda: role.configuration.voters)
+            failover = FastFailover(node, self._is_peer_connected, lambda: role.configuration.voters)
             node.on_tick.append(failover.tick)
-            intake.is_leader_lost = lambda: failover.leader_lost
+            intake.is_leader_lost = lambda: failover.is_leader_disconnected
         node.on_leader_change.append(self._on_leader_change)
         node.on_become_leader.append(self.versions.start_as_leader)
         node.on_become_leader.append(self._applier_negotiation.start_as_leader)
@@ -134,18 +134,18 @@ class Clustering:
         node.on_become_follower.append(self._applier_negotiation.stop)
 
     @property
-    def _leader_id(self) -> int:
-        return self._node.raft.lead
+    def _get_leader_id(self) -> int:
+        return self._raft_node.raft.lead
 
     def start(self) -> None:
         """Connect to the peers and propose this member's name and client URLs, before raft starts."""
-        self.peers.start(self._node)
+        self.peers.start(self._raft_node)
         self.members_changed()
         self._attribute_publisher.start()
         if self._should_advance_election_ticks:
             self._election_tick_advancer.start()
 
-    def _is_connected(self, member: int) -> bool:
+    def _is_peer_connected(self, member: int) -> bool:
         return self.peers.active_since(member) is not None
 
     def _count_connected_peers(self) -> int:
@@ -153,7 +153,7 @@ class Clustering:
 
     def transfer_before_stop(self) -> Deferred[None]:
         """Transfer leadership before shutdown; fires on success or after an election timeout."""
-        return self._leadership_transfer.transfer_before_stop(self._node, self._election_timeout_seconds)
+        return self._leadership_transfer.transfer_before_stop(self._raft_node, self._election_timeout_seconds)
 
     def cancel_pending_operations(self) -> None:
         """Cancel the timers and fail pending transfers and membership changes, for shutdown."""
@@ -184,7 +184,7 @@ class Clustering:
 
     def move_leader(self, to: int) -> Deferred[None]:
         """Transfer leadership to a member; `LeadershipTransfer.move_leader` lists the errors."""
-        return self._leadership_transfer.move_leader(self._node, to, self._request_timeout_seconds)
+        return self._leadership_transfer.move_leader(self._raft_node, to, self._request_timeout_seconds)
 
     def _on_leader_change(self, lead: int) -> None:
         if lead != NO_MEMBER:
@@ -196,7 +196,7 @@ class Clustering:
 
     def error_for_missed_deadline(self, deadline: float) -> EtcdError:
         """Return the error for a request that missed its ``deadline`` (upstream's ``parseProposeCtxErr``)."""
-        began, lead = deadline - self._request_timeout_seconds, self._leader_id
+        began, lead = deadline - self._request_timeout_seconds, self._get_leader_id
         if self._leader_known_since - 2 * self._election_timeout_seconds < began < self._leader_known_since:
             return LeaderFailedError()
         if lead == NO_MEMBER and self._leaderless_since <= began:
@@ -233,8 +233,8 @@ class Clustering:
         """Update this member's role and its peers after a change of membership."""
         self.role.update()
         self.peers.members_changed()
-        self.capabilities.poll_outdated_members()
-        self.etcd_members.update()
+        self.capabilities.poll_stale_capabilities()
+        self.go_etcd_guard.update()
         if self._cluster.is_removed(self._local_id) and self._stop_after_removal_timer is None:
             # Stay up until the other members have learned that the removal is committed.
             self._stop_after_removal_timer = self._clock.callLater(

@@ -25,41 +25,43 @@ class FastFailover:
     def __init__(
         self, node: RaftNode, connected: Callable[[int], bool], voters: Callable[[], Sequence[int]]
     ) -> None:
-        self._node = node
-        self._is_connected = connected
+        self._raft_node = node
+        self._is_peer_connected = connected
         self._get_voter_ids = voters
-        self._ever_connected_ids: set[int] = set()
+        self._ever_connected_peer_ids: set[int] = set()
         """Members seen connected at least once; the transport may not track the others."""
         self._ticks_until_campaign = 0
         """Ticks until this member campaigns; 0 if no campaign is scheduled."""
 
     @property
-    def leader_lost(self) -> bool:
+    def is_leader_disconnected(self) -> bool:
         """Whether this member is a follower whose leader has disconnected."""
-        raft = self._node.raft
+        raft = self._raft_node.raft
         return (
             raft.role is Role.FOLLOWER
-            and raft.lead in self._ever_connected_ids
-            and not self._is_connected(raft.lead)
+            and raft.lead in self._ever_connected_peer_ids
+            and not self._is_peer_connected(raft.lead)
         )
 
     def tick(self) -> None:
         """Check the connection to the leader and campaign if due; called after each raft tick."""
-        raft = self._node.raft
-        self._ever_connected_ids.update(voter for voter in self._get_voter_ids() if self._is_connected(voter))
+        raft = self._raft_node.raft
+        self._ever_connected_peer_ids.update(
+            voter for voter in self._get_voter_ids() if self._is_peer_connected(voter)
+        )
         if raft.role is Role.FOLLOWER and raft.lead == NO_MEMBER:
             self._count_down_to_campaign()
             return
         self._ticks_until_campaign = 0
-        if self.leader_lost and raft.ticks_since_leader_contact >= LEADER_SILENCE_TICKS:
+        if self.is_leader_disconnected and raft.ticks_since_leader_contact >= LEADER_SILENCE_TICKS:
             candidates = sorted(voter for voter in self._get_voter_ids() if voter != raft.lead)
             self._ticks_until_campaign = (
                 1 + CAMPAIGN_STAGGER_TICKS * candidates.index(raft.id) if raft.id in candidates else 0
             )
-            self._node.forget_leader()
+            self._raft_node.forget_leader()
 
     def _count_down_to_campaign(self) -> None:
         if self._ticks_until_campaign:
             self._ticks_until_campaign -= 1
             if not self._ticks_until_campaign:
-                self._node.campaign()
+                self._raft_node.campaign()

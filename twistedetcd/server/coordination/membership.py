@@ -17,7 +17,7 @@ from twisted.logger import Logger
 
 from twistedetcd.cluster.members import Cluster, Member, member_id
 from twistedetcd.cluster.reconfig import (
-    STABLE_CONNECTION_SECONDS,
+    PEER_CONNECTED_SECONDS_MIN,
     check_add_member,
     check_learner_caught_up,
     check_promote_learner,
@@ -38,8 +38,8 @@ from twistedetcd.server.consensus.raftnode import RaftNode
 from twistedetcd.server.coordination.peers import Peers, decode_uint64
 from twistedetcd.util.log_events import log_event
 
-PENDING_CHANGES_MAX = 100  # membership changes in flight
-CHANGE_CONTEXT_BYTES_MAX = 64 * 1024  # size of an encoded member, mostly its peer URLs
+PENDING_CONF_CHANGES_MAX = 100  # membership changes in flight
+CONF_CHANGE_CONTEXT_BYTES_MAX = 64 * 1024  # size of an encoded member, mostly its peer URLs
 PROMOTE_RPC = "promote"
 """The peer RPC that promotes a learner: takes its id in eight bytes and returns all members as JSON."""
 PROMOTE_WITH_TOKEN_RPC = "promote-with-token"
@@ -90,12 +90,12 @@ class Membership:
         self._local_id = node.raft.id
         self._peers = peers
         self._new_request_id = node.intake.new_request_id
-        self._schedule_flush = node.intake.wake
-        self._strict_reconfig_check = strict
-        self._timeout_seconds = timeout_seconds
+        self._schedule_raft_flush = node.intake.schedule_raft_flush
+        self._is_strict_reconfig_enabled = strict
+        self._change_timeout_seconds = timeout_seconds
         self._on_members_changed = changed
-        self._node = node
-        self._pending_changes: dict[int, tuple[float, Deferred[None]]] = {}
+        self._raft_node = node
+        self._conf_change_waiters: dict[int, tuple[float, Deferred[None]]] = {}
         self.promotion_count = 0
         self.promotion_failures: Counter[str] = Counter()
         self.check_promotion: Callable[[Member], Awaitable[None]] | None = None
@@ -106,8 +106,8 @@ class Membership:
         urls = tuple(sorted(peer_urls))
         target_id = member_id(urls, "", self._new_request_id())
         member = Member(target_id, urls, learner)
-        if self._strict_reconfig_check:
-            self._raise_if_rejected(
+        if self._is_strict_reconfig_enabled:
+            self._raise_if_change_rejected(
                 "added", check_add_member(self._cluster.members, self._stably_connected_members(), learner)
             )
         kind = ConfChangeType.ADD_LEARNER_NODE if learner else ConfChangeType.ADD_NODE
@@ -115,17 +115,17 @@ class Membership:
 
     def remove(self, target_id: int) -> Deferred[None]:
         """Propose removing a member from the cluster."""
-        self._check_member_id(target_id)
-        if self._strict_reconfig_check:
+        self._reject_zero_or_removed_id(target_id)
+        if self._is_strict_reconfig_enabled:
             connected, stable_ids = self._peers.connected(), self._stably_connected_members()
-            self._raise_if_rejected(
+            self._raise_if_change_rejected(
                 "removed", check_remove_member(target_id, self._cluster.members, connected, stable_ids)
             )
         return self._propose_conf_change(ConfChangeType.REMOVE_NODE, target_id, b"")
 
     def update(self, target_id: int, peer_urls: Sequence[str]) -> Deferred[None]:
         """Propose changing a member's peer URLs."""
-        self._check_member_id(target_id)
+        self._reject_zero_or_removed_id(target_id)
         member = Member(target_id, tuple(peer_urls))
         return self._propose_conf_change(
             ConfChangeType.UPDATE_NODE, target_id, member.to_conf_change_context()
@@ -137,9 +137,9 @@ class Membership:
 
         ``token`` is the client's auth token, which a Go etcd leader requires.
         """
-        return Deferred.fromCoroutine(self._request_promotion(target_id.to_bytes(8, "big"), token))
+        return Deferred.fromCoroutine(self._forward_promotion_to_leader(target_id.to_bytes(8, "big"), token))
 
-    async def _request_promotion(self, body: bytes, token: str | None) -> list[Member]:
+    async def _forward_promotion_to_leader(self, body: bytes, token: str | None) -> list[Member]:
         ask = self._peers.call_leader
         if token and len(token) <= AUTH_TOKEN_LENGTH_MAX:
             try:
@@ -155,8 +155,8 @@ class Membership:
         try:
             target_id = decode_uint64(body)
             if self.check_promotion is not None:
-                await self.check_promotion(self._promotable_learner(target_id))
-            member = self._promotable_learner(target_id)  # the cluster may have changed during the check
+                await self.check_promotion(self._get_promotable_learner(target_id))
+            member = self._get_promotable_learner(target_id)  # the cluster may have changed during the check
         except EtcdError as error:
             self.promotion_failures[error.message] += 1
             raise
@@ -165,9 +165,9 @@ class Membership:
         self.promotion_count += 1
         return _encode_members(self._cluster.members)
 
-    def _promotable_learner(self, target_id: int) -> Member:
+    def _get_promotable_learner(self, target_id: int) -> Member:
         """Return the learner with this id, or raise the reason why this member cannot promote it now."""
-        status = self._node.raft.status()
+        status = self._raft_node.raft.status()
         if status.soft_state.role is not Role.LEADER:
             raise NoLeaderError
         member = self._cluster.member(target_id)
@@ -177,16 +177,16 @@ class Membership:
             raise MemberNotLearnerError
         match = status.progress[target_id].match if target_id in status.progress else 0
         _raise_if_error(check_learner_caught_up(match, status.progress[self._local_id].match))
-        if self._strict_reconfig_check:
+        if self._is_strict_reconfig_enabled:
             _raise_if_error(check_promote_learner(self._cluster.members))
         return member
 
-    def _check_member_id(self, target_id: int) -> None:
+    def _reject_zero_or_removed_id(self, target_id: int) -> None:
         """Raise `MemberNotFoundError` for an id that can never be valid: 0, or a removed member's."""
         if target_id == NO_MEMBER or self._cluster.is_removed(target_id):
             raise MemberNotFoundError
 
-    def _raise_if_rejected(self, change: str, refusal: EtcdError | None) -> None:
+    def _raise_if_change_rejected(self, change: str, refusal: EtcdError | None) -> None:
         """If a membership change was rejected, log the unavailable voters and raise the error ``refusal``."""
         if refusal is not None:
             stable_ids = self._stably_connected_members()
@@ -196,36 +196,36 @@ class Membership:
                 "for {seconds:g} s: {missing}",
                 change=change,
                 refusal=refusal.message,
-                seconds=STABLE_CONNECTION_SECONDS,
+                seconds=PEER_CONNECTED_SECONDS_MIN,
                 missing=", ".join(voter.name or f"{voter.id:x}" for voter in missing) or "none",
             )
             raise refusal
 
     def _stably_connected_members(self) -> set[int]:
-        return self._peers.connected(self._clock.seconds() - STABLE_CONNECTION_SECONDS)
+        return self._peers.connected(self._clock.seconds() - PEER_CONNECTED_SECONDS_MIN)
 
     def _propose_conf_change(self, kind: ConfChangeType, target_id: int, context: bytes) -> Deferred[None]:
-        if len(context) > CHANGE_CONTEXT_BYTES_MAX:
+        if len(context) > CONF_CHANGE_CONTEXT_BYTES_MAX:
             return fail(RequestTooLargeError())
-        if len(self._pending_changes) >= PENDING_CHANGES_MAX:
+        if len(self._conf_change_waiters) >= PENDING_CONF_CHANGES_MAX:
             return fail(self._peers.overload_rejections.refuse("membership_changes"))
         change = ConfChange(self._new_request_id(), kind, target_id, context)
         done: Deferred[None] = Deferred()
-        self._pending_changes[change.id] = self._clock.seconds() + self._timeout_seconds, done
-        self._node.intake.proposals.add_conf_change(change)
-        self._schedule_flush()
+        self._conf_change_waiters[change.id] = self._clock.seconds() + self._change_timeout_seconds, done
+        self._raft_node.intake.proposals.add_conf_change(change)
+        self._schedule_raft_flush()
         return done
 
     def expire(self, now: float, error_for_deadline: Callable[[float], EtcdError]) -> None:
         """Fail the pending membership changes whose deadline has passed."""
-        for change_id, (deadline, done) in list(self._pending_changes.items()):
+        for change_id, (deadline, done) in list(self._conf_change_waiters.items()):
             if deadline <= now:
-                del self._pending_changes[change_id]
+                del self._conf_change_waiters[change_id]
                 done.errback(error_for_deadline(deadline))
 
     def fail_all(self) -> None:
         """Fail all pending membership changes, because this member is stopping."""
-        waiting, self._pending_changes = self._pending_changes, {}
+        waiting, self._conf_change_waiters = self._conf_change_waiters, {}
         for _, done in waiting.values():
             done.errback(StoppedError())
 
@@ -239,16 +239,20 @@ class Membership:
         """
         before = self._cluster.member(change.node_id)
         rejection = self._cluster.apply(change)
-        self._node.raft.apply_conf_change(change if rejection is None else change._replace(node_id=NO_MEMBER))
+        self._raft_node.raft.apply_conf_change(
+            change if rejection is None else change._replace(node_id=NO_MEMBER)
+        )
         if rejection is None:
-            self._log_change(change, before)
+            self._log_membership_change(change, before)
             self._on_members_changed()
-        waiting = self._pending_changes.pop(change.id, None)
+        waiting = self._conf_change_waiters.pop(change.id, None)
         if waiting is not None:
             done, result = waiting[1], rejection
-            self._node.when_advanced(lambda: done.callback(None) if result is None else done.errback(result))
+            self._raft_node.call_after_raft_advance(
+                lambda: done.callback(None) if result is None else done.errback(result)
+            )
 
-    def _log_change(self, change: ConfChange, before: Member | None) -> None:
+    def _log_membership_change(self, change: ConfChange, before: Member | None) -> None:
         local_id = f"{self._local_id:x}"
         after = self._cluster.member(change.node_id)
         if before is None and after is not None:

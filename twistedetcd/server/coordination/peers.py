@@ -56,7 +56,7 @@ OUTGOING_SNAPSHOTS_MAX = 16  # concurrent outgoing snapshots
 SNAPSHOT_BACKOFF_SECONDS = 0.5  # initial backoff after a failed snapshot transfer
 SNAPSHOT_BACKOFF_SECONDS_MAX = 5.0  # the backoff doubles up to this limit
 SNAPSHOT_CATCH_UP_SECONDS = 30.0  # how long the entries after a sent snapshot are retained
-LEADER_RPCS_MAX = 1000  # concurrent peer RPCs to the leader
+LEADER_RPCS_IN_FLIGHT_MAX = 1000  # concurrent peer RPCs to the leader
 RPC_TIMEOUT_SECONDS = 1.0  # timeout per attempt, before retrying with the current leader
 RPC_RETRY_SECONDS = 0.05
 _RETRYABLE_ERRORS = {
@@ -69,7 +69,7 @@ FORWARDED_MESSAGE_TYPES = frozenset({MessageType.PROP, MessageType.READ_INDEX, M
 
 SHUTDOWN_NOTICE_RPC = "leaving"
 """The peer RPC that announces the sender's shutdown. The first release does not support it."""
-IS_ETCD_RPC = "is-etcd"
+IS_ETCD_RPC_KIND = "is-etcd"
 """The peer RPC that the transport makes on behalf of a Go etcd member, before it delivers its messages."""
 
 RPCHandler = Callable[[bytes], Deferred[bytes]]
@@ -106,12 +106,12 @@ class Peers:
     Attributes:
         rpc_handlers: The peer RPC handlers, by kind.
         snapshot_send_stats: Statistics of outgoing snapshots, by member id.
-        excluded_peers: The members with which no raft messages are exchanged.
-        may_send_catch_up: Returns whether a snapshot, or an append of already applied entries, may be sent.
-        etcd_peer_ids: The members whose messages need ``may_send_message``; a superset of ``excluded_peers``.
+        blocked_peer_ids: The members with which no raft messages are exchanged.
+        may_send_log_or_snapshot: Whether a snapshot, or an append of already applied entries, may be sent.
+        etcd_peer_ids: Members whose messages need ``may_send_message``; a superset of ``blocked_peer_ids``.
         may_send_message: Returns whether a message may be sent to a guarded member.
         may_accept_proposal: If set, returns whether a proposal forwarded by the given member may be appended.
-        on_etcd_detected: Called with a member that the transport has identified as Go etcd.
+        on_go_etcd_detected: Called with a member that the transport has identified as Go etcd.
     """
 
     _log = Logger()
@@ -133,47 +133,47 @@ class Peers:
         self.member_id, self.cluster_id = identity
         self._cluster = cluster
         (
-            self._schedule_flush,
+            self._schedule_raft_flush,
             self._flush_raft_now,
-            self._leader_id,
-            self._on_removed,
+            self._get_leader_id,
+            self._on_member_removed,
             self._validate_proposal,
         ) = hooks
         self._has_unflushed_raft_messages = False
         self._request_timeout_seconds = request_timeout_seconds
-        self._node: RaftNode | None = None
+        self._raft_node: RaftNode | None = None
         self._snapshot_transfer = snapshot_transfer
         self._peer_urls: dict[int, tuple[str, ...]] = {}
         self._snapshots_in_flight = 0
         self.snapshot_send_stats: dict[int, SnapshotStats] = {}
-        self._snapshot_started_at: dict[int, float] = {}
-        self._snapshot_ended_at = -inf
-        self._snapshot_backoff: dict[int, tuple[float, float]] = {}
+        self._snapshot_start_by_member: dict[int, float] = {}
+        self._last_snapshot_sent_at = -inf
+        self._snapshot_backoff_by_member: dict[int, tuple[float, float]] = {}
         """For members whose last snapshot transfer failed: the earliest retry time and the backoff."""
         self._leader_rpcs_in_flight = 0
-        self._leaving_peers: dict[int, float] = {}
+        self._stopping_peer_connected_at: dict[int, float] = {}
         """For members that announced their shutdown: when their connection was established."""
-        self._is_leaving = False
-        self._stopped = False
+        self._has_announced_shutdown = False
+        self._is_stopped = False
         self.rpc_handlers: dict[str, RPCHandler] = {}
-        self.excluded_peers: set[int] = set()
-        self.may_send_catch_up: Callable[[Message], bool] = lambda message: True
+        self.blocked_peer_ids: set[int] = set()
+        self.may_send_log_or_snapshot: Callable[[Message], bool] = lambda message: True
         self.etcd_peer_ids: set[int] = set()
         self.may_send_message: Callable[[Message], bool] = lambda message: True
         self.may_accept_proposal: Callable[[int, Entry], bool] | None = None
-        self.on_etcd_detected: Callable[[int], None] = lambda member: None
+        self.on_go_etcd_detected: Callable[[int], None] = lambda member: None
 
     # Lifecycle.
 
     def start(self, node: RaftNode) -> None:
         """Start listening and dialing, and deliver the received messages to ``node``."""
-        self._node = node
+        self._raft_node = node
         self._transport.start(self)
         self.members_changed()
 
     def stop(self) -> Deferred[None]:
         """Close the connections; fires once none is left."""
-        self._stopped = True
+        self._is_stopped = True
         return self._transport.stop()
 
     def announce_shutdown(self) -> None:
@@ -182,8 +182,8 @@ class Peers:
 
         It stays connected while draining clients, but membership changes must not count it towards a quorum.
         """
-        self._is_leaving = True
-        for peer_id in () if self._stopped else self._peer_urls:
+        self._has_announced_shutdown = True
+        for peer_id in () if self._is_stopped else self._peer_urls:
             self.ask(peer_id, SHUTDOWN_NOTICE_RPC, b"", RPC_TIMEOUT_SECONDS).addErrback(
                 lambda failure: failure.trap(EtcdError)
             )
@@ -195,7 +195,7 @@ class Peers:
         }
         for peer_id in [peer_id for peer_id in self._peer_urls if peer_id not in members]:
             del self._peer_urls[peer_id]
-            self._snapshot_backoff.pop(peer_id, None)
+            self._snapshot_backoff_by_member.pop(peer_id, None)
             self._transport.remove_peer(peer_id)
         for peer_id, member in members.items():
             # Ignore an update to no URLs: the first release accepted those, so a WAL may contain one.
@@ -218,20 +218,20 @@ class Peers:
     def available_since(self, member: int) -> float | None:
         """Return when a peer connected, or `None` if it is disconnected or has announced its shutdown."""
         since = self.active_since(member)
-        return None if since is None or since == self._leaving_peers.get(member) else since
+        return None if since is None or since == self._stopping_peer_connected_at.get(member) else since
 
     def connected(self, since: float = inf) -> set[int]:
         """Return this member and the peers continuously connected since ``since``, except stopping ones."""
         others = {peer_id: self.available_since(peer_id) for peer_id in self._peer_urls}
         found = {peer_id for peer_id, at in others.items() if at is not None and at <= since}
-        return found if self._is_leaving else {self.member_id, *found}
+        return found if self._has_announced_shutdown else {self.member_id, *found}
 
     @property
     def is_sending_snapshot(self) -> bool:
         """Whether a snapshot is being sent, or its receiver may still be catching up."""
         return (
             self._snapshots_in_flight > 0
-            or self._clock.seconds() - self._snapshot_ended_at < SNAPSHOT_CATCH_UP_SECONDS
+            or self._clock.seconds() - self._last_snapshot_sent_at < SNAPSHOT_CATCH_UP_SECONDS
         )
 
     # Outgoing raft messages.
@@ -256,7 +256,7 @@ class Peers:
             return
         for message in messages:
             if message.type is MessageType.SNAP:
-                self._send_snapshot(message)
+                self._begin_snapshot_send(message)
         messages = [
             outgoing
             for outgoing in messages
@@ -268,34 +268,34 @@ class Peers:
             self._transport.send(messages)
 
     def _should_withhold_message(self, message: Message) -> bool:
-        node = self._node
+        node = self._raft_node
         if (
             message.entries
             and message.type is MessageType.APP
             and node
             and message.index < node.applied_index
-            and not self.may_send_catch_up(message)
+            and not self.may_send_log_or_snapshot(message)
         ):
             return True
         return message.to in self.etcd_peer_ids and not self.may_send_message(message)
 
-    def _send_snapshot(self, message: Message) -> None:
-        deadline, _ = self._snapshot_backoff.get(message.to, (-inf, 0.0))
+    def _begin_snapshot_send(self, message: Message) -> None:
+        deadline, _ = self._snapshot_backoff_by_member.get(message.to, (-inf, 0.0))
         too_soon = self._clock.seconds() < deadline
-        unwanted = message.to not in self._peer_urls or not self.may_send_catch_up(message)
+        unwanted = message.to not in self._peer_urls or not self.may_send_log_or_snapshot(message)
         if unwanted or self._snapshots_in_flight >= OUTGOING_SNAPSHOTS_MAX or too_soon:
             self._clock.callLater(0, self._report_snapshot_status, message.to, False)
             return
         self._snapshots_in_flight += 1
-        self._snapshot_transfer.create_db_snapshot().addCallback(self._transmit_snapshot, message).addErrback(
-            self._snapshot_failed, message
-        )
+        self._snapshot_transfer.create_db_snapshot().addCallback(
+            self._send_created_snapshot, message
+        ).addErrback(self._on_snapshot_send_failed, message)
 
-    def _transmit_snapshot(self, created: tuple[Snapshot, IImage], message: Message) -> None:
+    def _send_created_snapshot(self, created: tuple[Snapshot, IImage], message: Message) -> None:
         snapshot, db_snapshot = created
-        if self._stopped or message.to not in self._peer_urls:
+        if self._is_stopped or message.to not in self._peer_urls:
             db_snapshot.close()
-            self._snapshot_finished(message.to, False)
+            self._on_snapshot_send_ended(message.to, False)
             return
         log_event(
             self._log.info,
@@ -305,23 +305,23 @@ class Peers:
             bytes=db_snapshot.size_bytes,
         )
         self.snapshot_send_stats.setdefault(message.to, SnapshotStats()).begin()
-        self._snapshot_started_at[message.to] = self._clock.seconds()
+        self._snapshot_start_by_member[message.to] = self._clock.seconds()
         self._transport.send_snapshot(message._replace(snapshot=snapshot), db_snapshot)
 
-    def _snapshot_failed(self, failure: Failure, message: Message) -> None:
+    def _on_snapshot_send_failed(self, failure: Failure, message: Message) -> None:
         if not failure.check(StoppedError):
             self._log.warn(
                 "failed to send a snapshot to member {to}: {error}",
                 to=f"{message.to:x}",
                 error=failure.getErrorMessage(),
             )
-        self._snapshot_finished(message.to, False)
+        self._on_snapshot_send_ended(message.to, False)
 
-    def _snapshot_finished(self, member: int, delivered: bool) -> None:
+    def _on_snapshot_send_ended(self, member: int, delivered: bool) -> None:
         self._snapshots_in_flight -= 1
-        self._snapshot_ended_at = now = self._clock.seconds()
-        if member in self._snapshot_started_at:
-            took = now - self._snapshot_started_at.pop(member)
+        self._last_snapshot_sent_at = now = self._clock.seconds()
+        if member in self._snapshot_start_by_member:
+            took = now - self._snapshot_start_by_member.pop(member)
             self.snapshot_send_stats[member].end(took, delivered)
             if delivered:
                 log_event(
@@ -331,17 +331,17 @@ class Peers:
                     took=seconds(took),
                 )
         if delivered:
-            self._snapshot_backoff.pop(member, None)
+            self._snapshot_backoff_by_member.pop(member, None)
         else:
-            _, last = self._snapshot_backoff.get(member, (0.0, SNAPSHOT_BACKOFF_SECONDS / 2))
+            _, last = self._snapshot_backoff_by_member.get(member, (0.0, SNAPSHOT_BACKOFF_SECONDS / 2))
             pause = min(2 * last, SNAPSHOT_BACKOFF_SECONDS_MAX)
-            self._snapshot_backoff[member] = now + pause, pause
+            self._snapshot_backoff_by_member[member] = now + pause, pause
         self._report_snapshot_status(member, delivered)
 
     def _report_snapshot_status(self, member: int, delivered: bool) -> None:
-        if not self._stopped and self._node is not None:
-            self._node.report_snapshot(member, delivered=delivered)
-            self._schedule_flush()
+        if not self._is_stopped and self._raft_node is not None:
+            self._raft_node.report_snapshot(member, delivered=delivered)
+            self._schedule_raft_flush()
 
     # Incoming raft messages.
 
@@ -382,11 +382,15 @@ class Peers:
             self._flush_raft_now()
 
     def _step_raft_node(self, message: Message) -> None:
-        if self._node is not None and not self._stopped and message.sender not in self.excluded_peers:
-            self._node.step(message)
+        if (
+            self._raft_node is not None
+            and not self._is_stopped
+            and message.sender not in self.blocked_peer_ids
+        ):
+            self._raft_node.step(message)
             self._has_unflushed_raft_messages = True
 
-    def _snapshot_received(self, message: Message) -> None:
+    def _on_snapshot_received(self, message: Message) -> None:
         self._step_raft_node(message)
         self.received()
 
@@ -394,42 +398,42 @@ class Peers:
         """Return a sink for an incoming database snapshot; Raft gets ``message`` once it is stored."""
         if self._cluster.is_removed(message.sender):
             raise MemberRemovedError
-        if self._stopped:
+        if self._is_stopped:
             raise StoppedError
         if message.to != self.member_id or message.snapshot is None:
             raise UnsupportedError(f"the Raft message is not a snapshot for member {self.member_id:x}")
         try:
-            return self._snapshot_transfer.sink(message, self._snapshot_received)
+            return self._snapshot_transfer.sink(message, self._on_snapshot_received)
         except TooManyRequestsError:
             raise self.overload_rejections.refuse("incoming_snapshots") from None
 
     def unreachable(self, member: int) -> None:
         """Report to Raft that messages to a peer were lost."""
-        if self._node is not None and not self._stopped:
-            self._node.report_unreachable(member)
+        if self._raft_node is not None and not self._is_stopped:
+            self._raft_node.report_unreachable(member)
 
     def snapshot_sent(self, member: int, delivered: bool) -> None:
         """Record whether a database snapshot reached a peer, and report the outcome to Raft."""
-        self._snapshot_finished(member, delivered)
+        self._on_snapshot_send_ended(member, delivered)
 
     def removed(self) -> None:
         """Stop this member, because a peer reported that it was removed from the cluster."""
-        if not self._stopped:
-            self._on_removed()
+        if not self._is_stopped:
+            self._on_member_removed()
 
     # Peer RPCs.
 
     def answer(self, sender: int, kind: str, body: bytes) -> Deferred[bytes]:
         """Dispatch a peer RPC to its handler and return a Deferred of the response body."""
-        if self._stopped:
+        if self._is_stopped:
             return fail(StoppedError())
         if kind == SHUTDOWN_NOTICE_RPC:
             since = self.active_since(sender)
             if since is not None:
-                self._leaving_peers[sender] = since
+                self._stopping_peer_connected_at[sender] = since
             return succeed(b"")
-        if kind == IS_ETCD_RPC:
-            self.on_etcd_detected(sender)
+        if kind == IS_ETCD_RPC_KIND:
+            self.on_go_etcd_detected(sender)
             return succeed(b"")
         handler = self.rpc_handlers.get(kind)
         if handler is None:
@@ -456,15 +460,15 @@ class Peers:
             EtcdError: The leader's error; `NoLeaderError` or `TimeoutError` if no leader was reached.
             TooManyRequestsError: Too many RPCs are in flight.
         """
-        if self._leader_rpcs_in_flight >= LEADER_RPCS_MAX:
+        if self._leader_rpcs_in_flight >= LEADER_RPCS_IN_FLIGHT_MAX:
             return fail(self.overload_rejections.refuse("leader_queries"))
         self._leader_rpcs_in_flight += 1
         deadline = self._clock.seconds() + self._request_timeout_seconds
         return Deferred.fromCoroutine(
             self._call_leader_with_retries(kind, body, deadline, at_most_once)
-        ).addBoth(self._leader_rpc_finished)
+        ).addBoth(self._on_leader_rpc_finished)
 
-    def _leader_rpc_finished(self, result: bytes | Failure) -> bytes | Failure:
+    def _on_leader_rpc_finished(self, result: bytes | Failure) -> bytes | Failure:
         self._leader_rpcs_in_flight -= 1
         return result
 
@@ -472,8 +476,8 @@ class Peers:
         self, kind: str, body: bytes, deadline: float, at_most_once: bool
     ) -> bytes:
         last_error: EtcdError = NoLeaderError()
-        while (left := deadline - self._clock.seconds()) > 0 and not self._stopped:
-            leader = self._leader_id()
+        while (left := deadline - self._clock.seconds()) > 0 and not self._is_stopped:
+            leader = self._get_leader_id()
             if leader == NO_MEMBER:
                 last_error = NoLeaderError()
             else:
@@ -488,7 +492,7 @@ class Peers:
                         raise
                     last_error = error
             await self._sleep(min(RPC_RETRY_SECONDS, left))
-        raise StoppedError if self._stopped else last_error
+        raise StoppedError if self._is_stopped else last_error
 
     def _sleep(self, seconds: float) -> Deferred[None]:
         pause: Deferred[None] = Deferred()

@@ -34,10 +34,10 @@ class AttributePublisher:
         self._clock = clock
         self._local_member = identity
         self._cluster = cluster
-        self._propose = propose
+        self._propose_request = propose
         self._retry_timer: IDelayedCall | None = None
-        self._retry_seconds = PUBLISH_RETRY_SECONDS
-        self._stopped = self._has_logged_published = False
+        self._retry_delay_seconds = PUBLISH_RETRY_SECONDS
+        self._is_stopped = self._has_logged_publication = False
 
     @property
     def is_published(self) -> bool:
@@ -50,22 +50,22 @@ class AttributePublisher:
         self._retry_timer = None
         if self.is_published:
             return
-        self._retry_timer = self._clock.callLater(self._retry_seconds, self.start)
-        self._retry_seconds *= 2
+        self._retry_timer = self._clock.callLater(self._retry_delay_seconds, self.start)
+        self._retry_delay_seconds *= 2
         attributes = ClusterMemberAttrSetRequest(member_ID=self._local_member.id)
         attributes.member_attributes.name = self._local_member.name
         attributes.member_attributes.client_urls.extend(self._local_member.client_urls)
-        self._propose(kinds.CLUSTER_MEMBER_ATTR_SET, attributes, self)
+        self._propose_request(kinds.CLUSTER_MEMBER_ATTR_SET, attributes, self)
 
     def on_leader_changed(self) -> None:
         """Reset the backoff, because a proposal sent to the previous leader may be lost."""
-        self._retry_seconds = PUBLISH_RETRY_SECONDS
+        self._retry_delay_seconds = PUBLISH_RETRY_SECONDS
         if self._retry_timer is not None:
             self._retry_timer.reset(PUBLISH_RETRY_SECONDS)
 
     def stop(self) -> None:
         """Stop retrying the proposal that publishes the member's attributes."""
-        self._stopped = True
+        self._is_stopped = True
         if self._retry_timer is not None:
             self._retry_timer.cancel()
             self._retry_timer = None
@@ -80,8 +80,8 @@ class AttributePublisher:
 
     def log_attributes_published(self) -> None:
         """Log, once per start, that the cluster has this member's attributes."""
-        if self.is_published and not self._has_logged_published:
-            self._has_logged_published = True
+        if self.is_published and not self._has_logged_publication:
+            self._has_logged_publication = True
             log_event(
                 self._log.info,
                 "published local member to cluster through raft",
@@ -92,5 +92,5 @@ class AttributePublisher:
 
     def fail(self, code: Code, message: str) -> None:
         """Log a failed attempt to publish the member's attributes."""
-        if not self._stopped and not self.is_published:
+        if not self._is_stopped and not self.is_published:
             self._log.warn("failed to publish this member's name and client URLs: {reason}", reason=message)

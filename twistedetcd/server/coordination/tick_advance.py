@@ -30,26 +30,28 @@ class ElectionTickAdvancer:
         self._clock = clock
         self._count_connected_peers = connected_peers
         self._has_leader = has_leader
-        self._advance_ticks = advance_ticks
-        self._poll_deadline = 0.0
-        self._poll_timer: IDelayedCall | None = None
+        self._advance_election_ticks = advance_ticks
+        self._peer_wait_deadline = 0.0
+        self._peer_poll_timer: IDelayedCall | None = None
 
     def start(self) -> None:
         """Start polling for connected peers."""
-        self._poll_deadline = self._clock.seconds() + PEER_WAIT_TIMEOUT_SECONDS
-        self._poll_timer = self._clock.callLater(PEER_POLL_INTERVAL_SECONDS, self._poll_connected_peers)
+        self._peer_wait_deadline = self._clock.seconds() + PEER_WAIT_TIMEOUT_SECONDS
+        self._peer_poll_timer = self._clock.callLater(PEER_POLL_INTERVAL_SECONDS, self._poll_connected_peers)
 
     def stop(self) -> None:
         """Stop polling for connected peers."""
-        if self._poll_timer is not None:
-            self._poll_timer.cancel()
-            self._poll_timer = None
+        if self._peer_poll_timer is not None:
+            self._peer_poll_timer.cancel()
+            self._peer_poll_timer = None
 
     def _poll_connected_peers(self) -> None:
-        self._poll_timer = None
-        if self._has_leader() or self._clock.seconds() > self._poll_deadline:
+        self._peer_poll_timer = None
+        if self._has_leader() or self._clock.seconds() > self._peer_wait_deadline:
             return
         if self._count_connected_peers() > 1:
-            self._advance_ticks()
+            self._advance_election_ticks()
         else:
-            self._poll_timer = self._clock.callLater(PEER_POLL_INTERVAL_SECONDS, self._poll_connected_peers)
+            self._peer_poll_timer = self._clock.callLater(
+                PEER_POLL_INTERVAL_SECONDS, self._poll_connected_peers
+            )

@@ -33,10 +33,10 @@ class LeadershipTransfer:
         self._clock = clock
         self._cluster = cluster
         self._local_id = local_id
-        self._peer_available_since = active_since
-        self._schedule_flush = wake
-        self._stopped = False
-        self._pending_transfers: list[tuple[int, Deferred[None], IDelayedCall]] = []
+        self._get_peer_available_since = active_since
+        self._schedule_raft_flush = wake
+        self._is_stopped = False
+        self._transfer_waiters: list[tuple[int, Deferred[None], IDelayedCall]] = []
 
     def move_leader(self, node: RaftNode, to: int, timeout_seconds: float) -> Deferred[None]:
         """
@@ -54,15 +54,15 @@ class LeadershipTransfer:
             return fail(BadLeaderTransfereeError())
         if to == self._local_id:
             return succeed(None)
-        moved = self._wait_for_leader(to, timeout_seconds)
+        moved = self._wait_until_member_leads(to, timeout_seconds)
         node.transfer_leader(to)
-        self._schedule_flush()
+        self._schedule_raft_flush()
         return moved
 
-    def _wait_for_leader(self, to: int, timeout_seconds: float) -> Deferred[None]:
+    def _wait_until_member_leads(self, to: int, timeout_seconds: float) -> Deferred[None]:
         done: Deferred[None] = Deferred()
         timer = self._clock.callLater(timeout_seconds, self._time_out_transfer, done)
-        self._pending_transfers.append((to, done, timer))
+        self._transfer_waiters.append((to, done, timer))
         return done
 
     def transfer_before_stop(self, node: RaftNode, timeout_seconds: float) -> Deferred[None]:
@@ -77,35 +77,36 @@ class LeadershipTransfer:
 
     async def _transfer_to_any_voter(self, node: RaftNode, deadline: float) -> None:
         was_leader = node.is_leader
-        while node.is_leader and not self._stopped and (left := deadline - self._clock.seconds()) > 0:
+        while node.is_leader and not self._is_stopped and (left := deadline - self._clock.seconds()) > 0:
             connected = [
                 (since, voter.id)
                 for voter in self._cluster.voters
-                if voter.id != self._local_id and (since := self._peer_available_since(voter.id)) is not None
+                if voter.id != self._local_id
+                and (since := self._get_peer_available_since(voter.id)) is not None
             ]
             if not connected:
                 return
             with suppress(TransferTooSlowError):
                 await self.move_leader(node, min(connected)[1], min(left, TRANSFER_RETRY_SECONDS))
-        if was_leader and not node.is_leader and not self._stopped:
+        if was_leader and not node.is_leader and not self._is_stopped:
             with suppress(TransferTooSlowError):
-                await self._wait_for_leader(_NO_TRANSFEREE, POST_TRANSFER_LINGER_SECONDS)
+                await self._wait_until_member_leads(_NO_TRANSFEREE, POST_TRANSFER_LINGER_SECONDS)
 
     def on_leader_changed(self, lead: int) -> None:
         """Complete the pending transfers to the new leader."""
-        for waiting in [waiting for waiting in self._pending_transfers if waiting[0] == lead]:
-            self._pending_transfers.remove(waiting)
+        for waiting in [waiting for waiting in self._transfer_waiters if waiting[0] == lead]:
+            self._transfer_waiters.remove(waiting)
             waiting[2].cancel()
             waiting[1].callback(None)
 
     def _time_out_transfer(self, done: Deferred[None]) -> None:
-        self._pending_transfers = [waiting for waiting in self._pending_transfers if waiting[1] is not done]
+        self._transfer_waiters = [waiting for waiting in self._transfer_waiters if waiting[1] is not done]
         done.errback(TransferTooSlowError())
 
     def stop(self) -> None:
         """Fail the leadership transfers in flight, for shutdown."""
-        self._stopped = True
-        waiting, self._pending_transfers = self._pending_transfers, []
+        self._is_stopped = True
+        waiting, self._transfer_waiters = self._transfer_waiters, []
         for _, done, timer in waiting:
             timer.cancel()
             done.errback(TransferTooSlowError())

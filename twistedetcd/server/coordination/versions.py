@@ -18,7 +18,7 @@ from twisted.logger import Logger
 
 from twistedetcd.apply import request as kinds
 from twistedetcd.cluster.members import Cluster
-from twistedetcd.cluster.version import Version, decide_cluster_version, is_downgraded
+from twistedetcd.cluster.version import Version, decide_cluster_version, is_downgrade_complete
 from twistedetcd.errors import EtcdError
 from twistedetcd.pb.membership_pb2 import ClusterVersionSetRequest, DowngradeInfoSetRequest
 from twistedetcd.server.coordination.peers import Peers
@@ -58,15 +58,15 @@ class VersionMonitor:
         self._local_version = local_version
         self._peers = peers
         self._propose = propose
-        self._downgrade_check_seconds = downgrade_seconds
+        self._downgrade_check_interval_seconds = downgrade_seconds
         self._next_downgrade_check_at = 0.0 if downgrade_seconds else inf
         self._poll_timer: IDelayedCall | None = None
-        self._poll_generation = 0  # incremented on role changes, to ignore stale responses
+        self._role_change_count = 0  # incremented on role changes, to ignore stale responses
         self._logged_versions = (cluster.version, cluster.downgrade)
         peers.rpc_handlers[VERSION_RPC] = lambda body: succeed(local_version.encode())
-        self._log_capabilities()
+        self._log_enabled_capabilities()
 
-    def _log_capabilities(self) -> None:
+    def _log_enabled_capabilities(self) -> None:
         """Log etcd's ``enabled capabilities for version`` line, which some supervisors await at startup."""
         if self._cluster.version:
             minor = ".".join(self._cluster.version.split(".")[:2])
@@ -83,7 +83,7 @@ class VersionMonitor:
         elif cluster.version != version:
             log_event(self._log.info, "updated cluster version", **{"from": version, "to": cluster.version})
         if cluster.version != version:
-            self._log_capabilities()
+            self._log_enabled_capabilities()
         if cluster.downgrade == target:
             return
         if cluster.downgrade:
@@ -95,13 +95,13 @@ class VersionMonitor:
 
     def start_as_leader(self) -> None:
         """Start polling the members' versions; called on becoming leader."""
-        self._poll_generation += 1
+        self._role_change_count += 1
         if self._poll_timer is None:
             self._poll_member_versions()
 
     def stop(self) -> None:
         """Stop polling the members' versions and ignore outstanding responses."""
-        self._poll_generation += 1
+        self._role_change_count += 1
         if self._poll_timer is not None:
             self._poll_timer.cancel()
             self._poll_timer = None
@@ -109,18 +109,22 @@ class VersionMonitor:
     def _poll_member_versions(self) -> None:
         self._poll_timer = self._clock.callLater(VERSION_POLL_SECONDS, self._poll_member_versions)
         others = [member.id for member in self._cluster.members if member.id != self._local_id]
-        queries = [self._query_version(member_id) for member_id in others]
-        DeferredList(queries).addCallback(self._handle_responses, others, self._poll_generation)
+        queries = [self._query_member_version(member_id) for member_id in others]
+        DeferredList(queries).addCallback(self._handle_version_responses, others, self._role_change_count)
 
-    def _query_version(self, member_id: int) -> Deferred[Version | None]:
+    def _query_member_version(self, member_id: int) -> Deferred[Version | None]:
         response = self._peers.ask(member_id, VERSION_RPC, b"", RPC_TIMEOUT_SECONDS)
-        return response.addCallback(lambda text: Version.parse(text.decode())).addErrback(self._query_failed)
+        return response.addCallback(lambda text: Version.parse(text.decode())).addErrback(
+            self._on_version_query_failed
+        )
 
-    def _query_failed(self, failure: Any) -> None:
+    def _on_version_query_failed(self, failure: Any) -> None:
         failure.trap(EtcdError, ValueError)
 
-    def _handle_responses(self, results: list[tuple[bool, Any]], others: list[int], generation: int) -> None:
-        if generation != self._poll_generation:
+    def _handle_version_responses(
+        self, results: list[tuple[bool, Any]], others: list[int], generation: int
+    ) -> None:
+        if generation != self._role_change_count:
             return
         servers: dict[int, Version | None] = {self._local_id: Version.parse(self._local_version)}
         servers.update(zip(others, (version for _, version in results), strict=True))
@@ -132,8 +136,8 @@ class VersionMonitor:
                 kinds.CLUSTER_VERSION_SET, ClusterVersionSetRequest(ver=str(decided))
             )
         elif target is not None and self._clock.seconds() >= self._next_downgrade_check_at:
-            self._next_downgrade_check_at = self._clock.seconds() + self._downgrade_check_seconds
-            if is_downgraded(servers, target):
+            self._next_downgrade_check_at = self._clock.seconds() + self._downgrade_check_interval_seconds
+            if is_downgrade_complete(servers, target):
                 self._try_propose_version_change(
                     kinds.DOWNGRADE_INFO_SET, DowngradeInfoSetRequest(enabled=False)
                 )

@@ -50,17 +50,17 @@ class AutoCompaction:
         self._clock = clock
         self._retention = retention
         self._get_current_revision = revision
-        self._propose = propose
-        self._poll_timer: IDelayedCall | None = None
+        self._propose_request = propose
+        self._revision_poll_timer: IDelayedCall | None = None
         self._last_compacted_revision = 0
         """The last revision that was compacted."""
         interval = min(retention.seconds, COMPACTION_INTERVAL_SECONDS_MAX)
-        self._poll_seconds = (
+        self._revision_poll_seconds = (
             interval / REVISION_SAMPLES_PER_INTERVAL if retention.seconds else REVISION_POLL_SECONDS
         )
-        self._interval_seconds = interval
+        self._compaction_interval_seconds = interval
         self._next_compaction_at = 0.0
-        kept = int(retention.seconds / self._poll_seconds) + 1 if retention.seconds else 1
+        kept = int(retention.seconds / self._revision_poll_seconds) + 1 if retention.seconds else 1
         self._sampled_revisions: deque[int] = deque(maxlen=kept)
 
     def start(self) -> None:
@@ -70,13 +70,13 @@ class AutoCompaction:
 
     def stop(self) -> None:
         """Cancel the auto-compaction timer."""
-        if self._poll_timer is not None:
-            self._poll_timer.cancel()
-            self._poll_timer = None
+        if self._revision_poll_timer is not None:
+            self._revision_poll_timer.cancel()
+            self._revision_poll_timer = None
 
     def _sample_revision(self) -> None:
         self._sampled_revisions.append(self._get_current_revision())
-        self._poll_timer = self._clock.callLater(self._poll_seconds, self._compact_if_due)
+        self._revision_poll_timer = self._clock.callLater(self._revision_poll_seconds, self._compact_if_due)
 
     def _compact_if_due(self) -> None:
         if self._retention.seconds:
@@ -90,18 +90,18 @@ class AutoCompaction:
     def _propose_compaction(self, revision: int) -> None:
         request = CompactionRequest(revision=revision)
         try:
-            self._propose(kinds.COMPACTION, request, _CompactionWaiter(self, revision))
+            self._propose_request(kinds.COMPACTION, request, _CompactionWaiter(self, revision))
         except EtcdError:
             return  # not the leader, or overloaded: retry at the next poll
         log_event(self._log.info, "starting auto compaction", revision=revision)
 
-    def record_success(self, revision: int) -> None:
+    def record_compaction_success(self, revision: int) -> None:
         """Record and log a successful compaction."""
         self._last_compacted_revision = revision
-        self._next_compaction_at = self._clock.seconds() + self._interval_seconds
+        self._next_compaction_at = self._clock.seconds() + self._compaction_interval_seconds
         log_event(self._log.info, "completed auto compaction", revision=revision)
 
-    def log_failure(self, revision: int, reason: str) -> None:
+    def log_compaction_failure(self, revision: int, reason: str) -> None:
         """Log a failed compaction, which the next poll retries."""
         log_event(self._log.warn, "failed auto compaction", revision=revision, error=reason)
 
@@ -114,10 +114,10 @@ class _CompactionWaiter:
         self._revision = revision
 
     def reply(self, message: bytes) -> None:
-        self._auto_compaction.record_success(self._revision)
+        self._auto_compaction.record_compaction_success(self._revision)
 
     def fail(self, code: Code, message: str) -> None:
         if message == CompactedError.message:  # a client has already compacted this revision
-            self._auto_compaction.record_success(self._revision)
+            self._auto_compaction.record_compaction_success(self._revision)
         else:
-            self._auto_compaction.log_failure(self._revision, message)
+            self._auto_compaction.log_compaction_failure(self._revision, message)

@@ -16,7 +16,7 @@ from twistedetcd.server.member import StorageComponents
 from twistedetcd.util.log_events import log_event
 
 COMPACTION_POLL_SECONDS = 1.0
-DATABASE_BYTES_MIN = 32 * 1024 * 1024
+DEFRAGMENT_DATABASE_BYTES_MIN = 32 * 1024 * 1024
 COOLDOWN_SECONDS = 600.0
 COOLDOWN_SECONDS_MAX = 6 * 3600.0
 
@@ -34,54 +34,56 @@ class AutoDefragmentation:
         self, clock: IReactorTime, percent: int, pending: WriteBuffer, storage: StorageComponents
     ) -> None:
         self._now = clock.seconds
-        self._threshold_percent = percent
+        self._free_percent_threshold = percent
         self._write_buffer = pending
-        self._storage = storage
-        self._poll_loop = LoopingCall(self._poll_for_compaction)
-        self._poll_loop.clock = clock
+        self._storage_components = storage
+        self._compaction_poll_loop = LoopingCall(self._poll_for_compaction)
+        self._compaction_poll_loop.clock = clock
         self._last_handled_compaction_at: float | None = None
         """The end time of the last compaction that needs no further attention."""
         self._cooldown_seconds = COOLDOWN_SECONDS
-        self._earliest_next_run_at = -inf
+        self._cooldown_ends_at = -inf
 
     def start(self) -> None:
         """Start watching for finished compactions."""
-        self._poll_loop.start(COMPACTION_POLL_SECONDS, now=False)
+        self._compaction_poll_loop.start(COMPACTION_POLL_SECONDS, now=False)
 
     def stop(self) -> None:
         """Stop checking whether the database needs defragmentation."""
-        if self._poll_loop.running:
-            self._poll_loop.stop()
+        if self._compaction_poll_loop.running:
+            self._compaction_poll_loop.stop()
 
     def _poll_for_compaction(self) -> Deferred[None] | None:
         if (
-            self._storage.compactions.last_finished_at == self._last_handled_compaction_at
-            or self._now() < self._earliest_next_run_at
+            self._storage_components.compactions.last_finished_at == self._last_handled_compaction_at
+            or self._now() < self._cooldown_ends_at
         ):
             return None
-        return Deferred.fromCoroutine(self._defragment_if_needed()).addErrback(self._on_failure)
+        return Deferred.fromCoroutine(self._defragment_if_needed()).addErrback(
+            self._on_defragmentation_failed
+        )
 
     async def _defragment_if_needed(self) -> None:
-        storage = self._storage
+        storage = self._storage_components
         finished_at = storage.compactions.last_finished_at
         await storage.committer.flush()  # pages are free only once the deletions are committed
-        if storage.defragmentation is not None and self._is_fragmented():
+        if storage.defragmentation is not None and self._is_backend_fragmented():
             await storage.defragmentation.run()
-            self._postpone_next_run(back_off=self._is_fragmented())
+            self._start_cooldown(back_off=self._is_backend_fragmented())
         self._last_handled_compaction_at = finished_at
 
-    def _is_fragmented(self) -> bool:
+    def _is_backend_fragmented(self) -> bool:
         size = self._write_buffer.size_bytes()
         free = size - self._write_buffer.size_in_use_bytes()
-        return size >= DATABASE_BYTES_MIN and 100 * free >= self._threshold_percent * size
+        return size >= DEFRAGMENT_DATABASE_BYTES_MIN and 100 * free >= self._free_percent_threshold * size
 
-    def _postpone_next_run(self, back_off: bool) -> None:
+    def _start_cooldown(self, back_off: bool) -> None:
         self._cooldown_seconds = (
             min(2 * self._cooldown_seconds, COOLDOWN_SECONDS_MAX) if back_off else COOLDOWN_SECONDS
         )
-        self._earliest_next_run_at = self._now() + self._cooldown_seconds
+        self._cooldown_ends_at = self._now() + self._cooldown_seconds
 
-    def _on_failure(self, failure: Failure) -> None:
-        self._postpone_next_run(back_off=True)
+    def _on_defragmentation_failed(self, failure: Failure) -> None:
+        self._start_cooldown(back_off=True)
         if not failure.check(StoppedError):
             log_event(self._log.warn, "failed auto defragmentation", error=failure.getErrorMessage())

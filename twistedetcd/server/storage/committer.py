@@ -45,8 +45,8 @@ class Committer:
         failed: Called when a commit fails; the member must stop.
 
     Attributes:
-        commit_times: Commit latency.
-        last_commit_seconds: The duration of the last commit.
+        commit_duration_histogram: Commit latency.
+        last_commit_duration_seconds: The duration of the last commit.
         on_committed: Called after each commit.
     """
 
@@ -64,22 +64,22 @@ class Committer:
         self._clock = clock
         self._write_buffer = pending
         self._backend = backend
-        self._run_in_writer = run_in_writer
+        self._run_in_backend_writer = run_in_writer
         self._write_consistent_index = stamp
-        self._on_failure = failed
-        self._interval_seconds, self._batch_operations_max = limits
+        self._on_fatal_error = failed
+        self._batch_interval_seconds, self._batch_operations_max = limits
         self._backend_activity = activity
         self._batch_interval_timer: IDelayedCall | None = None
-        self._abort_failure: Failure | None = None
+        self._abort_reason: Failure | None = None
         self._is_committing = False
-        self._is_paused = False
+        self._are_commits_paused = False
         self._commit_started_at = 0.0
         """When the commit in flight, or the hold, began."""
-        self.last_commit_seconds = 0.0
-        self.commit_times = disk_latency_histogram()
+        self.last_commit_duration_seconds = 0.0
+        self.commit_duration_histogram = disk_latency_histogram()
         self.on_committed: list[Callable[[], None]] = []
         # Waiters for the batch in flight, and for the next batch.
-        self._commit_waiters: list[Deferred[None]] = []
+        self._current_commit_waiters: list[Deferred[None]] = []
         self._next_commit_waiters: list[Deferred[None]] = []
 
     @property
@@ -87,19 +87,23 @@ class Committer:
         """When the commit or hold that keeps writes from being durable began; ``None`` if there is none."""
         return (
             self._commit_started_at
-            if self._is_committing or (self._is_paused and self._write_buffer.operations)
+            if self._is_committing or (self._are_commits_paused and self._write_buffer.operations)
             else None
         )
 
     def start(self) -> None:
         """Start the periodic commit timer."""
-        self._batch_interval_timer = self._clock.callLater(self._interval_seconds, self._on_batch_interval)
+        self._batch_interval_timer = self._clock.callLater(
+            self._batch_interval_seconds, self._on_batch_interval
+        )
 
     def _on_batch_interval(self) -> None:
-        self._batch_interval_timer = self._clock.callLater(self._interval_seconds, self._on_batch_interval)
+        self._batch_interval_timer = self._clock.callLater(
+            self._batch_interval_seconds, self._on_batch_interval
+        )
         self._start_batch_commit()
 
-    def commit_if_full(self) -> None:
+    def commit_if_batch_full(self) -> None:
         """Commit the open batch if it is full. Call at the end of a reactor turn."""
         if self._write_buffer.operations >= self._batch_operations_max:
             self._start_batch_commit()
@@ -111,74 +115,76 @@ class Committer:
         ``stamp_index`` commits the consistent index even if the applied entries wrote nothing. Use it only
         between entries.
         """
-        if self._abort_failure is not None:
-            return fail(self._abort_failure)
+        if self._abort_reason is not None:
+            return fail(self._abort_reason)
         if stamp_index:
             self._write_consistent_index()
         if not self._write_buffer.operations and not self._is_committing:
             return succeed(None)
         done: Deferred[None] = Deferred()
         # The batch in flight lacks any writes buffered since it was sealed.
-        (self._next_commit_waiters if self._write_buffer.operations else self._commit_waiters).append(done)
+        (self._next_commit_waiters if self._write_buffer.operations else self._current_commit_waiters).append(
+            done
+        )
         self._start_batch_commit()
         return done
 
     def _start_batch_commit(self) -> None:
         pending = self._write_buffer
-        ready = pending.operations and pending.is_sealable and not self._is_paused
-        if self._is_committing or self._abort_failure is not None or not ready:
+        ready = pending.operations and pending.is_sealable and not self._are_commits_paused
+        if self._is_committing or self._abort_reason is not None or not ready:
             return
         self._write_consistent_index()
         operations = self._write_buffer.operations
         batch = self._write_buffer.seal()
         assert batch is not None, "the open batch has operations"
         self._is_committing, self._backend_activity.is_busy = True, operations > LARGE_BATCH_OPERATIONS_MIN
-        self._commit_waiters, self._next_commit_waiters = self._next_commit_waiters, []
+        self._current_commit_waiters, self._next_commit_waiters = self._next_commit_waiters, []
         self._commit_started_at = self._clock.seconds()
-        self._run_in_writer(lambda: self._backend.write(batch)).addCallbacks(
-            self._on_committed, self._commit_failed
+        self._run_in_backend_writer(lambda: self._backend.write(batch)).addCallbacks(
+            self._on_batch_committed, self._on_commit_failed
         )
 
-    def _on_committed(self, _: object) -> None:
+    def _on_batch_committed(self, _: object) -> None:
         parts = self._write_buffer.drop_committed_batch()
-        self.last_commit_seconds = self._clock.seconds() - self._commit_started_at
-        self.commit_times.add(self.last_commit_seconds)
+        self.last_commit_duration_seconds = self._clock.seconds() - self._commit_started_at
+        self.commit_duration_histogram.add(self.last_commit_duration_seconds)
         self._is_committing = self._backend_activity.is_busy = False
         if len(parts) > 1:
-            self._run_in_writer(lambda: _free_batch_incrementally(parts))
+            self._run_in_backend_writer(lambda: _free_batch_incrementally(parts))
         for callback in self.on_committed:
             callback()
-        waiting, self._commit_waiters = self._commit_waiters, []
+        waiting, self._current_commit_waiters = self._current_commit_waiters, []
         for done in waiting:
             done.callback(None)  # may close the backend
         if self._next_commit_waiters:
             self._start_batch_commit()
         else:
-            self.commit_if_full()
+            self.commit_if_batch_full()
 
     def flush_and_pause(self) -> Deferred[None]:
         """Flush, then suspend commits until `resume`; fires once the caller may write to the backend."""
         return self.flush().addCallback(self._pause_commits)
 
     def _pause_commits(self, _: None) -> None:
-        self._is_paused, self._commit_started_at = True, self._clock.seconds()
+        self._are_commits_paused, self._commit_started_at = True, self._clock.seconds()
 
     def resume(self) -> None:
         """Resume commits after `flush_and_pause`. The buffered writes may have been discarded meanwhile."""
-        self._is_paused = False
+        self._are_commits_paused = False
         if self._next_commit_waiters and not self._write_buffer.operations:
             waiting, self._next_commit_waiters = self._next_commit_waiters, []
             for done in waiting:
                 done.callback(None)
         self._start_batch_commit()
 
-    def _commit_failed(self, failure: Failure) -> None:
+    def _on_commit_failed(self, failure: Failure) -> None:
         self._is_committing = self._backend_activity.is_busy = False
-        waiting, self._commit_waiters = self._commit_waiters, []
+        waiting, self._current_commit_waiters = self._current_commit_waiters, []
         self.abort(failure)
         for done in waiting:
             done.errback(failure)
-        self._on_failure(failure)
+        self._on_fatal_error(failure)
 
     def abort(self, failure: Failure) -> None:
         """
@@ -186,9 +192,9 @@ class Committer:
 
         A batch in flight completes; waiters for the next one get ``failure``.
         """
-        if self._abort_failure is None:
-            self._abort_failure = failure
-            self._cancel_timer()
+        if self._abort_reason is None:
+            self._abort_reason = failure
+            self._cancel_batch_timer()
             waiting, self._next_commit_waiters = self._next_commit_waiters, []
             for done in waiting:
                 done.errback(failure)
@@ -200,16 +206,16 @@ class Committer:
         Raises:
             BackendError: The final commit failed.
         """
-        self._cancel_timer()
-        if self._abort_failure is None:
+        self._cancel_batch_timer()
+        if self._abort_reason is None:
             return self.flush()
         if not self._is_committing:
             return succeed(None)
         idle: Deferred[None] = Deferred()
-        self._commit_waiters.append(idle)
+        self._current_commit_waiters.append(idle)
         return idle.addErrback(lambda _: None)  # the caller of `abort` has reported the failure
 
-    def _cancel_timer(self) -> None:
+    def _cancel_batch_timer(self) -> None:
         if self._batch_interval_timer is not None:
             self._batch_interval_timer.cancel()
             self._batch_interval_timer = None

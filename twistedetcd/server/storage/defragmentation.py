@@ -25,9 +25,9 @@ from twistedetcd.util.statistics import defragmentation_histogram
 
 COPY_BATCH_KEYS_MAX = 1000
 COPY_BATCH_BYTES_MAX = 512 * 1024
-BACKLOG_BYTES_MAX = 256 * 1024 * 1024
+RECORDED_WRITE_BYTES_MAX = 256 * 1024 * 1024
 """Maximum size of the concurrent writes buffered in memory during the copy."""
-SWAP_BACKLOG_BYTES_MAX = 1024 * 1024
+RECORDED_BYTES_AT_SWAP_MAX = 1024 * 1024
 """Backlog size below which commits are suspended for the switch to the copy."""
 
 
@@ -97,14 +97,14 @@ class Defragmentation:
     ) -> None:
         self._backend = backend
         self._write_buffer = pending
-        self._committer, self._run_in_writer, self._run_in_worker = writers
+        self._committer, self._run_in_backend_writer, self._run_in_worker_thread = writers
         self._wait_for_compactions = compacted
         self._create_replacement_store = replacement
-        self._run_exclusively = exclusive
+        self._run_under_snapshot_lock = exclusive
         self._now = now
-        self._on_failure = failed
+        self._on_fatal_error = failed
         self._completion_waiters: list[Deferred[None]] = []
-        self._stopped = False
+        self._is_stopped = False
         self.running = False
         self.duration_histogram = defragmentation_histogram()
 
@@ -113,7 +113,7 @@ class Defragmentation:
         Defragment the backend, or wait for the defragmentation in progress.
 
         Raises:
-            DefragmentationError: Concurrent writes exceeded `BACKLOG_BYTES_MAX`.
+            DefragmentationError: Concurrent writes exceeded `RECORDED_WRITE_BYTES_MAX`.
             StoppedError: The member is stopping.
             MemberError: The disk has no space for the copy, or the old or the new backend failed.
         """
@@ -121,19 +121,19 @@ class Defragmentation:
         self._completion_waiters.append(done)
         if not self.running:
             self.running = True
-            Deferred.fromCoroutine(self._defragment()).addBoth(self._on_finished)
+            Deferred.fromCoroutine(self._defragment()).addBoth(self._on_defragmentation_ended)
         return done
 
     def stop(self) -> Deferred[None]:
         """Abort defragmentation before its next slice; fires once it has stopped."""
-        self._stopped = True
+        self._is_stopped = True
         if not self.running:
             return succeed(None)
         ended: Deferred[None] = Deferred()
         self._completion_waiters.append(ended)
         return ended.addErrback(lambda _: None)  # `run` reports the failure
 
-    def _on_finished(self, result: Any) -> None:
+    def _on_defragmentation_ended(self, result: Any) -> None:
         self.running = False
         waiting, self._completion_waiters = self._completion_waiters, []
         for done in waiting:
@@ -146,19 +146,19 @@ class Defragmentation:
         log_event(self._log.info, "defragmenting", current_db_size_bytes=before)
         replacement = self._create_replacement_store()
         require_space = partial(replacement.require_space, self._write_buffer.size_in_use_bytes())
-        await self._run_in_worker(require_space)
-        view = await self._run_exclusively(self._begin_copy)
+        await self._run_in_worker_thread(require_space)
+        view = await self._run_under_snapshot_lock(self._begin_backend_copy)
         new_backend = None
         try:
-            new_backend = await self._run_in_worker(replacement.open)
+            new_backend = await self._run_in_worker_thread(replacement.open)
             write = partial(_write_batch, new_backend, require_space)
             await self._copy_to_new_backend(view, write)
-            await self._run_exclusively(
+            await self._run_under_snapshot_lock(
                 lambda: Deferred.fromCoroutine(self._swap_backends(new_backend, replacement, write))
             )
         except BaseException:
             self._backend.stop_recording_batches()
-            await self._run_in_worker(lambda: _discard_copy(new_backend, replacement))
+            await self._run_in_worker_thread(lambda: _discard_backend_copy(new_backend, replacement))
             raise
         finally:
             view.close()
@@ -171,36 +171,36 @@ class Defragmentation:
             took=seconds(self._now() - began),
         )
 
-    def _begin_copy(self) -> Deferred[IReadTransaction]:
+    def _begin_backend_copy(self) -> Deferred[IReadTransaction]:
         return self._committer.flush_and_pause().addCallback(self._open_read_transaction)
 
     def _open_read_transaction(self, _: None) -> IReadTransaction:
         """Open a read transaction on the idle backend, and start recording later writes."""
         view = self._backend.read()
         self._backend.start_recording_batches()
-        self._replayed_bytes = self._write_buffer.written_bytes
+        self._replayed_write_bytes = self._write_buffer.written_bytes
         self._committer.resume()
         return view
 
     async def _copy_to_new_backend(self, view: IReadTransaction, write: Callable[[Batch], None]) -> None:
         for batch in read_in_batches(view):
-            self._check_can_continue()
-            await self._run_in_worker(partial(write, batch))
-        while self._write_buffer.written_bytes - self._replayed_bytes > SWAP_BACKLOG_BYTES_MAX:
-            self._check_can_continue()
+            self._check_copy_can_continue()
+            await self._run_in_worker_thread(partial(write, batch))
+        while self._write_buffer.written_bytes - self._replayed_write_bytes > RECORDED_BYTES_AT_SWAP_MAX:
+            self._check_copy_can_continue()
             await self._replay_recorded_writes(write)
 
-    def _check_can_continue(self) -> None:
-        if self._stopped:
+    def _check_copy_can_continue(self) -> None:
+        if self._is_stopped:
             raise StoppedError
-        if self._write_buffer.written_bytes - self._replayed_bytes > BACKLOG_BYTES_MAX:
+        if self._write_buffer.written_bytes - self._replayed_write_bytes > RECORDED_WRITE_BYTES_MAX:
             raise DefragmentationError
 
     async def _replay_recorded_writes(self, write: Callable[[Batch], None]) -> None:
         """Replay the writes made during defragmentation into the new backend."""
-        self._replayed_bytes = self._write_buffer.written_bytes - self._write_buffer.bytes
-        for batch in await self._run_in_writer(self._backend.take_recorded_batches):
-            await self._run_in_worker(partial(write, batch))
+        self._replayed_write_bytes = self._write_buffer.written_bytes - self._write_buffer.bytes
+        for batch in await self._run_in_backend_writer(self._backend.take_recorded_batches):
+            await self._run_in_worker_thread(partial(write, batch))
 
     async def _swap_backends(
         self, new_backend: IBackend, replacement: ReplacementStore, write: Callable[[Batch], None]
@@ -208,13 +208,13 @@ class Defragmentation:
         await self._committer.flush_and_pause()
         try:
             await self._replay_recorded_writes(write)
-            await self._run_in_worker(replacement.make_active)
+            await self._run_in_worker_thread(replacement.make_active)
             self._backend.stop_recording_batches()
             old = self._backend.target
             self._backend.replace(new_backend, lambda: self._remove_old_backend(old, replacement))
             self._write_buffer.renew()
         except StoreInDoubtError:
-            self._on_failure(Failure())  # before a write reaches only one of the backends
+            self._on_fatal_error(Failure())  # before a write reaches only one of the backends
             raise
         finally:
             self._committer.resume()
@@ -224,7 +224,7 @@ class Defragmentation:
             old.close()
             replacement.remove_old_store()
 
-        self._run_in_worker(remove).addErrback(
+        self._run_in_worker_thread(remove).addErrback(
             lambda failure: self._log.warn(
                 "failed to remove the old backend's files: {reason}", reason=failure.getErrorMessage()
             )
@@ -253,7 +253,7 @@ def _write_batch(backend: IBackend, require_space: Callable[[int], None], batch:
     backend.write(batch)
 
 
-def _discard_copy(backend: IBackend | None, replacement: ReplacementStore) -> None:
+def _discard_backend_copy(backend: IBackend | None, replacement: ReplacementStore) -> None:
     if backend is not None:
         backend.close()
     replacement.discard()

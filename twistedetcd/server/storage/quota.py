@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from twistedetcd.apply.costs import COST_PER_BYTE_MAX, cost
+from twistedetcd.apply.costs import QUOTA_COST_PER_BYTE_MAX, quota_cost_bytes
 from twistedetcd.errors import NoSpaceError, RequestTooLargeError
 
 DEFAULT_QUOTA_BYTES = 2 * 1024**3
@@ -24,9 +24,9 @@ class Quota:
 
     Attributes:
         entry_bytes_max: Entries up to this length always fit; longer ones need `check`.
-        on_full: Called when a write does not fit or fills the store. As in etcd, size alone does not trigger
-            it, so a disarmed alarm does not return without a write.
-        on_nearly_full: Called when `is_nearly_full` changes.
+        on_quota_exceeded: Called when a write does not fit or fills the store. As in etcd, size alone does
+            not trigger it, so a disarmed alarm does not return without a write.
+        on_quota_nearly_full: Called when `is_nearly_full` changes.
     """
 
     def __init__(
@@ -36,9 +36,9 @@ class Quota:
         self.reported_quota_bytes = reported_bytes or bytes_max or 0
         self._request_bytes_max = self.entry_bytes_max = request_bytes_max
         self._get_store_bytes = size
-        self._free_bytes = 0
-        self.on_full: list[Callable[[], None]] = []
-        self.on_nearly_full: list[Callable[[], None]] = []
+        self._estimated_free_bytes = 0
+        self.on_quota_exceeded: list[Callable[[], None]] = []
+        self.on_quota_nearly_full: list[Callable[[], None]] = []
         self.refresh_free_bytes()
 
     @property
@@ -49,23 +49,25 @@ class Quota:
     @property
     def has_headroom(self) -> bool:
         """Whether at least a tenth of the quota is free."""
-        return self.bytes_max is None or 10 * self._free_bytes >= self.bytes_max
+        return self.bytes_max is None or 10 * self._estimated_free_bytes >= self.bytes_max
 
     def refresh_free_bytes(self) -> None:
         """Recompute the free space from the store's current size."""
         if self.bytes_max is None:
             return
         was_near = self.is_nearly_full
-        self._free_bytes = self.bytes_max - self._get_store_bytes()
-        self.entry_bytes_max = min(self._request_bytes_max, self._free_bytes // COST_PER_BYTE_MAX)
+        self._estimated_free_bytes = self.bytes_max - self._get_store_bytes()
+        self.entry_bytes_max = min(
+            self._request_bytes_max, self._estimated_free_bytes // QUOTA_COST_PER_BYTE_MAX
+        )
         if self.is_nearly_full != was_near:
-            _notify_listeners(self.on_nearly_full)
+            _notify_quota_listeners(self.on_quota_nearly_full)
 
     def deduct_free_bytes(self, added: int) -> None:
         """Deduct a write's estimated size from the free space."""
-        self._free_bytes -= added
-        if added and self._free_bytes <= 0:
-            _notify_listeners(self.on_full)
+        self._estimated_free_bytes -= added
+        if added and self._estimated_free_bytes <= 0:
+            _notify_quota_listeners(self.on_quota_exceeded)
 
     def check(self, kind: str, request: Any, length: int) -> None:
         """
@@ -75,13 +77,17 @@ class Quota:
             NoSpaceError: The request would exceed the quota.
             RequestTooLargeError: The entry exceeds the request size limit.
         """
-        if self.is_nearly_full and (added := cost(kind, request)) and added >= self._free_bytes:
-            _notify_listeners(self.on_full)
+        if (
+            self.is_nearly_full
+            and (added := quota_cost_bytes(kind, request))
+            and added >= self._estimated_free_bytes
+        ):
+            _notify_quota_listeners(self.on_quota_exceeded)
             raise NoSpaceError
         if length > self._request_bytes_max:
             raise RequestTooLargeError
 
 
-def _notify_listeners(functions: list[Callable[[], None]]) -> None:
+def _notify_quota_listeners(functions: list[Callable[[], None]]) -> None:
     for function in functions:
         function()

@@ -12,7 +12,7 @@ class SnapshotStats:
 
     def __init__(self) -> None:
         self.in_flight = self.succeeded = self.failed = 0
-        self.duration_histogram = _new_histogram()
+        self.duration_histogram = _new_duration_histogram()
 
     def begin(self) -> None:
         """Record the start of a snapshot transfer."""
@@ -30,11 +30,11 @@ class SnapshotStats:
 
 def merge_histograms(all_stats: Iterable[SnapshotStats]) -> Histogram:
     """Return the combined histogram of snapshot transfer durations."""
-    combined = _new_histogram()
+    combined = _new_duration_histogram()
     for stats in all_stats:
         combined.merge(stats.duration_histogram)
     return combined
 
 
-def _new_histogram() -> Histogram:
+def _new_duration_histogram() -> Histogram:
     return Histogram(0.1, 2, 10)

@@ -98,7 +98,7 @@ class SnapshotTransfer:
 
     Attributes:
         on_snapshot_loaded: Called with the result of `ReplicatedStateHooks.reload`.
-        receive_stats: Statistics of incoming snapshots, by sender id.
+        snapshot_receive_stats: Statistics of incoming snapshots, by sender id.
         download_duration_histogram: Duration of snapshot downloads by clients.
     """
 
@@ -115,16 +115,16 @@ class SnapshotTransfer:
         require_space: Callable[[int, int], None] = lambda size, total: None,
     ) -> None:
         self._backend = backend
-        self._committer, self._run_in_writer, self._run_in_worker = writers
-        self._db_snapshots = images
+        self._committer, self._run_in_backend_writer, self._run_in_worker_thread = writers
+        self._db_snapshot_store = images
         self._snapshotter = ISnapshotter(snapshotter)
         self._scheduler = Scheduler(clock)
-        self._replicated_state = replica
+        self._replicated_state_hooks = replica
         self._now = clock.seconds
         self.on_snapshot_loaded: list[Callable[[Callable[[], tuple[int, int]]], None]] = []
-        self._require_space = require_space
-        self.receive_stats: dict[int, SnapshotStats] = {}
-        self.is_installing = False
+        self._require_disk_space = require_space
+        self.snapshot_receive_stats: dict[int, SnapshotStats] = {}
+        self.is_installing_snapshot = False
         self.download_duration_histogram = Histogram(0.01, 2, 17)
         self._snapshot_lock = DeferredLock()
         self._incoming_snapshot_count = 0
@@ -134,7 +134,7 @@ class SnapshotTransfer:
         self._scheduler.stop()
         return self._snapshot_lock.run(lambda: None)
 
-    def run_exclusively(self, work: Callable[[], Any]) -> Deferred[Any]:
+    def run_under_snapshot_lock(self, work: Callable[[], Any]) -> Deferred[Any]:
         """Run ``work`` while no database snapshot is being opened or installed."""
         return self._snapshot_lock.run(work)
 
@@ -152,17 +152,17 @@ class SnapshotTransfer:
 
     async def _create_db_snapshot(self) -> tuple[Snapshot, IImage]:
         view: IReadTransaction = await self._snapshot_lock.run(
-            self._flush_and_open_view
+            self._flush_and_open_reader
         )  # not during an installation
         try:
-            snapshot = self._replicated_state.build_raft_snapshot(view)
-            image: IImage = await self._scheduler.run(self._db_snapshots.prepare_snapshot(view))
+            snapshot = self._replicated_state_hooks.build_raft_snapshot(view)
+            image: IImage = await self._scheduler.run(self._db_snapshot_store.prepare_snapshot(view))
         except BaseException:
             view.close()
             raise
         return snapshot, image
 
-    def _flush_and_open_view(self) -> Deferred[IReadTransaction]:
+    def _flush_and_open_reader(self) -> Deferred[IReadTransaction]:
         return self._committer.flush(stamp_index=True).addCallback(lambda _: self._backend.read())
 
     # Receiving.
@@ -180,9 +180,9 @@ class SnapshotTransfer:
             raise TooManyRequestsError
         reusable_bytes = self._backend.size_bytes() - self._backend.size_in_use_bytes()
         check_space = partial(self._check_disk_space, reusable_bytes)
-        receiving = self._db_snapshots.receive(message.snapshot.index, SNAPSHOT_BYTES_MAX)
+        receiving = self._db_snapshot_store.receive(message.snapshot.index, SNAPSHOT_BYTES_MAX)
         self._incoming_snapshot_count += 1
-        stats = self.receive_stats.setdefault(message.sender, SnapshotStats())
+        stats = self.snapshot_receive_stats.setdefault(message.sender, SnapshotStats())
         stats.begin()
         began = self._now()
 
@@ -191,7 +191,7 @@ class SnapshotTransfer:
             stats.end(self._now() - began, succeeded)
 
         return SnapshotSink(
-            receiving, self._run_in_worker, lambda: arrived(message), transfer_ended, check_space
+            receiving, self._run_in_worker_thread, lambda: arrived(message), transfer_ended, check_space
         )
 
     def _check_disk_space(self, reusable_bytes: int, chunk_bytes: int, snapshot_bytes: int) -> None:
@@ -203,11 +203,11 @@ class SnapshotTransfer:
         """
         installed_bytes = snapshot_bytes * 5 // 4  # with an estimate of the page overhead
         growth = installed_bytes - reusable_bytes if self._backend.durable else 0
-        self._require_space(chunk_bytes + max(0, growth), snapshot_bytes)
+        self._require_disk_space(chunk_bytes + max(0, growth), snapshot_bytes)
 
     def save_raft_snapshot(self, snapshot: Snapshot) -> Deferred[None]:
         """Save a received raft snapshot. A restart uses it only once the WAL records it."""
-        return self._run_in_worker(lambda: self._snapshotter.save(snapshot))
+        return self._run_in_worker_thread(lambda: self._snapshotter.save(snapshot))
 
     def install(self, snapshot: Snapshot) -> Deferred[None]:
         """
@@ -217,32 +217,34 @@ class SnapshotTransfer:
             MemberError: The snapshot is unusable or the backend failed; the member must stop.
             StoppedError: The member is stopping; the next start resumes the installation.
         """
-        self.is_installing = True
-        return self._snapshot_lock.run(lambda: Deferred.fromCoroutine(self._install(snapshot)))
+        self.is_installing_snapshot = True
+        return self._snapshot_lock.run(
+            lambda: Deferred.fromCoroutine(self._install_received_snapshot(snapshot))
+        )
 
-    async def _install(self, snapshot: Snapshot) -> None:
+    async def _install_received_snapshot(self, snapshot: Snapshot) -> None:
         index = snapshot.index
         log_event(
             self._log.info,
             "applying snapshot",
-            current_applied_index=self._replicated_state.get_applied_index(),
+            current_applied_index=self._replicated_state_hooks.get_applied_index(),
             incoming_leader_snapshot_index=index,
         )
         await self._committer.flush_and_pause()
-        batches = self._db_snapshots.install(self._backend, snapshot.index)
+        batches = self._db_snapshot_store.install(self._backend, snapshot.index)
         try:
-            while await self._run_in_writer(lambda: next(batches, self) is not self):
+            while await self._run_in_backend_writer(lambda: next(batches, self) is not self):
                 if self._scheduler.stopped:
                     raise StoppedError
         finally:
             batches.close()
-        activate = await self._scheduler.run(self._replicated_state.reload())
+        activate = await self._scheduler.run(self._replicated_state_hooks.reload())
         for loaded in self.on_snapshot_loaded:
             loaded(activate)
         self._committer.resume()
-        self.is_installing = False
-        await self._run_in_worker(
-            lambda: self._db_snapshots.remove_obsolete_snapshots(self._backend, snapshot.index)
+        self.is_installing_snapshot = False
+        await self._run_in_worker_thread(
+            lambda: self._db_snapshot_store.remove_obsolete_snapshots(self._backend, snapshot.index)
         )
         log_event(self._log.info, "applied snapshot", incoming_leader_snapshot_index=index)
 
@@ -253,8 +255,10 @@ class SnapshotTransfer:
     def _purge_stale_snapshots(self) -> Deferred[None]:
         if not self._backend.durable:
             return succeed(None)  # a restart rebuilds this backend from a received snapshot
-        return self._run_in_worker(
-            lambda: self._db_snapshots.remove_applied_snapshots(self._replicated_state.get_applied_index())
+        return self._run_in_worker_thread(
+            lambda: self._db_snapshot_store.remove_applied_snapshots(
+                self._replicated_state_hooks.get_applied_index()
+            )
         )
 
 
@@ -280,8 +284,8 @@ class SnapshotSink:
         self._check_disk_space = check_space
         self._received_bytes = 0
         self._incoming_snapshot = receiving
-        self._run_in_worker = run_in_worker
-        self._on_durable = arrived
+        self._run_in_worker_thread = run_in_worker
+        self._on_snapshot_durable = arrived
         self._on_transfer_ended: Callable[[bool], None] | None = on_end
 
     def write(self, chunk: bytes) -> None:
@@ -296,10 +300,12 @@ class SnapshotSink:
 
     def finish(self) -> Deferred[None]:
         """Finalize the received database snapshot in the worker, then report its arrival."""
-        finished = self._run_in_worker(self._incoming_snapshot.finish).addBoth(self._on_finished)
-        return finished.addCallback(lambda _: self._on_durable())
+        finished = self._run_in_worker_thread(self._incoming_snapshot.finish).addBoth(
+            self._on_snapshot_written
+        )
+        return finished.addCallback(lambda _: self._on_snapshot_durable())
 
-    def _on_finished(self, result: Any) -> Any:
+    def _on_snapshot_written(self, result: Any) -> Any:
         self._report_transfer_ended(not isinstance(result, Failure))
         return result
 

@@ -27,7 +27,7 @@ from twistedetcd.util.log_events import log_event
 from twistedetcd.util.statistics import disk_latency_histogram
 
 PURGE_INTERVAL_SECONDS: Final = 30.0
-SNAPSHOT_TRIGGER_BYTES: Final = 64 * 1024 * 1024
+WAL_BYTES_PER_SNAPSHOT: Final = 64 * 1024 * 1024
 """Approximate size of the entries that triggers a raft snapshot."""
 _NEVER_SNAPSHOT_THRESHOLD: Final = (
     1 << 64
@@ -43,7 +43,7 @@ class SnapshotSource(NamedTuple):
         get_wal_entry_bytes: Returns the size of the entries read and saved since startup.
         build_snapshot: Returns the snapshot at the last applied entry; called only between entries.
         commit_backend: Makes the backend durable up to that entry.
-        record_in_wal: Records a durable snapshot in the WAL.
+        record_snapshot_in_wal: Records a durable snapshot in the WAL.
         purge_db_snapshots: Removes the received database snapshots that are obsolete.
     """
 
@@ -51,7 +51,7 @@ class SnapshotSource(NamedTuple):
     get_wal_entry_bytes: Callable[[], int]
     build_snapshot: Callable[[], Snapshot]
     commit_backend: Callable[[], Deferred[None]]
-    record_in_wal: Callable[[Snapshot], Deferred[None]]
+    record_snapshot_in_wal: Callable[[Snapshot], Deferred[None]]
     purge_db_snapshots: Callable[[], Deferred[None]]
 
 
@@ -95,22 +95,22 @@ class RaftSnapshotManager:
         self._clock = clock
         self._snapshotter = ISnapshotter(snapshotter)
         self._wal = wal
-        self._run_in_worker = run_in_worker
+        self._run_in_worker_thread = run_in_worker
         self._snapshot_source = source
-        self._on_failure = failed
-        self._entries_per_snapshot, self._wal_segments_max, self._snapshots_max = policy
+        self._on_fatal_error = failed
+        self._entries_per_snapshot, self._wal_segments_max, self._snapshot_files_max = policy
         self.snapshot_index = recorded
         self._next_snapshot_index = (
             _NEVER_SNAPSHOT_THRESHOLD
             if policy.entries_per_snapshot is None
             else recorded + policy.entries_per_snapshot
         )
-        self._next_snapshot_log_bytes = (
-            _NEVER_SNAPSHOT_THRESHOLD if policy.entries_per_snapshot is None else SNAPSHOT_TRIGGER_BYTES
+        self._next_snapshot_at_wal_bytes = (
+            _NEVER_SNAPSHOT_THRESHOLD if policy.entries_per_snapshot is None else WAL_BYTES_PER_SNAPSHOT
         )
-        self._lock = DeferredLock()
+        self._snapshot_and_purge_lock = DeferredLock()
         self._purge_timer: IDelayedCall | None = None
-        self._stopped = False
+        self._is_stopped = False
         self.save_duration_histogram = disk_latency_histogram()
 
     def start(self) -> None:
@@ -119,61 +119,61 @@ class RaftSnapshotManager:
 
     def stop(self) -> Deferred[None]:
         """Stop taking snapshots and purging; fires once the current operation has finished."""
-        self._stopped = True
+        self._is_stopped = True
         if self._purge_timer is not None:
             self._purge_timer.cancel()
             self._purge_timer = None
-        return self._lock.run(lambda: None)
+        return self._snapshot_and_purge_lock.run(lambda: None)
 
     def snapshot_if_due(self) -> None:
         """Take a snapshot if it is due."""
         source = self._snapshot_source
         if (
             source.get_applied_index() > self._next_snapshot_index
-            or source.get_wal_entry_bytes() > self._next_snapshot_log_bytes
-        ) and not self._stopped:
-            self._next_snapshot_index = self._next_snapshot_log_bytes = _NEVER_SNAPSHOT_THRESHOLD
-            self._lock.run(self._start_snapshot)
+            or source.get_wal_entry_bytes() > self._next_snapshot_at_wal_bytes
+        ) and not self._is_stopped:
+            self._next_snapshot_index = self._next_snapshot_at_wal_bytes = _NEVER_SNAPSHOT_THRESHOLD
+            self._snapshot_and_purge_lock.run(self._start_snapshot)
 
     def _start_snapshot(self) -> Deferred[None]:
-        return Deferred.fromCoroutine(self._take_snapshot()).addErrback(self._snapshot_failed)
+        return Deferred.fromCoroutine(self._take_snapshot()).addErrback(self._on_snapshot_failed)
 
     async def _take_snapshot(self) -> None:
-        if self._stopped:
+        if self._is_stopped:
             return
         snapshot, log_bytes = (
             self._snapshot_source.build_snapshot(),
             self._snapshot_source.get_wal_entry_bytes(),
         )
         await self._snapshot_source.commit_backend()
-        if not self._stopped:
+        if not self._is_stopped:
             began = self._clock.seconds()
-            await self._run_in_worker(lambda: self._snapshotter.save(snapshot))
+            await self._run_in_worker_thread(lambda: self._snapshotter.save(snapshot))
             self.save_duration_histogram.add(self._clock.seconds() - began)
-        if not self._stopped:
-            await self._snapshot_source.record_in_wal(snapshot)
+        if not self._is_stopped:
+            await self._snapshot_source.record_snapshot_in_wal(snapshot)
             self._wal.release_to(snapshot.index)
             self.snapshot_index = snapshot.index
             self._next_snapshot_index = snapshot.index + (self._entries_per_snapshot or 0)
-            self._next_snapshot_log_bytes = log_bytes + SNAPSHOT_TRIGGER_BYTES
+            self._next_snapshot_at_wal_bytes = log_bytes + WAL_BYTES_PER_SNAPSHOT
             log_event(self._log.info, "saved snapshot to disk", snapshot_index=snapshot.index)
 
-    def _snapshot_failed(self, failure: Failure) -> None:
-        if not self._stopped:
-            self._on_failure(failure)
+    def _on_snapshot_failed(self, failure: Failure) -> None:
+        if not self._is_stopped:
+            self._on_fatal_error(failure)
 
     def _start_file_purge(self) -> None:
         self._purge_timer = None
-        self._lock.run(
-            lambda: Deferred.fromCoroutine(self._remove_old_files()).addBoth(self._on_purge_finished)
+        self._snapshot_and_purge_lock.run(
+            lambda: Deferred.fromCoroutine(self._purge_wal_and_snapshots()).addBoth(self._on_purge_finished)
         )
 
-    async def _remove_old_files(self) -> None:
-        if not self._stopped:
+    async def _purge_wal_and_snapshots(self) -> None:
+        if not self._is_stopped:
             await self._snapshot_source.purge_db_snapshots()
             segments = await self._wal.purge(self._wal_segments_max)
-            snapshots = await self._run_in_worker(
-                lambda: self._snapshotter.purge(self._snapshots_max, self.snapshot_index)
+            snapshots = await self._run_in_worker_thread(
+                lambda: self._snapshotter.purge(self._snapshot_files_max, self.snapshot_index)
             )
             if segments or snapshots:
                 self._log.info(
@@ -186,5 +186,5 @@ class RaftSnapshotManager:
         if result is not None:
             # Leftover files are harmless, and a broken disk will fail a later write.
             self._log.warn("failed to purge old WAL segments or snapshots: {error}", error=result.value)
-        if not self._stopped:
+        if not self._is_stopped:
             self._purge_timer = self._clock.callLater(PURGE_INTERVAL_SECONDS, self._start_file_purge)

@@ -12,32 +12,32 @@ from itertools import chain
 from typing import Final, NamedTuple, TypeAlias
 
 from twistedetcd.snap.bbolt.pages import (
-    BUCKET,
     BUCKET_FLAG,
-    ELEMENT_BYTES,
-    HEADER_BYTES,
+    BUCKET_HEADER_STRUCT,
+    ELEMENT_HEADER_BYTES,
     PAGE_BYTES,
-    Pair,
+    PAGE_HEADER_BYTES,
+    KeyValuePair,
     encode_branch_page,
     encode_leaf_page,
 )
 
-INLINE_BYTES_MAX: Final = PAGE_BYTES // 4  # bbolt's threshold
+INLINE_BUCKET_BYTES_MAX: Final = PAGE_BYTES // 4  # bbolt's threshold
 BRANCH_CHILDREN_MIN: Final = 2
 
 
 class LeafPage(NamedTuple):
     """A leaf page with its page number, unpadded size, key-value pairs and element flags."""
 
-    number: int
+    page_number: int
     size_bytes: int
-    elements: list[Pair]
+    elements: list[KeyValuePair]
     flags: int
 
     def encode(self) -> bytes:
         """Encode a bbolt leaf node, padded to whole pages."""
-        pages = _page_count(self.size_bytes)
-        return encode_leaf_page(self.number, self.elements, self.flags, pages - 1).ljust(
+        pages = _page_count_for_bytes(self.size_bytes)
+        return encode_leaf_page(self.page_number, self.elements, self.flags, pages - 1).ljust(
             pages * PAGE_BYTES, b"\0"
         )
 
@@ -45,14 +45,14 @@ class LeafPage(NamedTuple):
 class BranchPage(NamedTuple):
     """A branch page with its page number, unpadded size, and each child's first key and page number."""
 
-    number: int
+    page_number: int
     size_bytes: int
     elements: list[tuple[bytes, int]]
 
     def encode(self) -> bytes:
         """Encode a bbolt branch node, padded to whole pages."""
-        pages = _page_count(self.size_bytes)
-        content = encode_branch_page(self.number, self.elements, pages - 1)
+        pages = _page_count_for_bytes(self.size_bytes)
+        content = encode_branch_page(self.page_number, self.elements, pages - 1)
         return content.ljust(pages * PAGE_BYTES, b"\0")
 
 
@@ -70,38 +70,38 @@ class PagePacker:
     def __init__(self, first: int) -> None:
         self.next_page_number = first
 
-    def bucket(self, pairs: Iterable[Pair]) -> Generator[Page, None, bytes]:
+    def bucket(self, pairs: Iterable[KeyValuePair]) -> Generator[Page, None, bytes]:
         """Yield the pages for a bucket's sorted pairs; return the value to store in its parent bucket."""
         leaves = _group_into_leaves(pairs)
         first = next(leaves, [])
         second = next(leaves, None)
-        if second is None and _leaf_bytes(first) <= INLINE_BYTES_MAX:
-            return BUCKET.pack(0, 0) + encode_leaf_page(0, first)
+        if second is None and _leaf_page_bytes(first) <= INLINE_BUCKET_BYTES_MAX:
+            return BUCKET_HEADER_STRUCT.pack(0, 0) + encode_leaf_page(0, first)
         leading = [first] if second is None else [first, second]
         root = yield from self._pack_tree(chain(leading, leaves), 0)
-        return BUCKET.pack(root, 0)
+        return BUCKET_HEADER_STRUCT.pack(root, 0)
 
-    def root(self, buckets: Iterable[Pair]) -> Generator[Page, None, int]:
+    def root(self, buckets: Iterable[KeyValuePair]) -> Generator[Page, None, int]:
         """Yield the root bucket's pages, given sorted (name, value) pairs; return its root page number."""
         return (yield from self._pack_tree(_group_into_leaves(buckets), BUCKET_FLAG))
 
-    def _pack_tree(self, leaves: Iterable[list[Pair]], flags: int) -> Generator[Page, None, int]:
+    def _pack_tree(self, leaves: Iterable[list[KeyValuePair]], flags: int) -> Generator[Page, None, int]:
         levels: list[_BranchLevel] = []
         for elements in leaves:
-            size = _leaf_bytes(elements)
+            size = _leaf_page_bytes(elements)
             number = self._allocate_pages(size)
             yield LeafPage(number, size, elements, flags)
-            yield from self._add_to_parent(levels, 0, elements[0][0], number)
+            yield from self._add_page_to_parent(levels, 0, elements[0][0], number)
         height = 0
         while height + 1 < len(levels) or len(levels[height].children) > 1:
             for children in levels[height].remaining_branches():
-                branch = self._build_branch(children)
+                branch = self._build_branch_page(children)
                 yield branch
-                yield from self._add_to_parent(levels, height + 1, children[0][0], branch.number)
+                yield from self._add_page_to_parent(levels, height + 1, children[0][0], branch.page_number)
             height += 1
         return levels[height].children[0][1]
 
-    def _add_to_parent(
+    def _add_page_to_parent(
         self, levels: list[_BranchLevel], height: int, key: bytes, number: int
     ) -> Iterator[Page]:
         """Add a completed page to its parent branch, and yield any branches that this completes."""
@@ -111,18 +111,18 @@ class PagePacker:
             completed = levels[height].add(key, number)
             if completed is None:
                 return
-            branch = self._build_branch(completed)
+            branch = self._build_branch_page(completed)
             yield branch
-            key, number = completed[0][0], branch.number
+            key, number = completed[0][0], branch.page_number
             height += 1
 
-    def _build_branch(self, children: list[tuple[bytes, int]]) -> BranchPage:
-        size = HEADER_BYTES + sum(ELEMENT_BYTES + len(key) for key, _ in children)
+    def _build_branch_page(self, children: list[tuple[bytes, int]]) -> BranchPage:
+        size = PAGE_HEADER_BYTES + sum(ELEMENT_HEADER_BYTES + len(key) for key, _ in children)
         return BranchPage(self._allocate_pages(size), size, children)
 
     def _allocate_pages(self, size: int) -> int:
         number = self.next_page_number
-        self.next_page_number += _page_count(size)
+        self.next_page_number += _page_count_for_bytes(size)
         return number
 
 
@@ -135,20 +135,22 @@ class _BranchLevel:
 
     def __init__(self) -> None:
         self.children: list[tuple[bytes, int]] = []
-        self._page_bytes_used = HEADER_BYTES
+        self._page_bytes_used = PAGE_HEADER_BYTES
         self._children_per_page = 0
 
     def add(self, key: bytes, number: int) -> list[tuple[bytes, int]] | None:
         """Add a child.  If this completes a branch, return that branch's children."""
         children = self.children
-        self._page_bytes_used += ELEMENT_BYTES + len(key)
+        self._page_bytes_used += ELEMENT_HEADER_BYTES + len(key)
         if not self._children_per_page and self._page_bytes_used > PAGE_BYTES:
             self._children_per_page = len(children)
         children.append((key, number))
         if not self._children_per_page or len(children) - self._children_per_page < BRANCH_CHILDREN_MIN:
             return None
         completed, self.children = children[: self._children_per_page], children[self._children_per_page :]
-        self._page_bytes_used = HEADER_BYTES + sum(ELEMENT_BYTES + len(key) for key, _ in self.children)
+        self._page_bytes_used = PAGE_HEADER_BYTES + sum(
+            ELEMENT_HEADER_BYTES + len(key) for key, _ in self.children
+        )
         self._children_per_page = 0
         return completed
 
@@ -159,25 +161,25 @@ class _BranchLevel:
         return [self.children[:-BRANCH_CHILDREN_MIN], self.children[-BRANCH_CHILDREN_MIN:]]
 
 
-def _group_into_leaves(pairs: Iterable[Pair]) -> Iterator[list[Pair]]:
+def _group_into_leaves(pairs: Iterable[KeyValuePair]) -> Iterator[list[KeyValuePair]]:
     """Group records into leaves.  A record larger than a page gets its own leaf."""
-    leaf: list[Pair] = []
-    size = HEADER_BYTES
+    leaf: list[KeyValuePair] = []
+    size = PAGE_HEADER_BYTES
     for pair in pairs:
-        pair_bytes = ELEMENT_BYTES + len(pair[0]) + len(pair[1])
+        pair_bytes = ELEMENT_HEADER_BYTES + len(pair[0]) + len(pair[1])
         size += pair_bytes
         if size > PAGE_BYTES and leaf:
             yield leaf
             leaf = []
-            size = HEADER_BYTES + pair_bytes
+            size = PAGE_HEADER_BYTES + pair_bytes
         leaf.append(pair)
     if leaf:
         yield leaf
 
 
-def _leaf_bytes(elements: list[Pair]) -> int:
-    return HEADER_BYTES + sum(ELEMENT_BYTES + len(key) + len(value) for key, value in elements)
+def _leaf_page_bytes(elements: list[KeyValuePair]) -> int:
+    return PAGE_HEADER_BYTES + sum(ELEMENT_HEADER_BYTES + len(key) + len(value) for key, value in elements)
 
 
-def _page_count(size: int) -> int:
+def _page_count_for_bytes(size: int) -> int:
     return -(-size // PAGE_BYTES)

@@ -8,10 +8,17 @@ from typing import Final
 from twistedetcd.errors import SnapshotImageError
 from twistedetcd.interfaces import IFile
 from twistedetcd.schema import CONSISTENT_INDEX, META, SNAPSHOT_BUCKETS
-from twistedetcd.snap.bbolt.pages import BUCKET, BUCKET_FLAG, META_BYTES, Meta, Pair, decode_meta
+from twistedetcd.snap.bbolt.pages import (
+    BUCKET_FLAG,
+    BUCKET_HEADER_STRUCT,
+    META_BYTES,
+    KeyValuePair,
+    MetaPage,
+    decode_meta,
+)
 from twistedetcd.snap.bbolt.trees import TreeReader
 
-PAGE_SIZES: Final = tuple(512 << shift for shift in range(8))  # bbolt uses the system page size
+CANDIDATE_PAGE_SIZES: Final = tuple(512 << shift for shift in range(8))  # bbolt uses the system page size
 BUCKETS_MAX: Final = 64
 _BBOLT_KEY_BYTES_MAX: Final = 32768
 
@@ -44,28 +51,28 @@ class DBSnapshotReader:
         self._tree_reader = (
             TreeReader(file, meta, _BBOLT_KEY_BYTES_MAX) if lenient else TreeReader(file, meta)
         )
-        self._bucket_values: dict[bytes, bytes] = {}
+        self._root_values_by_bucket: dict[bytes, bytes] = {}
         for name, value in self._tree_reader.pairs(meta.root, BUCKET_FLAG):
-            if len(self._bucket_values) == BUCKETS_MAX:
+            if len(self._root_values_by_bucket) == BUCKETS_MAX:
                 raise self._invalid_snapshot_error(f"has more than {BUCKETS_MAX} buckets")
-            self._bucket_values[name] = value
+            self._root_values_by_bucket[name] = value
         for name in SNAPSHOT_BUCKETS:
-            if name not in self._bucket_values and not lenient:
+            if name not in self._root_values_by_bucket and not lenient:
                 raise self._invalid_snapshot_error(f"lacks the bucket {name.decode()}")
-        self.buckets = list(self._bucket_values)
-        self.consistent_index = self._read_consistent_index() if META in self._bucket_values else 0
+        self.buckets = list(self._root_values_by_bucket)
+        self.consistent_index = self._read_consistent_index() if META in self._root_values_by_bucket else 0
 
-    def pairs(self, bucket: bytes) -> Iterator[Pair]:
+    def pairs(self, bucket: bytes) -> Iterator[KeyValuePair]:
         """Stream a bucket's pairs in key order; raise `SnapshotImageError` on reaching corruption."""
-        value = self._bucket_values[bucket]
+        value = self._root_values_by_bucket[bucket]
         where = f"in the bucket {bucket.decode(errors='backslashreplace')}"
-        if len(value) < BUCKET.size:
+        if len(value) < BUCKET_HEADER_STRUCT.size:
             raise self._tree_reader.corruption_error(where, "the bucket header is truncated")
-        root, _ = BUCKET.unpack_from(value)
+        root, _ = BUCKET_HEADER_STRUCT.unpack_from(value)
         return (
             self._tree_reader.pairs(root, 0)
             if root
-            else self._tree_reader.inline_pairs(where, value[BUCKET.size :])
+            else self._tree_reader.inline_bucket_pairs(where, value[BUCKET_HEADER_STRUCT.size :])
         )
 
     def check(self) -> None:
@@ -74,14 +81,14 @@ class DBSnapshotReader:
             for _ in self.pairs(bucket):
                 pass
 
-    def _read_newest_meta(self) -> Meta:
+    def _read_newest_meta(self) -> MetaPage:
         """Return the newest valid meta page.  Try every page size, since the first page may be corrupt."""
-        found: list[Meta] = []
+        found: list[MetaPage] = []
         reason = ""
-        for offset in (0, *PAGE_SIZES):
+        for offset in (0, *CANDIDATE_PAGE_SIZES):
             try:
                 meta = decode_meta(self._file.read(offset, META_BYTES))
-                if meta.page_bytes not in PAGE_SIZES or offset not in (0, meta.page_bytes):
+                if meta.page_bytes not in CANDIDATE_PAGE_SIZES or offset not in (0, meta.page_bytes):
                     raise ValueError(f"declares an invalid page size of {meta.page_bytes} bytes")
                 if not 2 <= meta.root < meta.pages:
                     raise ValueError(f"declares an out-of-range root: page {meta.root} of {meta.pages}")

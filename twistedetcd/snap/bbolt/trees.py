@@ -16,16 +16,16 @@ from twistedetcd.errors import SnapshotImageError
 from twistedetcd.interfaces import IFile
 from twistedetcd.snap.bbolt.pages import (
     BRANCH_PAGE_FLAG,
-    ELEMENT_BYTES,
-    HEADER_BYTES,
+    ELEMENT_HEADER_BYTES,
     LEAF_PAGE_FLAG,
-    PAGE_HEADER,
-    Meta,
-    Pair,
+    PAGE_HEADER_BYTES,
+    PAGE_HEADER_STRUCT,
+    KeyValuePair,
+    MetaPage,
 )
 
-DEPTH_MAX: Final = 32
-BRANCH_BYTES_MAX: Final = 1024 * 1024
+TREE_DEPTH_MAX: Final = 32
+BRANCH_PAGE_BYTES_MAX: Final = 1024 * 1024
 BUFFERED_LEAF_BYTES_MAX: Final = 2 * 1024 * 1024  # a longer leaf is read record by record
 KEY_BYTES_MAX: Final = 500  # the limit of `IBackend`
 VALUE_BYTES_MAX: Final = 256 * 1024 * 1024
@@ -45,14 +45,14 @@ class _ParsedPage(NamedTuple):
     Attributes:
         location: The page's location, for error messages.
         elements: The number of elements.
-        fields: The element headers, four integers each.
+        element_headers: The element headers, four integers each.
         size_bytes: The size, including header and padding.
     """
 
     location: str
     flags: int
     elements: int
-    fields: tuple[int, ...]
+    element_headers: tuple[int, ...]
     size_bytes: int
     content: _PageContent
 
@@ -60,7 +60,7 @@ class _ParsedPage(NamedTuple):
 class _ChildPageRef(NamedTuple):
     """A reference to a child page, with the half-open range its keys must lie in; ``None`` is unbounded."""
 
-    number: int
+    page_number: int
     key_lower_bound: bytes = b""
     key_upper_bound: bytes | None = None
 
@@ -69,16 +69,16 @@ class TreeReader:
     """
     Reads B+ trees from a file that is at least as long as ``meta`` declares.
 
-    Memory use is bounded by `DEPTH_MAX` branches plus `BUFFERED_LEAF_BYTES_MAX` or the largest value.
+    Memory use is bounded by `TREE_DEPTH_MAX` branches plus `BUFFERED_LEAF_BYTES_MAX` or the largest value.
     """
 
-    def __init__(self, file: IFile, meta: Meta, key_bytes_max: int = KEY_BYTES_MAX) -> None:
+    def __init__(self, file: IFile, meta: MetaPage, key_bytes_max: int = KEY_BYTES_MAX) -> None:
         self._key_bytes_max = key_bytes_max
         self._file = file
         self._page_bytes = meta.page_bytes
-        self._pages = meta.pages
+        self._page_count = meta.pages
 
-    def pairs(self, root: int, flag: int) -> Iterator[Pair]:
+    def pairs(self, root: int, flag: int) -> Iterator[KeyValuePair]:
         """
         Yield the pairs of the tree at page ``root`` in key order.  Every element's flags must equal ``flag``.
 
@@ -92,14 +92,15 @@ class TreeReader:
             if child is None:
                 path.pop()
                 continue
-            page = self._read_page(child.number)
+            page = self._read_page(child.page_number)
             if not page.elements and (page.flags == BRANCH_PAGE_FLAG or len(path) > 1):
                 raise self.corruption_error(page.location, "the page is empty")
             if page.flags == BRANCH_PAGE_FLAG:
-                if len(path) == DEPTH_MAX:
+                if len(path) == TREE_DEPTH_MAX:
                     raise self.corruption_error(
                         page.location,
-                        f"the page is {DEPTH_MAX} levels below the root, deeper than a branch page may be",
+                        f"the page is {TREE_DEPTH_MAX} levels below the root, "
+                        "deeper than a branch page may be",
                     )
                 path.append(self._branch_children(page, child))
                 continue
@@ -110,15 +111,20 @@ class TreeReader:
             depth = len(path)
             yield from self._leaf_elements(page, child, flag)
 
-    def inline_pairs(self, location: str, content: bytes) -> Iterator[Pair]:
+    def inline_bucket_pairs(self, location: str, content: bytes) -> Iterator[KeyValuePair]:
         """Iterate over an inline bucket's pairs.  ``location`` names the bucket in a `SnapshotImageError`."""
-        if len(content) < HEADER_BYTES:
+        if len(content) < PAGE_HEADER_BYTES:
             raise self.corruption_error(location, "the inline leaf page is truncated")
-        _, flags, elements, _ = PAGE_HEADER.unpack_from(content)
+        _, flags, elements, _ = PAGE_HEADER_STRUCT.unpack_from(content)
         if flags != LEAF_PAGE_FLAG:
             raise self.corruption_error(location, f"the inline page is not a leaf: its flags are {flags:#x}")
         page = self._parse_page(location, flags, elements, content, len(content), content)
-        needed = HEADER_BYTES + ELEMENT_BYTES * elements + sum(page.fields[2::4]) + sum(page.fields[3::4])
+        needed = (
+            PAGE_HEADER_BYTES
+            + ELEMENT_HEADER_BYTES * elements
+            + sum(page.element_headers[2::4])
+            + sum(page.element_headers[3::4])
+        )
         if needed != len(content):
             raise self.corruption_error(
                 location,
@@ -126,9 +132,9 @@ class TreeReader:
             )
         return self._leaf_elements(page, _ChildPageRef(0), 0)
 
-    def _leaf_elements(self, page: _ParsedPage, bounds: _ChildPageRef, flag: int) -> Iterator[Pair]:
+    def _leaf_elements(self, page: _ParsedPage, bounds: _ChildPageRef, flag: int) -> Iterator[KeyValuePair]:
         """Validate a leaf and yield its keys and values."""
-        flags, positions, key_sizes, value_sizes = (page.fields[at::4] for at in range(4))
+        flags, positions, key_sizes, value_sizes = (page.element_headers[at::4] for at in range(4))
         if {*flags} - {flag}:
             raise self.corruption_error(
                 page.location, "an element is a bucket instead of a value, or vice versa"
@@ -151,7 +157,7 @@ class TreeReader:
 
     def _branch_children(self, page: _ParsedPage, bounds: _ChildPageRef) -> Iterator[_ChildPageRef]:
         """Validate a branch and yield its children with their key bounds."""
-        positions, key_sizes, numbers, numbers_high = (page.fields[at::4] for at in range(4))
+        positions, key_sizes, numbers, numbers_high = (page.element_headers[at::4] for at in range(4))
         start = self._first_key_offset(page, positions, key_sizes, key_sizes, bounds)
         child: _ChildPageRef | None = None
         for key_size, number, number_high in zip(key_sizes, numbers, numbers_high, strict=True):
@@ -174,12 +180,12 @@ class TreeReader:
         bounds: _ChildPageRef,
     ) -> int:
         """Validate a page's element layout and first key, and return that key's offset."""
-        start = HEADER_BYTES + ELEMENT_BYTES * page.elements
-        expected = start - HEADER_BYTES
+        start = PAGE_HEADER_BYTES + ELEMENT_HEADER_BYTES * page.elements
+        expected = start - PAGE_HEADER_BYTES
         for position, size in zip(positions, sizes, strict=True):
             if position != expected:
                 raise self.corruption_error(page.location, "the page's elements are not contiguous")
-            expected += size - ELEMENT_BYTES
+            expected += size - ELEMENT_HEADER_BYTES
         if start + sum(sizes) > page.size_bytes:
             raise self.corruption_error(
                 page.location, f"the page's elements exceed its {page.size_bytes} bytes"
@@ -199,29 +205,30 @@ class TreeReader:
 
     def _read_page(self, number: int) -> _ParsedPage:
         location = f"at page {number}"
-        if not _FIRST_DATA_PAGE <= number < self._pages:
+        if not _FIRST_DATA_PAGE <= number < self._page_count:
             raise self.corruption_error(
                 location,
-                f"there are {self._pages} pages, and this page ID is out of range or that of a meta page",
+                f"there are {self._page_count} pages, "
+                "and this page ID is out of range or that of a meta page",
             )
         at = number * self._page_bytes
         start = self.read(location, at, self._page_bytes)
-        found, flags, elements, overflow = PAGE_HEADER.unpack_from(start)
+        found, flags, elements, overflow = PAGE_HEADER_STRUCT.unpack_from(start)
         if found != number:
             raise self.corruption_error(location, f"the page header has the wrong page ID, {found}")
         if flags not in (LEAF_PAGE_FLAG, BRANCH_PAGE_FLAG):
             raise self.corruption_error(
                 location, f"the page is neither leaf nor branch: its flags are {flags:#x}"
             )
-        if number + overflow >= self._pages:
+        if number + overflow >= self._page_count:
             raise self.corruption_error(location, f"its {overflow} overflow pages extend past the last page")
         size = (overflow + 1) * self._page_bytes
-        if flags == BRANCH_PAGE_FLAG and size > BRANCH_BYTES_MAX:
+        if flags == BRANCH_PAGE_FLAG and size > BRANCH_PAGE_BYTES_MAX:
             raise self.corruption_error(
-                location, f"a branch of {size} bytes exceeds the limit of {BRANCH_BYTES_MAX}"
+                location, f"a branch of {size} bytes exceeds the limit of {BRANCH_PAGE_BYTES_MAX}"
             )
         if size > BUFFERED_LEAF_BYTES_MAX:
-            headers = self.read(location, at, HEADER_BYTES + ELEMENT_BYTES * elements)
+            headers = self.read(location, at, PAGE_HEADER_BYTES + ELEMENT_HEADER_BYTES * elements)
             content = _LazyPageContent(self, location, at)
             return self._parse_page(location, flags, elements, headers, size, content)
         if overflow:
@@ -231,9 +238,9 @@ class TreeReader:
     def _parse_page(
         self, location: str, flags: int, elements: int, headers: bytes, size: int, content: _PageContent
     ) -> _ParsedPage:
-        if HEADER_BYTES + ELEMENT_BYTES * elements > len(headers):
+        if PAGE_HEADER_BYTES + ELEMENT_HEADER_BYTES * elements > len(headers):
             raise self.corruption_error(location, f"the page is too small for {elements} elements")
-        fields = unpack_from(f"<{4 * elements}I", headers, HEADER_BYTES)
+        fields = unpack_from(f"<{4 * elements}I", headers, PAGE_HEADER_BYTES)
         return _ParsedPage(location, flags, elements, fields, size, content)
 
     def read(self, location: str, offset: int, length: int) -> bytes:
@@ -258,8 +265,10 @@ class _LazyPageContent:
 
     def __init__(self, trees: TreeReader, location: str, offset: int) -> None:
         self._tree_reader = trees
-        self._location = location
-        self._offset = offset
+        self._page_description = location
+        self._file_offset = offset
 
     def __getitem__(self, part: slice) -> bytes:
-        return self._tree_reader.read(self._location, self._offset + part.start, part.stop - part.start)
+        return self._tree_reader.read(
+            self._page_description, self._file_offset + part.start, part.stop - part.start
+        )

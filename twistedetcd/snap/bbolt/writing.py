@@ -13,11 +13,11 @@ from typing import Final
 from twistedetcd.interfaces import Batch, IReadTransaction, Work
 from twistedetcd.schema import INSTALLING_SNAPSHOT_INDEX, META, SNAPSHOT_BUCKETS
 from twistedetcd.snap.bbolt.packing import Page, PagePacker
-from twistedetcd.snap.bbolt.pages import PAGE_BYTES, Meta, Pair, encode_meta
+from twistedetcd.snap.bbolt.pages import PAGE_BYTES, KeyValuePair, MetaPage, encode_meta
 
-SLICE_RECORDS: Final = 2000  # records per slice of work
-SLICE_BYTES: Final = 256 * 1024
-CHUNK_BYTES: Final = 64 * 1024
+RECORDS_PER_WORK_SLICE: Final = 2000  # records per slice of work
+BYTES_PER_WORK_SLICE: Final = 256 * 1024
+OUTPUT_CHUNK_BYTES: Final = 64 * 1024
 _FIRST_DATA_PAGE: Final = 2  # the first page after the meta pages
 
 
@@ -31,28 +31,26 @@ class DBSnapshotWriter:
 
     def __init__(self, view: IReadTransaction, changes: Batch, pages: int, root: int) -> None:
         self._backend_view = view
-        self._changes = changes
-        self._generate_pages = pages
-        self._root_page = root
+        self._record_overrides = changes
+        self._page_count = pages
+        self._root_page_number = root
         self.size_bytes = pages * PAGE_BYTES
 
-    def chunks(self, chunk_bytes: int = CHUNK_BYTES) -> Iterator[bytes]:
+    def chunks(self, chunk_bytes: int = OUTPUT_CHUNK_BYTES) -> Iterator[bytes]:
         """Yield the file from its start in chunks of up to ``chunk_bytes``, each one slice of work."""
         # A commit writes one meta and leaves the other as it was; the newer one has the higher transaction.
         buffer = bytearray()
         for number, transaction in ((0, 2), (1, 1)):
             buffer += encode_meta(
-                number, Meta(PAGE_BYTES, self._root_page, self._generate_pages, transaction)
+                number, MetaPage(PAGE_BYTES, self._root_page_number, self._page_count, transaction)
             )
         packer = PagePacker(_FIRST_DATA_PAGE)
-        for page in _generate_pages(self._backend_view, self._changes, packer):
+        for page in _generate_pages(self._backend_view, self._record_overrides, packer):
             buffer += page.encode()
             while len(buffer) >= chunk_bytes:
                 yield bytes(buffer[:chunk_bytes])
                 del buffer[:chunk_bytes]
-        assert packer.next_page_number == self._generate_pages, (
-            "the view changed while its snapshot was written"
-        )
+        assert packer.next_page_number == self._page_count, "the view changed while its snapshot was written"
         if buffer:
             yield bytes(buffer)
 
@@ -68,10 +66,10 @@ def prepare_db_snapshot(view: IReadTransaction, changes: Batch | None = None) ->
     packer = PagePacker(_FIRST_DATA_PAGE)
     root = records = size = 0
     for page in _generate_pages(view, changed, packer):
-        root = page.number
+        root = page.page_number
         records += len(page.elements)
         size += page.size_bytes
-        if records >= SLICE_RECORDS or size >= SLICE_BYTES:
+        if records >= RECORDS_PER_WORK_SLICE or size >= BYTES_PER_WORK_SLICE:
             yield
             records = size = 0
     return DBSnapshotWriter(view, changed, packer.next_page_number, root)
@@ -79,14 +77,16 @@ def prepare_db_snapshot(view: IReadTransaction, changes: Batch | None = None) ->
 
 def _generate_pages(view: IReadTransaction, changes: Batch, packer: PagePacker) -> Iterator[Page]:
     """Yield the bbolt pages of a database snapshot, except the meta pages; the root page comes last."""
-    buckets: list[Pair] = []
+    buckets: list[KeyValuePair] = []
     for name in sorted({*SNAPSHOT_BUCKETS, *view.buckets(), *changes}):
-        pairs = _merge_changes(view.range(name, b"", None), changes.get(name, {}))
+        pairs = _merge_record_overrides(view.range(name, b"", None), changes.get(name, {}))
         buckets.append((name, (yield from packer.bucket(pairs))))
     yield from packer.root(buckets)
 
 
-def _merge_changes(pairs: Iterator[Pair], changes: Mapping[bytes, bytes | None]) -> Iterator[Pair]:
+def _merge_record_overrides(
+    pairs: Iterator[KeyValuePair], changes: Mapping[bytes, bytes | None]
+) -> Iterator[KeyValuePair]:
     """Merge ``changes`` into a bucket's sorted pairs; ``None`` deletes a key."""
     pending = sorted(changes.items(), reverse=True)
     for key, value in pairs:
@@ -100,7 +100,7 @@ def _merge_changes(pairs: Iterator[Pair], changes: Mapping[bytes, bytes | None])
         yield from _pair_unless_deleted(change)
 
 
-def _pair_unless_deleted(change: tuple[bytes, bytes | None]) -> Iterator[Pair]:
+def _pair_unless_deleted(change: tuple[bytes, bytes | None]) -> Iterator[KeyValuePair]:
     key, value = change
     if value is not None:
         yield key, value

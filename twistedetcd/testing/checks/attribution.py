@@ -11,7 +11,7 @@ from twistedetcd.errors import CompactedError, EtcdError
 from twistedetcd.pb.kv_pb2 import Event
 from twistedetcd.pb.rpc_pb2 import LeaseRevokeRequest
 from twistedetcd.pb.v3lock_pb2 import LockRequest
-from twistedetcd.testing.checks.effects import WriteRange, write_ranges, writes_of_unknown_revision
+from twistedetcd.testing.checks.effects import WriteRange, possibly_written_ranges, writes_of_unknown_revision
 from twistedetcd.testing.checks.history import Change, Operation
 from twistedetcd.testing.checks.model import ReferenceModel
 from twistedetcd.testing.checks.ranges import is_in_range
@@ -34,7 +34,7 @@ class CandidateWrite(NamedTuple):
     revision: int
 
 
-class CandidateWriteIndex:
+class UnknownRevisionWriteIndex:
     """An index of the writes whose revision is unknown, by the keys that they may modify."""
 
     def __init__(self, operations: Sequence[Operation], known: Callable[[float], int]) -> None:
@@ -53,7 +53,7 @@ class CandidateWriteIndex:
                 candidate = CandidateWrite(operation, request, known(operation.called_at), revision)
                 if isinstance(request, LeaseRevokeRequest):
                     self._writes_by_lease.setdefault(request.ID, []).append(candidate)
-                for write_range in dict.fromkeys(write_ranges(request)):
+                for write_range in dict.fromkeys(possibly_written_ranges(request)):
                     if write_range.range_end:
                         self._writes_by_range.append((write_range, candidate))
                     else:
@@ -81,12 +81,16 @@ class CandidateWriteIndex:
                 0,
                 change.revision,
             )
-            if possible and id(candidate) not in found and _produces_change(model, candidate.request, change):
+            if (
+                possible
+                and id(candidate) not in found
+                and _request_produces_change(model, candidate.request, change)
+            ):
                 found[id(candidate)] = candidate
         return list(found.values())
 
 
-def _produces_change(model: ReferenceModel, request: Message, change: Change) -> bool:
+def _request_produces_change(model: ReferenceModel, request: Message, change: Change) -> bool:
     try:
         _, events = model.evaluate(request)
     except CompactedError:

@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 
 from twistedetcd.testing.checks.durability import check_durability
-from twistedetcd.testing.checks.hashes import check_hashes
+from twistedetcd.testing.checks.hashes import check_kv_hashes_agree
 from twistedetcd.testing.checks.history import History, Witness
 from twistedetcd.testing.checks.leases import LeaseTerms, check_leases
 from twistedetcd.testing.checks.linearizable import check_linearizability
-from twistedetcd.testing.checks.locks import LockHolding, check_locks, lock_holdings
+from twistedetcd.testing.checks.locks import LockHolding, check_locks, lock_claims_from_operations
 from twistedetcd.testing.checks.monotonic import check_monotonic_revisions
 from twistedetcd.testing.checks.rules import Violation
 from twistedetcd.testing.checks.timeline import CommitTimeline
@@ -44,10 +44,10 @@ def check(
     operations = history.operations
     timeline = CommitTimeline(history)
     order = check_linearizability(operations, witness, timeline)
-    found = [*order.violations, *check_monotonic_revisions(operations), *check_hashes(operations)]
+    found = [*order.violations, *check_monotonic_revisions(operations), *check_kv_hashes_agree(operations)]
     found += check_watches(history, witness, settled)
     found += check_durability(operations, members or {})
     if witness is not None:
         found += check_leases(operations, witness, timeline, order.expired_leases, terms or LeaseTerms())
-        found += check_locks([*lock_holdings(operations), *held], witness)
+        found += check_locks([*lock_claims_from_operations(operations), *held], witness)
     return found

@@ -24,11 +24,11 @@ from twistedetcd.pb.rpc_pb2 import (
     TxnRequest,
     TxnResponse,
 )
-from twistedetcd.testing.checks.ranges import build_range_response, comparison_holds, is_in_range
+from twistedetcd.testing.checks.ranges import build_range_response, is_in_range, is_txn_compare_true
 
 
-class ModelView(Protocol):
-    """The read-only view of the model that a `DryRun` needs."""
+class ReadOnlyStoreModel(Protocol):
+    """The read-only view of the model that a `RequestDryRun` needs."""
 
     revision: int
     compact_revision: int
@@ -46,7 +46,7 @@ class ModelView(Protocol):
         """Return the keys attached to a lease."""
 
 
-class DryRun:
+class RequestDryRun:
     """
     A dry run of one request.  The request is assumed well-formed, so only state-dependent errors occur.
 
@@ -54,9 +54,9 @@ class DryRun:
         events: The events that the request would produce, in order.
     """
 
-    def __init__(self, state: ModelView) -> None:
-        self._model_view = state
-        self._pending_writes: dict[bytes, KeyValue | None] = {}
+    def __init__(self, state: ReadOnlyStoreModel) -> None:
+        self._committed_state = state
+        self._uncommitted_key_values: dict[bytes, KeyValue | None] = {}
         self.events: list[Event] = []
 
     def run(self, request: Message) -> Message:
@@ -78,8 +78,8 @@ class DryRun:
                 self._check_range_revision(request)
                 return self._run_range(request)
             case TxnRequest():
-                taken = self._choose_branches(request)
-                self._check_branch(taken)
+                taken = self._choose_txn_branches(request)
+                self._validate_txn_branch(taken)
                 response = self._run_txn(request, taken)
                 response.header.revision = self._current_revision
                 return response
@@ -93,46 +93,52 @@ class DryRun:
 
     @property
     def _current_revision(self) -> int:
-        return self._model_view.revision + bool(self.events)
+        return self._committed_state.revision + bool(self.events)
 
     def _response_header(self) -> ResponseHeader:
         return ResponseHeader(revision=self._current_revision)
 
     def _get_key_value(self, key: bytes) -> KeyValue | None:
-        return self._pending_writes[key] if key in self._pending_writes else self._model_view.get(key)
+        return (
+            self._uncommitted_key_values[key]
+            if key in self._uncommitted_key_values
+            else self._committed_state.get(key)
+        )
 
     def _scan_range(self, key: bytes, range_end: bytes) -> list[KeyValue]:
-        items = self._model_view.scan(key, range_end, self._model_view.revision)
-        if not self._pending_writes:
+        items = self._committed_state.scan(key, range_end, self._committed_state.revision)
+        if not self._uncommitted_key_values:
             return items
         found: dict[bytes, KeyValue | None] = {item.key: item for item in items}
         found |= {
-            name: item for name, item in self._pending_writes.items() if is_in_range(name, key, range_end)
+            name: item
+            for name, item in self._uncommitted_key_values.items()
+            if is_in_range(name, key, range_end)
         }
         return [item for _, item in sorted(found.items()) if item is not None]
 
-    def _record_event(self, event: Event) -> None:
+    def _record_write_event(self, event: Event) -> None:
         self.events.append(event)
-        self._pending_writes[event.kv.key] = None if event.type == Event.DELETE else event.kv
+        self._uncommitted_key_values[event.kv.key] = None if event.type == Event.DELETE else event.kv
 
     # Validation.
 
     def _check_range_revision(self, request: RangeRequest) -> None:
-        if request.revision > self._model_view.revision:
+        if request.revision > self._committed_state.revision:
             raise FutureRevisionError
-        if 0 < request.revision < self._model_view.compact_revision:
+        if 0 < request.revision < self._committed_state.compact_revision:
             raise CompactedError
 
     def _check_lease_exists(self, request: PutRequest) -> None:
-        if request.lease and not self._model_view.has_lease(request.lease):
+        if request.lease and not self._committed_state.has_lease(request.lease):
             raise LeaseNotFoundError
 
     def _check_key_exists(self, request: PutRequest) -> None:
         keeps_old_fields = request.ignore_value or request.ignore_lease
-        if keeps_old_fields and self._model_view.get(request.key) is None:
+        if keeps_old_fields and self._committed_state.get(request.key) is None:
             raise KeyNotFoundError
 
-    def _check_branch(self, taken: _TakenBranch) -> None:
+    def _validate_txn_branch(self, taken: _ChosenTxnBranch) -> None:
         for operation, inner in taken.operations:
             kind = operation.WhichOneof("request")
             if kind == "request_range":
@@ -141,13 +147,13 @@ class DryRun:
                 self._check_key_exists(operation.request_put)
                 self._check_lease_exists(operation.request_put)
             elif inner is not None:
-                self._check_branch(inner)
+                self._validate_txn_branch(inner)
 
     # Operations.
 
     def _run_range(self, request: RangeRequest) -> RangeResponse:
         if request.revision > 0:
-            items = self._model_view.scan(request.key, request.range_end, request.revision)
+            items = self._committed_state.scan(request.key, request.range_end, request.revision)
         else:
             items = self._scan_range(request.key, request.range_end)
         response = build_range_response(request, items)
@@ -156,7 +162,7 @@ class DryRun:
 
     def _run_put(self, request: PutRequest) -> PutResponse:
         before = self._get_key_value(request.key)
-        main_revision = self._model_view.revision + 1
+        main_revision = self._committed_state.revision + 1
         kept = before or KeyValue()
         item = KeyValue(
             key=request.key,
@@ -166,7 +172,7 @@ class DryRun:
             mod_revision=main_revision,
             version=kept.version + 1,
         )
-        self._record_event(Event(kv=item))
+        self._record_write_event(Event(kv=item))
         previous = before if request.prev_kv else None
         return PutResponse(header=self._response_header(), prev_kv=previous)
 
@@ -177,32 +183,34 @@ class DryRun:
         return DeleteRangeResponse(header=self._response_header(), deleted=len(items), prev_kvs=previous)
 
     def _delete_keys(self, keys: Iterable[bytes]) -> None:
-        main_revision = self._model_view.revision + 1
+        main_revision = self._committed_state.revision + 1
         for key in keys:
-            self._record_event(Event(type=Event.DELETE, kv=KeyValue(key=key, mod_revision=main_revision)))
+            self._record_write_event(
+                Event(type=Event.DELETE, kv=KeyValue(key=key, mod_revision=main_revision))
+            )
 
     def _run_lease_revoke(self, request: LeaseRevokeRequest) -> LeaseRevokeResponse:
-        if not self._model_view.has_lease(request.ID):
+        if not self._committed_state.has_lease(request.ID):
             raise LeaseNotFoundError
-        self._delete_keys(sorted(self._model_view.keys_of_lease(request.ID)))
+        self._delete_keys(sorted(self._committed_state.keys_of_lease(request.ID)))
         return LeaseRevokeResponse(header=self._response_header())
 
     # Transactions.
 
-    def _choose_branches(self, request: TxnRequest) -> _TakenBranch:
+    def _choose_txn_branches(self, request: TxnRequest) -> _ChosenTxnBranch:
         """Choose a transaction's branches, including nested ones, from the state before it runs."""
-        state = self._model_view
+        state = self._committed_state
         succeeded = all(
-            comparison_holds(compare, state.scan(compare.key, compare.range_end, state.revision))
+            is_txn_compare_true(compare, state.scan(compare.key, compare.range_end, state.revision))
             for compare in request.compare
         )
         operations = request.success if succeeded else request.failure
-        return _TakenBranch(
+        return _ChosenTxnBranch(
             succeeded,
             [
                 (
                     operation,
-                    self._choose_branches(operation.request_txn)
+                    self._choose_txn_branches(operation.request_txn)
                     if operation.HasField("request_txn")
                     else None,
                 )
@@ -210,7 +218,7 @@ class DryRun:
             ],
         )
 
-    def _run_txn(self, request: TxnRequest, taken: _TakenBranch) -> TxnResponse:
+    def _run_txn(self, request: TxnRequest, taken: _ChosenTxnBranch) -> TxnResponse:
         # A nested transaction's response has a header, but it is empty.
         response = TxnResponse(header=ResponseHeader(), succeeded=taken.succeeded)
         for operation, inner in taken.operations:
@@ -231,11 +239,13 @@ class DryRun:
         return response
 
 
-class _TakenBranch:
+class _ChosenTxnBranch:
     """The branch chosen for a transaction and, recursively, for its nested transactions."""
 
     __slots__ = ("operations", "succeeded")
 
-    def __init__(self, succeeded: bool, operations: Sequence[tuple[RequestOp, _TakenBranch | None]]) -> None:
+    def __init__(
+        self, succeeded: bool, operations: Sequence[tuple[RequestOp, _ChosenTxnBranch | None]]
+    ) -> None:
         self.succeeded = succeeded
         self.operations = operations

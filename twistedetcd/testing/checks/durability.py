@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Sequence
 
 from twistedetcd.pb.kv_pb2 import Event
-from twistedetcd.testing.checks.effects import created_revision, reported_effects
+from twistedetcd.testing.checks.effects import has_created_revision, reported_key_changes
 from twistedetcd.testing.checks.history import Change, Operation, Witness
 from twistedetcd.testing.checks.rules import Rule, Violation
 
@@ -18,23 +18,23 @@ def check_durability(operations: Sequence[Operation], members: Mapping[str, Witn
         operations: All recorded operations.
         members: The history of each member that had time to catch up.  Compacted revisions are skipped.
     """
-    writes = [operation for operation in operations if created_revision(operation)]
+    writes = [operation for operation in operations if has_created_revision(operation)]
     for name, history in members.items():
         for write in writes:
             revision = write.revision
             if revision <= history.base_revision:
                 continue
             change = history.change(revision)
-            if change is None or not _contains_write(change, write):
+            if change is None or not _revision_contains_write(change, write):
                 description = "no change" if change is None else "a different change"
                 text = f"{name} has {description} at acknowledged revision {revision}"
                 yield Violation(Rule.DURABLE, text, [write])
-    yield from _check_same_history(members)
+    yield from _check_member_histories_agree(members)
 
 
-def _contains_write(change: Change, write: Operation) -> bool:
+def _revision_contains_write(change: Change, write: Operation) -> bool:
     """Return whether a revision has the puts (in order) and delete count that a write's response reports."""
-    puts, deleted = reported_effects(write)
+    puts, deleted = reported_key_changes(write)
     committed_puts = [(event.kv.key, event.kv.value) for event in change.events if event.type == Event.PUT]
     return (len(committed_puts), len(change.events)) == (len(puts), len(puts) + deleted) and all(
         key == put_key and value in (None, put_value)
@@ -42,7 +42,7 @@ def _contains_write(change: Change, write: Operation) -> bool:
     )
 
 
-def _check_same_history(members: Mapping[str, Witness]) -> Iterator[Violation]:
+def _check_member_histories_agree(members: Mapping[str, Witness]) -> Iterator[Violation]:
     """Compare each member's history with the first member's, over the revisions that both retain."""
     first_name, first = next(iter(members.items()), ("", None))
     for name, other in members.items():

@@ -24,8 +24,8 @@ from twistedetcd.pb.rpc_pb2 import (
 from twistedetcd.pb.v3lock_pb2 import LockRequest, LockResponse, UnlockRequest
 from twistedetcd.testing.checks.history import Operation, Refused, Unknown
 
-KEY_VALUE_REQUESTS = (RangeRequest, PutRequest, DeleteRangeRequest, TxnRequest)
-_LINEARIZABLE_REQUESTS = (
+KV_REQUEST_TYPES = (RangeRequest, PutRequest, DeleteRangeRequest, TxnRequest)
+_LINEARIZABLE_REQUEST_TYPES = (
     PutRequest,
     DeleteRangeRequest,
     CompactionRequest,
@@ -46,19 +46,19 @@ def is_linearizable(request: Message) -> bool:
         return not request.serializable
     if isinstance(request, TxnRequest):
         return not all(map(_is_serializable_range, [*request.success, *request.failure]))
-    return isinstance(request, _LINEARIZABLE_REQUESTS)
+    return isinstance(request, _LINEARIZABLE_REQUEST_TYPES)
 
 
-def _txn_modified_keys(response: TxnResponse) -> bool:
+def _has_txn_modified_keys(response: TxnResponse) -> bool:
     return any(
         part.HasField("response_put")
         or part.response_delete_range.deleted > 0
-        or (part.HasField("response_txn") and _txn_modified_keys(part.response_txn))
+        or (part.HasField("response_txn") and _has_txn_modified_keys(part.response_txn))
         for part in response.responses
     )
 
 
-def created_revision(operation: Operation) -> bool:
+def has_created_revision(operation: Operation) -> bool:
     """Return whether an operation's response shows that it modified a key, creating a new revision."""
     match operation.outcome:
         case PutResponse():
@@ -66,11 +66,11 @@ def created_revision(operation: Operation) -> bool:
         case DeleteRangeResponse(deleted=deleted):
             return bool(deleted)
         case TxnResponse() as response:
-            return _txn_modified_keys(response)
+            return _has_txn_modified_keys(response)
     return False
 
 
-class ReportedEffects(NamedTuple):
+class ReportedKeyChanges(NamedTuple):
     """
     The puts and deletes that a response reports.
 
@@ -83,24 +83,24 @@ class ReportedEffects(NamedTuple):
     deleted: int
 
 
-def reported_effects(operation: Operation) -> ReportedEffects:
+def reported_key_changes(operation: Operation) -> ReportedKeyChanges:
     """Return the changes that the response to a Put, DeleteRange or Txn reports."""
     puts: list[tuple[bytes, bytes | None]] = []
     deleted = 0
-    for request, response in _flatten_operations(operation.request, operation.outcome):
+    for request, response in _flatten_txn_operations(operation.request, operation.outcome):
         if isinstance(request, PutRequest):
             puts.append((request.key, None if request.ignore_value else request.value))
         elif isinstance(response, DeleteRangeResponse):
             deleted += response.deleted
-    return ReportedEffects(puts, deleted)
+    return ReportedKeyChanges(puts, deleted)
 
 
-def _flatten_operations(request: Message, response: object) -> Iterator[tuple[Message, Message]]:
+def _flatten_txn_operations(request: Message, response: object) -> Iterator[tuple[Message, Message]]:
     if isinstance(request, TxnRequest) and isinstance(response, TxnResponse):
         taken = request.success if response.succeeded else request.failure
         for request_op, result in zip(taken, response.responses, strict=False):
             kind = request_op.WhichOneof("request") or ""
-            yield from _flatten_operations(
+            yield from _flatten_txn_operations(
                 getattr(request_op, kind), getattr(result, kind.replace("request", "response"))
             )
     elif isinstance(response, Message):
@@ -153,7 +153,7 @@ class WriteRange(NamedTuple):
     value: bytes | None
 
 
-def write_ranges(request: Message) -> Iterator[WriteRange]:
+def possibly_written_ranges(request: Message) -> Iterator[WriteRange]:
     """Yield every key range that a Put, DeleteRange or Txn may modify, in either branch."""
     match request:
         case PutRequest():
@@ -164,4 +164,4 @@ def write_ranges(request: Message) -> Iterator[WriteRange]:
             for operation in [*request.success, *request.failure]:
                 kind = operation.WhichOneof("request")
                 if kind is not None:
-                    yield from write_ranges(getattr(operation, kind))
+                    yield from possibly_written_ranges(getattr(operation, kind))

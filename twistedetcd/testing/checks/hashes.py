@@ -9,7 +9,7 @@ from twistedetcd.testing.checks.history import Operation
 from twistedetcd.testing.checks.rules import Rule, Violation
 
 
-def check_hashes(operations: Sequence[Operation]) -> Iterator[Violation]:
+def check_kv_hashes_agree(operations: Sequence[Operation]) -> Iterator[Violation]:
     """Check that HashKV responses with the same revision and compact revision have the same hash."""
     known: dict[tuple[int, int], Operation] = {}
     for operation in operations:

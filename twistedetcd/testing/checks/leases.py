@@ -46,7 +46,7 @@ class LeaseTerms(NamedTuple):
     led: Sequence[tuple[float, float]] = ()
 
 
-class Renewal(NamedTuple):
+class LeaseRenewal(NamedTuple):
     """An acknowledged lease grant or keepalive, which restarted the TTL between request and response."""
 
     called_at: float
@@ -59,14 +59,14 @@ class Renewal(NamedTuple):
 class _LeaseHistory:
     """The recorded grants, renewals and revocations of one lease."""
 
-    renewals: list[Renewal] = field(default_factory=list)
+    renewals: list[LeaseRenewal] = field(default_factory=list)
     grant_count: int = 0  # includes grants of unknown outcome
     revoked_at: float = inf  # the first call that may have revoked it
-    revocation: Operation | None = None  # the acknowledged one
+    acknowledged_revocation: Operation | None = None  # the acknowledged one
     last_renewed_at: float = -inf  # latest possible renewal time; infinite if unknown
 
 
-class _AttachedKey(NamedTuple):
+class _LeasedKeyVersion(NamedTuple):
     """A key version attached to a lease, with the change that wrote it and the one that replaced it."""
 
     key: bytes
@@ -91,8 +91,8 @@ def check_leases(
         ended: The IDs of expired leases, by the revision of the expiry.
         terms: Timing tolerances for lease expiry.
     """
-    leases = _collect_leases(operations)
-    yield from _check_attached_keys(operations, witness, ended, leases)
+    leases = _collect_lease_histories(operations)
+    yield from _check_keys_deleted_with_lease(operations, witness, ended, leases)
     for revision, lease in ended.items():
         change = witness.change(revision)
         if lease in leases and change is not None:
@@ -101,12 +101,12 @@ def check_leases(
         yield from _check_lease_reported_missing(operation, leases, terms)
         yield from _check_found_after_revocation(operation, leases)
     if terms.grace is not None:
-        attached = _attached_keys(witness)
+        attached = _attached_keys_by_lease(witness)
         for lease, history in leases.items():
             yield from _check_late_expiry(history, attached.get(lease, ()), timeline, terms)
 
 
-def _collect_leases(operations: Sequence[Operation]) -> dict[int, _LeaseHistory]:
+def _collect_lease_histories(operations: Sequence[Operation]) -> dict[int, _LeaseHistory]:
     leases: defaultdict[int, _LeaseHistory] = defaultdict(_LeaseHistory)
     for operation in operations:
         request, response = operation.request, operation.outcome
@@ -121,7 +121,7 @@ def _collect_leases(operations: Sequence[Operation]) -> dict[int, _LeaseHistory]
             lease = leases[request.ID]
             lease.revoked_at = min(lease.revoked_at, operation.called_at)
             if isinstance(response, LeaseRevokeResponse):
-                lease.revocation = operation
+                lease.acknowledged_revocation = operation
             continue
         else:
             continue
@@ -129,7 +129,7 @@ def _collect_leases(operations: Sequence[Operation]) -> dict[int, _LeaseHistory]
         if isinstance(response, Unknown):
             lease.last_renewed_at = inf
         elif isinstance(response, LeaseGrantResponse | LeaseKeepAliveResponse) and response.TTL > 0:
-            lease.renewals.append(Renewal(operation.called_at, returned_at, response.TTL, operation))
+            lease.renewals.append(LeaseRenewal(operation.called_at, returned_at, response.TTL, operation))
             lease.last_renewed_at = max(lease.last_renewed_at, returned_at)
     return dict(leases)
 
@@ -181,37 +181,37 @@ def _check_found_after_revocation(
     if not isinstance(response, LeaseKeepAliveResponse | LeaseTimeToLiveResponse) or response.TTL <= 0:
         return
     lease = leases.get(response.ID)
-    if lease is None or lease.grant_count > 1 or lease.revocation is None:
+    if lease is None or lease.grant_count > 1 or lease.acknowledged_revocation is None:
         return  # an ID that was granted again may name the later lease
-    revoked_by = lease.revocation.returned_at
+    revoked_by = lease.acknowledged_revocation.returned_at
     if revoked_by is not None and revoked_by < operation.called_at:
         text = (
             f"lease {response.ID:x} had a TTL of {response.TTL} after its revocation at time {revoked_by:g}"
         )
-        yield Violation(Rule.LEASE_REVOKED, text, [lease.revocation, operation])
+        yield Violation(Rule.LEASE_REVOKED, text, [lease.acknowledged_revocation, operation])
 
 
-def _attached_keys(witness: Witness) -> dict[int, list[_AttachedKey]]:
+def _attached_keys_by_lease(witness: Witness) -> dict[int, list[_LeasedKeyVersion]]:
     """Return every key version that was attached to a lease, by lease ID."""
     beginning = Change(witness.base_revision, ())
     open_since: dict[bytes, tuple[int, Change]] = {
         item.key: (item.lease, beginning) for item in witness.base if item.lease
     }
-    attached: defaultdict[int, list[_AttachedKey]] = defaultdict(list)
+    attached: defaultdict[int, list[_LeasedKeyVersion]] = defaultdict(list)
     for change in witness.changes:
         for event in change.events:
             before = open_since.pop(event.kv.key, None)
             if before is not None:
-                attached[before[0]].append(_AttachedKey(event.kv.key, before[1], change))
+                attached[before[0]].append(_LeasedKeyVersion(event.kv.key, before[1], change))
             if event.type == Event.PUT and event.kv.lease:
                 open_since[event.kv.key] = event.kv.lease, change
     for key, (lease, since) in open_since.items():
-        attached[lease].append(_AttachedKey(key, since, None))
+        attached[lease].append(_LeasedKeyVersion(key, since, None))
     return dict(attached)
 
 
 def _check_late_expiry(
-    lease: _LeaseHistory, records: Sequence[_AttachedKey], timeline: CommitTimeline, terms: LeaseTerms
+    lease: _LeaseHistory, records: Sequence[_LeasedKeyVersion], timeline: CommitTimeline, terms: LeaseTerms
 ) -> Iterator[Violation]:
     """Check that no key outlives its lease's TTL by more than the grace period."""
     assert terms.grace is not None
@@ -235,7 +235,7 @@ def _check_late_expiry(
                 return
 
 
-def _check_attached_keys(
+def _check_keys_deleted_with_lease(
     operations: Sequence[Operation],
     witness: Witness,
     ended: Mapping[int, int],
@@ -252,7 +252,7 @@ def _check_attached_keys(
             ends[request.ID].append((revision, operation))
     if not ends:
         return
-    attached = _attached_keys(witness)
+    attached = _attached_keys_by_lease(witness)
     for lease, removals in ends.items():
         for revision, revoke in removals:
             regranted = lease not in leases or leases[lease].grant_count > 1

@@ -30,7 +30,7 @@ class LockHolding(NamedTuple):
     record: object
 
 
-def lock_holdings(operations: Sequence[Operation]) -> list[LockHolding]:
+def lock_claims_from_operations(operations: Sequence[Operation]) -> list[LockHolding]:
     """Return a `LockHolding` for each successful Lock RPC."""
     return [
         LockHolding(
@@ -63,7 +63,7 @@ def check_locks(held: Sequence[LockHolding], witness: Witness) -> Iterator[Viola
         entries = list(_lock_queue_entries(lock_prefix, witness))
         holders: list[tuple[int, _LockQueueEntry, LockHolding]] = []
         for holding in members:
-            existing = [entry for entry in entries if _exists_at_revision(entry, holding.revision)]
+            existing = [entry for entry in entries if _is_queued_at_revision(entry, holding.revision)]
             own = [entry for entry in existing if entry.key == holding.key]
             if not own:
                 text = f"lock holder's key {holding.key!r} does not exist at revision {holding.revision}"
@@ -83,13 +83,13 @@ def _check_overlapping_holders(
     longest: tuple[int, _LockQueueEntry, LockHolding] | None = None
     for holder in holders:
         revision, entry, holding = holder
-        if longest is not None and longest[1] != entry and _exists_at_revision(longest[1], revision):
+        if longest is not None and longest[1] != entry and _is_queued_at_revision(longest[1], revision):
             text = f"{longest[1].key!r} and {entry.key!r} both hold the lock at revision {revision}"
             yield Violation(Rule.ONE_HOLDER, text, [longest[2].record, holding.record])
         longest = max(longest or holder, holder, key=lambda one: one[1].deleted_revision or inf)
 
 
-def _exists_at_revision(entry: _LockQueueEntry, revision: int) -> bool:
+def _is_queued_at_revision(entry: _LockQueueEntry, revision: int) -> bool:
     return entry.created_revision <= revision and (
         entry.deleted_revision is None or revision < entry.deleted_revision
     )

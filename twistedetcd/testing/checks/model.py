@@ -17,7 +17,7 @@ from twistedetcd.pb.rpc_pb2 import (
     LeaseRevokeRequest,
     ResponseHeader,
 )
-from twistedetcd.testing.checks.dry_run import DryRun
+from twistedetcd.testing.checks.dry_run import RequestDryRun
 from twistedetcd.testing.checks.ranges import keys_in_range
 
 
@@ -42,7 +42,7 @@ class ReferenceModel:
         """
         self.revision = revision
         self.compact_revision = -1 if revision == 1 else revision
-        self._granted_leases: set[int] | None = set() if strict_leases else None
+        self._granted_lease_ids: set[int] | None = set() if strict_leases else None
         self._sorted_keys: list[bytes] = []
         self._revisions_by_key: dict[bytes, list[int]] = {}
         self._versions_by_key: dict[bytes, list[KeyValue | None]] = {}
@@ -57,7 +57,7 @@ class ReferenceModel:
         records = self._versions_by_key.get(key)
         return records[-1] if records else None
 
-    def at(self, key: bytes, revision: int) -> KeyValue | None:
+    def get_at_revision(self, key: bytes, revision: int) -> KeyValue | None:
         """Return a key's record at a past revision, or ``None`` if the key did not exist."""
         position = bisect_right(self._revisions_by_key.get(key, ()), revision)
         return self._versions_by_key[key][position - 1] if position else None
@@ -68,12 +68,12 @@ class ReferenceModel:
         if revision >= self.revision:
             found = [self.get(name) for name in names]
         else:
-            found = [self.at(name, revision) for name in names]
+            found = [self.get_at_revision(name, revision) for name in names]
         return [item for item in found if item is not None]
 
     def has_lease(self, lease: int) -> bool:
         """Return whether the lease exists; always true without ``strict_leases``."""
-        return self._granted_leases is None or lease in self._granted_leases
+        return self._granted_lease_ids is None or lease in self._granted_lease_ids
 
     def keys_of_lease(self, lease: int) -> Collection[bytes]:
         """Return the keys attached to a lease."""
@@ -91,7 +91,7 @@ class ReferenceModel:
         Raises:
             EtcdError: The server would reject the request.
         """
-        dry_run = DryRun(self)
+        dry_run = RequestDryRun(self)
         response = dry_run.run(request)
         return response, dry_run.events
 
@@ -119,8 +119,8 @@ class ReferenceModel:
             return self._apply_lease_grant(request)
         response, events = self.evaluate(request)
         self.commit(events)
-        if isinstance(request, LeaseRevokeRequest) and self._granted_leases is not None:
-            self._granted_leases.discard(request.ID)
+        if isinstance(request, LeaseRevokeRequest) and self._granted_lease_ids is not None:
+            self._granted_lease_ids.discard(request.ID)
         return response
 
     def _apply_compaction(self, revision: int) -> CompactionResponse:
@@ -135,10 +135,10 @@ class ReferenceModel:
         return CompactionResponse(header=ResponseHeader(revision=self.revision))
 
     def _apply_lease_grant(self, request: LeaseGrantRequest) -> LeaseGrantResponse:
-        if self._granted_leases is not None:
-            if request.ID in self._granted_leases:
+        if self._granted_lease_ids is not None:
+            if request.ID in self._granted_lease_ids:
                 raise LeaseExistError
-            self._granted_leases.add(request.ID)
+            self._granted_lease_ids.add(request.ID)
         return LeaseGrantResponse(
             header=ResponseHeader(revision=self.revision), ID=request.ID, TTL=request.TTL
         )

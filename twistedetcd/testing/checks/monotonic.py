@@ -25,7 +25,7 @@ def check_monotonic_revisions(operations: Sequence[Operation]) -> Iterator[Viola
     for view in views.values():
         highest = RunningMaximum([(op.returned_at, op.revision) for op in view if op.returned_at is not None])
         for operation in view:
-            revision, before = operation.revision, highest.maximum_before(operation.called_at)
+            revision, before = operation.revision, highest.maximum_before_time(operation.called_at)
             if before is not None and revision < before:
                 text = f"client observed revision {revision} after {before}"
                 yield Violation(Rule.MONOTONIC, text, [operation])

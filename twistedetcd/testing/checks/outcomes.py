@@ -6,7 +6,7 @@ from twistedetcd import errors
 from twistedetcd.errors import Code, EtcdError
 from twistedetcd.testing.checks.history import Refused, Unknown
 
-_DEFINITE_ERRORS: tuple[type[EtcdError], ...] = (
+_NO_EFFECT_ERROR_TYPES: tuple[type[EtcdError], ...] = (
     # Rejected by the receiving member before being proposed.
     errors.EmptyKeyError,
     errors.ValueProvidedError,
@@ -28,9 +28,9 @@ _DEFINITE_ERRORS: tuple[type[EtcdError], ...] = (
 
 # Deliberately absent: "database space exceeded", which etcd also returns after applying the write; and "no
 # leader", "leader changed", "request timed out" and "server stopped", where the proposal may be in flight.
-DEFINITE_ERROR_MESSAGES = frozenset(
+NO_EFFECT_ERROR_MESSAGES = frozenset(
     [
-        *(error.message for error in _DEFINITE_ERRORS),
+        *(error.message for error in _NO_EFFECT_ERROR_TYPES),
         "etcdserver: permission denied",
         "etcdserver: user name is empty",
         "etcdserver: invalid auth token",
@@ -51,5 +51,5 @@ def outcome(code: Code, text: str) -> Refused | Unknown:
         code: The gRPC status.
         text: The exact error message.
     """
-    definite = text in DEFINITE_ERROR_MESSAGES or code is Code.UNIMPLEMENTED
+    definite = text in NO_EFFECT_ERROR_MESSAGES or code is Code.UNIMPLEMENTED
     return Refused(code, text) if definite else Unknown(f"{code.name} {text}")

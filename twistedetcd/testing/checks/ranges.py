@@ -82,7 +82,7 @@ _FIELD_BY_COMPARE_TARGET = {
 _ABSENT_KEY_VALUE = KeyValue()
 
 
-def comparison_holds(compare: Compare, items: Sequence[KeyValue]) -> bool:
+def is_txn_compare_true(compare: Compare, items: Sequence[KeyValue]) -> bool:
     """
     Return whether a transaction comparison is true for every record in its range.
 

@@ -16,23 +16,23 @@ class RunningMaximum:
 
     def __init__(self, numbers: Sequence[tuple[float, int]]) -> None:
         ordered = sorted(numbers)
-        self._times = [at for at, _ in ordered]
-        self._maxima = list(accumulate((number for _, number in ordered), max))
+        self._sorted_timestamps = [at for at, _ in ordered]
+        self._running_maxima = list(accumulate((number for _, number in ordered), max))
 
-    def maximum_before(self, at: float) -> int | None:
+    def maximum_before_time(self, at: float) -> int | None:
         """Return the maximum recorded strictly before time ``at``, or ``None``."""
-        position = bisect_left(self._times, at)
-        return self._maxima[position - 1] if position else None
+        position = bisect_left(self._sorted_timestamps, at)
+        return self._running_maxima[position - 1] if position else None
 
-    def maximum_through(self, at: float) -> int | None:
+    def maximum_at_or_before(self, at: float) -> int | None:
         """Return the maximum recorded at or before time ``at``, or ``None``."""
-        position = bisect_right(self._times, at)
-        return self._maxima[position - 1] if position else None
+        position = bisect_right(self._sorted_timestamps, at)
+        return self._running_maxima[position - 1] if position else None
 
-    def time_reached(self, number: int) -> float:
+    def first_time_reaching(self, number: int) -> float:
         """Return the time at which the maximum first reached ``number``; infinity if it never did."""
-        position = bisect_left(self._maxima, number)
-        return self._times[position] if position < len(self._times) else inf
+        position = bisect_left(self._running_maxima, number)
+        return self._sorted_timestamps[position] if position < len(self._sorted_timestamps) else inf
 
 
 class CommitTimeline:
@@ -55,18 +55,18 @@ class CommitTimeline:
             for at, response in watch.received:
                 last = response.events[-1].kv.mod_revision if response.events else 0
                 observed.append((at, max(response.header.revision, last)))
-        self._observed_revisions = RunningMaximum(observed)
+        self._highest_observed_revision = RunningMaximum(observed)
         missed.sort()
         self._uncommitted_revisions = [revision for revision, _ in missed]
-        self._uncommitted_until = list(accumulate((at for _, at in missed), max))
+        self._earliest_commit_times = list(accumulate((at for _, at in missed), max))
 
-    def highest_revision_before(self, at: float) -> int:
+    def highest_revision_seen_before(self, at: float) -> int:
         """Return the highest revision that any client observed before time ``at``, or 0."""
-        return self._observed_revisions.maximum_before(at) or 0
+        return self._highest_observed_revision.maximum_before_time(at) or 0
 
     def latest_commit_time(self, revision: int) -> float:
         """Return a revision's latest possible commit time: when it or a later one was first observed."""
-        return self._observed_revisions.time_reached(revision)
+        return self._highest_observed_revision.first_time_reaching(revision)
 
     def earliest_commit_time(self, revision: int) -> float:
         """
@@ -75,4 +75,4 @@ class CommitTimeline:
         This is the start of the last linearizable call that still saw an older revision.
         """
         position = bisect_left(self._uncommitted_revisions, revision)
-        return self._uncommitted_until[position - 1] if position else -inf
+        return self._earliest_commit_times[position - 1] if position else -inf

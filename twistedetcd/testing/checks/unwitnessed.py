@@ -7,7 +7,7 @@ from collections.abc import Iterator, Sequence
 
 from twistedetcd.pb.kv_pb2 import KeyValue
 from twistedetcd.pb.rpc_pb2 import PutRequest, RangeRequest, RangeResponse
-from twistedetcd.testing.checks.effects import created_revision, reported_effects
+from twistedetcd.testing.checks.effects import has_created_revision, reported_key_changes
 from twistedetcd.testing.checks.history import Operation
 from twistedetcd.testing.checks.rules import Rule, Violation
 
@@ -19,11 +19,11 @@ def check_reads_without_witness(operations: Sequence[Operation]) -> Iterator[Vio
     Args:
         operations: The operations at revisions for which the committed changes are unknown.
     """
-    yield from _check_records_agree(operations)
+    yield from _check_key_values_agree(operations)
     written: dict[bytes, list[int]] = {}
     for operation in operations:
-        if created_revision(operation):
-            for key, _ in reported_effects(operation).puts:
+        if has_created_revision(operation):
+            for key, _ in reported_key_changes(operation).puts:
                 insort(written.setdefault(key, []), operation.revision)
     for operation in operations:
         request, response = operation.request, operation.outcome
@@ -40,12 +40,12 @@ def check_reads_without_witness(operations: Sequence[Operation]) -> Iterator[Vio
                     yield Violation(Rule.ANSWER, text, [operation])
 
 
-def _check_records_agree(operations: Sequence[Operation]) -> Iterator[Violation]:
+def _check_key_values_agree(operations: Sequence[Operation]) -> Iterator[Violation]:
     """Check that all Puts and Ranges agree on a key's record at each mod revision."""
     known: dict[tuple[bytes, int], tuple[KeyValue, Operation]] = {}
     for operation in operations:
         request, response = operation.request, operation.outcome
-        if isinstance(request, PutRequest) and created_revision(operation) and not request.ignore_value:
+        if isinstance(request, PutRequest) and has_created_revision(operation) and not request.ignore_value:
             item = KeyValue(key=request.key, value=request.value, mod_revision=operation.revision)
             yield from _compare_key_versions(known, item, operation)
     for operation in operations:

@@ -13,7 +13,7 @@ from twistedetcd.testing.fuzz.targets import FUZZ_TARGETS
 DEFAULT_DURATION_SECONDS = 60.0
 
 
-def parser() -> argparse.ArgumentParser:
+def build_argument_parser() -> argparse.ArgumentParser:
     """Return the command-line parser."""
     options = argparse.ArgumentParser(
         prog="python -m twistedetcd.testing.fuzz",
@@ -34,17 +34,17 @@ def parser() -> argparse.ArgumentParser:
 
 def main(arguments: Sequence[str] | None = None) -> int:
     """Run the fuzzers and return the exit status."""
-    options = parser().parse_args(arguments)
+    options = build_argument_parser().parse_args(arguments)
     found = False
     for name, target in FUZZ_TARGETS.items():
         if options.target not in (None, name):
             continue
         end = time.monotonic() + options.seconds
 
-        def should_continue(cases: int, end: float = end) -> bool:
+        def should_run_another_case(cases: int, end: float = end) -> bool:
             return time.monotonic() < end if options.cases is None else cases < options.cases
 
-        cases, finding = run(name, target, options.seed, should_continue)
+        cases, finding = run(name, target, options.seed, should_run_another_case)
         print(f"{name}: {cases:,} cases from seed {options.seed}", flush=True)
         if finding is not None:
             found = True

@@ -7,11 +7,11 @@ import random
 from contextlib import suppress
 
 from twistedetcd.config import FILE_KEYS, EarlyExit, env_var_name, parse
-from twistedetcd.config.flagtable import FLAGS
+from twistedetcd.config.flagtable import FLAG_BY_NAME
 from twistedetcd.errors import ConfigError, UsageError
 from twistedetcd.testing.fuzz.run import mutate_bytes
 
-FLAG_NAMES = sorted(FLAGS)
+FLAG_NAMES = sorted(FLAG_BY_NAME)
 CONFIG_FILE_KEYS = sorted(FILE_KEYS)
 SAMPLE_FLAG_VALUES = [
     "",
@@ -39,7 +39,7 @@ SAMPLE_FLAG_VALUES = [
 ]
 
 
-def _maybe_mutated(rng: random.Random, text: str) -> str:
+def _maybe_mutate_text(rng: random.Random, text: str) -> str:
     if rng.random() < 0.7:
         return text
     return mutate_bytes(rng, text.encode(), 2).decode("utf-8", "surrogateescape")
@@ -51,14 +51,14 @@ def fuzz_configuration(rng: random.Random) -> None:
     for _ in range(rng.randint(0, 4)):
         dashes, name, value = (
             rng.choice(["-", "--"]),
-            _maybe_mutated(rng, rng.choice(FLAG_NAMES)),
+            _maybe_mutate_text(rng, rng.choice(FLAG_NAMES)),
             rng.choice(SAMPLE_FLAG_VALUES),
         )
         arguments.append(
-            f"{dashes}{name}={_maybe_mutated(rng, value)}" if rng.random() < 0.8 else f"{dashes}{name}"
+            f"{dashes}{name}={_maybe_mutate_text(rng, value)}" if rng.random() < 0.8 else f"{dashes}{name}"
         )
     environment = {
-        env_var_name(_maybe_mutated(rng, rng.choice(FLAG_NAMES))): _maybe_mutated(
+        env_var_name(_maybe_mutate_text(rng, rng.choice(FLAG_NAMES))): _maybe_mutate_text(
             rng, rng.choice(SAMPLE_FLAG_VALUES)
         )
         for _ in range(rng.randint(0, 2))

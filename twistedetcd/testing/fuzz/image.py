@@ -13,7 +13,7 @@ from random import Random
 from twistedetcd.backends.memory import MemoryBackend
 from twistedetcd.errors import SnapshotImageError
 from twistedetcd.schema import SNAPSHOT_BUCKETS
-from twistedetcd.snap.bbolt.pages import PAGE_BYTES, Meta, encode_meta
+from twistedetcd.snap.bbolt.pages import PAGE_BYTES, MetaPage, encode_meta
 from twistedetcd.snap.bbolt.reading import DBSnapshotReader
 from twistedetcd.snap.bbolt.trees import KEY_BYTES_MAX
 from twistedetcd.snap.bbolt.writing import prepare_db_snapshot
@@ -25,7 +25,7 @@ _EXPECTED_ERROR_PATTERN = re.compile(
 )
 
 
-def fuzz_image(random: Random) -> str:
+def fuzz_database_snapshot(random: Random) -> str:
     """
     Create a database snapshot, corrupt it, and read it.
 
@@ -36,27 +36,27 @@ def fuzz_image(random: Random) -> str:
         AssertionError: The data violates an invariant, or the error gives no reason.
         Exception: The reader raised an unexpected exception.
     """
-    data = bytearray(_make_snapshot(random))
+    data = bytearray(_build_valid_snapshot(random))
     for _ in range(random.choice((1, 1, 3, 30))):
         _corrupt_snapshot(random, data)
     if random.random() < 0.3:
         # A valid meta page makes the reader trust the corrupted pages.
         pages = len(data) // PAGE_BYTES
-        meta = Meta(PAGE_BYTES, random.randrange(2, max(3, pages)), pages, 2)
+        meta = MetaPage(PAGE_BYTES, random.randrange(2, max(3, pages)), pages, 2)
         data[:PAGE_BYTES] = encode_meta(0, meta)
     file = SimulatedFiles(random).open("image", create=True)
     file.write(0, bytes(data))
     try:
         image = DBSnapshotReader(file)
         for bucket in image.buckets:
-            _check_bucket(image, bucket, len(data))
+            _check_bucket_contents(image, bucket, len(data))
     except SnapshotImageError as error:
         assert _EXPECTED_ERROR_PATTERN.fullmatch(str(error)), f"refused without a reason: {error}"
         return "refused"
     return "read"
 
 
-def _make_snapshot(random: Random) -> bytes:
+def _build_valid_snapshot(random: Random) -> bytes:
     backend = MemoryBackend()
     for bucket in random.sample(SNAPSHOT_BUCKETS, random.randrange(4)):
         size = random.choice((3, 17, 200, KEY_BYTES_MAX))
@@ -86,7 +86,7 @@ def _corrupt_snapshot(random: Random, data: bytearray) -> None:
         data[at] ^= 1 << random.randrange(8)
 
 
-def _check_bucket(image: DBSnapshotReader, bucket: bytes, size_max: int) -> None:
+def _check_bucket_contents(image: DBSnapshotReader, bucket: bytes, size_max: int) -> None:
     previous, size = b"", 0
     for key, value in image.pairs(bucket):
         assert previous < key, f"in the bucket {bucket!r} {key!r} follows {previous!r}"

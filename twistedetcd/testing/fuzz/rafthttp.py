@@ -18,18 +18,18 @@ from twistedetcd.peers.rafthttp.headers import RECIPIENT_HEADER, AdvertisedMembe
 from twistedetcd.peers.rafthttp.transport import RaftHTTPTransport
 from twistedetcd.raft.types import ConfState, Entry, Message, MessageType, Snapshot
 from twistedetcd.testing.clock import SimulatedClock
-from twistedetcd.testing.fuzz.run import mutate_bytes, random_chunks
+from twistedetcd.testing.fuzz.run import mutate_bytes, split_into_random_chunks
 from twistedetcd.testing.memorynet import MemoryNetwork
 from twistedetcd.testing.receiver import RecordingReceiver
 from twistedetcd.wire import encode_entry, encode_message
 
 MESSAGE_BYTES_MAX = 2000
 CLUSTER_ID, LOCAL_MEMBER_ID, REMOTE_MEMBER_ID = 7, 1, 2
-_ADVERTISED_INFO = AdvertisedMemberInfo("3.6.0", ["http://member/2"])
+_ADVERTISED_MEMBER_INFO = AdvertisedMemberInfo("3.6.0", ["http://member/2"])
 _SNAPSHOT_MESSAGE = Message(
     MessageType.SNAP, LOCAL_MEMBER_ID, REMOTE_MEMBER_ID, 3, snapshot=Snapshot(7, 3, ConfState(voters=(1, 2)))
 )
-_SAMPLE_RESPONSES = [
+_SAMPLE_PEER_RESPONSES = [
     b'{"etcdserver":"3.6.0","Now":"2024-01-02T03:04:05.123456789Z","hash":1,"compact_revision":-1}',
     b'{"etcdserver":1,"Now":"0001-01-01T00:00:00Z","hash":99999999999}',
     b"[null]",
@@ -43,7 +43,7 @@ def _random_append_message(rng: random.Random) -> Message:
     return Message(MessageType.APP, LOCAL_MEMBER_ID, REMOTE_MEMBER_ID, 3, 3, rng.getrandbits(64), entries)
 
 
-def _random_record(rng: random.Random, stream: StreamType) -> bytes:
+def _random_stream_record(rng: random.Random, stream: StreamType) -> bytes:
     message = _random_append_message(rng)
     records = [encode_keepalive(stream), encode(stream, message)]
     if stream is StreamType.APPEND:
@@ -52,7 +52,7 @@ def _random_record(rng: random.Random, stream: StreamType) -> bytes:
     return rng.choice(records)
 
 
-def _decode_stream(stream: StreamType, pieces: Iterable[bytes]) -> list[Message | str]:
+def _decode_raft_stream(stream: StreamType, pieces: Iterable[bytes]) -> list[Message | str]:
     decoder, found = (
         RaftStreamDecoder(stream, MESSAGE_BYTES_MAX, REMOTE_MEMBER_ID, LOCAL_MEMBER_ID),
         list[Message | str](),
@@ -66,16 +66,16 @@ def _decode_stream(stream: StreamType, pieces: Iterable[bytes]) -> list[Message 
     return found
 
 
-def fuzz_streams(rng: random.Random) -> None:
+def fuzz_raft_streams(rng: random.Random) -> None:
     """Check that a damaged stream yields the same messages and `ValueError` however it is split."""
     stream = rng.choice(list(StreamType))
-    data = mutate_bytes(rng, b"".join(_random_record(rng, stream) for _ in range(rng.randint(1, 12))))
-    assert _decode_stream(stream, [data]) == _decode_stream(stream, random_chunks(rng, data)), (
-        "splitting changes the result"
-    )
+    data = mutate_bytes(rng, b"".join(_random_stream_record(rng, stream) for _ in range(rng.randint(1, 12))))
+    assert _decode_raft_stream(stream, [data]) == _decode_raft_stream(
+        stream, split_into_random_chunks(rng, data)
+    ), "splitting changes the result"
 
 
-def _random_request(rng: random.Random) -> bytes:
+def _random_peer_request(rng: random.Random) -> bytes:
     start, body = rng.choice(
         [
             ("POST /raft", encode_message(_random_append_message(rng))),
@@ -89,7 +89,7 @@ def _random_request(rng: random.Random) -> bytes:
     headers = {
         "host": "member",
         RECIPIENT_HEADER: "1",
-        **_ADVERTISED_INFO.headers(CLUSTER_ID, REMOTE_MEMBER_ID),
+        **_ADVERTISED_MEMBER_INFO.headers(CLUSTER_ID, REMOTE_MEMBER_ID),
     }
     extras = [("connection", "close"), ("upgrade", "h2c"), ("expect", "100-continue")]
     headers.update(rng.sample(extras, rng.randrange(2)))
@@ -101,20 +101,20 @@ def _random_request(rng: random.Random) -> bytes:
     return "\r\n".join([*lines, "", ""]).encode() + body
 
 
-def fuzz_requests(rng: random.Random) -> None:
+def fuzz_peer_requests(rng: random.Random) -> None:
     """Check that damaged requests raise nothing, and leave no snapshot or connection open."""
     clock, receiver = SimulatedClock(), RecordingReceiver(LOCAL_MEMBER_ID, CLUSTER_ID)
     network = MemoryNetwork(clock)
     transport = RaftHTTPTransport(
-        clock, network.at(LOCAL_MEMBER_ID), _ADVERTISED_INFO, PeerConnectionLimits(MESSAGE_BYTES_MAX)
+        clock, network.at(LOCAL_MEMBER_ID), _ADVERTISED_MEMBER_INFO, PeerConnectionLimits(MESSAGE_BYTES_MAX)
     )
     if rng.randrange(2):
-        transport.add_peer(REMOTE_MEMBER_ID, _ADVERTISED_INFO.urls)
+        transport.add_peer(REMOTE_MEMBER_ID, _ADVERTISED_MEMBER_INFO.urls)
     transport.start(receiver)
     client: Any = Protocol()
     network.connect(REMOTE_MEMBER_ID, LOCAL_MEMBER_ID, Factory.forProtocol(lambda: client))
-    for piece in random_chunks(
-        rng, mutate_bytes(rng, b"".join(_random_request(rng) for _ in range(rng.randint(1, 3))), 2)
+    for piece in split_into_random_chunks(
+        rng, mutate_bytes(rng, b"".join(_random_peer_request(rng) for _ in range(rng.randint(1, 3))), 2)
     ):
         client.transport.write(piece)
         transport.send([Message(MessageType.APP, REMOTE_MEMBER_ID, LOCAL_MEMBER_ID)])
@@ -125,15 +125,19 @@ def fuzz_requests(rng: random.Random) -> None:
     assert not network.ends and not clock.getDelayedCalls(), "a connection or timer is left"
 
 
-def fuzz_responses(rng: random.Random) -> None:
+def fuzz_peer_responses(rng: random.Random) -> None:
     """Check that a damaged response to a peer RPC raises nothing but `EtcdError`."""
 
     async def send(request: Request) -> Response:
         headers = rng.choice([{}, {rpc.ERROR_CODE_HEADER: mutate_bytes(rng, b"5").decode("latin-1")}])
         return Response(
-            rng.choice([200, 200, 404, 412, 500]), headers, mutate_bytes(rng, rng.choice(_SAMPLE_RESPONSES))
+            rng.choice([200, 200, 404, 412, 500]),
+            headers,
+            mutate_bytes(rng, rng.choice(_SAMPLE_PEER_RESPONSES)),
         )
 
-    rpc_coroutine = rpc.ask(send, rng.random() < 0.9, rng.choice(list(rpc.ETCD_RPC_SENDERS)), b"\x08\x01" * 4)
+    rpc_coroutine = rpc.ask(
+        send, rng.random() < 0.9, rng.choice(list(rpc.ETCD_RPC_FUNCTIONS_BY_KIND)), b"\x08\x01" * 4
+    )
     with suppress(StopIteration, EtcdError):
         rpc_coroutine.send(None)

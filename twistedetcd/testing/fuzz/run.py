@@ -27,22 +27,22 @@ class FuzzFailure(NamedTuple):
 
 
 def run(
-    name: str, target: FuzzTarget, seed: int, should_continue: Callable[[int], bool]
+    name: str, target: FuzzTarget, seed: int, should_run_another_case: Callable[[int], bool]
 ) -> tuple[int, FuzzFailure | None]:
     """
-    Run fuzz cases until one fails or ``should_continue`` returns false.
+    Run fuzz cases until one fails or ``should_run_another_case`` returns false.
 
     Args:
         name: The target's name.
         target: Tries one case.
         seed: The first case's seed, incremented for each further case.
-        should_continue: Takes the number of completed cases and returns whether to continue.
+        should_run_another_case: Takes the number of completed cases and returns whether to continue.
 
     Returns:
         The number of cases run, and the failure, if any.
     """
     cases = 0
-    while should_continue(cases):
+    while should_run_another_case(cases):
         try:
             target(random.Random(f"{name} {seed + cases}"))
         except Exception:
@@ -68,7 +68,7 @@ def mutate_bytes(rng: random.Random, data: bytes, changes_max: int = 4) -> bytes
     return bytes(found)
 
 
-def random_chunks(rng: random.Random, data: bytes) -> list[bytes]:
+def split_into_random_chunks(rng: random.Random, data: bytes) -> list[bytes]:
     """Split ``data`` at random offsets."""
     cuts = sorted(rng.randint(0, len(data)) for _ in range(rng.randint(0, 8)))
     return [data[start:stop] for start, stop in zip([0, *cuts], [*cuts, len(data)], strict=True)]

@@ -11,13 +11,13 @@ from twistedetcd.testing.fuzz.run import FuzzTarget
 FUZZ_TARGETS: Mapping[str, FuzzTarget] = MappingProxyType(
     {
         "hpack": wire.fuzz_header_blocks,
-        "http2": wire.fuzz_connections,
+        "http2": wire.fuzz_http2_connections,
         "grpc": wire.fuzz_grpc_messages,
-        "rafthttp-streams": rafthttp.fuzz_streams,
-        "rafthttp-requests": rafthttp.fuzz_requests,
-        "rafthttp-responses": rafthttp.fuzz_responses,
+        "rafthttp-streams": rafthttp.fuzz_raft_streams,
+        "rafthttp-requests": rafthttp.fuzz_peer_requests,
+        "rafthttp-responses": rafthttp.fuzz_peer_responses,
         "wal": wal.fuzz_wal,
-        "image": image.fuzz_image,
+        "image": image.fuzz_database_snapshot,
         "config": flags.fuzz_configuration,
     }
 )

@@ -34,12 +34,12 @@ class WALRecoveryError(AssertionError):
     """A corrupted WAL returned data that was never saved, or was rejected without a file and offset."""
 
 
-class _SavedWAL(NamedTuple):
+class _IntactWAL(NamedTuple):
     """An intact WAL, with every entry list and hard state that a prefix of its records can yield."""
 
     files: SimulatedFiles
     entries: set[tuple[Entry, ...]]
-    states: set[HardState]
+    recoverable_hard_states: set[HardState]
 
 
 def fuzz_wal(random: Random) -> str:
@@ -53,7 +53,7 @@ def fuzz_wal(random: Random) -> str:
         WALRecoveryError: The WAL returned wrong data, or was rejected without a file and offset.
         Exception: Opening the WAL raised an unexpected exception.
     """
-    saved = _make_wal(random)
+    saved = _build_intact_wal(random)
     entry_count = len(max(saved.entries, key=len))
     for _ in range(random.choice((1, 1, 1, 2, 5))):
         _corrupt_segment(random, saved.files)
@@ -78,7 +78,7 @@ def fuzz_wal(random: Random) -> str:
     return "whole" if len(recovered.entries) == entry_count and recovered.broken_copy is None else "cut"
 
 
-def _make_wal(random: Random) -> _SavedWAL:
+def _build_intact_wal(random: Random) -> _IntactWAL:
     files = SimulatedFiles(random)
     wal = SegmentedWAL.create(files, WAL_DIRECTORY, WAL_METADATA, options=_WAL_OPTIONS)
     log: list[Entry] = []
@@ -101,7 +101,7 @@ def _make_wal(random: Random) -> _SavedWAL:
         states.add(state)
         wal.save(state, batch)
     wal.close()
-    return _SavedWAL(files, entries, states)
+    return _IntactWAL(files, entries, states)
 
 
 def _corrupt_segment(random: Random, files: SimulatedFiles) -> None:
@@ -131,10 +131,10 @@ def _corrupt_segment(random: Random, files: SimulatedFiles) -> None:
         file.write(at - at % 8, length.to_bytes(8, "little"))
 
 
-def _check_recovered_wal(saved: _SavedWAL, recovered: Recovered) -> None:
+def _check_recovered_wal(saved: _IntactWAL, recovered: Recovered) -> None:
     if tuple(recovered.entries) not in saved.entries:
         raise WALRecoveryError(f"the WAL returned entries that were never saved: {recovered.entries}")
-    if recovered.hard_state not in saved.states:
+    if recovered.hard_state not in saved.recoverable_hard_states:
         raise WALRecoveryError(f"the WAL returned a state that was never saved: {recovered.hard_state}")
     if recovered.metadata != WAL_METADATA:
         raise WALRecoveryError(f"the WAL returned metadata that was never saved: {recovered.metadata!r}")

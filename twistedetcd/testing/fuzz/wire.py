@@ -23,8 +23,8 @@ from twistedetcd.protocols.http2.framing import (
     PREFACE,
     PRIORITY_FLAG,
     RST_STREAM,
-    SETTING_STRUCT,
     SETTINGS,
+    SETTINGS_ENTRY_STRUCT,
     WINDOW_UPDATE,
     EventKind,
     ResponseTemplate,
@@ -39,12 +39,12 @@ from twistedetcd.protocols.http2.hpack import (
     encode,
 )
 from twistedetcd.protocols.http2.server import ServerConnection
-from twistedetcd.testing.fuzz.run import mutate_bytes, random_chunks
+from twistedetcd.testing.fuzz.run import mutate_bytes, split_into_random_chunks
 
 HEADER_LIST_BYTES_MAX = 1 << 20
 MESSAGE_BYTES_MAX = 2000
 OUTPUT_BYTES_MAX = 1 << 20  # more than any script below can ask for
-OK_RESPONSE = ResponseTemplate(encode([(b":status", b"200")]), encode([(b"grpc-status", b"0")]))
+OK_RESPONSE_TEMPLATE = ResponseTemplate(encode([(b":status", b"200")]), encode([(b"grpc-status", b"0")]))
 REQUEST_HEADERS: list[Header] = [
     (b":method", b"POST"),
     (b":scheme", b"http"),
@@ -52,7 +52,7 @@ REQUEST_HEADERS: list[Header] = [
     (b"content-type", b"application/grpc"),
     (b"te", b"trailers"),
 ]
-HEADER_TOKENS = [
+SAMPLE_HEADER_STRINGS = [
     b"",
     b"a",
     b"te",
@@ -64,12 +64,23 @@ HEADER_TOKENS = [
     b"content-length",
     b"3",
 ]
-FRAME_TYPES = [HEADERS, HEADERS, HEADERS, DATA, DATA, DATA, RST_STREAM, SETTINGS, PING, WINDOW_UPDATE]
+WEIGHTED_FRAME_TYPES = [
+    HEADERS,
+    HEADERS,
+    HEADERS,
+    DATA,
+    DATA,
+    DATA,
+    RST_STREAM,
+    SETTINGS,
+    PING,
+    WINDOW_UPDATE,
+]
 
 
 def _random_headers(rng: random.Random) -> list[Header]:
     fields = [
-        (rng.choice(HEADER_TOKENS), rng.choice(HEADER_TOKENS) * rng.choice([1, 1, 50]))
+        (rng.choice(SAMPLE_HEADER_STRINGS), rng.choice(SAMPLE_HEADER_STRINGS) * rng.choice([1, 1, 50]))
         for _ in range(rng.randint(0, 4))
     ]
     return REQUEST_HEADERS + fields if rng.random() < 0.7 else fields
@@ -108,7 +119,7 @@ def fuzz_header_blocks(rng: random.Random) -> None:
         assert found == expected, (block, found, expected)
 
 
-def _random_frames(rng: random.Random) -> bytes:
+def _random_client_frames(rng: random.Random) -> bytes:
     """Generate mostly valid HTTP/2 client frames on a few streams."""
     parts = []
     encoder = hpack.Encoder()
@@ -116,7 +127,7 @@ def _random_frames(rng: random.Random) -> bytes:
     for _ in range(rng.randint(1, 25)):
         stream = rng.choice([0, 1, 3, 5, 7, next_stream, next_stream, rng.getrandbits(32)])
         ended = rng.random() < 0.5
-        kind = rng.choice([*FRAME_TYPES, rng.randrange(12)])
+        kind = rng.choice([*WEIGHTED_FRAME_TYPES, rng.randrange(12)])
         if kind == HEADERS:
             fields = _random_headers(rng)
             block = encode(fields) if rng.random() < 0.5 else encoder.encode(fields)
@@ -139,7 +150,7 @@ def _random_frames(rng: random.Random) -> bytes:
             parts.append(frame(RST_STREAM, 0, stream, rng.randbytes(4)))
         elif kind == SETTINGS:
             value = rng.choice([0, 1, 100, 16384, 65535, rng.getrandbits(32)])
-            pair = SETTING_STRUCT.pack(rng.randrange(8), value)
+            pair = SETTINGS_ENTRY_STRUCT.pack(rng.randrange(8), value)
             parts.append(frame(SETTINGS, 0, 0, pair * rng.randint(0, 2)))
         elif kind == PING:
             parts.append(frame(PING, ACK * ended, 0, rng.randbytes(8)))
@@ -152,7 +163,7 @@ def _random_frames(rng: random.Random) -> bytes:
     return mutate_bytes(rng, script) if rng.random() < 0.5 else script
 
 
-def _parse_frames(out: bytes) -> list[tuple[int, int, int, bytes]]:
+def _parse_server_frames(out: bytes) -> list[tuple[int, int, int, bytes]]:
     """Parse server output into frames, asserting that none is oversized or truncated."""
     found, at = [], 0
     while at < len(out):
@@ -165,7 +176,7 @@ def _parse_frames(out: bytes) -> list[tuple[int, int, int, bytes]]:
     return found
 
 
-def _feed_server(pieces: list[bytes]) -> tuple[list[Any], bytes]:
+def _feed_server_connection(pieces: list[bytes]) -> tuple[list[Any], bytes]:
     """Feed chunks to a server connection without responding; return its events and output."""
     server = ServerConnection(tuple)
     events: list[Any] = []
@@ -175,11 +186,11 @@ def _feed_server(pieces: list[bytes]) -> tuple[list[Any], bytes]:
             assert len(server._input_buffer) <= FRAME_BYTES_MAX + 9, "the receive buffer exceeds one frame"
     out = b"".join(server.out)
     assert len(out) <= OUTPUT_BYTES_MAX, "the server's output exceeds OUTPUT_BYTES_MAX"
-    _parse_frames(out)
-    return _normalize_events(events), out
+    _parse_server_frames(out)
+    return _normalize_http2_events(events), out
 
 
-def _normalize_events(events: list[Any]) -> list[Any]:
+def _normalize_http2_events(events: list[Any]) -> list[Any]:
     """Normalize HTTP/2 events so that they do not depend on how the input was split into chunks."""
     found: list[Any] = []
     for kind, stream, argument in events:
@@ -191,23 +202,25 @@ def _normalize_events(events: list[Any]) -> list[Any]:
     return found
 
 
-def fuzz_connections(rng: random.Random) -> None:
+def fuzz_http2_connections(rng: random.Random) -> None:
     """
     Check that an HTTP/2 connection handles any input without raising, regardless of chunking.
 
     Its output must consist of complete frames, and its buffer and output must stay bounded.
     """
-    script = _random_frames(rng)
-    whole = _feed_server([script])
-    assert whole == _feed_server(random_chunks(rng, script)), "the result depends on input chunking"
+    script = _random_client_frames(rng)
+    whole = _feed_server_connection([script])
+    assert whole == _feed_server_connection(split_into_random_chunks(rng, script)), (
+        "the result depends on input chunking"
+    )
     responding = ServerConnection(tuple)
-    for piece in random_chunks(rng, script):
+    for piece in split_into_random_chunks(rng, script):
         for kind, stream, argument in responding.receive(piece):
             if kind == EventKind.DATA:
                 responding.acknowledge_data(stream, len(argument))
             elif kind in (EventKind.WHOLE, EventKind.ENDED):
-                responding.respond(stream, OK_RESPONSE, b"", bytes(rng.choice([0, 10, 70_000])))
-    _parse_frames(b"".join(responding.out))
+                responding.respond(stream, OK_RESPONSE_TEMPLATE, b"", bytes(rng.choice([0, 10, 70_000])))
+    _parse_server_frames(b"".join(responding.out))
     assert responding.queued_response_bytes >= 0, "queued_response_bytes is negative"
 
 
@@ -229,14 +242,14 @@ class _EchoStreamHandler:
     """A `Receiver` that echoes every message."""
 
     def __init__(self, call: ServerCall) -> None:
-        self._call = call
+        self._grpc_call = call
 
     def message_received(self, message: bytes) -> None:
         assert len(message) <= MESSAGE_BYTES_MAX, "an oversized message reached the handler"
-        self._call.send(message)
+        self._grpc_call.send(message)
 
     def half_closed(self) -> None:
-        self._call.finish()
+        self._grpc_call.finish()
 
     def cancelled(self) -> None:
         pass
@@ -245,7 +258,7 @@ class _EchoStreamHandler:
         pass
 
 
-def _echo_unary(call: ServerCall, message: bytes) -> None:
+def _echo_unary_request(call: ServerCall, message: bytes) -> None:
     assert len(message) <= MESSAGE_BYTES_MAX, "an oversized message reached the handler"
     call.reply(message)
 
@@ -257,7 +270,7 @@ def fuzz_grpc_messages(rng: random.Random) -> None:
     No oversized message may reach a handler, and no call state may remain after the connection closes.
     """
     methods = {
-        b"/fuzz/Unary": grpc.Method(unary=_echo_unary),
+        b"/fuzz/Unary": grpc.Method(unary=_echo_unary_request),
         b"/fuzz/Stream": grpc.Method(stream=_EchoStreamHandler),
     }
     script = PREFACE + frame(SETTINGS, 0, 0)
@@ -271,7 +284,7 @@ def fuzz_grpc_messages(rng: random.Random) -> None:
             fields.append((b"grpc-timeout", rng.choice([b"1S", b"", b"99999999H", b"1x", b"123456789S"])))
         script += frame(HEADERS, END_HEADERS, stream, encode(fields))
         body = b"".join(random_grpc_message(rng) for _ in range(rng.choice([0, 1, 1, 1, 2, 3])))
-        pieces = [piece for piece in random_chunks(rng, body) if piece] or [b""]
+        pieces = [piece for piece in split_into_random_chunks(rng, body) if piece] or [b""]
         for piece in pieces[:-1]:
             for at in range(0, len(piece), FRAME_BYTES_MAX):
                 script += frame(DATA, 0, stream, piece[at : at + FRAME_BYTES_MAX])
@@ -279,12 +292,12 @@ def fuzz_grpc_messages(rng: random.Random) -> None:
         if len(last) <= FRAME_BYTES_MAX:
             script += frame(DATA, END_STREAM, stream, last)
     outs = []
-    for pieces in ([script], random_chunks(rng, script)):
+    for pieces in ([script], split_into_random_chunks(rng, script)):
         server = grpc.Connection(methods, lambda: None, message_bytes_max=MESSAGE_BYTES_MAX)
         for piece in pieces:
             server.receive(piece, 0.0)
-        assert server.unary_calls_in_flight == 0, "a call received no response"
-        outs.append(_output_by_stream(b"".join(server.take_output())))
+        assert server.pending_unary_call_count == 0, "a call received no response"
+        outs.append(_server_output_by_stream(b"".join(server.take_output())))
         server.connection_lost()
         assert (server.streaming_call_count, server._partial_body_bytes) == (0, 0), (
             "call state leaked after close"
@@ -292,7 +305,7 @@ def fuzz_grpc_messages(rng: random.Random) -> None:
     assert outs[0] == outs[1], "the result depends on input chunking"
 
 
-def _output_by_stream(out: bytes) -> dict[int, list[Any]]:
+def _server_output_by_stream(out: bytes) -> dict[int, list[Any]]:
     """
     Return what was sent on each stream.
 
@@ -300,7 +313,7 @@ def _output_by_stream(out: bytes) -> dict[int, list[Any]]:
     response only if the request was still incomplete.
     """
     frames_by_stream: dict[int, list[Any]] = {}
-    for kind, flags, stream, payload in _parse_frames(out):
+    for kind, flags, stream, payload in _parse_server_frames(out):
         if kind not in (HEADERS, DATA):
             continue
         frames = frames_by_stream.setdefault(stream, [])

@@ -8,17 +8,17 @@ import time
 from collections import Counter
 from collections.abc import Sequence
 
-from twistedetcd.testing.raftsim.simulation import DEFAULT_STEPS, run
-from twistedetcd.testing.raftsim.world import COVERAGE_COUNTERS
+from twistedetcd.testing.raftsim.simulation import DEFAULT_STEP_COUNT, run
+from twistedetcd.testing.raftsim.world import COVERAGE_COUNTER_NAMES
 
 SEEDS_PER_PROGRESS_LINE = 100
 """Number of seeds between progress lines."""
 
-FAILURES_MAX = 10
+FAILED_SEEDS_MAX = 10
 """Number of failed seeds after which the run stops."""
 
 
-def parser() -> argparse.ArgumentParser:
+def build_argument_parser() -> argparse.ArgumentParser:
     """Return the command-line parser."""
     options = argparse.ArgumentParser(
         prog="python -m twistedetcd.testing.raftsim",
@@ -31,7 +31,10 @@ def parser() -> argparse.ArgumentParser:
         "--seeds", type=_parse_seed_range, metavar="A..B", help="run an inclusive range of seeds"
     )
     options.add_argument(
-        "--steps", type=int, default=DEFAULT_STEPS, help=f"steps per seed (default: {DEFAULT_STEPS})"
+        "--steps",
+        type=int,
+        default=DEFAULT_STEP_COUNT,
+        help=f"steps per seed (default: {DEFAULT_STEP_COUNT})",
     )
     options.add_argument("--transcript", action="store_true", help="with --seed, print the full transcript")
     return options
@@ -45,7 +48,7 @@ def _parse_seed_range(text: str) -> range:
         raise argparse.ArgumentTypeError(f"{text!r} is not a range such as 0..1999") from error
 
 
-def replay(seed: int, steps: int, *, full_transcript: bool) -> int:
+def replay_seed(seed: int, steps: int, *, full_transcript: bool) -> int:
     """Run the Raft simulation for one seed, print its event log, and return the exit status."""
     outcome = run(seed, steps, transcript=True)
     print(outcome.describe(sys.maxsize) if full_transcript else outcome.describe())
@@ -63,22 +66,22 @@ def run_seeds(seeds: range, steps: int) -> int:
             failures += 1
             print(run(seed, steps, transcript=True).describe(), flush=True)
             print(f"again: python -m twistedetcd.testing.raftsim --seed {seed} --steps {steps}", flush=True)
-            if failures == FAILURES_MAX:
-                print(f"stopped after {FAILURES_MAX} failed seeds", flush=True)
+            if failures == FAILED_SEEDS_MAX:
+                print(f"stopped after {FAILED_SEEDS_MAX} failed seeds", flush=True)
                 break
         if count % SEEDS_PER_PROGRESS_LINE == 0:
             print(f"{count} seeds, {time.monotonic() - started:.0f} s, {failures} failed", flush=True)
     elapsed = time.monotonic() - started
-    reached = ", ".join(f"{name} {coverage[name]}" for name in COVERAGE_COUNTERS)
+    reached = ", ".join(f"{name} {coverage[name]}" for name in COVERAGE_COUNTER_NAMES)
     print(f"{count} seeds of {steps} steps in {elapsed:.0f} s, {failures} failed; {reached}")
     return int(failures > 0)
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
     """Run the simulations selected on the command line and return the exit status."""
-    options = parser().parse_args(arguments)
+    options = build_argument_parser().parse_args(arguments)
     if options.seed is not None:
-        return replay(options.seed, options.steps, full_transcript=options.transcript)
+        return replay_seed(options.seed, options.steps, full_transcript=options.transcript)
     return run_seeds(options.seeds, options.steps)
 
 

@@ -14,14 +14,14 @@ from twistedetcd.testing.raftsim.scenes import depose_leader, provoke_log_aba
 def deliver(cluster: Cluster) -> None:
     """Deliver up to four in-flight messages."""
     for _ in range(cluster.random.randint(1, 4)):
-        message = cluster.world.network.take_next_message()
+        message = cluster.shared_state.network.take_next_message()
         if message is not None:
             cluster.deliver(message)
 
 
 def work(cluster: Cluster) -> None:
     """Let a random member perform one step of its pending Ready processing."""
-    busy = [member for member in cluster.running_members() if member.has_work()]
+    busy = [member for member in cluster.running_members() if member.has_runnable_step()]
     if busy:
         cluster.random.choice(busy).process_ready_step()
 
@@ -31,14 +31,14 @@ def tick(cluster: Cluster) -> None:
     for member in cluster.running_members():
         if cluster.random.random() < 0.9:
             member.tick()
-            cluster.process_pending_work(member)
+            cluster.process_member_work(member)
 
 
 def force_election_timeout(cluster: Cluster) -> None:
     """Tick one or two members through an election timeout or two, so that they may campaign at once."""
     ticks = cluster.random.randint(1, 2) * cluster.profile.raft["election_ticks"]
     for _ in range(cluster.random.choice((1, 1, 2))):
-        member = _random_member(cluster)
+        member = _random_running_member(cluster)
         for _ in range(ticks if member is not None else 0):
             if member is not None:
                 member.tick()
@@ -51,12 +51,12 @@ def propose(cluster: Cluster) -> None:
         return
     random = cluster.random
     datas = [
-        cluster.unique_payload("p") + bytes(random.choice((0, 0, 3, 30)))
+        cluster.next_unique_payload("p") + bytes(random.choice((0, 0, 3, 30)))
         for _ in range(random.choice((1, 1, 2, 5)))
     ]
-    member.note("proposes {}", datas)
-    member.call_raft(lambda node: node.propose(datas))
-    cluster.process_pending_work(member)
+    member.add_transcript_line("proposes {}", datas)
+    member.call_raft_and_check(lambda node: node.propose(datas))
+    cluster.process_member_work(member)
 
 
 def read(cluster: Cluster) -> None:
@@ -66,7 +66,7 @@ def read(cluster: Cluster) -> None:
     targets = leaders if len(leaders) > 1 else [_leader_or_random_member(cluster, 0.3)]
     for member in targets:
         if member is not None:
-            cluster.request_read_index(member, cluster.unique_payload("r"))
+            cluster.request_read_index(member, cluster.next_unique_payload("r"))
 
 
 def transfer(cluster: Cluster) -> None:
@@ -74,25 +74,25 @@ def transfer(cluster: Cluster) -> None:
     member = _leader_or_random_member(cluster, 0.7)
     if member is not None:
         target = cluster.random.choice(list(cluster.members))
-        member.note("asks for a transfer to {}", target)
-        member.call_raft(lambda node: node.transfer_leader(target))
-        cluster.process_pending_work(member)
+        member.add_transcript_line("asks for a transfer to {}", target)
+        member.call_raft_and_check(lambda node: node.transfer_leader(target))
+        cluster.process_member_work(member)
 
 
 def forget_leader(cluster: Cluster) -> None:
     """Make a random member forget its leader."""
-    member = _random_member(cluster)
+    member = _random_running_member(cluster)
     if member is not None:
-        member.call_raft(RawNode.forget_leader)
+        member.call_raft_and_check(RawNode.forget_leader)
 
 
 def campaign(cluster: Cluster) -> None:
     """Make one to three random members campaign at once."""
     for _ in range(cluster.random.choice((1, 1, 2, 3))):
-        member = _random_member(cluster)
+        member = _random_running_member(cluster)
         if member is not None:
-            member.call_raft(RawNode.campaign)
-            cluster.process_pending_work(member)
+            member.call_raft_and_check(RawNode.campaign)
+            cluster.process_member_work(member)
 
 
 def unreachable(cluster: Cluster) -> None:
@@ -100,12 +100,12 @@ def unreachable(cluster: Cluster) -> None:
     member = cluster.leader()
     if member is not None:
         target = cluster.random.choice(list(cluster.members))
-        member.call_raft(lambda node: node.report_unreachable(target))
+        member.call_raft_and_check(lambda node: node.report_unreachable(target))
 
 
 def compact(cluster: Cluster) -> None:
     """Make a random member take a snapshot and compact its log."""
-    member = _random_member(cluster)
+    member = _random_running_member(cluster)
     if member is not None:
         member.compact(cluster.random.choice((0, 0, 2, 10)))
 
@@ -117,11 +117,11 @@ def crash(cluster: Cluster) -> None:
     if not victims:
         return
     if random.random() > 0.08:
-        busy = [member for member in victims if member.has_work()]
+        busy = [member for member in victims if member.has_runnable_step()]
         victims = [random.choice(busy if busy and random.random() < 0.7 else victims)]
     for member in victims:
         for _ in range(random.randint(0, 3)):
-            if member.has_work():
+            if member.has_runnable_step():
                 member.process_ready_step()
         member.crash()
 
@@ -135,16 +135,16 @@ def restart(cluster: Cluster) -> None:
 
 def stall(cluster: Cluster) -> None:
     """Toggle a disk stall, or the withholding of storage responses, on one member."""
-    member = cluster.leader() if cluster.random.random() < 0.3 else _random_member(cluster)
+    member = cluster.leader() if cluster.random.random() < 0.3 else _random_running_member(cluster)
     if member is not None:
         if cluster.random.random() < 0.7:
             member.is_disk_stalled = not member.is_disk_stalled
         else:
-            member.withholds_storage_responses = not member.withholds_storage_responses
-        member.note(
+            member.is_withholding_storage_responses = not member.is_withholding_storage_responses
+        member.add_transcript_line(
             "disk stalled: {}, storage responses withheld: {}",
             member.is_disk_stalled,
-            member.withholds_storage_responses,
+            member.is_withholding_storage_responses,
         )
 
 
@@ -160,22 +160,24 @@ def partition(cluster: Cluster) -> None:
         for other in ids:
             if other not in isolated_ids:
                 if direction != "in":
-                    cluster.world.network.break_link(isolated_id, other)
+                    cluster.shared_state.network.break_link(isolated_id, other)
                 if direction != "out":
-                    cluster.world.network.break_link(other, isolated_id)
-    cluster.members[isolated_ids[0]].note("and {} are cut off, {}", isolated_ids[1:], direction)
+                    cluster.shared_state.network.break_link(other, isolated_id)
+    cluster.members[isolated_ids[0]].add_transcript_line(
+        "and {} are cut off, {}", isolated_ids[1:], direction
+    )
 
 
 def heal(cluster: Cluster) -> None:
     """Restore all network links."""
-    cluster.world.network.heal()
+    cluster.shared_state.network.heal()
 
 
 def run_without_faults(cluster: Cluster) -> None:
     """Run a few fault-free rounds, so that the cluster makes progress before the next fault."""
     random = cluster.random
     if random.random() < 0.7:
-        cluster.world.network.heal()
+        cluster.shared_state.network.heal()
     for member in cluster.crashed_members():
         if random.random() < 0.8:
             member.start()
@@ -183,7 +185,7 @@ def run_without_faults(cluster: Cluster) -> None:
         cluster.run_fault_free_round()
 
 
-ACTIONS: Mapping[str, Callable[[Cluster], None]] = {
+ACTION_BY_NAME: Mapping[str, Callable[[Cluster], None]] = {
     action.__name__: action
     for action in (
         deliver,
@@ -210,7 +212,7 @@ ACTIONS: Mapping[str, Callable[[Cluster], None]] = {
 }
 
 
-def _random_member(cluster: Cluster) -> Member | None:
+def _random_running_member(cluster: Cluster) -> Member | None:
     up = cluster.running_members()
     return cluster.random.choice(up) if up else None
 
@@ -220,5 +222,5 @@ def _leader_or_random_member(cluster: Cluster, leader_probability: float) -> Mem
     return (
         leader
         if leader is not None and cluster.random.random() < leader_probability
-        else _random_member(cluster)
+        else _random_running_member(cluster)
     )

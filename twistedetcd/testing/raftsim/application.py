@@ -4,14 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from twistedetcd.raft.changebytes import decode_change
+from twistedetcd.raft.changebytes import decode_conf_change
 from twistedetcd.raft.confchange import ConfChanger
 from twistedetcd.raft.errors import ConfChangeError
 from twistedetcd.raft.state import Raft
 from twistedetcd.raft.types import ConfChange, ConfChangeV2, ConfState, Entry, Snapshot
-from twistedetcd.testing.raftsim.disk import Disk, snapshot_data
-from twistedetcd.testing.raftsim.rules import Invariant, require
-from twistedetcd.testing.raftsim.world import World
+from twistedetcd.testing.raftsim.disk import Disk, placeholder_snapshot_data
+from twistedetcd.testing.raftsim.rules import Invariant, require_invariant
+from twistedetcd.testing.raftsim.world import SharedState
 
 
 class StateMachine:
@@ -19,12 +19,12 @@ class StateMachine:
     One member's state machine.  After a crash it recovers to a randomly chosen applied index.
 
     Attributes:
-        applied: The index of the last applied entry.
+        applied_index: The index of the last applied entry.
     """
 
-    def __init__(self, id: int, world: World, disk: Disk) -> None:
-        self._id, self._world, self._disk = id, world, disk
-        self.applied = self._highest_applied_index = 0
+    def __init__(self, id: int, shared_state: SharedState, disk: Disk) -> None:
+        self._member_id, self._shared_state, self._disk = id, shared_state, disk
+        self.applied_index = self._highest_applied_index = 0
 
     def start(self) -> ConfState:
         """
@@ -33,33 +33,35 @@ class StateMachine:
         Returns:
             The configuration at the recovered index.
         """
-        history, random = self._world.history, self._world.random
+        history, random = self._shared_state.history, self._shared_state.random
         low = self._disk.durable_storage.snapshot().index
-        high = min(self._highest_applied_index, self._disk.state.commit)
-        self.applied = low
-        if high > low and high >= history.bootstrap_index and random.random() < 0.5:
-            self.applied = random.randint(max(low, history.bootstrap_index), high)
-        return history.configuration_at(self.applied) if self.applied else ConfState()
+        high = min(self._highest_applied_index, self._disk.durable_hard_state.commit)
+        self.applied_index = low
+        if high > low and high >= history.last_bootstrap_index and random.random() < 0.5:
+            self.applied_index = random.randint(max(low, history.last_bootstrap_index), high)
+        return history.configuration_at(self.applied_index) if self.applied_index else ConfState()
 
     def begin_applying_entry(self, entry: Entry) -> bool:
         """Check an entry before it is applied; return ``False`` if a snapshot already covers it."""
-        if entry.index <= self.applied:
+        if entry.index <= self.applied_index:
             return False
-        satisfied = entry.index == self.applied + 1
+        satisfied = entry.index == self.applied_index + 1
         text = "member {} applied index {} directly after index {}"
-        require(satisfied, Invariant.STATE_MACHINE_SAFETY, text, self._id, entry.index, self.applied)
-        self._world.history.check_applied_entry(self._id, entry)
+        require_invariant(
+            satisfied, Invariant.STATE_MACHINE_SAFETY, text, self._member_id, entry.index, self.applied_index
+        )
+        self._shared_state.history.check_applied_entry(self._member_id, entry)
         return True
 
     def finish_applying_entry(self, index: int) -> None:
         """Advance the state machine's applied index to ``index``."""
-        self.applied, self._highest_applied_index = index, max(self._highest_applied_index, index)
+        self.applied_index, self._highest_applied_index = index, max(self._highest_applied_index, index)
 
     def record_configuration(self, index: int, configuration: ConfState) -> None:
         """Check the configuration that results from a membership change, and update the coverage counters."""
-        before = self._world.history.record_configuration(self._id, index, configuration)
+        before = self._shared_state.history.record_configuration(self._member_id, index, configuration)
         if before is not None:
-            coverage = self._world.coverage
+            coverage = self._shared_state.coverage
             coverage["conf changes applied"] += before != configuration
             joint = (bool(before.voters_outgoing), bool(configuration.voters_outgoing))
             coverage["joint configurations entered"] += joint == (False, True)
@@ -67,11 +69,13 @@ class StateMachine:
 
     def install_snapshot(self, snapshot: Snapshot) -> None:
         """Restore the state machine from a persisted snapshot."""
-        self._world.coverage["snapshots installed"] += 1
+        self._shared_state.coverage["snapshots installed"] += 1
         text = "member {} installed snapshot {!r} at index {} with applied index {}"
-        satisfied = snapshot.data == snapshot_data(snapshot.index) and snapshot.index > self.applied
-        fields = (self._id, snapshot.data, snapshot.index, self.applied)
-        require(satisfied, Invariant.STATE_MACHINE_SAFETY, text, *fields)
+        satisfied = (
+            snapshot.data == placeholder_snapshot_data(snapshot.index) and snapshot.index > self.applied_index
+        )
+        fields = (self._member_id, snapshot.data, snapshot.index, self.applied_index)
+        require_invariant(satisfied, Invariant.STATE_MACHINE_SAFETY, text, *fields)
         self.finish_applying_entry(snapshot.index)
 
     def compact(self, retained: int, reported_applied: int) -> bool:
@@ -85,16 +89,16 @@ class StateMachine:
         Returns:
             Whether a new snapshot was created.
         """
-        history = self._world.history
-        index = min(self.applied, self._disk.state.commit)
-        if index <= history.bootstrap_index:
+        history = self._shared_state.history
+        index = min(self.applied_index, self._disk.durable_hard_state.commit)
+        if index <= history.last_bootstrap_index:
             return False
         return self._disk.compact(
             index, history.configuration_at(index), max(retained, index - reported_applied)
         )
 
 
-def validated_conf_change(
+def valid_conf_change_or_noop(
     raft: Raft, entry: Entry, on_invalid: Callable[[ConfChangeError], None]
 ) -> ConfChange | ConfChangeV2:
     """
@@ -102,10 +106,12 @@ def validated_conf_change(
 
     The result is deterministic, because all members apply the entry under the same configuration.
     """
-    change = decode_change(entry)
+    change = decode_conf_change(entry)
     tracker = raft.tracker
     try:
-        ConfChanger(tracker.configuration, tracker.members, 0, raft.inflights_template).change(change.as_v2())
+        ConfChanger(tracker.configuration, tracker.members, 0, raft.empty_inflight_window).change(
+            change.as_v2()
+        )
     except ConfChangeError as error:
         on_invalid(error)
         return ConfChange()

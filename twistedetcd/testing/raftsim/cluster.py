@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from random import Random
 
-from twistedetcd.raft.changebytes import encode_change
+from twistedetcd.raft.changebytes import encode_conf_change
 from twistedetcd.raft.types import (
     ConfChange,
     ConfChangeType,
@@ -14,21 +14,21 @@ from twistedetcd.raft.types import (
     Message,
     MessageType,
 )
-from twistedetcd.testing.raftsim.asyncmember import AsyncMember
-from twistedetcd.testing.raftsim.disk import snapshot_data
+from twistedetcd.testing.raftsim.asyncmember import AsyncStorageMember
+from twistedetcd.testing.raftsim.disk import placeholder_snapshot_data
 from twistedetcd.testing.raftsim.history import RaftHistory
 from twistedetcd.testing.raftsim.member import Member
 from twistedetcd.testing.raftsim.profile import SimulationProfile
 from twistedetcd.testing.raftsim.syncmember import SyncMember
 from twistedetcd.testing.raftsim.transcript import Transcript
-from twistedetcd.testing.raftsim.world import World
+from twistedetcd.testing.raftsim.world import SharedState
 
-MEMBER_IDS_MAX = 9
+ALLOCATED_MEMBER_IDS_MAX = 9
 """Maximum number of member IDs in a run; at most seven are in the configuration at once."""
 
-MEMBERS_MAX = 7
+CLUSTER_SIZE_MAX = 7
 
-_DELIVERIES_MAX = 300
+_DELIVERIES_PER_ROUND_MAX = 300
 """Maximum messages delivered in one fault-free round."""
 
 _DELIVERY_REPORT_TYPES = (MessageType.UNREACHABLE, MessageType.SNAP_STATUS)
@@ -41,15 +41,17 @@ class Cluster:
     Attributes:
         random: The run's only source of randomness.
         profile: The run's settings and fault rates.
-        world: The state shared by all members.
+        shared_state: The state shared by all members.
         members: Every member by ID, including crashed and removed ones.
     """
 
     def __init__(self, random: Random, profile: SimulationProfile, transcript: Transcript | None) -> None:
         self.random, self.profile = random, profile
         initial_members = tuple(range(1, profile.initial_members + 1))
-        base = _bootstrap_entries(initial_members) if profile.bootstrap else [Entry(1, 1)]
-        self.world = World(random, profile, RaftHistory(base, ConfState(initial_members)), transcript)
+        base = _build_bootstrap_entries(initial_members) if profile.bootstrap else [Entry(1, 1)]
+        self.shared_state = SharedState(
+            random, profile, RaftHistory(base, ConfState(initial_members)), transcript
+        )
         self.members: dict[int, Member] = {}
         for id in initial_members:
             member = self._new_member(id)
@@ -58,28 +60,28 @@ class Cluster:
             else:
                 _store_initial_snapshot(member, ConfState(initial_members))
                 member.start()
-        self._payload_count = 0
+        self._generated_payload_count = 0
 
     def _new_member(self, id: int) -> Member:
-        kind = AsyncMember if self.profile.async_storage else SyncMember
-        member = self.members[id] = kind(id, self.world)
+        kind = AsyncStorageMember if self.profile.async_storage else SyncMember
+        member = self.members[id] = kind(id, self.shared_state)
         return member
 
-    def join(self) -> int:
+    def start_new_member(self) -> int:
         """Start a new member with an empty disk; return its id."""
         id = len(self.members) + 1
         self._new_member(id).start()
         return id
 
-    def unique_payload(self, kind: str) -> bytes:
+    def next_unique_payload(self, kind: str) -> bytes:
         """Return a unique payload for a proposal or a read context."""
-        self._payload_count += 1
-        return b"%s%d" % (kind.encode(), self._payload_count)
+        self._generated_payload_count += 1
+        return b"%s%d" % (kind.encode(), self._generated_payload_count)
 
     @property
     def configuration(self) -> ConfState:
         """The newest configuration that any member has applied."""
-        return self.world.history.configuration_at(self.world.history.committed)
+        return self.shared_state.history.configuration_at(self.shared_state.history.highest_commit_index)
 
     def running_members(self) -> list[Member]:
         """Return the running members."""
@@ -98,13 +100,13 @@ class Cluster:
         ]
         return self.members[max(leaders)[1]] if leaders else None
 
-    def process_pending_work(self, member: Member) -> None:
+    def process_member_work(self, member: Member) -> None:
         """Let a member perform all of its pending work or, at random, only part of it."""
         if self.random.random() < self.profile.finish_work_probability:
-            member.work_until_idle()
+            member.process_ready_until_idle()
             return
         for _ in range(self.random.randint(0, 3)):
-            if member.node is not None and member.has_work():
+            if member.node is not None and member.has_runnable_step():
                 member.process_ready_step()
 
     def deliver(self, message: Message) -> None:
@@ -112,42 +114,42 @@ class Cluster:
         member = self.members.get(message.to)
         if member is not None and member.node is not None:
             member.receive(message)
-            self.process_pending_work(member)
+            self.process_member_work(member)
         elif message.type not in _DELIVERY_REPORT_TYPES:
-            self.world.network.drop_message(message)
+            self.shared_state.network.drop_message(message)
 
     def run_fault_free_round(self) -> None:
         """Run a fault-free round: tick all members, deliver messages in order, and process every Ready."""
         for member in self.running_members():
-            member.is_disk_stalled = member.withholds_storage_responses = False
+            member.is_disk_stalled = member.is_withholding_storage_responses = False
             member.tick()
-            member.work_until_idle()
+            member.process_ready_until_idle()
         self.deliver_without_faults()
 
     def deliver_without_faults(self) -> None:
         """Deliver all in-flight Raft messages in order, and process every resulting Ready."""
-        for _ in range(_DELIVERIES_MAX):
-            if not len(self.world.network):
+        for _ in range(_DELIVERIES_PER_ROUND_MAX):
+            if not len(self.shared_state.network):
                 break
-            message = self.world.network.take_next_message(fault_free=True)
+            message = self.shared_state.network.take_next_message(fault_free=True)
             if message is not None:
                 self.deliver(message)
                 member = self.members.get(message.to)
                 if member is not None:
-                    member.work_until_idle()
+                    member.process_ready_until_idle()
 
     def request_read_index(self, member: Member, context: bytes) -> None:
         """Send a ReadIndex request to a member; reusing a context counts as a retry."""
-        member.note("asks to read {}", context)
-        self.world.history.record_read_start(context)
-        member.call_raft(lambda node: node.read_index(context))
-        self.process_pending_work(member)
+        member.add_transcript_line("asks to read {}", context)
+        self.shared_state.history.record_read_start(context)
+        member.call_raft_and_check(lambda node: node.read_index(context))
+        self.process_member_work(member)
 
 
-def _bootstrap_entries(initial_members: tuple[int, ...]) -> list[Entry]:
+def _build_bootstrap_entries(initial_members: tuple[int, ...]) -> list[Entry]:
     entries = []
     for index, member_id in enumerate(initial_members, 1):
-        kind, data = encode_change(ConfChange(0, ConfChangeType.ADD_NODE, member_id))
+        kind, data = encode_conf_change(ConfChange(0, ConfChangeType.ADD_NODE, member_id))
         entries.append(Entry(1, index, data, kind))
     return entries
 
@@ -156,6 +158,6 @@ def _store_initial_snapshot(member: Member, configuration: ConfState) -> None:
     """Bootstrap a member's disk in the recommended way, with a snapshot that holds the configuration."""
     durable = member.disk.durable_storage
     durable.append([Entry(1, 1)])
-    durable.create_snapshot(1, configuration, snapshot_data(1))
+    durable.create_snapshot(1, configuration, placeholder_snapshot_data(1))
     durable.compact(1)
     durable.set_hard_state(HardState(1, 0, 1))

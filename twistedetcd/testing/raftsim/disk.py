@@ -29,7 +29,7 @@ class StorageWrite(NamedTuple):
     entries: Sequence[Entry]
     state: HardState | None
 
-    def apply_to(self, storage: MemoryStorage) -> None:
+    def apply_to_storage(self, storage: MemoryStorage) -> None:
         """Apply this write to ``storage``."""
         if self.snapshot is not None:
             storage.apply_snapshot(self.snapshot)
@@ -38,7 +38,7 @@ class StorageWrite(NamedTuple):
             storage.set_hard_state(self.state)
 
 
-class StorageView(MemoryStorage):
+class RaftVisibleStorage(MemoryStorage):
     """The storage that Raft reads: a copy of the durable state plus all later writes, synced or not."""
 
     def __init__(
@@ -58,7 +58,7 @@ class StorageView(MemoryStorage):
         if snapshot.index >= first:
             self.create_snapshot(snapshot.index, snapshot.conf_state, snapshot.data)
         elif snapshot.index:
-            self._snapshot = snapshot
+            self._latest_snapshot = snapshot
         self.set_hard_state(durable.initial_state()[0])
         self._configuration, self._is_snapshot_available = configuration, snapshot_ready
 
@@ -85,17 +85,19 @@ class Disk:
         self.durable_storage = MemoryStorage()
         """The synced state, which survives any crash."""
         self._unsynced_writes: list[StorageWrite] = []
-        self.view = self.open(ConfState(), lambda: True)
+        self.raft_visible_storage = self.open_raft_storage(ConfState(), lambda: True)
 
     @property
-    def state(self) -> HardState:
+    def durable_hard_state(self) -> HardState:
         """The durable hard state."""
         return self.durable_storage.initial_state()[0]
 
-    def open(self, configuration: ConfState, snapshot_ready: Callable[[], bool]) -> StorageView:
-        """Return a new `StorageView` for a starting member; there must be no unsynced writes."""
-        self.view = StorageView(self.durable_storage, configuration, snapshot_ready)
-        return self.view
+    def open_raft_storage(
+        self, configuration: ConfState, snapshot_ready: Callable[[], bool]
+    ) -> RaftVisibleStorage:
+        """Return a new `RaftVisibleStorage` for a starting member; there must be no unsynced writes."""
+        self.raft_visible_storage = RaftVisibleStorage(self.durable_storage, configuration, snapshot_ready)
+        return self.raft_visible_storage
 
     def has_durable_entry(self, index: int, term: int) -> bool:
         """Return whether the log entry with this index and term, or a snapshot covering it, is durable."""
@@ -109,12 +111,12 @@ class Disk:
     def write(self, write: StorageWrite) -> None:
         """Make a write visible to Raft; it is not durable until `sync`."""
         self._unsynced_writes.append(write)
-        write.apply_to(self.view)
+        write.apply_to_storage(self.raft_visible_storage)
 
     def sync(self) -> None:
         """Make all pending writes durable."""
         for write in self._unsynced_writes:
-            write.apply_to(self.durable_storage)
+            write.apply_to_storage(self.durable_storage)
         self._unsynced_writes = []
 
     def crash(self) -> bool:
@@ -127,7 +129,7 @@ class Disk:
         pending, self._unsynced_writes = self._unsynced_writes, []
         surviving_count = self._random.randint(0, len(pending))
         for write in pending[:surviving_count]:
-            write.apply_to(self.durable_storage)
+            write.apply_to_storage(self.durable_storage)
         if surviving_count < len(pending) and pending[surviving_count].snapshot is None:
             entries = pending[surviving_count].entries
             self.durable_storage.append(entries[: self._random.randint(0, len(entries))])
@@ -151,15 +153,15 @@ class Disk:
         durable = self.durable_storage
         if index <= durable.snapshot().index:
             return False
-        if self._unsynced_writes or index > self.state.commit:
+        if self._unsynced_writes or index > self.durable_hard_state.commit:
             raise InvariantError("cannot snapshot state that is not durable; sync first")
-        for storage in (durable, self.view):
-            storage.create_snapshot(index, configuration, snapshot_data(index))
+        for storage in (durable, self.raft_visible_storage):
+            storage.create_snapshot(index, configuration, placeholder_snapshot_data(index))
             if index - retained >= storage.first_index():
                 storage.compact(index - retained)
         return True
 
 
-def snapshot_data(index: int) -> bytes:
+def placeholder_snapshot_data(index: int) -> bytes:
     """Return the placeholder payload of the snapshot at ``index``."""
     return b"state at %d" % index

@@ -7,7 +7,7 @@ from collections.abc import Callable, Mapping, Sequence
 
 from twistedetcd.raft.types import ConfState, Entry
 from twistedetcd.testing.raftsim.disk import Disk
-from twistedetcd.testing.raftsim.rules import Invariant, require
+from twistedetcd.testing.raftsim.rules import Invariant, require_invariant
 
 
 def is_quorum(configuration: ConfState, members: Sequence[int]) -> bool:
@@ -26,14 +26,14 @@ class RaftHistory:
             configuration: The configuration after those entries.
         """
         self._leader_by_term: dict[int, int] = {}
-        self._votes: dict[tuple[int, int], int] = {}
-        self._entries: dict[tuple[int, int], tuple[int, Entry]] = {}
+        self._vote_by_term_and_member: dict[tuple[int, int], int] = {}
+        self._entry_by_index_and_term: dict[tuple[int, int], tuple[int, Entry]] = {}
         self._committed_log: list[Entry] = [Entry(0, 0), *base]
-        self._commit_terms = [0, *(1 for _ in base)]
-        self.bootstrap_index = len(base)
+        self._commit_term_by_index = [0, *(1 for _ in base)]
+        self.last_bootstrap_index = len(base)
         """The last bootstrap index; earlier configurations are incomplete and may differ after a restart."""
-        self._configuration_indexes = [self.bootstrap_index]
-        self._configurations = [configuration]
+        self._conf_change_indexes = [self.last_bootstrap_index]
+        self._configuration_history = [configuration]
         self._commit_index_by_read: dict[bytes, int] = {}
 
     # Elections.
@@ -42,7 +42,7 @@ class RaftHistory:
         """Record a term's leader, and check that the term has no other."""
         known = self._leader_by_term.setdefault(term, member)
         text = "members {} and {} both lead term {}"
-        require(known == member, Invariant.ELECTION_SAFETY, text, known, member, term)
+        require_invariant(known == member, Invariant.ELECTION_SAFETY, text, known, member, term)
 
     def check_leader_completeness(
         self, member: int, term: int, first: int, matches: Callable[[int, int], bool]
@@ -57,13 +57,13 @@ class RaftHistory:
             matches: Returns whether the leader's log has an entry with the given index and term.
         """
         index = len(self._committed_log) - 1
-        while index and self._commit_terms[index] >= term:
+        while index and self._commit_term_by_index[index] >= term:
             index -= 1
         if index >= first:
             satisfied = matches(index, self._committed_log[index].term)
             text = "member {} leads term {} without {}, committed in term {}"
-            committed_in = self._commit_terms[index]
-            require(
+            committed_in = self._commit_term_by_index[index]
+            require_invariant(
                 satisfied,
                 Invariant.LEADER_COMPLETENESS,
                 text,
@@ -75,20 +75,20 @@ class RaftHistory:
 
     def record_vote(self, member: int, term: int, candidate: int) -> None:
         """Record a persisted or sent vote, and check that it is the member's only vote in the term."""
-        known = self._votes.setdefault((member, term), candidate)
+        known = self._vote_by_term_and_member.setdefault((member, term), candidate)
         text = "member {} voted for {} and for {} in term {}"
-        require(known == candidate, Invariant.SINGLE_VOTE, text, member, known, candidate, term)
+        require_invariant(known == candidate, Invariant.SINGLE_VOTE, text, member, known, candidate, term)
 
     # The log.
 
     def check_appended_entry(self, entry: Entry, previous_term: int) -> None:
         """Check Raft's Log Matching property for an entry appended after one of ``previous_term``."""
-        known = self._entries.setdefault((entry.index, entry.term), (previous_term, entry))
+        known = self._entry_by_index_and_term.setdefault((entry.index, entry.term), (previous_term, entry))
         satisfied = known[1] is entry or known == (previous_term, entry)
         if not satisfied:  # A member whose log begins here does not know the term before its snapshot's.
             satisfied = known[1] == entry and (not previous_term or not known[0])
         text = "logs differ: {} follows term {}, but {} follows term {}"
-        require(satisfied, Invariant.LOG_MATCHING, text, known[1], known[0], entry, previous_term)
+        require_invariant(satisfied, Invariant.LOG_MATCHING, text, known[1], known[0], entry, previous_term)
 
     def check_truncated_entry(self, member: int, term: int, entry: Entry) -> None:
         """Check that an entry truncated by a member in ``term`` was not committed in an earlier term."""
@@ -96,19 +96,19 @@ class RaftHistory:
         if index < len(self._committed_log) and self._committed_log[index] == entry:
             # The leader of an earlier term may not know yet that a later one has committed it.
             text = "member {} replaces {} in term {}, committed in term {}"
-            satisfied = self._commit_terms[index] >= term
-            require(
+            satisfied = self._commit_term_by_index[index] >= term
+            require_invariant(
                 satisfied,
                 Invariant.COMMITTED_NEVER_REPLACED,
                 text,
                 member,
                 entry,
                 term,
-                self._commit_terms[index],
+                self._commit_term_by_index[index],
             )
 
     @property
-    def committed(self) -> int:
+    def highest_commit_index(self) -> int:
         """The highest index that any member has committed."""
         return len(self._committed_log) - 1
 
@@ -123,26 +123,28 @@ class RaftHistory:
         """
         if entry.index == len(self._committed_log):
             text = "member {} commits {}, which no leader has committed"
-            require(leader_term > 0, Invariant.COMMIT_RULE, text, member, entry)
+            require_invariant(leader_term > 0, Invariant.COMMIT_RULE, text, member, entry)
             self._committed_log.append(entry)
-            self._commit_terms.append(leader_term)
+            self._commit_term_by_index.append(leader_term)
         known = self._committed_log[entry.index]
         text = "member {} committed {}, but {} is already committed at that index"
-        require(
+        require_invariant(
             known is entry or known == entry, Invariant.COMMITTED_NEVER_REPLACED, text, member, entry, known
         )
 
-    def committed_entry(self, index: int) -> Entry | None:
+    def committed_entry_at(self, index: int) -> Entry | None:
         """Return the committed entry at ``index``, or ``None``."""
         return self._committed_log[index] if index < len(self._committed_log) else None
 
     def check_applied_entry(self, member: int, entry: Entry) -> None:
         """Check that an entry applied by a member equals the entry committed at that index."""
-        known = self.committed_entry(entry.index)
+        known = self.committed_entry_at(entry.index)
         text = "member {} applied {}, but the committed entry is {}"
-        require(known is entry or known == entry, Invariant.STATE_MACHINE_SAFETY, text, member, entry, known)
+        require_invariant(
+            known is entry or known == entry, Invariant.STATE_MACHINE_SAFETY, text, member, entry, known
+        )
 
-    def durable_voters(
+    def voters_with_durable_entry(
         self, index: int, configuration: ConfState, disks: Mapping[int, Disk], term: int
     ) -> list[int]:
         """Return the voters that have durably stored the entry with this index and term."""
@@ -158,12 +160,12 @@ class RaftHistory:
         Returns:
             The previous configuration if this member is the first to apply the change, otherwise ``None``.
         """
-        if index < self.bootstrap_index:
+        if index < self.last_bootstrap_index:
             return None
-        if index <= self._configuration_indexes[-1]:
+        if index <= self._conf_change_indexes[-1]:
             known = self.configuration_at(index)
             text = "member {} has configuration {} at index {}, but others have {}"
-            require(
+            require_invariant(
                 known == configuration,
                 Invariant.STATE_MACHINE_SAFETY,
                 text,
@@ -173,37 +175,39 @@ class RaftHistory:
                 known,
             )
             return None
-        before = self._configurations[-1]
-        self._configuration_indexes.append(index)
-        self._configurations.append(configuration)
+        before = self._configuration_history[-1]
+        self._conf_change_indexes.append(index)
+        self._configuration_history.append(configuration)
         _check_configuration_well_formed(configuration)
         _check_quorum_overlap(before, configuration)
         return before
 
     def configuration_at(self, index: int) -> ConfState:
         """Return the configuration after applying ``index``."""
-        return self._configurations[max(bisect_right(self._configuration_indexes, index) - 1, 0)]
+        return self._configuration_history[max(bisect_right(self._conf_change_indexes, index) - 1, 0)]
 
     # Reads.
 
     def record_read_start(self, context: bytes) -> None:
         """Record the commit index at the start of a read; a retry keeps the original value."""
-        self._commit_index_by_read.setdefault(context, self.committed)
+        self._commit_index_by_read.setdefault(context, self.highest_commit_index)
 
     def check_read_index(self, member: int, context: bytes, index: int) -> None:
         """Check that a read index is at least the commit index at the start of the read."""
         floor = self._commit_index_by_read.get(context, 0)
         text = "member {} served read {} at index {}, but index {} was committed before the read began"
-        require(index >= floor, Invariant.LINEARIZABLE_READS, text, member, context, index, floor)
+        require_invariant(index >= floor, Invariant.LINEARIZABLE_READS, text, member, context, index, floor)
 
 
 def _check_configuration_well_formed(configuration: ConfState) -> None:
     voters, learners, outgoing, learners_next, auto_leave = configuration
     for ids in (voters, learners, outgoing, learners_next):
         text = "unsorted or repeated IDs in {}"
-        require(list(ids) == sorted(set(ids)), Invariant.WELL_FORMED_CONFIGURATION, text, configuration)
+        require_invariant(
+            list(ids) == sorted(set(ids)), Invariant.WELL_FORMED_CONFIGURATION, text, configuration
+        )
     voting_learners = [member for member in learners if member in voters or member in outgoing]
-    require(
+    require_invariant(
         not voting_learners,
         Invariant.WELL_FORMED_CONFIGURATION,
         "learners {} are also voters in {}",
@@ -213,17 +217,17 @@ def _check_configuration_well_formed(configuration: ConfState) -> None:
     invalid_learners_next = [
         member for member in learners_next if member not in outgoing or member in learners
     ]
-    require(
+    require_invariant(
         not invalid_learners_next,
         Invariant.WELL_FORMED_CONFIGURATION,
         "invalid learners_next {} in {}",
         invalid_learners_next,
         configuration,
     )
-    require(bool(voters), Invariant.WELL_FORMED_CONFIGURATION, "no voters in {}", configuration)
+    require_invariant(bool(voters), Invariant.WELL_FORMED_CONFIGURATION, "no voters in {}", configuration)
     joint = bool(outgoing)
     has_stray_joint_fields = not joint and (bool(learners_next) or auto_leave)
-    require(
+    require_invariant(
         not has_stray_joint_fields,
         Invariant.WELL_FORMED_CONFIGURATION,
         "joint-only fields set in non-joint {}",
@@ -241,6 +245,6 @@ def _check_quorum_overlap(before: ConfState, after: ConfState) -> None:
         satisfied = before == after
     else:
         satisfied = len({*before.voters} ^ {*after.voters}) <= 1
-    require(
+    require_invariant(
         satisfied, Invariant.CONFIGURATION_OVERLAP, "configuration {} cannot safely follow {}", after, before
     )

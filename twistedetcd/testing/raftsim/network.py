@@ -26,7 +26,7 @@ class Network:
     """
 
     def __init__(self, random: Random, profile: SimulationProfile) -> None:
-        self._random, self._profile = random, profile
+        self._random, self._simulation_profile = random, profile
         self._in_flight_messages: list[Message] = []
         self._delayed_messages: list[Message] = []
         self._broken_links: dict[tuple[int, int], bool] = {}
@@ -50,7 +50,7 @@ class Network:
         Returns:
             The message, or ``None`` if it was dropped or the queue is empty.
         """
-        random, profile = self._random, self._profile
+        random, profile = self._random, self._simulation_profile
         if self._delayed_messages and not fault_free and random.random() < 0.06:
             return self._delayed_messages.pop(random.randrange(len(self._delayed_messages)))
         if not self._in_flight_messages:

@@ -31,7 +31,7 @@ _DEFAULT_ACTION_WEIGHTS: Mapping[str, float] = {
 }
 """The default relative frequency of each action."""
 
-_WEIGHTS_BY_SCENARIO: Mapping[str, Mapping[str, float]] = {
+_ACTION_WEIGHTS_BY_SCENARIO: Mapping[str, Mapping[str, float]] = {
     "mixed": {},
     "elections": {"campaign": 6.0, "force_election_timeout": 6.0, "transfer": 2.0, "crash": 2.0},
     "crashes": {"crash": 5.0, "restart": 8.0, "work": 25.0, "run_without_faults": 2.0},
@@ -96,20 +96,20 @@ class SimulationProfile:
     snapshot_failure_probability: float
 
     @property
-    def checks_reads(self) -> bool:
+    def requires_linearizable_reads(self) -> bool:
         """Whether reads must be linearizable; lease-based reads rely on clocks and are exempt."""
         return not self.raft["lease_based_reads"]
 
 
 def random_profile(random: Random) -> SimulationProfile:
     """Return a randomly generated simulation profile."""
-    scenario = random.choice(list(_WEIGHTS_BY_SCENARIO))
+    scenario = random.choice(list(_ACTION_WEIGHTS_BY_SCENARIO))
     check_quorum = random.random() < 0.6
     bytes_max = random.choice((0, 30, 100, 1 << 20, 1 << 20))
     slow = scenario == "slow disks"
     return SimulationProfile(
         scenario=scenario,
-        weights={**_DEFAULT_ACTION_WEIGHTS, **_WEIGHTS_BY_SCENARIO[scenario]},
+        weights={**_DEFAULT_ACTION_WEIGHTS, **_ACTION_WEIGHTS_BY_SCENARIO[scenario]},
         initial_members=random.choice((3, 5, 5, 5) if slow else (1, 2, 3, 3, 3, 3, 4, 5, 5)),
         bootstrap=random.random() < 0.3,
         async_storage=random.random() < (0.7 if slow else 0.4),

@@ -60,7 +60,7 @@ class InvariantViolationError(AssertionError):
         self.rule = rule
 
 
-def require(satisfied: bool, rule: Invariant, text: str, *fields: object) -> None:
+def require_invariant(satisfied: bool, rule: Invariant, text: str, *fields: object) -> None:
     """
     Raise `InvariantViolationError` if a Raft invariant does not hold.
 

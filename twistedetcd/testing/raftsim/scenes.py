@@ -12,7 +12,7 @@ from twistedetcd.testing.raftsim.member import Member
 _VOTE_MESSAGE_TYPES = frozenset(
     {MessageType.PRE_VOTE, MessageType.PRE_VOTE_RESP, MessageType.VOTE, MessageType.VOTE_RESP}
 )
-_DELIVERIES_MAX = 60
+_SCRIPTED_DELIVERIES_MAX = 60
 
 
 def depose_leader(cluster: Cluster) -> None:
@@ -24,33 +24,35 @@ def depose_leader(cluster: Cluster) -> None:
     leader = cluster.leader()
     if leader is None:
         return
-    cluster.request_read_index(leader, cluster.unique_payload("r"))
-    leader.work_until_idle()
+    cluster.request_read_index(leader, cluster.next_unique_payload("r"))
+    leader.process_ready_until_idle()
     _deliver_matching_messages(cluster, lambda message: message.type is MessageType.HEARTBEAT)
-    cluster.world.network.queue_delayed_duplicates(lambda message: message.type is MessageType.HEARTBEAT_RESP)
+    cluster.shared_state.network.queue_delayed_duplicates(
+        lambda message: message.type is MessageType.HEARTBEAT_RESP
+    )
     cluster.deliver_without_faults()
-    leader.note("is cut off from all others")
+    leader.add_transcript_line("is cut off from all others")
     for peer in list(cluster.members):
         if peer != leader.id:
-            cluster.world.network.break_link(leader.id, peer)
-            cluster.world.network.break_link(peer, leader.id)
+            cluster.shared_state.network.break_link(leader.id, peer)
+            cluster.shared_state.network.break_link(peer, leader.id)
     for _ in range(3 * cluster.profile.raft["election_ticks"]):
         for member in cluster.running_members():
             if member is not leader:
                 member.is_disk_stalled = False
                 member.tick()
-                member.work_until_idle()
+                member.process_ready_until_idle()
         cluster.deliver_without_faults()
         successor = cluster.leader()
         if successor is not None and successor is not leader:
             break
     else:
         return
-    successor.call_raft(lambda node: node.propose([cluster.unique_payload("p")]))
-    successor.work_until_idle()
+    successor.call_raft_and_check(lambda node: node.propose([cluster.next_unique_payload("p")]))
+    successor.process_ready_until_idle()
     cluster.deliver_without_faults()
     if leader.node is not None:
-        cluster.request_read_index(leader, cluster.unique_payload("r"))
+        cluster.request_read_index(leader, cluster.next_unique_payload("r"))
 
 
 def provoke_log_aba(cluster: Cluster) -> None:
@@ -60,53 +62,55 @@ def provoke_log_aba(cluster: Cluster) -> None:
     Leaders A, B and A again replicate only to that follower, each overwriting the previous leader's entries.
     A resends its original entries just before the follower receives the response to its first write.
     """
-    cluster.world.network.heal()
+    cluster.shared_state.network.heal()
     cluster.run_fault_free_round()
     cluster.run_fault_free_round()
     up = [member for member in cluster.running_members() if member.id in cluster.configuration.voters]
     if len(up) < 5:
         return  # With fewer voters, an election would need that follower's vote.
     victim, first, second = cluster.random.sample(up, 3)
-    victim.note("gets no storage responses while leaders {} and {} overwrite its log", first.id, second.id)
-    victim.withholds_storage_responses = True
+    victim.add_transcript_line(
+        "gets no storage responses while leaders {} and {} overwrite its log", first.id, second.id
+    )
+    victim.is_withholding_storage_responses = True
     for leader, times in ((first, 1), (second, 1), (first, 2)):
-        if not _run_election(cluster, leader, victim):
+        if not _run_election_without_victim(cluster, leader, victim):
             break
-        leader.call_raft(lambda node: node.propose([cluster.unique_payload("p")]))
-        leader.work_until_idle()
+        leader.call_raft_and_check(lambda node: node.propose([cluster.next_unique_payload("p")]))
+        leader.process_ready_until_idle()
         _deliver_matching_messages(
             cluster,
-            _match_messages_between(leader, victim),
-            _resends_older_entries if times == 2 else _match_no_message,
+            _message_filter_between(leader, victim),
+            _has_earlier_term_entries if times == 2 else _reject_every_message,
         )
-    victim.withholds_storage_responses = False
+    victim.is_withholding_storage_responses = False
 
 
-def _run_election(cluster: Cluster, candidate: Member, victim: Member) -> bool:
+def _run_election_without_victim(cluster: Cluster, candidate: Member, victim: Member) -> bool:
     """Run an election that excludes the member ``victim``; return whether ``candidate`` won."""
     if candidate.is_leader and candidate is cluster.leader():
         return True
     for member in cluster.running_members():
         if member is not victim:
             member.is_disk_stalled = False
-            member.call_raft(RawNode.forget_leader)
-    candidate.call_raft(RawNode.campaign)
-    candidate.work_until_idle()
+            member.call_raft_and_check(RawNode.forget_leader)
+    candidate.call_raft_and_check(RawNode.campaign)
+    candidate.process_ready_until_idle()
     _deliver_matching_messages(
         cluster, lambda message: message.type in _VOTE_MESSAGE_TYPES and message.to != victim.id
     )
     return candidate.is_leader
 
 
-def _match_messages_between(first: Member, peer: Member) -> Callable[[Message], bool]:
+def _message_filter_between(first: Member, peer: Member) -> Callable[[Message], bool]:
     return lambda message: {message.sender, message.to} == {first.id, peer.id}
 
 
-def _match_no_message(message: Message) -> bool:
+def _reject_every_message(message: Message) -> bool:
     return False
 
 
-def _resends_older_entries(message: Message) -> bool:
+def _has_earlier_term_entries(message: Message) -> bool:
     """Return whether a message replicates entries from an earlier term."""
     return bool(message.entries) and message.entries[0].term < message.term
 
@@ -114,7 +118,7 @@ def _resends_older_entries(message: Message) -> bool:
 def _deliver_matching_messages(
     cluster: Cluster,
     wanted: Callable[[Message], bool],
-    stop_after: Callable[[Message], bool] = _match_no_message,
+    stop_after: Callable[[Message], bool] = _reject_every_message,
 ) -> None:
     """
     Deliver only the matching messages, and let their recipients respond.
@@ -124,8 +128,8 @@ def _deliver_matching_messages(
         wanted: Selects the messages to deliver.
         stop_after: Selects a message after which to stop, before its recipient responds.
     """
-    for _ in range(_DELIVERIES_MAX):
-        message = cluster.world.network.take_matching_message(wanted)
+    for _ in range(_SCRIPTED_DELIVERIES_MAX):
+        message = cluster.shared_state.network.take_matching_message(wanted)
         if message is None:
             return
         member = cluster.members.get(message.to)
@@ -133,4 +137,4 @@ def _deliver_matching_messages(
             member.receive(message)
             if stop_after(message):
                 return
-            member.work_until_idle()
+            member.process_ready_until_idle()

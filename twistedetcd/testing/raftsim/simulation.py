@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from itertools import accumulate
 from random import Random
 
-from twistedetcd.testing.raftsim.actions import ACTIONS
+from twistedetcd.testing.raftsim.actions import ACTION_BY_NAME
 from twistedetcd.testing.raftsim.cluster import Cluster
 from twistedetcd.testing.raftsim.history import is_quorum
 from twistedetcd.testing.raftsim.member import Member
@@ -16,10 +16,10 @@ from twistedetcd.testing.raftsim.profile import random_profile
 from twistedetcd.testing.raftsim.rules import Invariant, InvariantViolationError
 from twistedetcd.testing.raftsim.transcript import Transcript
 
-DEFAULT_STEPS = 1000
+DEFAULT_STEP_COUNT = 1000
 """How many steps a seed runs by default."""
 
-RECOVERY_ELECTION_TIMEOUTS = 60
+RECOVERY_ELECTION_TIMEOUTS_MAX = 60
 """Election timeouts in which a healed cluster must make progress."""
 
 
@@ -32,7 +32,7 @@ class SimulationResult:
         seed: The seed.
         step: The last step reached; the healing phase counts as one extra step.
         violation: The invariant violation, or ``None`` if there was none.
-        coverage: How often each of `twistedetcd.testing.raftsim.world.COVERAGE_COUNTERS` happened.
+        coverage: How often each of `twistedetcd.testing.raftsim.world.COVERAGE_COUNTER_NAMES` happened.
         transcript: The event log, if one was recorded.
     """
 
@@ -61,10 +61,10 @@ class Simulation:
         self.random = Random(seed)
         self.profile = random_profile(self.random)
         if transcript is not None:
-            transcript.note(str(self.profile))
+            transcript.add_transcript_line(str(self.profile))
         self.cluster = Cluster(self.random, self.profile, transcript)
-        self._actions = [ACTIONS[name] for name in self.profile.weights]
-        self._cumulative_weights = list(accumulate(self.profile.weights.values()))
+        self._action_functions = [ACTION_BY_NAME[name] for name in self.profile.weights]
+        self._cumulative_action_weights = list(accumulate(self.profile.weights.values()))
         self.step_number = 0
 
     def step(self) -> None:
@@ -72,9 +72,11 @@ class Simulation:
         self.step_number += 1
         if self.transcript is not None:
             self.transcript.begin_step(self.step_number)
-        self._actions[bisect(self._cumulative_weights, self.random.random() * self._cumulative_weights[-1])](
-            self.cluster
-        )
+        self._action_functions[
+            bisect(
+                self._cumulative_action_weights, self.random.random() * self._cumulative_action_weights[-1]
+            )
+        ](self.cluster)
 
     def heal(self) -> None:
         """
@@ -86,22 +88,22 @@ class Simulation:
         self.step_number += 1
         if self.transcript is not None:
             self.transcript.begin_step(self.step_number)
-            self.transcript.note("heals")
+            self.transcript.add_transcript_line("heals")
         cluster = self.cluster
-        cluster.world.network.heal()
-        cluster.world.network.discard_delayed_messages()
+        cluster.shared_state.network.heal()
+        cluster.shared_state.network.discard_delayed_messages()
         for member in cluster.crashed_members():
             member.start()
         leader: Member | None = None
         timeout = self.profile.raft["election_ticks"]
-        for tick in range(RECOVERY_ELECTION_TIMEOUTS * timeout):
+        for tick in range(RECOVERY_ELECTION_TIMEOUTS_MAX * timeout):
             cluster.run_fault_free_round()
             leader = cluster.leader()
-            if self._has_converged():
+            if self._have_members_converged():
                 return
             if leader is not None and not (tick + 1) % timeout:
                 if any(leader.id in ids for ids in cluster.configuration[:4]):
-                    _propose_again(leader, cluster.unique_payload("healed"))
+                    _repropose_on_leader(leader, cluster.next_unique_payload("healed"))
                 else:
                     # A removed leader would stay leader and drop all proposals, so stop its process.
                     leader.crash()
@@ -110,7 +112,7 @@ class Simulation:
             raise InvariantViolationError(
                 Invariant.LIVENESS, text if leader is None else f"{text}, led by {leader.id}"
             )
-        cluster.world.coverage["stranded"] += 1
+        cluster.shared_state.coverage["stranded"] += 1
 
     def _is_known_liveness_limit(self) -> bool:
         """
@@ -136,22 +138,24 @@ class Simulation:
                 return False
         return True
 
-    def _has_converged(self) -> bool:
+    def _have_members_converged(self) -> bool:
         """Return whether all configured members have applied an entry proposed after healing."""
-        history, configuration = self.cluster.world.history, self.cluster.configuration
-        proposed = history.committed_entry(history.committed)
+        history, configuration = self.cluster.shared_state.history, self.cluster.configuration
+        proposed = history.committed_entry_at(history.highest_commit_index)
         if proposed is None or not proposed.data.startswith(b"healed") or configuration.auto_leave:
             return False
         ids = {id: None for part in configuration[:4] for id in part}
-        return all(self.cluster.members[id].application.applied == history.committed for id in ids)
+        return all(
+            self.cluster.members[id].state_machine.applied_index == history.highest_commit_index for id in ids
+        )
 
 
-def _propose_again(leader: Member, data: bytes) -> None:
-    leader.call_raft(lambda node: node.propose([data]))
-    leader.work_until_idle()
+def _repropose_on_leader(leader: Member, data: bytes) -> None:
+    leader.call_raft_and_check(lambda node: node.propose([data]))
+    leader.process_ready_until_idle()
 
 
-def run(seed: int, steps: int = DEFAULT_STEPS, *, transcript: bool = False) -> SimulationResult:
+def run(seed: int, steps: int = DEFAULT_STEP_COUNT, *, transcript: bool = False) -> SimulationResult:
     """
     Simulate one seed to completion, or to the first invariant violation.
 
@@ -176,5 +180,5 @@ def run(seed: int, steps: int = DEFAULT_STEPS, *, transcript: bool = False) -> S
         )
         violation.__cause__ = error
     step = simulation.step_number if simulation is not None else 0
-    coverage = simulation.cluster.world.coverage if simulation is not None else Counter[str]()
+    coverage = simulation.cluster.shared_state.coverage if simulation is not None else Counter[str]()
     return SimulationResult(seed, step, violation, coverage, recorder)

@@ -14,7 +14,7 @@ class Transcript:
         """Label subsequent lines with step ``number``."""
         self._step_number = number
 
-    def note(self, text: str) -> None:
+    def add_transcript_line(self, text: str) -> None:
         """Record a simulator event."""
         self.lines.append(f"{self._step_number:5} {text}")
 

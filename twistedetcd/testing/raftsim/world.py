@@ -12,7 +12,7 @@ from twistedetcd.testing.raftsim.network import Network
 from twistedetcd.testing.raftsim.profile import SimulationProfile
 from twistedetcd.testing.raftsim.transcript import Transcript
 
-COVERAGE_COUNTERS = (
+COVERAGE_COUNTER_NAMES = (
     "elections",
     "leaders",
     "conf changes applied",
@@ -24,10 +24,10 @@ COVERAGE_COUNTERS = (
     "crashes with loss",
     "truncations",
 )
-"""The events that a useful simulation must exercise, counted in `World.coverage`."""
+"""The events that a useful simulation must exercise, counted in `SharedState.coverage`."""
 
 
-class World:
+class SharedState:
     """
     The state shared by all members of a simulation.
 
@@ -37,7 +37,7 @@ class World:
         network: The network between the members.
         history: The record used for cluster-wide checks.
         disks: Each member's disk, by member ID.
-        coverage: How often each of `COVERAGE_COUNTERS` happened.
+        coverage: How often each of `COVERAGE_COUNTER_NAMES` happened.
         transcript: The event log, or ``None`` if not recording.
     """
 

@@ -63,14 +63,14 @@ class Administrator:
     """
 
     def __init__(self, caller: Caller, restricted_caller: Caller, machines: Sequence[Machine]) -> None:
-        self._caller, self._restricted_caller = caller, restricted_caller
+        self._root_caller, self._restricted_caller = caller, restricted_caller
         caller.user, restricted_caller.user = ROOT_USER, RESTRICTED_USER
         self._random = caller.world.random("administrator")
         self._machines = machines
-        self._stopped = False
-        self._permission_periods: list[tuple[float, float, bool]] = []
+        self._is_stopped = False
+        self._known_permission_intervals: list[tuple[float, float, bool]] = []
         """The intervals in which the permission is known, as (start, end, allowed)."""
-        self._current_permission_period: tuple[float, bool] | None = None
+        self._current_permission_interval: tuple[float, bool] | None = None
         self._indeterminate_request_types: set[type[Message]] = set()
         """
         Request types that have had an unknown outcome. A suspended member may still execute such a request,
@@ -79,50 +79,53 @@ class Administrator:
 
     def run(self) -> list[Deferred[None]]:
         """Start the permission and put loops; their Deferreds fire once they finish after `stop`."""
-        return [Deferred.fromCoroutine(self._run()), Deferred.fromCoroutine(self._put_as_restricted_user())]
+        return [
+            Deferred.fromCoroutine(self._run_permission_loop()),
+            Deferred.fromCoroutine(self._put_as_restricted_user()),
+        ]
 
     def stop(self) -> None:
         """Stop sending permission changes and puts."""
-        self._stopped = True
+        self._is_stopped = True
 
-    async def _run(self) -> None:
+    async def _run_permission_loop(self) -> None:
         for request in _auth_setup_requests():
-            await self._retry_until_applied(request)
-        while not self._stopped:
-            await self._change_permission(True)
-            await self._change_permission(False)
+            await self._retry_request_until_applied(request)
+        while not self._is_stopped:
+            await self._toggle_write_permission(True)
+            await self._toggle_write_permission(False)
 
-    async def _retry_until_applied(self, request: Message) -> None:
+    async def _retry_request_until_applied(self, request: Message) -> None:
         """Retry a request on random members until it is known to have been applied."""
-        while not self._stopped:
-            response: Any = await self._caller.ask(self._random.choice(self._machines), request)
+        while not self._is_stopped:
+            response: Any = await self._root_caller.ask(self._random.choice(self._machines), request)
             if not isinstance(response, Unknown | Refused) or "already exists" in str(response):
                 return
             if "not granted" in str(response):  # an earlier attempt succeeded, but its response was lost
                 return
             if isinstance(response, Unknown):
                 self._indeterminate_request_types.add(type(request))
-            await self._caller.pause(RETRY_DELAY_SECONDS)
+            await self._root_caller.pause(RETRY_DELAY_SECONDS)
 
-    async def _change_permission(self, allowed: bool) -> None:
+    async def _toggle_write_permission(self, allowed: bool) -> None:
         """Grant or revoke the test user's permission, then wait for a random time."""
-        clock = self._caller.world.clock
-        if self._current_permission_period is not None:
-            since, before = self._current_permission_period
-            self._permission_periods.append((since, clock.seconds(), before))
-            self._current_permission_period = None
+        clock = self._root_caller.world.clock
+        if self._current_permission_interval is not None:
+            since, before = self._current_permission_interval
+            self._known_permission_intervals.append((since, clock.seconds(), before))
+            self._current_permission_interval = None
         grant = AuthRoleGrantPermissionRequest(name=RESTRICTED_USER, perm=_RESTRICTED_PERMISSION)
         revoke = AuthRoleRevokePermissionRequest(role=RESTRICTED_USER, key=RESTRICTED_KEY)
         change, opposite = (grant, revoke) if allowed else (revoke, grant)
-        await self._retry_until_applied(change)
-        if not self._stopped:
+        await self._retry_request_until_applied(change)
+        if not self._is_stopped:
             if type(opposite) not in self._indeterminate_request_types:
-                self._current_permission_period = clock.seconds(), allowed
-            await self._caller.pause(self._random.expovariate(1 / PERMISSION_CHANGE_INTERVAL_SECONDS))
+                self._current_permission_interval = clock.seconds(), allowed
+            await self._root_caller.pause(self._random.expovariate(1 / PERMISSION_CHANGE_INTERVAL_SECONDS))
 
     async def _put_as_restricted_user(self) -> None:
         number = 0
-        while not self._stopped:
+        while not self._is_stopped:
             number += 1
             request = PutRequest(key=RESTRICTED_KEY, value=b"ward-%d" % number)
             await self._restricted_caller.ask(self._random.choice(self._machines), request)
@@ -130,7 +133,7 @@ class Administrator:
 
     def check_permission_enforcement(self) -> None:
         """Report puts whose result contradicts the permission in effect throughout the call."""
-        world = self._caller.world
+        world = self._root_caller.world
         for operation in self._restricted_caller.record.operations:
             if operation.client != self._restricted_caller.name or operation.returned_at is None:
                 continue
@@ -140,7 +143,7 @@ class Administrator:
             )
             if not (done or denied):
                 continue
-            for begin, end, allowed in self._permission_periods:
+            for begin, end, allowed in self._known_permission_intervals:
                 if begin < operation.called_at and operation.returned_at < end and allowed != done:
                     world.problem(
                         RESTRICTED_USER, f"was {'allowed' if allowed else 'denied'} this: {operation}"

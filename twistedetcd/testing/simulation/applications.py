@@ -26,26 +26,26 @@ class WallClockReactor(Timers):
 
     def __init__(self, clock: MachineClock, offset: float) -> None:
         super().__init__()
-        self._clock = clock
-        self._offset = offset
+        self._monotonic_clock = clock
+        self._wall_clock_offset = offset
         self._wakeup_call: TimedCall | None = None
 
     def seconds(self) -> float:
-        return self._clock.seconds() + self._offset
+        return self._monotonic_clock.seconds() + self._wall_clock_offset
 
     def shift_wall_clock(self, seconds: float) -> None:
         """Set the clock forward, or back by a negative number."""
-        self._offset += seconds
+        self._wall_clock_offset += seconds
         self._schedule_wakeup()
 
     def push(self, call: TimedCall) -> None:
         super().push(call)
-        if self._wakeup_call is None or call.time - self._offset < self._wakeup_call.time:
+        if self._wakeup_call is None or call.time - self._wall_clock_offset < self._wakeup_call.time:
             self._schedule_wakeup()
 
     def callFromThread(self, function: Callable[..., object], *arguments: Any) -> None:
         """Schedule a call immediately, regardless of wall clock changes."""
-        self._clock.callLater(0, function, *arguments)
+        self._monotonic_clock.callLater(0, function, *arguments)
 
     def _schedule_wakeup(self) -> None:
         if self._wakeup_call is not None and self._wakeup_call.active():
@@ -54,12 +54,12 @@ class WallClockReactor(Timers):
         self._wakeup_call = (
             None
             if time is None
-            else self._clock.callLater(max(0.0, time - self.seconds()), self._run_due_calls)
+            else self._monotonic_clock.callLater(max(0.0, time - self.seconds()), self._run_due_calls)
         )
 
     def _run_due_calls(self) -> None:
         self._wakeup_call = None
-        now, newest = self.seconds(), self._last_sequence
+        now, newest = self.seconds(), self._last_sequence_number
         while (call := self.take(now, newest)) is not None:
             call.function(*call.arguments, **call.keywords)
         if self._wakeup_call is None:

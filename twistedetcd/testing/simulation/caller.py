@@ -22,10 +22,10 @@ if TYPE_CHECKING:
     from twistedetcd.util.timers import TimedCall
 
 CallOutcome = Message | Refused | Unknown
-NONCANONICAL_ENCODING_SHARE = 0.2
+NONCANONICAL_ENCODING_PROBABILITY = 0.2
 """The share of requests that are sent in a non-canonical encoding."""
-TIMEOUT_MESSAGE = "gave up waiting"
-_REAUTHENTICATE_ERRORS = {
+CALL_TIMEOUT_MESSAGE = "gave up waiting"
+_ERRORS_REQUIRING_LOGIN = {
     error.message for error in (AuthOldRevisionError, InvalidAuthTokenError, UserEmptyError)
 }
 """The error texts that make etcd clients authenticate again."""
@@ -83,7 +83,7 @@ class Caller:
         Returns:
             Fires with the outcome.
         """
-        return _PendingCall(self, machine, request, timeout_seconds).completed
+        return _PendingCall(self, machine, request, timeout_seconds).outcome_deferred
 
     def call(self, received: Any, ended: Any) -> ClientCall:
         """Create an RPC that is left out of the operation history checked for linearizability."""
@@ -96,13 +96,13 @@ class Caller:
 
     def encode(self, request: Message) -> bytes:
         """Encode a request, sometimes in a valid but non-canonical way."""
-        if self._encoding_random.random() < NONCANONICAL_ENCODING_SHARE:
+        if self._encoding_random.random() < NONCANONICAL_ENCODING_PROBABILITY:
             return noncanonical_encoding(self._encoding_random, request)
         return request.SerializeToString()
 
     def refused(self, machine: Machine, text: str) -> None:
         """Authenticate again if the error text indicates a missing or stale token."""
-        if self.user and text in _REAUTHENTICATE_ERRORS and not self._is_logging_in:
+        if self.user and text in _ERRORS_REQUIRING_LOGIN and not self._is_logging_in:
             self.log_in(machine)
 
     def log_in(self, machine: Machine) -> Deferred[None]:
@@ -132,26 +132,28 @@ class _PendingCall:
         self._machine = machine
         self._request = request
         self._response_class = method.response
-        self._is_streaming = method.client_streaming
+        self._is_client_streaming = method.client_streaming
         self._called_at = caller.world.clock.seconds()
         self._response_bytes: bytes | None = None
-        self.completed: Deferred[CallOutcome] = Deferred()
-        self._timeout_timer: TimedCall = caller.world.clock.callLater(timeout_seconds, self._on_timeout)
-        self._client_call = caller.call(self._on_message, self._on_status)
+        self.outcome_deferred: Deferred[CallOutcome] = Deferred()
+        self._timeout_timer: TimedCall = caller.world.clock.callLater(timeout_seconds, self._on_call_timeout)
+        self._client_call = caller.call(self._on_response_message, self._on_final_status)
         metadata = ((b"hasleader", b"true"),) if caller.random.random() < 0.2 else ()
         message = caller.encode(request)
-        self._client_call.begin(machine, method.path, None if self._is_streaming else message, *metadata)
-        if self._is_streaming:
+        self._client_call.begin(
+            machine, method.path, None if self._is_client_streaming else message, *metadata
+        )
+        if self._is_client_streaming:
             self._client_call.send(message)
 
-    def _on_message(self, message: bytes) -> None:
+    def _on_response_message(self, message: bytes) -> None:
         self._response_bytes = message
-        if self._is_streaming:
+        if self._is_client_streaming:
             self._client_call.half_close()
-            self._on_status(Code.OK, "")
+            self._on_final_status(Code.OK, "")
 
-    def _on_status(self, code: Code, text: str) -> None:
-        if self.completed.called:
+    def _on_final_status(self, code: Code, text: str) -> None:
+        if self.outcome_deferred.called:
             return
         if code is Code.OK and self._response_bytes is not None:
             self._record_outcome(self._response_class.FromString(self._response_bytes))
@@ -159,14 +161,14 @@ class _PendingCall:
             self._record_outcome(Unknown("no answer"))
         elif text == CONNECTION_REFUSED:
             self._timeout_timer.cancel()
-            self.completed.callback(Refused(code, text))
+            self.outcome_deferred.callback(Refused(code, text))
         else:
             self._caller.refused(self._machine, text)
             self._record_outcome(outcome(code, text))
 
-    def _on_timeout(self) -> None:
+    def _on_call_timeout(self) -> None:
         self._client_call.cancel()
-        self._record_outcome(Unknown(TIMEOUT_MESSAGE), returned=False)
+        self._record_outcome(Unknown(CALL_TIMEOUT_MESSAGE), returned=False)
 
     def _record_outcome(self, result: CallOutcome, returned: bool = True) -> None:
         if returned:
@@ -184,4 +186,4 @@ class _PendingCall:
         caller.record.operations.append(operation)
         if caller.world.transcript is not None:
             caller.world.note(caller.name, str(operation).removeprefix(caller.name))
-        self.completed.callback(result)
+        self.outcome_deferred.callback(result)

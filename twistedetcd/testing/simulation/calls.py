@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from random import Random
 from typing import TYPE_CHECKING, Any
 
-from twistedetcd.api.calls import AdaptedCall, parse_call_metadata
+from twistedetcd.api.calls import NonGRPCCall, parse_call_metadata
 from twistedetcd.errors import Code
 from twistedetcd.protocols.grpc.calls import Receiver, Request
 
@@ -41,7 +41,7 @@ class NetworkConditions:
     drop: float = 0.0
 
 
-class OneWayChannel:
+class OneWayRPCChannel:
     """
     One direction of an RPC, which delivers messages in order until the first loss.
 
@@ -56,14 +56,14 @@ class OneWayChannel:
         self._random = random
         self._network_conditions = road
         self._last_arrival_time = 0.0
-        self.broken = False
+        self.is_broken = False
 
-    def transmit(self, arrive: Callable[..., object], *arguments: Any) -> None:
+    def transmit_with_delay(self, arrive: Callable[..., object], *arguments: Any) -> None:
         """Call ``arrive`` after a random network delay, unless the message is lost."""
         random, road = self._random, self._network_conditions
         if road.drop and random.random() < road.drop:
-            self.broken = True
-        if not self.broken:
+            self.is_broken = True
+        if not self.is_broken:
             min_latency, max_latency = road.latency_seconds
             now = self._clock.seconds()
             self._last_arrival_time = max(
@@ -95,19 +95,19 @@ class ClientCall:
         headers: tuple[Header, ...] = (),
     ) -> None:
         self._channel_to_member, self._channel_to_client = (
-            OneWayChannel(world, random, road),
-            OneWayChannel(world, random, road),
+            OneWayRPCChannel(world, random, road),
+            OneWayRPCChannel(world, random, road),
         )
-        self._on_message = received
-        self._on_status = ended
-        self._headers = headers
-        self._member_call: MemberCall | None = None
+        self._on_response_message = received
+        self._on_final_status = ended
+        self._request_headers = headers
+        self._server_side_call: ServerSideCall | None = None
         self.has_ended = False
 
     @property
     def process(self) -> MemberProcess | None:
         """The member process that received the call, or ``None``."""
-        return None if self._member_call is None else self._member_call.process
+        return None if self._server_side_call is None else self._server_side_call.process
 
     def begin(self, machine: Machine, path: str, message: bytes | None, *headers: Header) -> None:
         """
@@ -119,8 +119,8 @@ class ClientCall:
             message: The one message of a unary call; ``None`` for a stream.
             headers: Metadata.
         """
-        self._channel_to_member.transmit(
-            self._on_arrival_at_member, machine, path.encode(), message, headers + self._headers
+        self._channel_to_member.transmit_with_delay(
+            self._on_arrival_at_member, machine, path.encode(), message, headers + self._request_headers
         )
 
     def _on_arrival_at_member(
@@ -128,48 +128,48 @@ class ClientCall:
     ) -> None:
         process = machine.process
         if process is None or not process.is_serving:
-            self._channel_to_client.transmit(self.end, Code.UNAVAILABLE, CONNECTION_REFUSED)
+            self._channel_to_client.transmit_with_delay(self.end, Code.UNAVAILABLE, CONNECTION_REFUSED)
             return
-        self._member_call = MemberCall(process, self, self._channel_to_client, headers)
-        process.connected_clients[self._member_call] = None
-        process.clock.soon(self._member_call.begin, path, message)
+        self._server_side_call = ServerSideCall(process, self, self._channel_to_client, headers)
+        process.connected_clients[self._server_side_call] = None
+        process.clock.soon(self._server_side_call.begin, path, message)
 
     def send(self, message: bytes) -> None:
         """Send a message on a stream."""
-        self._channel_to_member.transmit(self._notify_member, "message_received", message)
+        self._channel_to_member.transmit_with_delay(self._send_event_to_member, "message_received", message)
 
     def send_batch(self, messages: Sequence[bytes]) -> None:
         """Send messages on a stream that the member reads in one reactor turn."""
-        self._channel_to_member.transmit(self._notify_member, "messages_received", messages)
+        self._channel_to_member.transmit_with_delay(self._send_event_to_member, "messages_received", messages)
 
     def half_close(self) -> None:
         """Close the client's sending side of the stream."""
-        self._channel_to_member.transmit(self._notify_member, "half_closed")
+        self._channel_to_member.transmit_with_delay(self._send_event_to_member, "half_closed")
 
     def cancel(self) -> None:
         """Cancel the call. The notification to the member may be lost."""
         if not self.has_ended:
             self.has_ended = True
-            self._channel_to_member.transmit(self._notify_member, "cancelled")
+            self._channel_to_member.transmit_with_delay(self._send_event_to_member, "cancelled")
 
-    def _notify_member(self, event: str, *arguments: Any) -> None:
-        member = self._member_call
+    def _send_event_to_member(self, event: str, *arguments: Any) -> None:
+        member = self._server_side_call
         if member is not None and not member.process.has_exited:
             member.process.clock.soon(member.handle_client_event, event, *arguments)
 
     def deliver_message(self, message: bytes) -> None:
         """Deliver a response message unless the call has ended."""
         if not self.has_ended:
-            self._on_message(message)
+            self._on_response_message(message)
 
     def end(self, code: Code, text: str) -> None:
         """Deliver the call's final status, at most once."""
         if not self.has_ended:
             self.has_ended = True
-            self._on_status(code, text)
+            self._on_final_status(code, text)
 
 
-class MemberCall(AdaptedCall):
+class ServerSideCall(NonGRPCCall):
     """
     The server side of a simulated RPC, which stands in for `twistedetcd.protocols.grpc.calls.Call`.
 
@@ -189,7 +189,7 @@ class MemberCall(AdaptedCall):
         self,
         process: MemberProcess,
         client: ClientCall,
-        to_client: OneWayChannel,
+        to_client: OneWayRPCChannel,
         headers: tuple[Header, ...],
     ) -> None:
         request = Request(None, None, b"identity", headers, None)
@@ -199,7 +199,7 @@ class MemberCall(AdaptedCall):
         self.on_cancelled: Callable[[], None] | None = None
         self._client_call = client
         self._channel_to_client = to_client
-        self._receiver: Receiver | None = None
+        self._stream_receiver: Receiver | None = None
 
     def begin(self, path: bytes, message: bytes | None) -> None:
         """Dispatch the call to its method handler."""
@@ -210,7 +210,7 @@ class MemberCall(AdaptedCall):
             method.unary(self, message)
             return
         assert method.stream is not None, f"{path!r} has no unary or stream handler"
-        self._receiver = method.stream(self)
+        self._stream_receiver = method.stream(self)
         if message is not None and not self.done:
             self.handle_client_event("message_received", message)
             self.handle_client_event("half_closed")
@@ -220,22 +220,22 @@ class MemberCall(AdaptedCall):
         if self.done:
             return
         if event == "cancelled":
-            self._mark_done()
-            if self._receiver is not None:
-                self._receiver.cancelled()
+            self._mark_call_done()
+            if self._stream_receiver is not None:
+                self._stream_receiver.cancelled()
             elif self.on_cancelled is not None:
                 self.on_cancelled()
         elif event == "messages_received":
             for message in arguments[0]:
                 self.handle_client_event("message_received", message)
-        elif self._receiver is not None:
-            getattr(self._receiver, event)(*arguments)
+        elif self._stream_receiver is not None:
+            getattr(self._stream_receiver, event)(*arguments)
 
     def member_exited(self) -> None:
         """Fail the call with UNAVAILABLE because the member exited. The notification may be lost."""
-        self._channel_to_client.transmit(self._client_call.end, Code.UNAVAILABLE, CONNECTION_LOST)
+        self._channel_to_client.transmit_with_delay(self._client_call.end, Code.UNAVAILABLE, CONNECTION_LOST)
 
-    def _mark_done(self) -> None:
+    def _mark_call_done(self) -> None:
         self.done = True
         self.process.connected_clients.pop(self, None)
 
@@ -244,16 +244,16 @@ class MemberCall(AdaptedCall):
     def send(self, message: bytes) -> int:
         """Send a response message to the simulated client; return 0, as nothing is ever queued."""
         if not (self.done or self.process.has_exited):
-            self._channel_to_client.transmit(self._client_call.deliver_message, message)
+            self._channel_to_client.transmit_with_delay(self._client_call.deliver_message, message)
         return 0
 
     def finish(self) -> None:
-        self._send_status(Code.OK, "")
+        self._send_final_status(Code.OK, "")
 
     def fail(self, code: Code, message: str) -> None:
-        self._send_status(code, message)
+        self._send_final_status(code, message)
 
-    def _send_status(self, code: Code, text: str) -> None:
+    def _send_final_status(self, code: Code, text: str) -> None:
         if not (self.done or self.process.has_exited):
-            self._mark_done()
-            self._channel_to_client.transmit(self._client_call.end, code, text)
+            self._mark_call_done()
+            self._channel_to_client.transmit_with_delay(self._client_call.end, code, text)

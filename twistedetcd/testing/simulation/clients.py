@@ -58,11 +58,11 @@ class WorkloadClient:
         self._client_number = number
         self._machines = machines
         self._mean_pause_seconds = 1.0 / calls_per_second
-        self._leases_granted = 0
-        self._stopped = False
+        self._granted_lease_count = 0
+        self._is_stopped = False
         self.requests = RequestGenerator(self._random, caller.name)
-        self._actions = list(ACTION_WEIGHTS)
-        self._cumulative_weights = list(accumulate(ACTION_WEIGHTS.values()))
+        self._action_methods = list(ACTION_WEIGHTS)
+        self._cumulative_action_weights = list(accumulate(ACTION_WEIGHTS.values()))
 
     def run(self) -> Deferred[None]:
         """Start the workload; the Deferred fires once it finishes after `stop`."""
@@ -70,16 +70,17 @@ class WorkloadClient:
 
     def stop(self) -> None:
         """Stop after the current operation."""
-        self._stopped = True
+        self._is_stopped = True
 
     async def _run_workload(self) -> None:
-        while not self._stopped:
+        while not self._is_stopped:
             await self._caller.pause(self._random.expovariate(1 / self._mean_pause_seconds))
-            if not self._stopped:
+            if not self._is_stopped:
                 chosen = bisect(
-                    self._cumulative_weights, self._random.random() * self._cumulative_weights[-1]
+                    self._cumulative_action_weights,
+                    self._random.random() * self._cumulative_action_weights[-1],
                 )
-                await self._actions[chosen](self)
+                await self._action_methods[chosen](self)
 
     async def send_request(self, request: Any, timeout_seconds: float = 5.0) -> CallOutcome:
         """Send a request to a random member and track the highest revision seen."""
@@ -134,31 +135,31 @@ class WorkloadClient:
 
     async def grant_lease(self) -> int:
         """Grant a lease; return its id."""
-        self._leases_granted += 1
-        lease = self._client_number << 32 | self._leases_granted
+        self._granted_lease_count += 1
+        lease = self._client_number << 32 | self._granted_lease_count
         ttl = self._random.choice((2, 3, 5, 10))
         response = await self.send_request(LeaseGrantRequest(ID=lease, TTL=ttl))
         if isinstance(response, LeaseGrantResponse):
             self.requests.leases = [*self.requests.leases, lease][-RECENT_LEASES_MAX:]
         return lease
 
-    async def _send_for_random_lease(self, request: Callable[[int], Any]) -> None:
+    async def _send_random_lease_request(self, request: Callable[[int], Any]) -> None:
         if self.requests.leases:
             await self.send_request(request(self._random.choice(self.requests.leases)))
 
     async def renew_lease(self) -> None:
         """Renew a lease."""
-        await self._send_for_random_lease(lambda lease: LeaseKeepAliveRequest(ID=lease))
+        await self._send_random_lease_request(lambda lease: LeaseKeepAliveRequest(ID=lease))
 
     async def query_lease_ttl(self) -> None:
         """Query a lease's remaining TTL."""
-        await self._send_for_random_lease(lambda lease: LeaseTimeToLiveRequest(ID=lease, keys=True))
+        await self._send_random_lease_request(lambda lease: LeaseTimeToLiveRequest(ID=lease, keys=True))
 
     async def revoke_lease(self) -> None:
         """Revoke a lease."""
-        await self._send_for_random_lease(lambda lease: LeaseRevokeRequest(ID=lease))
+        await self._send_random_lease_request(lambda lease: LeaseRevokeRequest(ID=lease))
 
-    async def lock(self) -> None:
+    async def acquire_and_release_lock(self) -> None:
         """Acquire a distributed lock, hold it for a random time, and release it."""
         lease = await self.grant_lease()
         response = await self.send_request(
@@ -191,7 +192,7 @@ ACTION_WEIGHTS: Mapping[Callable[[WorkloadClient], Awaitable[object]], float] = 
     WorkloadClient.renew_lease: 5.0,
     WorkloadClient.query_lease_ttl: 2.0,
     WorkloadClient.revoke_lease: 1.0,
-    WorkloadClient.lock: 1.5,
+    WorkloadClient.acquire_and_release_lock: 1.5,
     WorkloadClient.hash_kv: 1.0,
     WorkloadClient.list_members: 0.5,
 }

@@ -12,7 +12,7 @@ from twistedetcd.testing.simulation.machine import Machine
 from twistedetcd.testing.simulation.revision_history import RevisionHistory
 from twistedetcd.testing.simulation.world import World
 
-RESTART_INTERVAL_SECONDS = 0.5
+RESTART_CHECK_INTERVAL_SECONDS = 0.5
 """Interval between attempts to restart stopped members."""
 
 
@@ -90,7 +90,7 @@ class Cluster:
         for machine in self.machines:
             if machine.process is None and not machine.is_restart_disabled:
                 machine.start()
-        self.world.clock.callLater(RESTART_INTERVAL_SECONDS, self.start)
+        self.world.clock.callLater(RESTART_CHECK_INTERVAL_SECONDS, self.start)
 
     def leader(self) -> Machine | None:
         """Return the machine of the leader with the highest term, or ``None``."""
@@ -143,7 +143,7 @@ def founding_configs(count: int, *flags: str) -> list[Config]:
         flags: Additional flags for every member.
     """
     urls = {f"m{number}": f"http://10.0.0.{number}:2380" for number in range(1, count + 1)}
-    return [_member_config(name, url, urls, *flags) for name, url in urls.items()]
+    return [_build_member_config(name, url, urls, *flags) for name, url in urls.items()]
 
 
 def joining_config(name: str, url: str, others: Mapping[str, str], *flags: str) -> Config:
@@ -156,10 +156,10 @@ def joining_config(name: str, url: str, others: Mapping[str, str], *flags: str) 
         others: The existing members' peer URLs, by name.
         flags: Additional flags.
     """
-    return _member_config(name, url, {**others, name: url}, "--initial-cluster-state=existing", *flags)
+    return _build_member_config(name, url, {**others, name: url}, "--initial-cluster-state=existing", *flags)
 
 
-def _member_config(name: str, url: str, urls: Mapping[str, str], *flags: str) -> Config:
+def _build_member_config(name: str, url: str, urls: Mapping[str, str], *flags: str) -> Config:
     members = ",".join(f"{peer_name}={peer_url}" for peer_name, peer_url in urls.items())
     arguments = [
         f"--name={name}",

@@ -18,7 +18,7 @@ from twistedetcd.pb.rpc_pb2 import (
 from twistedetcd.testing.checks import Change, Witness
 from twistedetcd.testing.simulation.caller import Caller
 from twistedetcd.testing.simulation.voters import voter_mismatch
-from twistedetcd.testing.simulation.watchers import WATCH_PATH
+from twistedetcd.testing.simulation.watchers import WATCH_METHOD_PATH
 
 if TYPE_CHECKING:
     from twistedetcd.pb.kv_pb2 import Event, KeyValue
@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from twistedetcd.testing.simulation.cluster import Cluster
     from twistedetcd.testing.simulation.machine import Machine
 
-READ_TIMEOUT_SECONDS = 10.0
+HISTORY_READ_TIMEOUT_SECONDS = 10.0
 """Timeout for reading one member's history."""
 
 
@@ -50,7 +50,7 @@ def check_membership(cluster: Cluster) -> None:
             first = machine.name, known
         elif first[1] != known:
             cluster.world.problem(machine.name, f"has members {known}, but {first[0]} has {first[1]}")
-        auth = _auth_and_alarms(member)
+        auth = _read_auth_and_alarms(member)
         if first_auth is None:
             first_auth = machine.name, auth
         elif first_auth[1] != auth:
@@ -62,7 +62,7 @@ def check_membership(cluster: Cluster) -> None:
             cluster.world.problem(machine.name, "was notified of its removal but is still a member")
 
 
-def _auth_and_alarms(member: EtcdServer) -> object:
+def _read_auth_and_alarms(member: EtcdServer) -> object:
     """Return a member's users, roles and alarms in comparable form."""
     auth = member.auth
     return (
@@ -73,7 +73,7 @@ def _auth_and_alarms(member: EtcdServer) -> object:
     )
 
 
-async def read_history(caller: Caller, machine: Machine, revision: int) -> Witness:
+async def read_member_history(caller: Caller, machine: Machine, revision: int) -> Witness:
     """
     Read a member's keys at its compact revision, and every later change.
 
@@ -98,7 +98,11 @@ async def read_history(caller: Caller, machine: Machine, revision: int) -> Witne
             raise UnreadableMemberError(f"{machine.name}: range failed at revision {compacted}: {found}")
         base = list(found.kvs)
     first = max(compacted, 1)
-    events = await _WatchEventReader(caller, machine, first + 1, revision).done if revision > first else []
+    events = (
+        await _WatchEventReader(caller, machine, first + 1, revision).events_deferred
+        if revision > first
+        else []
+    )
     by_revision: dict[int, list[Event]] = {}
     for event in events:
         by_revision.setdefault(event.kv.mod_revision, []).append(event)
@@ -110,25 +114,27 @@ class _WatchEventReader:
 
     def __init__(self, caller: Caller, machine: Machine, start: int, until: int) -> None:
         self._machine = machine
-        self._last_revision = until
-        self._events: list[Event] = []
-        self.done: Deferred[list[Event]] = Deferred()
-        self._timeout_timer = caller.world.clock.callLater(READ_TIMEOUT_SECONDS, self._on_timeout)
-        self._watch_call = caller.call(self._on_message, lambda code, text: None)
-        self._watch_call.begin(machine, WATCH_PATH, None)
+        self._target_revision = until
+        self._collected_events: list[Event] = []
+        self.events_deferred: Deferred[list[Event]] = Deferred()
+        self._timeout_timer = caller.world.clock.callLater(
+            HISTORY_READ_TIMEOUT_SECONDS, self._on_read_timeout
+        )
+        self._watch_call = caller.call(self._on_watch_response, lambda code, text: None)
+        self._watch_call.begin(machine, WATCH_METHOD_PATH, None)
         request = WatchCreateRequest(key=b"\0", range_end=b"\0", start_revision=start)
         self._watch_call.send(WatchRequest(create_request=request).SerializeToString())
 
-    def _on_message(self, message: bytes) -> None:
+    def _on_watch_response(self, message: bytes) -> None:
         response = WatchResponse.FromString(message)
-        self._events += response.events
-        if response.events and response.events[-1].kv.mod_revision >= self._last_revision:
+        self._collected_events += response.events
+        if response.events and response.events[-1].kv.mod_revision >= self._target_revision:
             self._timeout_timer.cancel()
             self._watch_call.cancel()
-            self.done.callback(self._events)
+            self.events_deferred.callback(self._collected_events)
 
-    def _on_timeout(self) -> None:
+    def _on_read_timeout(self) -> None:
         self._watch_call.cancel()
-        self.done.errback(
-            UnreadableMemberError(f"{self._machine.name}: timed out reading revision {self._last_revision}")
+        self.events_deferred.errback(
+            UnreadableMemberError(f"{self._machine.name}: timed out reading revision {self._target_revision}")
         )

@@ -10,7 +10,7 @@ from zope.interface import implementer
 from twistedetcd.backends.memory import MemoryBackend
 from twistedetcd.interfaces import Batch, IBackend, IFiles
 
-_HEADER_BYTES = 12
+_RECORD_HEADER_BYTES = 12
 _DELETION_MARKER_LENGTH = 0xFFFF_FFFF  # the value length that marks a deletion
 
 
@@ -31,22 +31,22 @@ class JournalBackend(MemoryBackend):
     def __init__(self, files: IFiles, directory: str) -> None:
         super().__init__()
         path = f"{directory}/journal"
-        self._file = files.open(path, create=not files.exists(path))
+        self._journal_file = files.open(path, create=not files.exists(path))
         self._file_offset = self._record_count = 0
-        while (batch := self._read_batch()) is not None:
+        while (batch := self._read_next_batch()) is not None:
             super().write(batch)
         # Rewrite the journal: after a failed fsync, data can be readable yet skipped by later fsyncs.
-        self._file.write(0, self._file.read(0, self._file_offset))
-        self._file.sync()
+        self._journal_file.write(0, self._journal_file.read(0, self._file_offset))
+        self._journal_file.sync()
         files.sync_directory(directory)
 
-    def _read_batch(self) -> Batch | None:
-        header = self._file.read(self._file_offset, _HEADER_BYTES)
+    def _read_next_batch(self) -> Batch | None:
+        header = self._journal_file.read(self._file_offset, _RECORD_HEADER_BYTES)
         length, checksum, count = (int.from_bytes(header[at : at + 4], "big") for at in (0, 4, 8))
-        data = self._file.read(self._file_offset + _HEADER_BYTES, length)
+        data = self._journal_file.read(self._file_offset + _RECORD_HEADER_BYTES, length)
         if not length or len(data) < length or crc32(data) != checksum or count != self._record_count:
             return None
-        self._file_offset += _HEADER_BYTES + length
+        self._file_offset += _RECORD_HEADER_BYTES + length
         self._record_count += 1
         return _decode_batch(data)
 
@@ -55,9 +55,9 @@ class JournalBackend(MemoryBackend):
         header = b"".join(
             number.to_bytes(4, "big") for number in (len(data), crc32(data), self._record_count)
         )
-        self._file.write(self._file_offset, header + data)
-        self._file.sync()
-        self._file_offset += _HEADER_BYTES + len(data)
+        self._journal_file.write(self._file_offset, header + data)
+        self._journal_file.sync()
+        self._file_offset += _RECORD_HEADER_BYTES + len(data)
         self._record_count += 1
         super().write(batch)
 
@@ -66,21 +66,21 @@ def _encode_batch(batch: Batch) -> bytes:
     """Encode a batch deterministically."""
     parts: list[bytes] = [b"journal"]
     for bucket, values in batch.items():
-        parts += [_length_prefixed(bucket), len(values).to_bytes(4, "big")]
+        parts += [_add_length_prefix(bucket), len(values).to_bytes(4, "big")]
         for key, value in values.items():
             parts += [
-                _length_prefixed(key),
-                _DELETION_MARKER_LENGTH.to_bytes(4, "big") if value is None else _length_prefixed(value),
+                _add_length_prefix(key),
+                _DELETION_MARKER_LENGTH.to_bytes(4, "big") if value is None else _add_length_prefix(value),
             ]
     return b"".join(parts)
 
 
-def _length_prefixed(data: bytes) -> bytes:
+def _add_length_prefix(data: bytes) -> bytes:
     return len(data).to_bytes(4, "big") + data
 
 
 def _decode_batch(data: bytes) -> Batch:
-    reader = _RecordReader(data)
+    reader = _JournalRecordReader(data)
     batch: dict[bytes, dict[bytes, bytes | None]] = {}
     for bucket in reader.read_fields():
         assert bucket is not None, "journal record lacks a bucket name"
@@ -92,24 +92,24 @@ def _decode_batch(data: bytes) -> Batch:
     return batch
 
 
-class _RecordReader:
+class _JournalRecordReader:
     """A cursor over the fields of a journal record."""
 
     def __init__(self, data: bytes) -> None:
-        self._data = data
-        self._position = len(b"journal")
+        self._record_bytes = data
+        self._read_offset = len(b"journal")
 
     def read_uint32(self) -> int:
-        self._position += 4
-        return int.from_bytes(self._data[self._position - 4 : self._position], "big")
+        self._read_offset += 4
+        return int.from_bytes(self._record_bytes[self._read_offset - 4 : self._read_offset], "big")
 
     def read_field(self) -> bytes | None:
         length = self.read_uint32()
         if length == _DELETION_MARKER_LENGTH:
             return None
-        self._position += length
-        return self._data[self._position - length : self._position]
+        self._read_offset += length
+        return self._record_bytes[self._read_offset - length : self._read_offset]
 
     def read_fields(self) -> Iterator[bytes | None]:
-        while self._position < len(self._data):
+        while self._read_offset < len(self._record_bytes):
             yield self.read_field()

@@ -36,8 +36,8 @@ class LeaseKeeper:
         self._random = caller.world.random(f"keeper {caller.name}")
         self._client_number = number
         self._machines = machines
-        self._leases_granted = 0
-        self._stopped = False
+        self._granted_lease_count = 0
+        self._is_stopped = False
 
     def run(self) -> Deferred[None]:
         """Start the workload; the Deferred fires once it finishes after `stop`."""
@@ -45,15 +45,15 @@ class LeaseKeeper:
 
     def stop(self) -> None:
         """Stop granting and renewing leases."""
-        self._stopped = True
+        self._is_stopped = True
 
     async def _run_workload(self) -> None:
-        while not self._stopped:
+        while not self._is_stopped:
             await self._caller.pause(self._random.uniform(0.0, 1.0))
-            self._leases_granted += 1
-            await self._hold_lease(self._client_number << 32 | self._leases_granted)
+            self._granted_lease_count += 1
+            await self._grant_and_keep_alive(self._client_number << 32 | self._granted_lease_count)
 
-    async def _hold_lease(self, lease: int) -> None:
+    async def _grant_and_keep_alive(self, lease: int) -> None:
         random, caller = self._random, self._caller
         machine = random.choice(self._machines)
         ttl = random.choice((2, 3, 5))
@@ -64,7 +64,7 @@ class LeaseKeeper:
             machine, PutRequest(key=b"kept/%d" % self._client_number, value=b"%x" % lease, lease=lease)
         )
         until = caller.world.clock.seconds() + random.uniform(2.0, 15.0)
-        while caller.world.clock.seconds() < until and not self._stopped:
+        while caller.world.clock.seconds() < until and not self._is_stopped:
             await caller.pause(random.uniform(0.2, 0.5) * granted.TTL)
             renewal = await caller.ask(machine, LeaseKeepAliveRequest(ID=lease), ttl / 2)
             if not isinstance(renewal, LeaseKeepAliveResponse):

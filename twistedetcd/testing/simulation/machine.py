@@ -15,7 +15,7 @@ from twistedetcd.testing.simulated_files import SimulatedFiles
 from twistedetcd.testing.simulation.process import MemberProcess
 from twistedetcd.testing.simulation.world import World
 
-EPOCH_SECONDS = 1_700_000_000.0
+WALL_CLOCK_START_SECONDS = 1_700_000_000.0
 """The base Unix time of simulated wall clocks."""
 
 
@@ -82,7 +82,7 @@ class Machine:
         self.clock_rate = 1.0 + self.random.uniform(-0.005, 0.005)
         wall = world.random(f"wall of {self.name}")
         self.is_embedded = wall.random() < 0.5
-        self.wall_clock_offset = EPOCH_SECONDS + wall.uniform(-1.0, 1.0)
+        self.wall_clock_offset = WALL_CLOCK_START_SECONDS + wall.uniform(-1.0, 1.0)
         self.base_disk_latency = DiskLatency()
         self.files = self._install_disk_hooks(SimulatedFiles(world.random(f"disk {self.name}")))
         self.process: MemberProcess | None = None
@@ -91,7 +91,7 @@ class Machine:
         self.expected_failure_reason = ""
         self.is_restart_disabled = self.stopped_after_removal = self.has_volatile_backend = False
         self._writes_until_power_cut: int | None = None
-        self._power_cut_counts_only_syncs = self._disk_fails_only_syncs = False
+        self._power_cut_counts_only_syncs = self._is_only_fsync_failing = False
         self._disk_latency_factor = 1.0
 
     def __repr__(self) -> str:
@@ -213,7 +213,7 @@ class Machine:
         """Make every disk write, or only fsyncs, fail with EIO."""
         self.note(f"disk now fails every {'fsync' if only_syncs else 'write'}")
         self.expected_failure_reason = "its disk returned I/O errors"
-        self.disk_error, self._disk_fails_only_syncs = errno.EIO, only_syncs
+        self.disk_error, self._is_only_fsync_failing = errno.EIO, only_syncs
 
     def slow_disk(self, factor: float) -> None:
         """Multiply the disk's normal latency by ``factor``."""
@@ -231,10 +231,10 @@ class Machine:
 
     def _install_disk_hooks(self, files: SimulatedFiles) -> SimulatedFiles:
         files.before_operation_hooks.append(self._before_file_operation)
-        files.operation_latency = self._disk_latency
+        files.latency_function = self._sample_disk_latency
         return files
 
-    def _disk_latency(self, operation: str, path: str) -> float:
+    def _sample_disk_latency(self, operation: str, path: str) -> float:
         if operation.startswith("sync"):
             return self._disk_latency_factor * self.random.expovariate(
                 1 / self.base_disk_latency.mean_sync_seconds
@@ -260,5 +260,5 @@ class Machine:
                 self.process.end()
                 self.world.clock.callLater(0, self.crash)
                 raise PowerCutError(errno.EIO, os.strerror(errno.EIO), path)
-        if self.disk_error is not None and (operation.startswith("sync") or not self._disk_fails_only_syncs):
+        if self.disk_error is not None and (operation.startswith("sync") or not self._is_only_fsync_failing):
             raise OSError(self.disk_error, os.strerror(self.disk_error), path)

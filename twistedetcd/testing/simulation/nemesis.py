@@ -46,50 +46,52 @@ class Nemesis:
         self.random = cluster.world.random("nemesis")
         self.client_network = client_network
         self.operator = operator
-        self._fault_kinds = list(kinds)
+        self._enabled_faults = list(kinds)
         if len(kinds) > FAULT_KIND_SUBSET_THRESHOLD:
-            self._fault_kinds = self.random.sample(self._fault_kinds, self.random.randint(2, len(kinds)))
+            self._enabled_faults = self.random.sample(
+                self._enabled_faults, self.random.randint(2, len(kinds))
+            )
         self._mean_fault_interval_seconds = self.random.choice(MEAN_FAULT_INTERVALS_SECONDS)
         cluster.world.note(
-            "", f"every {self._mean_fault_interval_seconds} s: {', '.join(self._fault_kinds) or 'nothing'}"
+            "", f"every {self._mean_fault_interval_seconds} s: {', '.join(self._enabled_faults) or 'nothing'}"
         )
-        self._stopped = not kinds
-        self._active_faults: dict[int, FaultCleanup] = {}
-        self._fault_count = 0
+        self._is_stopped = not kinds
+        self._cleanup_by_active_fault: dict[int, FaultCleanup] = {}
+        self._injected_fault_count = 0
 
     def start(self) -> None:
         """Schedule the next fault."""
-        if not self._stopped:
+        if not self._is_stopped:
             self.cluster.world.clock.callLater(
                 self.random.expovariate(1 / self._mean_fault_interval_seconds), self._inject_next_fault
             )
 
     def stop(self) -> None:
         """End all active faults and stop injecting new ones."""
-        self._stopped = True
-        for number in list(self._active_faults):
+        self._is_stopped = True
+        for number in list(self._cleanup_by_active_fault):
             self._end_fault(number)
         for machine in self.cluster.machines:
             machine.cancel_power_cut()
         self.cluster.world.note("", "all faults have ended")
 
     def _inject_next_fault(self) -> None:
-        if not self._stopped:
-            begin, min_seconds, max_seconds = FAULT_KINDS[self.random.choice(self._fault_kinds)]
+        if not self._is_stopped:
+            begin, min_seconds, max_seconds = FAULT_KINDS[self.random.choice(self._enabled_faults)]
             end = begin(self)
-            self._fault_count += 1
-            self._active_faults[self._fault_count] = end
+            self._injected_fault_count += 1
+            self._cleanup_by_active_fault[self._injected_fault_count] = end
             self.cluster.world.clock.callLater(
-                self.random.uniform(min_seconds, max_seconds), self._end_fault, self._fault_count
+                self.random.uniform(min_seconds, max_seconds), self._end_fault, self._injected_fault_count
             )
             self.start()
 
     def _end_fault(self, number: int) -> None:
-        end = self._active_faults.pop(number, None)
+        end = self._cleanup_by_active_fault.pop(number, None)
         if end is not None:
             end()
 
-    def choose_victim(self) -> Machine:
+    def choose_target_machine(self) -> Machine:
         """Choose a random machine, with a bias toward the leader."""
         leader = self.cluster.leader()
         if leader is not None and self.random.random() < 0.4:
@@ -99,16 +101,16 @@ class Nemesis:
 
 def crash(nemesis: Nemesis) -> FaultCleanup:
     """Cut a machine's power, immediately or during a later disk operation."""
-    random, machine = nemesis.random, nemesis.choose_victim()
+    random, machine = nemesis.random, nemesis.choose_target_machine()
     if random.random() < 0.5:
         machine.cut_power_after(random.randrange(40), only_syncs=random.random() < 0.5)
-        return _no_cleanup
+        return _no_op_cleanup
     return crash_and_keep_down(machine)
 
 
 def crash_for_long_outage(nemesis: Nemesis) -> FaultCleanup:
     """Crash a machine for long enough that its peers compact the entries it misses."""
-    return crash_and_keep_down(nemesis.choose_victim())
+    return crash_and_keep_down(nemesis.choose_target_machine())
 
 
 def crash_and_keep_down(machine: Machine) -> FaultCleanup:
@@ -121,12 +123,12 @@ def crash_all_machines(nemesis: Nemesis) -> FaultCleanup:
     """Cut the power to all machines at once."""
     for machine in nemesis.cluster.machines:
         machine.crash()
-    return _no_cleanup
+    return _no_op_cleanup
 
 
 def kill(nemesis: Nemesis) -> FaultCleanup:
     """Kill a member process and keep it down until the fault ends."""
-    machine = nemesis.choose_victim()
+    machine = nemesis.choose_target_machine()
     machine.kill()
     return _keep_machine_down(machine)
 
@@ -142,13 +144,13 @@ def _keep_machine_down(machine: Machine) -> FaultCleanup:
 
 def stop(nemesis: Nemesis) -> FaultCleanup:
     """Stop a member gracefully; the cluster then restarts it."""
-    nemesis.choose_victim().stop()
-    return _no_cleanup
+    nemesis.choose_target_machine().stop()
+    return _no_op_cleanup
 
 
 def pause(nemesis: Nemesis) -> FaultCleanup:
     """Pause a member process while its clock keeps running."""
-    machine = nemesis.choose_victim()
+    machine = nemesis.choose_target_machine()
     machine.pause()
     return machine.resume
 
@@ -173,7 +175,7 @@ def depose_leader(nemesis: Nemesis) -> FaultCleanup:
     random, cluster = nemesis.random, nemesis.cluster
     leader = cluster.leader()
     if leader is None:
-        return _no_cleanup
+        return _no_op_cleanup
     others = [machine.member_id for machine in cluster.machines if machine is not leader]
     cluster.world.note("", f"{leader.name} cut off, the leader")
     cluster.world.network.partition([leader.member_id], others)
@@ -207,14 +209,14 @@ def degrade_network(nemesis: Nemesis) -> FaultCleanup:
     return end_fault
 
 
-def silence(nemesis: Nemesis) -> FaultCleanup:
+def silence_members(nemesis: Nemesis) -> FaultCleanup:
     """Silence one or two members, which stay connected and keep receiving messages."""
     random, cluster = nemesis.random, nemesis.cluster
-    for machine in (nemesis.choose_victim(), nemesis.choose_victim()):
+    for machine in (nemesis.choose_target_machine(), nemesis.choose_target_machine()):
         seconds = random.uniform(0.5, 8.0)
         machine.note(f"is silent for {seconds:.1f} s")
         cluster.world.network.silence(machine.member_id, seconds)
-    return _no_cleanup
+    return _no_op_cleanup
 
 
 def slow_down_dns(nemesis: Nemesis) -> FaultCleanup:
@@ -243,36 +245,36 @@ def drop_client_messages(nemesis: Nemesis) -> FaultCleanup:
 def change_membership(nemesis: Nemesis) -> FaultCleanup:
     """Add or remove a cluster member."""
     nemesis.operator.change_membership()
-    return _no_cleanup
+    return _no_op_cleanup
 
 
 def transfer_leadership(nemesis: Nemesis) -> FaultCleanup:
     """Transfer leadership to a random member."""
     nemesis.operator.transfer_leadership()
-    return _no_cleanup
+    return _no_op_cleanup
 
 
 def shift_clock(nemesis: Nemesis) -> FaultCleanup:
     """Permanently shift one or all wall clocks by up to six hours."""
     random, cluster = nemesis.random, nemesis.cluster
     seconds = random.choice((-1.0, 1.0)) * random.choice((1.0, 60.0, 3600.0)) * random.uniform(0.1, 6.0)
-    for machine in cluster.machines if random.random() < 0.5 else [nemesis.choose_victim()]:
+    for machine in cluster.machines if random.random() < 0.5 else [nemesis.choose_target_machine()]:
         machine.shift_wall_clock(seconds)
-    return _no_cleanup
+    return _no_op_cleanup
 
 
 def suspend(nemesis: Nemesis) -> FaultCleanup:
     """Suspend a machine, including its monotonic clock."""
-    machine = nemesis.choose_victim()
+    machine = nemesis.choose_target_machine()
     machine.suspend()
     return machine.resume
 
 
 def exceed_quota(nemesis: Nemesis) -> FaultCleanup:
     """Temporarily lower a member's quota to trigger NOSPACE; the operator disarms the alarm later."""
-    machine = nemesis.choose_victim()
+    machine = nemesis.choose_target_machine()
     if machine.process is None or machine.process.assembly is None:
-        return _no_cleanup
+        return _no_op_cleanup
     machine.note("has reached its quota")
     quota = machine.process.assembly.member.quota
     before, quota.bytes_max = quota.bytes_max, 1
@@ -286,16 +288,16 @@ def exceed_quota(nemesis: Nemesis) -> FaultCleanup:
 
 def slow_disk(nemesis: Nemesis) -> FaultCleanup:
     """Increase one machine's disk latency."""
-    machine = nemesis.choose_victim()
+    machine = nemesis.choose_target_machine()
     machine.slow_disk(nemesis.random.choice((10.0, 50.0, 200.0)))
     return machine.clear_disk_faults
 
 
 def slow_down_wal(nemesis: Nemesis) -> FaultCleanup:
     """Delay one member's WAL saves by less than an election timeout, so that a leader keeps leading."""
-    machine = nemesis.choose_victim()
+    machine = nemesis.choose_target_machine()
     if machine.process is None or (thread := machine.process.wal_thread) is None:
-        return _no_cleanup
+        return _no_op_cleanup
     thread.extra_delay_seconds = nemesis.random.choice((0.03, 0.3, 0.8))
     machine.note(f"needs {thread.extra_delay_seconds} s more for each WAL save")
     return thread.resume
@@ -303,9 +305,9 @@ def slow_down_wal(nemesis: Nemesis) -> FaultCleanup:
 
 def stall_wal(nemesis: Nemesis) -> FaultCleanup:
     """Stall one member's WAL saves."""
-    machine = nemesis.choose_victim()
+    machine = nemesis.choose_target_machine()
     if machine.process is None or (thread := machine.process.wal_thread) is None:
-        return _no_cleanup
+        return _no_op_cleanup
     machine.note("has a stalled WAL")
     thread.stall()
     return thread.resume
@@ -313,10 +315,10 @@ def stall_wal(nemesis: Nemesis) -> FaultCleanup:
 
 def stall_backend(nemesis: Nemesis) -> FaultCleanup:
     """Stall one member's backend, and shrink its write buffer so that the workload can fill it."""
-    machine = nemesis.choose_victim()
+    machine = nemesis.choose_target_machine()
     process = machine.process
     if process is None or process.assembly is None or (thread := process.backend_thread) is None:
-        return _no_cleanup
+        return _no_op_cleanup
     machine.note("has a stalled backend")
     pending = process.assembly.member.pending
     pending.operations_max = nemesis.random.choice((20, 100, BUFFERED_OPERATIONS_MAX))
@@ -331,7 +333,7 @@ def stall_backend(nemesis: Nemesis) -> FaultCleanup:
 
 def fail_disk(nemesis: Nemesis) -> FaultCleanup:
     """Make a disk run out of space, fail all writes, or fail fsyncs while the data stays readable."""
-    machine = nemesis.choose_victim()
+    machine = nemesis.choose_target_machine()
     if nemesis.random.random() < 0.5:
         machine.fill_disk(nemesis.random.randrange(20_000))
     else:
@@ -339,7 +341,7 @@ def fail_disk(nemesis: Nemesis) -> FaultCleanup:
     return machine.clear_disk_faults
 
 
-def _no_cleanup() -> None:
+def _no_op_cleanup() -> None:
     """Do nothing, for faults that need no cleanup."""
 
 
@@ -353,7 +355,7 @@ FAULT_KINDS: Mapping[str, tuple[Callable[[Nemesis], FaultCleanup], float, float]
     "partition": (partition, 0.5, 8.0),
     "depose": (depose_leader, 4.0, 8.0),
     "network": (degrade_network, 1.0, 8.0),
-    "silence": (silence, 0.1, 1.0),
+    "silence": (silence_members, 0.1, 1.0),
     "names": (slow_down_dns, 2.0, 15.0),
     "clients": (drop_client_messages, 1.0, 8.0),
     "members": (change_membership, 0.0, 1.0),

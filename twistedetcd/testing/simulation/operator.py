@@ -60,7 +60,7 @@ class MembershipOperator:
         if not self.is_changing_membership:
             self._start_membership_change(self._add_or_remove_member())
 
-    def start_reconciliation(self) -> None:
+    def start_membership_reconciliation(self) -> None:
         """Reconcile the machines with the member list, unless a change is in progress."""
         if not self.is_changing_membership:
             self._start_membership_change(self._reconcile_membership())
@@ -75,21 +75,21 @@ class MembershipOperator:
     def _start_membership_change(self, work: Any) -> None:
         self.is_changing_membership = True
 
-        def on_change_finished(result: object) -> None:
+        def on_membership_change_finished(result: object) -> None:
             self.is_changing_membership = False
             if isinstance(result, Failure):
                 self._caller.world.problem("", f"the operator failed: {result.getTraceback()}")
 
-        Deferred.fromCoroutine(work).addBoth(on_change_finished)
+        Deferred.fromCoroutine(work).addBoth(on_membership_change_finished)
 
-    async def _send_request(self, request: Any) -> CallOutcome:
+    async def _send_request_with_retries(self, request: Any) -> CallOutcome:
         serving = [machine for machine in self._cluster.machines if machine.is_serving]
         return await self._caller.ask(self._random.choice(serving or self._cluster.machines), request, 8.0)
 
     async def _list_members(self) -> Sequence[Member]:
         """Return the member list, or an empty sequence if every attempt fails."""
         for _ in range(REQUEST_ATTEMPTS_MAX):
-            response = await self._send_request(MemberListRequest(linearizable=True))
+            response = await self._send_request_with_retries(MemberListRequest(linearizable=True))
             if isinstance(response, MemberListResponse):
                 return response.members
             await self._caller.pause(RETRY_DELAY_SECONDS)
@@ -107,21 +107,21 @@ class MembershipOperator:
         known = {machine.member_id for machine in self._cluster.machines}
         for member in members:
             if member.ID not in known:
-                await self._send_request(MemberRemoveRequest(ID=member.ID))
+                await self._send_request_with_retries(MemberRemoveRequest(ID=member.ID))
             elif member.isLearner:
-                await self._send_request(MemberPromoteRequest(ID=member.ID))
+                await self._send_request_with_retries(MemberPromoteRequest(ID=member.ID))
         await self._disarm_alarms()
         return members
 
     async def _disarm_alarms(self) -> None:
         """Disarm all alarms; a member raises its alarm again if the cause persists."""
-        response = await self._send_request(AlarmRequest())
+        response = await self._send_request_with_retries(AlarmRequest())
         if isinstance(response, AlarmResponse):
             for alarm in response.alarms:
                 disarm = AlarmRequest(
                     action=AlarmRequest.DEACTIVATE, alarm=alarm.alarm, memberID=alarm.memberID
                 )
-                await self._send_request(disarm)
+                await self._send_request_with_retries(disarm)
 
     async def _add_or_remove_member(self) -> None:
         members = await self._reconcile_membership()
@@ -135,14 +135,14 @@ class MembershipOperator:
             await self._add_member()
 
     async def _remove_member(self, member: Member) -> None:
-        await self._send_request(MemberRemoveRequest(ID=member.ID))
+        await self._send_request_with_retries(MemberRemoveRequest(ID=member.ID))
         await self._reconcile_membership()
 
     async def _add_member(self) -> None:
         cluster = self._cluster
         name, url = cluster.next_name()
         learner = self._random.random() < 0.5
-        response = await self._send_request(MemberAddRequest(peerURLs=[url], isLearner=learner))
+        response = await self._send_request_with_retries(MemberAddRequest(peerURLs=[url], isLearner=learner))
         if not isinstance(response, MemberAddResponse):
             return
         others = {

@@ -26,7 +26,7 @@ WAL_SEGMENT_BYTES = 32 * 1024
 """The WAL segment size, kept small to exercise segment rotation."""
 RETAINED_ENTRY_BYTES = 8 * 1024
 """Bytes of applied entries retained at startup, kept small so that lagging peers may need a snapshot."""
-UPTIME_SECONDS_MAX = 1_000_000.0
+INITIAL_UPTIME_SECONDS_MAX = 1_000_000.0
 """Maximum initial value of the monotonic clock, randomized to expose durable state that depends on it."""
 
 
@@ -59,9 +59,9 @@ class MemberProcess:
         self.machine = machine
         self.number = machine.start_count
         self.clock = MachineClock(
-            machine.world.clock, machine.clock_rate, machine.random.uniform(0.0, UPTIME_SECONDS_MAX)
+            machine.world.clock, machine.clock_rate, machine.random.uniform(0.0, INITIAL_UPTIME_SECONDS_MAX)
         )
-        self.clock.failed = self._report_exception
+        self.clock.failed = self._report_unhandled_exception
         self.reactor: WallClockReactor | None = None
         if machine.is_embedded:
             self.reactor = WallClockReactor(self.clock, machine.wall_clock_offset)
@@ -70,9 +70,9 @@ class MemberProcess:
         self.backend_thread: SimulatedThreads | None = None
         self.is_serving = self.has_exited = False
         self.connected_clients: dict[ConnectedClient, None] = {}
-        self._cleanup_callbacks: list[Callable[[], object]] = []
+        self._exit_cleanup_callbacks: list[Callable[[], object]] = []
         self._is_stopping = False
-        self._transport = machine.world.network.transport(machine.member_id, self.clock)
+        self._peer_transport = machine.world.network.transport(machine.member_id, self.clock)
 
     def __repr__(self) -> str:
         return "serving" if self.is_serving else "starting"
@@ -84,16 +84,16 @@ class MemberProcess:
     def _start_member(self) -> None:
         machine = self.machine
         try:
-            host = self._build_host(machine.join_info_if_needed())
-            self.assembly = assembly = MemberAssembly(machine.config, host, self._cleanup_callbacks)
-            assembly.member.apply_loop.on_raft_entry.append(self._check_voters)
-            assembly.member.apply_loop.on_caught_up.append(self._check_voters)
+            host = self._build_member_host(machine.join_info_if_needed())
+            self.assembly = assembly = MemberAssembly(machine.config, host, self._exit_cleanup_callbacks)
+            assembly.member.apply_loop.on_raft_entry.append(self._check_voters_match_membership)
+            assembly.member.apply_loop.on_backlog_applied.append(self._check_voters_match_membership)
             machine.world.assembled(self)
-            assembly.start().addCallbacks(self._on_ready, self._on_startup_failure)
+            assembly.start().addCallbacks(self._on_member_ready, self._on_startup_failure)
         except (MemberRemovedError, MemberError, OSError) as error:
             self._exit_on_error(error)
 
-    def _build_host(self, joined: JoinInfo | None) -> HostEnvironment:
+    def _build_member_host(self, joined: JoinInfo | None) -> HostEnvironment:
         machine, files = self.machine, self.machine.files
         clock = self.clock if self.reactor is None else monotonic_timers(self.reactor, self.clock)
         # Seed each process separately, so that its randomness is independent of the previous one's.
@@ -108,23 +108,23 @@ class MemberProcess:
             open_backend=lambda directory: (
                 MemoryBackend() if machine.has_volatile_backend else JournalBackend(files, directory)
             ),
-            log_options=lambda directory, busy: LogOptions(
+            build_wal_options=lambda directory, busy: LogOptions(
                 run_in_worker=worker,
                 run_sync=self.wal_thread,
                 segment_bytes=WAL_SEGMENT_BYTES,
                 applied_bytes=RETAINED_ENTRY_BYTES,
                 seconds=clock.seconds,
             ),
-            run_in_writer=self.backend_thread,
+            run_in_backend_writer=self.backend_thread,
             run_in_worker=worker,
             randrange=random.randrange,
             jitter=random.random,
-            transport=self._transport,
+            transport=self._peer_transport,
             join_info=joined,
             on_failure=lambda failure: self._exit_on_error(failure.value),
         )
 
-    def _on_ready(self, _: None) -> None:
+    def _on_member_ready(self, _: None) -> None:
         self.is_serving = True
         self.machine.note("serves clients")
         # A snapshot may just have arrived, whose configuration Raft has already taken over.
@@ -133,7 +133,7 @@ class MemberProcess:
         if mismatch := voter_mismatch(member, member.clustering.role.configuration):
             self.machine.world.problem(self.machine.name, mismatch)
 
-    def _check_voters(self, *_: object) -> None:
+    def _check_voters_match_membership(self, *_: object) -> None:
         """Check Raft's configuration whenever it may have changed. Startup replays it step by step."""
         if self.is_serving and self.assembly is not None and (text := voter_mismatch(self.assembly.member)):
             self.machine.world.problem(self.machine.name, text)
@@ -156,7 +156,7 @@ class MemberProcess:
             machine.world.problem(machine.name, f"member exited unexpectedly: {text}")
         self.clock.callLater(0, machine.exited, f"{text} ({machine.expected_failure_reason or 'unexpected'})")
 
-    def _report_exception(self) -> None:
+    def _report_unhandled_exception(self) -> None:
         """Report an exception that a reactor would have logged; called in the ``except`` clause."""
         if not self.has_exited:
             failure = Failure()
@@ -171,17 +171,17 @@ class MemberProcess:
             return
         self._is_stopping = True
         self.is_serving = False
-        self.assembly.member.stop().addBoth(self._on_stopped)
+        self.assembly.member.stop().addBoth(self._on_member_stopped)
 
-    def _on_stopped(self, result: object) -> None:
+    def _on_member_stopped(self, result: object) -> None:
         machine = self.machine
         if isinstance(result, Failure) and not (
             machine.expected_failure_reason and result.check(BackendError, MemberError, OSError, StoppedError)
         ):
             machine.world.problem(machine.name, f"member failed to shut down: {result.getTraceback()}")
-        while self._cleanup_callbacks and not self.has_exited:
+        while self._exit_cleanup_callbacks and not self.has_exited:
             try:
-                self._cleanup_callbacks.pop()()
+                self._exit_cleanup_callbacks.pop()()
             except OSError as error:
                 if not (
                     machine.expected_failure_reason or self.has_exited
@@ -196,7 +196,7 @@ class MemberProcess:
             self.has_exited = True
             self.is_serving = False
             self.clock.stop()
-            self.machine.world.network.detach(self.machine.member_id, self._transport)
+            self.machine.world.network.detach(self.machine.member_id, self._peer_transport)
             connected, self.connected_clients = self.connected_clients, {}
             for client in connected:
                 client.member_exited()

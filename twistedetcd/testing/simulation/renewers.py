@@ -21,11 +21,11 @@ from twistedetcd.testing.simulation.caller import Caller
 if TYPE_CHECKING:
     from twistedetcd.testing.simulation.machine import Machine
 
-KEEP_ALIVE_PATH = "/etcdserverpb.Lease/LeaseKeepAlive"
+KEEP_ALIVE_METHOD_PATH = "/etcdserverpb.Lease/LeaseKeepAlive"
 RENEWALS_PER_BURST = 1200
 BURST_SECONDS = 10.0
 """How long a client waits for the responses to a burst."""
-BURST_PROBABILITY = 0.03
+RENEWAL_BURST_PROBABILITY = 0.03
 """The share of revoked leases after which a burst follows."""
 
 
@@ -49,7 +49,7 @@ class LeaseRenewer:
         self._random = caller.world.random(f"renewer {caller.name}")
         self._last_lease_id = number << 32
         self._machines = machines
-        self._stopped = False
+        self._is_stopped = False
         self.burst_count = 0
 
     def run(self) -> Deferred[None]:
@@ -58,11 +58,11 @@ class LeaseRenewer:
 
     def stop(self) -> None:
         """Stop after the current lease."""
-        self._stopped = True
+        self._is_stopped = True
 
     async def _run_workload(self) -> None:
         random, caller, machines = self._random, self._caller, self._machines
-        while not self._stopped:
+        while not self._is_stopped:
             await caller.pause(random.uniform(0.0, 1.0))
             self._last_lease_id += 1
             lease = self._last_lease_id
@@ -74,7 +74,7 @@ class LeaseRenewer:
             revoked = await caller.ask(random.choice(machines), LeaseRevokeRequest(ID=lease))
             await caller.pause(0.0001)  # the checker orders calls only by different times
             await caller.ask(random.choice(machines), LeaseKeepAliveRequest(ID=lease))
-            if isinstance(revoked, LeaseRevokeResponse) and random.random() < BURST_PROBABILITY:
+            if isinstance(revoked, LeaseRevokeResponse) and random.random() < RENEWAL_BURST_PROBABILITY:
                 self._send_renewal_burst(random.choice(machines), lease)
 
     def _send_renewal_burst(self, machine: Machine, revoked: int) -> None:
@@ -96,7 +96,7 @@ class LeaseRenewer:
             self.burst_count += code is Code.OK
 
         call = self._caller.call(on_renewal_response, on_stream_ended)
-        call.begin(machine, KEEP_ALIVE_PATH, None)
+        call.begin(machine, KEEP_ALIVE_METHOD_PATH, None)
         call.send_batch([LeaseKeepAliveRequest(ID=lease).SerializeToString() for lease in leases])
         call.half_close()
         world.clock.callLater(BURST_SECONDS, call.cancel)

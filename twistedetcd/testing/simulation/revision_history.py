@@ -27,7 +27,7 @@ class RevisionHistory:
     """
 
     def __init__(self, world: World) -> None:
-        self._world = world
+        self._simulation_environment = world
         self._changes_by_revision: dict[int, Change] = {}
         world.on_assembled.append(self._attach_change_listener)
 
@@ -59,13 +59,15 @@ class RevisionHistory:
         for revision, changed in by_revision.items():
             known = self._changes_by_revision.get(revision)
             if known is None:
-                self._changes_by_revision[revision] = Change(revision, changed, self._world.clock.seconds())
+                self._changes_by_revision[revision] = Change(
+                    revision, changed, self._simulation_environment.clock.seconds()
+                )
             elif known.events != changed:
                 text = (
                     f"revision {revision} is {_format_events(changed)} here, "
                     f"and {_format_events(known.events)} elsewhere"
                 )
-                self._world.problem(member_name, text)
+                self._simulation_environment.problem(member_name, text)
 
 
 @implementer(IWatchReceiver)
@@ -76,15 +78,15 @@ class ChangeListener:
 
     def __init__(self, chronicle: RevisionHistory, process: MemberProcess) -> None:
         assert process.assembly is not None, "the member must be initialized"
-        self._history = chronicle
-        self._process = process
+        self._revision_history = chronicle
+        self._member_process = process
         self._watches = process.assembly.member.watches
         self._watches.watch(b"\0", b"", self)
 
     def changed(self, watches: Sequence[Any], batch: Any) -> Sequence[Any]:
         """Record a batch of watch events, unless the member has crashed."""
-        if not self._process.has_exited:
-            self._history.record_events(self._process.machine.name, batch.events)
+        if not self._member_process.has_exited:
+            self._revision_history.record_events(self._member_process.machine.name, batch.events)
         return ()
 
     def compacted(self, watch: Any, compact_revision: int) -> None:

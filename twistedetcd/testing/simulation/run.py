@@ -19,7 +19,7 @@ from twistedetcd.testing.simulation.caller import Caller, Record
 from twistedetcd.testing.simulation.calls import NetworkConditions
 from twistedetcd.testing.simulation.clients import WorkloadClient
 from twistedetcd.testing.simulation.cluster import Cluster, founding_configs
-from twistedetcd.testing.simulation.ending import UnreadableMemberError, check_membership, read_history
+from twistedetcd.testing.simulation.ending import UnreadableMemberError, check_membership, read_member_history
 from twistedetcd.testing.simulation.keepers import LeaseKeeper
 from twistedetcd.testing.simulation.malformed import MalformedClient
 from twistedetcd.testing.simulation.nemesis import FAULT_KINDS, Nemesis
@@ -32,9 +32,9 @@ from twistedetcd.testing.simulation.world import World
 DEFAULT_DURATION_SECONDS = 60.0
 """Default duration of fault injection, in simulated seconds."""
 CLIENT_COUNT, LEASE_KEEPER_COUNT, WATCHER_COUNT = 5, 2, 3
-CALLS_PER_SECOND = 20.0
+CLIENT_CALLS_PER_SECOND = 20.0
 """Combined operation rate of all clients, excluding time spent waiting for responses."""
-START_TIMEOUT_SECONDS = 30.0
+CLUSTER_START_TIMEOUT_SECONDS = 30.0
 """Timeout for a new cluster to start serving."""
 AUTH_ENABLED_PROBABILITY = 0.3
 """Fraction of runs with authentication enabled."""
@@ -119,7 +119,7 @@ class Simulation:
         machines = self.cluster.machines
         callers = [self._new_caller(f"c{number}") for number in range(1, CLIENT_COUNT + 1)]
         self.clients = [
-            WorkloadClient(caller, number, machines, CALLS_PER_SECOND / CLIENT_COUNT)
+            WorkloadClient(caller, number, machines, CLIENT_CALLS_PER_SECOND / CLIENT_COUNT)
             for number, caller in enumerate(callers, 1)
         ]
         self._malformed_client = MalformedClient(callers[0], machines)
@@ -149,19 +149,21 @@ class Simulation:
         Args:
             seconds: Duration of fault injection, in simulated seconds.
         """
-        observer = _FailureObserver(self.world)
+        observer = _LoggedFailureObserver(self.world)
         globalLogPublisher.addObserver(observer)
         try:
-            return self._run_and_verify(seconds)
+            return self._run_workload_and_verify(seconds)
         finally:
             globalLogPublisher.removeObserver(observer)
 
-    def _run_and_verify(self, seconds: float) -> SimulationResult:
+    def _run_workload_and_verify(self, seconds: float) -> SimulationResult:
         world, cluster = self.world, self.cluster
         cluster.start()
-        if not cluster.wait_until(lambda: all(m.is_serving for m in cluster.machines), START_TIMEOUT_SECONDS):
+        if not cluster.wait_until(
+            lambda: all(m.is_serving for m in cluster.machines), CLUSTER_START_TIMEOUT_SECONDS
+        ):
             world.problem("", f"the cluster did not start: {cluster.machines}")
-            return self._build_outcome([])
+            return self._build_simulation_result([])
         running = [client.run() for client in self.clients]
         running += [keeper.run() for keeper in self.lease_keepers]
         running.append(self.renewer.run())
@@ -174,9 +176,9 @@ class Simulation:
         self.nemesis.start()
         world.clock.advance(seconds)
         self.nemesis.stop()
-        if not self._wait_for_recovery():
+        if not self._wait_for_cluster_recovery():
             world.problem("", f"the cluster did not recover: {cluster.machines}")
-            return self._build_outcome([])
+            return self._build_simulation_result([])
         healed_at = world.clock.seconds()
         world.clock.advance(5.0)
         for client in self.clients:
@@ -196,19 +198,19 @@ class Simulation:
                 done.addErrback(lambda failure: world.problem("", failure.getTraceback()))
         if self.administrator is not None:
             self.administrator.check_permission_enforcement()
-        return self._build_outcome(self._verify_history(healed_at))
+        return self._build_simulation_result(self._verify_client_history(healed_at))
 
-    def _wait_for_recovery(self) -> bool:
+    def _wait_for_cluster_recovery(self) -> bool:
         """Reconcile the membership and wait until all members are serving; return false on timeout."""
         cluster, operator = self.cluster, self.operator
         if not cluster.wait_until(lambda: not operator.is_changing_membership, RECOVERY_TIMEOUT_SECONDS):
             return False
-        operator.start_reconciliation()
+        operator.start_membership_reconciliation()
         return cluster.wait_until(
             lambda: not operator.is_changing_membership and cluster.recovered(), RECOVERY_TIMEOUT_SECONDS
         )
 
-    def _verify_history(self, healed_at: float) -> list[Violation]:
+    def _verify_client_history(self, healed_at: float) -> list[Violation]:
         """Read the members' final state and check the client history against it."""
         world = self.world
         results: list[object] = []
@@ -238,11 +240,11 @@ class Simulation:
         if not isinstance(everything, RangeResponse):
             raise UnreadableMemberError(f"{first.name} failed the final read: {everything}")
         return {
-            machine.name: await read_history(caller, machine, everything.header.revision)
+            machine.name: await read_member_history(caller, machine, everything.header.revision)
             for machine in self.cluster.voters()
         }
 
-    def _build_outcome(self, violations: Sequence[Violation]) -> SimulationResult:
+    def _build_simulation_result(self, violations: Sequence[Violation]) -> SimulationResult:
         operations = self.client_history.operations
         refusals = Counter(
             operation.outcome.text.removeprefix(f"{NoSpaceError.code.name} ")
@@ -270,16 +272,16 @@ class Simulation:
 
 
 @implementer(ILogObserver)
-class _FailureObserver:
+class _LoggedFailureObserver:
     """A log observer that reports every logged ``Failure`` as a simulation problem."""
 
     def __init__(self, world: World) -> None:
-        self._world = world
+        self._simulation_environment = world
 
     def __call__(self, event: LogEvent) -> None:
         failure = event.get("log_failure")
         if failure is not None:
-            self._world.problem("", f"logged: {formatEvent(event)} {failure.getTraceback()}")
+            self._simulation_environment.problem("", f"logged: {formatEvent(event)} {failure.getTraceback()}")
 
 
 def run(

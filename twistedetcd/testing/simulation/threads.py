@@ -36,7 +36,7 @@ class SimulatedThreads:
 
     def __init__(self, clock: MachineClock, files: SimulatedFiles, random: Random, count: int) -> None:
         self._clock = clock
-        self._files = files
+        self._simulated_files = files
         self._random = random
         self._idle_thread_count = count
         self.extra_delay_seconds = 0.0
@@ -46,7 +46,7 @@ class SimulatedThreads:
     def __call__(self, work: Callable[[], Any]) -> Deferred[Any]:
         done: Deferred[Any] = Deferred()
         self._queued_tasks.append((work, done))
-        self._start_tasks()
+        self._start_queued_tasks()
         return done
 
     def stall(self) -> None:
@@ -56,9 +56,9 @@ class SimulatedThreads:
     def resume(self) -> None:
         """End a stall, and any extra delay."""
         self._is_stalled, self.extra_delay_seconds = False, 0.0
-        self._start_tasks()
+        self._start_queued_tasks()
 
-    def _start_tasks(self) -> None:
+    def _start_queued_tasks(self) -> None:
         while self._idle_thread_count and self._queued_tasks and not self._is_stalled:
             self._idle_thread_count -= 1
             work, done = self._queued_tasks.popleft()
@@ -67,15 +67,15 @@ class SimulatedThreads:
             )
 
     def _run_task(self, work: Callable[[], Any], done: Deferred[Any]) -> None:
-        before = self._files.busy_seconds
+        before = self._simulated_files.total_latency_seconds
         try:
             result = work()
         except Exception:
             result = Failure()
-        seconds = self._files.busy_seconds - before + self.extra_delay_seconds
+        seconds = self._simulated_files.total_latency_seconds - before + self.extra_delay_seconds
         self._clock.callLater(seconds, self._finish_task, result, done)
 
     def _finish_task(self, result: Any, done: Deferred[Any]) -> None:
         self._idle_thread_count += 1
-        self._start_tasks()
+        self._start_queued_tasks()
         done.callback(result)  # a Failure runs the errbacks

@@ -6,7 +6,7 @@ from collections import deque
 
 from twistedetcd.testing.clock import SimulatedClock
 
-LINES_MAX = 200_000
+TRANSCRIPT_LINES_MAX = 200_000
 """Maximum number of transcript lines; older lines are dropped."""
 
 
@@ -22,7 +22,7 @@ class Transcript:
 
     def __init__(self, clock: SimulatedClock) -> None:
         self._clock = clock
-        self.lines: deque[str] = deque(maxlen=LINES_MAX)
+        self.lines: deque[str] = deque(maxlen=TRANSCRIPT_LINES_MAX)
 
     def note(self, who: str, text: str) -> None:
         """Append a timestamped line attributed to ``who``."""

@@ -11,19 +11,19 @@ from twistedetcd.errors import Code
 from twistedetcd.pb.rpc_pb2 import WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse
 from twistedetcd.testing.checks import Watch
 from twistedetcd.testing.simulation.caller import Caller
-from twistedetcd.testing.simulation.requests import KEY_RANGES, WORKLOAD_KEYS
+from twistedetcd.testing.simulation.requests import WORKLOAD_KEY_RANGES, WORKLOAD_KEYS
 
 if TYPE_CHECKING:
     from twistedetcd.testing.simulation.calls import ClientCall
     from twistedetcd.testing.simulation.machine import Machine
     from twistedetcd.util.timers import TimedCall
 
-WATCH_PATH = "/etcdserverpb.Watch/Watch"
-CREATE_TIMEOUT_SECONDS = 3.0
+WATCH_METHOD_PATH = "/etcdserverpb.Watch/Watch"
+WATCH_CREATE_TIMEOUT_SECONDS = 3.0
 """Timeout for creating a watch, after which the client retries on a random member."""
-IDLE_TIMEOUT_SECONDS = 15.0
+WATCH_IDLE_TIMEOUT_SECONDS = 15.0
 """Inactivity timeout of a watch stream."""
-PROGRESS_INTERVAL_SECONDS = 2.0
+PROGRESS_REQUEST_INTERVAL_SECONDS = 2.0
 """Interval between watch progress requests."""
 RETRY_DELAY_SECONDS = 0.3
 """Mean delay before reconnecting a broken watch stream."""
@@ -42,7 +42,7 @@ class WatchClient:
         self.caller = caller
         self._random = caller.world.random(f"watcher {caller.name}")
         self._machines = machines
-        self._stopped = False
+        self._is_stopped = False
         self.revision = 1
         """The highest revision seen in a watch response."""
         self.stream: WatchStream | None = None
@@ -53,11 +53,11 @@ class WatchClient:
 
     def stop(self) -> None:
         """Stop opening new watch streams, leaving the current one open."""
-        self._stopped = True
+        self._is_stopped = True
 
     async def _run_watch_loop(self) -> None:
         before: Watch | None = None
-        while not self._stopped:
+        while not self._is_stopped:
             machine = self._random.choice(self._machines)
             request = self._new_watch_request() if before is None else self._build_resume_request(before)
             self.stream = stream = WatchStream(self, machine, request, before)
@@ -68,7 +68,11 @@ class WatchClient:
 
     def _new_watch_request(self) -> WatchCreateRequest:
         random = self._random
-        key, end = random.choice(KEY_RANGES) if random.random() < 0.7 else (random.choice(WORKLOAD_KEYS), b"")
+        key, end = (
+            random.choice(WORKLOAD_KEY_RANGES)
+            if random.random() < 0.7
+            else (random.choice(WORKLOAD_KEYS), b"")
+        )
         request = WatchCreateRequest(key=key, range_end=end)
         where = random.choice(("now", "now", "past", "future"))
         if where == "past":
@@ -106,57 +110,64 @@ class WatchStream:
     def __init__(
         self, watcher: WatchClient, machine: Machine, request: WatchCreateRequest, continues: Watch | None
     ) -> None:
-        self._watcher = watcher
+        self._watch_client = watcher
         self._caller = caller = watcher.caller
         self._clock = caller.world.clock
-        self._request = request
+        self._create_request = request
         self._previous_watch = continues
         self._called_at = self._clock.seconds()
-        self._responses: list[tuple[float, WatchResponse]] = []
+        self._timestamped_responses: list[tuple[float, WatchResponse]] = []
         self._machine = machine
         self.closed: Deferred[Watch] = Deferred()
-        self._watch_call: ClientCall = caller.call(self._on_message, self._on_status)
-        self._watch_call.begin(machine, WATCH_PATH, None)
+        self._watch_call: ClientCall = caller.call(self._on_watch_response, self._on_final_status)
+        self._watch_call.begin(machine, WATCH_METHOD_PATH, None)
         self._watch_call.send(WatchRequest(create_request=request).SerializeToString())
-        self._idle_timer: TimedCall = self._clock.callLater(CREATE_TIMEOUT_SECONDS, self._cancel_watch)
-        self._progress_timer: TimedCall = self._clock.callLater(
-            PROGRESS_INTERVAL_SECONDS, self._request_progress
+        self._idle_timer: TimedCall = self._clock.callLater(WATCH_CREATE_TIMEOUT_SECONDS, self._cancel_watch)
+        self._progress_request_timer: TimedCall = self._clock.callLater(
+            PROGRESS_REQUEST_INTERVAL_SECONDS, self._send_progress_request
         )
 
-    def _request_progress(self) -> None:
-        self._progress_timer = self._clock.callLater(PROGRESS_INTERVAL_SECONDS, self._request_progress)
+    def _send_progress_request(self) -> None:
+        self._progress_request_timer = self._clock.callLater(
+            PROGRESS_REQUEST_INTERVAL_SECONDS, self._send_progress_request
+        )
         self._watch_call.send(WatchRequest(progress_request=WatchProgressRequest()).SerializeToString())
 
-    def _on_message(self, message: bytes) -> None:
+    def _on_watch_response(self, message: bytes) -> None:
         response = WatchResponse.FromString(message)
-        self._responses.append((self._clock.seconds(), response))
-        self._idle_timer.reset(IDLE_TIMEOUT_SECONDS)
-        self._watcher.revision = max(self._watcher.revision, response.header.revision)
+        self._timestamped_responses.append((self._clock.seconds(), response))
+        self._idle_timer.reset(WATCH_IDLE_TIMEOUT_SECONDS)
+        self._watch_client.revision = max(self._watch_client.revision, response.header.revision)
         if response.canceled:
             self._caller.refused(self._machine, response.cancel_reason.rpartition("desc = ")[2])
             self._cancel_watch()
 
-    def _on_status(self, code: Code, text: str) -> None:
-        self._record_and_close(self._clock.seconds())
+    def _on_final_status(self, code: Code, text: str) -> None:
+        self._record_watch_and_close(self._clock.seconds())
 
     def _cancel_watch(self) -> None:
         self._watch_call.cancel()
-        self._record_and_close(self._clock.seconds())
+        self._record_watch_and_close(self._clock.seconds())
 
     def stop_recording(self) -> None:
         """End the recording at the end of a run, when the stream is still open."""
         if not self.closed.called:
-            self._record_and_close(None)
+            self._record_watch_and_close(None)
 
-    def _record_and_close(self, ended_at: float | None) -> None:
-        for timer in (self._idle_timer, self._progress_timer):
+    def _record_watch_and_close(self, ended_at: float | None) -> None:
+        for timer in (self._idle_timer, self._progress_request_timer):
             if timer.active():
                 timer.cancel()
         caller = self._caller
         watch = Watch(
-            caller.name, self._request, self._called_at, self._responses, ended_at, self._previous_watch
+            caller.name,
+            self._create_request,
+            self._called_at,
+            self._timestamped_responses,
+            ended_at,
+            self._previous_watch,
         )
-        if self._responses or ended_at is None:
+        if self._timestamped_responses or ended_at is None:
             caller.record.watches.append(watch)
         caller.world.note(caller.name, f"@{self._machine.name} {str(watch).removeprefix(caller.name)}")
         self.closed.callback(watch)

@@ -13,7 +13,7 @@ from twistedetcd.testing.simulation.transcript import Transcript
 if TYPE_CHECKING:
     from twistedetcd.testing.simulation.process import MemberProcess
 
-PROBLEMS_MAX = 20
+RECORDED_PROBLEMS_MAX = 20
 """Maximum number of problems recorded per run."""
 
 
@@ -45,10 +45,10 @@ class World:
         """Return an independent random number generator derived from the seed and ``purpose``."""
         return Random(f"{self.seed} {purpose}")
 
-    def assembled(self, process: MemberProcess) -> None:
+    def assembled(self, life: MemberProcess) -> None:
         """Call `on_assembled` for a member that has read its disk, and is about to start."""
         for callback in self.on_assembled:
-            callback(process)
+            callback(life)
 
     def note(self, who: str, text: str) -> None:
         """Append a line to the simulation's event log."""
@@ -58,5 +58,5 @@ class World:
     def problem(self, who: str, text: str) -> None:
         """Report an invariant violation, which fails the simulation."""
         self.note(who, f"PROBLEM: {text}")
-        if len(self.problems) < PROBLEMS_MAX:
+        if len(self.problems) < RECORDED_PROBLEMS_MAX:
             self.problems.append(f"{who}: {text}")

@@ -7,13 +7,13 @@ import sys
 from collections.abc import Iterable, Sequence
 from pathlib import Path
 
-from twistedetcd.testing.vectors.replay import replay, with_actual_outputs
+from twistedetcd.testing.vectors.replay import replace_expected_outputs, replay
 from twistedetcd.testing.vectors.syntax import VectorError
 
-_USAGE_ERROR_STATUS = 2
+_USAGE_ERROR_EXIT_STATUS = 2
 
 
-def parser() -> argparse.ArgumentParser:
+def build_argument_parser() -> argparse.ArgumentParser:
     """Return the command-line parser."""
     options = argparse.ArgumentParser(
         prog="python -m twistedetcd.testing.vectors",
@@ -45,7 +45,7 @@ def find_test_files(directories: Iterable[Path]) -> list[Path]:
     return files
 
 
-def check_file(path: Path) -> str | None:
+def check_vector_file(path: Path) -> str | None:
     """Replay a test file and return a description of its failure, or ``None`` if it passes."""
     try:
         failure = replay(path.read_text(encoding="utf-8"))
@@ -54,10 +54,10 @@ def check_file(path: Path) -> str | None:
     return None if failure is None else f"{path}:{failure.line}\n{failure}"
 
 
-def _rewrite_file(path: Path) -> str | None:
+def _rewrite_expected_outputs(path: Path) -> str | None:
     try:
         text = path.read_text(encoding="utf-8")
-        path.write_text(with_actual_outputs(text), encoding="utf-8")
+        path.write_text(replace_expected_outputs(text), encoding="utf-8")
     except (OSError, UnicodeDecodeError, VectorError) as error:
         return f"{path}: {error}"
     return None
@@ -65,15 +65,15 @@ def _rewrite_file(path: Path) -> str | None:
 
 def main(arguments: Sequence[str] | None = None) -> int:
     """Replay or rewrite the test files selected on the command line, and return the exit status."""
-    options = parser().parse_args(arguments)
+    options = build_argument_parser().parse_args(arguments)
     try:
         files = find_test_files(options.directories)
     except VectorError as error:
         print(error, file=sys.stderr)
-        return _USAGE_ERROR_STATUS
+        return _USAGE_ERROR_EXIT_STATUS
     failed = 0
     for path in files:
-        problem = _rewrite_file(path) if options.rewrite else check_file(path)
+        problem = _rewrite_expected_outputs(path) if options.rewrite else check_vector_file(path)
         failed += problem is not None
         print(f"ok      {path}" if problem is None else f"FAILED  {problem}")
     print(f"{len(files) - failed} passed, {failed} failed")

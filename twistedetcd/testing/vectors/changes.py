@@ -17,24 +17,24 @@ class ConfChangeRunner:
     """The runner for one file of configuration change directives."""
 
     def __init__(self) -> None:
-        self._configuration = ConfState()
+        self._conf_state = ConfState()
         self._progress_by_member: dict[int, Progress] = {}
-        self._inflights_template = Inflights(10)
-        self._last_index = 0
+        self._empty_inflight_window = Inflights(10)
+        self._last_log_index = 0
 
     def run_directive(self, directive: Directive) -> str:
         """Apply a change and return the new configuration and member progress, or the error text."""
         try:
-            return self._apply_change(directive)
+            return self._apply_conf_change(directive)
         except (CommandError, ConfChangeError, InvariantError) as error:
             return str(error)
         finally:
-            self._last_index += 1
+            self._last_log_index += 1
 
-    def _apply_change(self, directive: Directive) -> str:
+    def _apply_conf_change(self, directive: Directive) -> str:
         changes = parse_conf_changes(directive.input)
         changer = ConfChanger(
-            self._configuration, self._progress_by_member, self._last_index, self._inflights_template
+            self._conf_state, self._progress_by_member, self._last_log_index, self._empty_inflight_window
         )
         if directive.command == "simple":
             changer.simple(changes)
@@ -51,7 +51,7 @@ class ConfChangeRunner:
             changer.leave_joint()
         else:
             raise CommandError("unknown command")
-        self._configuration, self._progress_by_member = changer.result()
-        lines = [describe(self._configuration)]
+        self._conf_state, self._progress_by_member = changer.result()
+        lines = [describe(self._conf_state)]
         lines += [f"{member}: {progress}" for member, progress in self._progress_by_member.items()]
         return "".join(line + "\n" for line in lines)

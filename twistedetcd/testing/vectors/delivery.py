@@ -8,8 +8,12 @@ from collections.abc import Callable
 from twistedetcd.raft.describe import message_type_name
 from twistedetcd.raft.errors import RaftError
 from twistedetcd.raft.types import Message, MessageType
-from twistedetcd.testing.vectors.driving import handle_ready, process_next_append, process_next_apply
-from twistedetcd.testing.vectors.environment import Environment, Node
+from twistedetcd.testing.vectors.driving import (
+    process_next_storage_append,
+    process_next_storage_apply,
+    process_node_ready,
+)
+from twistedetcd.testing.vectors.environment import ClusterEnvironment, Node
 from twistedetcd.testing.vectors.rendering import format_message
 from twistedetcd.testing.vectors.syntax import Directive, VectorError, parse_number_argument
 
@@ -17,7 +21,7 @@ _MESSAGE_TYPE_BY_NAME = {message_type_name(kind): kind for kind in MessageType}
 _STABILIZE_ROUNDS_MAX = 10_000
 
 
-def deliver_msgs(environment: Environment, directive: Directive) -> None:
+def deliver_msgs(environment: ClusterEnvironment, directive: Directive) -> None:
     """``deliver-msgs [ID ...] [drop=(ID, ...)] [type=MsgX]``: deliver or drop in-flight messages."""
     recipients: list[tuple[int, bool]] = []
     kind = None
@@ -35,16 +39,16 @@ def deliver_msgs(environment: Environment, directive: Directive) -> None:
     ids = [id for id, _ in recipients]
     if len(set(ids)) != len(ids):
         raise VectorError("a node is named twice in deliver-msgs; list each node once")
-    handled = sum([_deliver_or_drop(environment, id, kind, drop=drop) for id, drop in recipients])
+    handled = sum([_deliver_or_drop_messages(environment, id, kind, drop=drop) for id, drop in recipients])
     if not handled:
         environment.output.write("no messages\n")
 
 
-def _deliver_or_drop(
-    environment: Environment, to: int, kind: MessageType | None = None, *, drop: bool = False
+def _deliver_or_drop_messages(
+    environment: ClusterEnvironment, to: int, kind: MessageType | None = None, *, drop: bool = False
 ) -> int:
     """Deliver or drop the in-flight messages to a node, and return their count."""
-    messages = environment.take_messages(to, kind, local=not drop)
+    messages = environment.take_messages_to_node(to, kind, local=not drop)
     for message in messages:
         environment.output.write(("dropped: " if drop else "") + format_message(message) + "\n")
         if drop:
@@ -56,7 +60,7 @@ def _deliver_or_drop(
     return len(messages)
 
 
-def send_snapshot(environment: Environment, directive: Directive) -> None:
+def send_snapshot(environment: ClusterEnvironment, directive: Directive) -> None:
     """``send-snapshot FROM TO``: queue a snapshot message, regardless of the recipient's progress."""
     ids = directive.node_ids()
     if len(ids) != 2:
@@ -68,53 +72,57 @@ def send_snapshot(environment: Environment, directive: Directive) -> None:
     environment.output.write(format_message(message))
 
 
-def stabilize(environment: Environment, directive: Directive) -> None:
+def stabilize(environment: ClusterEnvironment, directive: Directive) -> None:
     """``stabilize [ID ...] [log-level=LEVEL]``: process work and messages until the nodes are idle."""
-    with environment.output.preserve_level():
+    with environment.output.preserve_log_level():
         for key, value in directive.options():
             if key != "log-level":
                 raise VectorError(f"stabilize has no option {key}")
-            environment.output.set_level(value)
+            environment.output.set_log_level(value)
         nodes = [environment.node(id) for id in directive.node_ids()] or environment.nodes
         for _ in range(_STABILIZE_ROUNDS_MAX):
-            if not _stabilize_round(environment, nodes):
+            if not _run_stabilize_round(environment, nodes):
                 return
     raise VectorError(f"the nodes are not stable after {_STABILIZE_ROUNDS_MAX} rounds")
 
 
-def _stabilize_round(environment: Environment, nodes: list[Node]) -> bool:
+def _run_stabilize_round(environment: ClusterEnvironment, nodes: list[Node]) -> bool:
     """Process each node's Ready, messages and storage queues once; return whether there was any work."""
     output, active = environment.output, False
     for node in nodes:
         if node.raft.has_ready():
             active = True
             output.write(f"> {node.id} handling Ready\n")
-            with output.indented():
-                handle_ready(environment, node)
+            with output.indent_output():
+                process_node_ready(environment, node)
     for node in nodes:
         if any(message.to == node.id for message in environment.messages):
             active = True
             output.write(f"> {node.id} receiving messages\n")
-            with output.indented():
-                _deliver_or_drop(environment, node.id)
+            with output.indent_output():
+                _deliver_or_drop_messages(environment, node.id)
     for node in nodes:
-        active |= _drain_thread_queue(environment, node, node.append_queue, "append", process_next_append)
+        active |= _drain_storage_thread_queue(
+            environment, node, node.append_queue, "append", process_next_storage_append
+        )
     for node in nodes:
-        active |= _drain_thread_queue(environment, node, node.apply_queue, "apply", process_next_apply)
+        active |= _drain_storage_thread_queue(
+            environment, node, node.apply_queue, "apply", process_next_storage_apply
+        )
     return active
 
 
-def _drain_thread_queue(
-    environment: Environment,
+def _drain_storage_thread_queue(
+    environment: ClusterEnvironment,
     node: Node,
     queue: deque[Message],
     thread: str,
-    work: Callable[[Environment, Node], None],
+    work: Callable[[ClusterEnvironment, Node], None],
 ) -> bool:
     if not queue:
         return False
     environment.output.write(f"> {node.id} processing {thread} thread\n")
     while queue:
-        with environment.output.indented():
+        with environment.output.indent_output():
             work(environment, node)
     return True

@@ -24,11 +24,11 @@ class OutputBuffer:
         self._buffered_text: list[str] = []
 
     @property
-    def is_suppressed(self) -> bool:
+    def is_output_suppressed(self) -> bool:
         """Whether all output is suppressed."""
         return self._log_level == _SILENT_LOG_LEVEL
 
-    def set_level(self, name: str) -> None:
+    def set_log_level(self, name: str) -> None:
         """
         Set the minimum log level to capture.
 
@@ -40,7 +40,7 @@ class OutputBuffer:
         self._log_level = LOG_LEVELS.index(name.upper())
 
     @contextmanager
-    def preserve_level(self) -> Iterator[None]:
+    def preserve_log_level(self) -> Iterator[None]:
         """Restore the current log level when the context exits."""
         level = self._log_level
         try:
@@ -50,7 +50,7 @@ class OutputBuffer:
 
     def write(self, text: str) -> None:
         """Append text verbatim, unless output is suppressed."""
-        if not self.is_suppressed:
+        if not self.is_output_suppressed:
             self._buffered_text.append(text)
 
     def trace(self, level: str, text: str, /, **fields: object) -> None:
@@ -59,7 +59,7 @@ class OutputBuffer:
             self.write(f"{level} {text.format(**fields)}\n")
 
     @contextmanager
-    def indented(self) -> Iterator[None]:
+    def indent_output(self) -> Iterator[None]:
         """Indent output written within the context by two spaces, ending each line with a newline."""
         outer, self._buffered_text = self._buffered_text, []
         try:
@@ -81,11 +81,11 @@ class SnapshotHistoryStorage(MemoryStorage):
 
     def __init__(self, first: Snapshot) -> None:
         super().__init__()
-        self.history = [first]
+        self.applied_snapshots = [first]
 
     def snapshot(self) -> Snapshot:
         """Return a snapshot of the state after the last applied entry."""
-        return self.history[-1]
+        return self.applied_snapshots[-1]
 
 
 @dataclass(slots=True)
@@ -105,7 +105,7 @@ class Node:
 
 
 @dataclass(slots=True)
-class Environment:
+class ClusterEnvironment:
     """The nodes, in-flight messages and output of one test file."""
 
     nodes: list[Node] = field(default_factory=list)
@@ -119,7 +119,9 @@ class Environment:
             raise VectorError(f"there is no node {id}")
         return self.nodes[id - 1]
 
-    def take_messages(self, to: int, kind: MessageType | None = None, *, local: bool = True) -> list[Message]:
+    def take_messages_to_node(
+        self, to: int, kind: MessageType | None = None, *, local: bool = True
+    ) -> list[Message]:
         """
         Remove and return the in-flight messages addressed to a node.
 
@@ -131,11 +133,11 @@ class Environment:
         taken, left = list[Message](), list[Message]()
         for message in self.messages:
             wanted = message.to == to and (kind is None or message.type is kind)
-            (taken if wanted and (local or not _is_local_message(message)) else left).append(message)
+            (taken if wanted and (local or not _is_storage_thread_message(message)) else left).append(message)
         self.messages = left
         return taken
 
 
-def _is_local_message(message: Message) -> bool:
+def _is_storage_thread_message(message: Message) -> bool:
     threads = (APPEND_THREAD, APPLY_THREAD)
     return message.sender == message.to or message.sender in threads or message.to in threads

@@ -9,7 +9,7 @@ from typing import Any
 from twistedetcd.raft.config import Config
 from twistedetcd.raft.node import RawNode
 from twistedetcd.raft.types import NO_LIMIT, ConfState, Snapshot
-from twistedetcd.testing.vectors.environment import Environment, Node, SnapshotHistoryStorage
+from twistedetcd.testing.vectors.environment import ClusterEnvironment, Node, SnapshotHistoryStorage
 from twistedetcd.testing.vectors.syntax import (
     CommandError,
     Directive,
@@ -41,11 +41,11 @@ _RAFT_CONFIG_OPTIONS: dict[str, tuple[str, Callable[[str], Any]]] = {
     "step-down-on-removal": ("step_down_on_removal", parse_boolean_argument),
 }
 """The `Config` field and value parser for each ``add-nodes`` option."""
-_LEASE_BASED_BY_OPTION = {"safe": False, "lease-based": True}
+_IS_LEASE_BASED_BY_READ_OPTION = {"safe": False, "lease-based": True}
 
 
 @dataclass(slots=True)
-class _NodeTemplate:
+class _NewNodeSettings:
     """The settings shared by all nodes of one ``add-nodes`` command."""
 
     config: dict[str, Any] = field(default_factory=lambda: dict(_DEFAULT_RAFT_CONFIG))
@@ -67,9 +67,9 @@ class _NodeTemplate:
         elif key == "content":
             self.snapshot_data = value.encode()
         elif key == "read-only":
-            if value not in _LEASE_BASED_BY_OPTION:
+            if value not in _IS_LEASE_BASED_BY_READ_OPTION:
                 raise CommandError(f'invalid read-only option "{value}"')
-            self.config["lease_based_reads"] = _LEASE_BASED_BY_OPTION[value]
+            self.config["lease_based_reads"] = _IS_LEASE_BASED_BY_READ_OPTION[value]
         else:
             raise VectorError(f"add-nodes has no option {key}")
 
@@ -84,9 +84,9 @@ class _NodeTemplate:
         return snapshot._replace(term=1)
 
 
-def add_nodes(environment: Environment, directive: Directive) -> None:
+def add_nodes(environment: ClusterEnvironment, directive: Directive) -> None:
     """``add-nodes N [OPTION=VALUE ...]``: add N nodes with the given settings."""
-    template = _NodeTemplate()
+    template = _NewNodeSettings()
     for key, value in directive.options():
         template.set_option(key, value)
     snapshot = template.snapshot()
@@ -94,7 +94,7 @@ def add_nodes(environment: Environment, directive: Directive) -> None:
         environment.nodes.append(_new_node(environment, snapshot, template.config))
 
 
-def _new_node(environment: Environment, snapshot: Snapshot, options: dict[str, Any]) -> Node:
+def _new_node(environment: ClusterEnvironment, snapshot: Snapshot, options: dict[str, Any]) -> Node:
     storage = SnapshotHistoryStorage(snapshot)
     if snapshot.index:
         storage.apply_snapshot(snapshot)

@@ -9,7 +9,7 @@ from twistedetcd.raft.types import (
     ConfChangeType,
     ConfChangeV2,
 )
-from twistedetcd.testing.vectors.environment import Environment
+from twistedetcd.testing.vectors.environment import ClusterEnvironment
 from twistedetcd.testing.vectors.syntax import CommandError, Directive, VectorError, parse_bool, parse_uint
 
 _CHANGE_TYPE_BY_LETTER = {
@@ -18,7 +18,7 @@ _CHANGE_TYPE_BY_LETTER = {
     "r": ConfChangeType.REMOVE_NODE,
     "u": ConfChangeType.UPDATE_NODE,
 }
-_TRANSITION_BY_NAME = {
+_JOINT_TRANSITION_BY_NAME = {
     "auto": ConfChangeTransition.AUTO,
     "implicit": ConfChangeTransition.JOINT_IMPLICIT,
     "explicit": ConfChangeTransition.JOINT_EXPLICIT,
@@ -42,14 +42,14 @@ def parse_conf_changes(text: str) -> tuple[ConfChangeSingle, ...]:
     return tuple(changes)
 
 
-def propose(environment: Environment, directive: Directive) -> None:
+def propose(environment: ClusterEnvironment, directive: Directive) -> None:
     """``propose ID WORD``: propose an entry with WORD as its data."""
     if len(directive.arguments) != 2 or directive.arguments[1].values:
         raise VectorError("propose needs a node and one word of entry data")
     environment.node(directive.first_node_id()).raft.propose([directive.arguments[1].key.encode()])
 
 
-def propose_conf_change(environment: Environment, directive: Directive) -> None:
+def propose_conf_change(environment: ClusterEnvironment, directive: Directive) -> None:
     """``propose-conf-change ID [v1=BOOL] [transition=auto|implicit|explicit]``: propose the input changes."""
     node = environment.node(directive.first_node_id())
     use_v1, transition = False, ConfChangeTransition.AUTO
@@ -58,8 +58,8 @@ def propose_conf_change(environment: Environment, directive: Directive) -> None:
             use_v1 = parse_bool(value)
         elif key != "transition":
             raise CommandError(f"unknown command {key}")
-        elif value in _TRANSITION_BY_NAME:
-            transition = _TRANSITION_BY_NAME[value]
+        elif value in _JOINT_TRANSITION_BY_NAME:
+            transition = _JOINT_TRANSITION_BY_NAME[value]
         else:
             raise CommandError(f"unknown transition {value}")
     changes = parse_conf_changes(directive.input)

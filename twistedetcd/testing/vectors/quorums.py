@@ -22,7 +22,7 @@ _VOTE_RESULT_NAMES = {
     VoteResult.WON: "VoteWon",
 }
 _VOTE_BY_LETTER = {"y": True, "n": False}
-_UNKNOWN_VALUE = "_"
+_MISSING_VALUE_PLACEHOLDER = "_"
 
 _VoterValueT = TypeVar("_VoterValueT")
 
@@ -71,9 +71,10 @@ def _run_committed_directive(directive: Directive) -> str:
     first, second, values = _parse_voter_sets(directive)
     ids = [*first, *(second or [])]
     acknowledged = _values_by_voter(
-        ids, [None if value == _UNKNOWN_VALUE else _parse_positive_index(value) for value in values]
+        ids,
+        [None if value == _MISSING_VALUE_PLACEHOLDER else _parse_positive_index(value) for value in values],
     )
-    table = _format_index_table(sorted(set(ids)), acknowledged)
+    table = _format_voter_index_table(sorted(set(ids)), acknowledged)
     if second is None:
         index = majority_acked_index(first, acknowledged)
         lines = _cross_check_commit_index(first, acknowledged, index)
@@ -117,7 +118,7 @@ def _parse_positive_index(text: str) -> int:
     return value
 
 
-def _format_index_table(ids: Sequence[int], acknowledged: Mapping[int, int]) -> str:
+def _format_voter_index_table(ids: Sequence[int], acknowledged: Mapping[int, int]) -> str:
     """Format one row per voter, with its index and a bar that shows how many voters it is ahead of."""
     if not ids:
         return "<empty majority quorum>"
@@ -144,7 +145,7 @@ def _format_index(index: int) -> str:
 def _run_vote_directive(directive: Directive) -> str:
     first, second, values = _parse_voter_sets(directive)
     for value in values:
-        if value not in (*_VOTE_BY_LETTER, _UNKNOWN_VALUE):
+        if value not in (*_VOTE_BY_LETTER, _MISSING_VALUE_PLACEHOLDER):
             raise VectorError(f"a vote is y, n or _, not {value!r}")
     votes = _values_by_voter([*first, *(second or [])], [_VOTE_BY_LETTER.get(value) for value in values])
     if second is None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from twistedetcd.raft.changebytes import decode_change
+from twistedetcd.raft.changebytes import decode_conf_change
 from twistedetcd.raft.describe import message_type_name, quoted, role_name
 from twistedetcd.raft.types import (
     APPEND_THREAD,
@@ -26,7 +26,7 @@ _ENTRY_TYPE_NAMES = {
     EntryType.CONF_CHANGE: "EntryConfChange",
     EntryType.CONF_CHANGE_V2: "EntryConfChangeV2",
 }
-_SPECIAL_ID_NAMES = {NO_MEMBER: "None", APPEND_THREAD: "AppendThread", APPLY_THREAD: "ApplyThread"}
+_NAME_BY_RESERVED_ID = {NO_MEMBER: "None", APPEND_THREAD: "AppendThread", APPLY_THREAD: "ApplyThread"}
 _CHANGE_TYPE_LETTERS = ("v", "r", "u", "l")
 
 
@@ -69,13 +69,13 @@ def format_message(message: Message, indent: str = "") -> str:
         words.append(f"Entries:[{format_entry(message.entries[0])}]")
     elif message.entries:
         lines = (f"{indent}  {format_entry(entry)}" for entry in message.entries)
-        words.append(_format_block("Entries", lines, indent))
+        words.append(_format_bracketed_lines("Entries", lines, indent))
     text = " ".join(words)
     if message.snapshot is not None and message.snapshot.index:
         text += f"\n{indent}  Snapshot: {_format_snapshot(message.snapshot)}"
     if message.responses:
         lines = (format_message(response, indent + "  ") for response in message.responses)
-        text += " " + _format_block("Responses", lines, indent)
+        text += " " + _format_bracketed_lines("Responses", lines, indent)
     return text
 
 
@@ -85,11 +85,11 @@ def format_entry(entry: Entry) -> str:
     if kind is EntryType.NORMAL:
         payload = quoted(entry.data)
     else:
-        payload = " ".join(map(_format_single_change, decode_change(entry).as_v2().changes))
+        payload = " ".join(map(_format_conf_change_single, decode_conf_change(entry).as_v2().changes))
     return f"{entry.term}/{entry.index} {_ENTRY_TYPE_NAMES[kind]}" + (" " + payload if payload else "")
 
 
-def _format_single_change(single: ConfChangeSingle) -> str:
+def _format_conf_change_single(single: ConfChangeSingle) -> str:
     known = 0 <= single.type < len(_CHANGE_TYPE_LETTERS)
     return (_CHANGE_TYPE_LETTERS[single.type] if known else "unknown") + str(single.node_id)
 
@@ -119,12 +119,12 @@ def _format_id_list(members: Iterable[int]) -> str:
     return "[" + " ".join(map(str, members)) + "]"
 
 
-def _format_block(name: str, lines: Iterable[str], indent: str) -> str:
+def _format_bracketed_lines(name: str, lines: Iterable[str], indent: str) -> str:
     return f"{name}:[\n" + "".join(line + "\n" for line in lines) + f"{indent}]"
 
 
 def _format_id(member: int) -> str:
-    return _SPECIAL_ID_NAMES.get(member) or f"{member:x}"
+    return _NAME_BY_RESERVED_ID.get(member) or f"{member:x}"
 
 
 def _format_bool(value: bool) -> str:

@@ -31,7 +31,7 @@ class DirectiveRunner(Protocol):
         """Run a directive and return its output."""
 
 
-def create_runner(directives: list[Directive]) -> DirectiveRunner:
+def create_directive_runner(directives: list[Directive]) -> DirectiveRunner:
     """Return a new runner for a test file, chosen by its first recognized command."""
     for directive in directives:
         if directive.command in quorums.COMMANDS:
@@ -40,7 +40,7 @@ def create_runner(directives: list[Directive]) -> DirectiveRunner:
             return changes.ConfChangeRunner()
         if directive.command in commands.COMMANDS:
             break
-    return commands.InteractionRunner()
+    return commands.ClusterInteractionRunner()
 
 
 def replay(text: str) -> OutputMismatch | None:
@@ -59,25 +59,25 @@ def replay(text: str) -> OutputMismatch | None:
     directives = parse(text)
     if not directives:
         raise VectorError("there is no directive in the file")
-    runner = create_runner(directives)
+    runner = create_directive_runner(directives)
     for directive in directives:
         actual = _run_directive(runner, directive)
         if actual != directive.expected:
-            return _first_difference(directive, actual)
+            return _find_first_mismatch(directive, actual)
     return None
 
 
-def with_actual_outputs(text: str) -> str:
+def replace_expected_outputs(text: str) -> str:
     """Return a test file's text with each expected output replaced by the actual output."""
     lines = text.split("\n")
     directives = parse(text)
-    runner, out, position = create_runner(directives), list[str](), 0
+    runner, out, position = create_directive_runner(directives), list[str](), 0
     for directive in directives:
         printed = _run_directive(runner, directive).split("\n")[:-1]
         if not all(line.strip() for line in printed):
             printed = [SEPARATOR, *printed, SEPARATOR, SEPARATOR]
-        out += [*lines[position : directive.separator_line], *printed]
-        position = directive.end_line
+        out += [*lines[position : directive.separator_line_number], *printed]
+        position = directive.end_line_number
     return "\n".join(out + lines[position:])
 
 
@@ -91,8 +91,8 @@ def _run_directive(runner: DirectiveRunner, directive: Directive) -> str:
     return actual if not actual or actual.endswith("\n") else actual + "\n"
 
 
-def _first_difference(directive: Directive, actual: str) -> OutputMismatch:
-    first = directive.end_line - len(directive.expected.split("\n")) + 2
+def _find_first_mismatch(directive: Directive, actual: str) -> OutputMismatch:
+    first = directive.end_line_number - len(directive.expected.split("\n")) + 2
     pairs = zip_longest(directive.expected.split("\n"), actual.split("\n"), fillvalue="")
     for line, (expected_line, actual_line) in enumerate(pairs, first):
         if expected_line != actual_line:

@@ -39,9 +39,9 @@ class Directive:
     expected: str
     line: int
     """The 1-based line number of the command."""
-    separator_line: int
+    separator_line_number: int
     """The line number of the ``----`` separator."""
-    end_line: int
+    end_line_number: int
     """The line number at which the expected output ends."""
 
     def node_ids(self) -> list[int]:
@@ -110,7 +110,7 @@ def parse(text: str) -> list[Directive]:
         if line and not line.startswith("#"):
             directive = _parse_directive(lines, position)
             directives.append(directive)
-            position = directive.end_line
+            position = directive.end_line_number
         else:
             position += 1
     return directives
@@ -129,7 +129,7 @@ def _parse_directive(lines: list[str], start: int) -> Directive:
         ) from None
     expected, end = _parse_expected_output(lines, separator + 1)
     try:
-        command, arguments = _parse_command_line(line)
+        command, arguments = _parse_command_and_arguments(line)
     except VectorError as error:
         raise VectorError(f"line {start + 1}: {error}") from None
     return Directive(
@@ -138,8 +138,8 @@ def _parse_directive(lines: list[str], start: int) -> Directive:
         input="\n".join(lines[position:separator]).strip(),
         expected="".join(line + "\n" for line in expected),
         line=start + 1,
-        separator_line=separator + 1,
-        end_line=end,
+        separator_line_number=separator + 1,
+        end_line_number=end,
     )
 
 
@@ -159,7 +159,7 @@ def _parse_expected_output(lines: list[str], start: int) -> tuple[list[str], int
     return lines[start:end], end
 
 
-def _parse_command_line(line: str) -> tuple[str, tuple[Argument, ...]]:
+def _parse_command_and_arguments(line: str) -> tuple[str, tuple[Argument, ...]]:
     command, _, rest = line.partition(" ")
     arguments = []
     rest = rest.strip(" ")
@@ -180,7 +180,7 @@ def _parse_argument(text: str) -> tuple[Argument, str]:
         return Argument(key.group()), after
     after = after[1:]
     if after.startswith("("):
-        values, after = _parse_list(after)
+        values, after = _parse_parenthesized_list(after)
         if after and not after.startswith(" "):
             raise VectorError(f"malformed directive argument: no space before {after!r}")
         return Argument(key.group(), values), after
@@ -188,7 +188,7 @@ def _parse_argument(text: str) -> tuple[Argument, str]:
     return Argument(key.group(), (value,)), space + after
 
 
-def _parse_list(text: str) -> tuple[tuple[str, ...], str]:
+def _parse_parenthesized_list(text: str) -> tuple[tuple[str, ...], str]:
     """Parse a leading parenthesized list; return its values and the remaining text."""
     depth, start, values = 0, 1, []
     for position, character in enumerate(text):

@@ -85,7 +85,7 @@ class IntegerTests(Case):
         """C.1: 10 and 1337 with a five-bit prefix."""
         self.read(b"\x2a")
         self.read(b"\x3f\x9a\x0a")
-        self.assertTrue(self.decoder.table_changed)
+        self.assertTrue(self.decoder.has_table_changed)
 
     def test_truncated_integer_is_an_error(self) -> None:
         for block in (b"\xff", b"\xff\x80", b"\x3f", b"\x7f\xff", b"\x0f", b"\x00\x7f", b"\x00\x7f\xff"):
@@ -139,7 +139,7 @@ class FieldTests(Case):
 
     def test_6_2_2_literal_without_indexing_is_not_inserted(self) -> None:
         self.assertEqual([(b":path", b"/x"), INSERTED], self.read(b"\x04\x02/x\x00\x01a\x01b"))
-        self.assertFalse(self.decoder.table_changed)
+        self.assertFalse(self.decoder.has_table_changed)
         self.assertRaises(HeaderBlockError, self.decoder.decode, b"\xbe")
 
     def test_6_2_3_never_indexed_literal_is_not_inserted(self) -> None:

@@ -10,7 +10,12 @@ from twistedetcd.api.http.cors import OriginPolicy
 from twistedetcd.api.http.page import Page
 from twistedetcd.server.member import EtcdServer
 
-_CONTENT_TYPES = {"html": b"text/html", "css": b"text/css", "js": b"text/javascript", "svg": b"image/svg+xml"}
+_CONTENT_TYPE_BY_EXTENSION = {
+    "html": b"text/html",
+    "css": b"text/css",
+    "js": b"text/javascript",
+    "svg": b"image/svg+xml",
+}
 _RESPONSE_HEADERS = {
     # With Trusted Types required and no policy allowed, the browser refuses to parse any string as markup.
     b"Content-Security-Policy": b"default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; "
@@ -23,7 +28,7 @@ _RESPONSE_HEADERS = {
 }
 
 
-class Console(Page):
+class WebConsolePage(Page):
     """Serves the console's files from memory, so that a request path never reaches the file system."""
 
     path = b"/console"
@@ -32,21 +37,21 @@ class Console(Page):
     def __init__(self, member: EtcdServer, origin_policy: OriginPolicy) -> None:
         super().__init__(member)
         self.origin_policy = origin_policy
-        self._files = {
+        self._assets_by_path = {
             b"/console/" + file.name.encode(): (kind, file.read_bytes())
             for file in (files(__name__) / "static").iterdir()
-            if (kind := _CONTENT_TYPES.get(file.name.rpartition(".")[2]))
+            if (kind := _CONTENT_TYPE_BY_EXTENSION.get(file.name.rpartition(".")[2]))
         }
-        self._files[b"/console/"] = self._files[b"/console/index.html"]
+        self._assets_by_path[b"/console/"] = self._assets_by_path[b"/console/index.html"]
 
     def serves(self, path: bytes) -> bool:
-        return path == self.path or path in self._files
+        return path == self.path or path in self._assets_by_path
 
     def get(self, request: Request) -> bytes:
         if request.path == self.path:
             request.redirect(b"console/")
             return b""
-        kind, body = self._files[request.path]
+        kind, body = self._assets_by_path[request.path]
         for name, value in _RESPONSE_HEADERS.items():
             request.setHeader(name, value)
         request.setHeader(b"Content-Type", kind + b"; charset=utf-8")

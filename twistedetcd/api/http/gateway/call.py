@@ -11,14 +11,19 @@ from twisted.internet.interfaces import IDelayedCall, IPushProducer, IReactorTim
 from twisted.python.failure import Failure
 from zope.interface import implementer
 
-from twistedetcd.api.calls import AdaptedCall, parse_call_metadata
-from twistedetcd.api.http.gateway.mapping import JSON_SLICE_BYTES, compact_json, encode, encode_in_slices
+from twistedetcd.api.calls import NonGRPCCall, parse_call_metadata
+from twistedetcd.api.http.gateway.mapping import (
+    JSON_SLICE_BYTES,
+    encode,
+    encode_compact_json,
+    encode_in_slices,
+)
 from twistedetcd.errors import Code, EtcdError
 from twistedetcd.protocols.grpc.calls import UNREAD_LIMIT_ERROR_MESSAGE, Request
-from twistedetcd.protocols.grpc.counting import UNATTRIBUTED_TRAFFIC
+from twistedetcd.protocols.grpc.counting import UNATTRIBUTED_TRAFFIC_COUNTERS
 from twistedetcd.protocols.http2.hpack import Header
 
-HTTP_STATUS_BY_CODE = {
+HTTP_STATUS_BY_GRPC_CODE = {
     Code.CANCELLED: 499,
     Code.INVALID_ARGUMENT: 400,
     Code.DEADLINE_EXCEEDED: 504,
@@ -43,14 +48,14 @@ class _PausedWriteBacklog:
         self.bytes = 0
 
 
-def request_from_metadata(metadata: Sequence[Header]) -> Request:
+def grpc_request_from_metadata(metadata: Sequence[Header]) -> Request:
     """Build a gRPC ``Request`` (parsed request headers) from the metadata of a JSON gateway call."""
     request = Request(None, None, b"identity", tuple(metadata), None)
     return request._replace(terms=parse_call_metadata(request))
 
 
 @implementer(IPushProducer)
-class JSONCall(AdaptedCall):
+class JSONCall(NonGRPCCall):
     """
     A call that writes JSON to the HTTP request ``http_request``.
 
@@ -58,7 +63,7 @@ class JSONCall(AdaptedCall):
     """
 
     queue: _PausedWriteBacklog | None = None
-    traffic = UNATTRIBUTED_TRAFFIC
+    traffic = UNATTRIBUTED_TRAFFIC_COUNTERS
     _deadline_timer: IDelayedCall | None = None
 
     def __init__(
@@ -70,11 +75,11 @@ class JSONCall(AdaptedCall):
         run_in_slices: Callable[..., Deferred[Any]],
     ) -> None:
         self._http_request = http_request
-        self._parse_response = response.FromString
-        self._is_streaming = is_streaming
+        self._parse_protobuf_response = response.FromString
+        self._is_server_streaming = is_streaming
         self._run_in_slices = run_in_slices
-        self._unary_response: bytes | None = None
-        self._headers_sent = False
+        self._held_unary_response: bytes | None = None
+        self._has_sent_headers = False
         self.request = request
         http_request.notifyFinish().addErrback(self._on_connection_lost)
 
@@ -84,13 +89,13 @@ class JSONCall(AdaptedCall):
             seconds, self.break_off, Code.DEADLINE_EXCEEDED, "context deadline exceeded"
         )
 
-    def _cancel_timeout(self) -> None:
+    def _cancel_deadline_timer(self) -> None:
         timeout, self._deadline_timer = self._deadline_timer, None
         if timeout is not None and timeout.active():
             timeout.cancel()
 
     def _on_connection_lost(self, reason: Failure) -> None:
-        self._cancel_timeout()
+        self._cancel_deadline_timer()
         self.abandon(reason)
 
     # Responses.
@@ -99,21 +104,23 @@ class JSONCall(AdaptedCall):
         if self.done:
             return
         if len(message) <= JSON_SLICE_BYTES:
-            self._send_complete_response(200, encode(self._parse_response(message)))
+            self._send_complete_response(200, encode(self._parse_protobuf_response(message)))
         elif not self._reserve_response_buffer(len(message)):
             self.fail(Code.RESOURCE_EXHAUSTED, UNREAD_LIMIT_ERROR_MESSAGE)
         else:
-            encoding = self._run_in_slices(encode_in_slices(self._parse_response(message)), call=self)
+            encoding = self._run_in_slices(
+                encode_in_slices(self._parse_protobuf_response(message)), call=self
+            )
             self.on_cancelled = encoding.cancel
             encoding.addCallback(lambda chunks: self._send_complete_response(200, b"".join(chunks)))
-            encoding.addErrback(self._on_encoding_failed)
+            encoding.addErrback(self._on_json_encoding_failed)
 
     def _reserve_response_buffer(self, length: int) -> bool:
         """Reserve buffer space for a response. Only HTTP/2 multiplexes, so only it has a limit."""
         reserve = getattr(getattr(self._http_request, "transport", None), "reserve", None)
         return reserve is None or bool(reserve(length))
 
-    def _on_encoding_failed(self, failure: Failure) -> None:
+    def _on_json_encoding_failed(self, failure: Failure) -> None:
         """Handle a disconnect or shutdown that interrupted the encoding of a response."""
         error = failure.value
         if isinstance(error, EtcdError):
@@ -125,63 +132,63 @@ class JSONCall(AdaptedCall):
         """Send a stream message, or hold a long-running unary call's response until `finish`."""
         if self.done:
             return 0
-        if not self._is_streaming:
-            self._unary_response = message
+        if not self._is_server_streaming:
+            self._held_unary_response = message
             return 0
-        return self._write_body_line(b'{"result":%b}\n' % encode(self._parse_response(message)))
+        return self._write_body_line(b'{"result":%b}\n' % encode(self._parse_protobuf_response(message)))
 
     def finish(self, trailers: Sequence[Header] = ()) -> None:
-        if not self._is_streaming:
-            self.reply(self._unary_response or b"")
+        if not self._is_server_streaming:
+            self.reply(self._held_unary_response or b"")
         elif not self.done:
-            if not self._headers_sent:
+            if not self._has_sent_headers:
                 self._http_request.responseHeaders.removeHeader(b"Content-Type")
                 self._http_request.defaultContentType = None
-            self._finish_response()
+            self._finish_http_response()
 
     def fail(self, code: Code, message: str, *more: Any) -> None:
         if self.done:
             return
-        status = HTTP_STATUS_BY_CODE.get(code, 500)
+        status = HTTP_STATUS_BY_GRPC_CODE.get(code, 500)
         error = {"code": int(code), "message": message}
-        if not self._is_streaming:
+        if not self._is_server_streaming:
             if status == 401:
                 self._http_request.setHeader(
                     b"Www-Authenticate", " ".join(message.split()).encode("latin-1", "replace")
                 )
-            self._send_complete_response(status, compact_json(error))
+            self._send_complete_response(status, encode_compact_json(error))
             return
-        self._start_response(status)
-        self._write_body_line(b'{"error":%b}\n' % compact_json(error))
-        self._finish_response()
+        self._start_http_response(status)
+        self._write_body_line(b'{"error":%b}\n' % encode_compact_json(error))
+        self._finish_http_response()
 
     def break_off(self, code: Code, message: str) -> None:
         """Fail the call and notify its handler."""
         if not self.done:
             self.fail(code, message)
-            self._notify_cancelled()
+            self._notify_handler_of_cancellation()
 
     def _send_complete_response(self, status: int, body: bytes) -> None:
         if not self.done:
             self._http_request.setHeader(b"Content-Length", b"%d" % len(body))
-            self._start_response(status)
+            self._start_http_response(status)
             self.traffic.sent_bytes += len(body)
             self._http_request.write(body)
-            self._finish_response()
+            self._finish_http_response()
 
-    def _start_response(self, status: int) -> None:
-        if self._headers_sent:
+    def _start_http_response(self, status: int) -> None:
+        if self._has_sent_headers:
             return
-        self._headers_sent = True
+        self._has_sent_headers = True
         self._http_request.setResponseCode(status)
         self._http_request.setHeader(b"Content-Type", b"application/json")
         if status == 200:
             self._http_request.setHeader(b"Grpc-Metadata-Content-Type", b"application/grpc")
-        if self._is_streaming:
+        if self._is_server_streaming:
             self._http_request.registerProducer(self, True)
 
     def _write_body_line(self, line: bytes) -> int:
-        self._start_response(200)
+        self._start_http_response(200)
         self.traffic.sent_bytes += len(line)
         self._http_request.write(line)
         if self.queue is None:
@@ -189,11 +196,11 @@ class JSONCall(AdaptedCall):
         self.queue.bytes += len(line)
         return self.queue.bytes
 
-    def _finish_response(self) -> None:
+    def _finish_http_response(self) -> None:
         self.done = True
-        self._cancel_timeout()
+        self._cancel_deadline_timer()
         self.again = None  # it refers to this call; the cycle would delay freeing both
-        if self._is_streaming and self._headers_sent:
+        if self._is_server_streaming and self._has_sent_headers:
             self._http_request.unregisterProducer()
         self._http_request.finish()
 

@@ -9,7 +9,7 @@ from google.protobuf.message import Message
 
 from twistedetcd.api.calls import NULL_RECEIVER
 from twistedetcd.api.http.gateway.call import JSONCall
-from twistedetcd.api.http.gateway.mapping import MappingError, decode, parse_documents
+from twistedetcd.api.http.gateway.mapping import JSONMappingError, decode, parse_json_documents
 from twistedetcd.errors import Code
 from twistedetcd.protocols.grpc.calls import Method
 
@@ -18,40 +18,40 @@ _JSON_DELIMITER_PATTERN = re.compile(rb'["{}\[\]]|\\.', re.DOTALL)
 """Tokens that delimit JSON documents, and escape sequences to skip."""
 
 
-class DocumentSplitter:
+class JSONDocumentSplitter:
     """Splits a body into JSON documents in a single pass. ``buffer`` holds an incomplete document."""
 
     def __init__(self) -> None:
         self.buffer = bytearray()
-        self._depth = 0
-        self._in_string = False
-        self._in_escape = False  # the previous chunk ended inside an escape sequence
+        self._nesting_depth = 0
+        self._is_in_string = False
+        self._is_in_escape_sequence = False  # the previous chunk ended inside an escape sequence
 
     def split(self, data: bytes) -> Iterator[bytes]:
         """Yield the documents that a non-empty chunk completes, then any input that is not an object."""
         document_start = 0
-        offset = int(self._in_escape)
+        offset = int(self._is_in_escape_sequence)
         for delimiter in _JSON_DELIMITER_PATTERN.finditer(data, offset):
             token, offset = delimiter[0], delimiter.end()
-            if self._in_string:
-                self._in_string = token != b'"'
-            elif not self._depth:
+            if self._is_in_string:
+                self._is_in_string = token != b'"'
+            elif not self._nesting_depth:
                 if token != b"{" or data[document_start : delimiter.start()].strip(_JSON_WHITESPACE):
                     break
-                document_start, self._depth = delimiter.start(), 1
+                document_start, self._nesting_depth = delimiter.start(), 1
             elif token == b'"':
-                self._in_string = True
+                self._is_in_string = True
             elif token in b"{[":
-                self._depth += 1
+                self._nesting_depth += 1
             elif token in b"}]":
-                self._depth -= 1
-                if not self._depth:
+                self._nesting_depth -= 1
+                if not self._nesting_depth:
                     yield bytes(self.buffer + data[document_start:offset])
                     self.buffer.clear()
                     document_start = offset
-        self._in_escape = data.endswith(b"\\") and offset < len(data)
+        self._is_in_escape_sequence = data.endswith(b"\\") and offset < len(data)
         rest = data[document_start:]
-        if self._depth:
+        if self._nesting_depth:
             self.buffer += rest
         elif rest := rest.strip(_JSON_WHITESPACE):
             yield rest
@@ -73,25 +73,25 @@ class RequestBodyDecoder:
         message_bytes_max: int,
         document_bytes_max: int,
     ) -> None:
-        self._call = call
-        self._method = method
-        self._request_class = request_class
-        self._client_streaming = client_streaming
+        self._json_call = call
+        self._grpc_method = method
+        self._request_message_class = request_class
+        self._is_client_streaming = client_streaming
         self._message_bytes_max = message_bytes_max
         self._document_bytes_max = document_bytes_max
-        self._document_splitter = DocumentSplitter()
-        self._request_ended = False
+        self._document_splitter = JSONDocumentSplitter()
+        self._has_request_ended = False
         if client_streaming:
             assert method.stream is not None, "a client-streaming method needs a stream handler"
             call.receiver = method.stream(call)
 
     def data_received(self, data: bytes) -> int:
         """Process a body chunk and return the number of bytes still buffered."""
-        if self._is_finished:
+        if self._is_request_or_call_ended:
             return 0
         for document in self._document_splitter.split(data):
-            self._handle_document(document)
-            if self._is_finished:
+            self._deliver_json_document(document)
+            if self._is_request_or_call_ended:
                 return 0
         buffered = len(self._document_splitter.buffer)
         if buffered > self._document_bytes_max:
@@ -103,54 +103,56 @@ class RequestBodyDecoder:
 
     def half_closed(self) -> None:
         """Finish the body. Truncated JSON is invalid; an empty unary body is an empty request."""
-        if not self._is_finished and (self._document_splitter.buffer or not self._client_streaming):
-            self._handle_document(bytes(self._document_splitter.buffer) or b"{}")
-        self._end_request()
+        if not self._is_request_or_call_ended and (
+            self._document_splitter.buffer or not self._is_client_streaming
+        ):
+            self._deliver_json_document(bytes(self._document_splitter.buffer) or b"{}")
+        self._end_request_stream()
 
     @property
-    def _is_finished(self) -> bool:
-        return self._request_ended or self._call.done
+    def _is_request_or_call_ended(self) -> bool:
+        return self._has_request_ended or self._json_call.done
 
-    def _handle_document(self, document: bytes) -> None:
-        self._call.traffic.requests += 1
-        self._call.traffic.received_bytes += len(document)
-        request = self._request_class()
+    def _deliver_json_document(self, document: bytes) -> None:
+        self._json_call.traffic.requests += 1
+        self._json_call.traffic.received_bytes += len(document)
+        request = self._request_message_class()
         try:
-            decode(next(parse_documents(document)), request)
-        except MappingError as error:
-            if self._client_streaming:
-                self._end_request()  # silently, as etcd's gateway does
+            decode(next(parse_json_documents(document)), request)
+        except JSONMappingError as error:
+            if self._is_client_streaming:
+                self._end_request_stream()  # silently, as etcd's gateway does
             else:
-                self._call.fail(Code.INVALID_ARGUMENT, str(error))
+                self._json_call.fail(Code.INVALID_ARGUMENT, str(error))
             return
         message = request.SerializeToString()
         if len(message) > self._message_bytes_max:
             self._fail_resource_exhausted(
                 f"grpc: received message larger than max ({len(message)} vs. {self._message_bytes_max})"
             )
-        elif self._client_streaming:
-            (self._call.receiver or NULL_RECEIVER).message_received(message)
+        elif self._is_client_streaming:
+            (self._json_call.receiver or NULL_RECEIVER).message_received(message)
         else:
-            self._request_ended = True
+            self._has_request_ended = True
             self._serve_single_request(message)
 
     def _serve_single_request(self, message: bytes) -> None:
         """Serve a call that has one request."""
-        if self._method.unary is not None:
-            self._method.unary(self._call, message)
+        if self._grpc_method.unary is not None:
+            self._grpc_method.unary(self._json_call, message)
             return
-        assert self._method.stream is not None, "a method needs a unary or a stream handler"
-        self._call.receiver = receiver = self._method.stream(self._call)
-        if not self._call.done:
+        assert self._grpc_method.stream is not None, "a method needs a unary or a stream handler"
+        self._json_call.receiver = receiver = self._grpc_method.stream(self._json_call)
+        if not self._json_call.done:
             receiver.message_received(message)
-        if not self._call.done:
+        if not self._json_call.done:
             receiver.half_closed()
 
-    def _end_request(self) -> None:
-        if not self._is_finished:
-            self._request_ended = True
+    def _end_request_stream(self) -> None:
+        if not self._is_request_or_call_ended:
+            self._has_request_ended = True
             self._document_splitter.buffer.clear()
-            (self._call.receiver or NULL_RECEIVER).half_closed()
+            (self._json_call.receiver or NULL_RECEIVER).half_closed()
 
     def _fail_resource_exhausted(self, reason: str) -> None:
-        self._call.break_off(Code.RESOURCE_EXHAUSTED, reason)
+        self._json_call.break_off(Code.RESOURCE_EXHAUSTED, reason)

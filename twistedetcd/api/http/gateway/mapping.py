@@ -20,7 +20,7 @@ from google.protobuf.message import Message
 from twistedetcd.interfaces import Work
 from twistedetcd.util.descriptors import is_repeated
 
-_INTEGER_TYPES = {
+_INTEGER_BOUNDS_BY_TYPE = {
     FieldDescriptor.TYPE_INT32: ("int32", -(1 << 31), (1 << 31) - 1),
     FieldDescriptor.TYPE_UINT32: ("uint32", 0, (1 << 32) - 1),
     FieldDescriptor.TYPE_INT64: ("int64", -(1 << 63), (1 << 63) - 1),
@@ -35,7 +35,7 @@ JSON_SLICE_BYTES = 128 * 1024
 """Bytes encoded per time slice: about 3 ms with small keys."""
 
 
-class MappingError(ValueError):
+class JSONMappingError(ValueError):
     """The JSON does not represent the expected message. The wording follows Go's protobuf library."""
 
 
@@ -44,7 +44,7 @@ class _JSONObjectPairs(list[tuple[str, Any]]):
 
 
 def _reject_nan_or_infinity(text: str) -> None:
-    raise MappingError(f"proto: syntax error: unexpected token {text}")
+    raise JSONMappingError(f"proto: syntax error: unexpected token {text}")
 
 
 _JSON_DECODER = json.JSONDecoder(
@@ -52,12 +52,12 @@ _JSON_DECODER = json.JSONDecoder(
 )
 
 
-def parse_documents(body: bytes) -> Iterator[Any]:
-    """Yield the JSON documents in a body; raise `MappingError` for a malformed one."""
+def parse_json_documents(body: bytes) -> Iterator[Any]:
+    """Yield the JSON documents in a body; raise `JSONMappingError` for a malformed one."""
     try:
         text = body.decode()
     except UnicodeDecodeError as error:
-        raise MappingError(f"proto: invalid UTF-8 in JSON: {error.reason}") from error
+        raise JSONMappingError(f"proto: invalid UTF-8 in JSON: {error.reason}") from error
     offset, end = 0, len(text)
     while True:
         while offset < end and text[offset] in _JSON_WHITESPACE:
@@ -67,14 +67,14 @@ def parse_documents(body: bytes) -> Iterator[Any]:
         try:
             document, offset = _JSON_DECODER.raw_decode(text, offset)
         except json.JSONDecodeError as error:
-            raise MappingError(f"proto: syntax error in JSON: {error}") from error
+            raise JSONMappingError(f"proto: syntax error in JSON: {error}") from error
         except RecursionError:
-            raise MappingError("proto: JSON is nested too deep") from None
+            raise JSONMappingError("proto: JSON is nested too deep") from None
         except (ValueError, InvalidOperation) as error:  # Python limits the digits and exponents of numbers
             raise (
                 error
-                if isinstance(error, MappingError)
-                else MappingError("proto: a JSON number is too long or too large")
+                if isinstance(error, JSONMappingError)
+                else JSONMappingError("proto: a JSON number is too long or too large")
             ) from None
         yield document
 
@@ -89,7 +89,7 @@ class _FieldParser(NamedTuple):
 
 
 @cache
-def _fields_by_name(message: Descriptor) -> Mapping[str, _FieldParser]:
+def _field_parsers_by_name(message: Descriptor) -> Mapping[str, _FieldParser]:
     """Index a message type's fields by their protobuf and JSON names."""
     fields_by_name = {}
     for field in message.fields:
@@ -104,11 +104,13 @@ def decode(document: Any, message: Message) -> None:
     Populate a protobuf message from a JSON document, ignoring unknown fields.
 
     Raises:
-        MappingError: The document is no object, or a value does not fit its field.
+        JSONMappingError: The document is no object, or a value does not fit its field.
     """
     if not isinstance(document, _JSONObjectPairs):
-        raise MappingError(f"proto: syntax error: unexpected token {json.dumps(document, default=str)[:20]}")
-    fields: Mapping[str, _FieldParser] = _fields_by_name(message.DESCRIPTOR)
+        raise JSONMappingError(
+            f"proto: syntax error: unexpected token {json.dumps(document, default=str)[:20]}"
+        )
+    fields: Mapping[str, _FieldParser] = _field_parsers_by_name(message.DESCRIPTOR)
     seen: set[Any] = set()
     for name, value in document:
         field = fields.get(name)
@@ -116,23 +118,23 @@ def decode(document: Any, message: Message) -> None:
             continue
         number: Any = field.descriptor.number
         if number in seen:
-            raise MappingError(f"proto: duplicate field {name}")
+            raise JSONMappingError(f"proto: duplicate field {name}")
         seen.add(number)
         if value is None:
             continue
         if (group := field.descriptor.containing_oneof) is not None:
             if group.name in seen:
-                raise MappingError(f"proto: error parsing {name}, oneof {group.full_name} is already set")
+                raise JSONMappingError(f"proto: error parsing {name}, oneof {group.full_name} is already set")
             seen.add(group.name)
-        _set_field(message, field, value)
+        _set_field_from_json(message, field, value)
 
 
-def _set_field(message: Message, field: _FieldParser, value: Any) -> None:
+def _set_field_from_json(message: Message, field: _FieldParser, value: Any) -> None:
     descriptor, name = field.descriptor, field.descriptor.name
     is_message = descriptor.message_type is not None
     if is_repeated(descriptor):
         if not isinstance(value, list) or isinstance(value, _JSONObjectPairs):
-            raise _invalid_value_error(descriptor, value)
+            raise _build_invalid_value_error(descriptor, value)
         repeated_field = getattr(message, name)
         for item in value:
             if is_message:
@@ -147,23 +149,23 @@ def _set_field(message: Message, field: _FieldParser, value: Any) -> None:
         setattr(message, name, read)
 
 
-def _invalid_value_error(field: FieldDescriptor, value: Any) -> MappingError:
-    kind = _INTEGER_TYPES[field.type][0] if field.type in _INTEGER_TYPES else field.type
+def _build_invalid_value_error(field: FieldDescriptor, value: Any) -> JSONMappingError:
+    kind = _INTEGER_BOUNDS_BY_TYPE[field.type][0] if field.type in _INTEGER_BOUNDS_BY_TYPE else field.type
     names = {
         FieldDescriptor.TYPE_BYTES: "bytes",
         FieldDescriptor.TYPE_BOOL: "bool",
         FieldDescriptor.TYPE_STRING: "string",
     }
     excerpt = json.dumps(value, default=str)[:40]
-    return MappingError(
+    return JSONMappingError(
         f"proto: invalid value for {names.get(field.type, kind)} field {field.json_name}: {excerpt}"
     )
 
 
 def _build_field_parser(field: FieldDescriptor) -> Callable[[Any], Any]:
     kind = field.type
-    if kind in _INTEGER_TYPES:
-        _, lowest, highest = _INTEGER_TYPES[kind]
+    if kind in _INTEGER_BOUNDS_BY_TYPE:
+        _, lowest, highest = _INTEGER_BOUNDS_BY_TYPE[kind]
         return lambda value: _parse_integer(field, value, lowest, highest)
     if kind == FieldDescriptor.TYPE_BYTES:
         return lambda value: _parse_base64(field, value)
@@ -173,7 +175,7 @@ def _build_field_parser(field: FieldDescriptor) -> Callable[[Any], Any]:
 
     def read(value: Any) -> Any:
         if not is_valid(value):
-            raise _invalid_value_error(field, value)
+            raise _build_invalid_value_error(field, value)
         return value
 
     return read
@@ -194,9 +196,9 @@ def _parse_integer(field: FieldDescriptor, value: Any, lowest: int, highest: int
         try:
             number = int(number) if number.isdecimal() and number.isascii() else Decimal(number)
         except (InvalidOperation, ValueError):
-            raise _invalid_value_error(field, value) from None
+            raise _build_invalid_value_error(field, value) from None
         if value != value.strip() or value[:1] == "+" or "_" in value:
-            raise _invalid_value_error(field, value)
+            raise _build_invalid_value_error(field, value)
     if (
         type(number) is Decimal
         and number.is_finite()
@@ -205,22 +207,22 @@ def _parse_integer(field: FieldDescriptor, value: Any, lowest: int, highest: int
     ):
         number = int(number)
     if type(number) is not int or not lowest <= number <= highest:
-        raise _invalid_value_error(field, value)
+        raise _build_invalid_value_error(field, value)
     return number
 
 
 def _parse_base64(field: FieldDescriptor, value: Any) -> bytes:
     """Decode standard or URL-safe base64 with optional padding, as Go's protobuf library does."""
     if type(value) is not str or not value.isascii():
-        raise _invalid_value_error(field, value)
+        raise _build_invalid_value_error(field, value)
     text = value
     if "-" in text or "_" in text:
         if "+" in text or "/" in text:
-            raise _invalid_value_error(field, value)
+            raise _build_invalid_value_error(field, value)
         text = text.replace("-", "+").replace("_", "/")
     if len(text) % 4:
         if "=" in text:
-            raise _invalid_value_error(field, value)
+            raise _build_invalid_value_error(field, value)
         text = text.replace("\r", "").replace("\n", "")
         text += "=" * (-len(text) % 4)
     elif "\r" in text or "\n" in text:
@@ -228,7 +230,7 @@ def _parse_base64(field: FieldDescriptor, value: Any) -> bytes:
     try:
         return a2b_base64(text, strict_mode=True)
     except Base64Error:
-        raise _invalid_value_error(field, value) from None
+        raise _build_invalid_value_error(field, value) from None
 
 
 def _parse_enum(field: Any, value: Any) -> int | None:
@@ -242,7 +244,7 @@ def _parse_enum(field: Any, value: Any) -> int | None:
 
 
 @cache
-def _field_encoder(field: Any) -> tuple[bytes, Callable[[Any], bytes]]:
+def _build_field_encoder(field: Any) -> tuple[bytes, Callable[[Any], bytes]]:
     """Return a field's JSON key prefix and value encoder."""
     encode_value: Callable[[Any], bytes]
     if field.message_type is not None:
@@ -253,12 +255,12 @@ def _field_encoder(field: Any) -> tuple[bytes, Callable[[Any], bytes]]:
         encode_value = b'"%d"'.__mod__
     elif field.type == FieldDescriptor.TYPE_ENUM:
         names = {
-            number: compact_json(enum_value.name)
+            number: encode_compact_json(enum_value.name)
             for number, enum_value in field.enum_type.values_by_number.items()
         }
         encode_value = lambda value: names.get(value) or b"%d" % value  # noqa: E731
     else:
-        encode_value = compact_json
+        encode_value = encode_compact_json
     write = (
         (lambda values: b"[%b]" % b",".join(map(encode_value, values)))
         if is_repeated(field)
@@ -275,7 +277,7 @@ def encode(message: Message) -> bytes:
     """Encode a message as JSON with its ``.proto`` field names, omitting unset fields."""
     parts = []
     for field, value in message.ListFields():
-        name, write = _field_encoder(field)
+        name, write = _build_field_encoder(field)
         parts.append(name + write(value))
     return b"{%b}" % b",".join(parts)
 
@@ -286,7 +288,7 @@ def encode_in_slices(message: Message) -> Work[list[bytes]]:
     length = 0
     separator = b""
     for field, value in message.ListFields():
-        name, write = _field_encoder(field)
+        name, write = _build_field_encoder(field)
         chunks.append(separator + name)
         separator = b","
         if field.message_type is None:
@@ -310,6 +312,6 @@ def encode_in_slices(message: Message) -> Work[list[bytes]]:
     return chunks
 
 
-def compact_json(document: Any) -> bytes:
+def encode_compact_json(document: Any) -> bytes:
     """Encode a value as compact JSON."""
     return json.dumps(document, separators=(",", ":"), ensure_ascii=False).encode(errors="replace")

@@ -8,19 +8,19 @@ from typing import Any
 from twisted.web.http_headers import Headers
 from twisted.web.server import NOT_DONE_YET
 
-from twistedetcd.api.calls import CallOrigin
-from twistedetcd.api.http.gateway.call import JSONCall, request_from_metadata
+from twistedetcd.api.calls import NonGRPCClient
+from twistedetcd.api.http.gateway.call import JSONCall, grpc_request_from_metadata
 from twistedetcd.api.http.gateway.incoming import RequestBodyDecoder
-from twistedetcd.api.http.gateway.mapping import compact_json
-from twistedetcd.api.http.gateway.routes import ROUTES
+from twistedetcd.api.http.gateway.mapping import encode_compact_json
+from twistedetcd.api.http.gateway.routes import GRPC_METHOD_BY_URL
 from twistedetcd.api.http.page import Page, error
 from twistedetcd.errors import Code
 from twistedetcd.pb.services import METHODS
 from twistedetcd.protocols.grpc.calls import Method
-from twistedetcd.protocols.grpc.counting import ClientTrafficLookup, unattributed_traffic
+from twistedetcd.protocols.grpc.counting import ClientTrafficLookup, get_unattributed_counters
 from twistedetcd.protocols.grpc.metadata import header_text, parse_grpc_timeout
 from twistedetcd.protocols.grpc.request_headers import TIMEOUT_HEADER
-from twistedetcd.protocols.http1.websocket import WebSocket, WebSocketHandshakeError, asks_for_websocket
+from twistedetcd.protocols.http1.websocket import WebSocket, WebSocketHandshakeError, is_websocket_upgrade
 from twistedetcd.protocols.http2.hpack import Header
 from twistedetcd.server.member import EtcdServer
 
@@ -47,11 +47,11 @@ class Gateway(Page):
         methods: Mapping[bytes, Method],
         message_bytes_max: int,
         certificates: bool = False,
-        traffic_of: ClientTrafficLookup = unattributed_traffic,
+        traffic_of: ClientTrafficLookup = get_unattributed_counters,
     ) -> None:
         super().__init__(member)
         self._grpc_methods = methods
-        self._traffic_counters_of = traffic_of
+        self._get_traffic_counters = traffic_of
         self._message_bytes_max = message_bytes_max
         self._uses_client_cert_auth = certificates
         self.body_bytes_max = 2 * message_bytes_max
@@ -60,7 +60,11 @@ class Gateway(Page):
         return True
 
     def get(self, request: Any) -> bytes | int:
-        if self._uses_client_cert_auth and self._member.auth.enabled and _has_common_name(request):
+        if (
+            self._uses_client_cert_auth
+            and self._member.auth.enabled
+            and _has_certificate_common_name(request)
+        ):
             request.setResponseCode(400)
             request.setHeader(b"Content-Type", b"text/plain; charset=utf-8")
             return _COMMON_NAME_REJECTED_MESSAGE
@@ -68,46 +72,46 @@ class Gateway(Page):
             request.setResponseCode(307)
             request.setHeader(b"Location", b"/v3/")
             return b""
-        if not asks_for_websocket(request):
-            self._cache_handler(request)
-            return self._dispatch(request, request.getClientAddress())
+        if not is_websocket_upgrade(request):
+            self._cache_handler_for_headers(request)
+            return self._dispatch_to_grpc_method(request, request.getClientAddress())
         try:
             socket = WebSocket(request, (_BEARER_PREFIX,))
         except WebSocketHandshakeError:
             request.setHeader(b"Sec-Websocket-Version", b"13")
             return error(request, 400, b"Bad Request\n")
-        _copy_websocket_token(socket.requestHeaders, request)
-        body = self._dispatch(socket, request.getClientAddress())
+        _copy_websocket_token_header(socket.requestHeaders, request)
+        body = self._dispatch_to_grpc_method(socket, request.getClientAddress())
         if isinstance(body, bytes):
             socket.write(body)
             socket.finish()
         return NOT_DONE_YET
 
-    def is_stream(self, path: bytes) -> bool:
+    def is_client_streaming_path(self, path: bytes) -> bool:
         """Return whether a path maps to a client-streaming method."""
         method_path = _grpc_path_for_url(path)
         return method_path is not None and METHODS[method_path].client_streaming
 
     def _set_call_origin(self, call: JSONCall, peer: object) -> None:
-        call.connection = CallOrigin(None, peer)
-        call.traffic = self._traffic_counters_of(call)
+        call.connection = NonGRPCClient(None, peer)
+        call.traffic = self._get_traffic_counters(call)
 
-    def _dispatch(self, request: Any, peer: object) -> bytes | int:
+    def _dispatch_to_grpc_method(self, request: Any, peer: object) -> bytes | int:
         method_path = _grpc_path_for_url(request.path)
         if method_path is None:
-            return _error_response(request, 404, Code.NOT_FOUND, "Not Found")
+            return _prepare_error_response(request, 404, Code.NOT_FOUND, "Not Found")
         if request.method != b"POST":
-            return _error_response(request, 501, Code.UNIMPLEMENTED, "Method Not Allowed")
+            return _prepare_error_response(request, 501, Code.UNIMPLEMENTED, "Method Not Allowed")
         timeout = request.requestHeaders.getRawHeaders(TIMEOUT_HEADER, [b""])[0]
         seconds, problem = parse_grpc_timeout(timeout) if timeout else (0, None)
         if problem:
-            return _error_response(
+            return _prepare_error_response(
                 request, 400, Code.INVALID_ARGUMENT, f"invalid grpc-timeout: {header_text(timeout)}"
             )
         spec, grpc_method = METHODS[method_path], self._grpc_methods[method_path.encode()]
         call = JSONCall(
             request,
-            request_from_metadata(_request_metadata(request)),
+            grpc_request_from_metadata(_metadata_from_http_headers(request)),
             spec.response,
             spec.server_streaming,
             self._member.continue_long_read,
@@ -126,7 +130,7 @@ class Gateway(Page):
         request.deliver_body(incoming)
         return NOT_DONE_YET
 
-    def _cache_handler(self, request: Any) -> None:
+    def _cache_handler_for_headers(self, request: Any) -> None:
         """Cache a handler so that requests with identical headers skip header parsing."""
         method_path = _grpc_path_for_url(request.path)
         if method_path is None or self._uses_client_cert_auth or request.method != b"POST":
@@ -134,7 +138,10 @@ class Gateway(Page):
         grpc_method = self._grpc_methods[method_path.encode()]
         if grpc_method.unary is None or request.requestHeaders.hasHeader(TIMEOUT_HEADER):
             return
-        spec, grpc_request = METHODS[method_path], request_from_metadata(_request_metadata(request))
+        spec, grpc_request = (
+            METHODS[method_path],
+            grpc_request_from_metadata(_metadata_from_http_headers(request)),
+        )
 
         def serve(http_request: Any, body: bytes) -> None:
             call = JSONCall(http_request, grpc_request, spec.response, False, self._member.continue_long_read)
@@ -149,10 +156,10 @@ class Gateway(Page):
 
 
 def _grpc_path_for_url(path: bytes) -> str | None:
-    return ROUTES.get(path.lstrip(b"/").partition(b"/")[2].decode("latin-1"))
+    return GRPC_METHOD_BY_URL.get(path.lstrip(b"/").partition(b"/")[2].decode("latin-1"))
 
 
-def _copy_websocket_token(headers: Headers, request: Any) -> None:
+def _copy_websocket_token_header(headers: Headers, request: Any) -> None:
     """Copy the token from the WebSocket subprotocol or cookie to the Authorization header."""
     offered = request.getHeader(b"Sec-WebSocket-Protocol")
     if offered is not None:
@@ -163,7 +170,7 @@ def _copy_websocket_token(headers: Headers, request: Any) -> None:
         headers.setRawHeaders(b"Authorization", [b"Bearer " + token.strip(b'"')])
 
 
-def _request_metadata(request: Any) -> list[Header]:
+def _metadata_from_http_headers(request: Any) -> list[Header]:
     """Convert HTTP headers to gRPC metadata, marked so that the client certificate is ignored."""
     metadata: list[Header] = [(b"grpcgateway-accept", b"*/*")]
     for name, values in request.requestHeaders.getAllRawHeaders():
@@ -175,12 +182,12 @@ def _request_metadata(request: Any) -> list[Header]:
     return metadata
 
 
-def _has_common_name(request: Any) -> bool:
+def _has_certificate_common_name(request: Any) -> bool:
     certificate = getattr(request.transport, "getPeerCertificate", lambda: None)()
     return certificate is not None and bool(certificate.get_subject().CN)
 
 
-def _error_response(request: Any, status: int, code: Code, message: str) -> bytes:
+def _prepare_error_response(request: Any, status: int, code: Code, message: str) -> bytes:
     request.setResponseCode(status)
     request.setHeader(b"Content-Type", b"application/json")
-    return compact_json({"code": int(code), "message": message})
+    return encode_compact_json({"code": int(code), "message": message})

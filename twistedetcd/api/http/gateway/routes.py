@@ -65,7 +65,7 @@ _ROUTE_TABLE_TEXT = """
     inspect/overview                twistedetcdpb.Inspect/Overview
 """
 
-ROUTES: Mapping[str, str] = MappingProxyType(
+GRPC_METHOD_BY_URL: Mapping[str, str] = MappingProxyType(
     {path: f"/{method}" for path, method in (line.split() for line in _ROUTE_TABLE_TEXT.strip().splitlines())}
 )
 """gRPC method by URL path after ``/v3/``. All routes use POST."""
