@@ -206,7 +206,7 @@ class DeleteTests(SlowApplyCase):
         self.assertEqual(0, self.store.count(b"late", None))
 
     def test_requests_beyond_the_queue_length_limit_are_rejected(self) -> None:
-        self.fill_queue("PROPOSALS_MAX", 3)
+        self.fill_queue("QUEUED_PROPOSALS_MAX", 3)
 
     def test_requests_beyond_the_queue_byte_limit_are_rejected(self) -> None:
         self.fill_queue("QUEUED_PROPOSAL_BYTES_MAX", 300)
