@@ -116,7 +116,7 @@ def _time_out_dial(pending: Deferred[IProtocol]) -> None:
 
 @dataclass
 class MemberNetworkInterface:
-    """One member's view of the in-memory network; implements `twistedetcd.peers.port.Network`."""
+    """One member's view of the in-memory network; implements `twistedetcd.peers.port.PeerNetwork`."""
 
     network: MemoryNetwork
     member: int
