@@ -82,10 +82,10 @@ class LeaseScenario(MembershipScenario):
         """Transfer leadership, delaying it until the old leader has a proposal pending."""
         hold = self.world.network.hold(is_message(MessageType.TIMEOUT_NOW))
         deposed = self.leader
-        while not (hold.held_packets and wanted()):
+        while not (hold.held and wanted()):
             hold.drop()  # Raft cancels the transfer after an election timeout
             self.assembly(deposed).member.clustering.move_leader(to.member_id).addErrback(lambda _: None)
-            self.cluster.wait_until(lambda: bool(hold.held_packets) and wanted(), 0.9)
+            self.cluster.wait_until(lambda: bool(hold.held) and wanted(), 0.9)
         hold.end()
         self.wait_until(lambda: self.cluster.leader() is to)
 

@@ -185,7 +185,7 @@ class SnapshotInstallTests(SnapshotScenario):
         away = self.fall_behind()
         hold = self.world.network.hold(lambda packet: packet.kind == "image ends")
         self.heal()
-        self.wait_until(lambda: bool(hold.held_packets))
+        self.wait_until(lambda: bool(hold.held))
         self.move_leader(next(one for one in self.followers if one is not away))
         self.wait_until(lambda: self.node(away).raft.lead == self.leader.member_id)
         hold.end()

@@ -130,7 +130,7 @@ class FaultTests(SynchronousTestCase):
         hold.release(1)
         self.clock.advance(1.0)
         self.assertEqual([0, 1, 2], self.arrived())
-        hold.held_packets.pop()
+        hold.held.pop()
         hold.end()
         self.send(5)
         self.clock.advance(1.0)

@@ -80,19 +80,19 @@ class HeldPacketQueue:
 
     def __init__(self, network: SimulatedNetwork, wanted: Callable[[Packet], bool]) -> None:
         self._network = network
-        self.packet_filter = wanted
-        self.held_packets: list[Packet] = []
+        self.wanted = wanted
+        self.held: list[Packet] = []
 
     def release(self, count: int | None = None) -> None:
         """Forward the first ``count`` held packets (default: all); later matches are still held."""
-        count = len(self.held_packets) if count is None else count
-        released, self.held_packets = self.held_packets[:count], self.held_packets[count:]
+        count = len(self.held) if count is None else count
+        released, self.held = self.held[:count], self.held[count:]
         for packet in released:
             self._network.send_bypassing_holds(packet)
 
     def drop(self) -> None:
         """Discard the held packets."""
-        self.held_packets.clear()
+        self.held.clear()
 
     def end(self) -> None:
         """Stop holding back matching packets, and forward those held so far."""
@@ -211,7 +211,7 @@ class SimulatedNetwork:
         self._faults_by_direction.clear()
 
     def hold(self, wanted: Callable[[Packet], bool]) -> HeldPacketQueue:
-        """Start holding back the packets that match the predicate ``packet_filter``."""
+        """Start holding back the packets that match the predicate ``wanted``."""
         hold = HeldPacketQueue(self, wanted)
         self.packet_holds.append(hold)
         return hold
@@ -221,8 +221,8 @@ class SimulatedNetwork:
     def send(self, packet: Packet) -> bool:
         """Send a packet; return false if its lane is full."""
         for hold in self.packet_holds:
-            if hold.packet_filter(packet):
-                hold.held_packets.append(packet)
+            if hold.wanted(packet):
+                hold.held.append(packet)
                 self._trace_packet(packet, "held")
                 return True
         return self.send_bypassing_holds(packet)
