@@ -147,7 +147,7 @@ class Peers:
         self._snapshots_in_flight = 0
         self.snapshot_send_stats: dict[int, SnapshotStats] = {}
         self._snapshot_start_by_member: dict[int, float] = {}
-        self._last_snapshot_sent_at = -inf
+        self._last_snapshot_ended_at = -inf
         self._snapshot_backoff_by_member: dict[int, tuple[float, float]] = {}
         """For members whose last snapshot transfer failed: the earliest retry time and the backoff."""
         self._leader_rpcs_in_flight = 0
@@ -231,7 +231,7 @@ class Peers:
         """Whether a snapshot is being sent, or its receiver may still be catching up."""
         return (
             self._snapshots_in_flight > 0
-            or self._clock.seconds() - self._last_snapshot_sent_at < SNAPSHOT_CATCH_UP_SECONDS
+            or self._clock.seconds() - self._last_snapshot_ended_at < SNAPSHOT_CATCH_UP_SECONDS
         )
 
     # Outgoing raft messages.
@@ -319,7 +319,7 @@ class Peers:
 
     def _on_snapshot_send_ended(self, member: int, delivered: bool) -> None:
         self._snapshots_in_flight -= 1
-        self._last_snapshot_sent_at = now = self._clock.seconds()
+        self._last_snapshot_ended_at = now = self._clock.seconds()
         if member in self._snapshot_start_by_member:
             took = now - self._snapshot_start_by_member.pop(member)
             self.snapshot_send_stats[member].end(took, delivered)
