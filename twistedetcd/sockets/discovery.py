@@ -189,7 +189,7 @@ class SystemResolver(ResolverBase):
 
     Args:
         reactor: Schedules timeouts.
-        names: Resolves addresses, honouring the hosts file.
+        host_resolver: Resolves addresses, honouring the hosts file.
         servers: Queries the name servers.
         search: Applies search domains to DNS queries; ``getaddrinfo`` does so itself.
     """

@@ -76,7 +76,7 @@ class ClientPorts(Service):
         connection_limit: The connection limit.
         collectors: Additional metrics collectors.
         methods: The application's gRPC methods, by path.
-        http_factory: The application's HTTP resources, by first path segment.
+        pages: The application's HTTP resources, by first path segment.
 
     Attributes:
         listening_ports: The listening client ports.
