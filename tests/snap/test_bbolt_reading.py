@@ -24,8 +24,8 @@ from twistedetcd.errors import SnapshotImageError
 from twistedetcd.schema import CONSISTENT_INDEX, META, SNAPSHOT_BUCKETS
 from twistedetcd.snap.bbolt import trees
 from twistedetcd.snap.bbolt.pages import (
-    BUCKET,
     BUCKET_FLAG,
+    BUCKET_HEADER_STRUCT,
     MetaPage,
     encode_branch_page,
     encode_leaf_page,
@@ -38,7 +38,7 @@ ERROR_PATTERN = re.compile(
     r"database snapshot image (is damaged (at page [0-9]+|in the bucket [^:]+): .|"
     r"is cut short: .|is invalid: .|lacks the bucket .|has .)"
 )
-INLINE = BUCKET.pack(0, 0) + encode_leaf_page(0, [])
+INLINE = BUCKET_HEADER_STRUCT.pack(0, 0) + encode_leaf_page(0, [])
 
 # Several levels of branches, inline buckets and others, and a value of many pages.
 VARIED_CONTENT: Content = {
@@ -89,7 +89,7 @@ class MetaTests(SynchronousTestCase):
             self.assertIn(reason, self.error_message(bytes(data)))
 
     def test_meta_page_with_the_higher_transaction_is_used(self) -> None:
-        roots = root(2), root(3, key=BUCKET.pack(0, 0) + encode_leaf_page(0, [(b"k", b"v")]))
+        roots = root(2), root(3, key=BUCKET_HEADER_STRUCT.pack(0, 0) + encode_leaf_page(0, [(b"k", b"v")]))
         pages = b"".join(page.ljust(4096, b"\0") for page in roots)
         for position in (0, 1):
             older, newer = MetaPage(4096, 2, 4, 8), MetaPage(4096, 3, 4, 9)
@@ -106,7 +106,10 @@ class MetaTests(SynchronousTestCase):
             page_bytes = 512 << shift
             pages = [encode_leaf_page(2, [(b"k", b"v")])]
             number = 2 + -(-len(pages[0]) // page_bytes)
-            names = [(name, BUCKET.pack(2, 7) if name == b"key" else INLINE) for name in SNAPSHOT_BUCKETS]
+            names = [
+                (name, BUCKET_HEADER_STRUCT.pack(2, 7) if name == b"key" else INLINE)
+                for name in SNAPSHOT_BUCKETS
+            ]
             overflow = -(-len(encode_leaf_page(0, names)) // page_bytes) - 1
             data = file_from_pages(
                 [*pages, encode_leaf_page(number, names, BUCKET_FLAG, overflow)], page_bytes
@@ -142,14 +145,14 @@ class TreeTests(SynchronousTestCase):
 
     def error_message(self, pages: list[bytes], **buckets: bytes) -> str:
         """Return the error message for a file of these pages; by default, page 2 is the root of ``key``."""
-        value = buckets or {"key": BUCKET.pack(2, 0)}
+        value = buckets or {"key": BUCKET_HEADER_STRUCT.pack(2, 0)}
         total = 2 + sum(-(-len(page) // 4096) for page in pages)
         return str(
             self.assertRaises(SnapshotImageError, read, file_from_pages([*pages, root(total, **value)]))
         )
 
     def test_empty_bucket_stored_in_a_leaf_page_rather_than_inline_is_read_as_empty(self) -> None:
-        data = file_from_pages([encode_leaf_page(2, []), root(3, key=BUCKET.pack(2, 0))])
+        data = file_from_pages([encode_leaf_page(2, []), root(3, key=BUCKET_HEADER_STRUCT.pack(2, 0))])
         self.assertEqual({}, read(data)[b"key"])
 
     def test_oversized_leaf_is_read_record_by_record(self) -> None:
@@ -158,7 +161,10 @@ class TreeTests(SynchronousTestCase):
         page = encode_leaf_page(2, list(pairs.items()))
         pages = -(-len(page) // 4096)
         data = file_from_pages(
-            [encode_leaf_page(2, list(pairs.items()), 0, pages - 1), root(2 + pages, key=BUCKET.pack(2, 0))]
+            [
+                encode_leaf_page(2, list(pairs.items()), 0, pages - 1),
+                root(2 + pages, key=BUCKET_HEADER_STRUCT.pack(2, 0)),
+            ]
         )
         file = file_of(data)
         lengths: list[int] = []
@@ -184,7 +190,7 @@ class TreeTests(SynchronousTestCase):
 
     def test_reference_to_a_meta_page_or_past_the_end_is_rejected(self) -> None:
         for number in (1, 4, 2**40, 2**64 - 1):
-            error = self.error_message([encode_leaf_page(2, [])], key=BUCKET.pack(number, 0))
+            error = self.error_message([encode_leaf_page(2, [])], key=BUCKET_HEADER_STRUCT.pack(number, 0))
             self.assertIn(f"at page {number}: there are 4 pages", error)
 
     def test_page_with_wrong_id_flags_or_size_is_rejected(self) -> None:

@@ -22,7 +22,7 @@ from twistedetcd.errors import (
 )
 from twistedetcd.pb.rpc_pb2 import SnapshotRequest, SnapshotResponse
 from twistedetcd.protocols.grpc.server import Receiver
-from twistedetcd.snap.bbolt.writing import CHUNK_BYTES, prepare_db_snapshot
+from twistedetcd.snap.bbolt.writing import OUTPUT_CHUNK_BYTES, prepare_db_snapshot
 from twistedetcd.snap.stores import OutgoingSnapshot, extra_records_for_etcd
 from twistedetcd.util.work import run_to_completion
 
@@ -32,7 +32,7 @@ BROKEN_OFF = (SnapshotBrokenOffError.code, SnapshotBrokenOffError.message)
 VALUE = bytes(100_000)
 KEYS = 12
 TURNS = 200  # more than any of these snapshots takes
-_QUEUED_BYTES_MAX = READ_BATCH_BYTES + CHUNK_BYTES + 2000  # includes the framing of a batch's messages
+_QUEUED_BYTES_MAX = READ_BATCH_BYTES + OUTPUT_CHUNK_BYTES + 2000  # includes the framing of a batch's messages
 
 
 class SnapshotCase(APICase):
@@ -150,7 +150,7 @@ class SnapshotFlowControlTests(SnapshotCase):
         while not call.done:
             self.run_turns(1)
             sizes.append(len(self.received_bytes(call)))
-        self.assertLessEqual(max(sizes), READ_BATCH_BYTES + CHUNK_BYTES)
+        self.assertLessEqual(max(sizes), READ_BATCH_BYTES + OUTPUT_CHUNK_BYTES)
         self.assertGreater(sum(map(bool, sizes)), 5)
 
     def test_slow_client_gets_the_whole_snapshot_with_bounded_buffering(self) -> None:

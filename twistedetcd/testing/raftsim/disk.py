@@ -58,7 +58,7 @@ class RaftVisibleStorage(MemoryStorage):
         if snapshot.index >= first:
             self.create_snapshot(snapshot.index, snapshot.conf_state, snapshot.data)
         elif snapshot.index:
-            self._latest_snapshot = snapshot
+            self._snapshot = snapshot
         self.set_hard_state(durable.initial_state()[0])
         self._configuration, self._is_snapshot_available = configuration, snapshot_ready
 
