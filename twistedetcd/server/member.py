@@ -157,7 +157,8 @@ class EtcdServer:
             controllers.stall_monitor,
             controllers.overload_rejections,
         )
-        self.revision_times = controllers.revision_sampler.revision_times
+        self.revision_sampler = controllers.revision_sampler
+        self.revision_times = self.revision_sampler.revision_times
         self._background_controllers = controllers
         # Bound methods instead of wrappers, because every request passes through one of them.
         self.propose, self.read = self.intake.propose, self.intake.read
@@ -214,9 +215,7 @@ class EtcdServer:
             for task in self._background_controllers.periodic_tasks:
                 task.start()
         # The first write has a time only if a sample precedes it.
-        ready = self._readiness.wait().addCallback(
-            lambda _: self._background_controllers.revision_sampler.sample()
-        )
+        ready = self._readiness.wait().addCallback(lambda _: self.revision_sampler.sample())
         return ready.addCallback(lambda _: self.clustering.log_attributes_published())
 
     def stop(self) -> Deferred[None]:

@@ -11,15 +11,16 @@ from __future__ import annotations
 from array import array
 from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterable
+from itertools import starmap
 from struct import Struct
-from typing import Any
+from typing import Any, NamedTuple
 
 from twisted.internet.defer import Deferred, succeed
 from twisted.internet.interfaces import IDelayedCall, IReactorTime
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
-from twistedetcd.errors import EtcdError, NotLeaderError
+from twistedetcd.errors import BadAnswerError, EtcdError, NotLeaderError
 from twistedetcd.server.consensus.raftnode import RaftNode
 from twistedetcd.server.coordination.peers import Peers, decode_uint64
 
@@ -33,6 +34,21 @@ JOURNAL_RECORD_STRUCT = Struct(">4q")
 """The on-disk record: two consecutive (revision, time) samples, so losing one gives no wrong time."""
 CURRENT_REVISION_RPC = "revision"
 """The peer RPC that returns the leader's revision in eight bytes.  Older releases reject it."""
+SAMPLES_RPC = "revision-samples"
+"""The peer RPC that returns a member's time in eight bytes, then its samples from a given revision on."""
+SAMPLES_PER_RESPONSE_MAX = 20_000
+SAMPLE_STRUCT = Struct(">3q")
+SAMPLE_RESOLUTION_MS = 100
+CLOCK_OFFSET_MS_MAX = 1000
+"""The samples of a leader whose clock differs by more than this are not used."""
+
+
+class RevisionSample(NamedTuple):
+    """The first and the last time at which a revision was seen to be current, in Unix milliseconds."""
+
+    revision: int
+    first_seen_ms: int
+    last_seen_ms: int
 
 
 class RevisionTimes:
@@ -75,7 +91,7 @@ class RevisionTimes:
 
     def now_ms(self) -> int:
         """Return the current time, truncated to the tenth of a second that tools display."""
-        return int(self._wall_clock() * 10) * 100
+        return int(self._wall_clock() * (1000 // SAMPLE_RESOLUTION_MS)) * SAMPLE_RESOLUTION_MS
 
     @property
     def oldest_sample_time_ms(self) -> int:
@@ -160,6 +176,12 @@ class RevisionTimes:
             <= SAMPLE_GAP_MS_MAX
         )
 
+    def samples_from(self, revision: int) -> Iterable[tuple[int, int, int]]:
+        """Return the fields of the newest `RevisionSample` records from a revision on, oldest first."""
+        columns = self._sampled_revisions, self._revision_first_seen_ms, self._revision_last_seen_ms
+        start = max(bisect_left(columns[0], revision), len(columns[0]) - SAMPLES_PER_RESPONSE_MAX)
+        return zip(*(column[start:] for column in columns), strict=True)
+
     def write_time_ms(self, revision: int) -> int:
         """Return when a revision was written."""
         position = bisect_left(self._sampled_revisions, revision)
@@ -199,6 +221,7 @@ class RevisionSampler:
         self._last_timer_fired_ms = times.now_ms()
         self._trust_own_leadership_after = clock.seconds()
         peers.rpc_handlers[CURRENT_REVISION_RPC] = self._handle_revision_rpc
+        peers.rpc_handlers[SAMPLES_RPC] = self._handle_samples_rpc
 
     def start(self) -> None:
         """Start sampling the leader's revision periodically."""
@@ -236,6 +259,30 @@ class RevisionSampler:
         if not is_current or self._clock.seconds() < self._trust_own_leadership_after:
             raise NotLeaderError
         return succeed(self.revision_times.get_local_revision().to_bytes(8, "big"))
+
+    def _handle_samples_rpc(self, body: bytes) -> Deferred[bytes]:
+        times = self.revision_times
+        samples = starmap(SAMPLE_STRUCT.pack, times.samples_from(decode_uint64(body)))
+        return succeed(times.now_ms().to_bytes(8, "big") + b"".join(samples))
+
+    async def fetch_leader_samples(self, revision: int) -> list[RevisionSample]:
+        """
+        Return the leader's samples from a revision on; none if its clock disagrees with this member's.
+
+        Raises:
+            EtcdError: There is no leader, or it does not respond or lacks this RPC.
+        """
+        if not self._raft_node.raft.lead:
+            raise NotLeaderError
+        request = max(0, revision).to_bytes(8, "big")
+        response = await self._peers.ask(
+            self._raft_node.raft.lead, SAMPLES_RPC, request, SAMPLE_RPC_TIMEOUT_SECONDS_MAX
+        )
+        if len(response) % SAMPLE_STRUCT.size != 8:
+            raise BadAnswerError
+        if abs(decode_uint64(response[:8]) - self.revision_times.now_ms()) > CLOCK_OFFSET_MS_MAX:
+            return []
+        return list(starmap(RevisionSample, SAMPLE_STRUCT.iter_unpack(response[8:])))
 
     def sample(self) -> None:
         """Record the leader's current revision and the time; record nothing if no leader responds."""
