@@ -675,6 +675,22 @@ class UnknownTimeError(EtcdError):
     code = Code.OUT_OF_RANGE
 
 
+class BackupsDisabledError(EtcdError):
+    """``backup now`` was sent to a member that makes no backups."""
+
+    code = Code.FAILED_PRECONDITION
+    message = "twistedetcd: this member makes no backups; ask one that runs with --backup-to"
+
+
+class BackupFailedError(EtcdError):
+    """``backup now`` could not save the snapshot.  The message names the cause."""
+
+    code = Code.FAILED_PRECONDITION
+
+    def __init__(self, cause: str) -> None:
+        super().__init__(f"twistedetcd: the backup failed: {cause}")
+
+
 class UnsupportedError(EtcdError):
     """This version does not implement the requested method of etcd's API."""
 

@@ -35,6 +35,7 @@ from twistedetcd.api.metrics.backup import BackupMetricsCollector
 from twistedetcd.api.metrics.durations import CallLatencyInterceptor
 from twistedetcd.api.security.identity import Identity
 from twistedetcd.auth.store import ROOT
+from twistedetcd.backup.environment import BackupEnvironment
 from twistedetcd.backup.service import BackupService
 from twistedetcd.backup.targets import open_target
 from twistedetcd.client.client import EtcdClient
@@ -346,6 +347,9 @@ class EtcdService(MultiService):
             on_failure=self._handle_fatal_error,
             run_in_password_thread=self._add_thread_pool("hasher", PASSWORD_HASH_THREADS).run,
             audit=self._open_audit_log(),
+            backups=None
+            if target is None
+            else BackupEnvironment(target=target, run_in_thread=partial(run_in_daemon_thread, clock)),
             call_interceptors=[
                 *(partial(_return_given_interceptor, one) for one in interceptors),
                 *self._call_interceptors,
@@ -364,10 +368,8 @@ class EtcdService(MultiService):
             tokens = assembly.tokens if config.peer_transport in ETCD_COMPATIBLE_TRANSPORTS else None
             transport.http = peer_site(member, clock, tokens)
         collectors: list[Collector] = [*timing_interceptors]
-        if target is not None:
-            self._backup_service = BackupService(
-                member, assembly.raft_log, config, target, time.time, partial(run_in_daemon_thread, clock)
-            )
+        self._backup_service = assembly.backups
+        if self._backup_service is not None:
             collectors.append(BackupMetricsCollector(self._backup_service))
         self._client_listeners = ports = ClientPorts(
             clock,
@@ -388,10 +390,7 @@ class EtcdService(MultiService):
         listener_watch.start()
         self._cleanup_callbacks.append(listener_watch.stop)
         self.on_waiting("quorum")
-        started = assembly.start()
-        if self._backup_service is not None:
-            self._backup_service.startService()
-        return started
+        return assembly.start()
 
     def _open_audit_log(self) -> AuditFile | None:
         if not self._config.audit_log:

@@ -43,7 +43,7 @@ SERVED = {
     "/etcdserverpb.Maintenance/HashKV",
     "/etcdserverpb.Maintenance/Downgrade",
     *(path for path, known in METHODS.items() if known.service == "etcdserverpb.Auth"),
-    *(path for path, known in METHODS.items() if known.service == "twistedetcdpb.Inspect"),
+    *(path for path, known in METHODS.items() if known.service.startswith("twistedetcdpb.")),
     "/etcdserverpb.Maintenance/Defragment",
     "/etcdserverpb.Maintenance/Alarm",
     "/etcdserverpb.Maintenance/MoveLeader",

@@ -4,31 +4,36 @@ import io
 import json
 from contextlib import closing, redirect_stderr, redirect_stdout
 from dataclasses import replace
+from datetime import UTC, datetime
 from pathlib import Path
 from random import Random
 
 from twisted.internet.task import Clock
+from twisted.logger import LogLevel, formatEvent, globalLogPublisher
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.disk.harness import CONFIG, DiskMember
 from tests.server.harness import Writer
+from twistedetcd.backup.environment import BackupEnvironment
+from twistedetcd.backup.names import parse_segment_names
 from twistedetcd.backup.service import BackupService
 from twistedetcd.backup.targets import DirectoryTarget
 from twistedetcd.cli.utl.main import run
 from twistedetcd.cli.utl.status import compute_kv_hash
 from twistedetcd.cli.utl.stores import open_store_read_only
+from twistedetcd.files.data_directory import DataDirectory
 from twistedetcd.schema import ALARM, AUTH_ROLES, AUTH_USERS, LEASE
 from twistedetcd.testing.simulated_files import SimulatedFiles
 
 BUCKETS = (LEASE, AUTH_USERS, AUTH_ROLES, ALARM)
 
 
-def utl(*arguments, succeeds=True):
-    """Run a command; return its output, or its errors if it is expected to fail."""
+def utl(*arguments, succeeds=True, stderr=False):
+    """Run a command; return its output, or its standard error if asked or if it is expected to fail."""
     with redirect_stdout(io.StringIO()) as out, redirect_stderr(io.StringIO()) as err:
         status = run(list(map(str, arguments)))
     assert (status == 0) == succeeds, f"{arguments} exited with {status}: {err.getvalue()}"
-    return (out if succeeds else err).getvalue()
+    return (out if succeeds and not stderr else err).getvalue()
 
 
 def ranges(source):
@@ -41,29 +46,39 @@ class BackupCase(SynchronousTestCase):
 
     def setUp(self):
         self.data_dir = Path(self.mktemp()).absolute()
-        (self.data_dir / "member").mkdir(parents=True)
+        self.data_dir.mkdir(parents=True)
         self.source = self.data_dir / "backups"
         self.target = DirectoryTarget(self.source)
         self.disk = SimulatedFiles(Random(0))
         self.wall_clock = Clock()
         self.wall_clock.advance(1_700_000_000)
         self.start_count = 0
+        self.state_path = DataDirectory(str(self.data_dir)).backup_timeline_path
+        self.warnings = []
+        globalLogPublisher.addObserver(self._record_warning)
+        self.addCleanup(globalLogPublisher.removeObserver, self._record_warning)
 
-    def start(self, snapshot_count=10_000, **settings):
+    def _record_warning(self, event):
+        if event["log_level"] is LogLevel.warn:
+            self.warnings.append(formatEvent(event) + str(event))
+
+    def start(self, snapshot_count=10_000, segment_bytes=1 << 20, **settings):
         self.start_count += 1
-        config = replace(CONFIG, **settings)
+        config = replace(CONFIG, data_dir=str(self.data_dir), **settings)
         self.disk_member = DiskMember(
-            self.disk, snapshot_count, life=self.start_count, config=config, segment_bytes=1 << 20
+            self.disk, snapshot_count, life=self.start_count, config=config, segment_bytes=segment_bytes
         )
         self.thread = Writer()
-        config = replace(config, data_dir=str(self.data_dir))
         self.backups = BackupService(
             self.disk_member.member,
             self.disk_member.assembly.raft_log,
             config,
-            self.target,
-            self.wall_clock.seconds,
-            self.thread,
+            BackupEnvironment(
+                target=self.target,
+                run_in_thread=self.thread,
+                wall_clock=self.wall_clock.seconds,
+                files=self.disk,
+            ),
         )
         self.disk_member.start()
         self.backups.startService()
@@ -97,6 +112,19 @@ class BackupCase(SynchronousTestCase):
     def files(self, pattern):
         return sorted(self.source.rglob(pattern))
 
+    def entry_segments(self):
+        """Return the paths of the segments that have entries, oldest first."""
+        return [
+            path
+            for path in self.files("*.log")
+            for file in parse_segment_names([path.name])
+            if file.has_entries
+        ]
+
+    def now(self, offset_seconds=0.0):
+        """Return the time on the member's clock, as ``--to`` takes it."""
+        return datetime.fromtimestamp(self.wall_clock.seconds() + offset_seconds, UTC).isoformat()
+
     def revision_ranges(self):
         return [(one["first_revision"], one["last_revision"]) for one in ranges(self.source)]
 
@@ -112,6 +140,10 @@ class BackupCase(SynchronousTestCase):
         utl("backup", "restore", self.source, f"--output={path}", *flags)
         with open_store_read_only(path) as store, closing(store.backend.read()) as view:
             return compute_kv_hash(store, 0), [list(view.range(name, b"", None)) for name in BUCKETS]
+
+    def restore_notices(self, *flags):
+        """Return what a successful restore prints."""
+        return utl("backup", "restore", self.source, f"--output={self.mktemp()}", *flags, stderr=True)
 
     def failed_restore_errors(self, *flags):
         """Return the errors of a restore, which must fail and leave nothing behind."""

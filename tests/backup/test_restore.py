@@ -1,19 +1,38 @@
 """``twistedetcdutl backup``, on intact and damaged backups."""
 
 import json
+import shutil
+import time
 from datetime import UTC, datetime
+from random import Random
 from types import SimpleNamespace
 from unittest.mock import patch
 
-from tests.backup.case import BackupCase, utl
+from twisted.internet.defer import fail
+
+from tests.backup.case import BackupCase, ranges, utl
 from twistedetcd.apply.alarmed import NoSpaceApplier
 from twistedetcd.backup import segments
+from twistedetcd.backup.names import NO_PREDECESSOR, parse_segment_names
+from twistedetcd.cluster.member import Member
+from twistedetcd.errors import NoLeaderError
 from twistedetcd.pb import rpc_pb2 as pb
+from twistedetcd.raft.types import ConfChange, ConfChangeType
 from twistedetcd.startup import applier_plugins
+from twistedetcd.testing.simulated_files import SimulatedFiles
 
 
 def rewrite_segment(path, change):
-    path.write_bytes(segments.encode_segment(change(segments.decode_segment(path.read_bytes()))))
+    """Change a segment, and rename it and its successors so that the chain stays intact."""
+    chain, previous = parse_segment_names(one.name for one in path.parent.iterdir()), NO_PREDECESSOR
+    for file in chain:
+        content = (old := path.with_name(file.name)).read_bytes()
+        if old == path:
+            content = segments.encode_segment(change(segments.decode_segment(content)))
+        old.unlink()
+        file = file._replace(previous_digest=previous)
+        previous = file.compute_digest(content)
+        path.with_name(file._replace(digest=previous).name).write_bytes(content)
 
 
 def flip_one_bit(path):
@@ -73,8 +92,8 @@ class RestoreTests(BackupCase):
         self.start()
         self.put()
         for flag, expected in {
-            "--to=3": "the last reachable revision is 2",
-            "--to=2001-01-01": "oldest restorable state is revision 1",
+            "--to=3": "ends before the requested point; the nearest restorable point is --to=2",
+            "--to=2001-01-01": "the nearest restorable point is --to=2023-11-14T22:13:2",
             "--to=2999-01-01": "in the future",
             "--to=0": "needs a revision",
             "--timeline=other": "has no timeline other",
@@ -88,15 +107,17 @@ class RestoreTests(BackupCase):
     def test_missing_or_damaged_segment_is_reported_with_last_reachable_revision(self):
         self.start()
         self.put(3)
-        self.assertEqual(3, len(self.files("*.log")))
-        for revision, path in enumerate(self.files("*.log"), 1):
+        self.advance(20)
+        paths = self.entry_segments()[1:]
+        self.assertEqual(3, len(paths))
+        for revision, path in enumerate(paths, 1):
             content = path.read_bytes()
             for corrupt in (flip_one_bit, lambda path: path.write_bytes(b""), lambda path: path.unlink()):
                 corrupt(path)
                 self.assertRegex(
-                    self.failed_restore_errors(), f"{path.name} is .* last reachable revision is {revision}\n"
+                    self.failed_restore_errors(), f"{path.name[-20:]}.* is .*(revision is |--to=){revision}\n"
                 )
-                self.assertIn(path.name, utl("backup", "verify", self.source, succeeds=False))
+                self.assertIn(path.name[-20:], utl("backup", "verify", self.source, succeeds=False))
             self.assertEqual(revision, self.restored_state(f"--to={revision}")[0].revision)
             path.write_bytes(content)
 
@@ -114,21 +135,21 @@ class RestoreTests(BackupCase):
     def test_verify_detects_a_replay_that_diverges_from_the_member(self):
         self.start(backup_interval_seconds=15)
         self.put(2)
-        path = self.files("*.log")[0]
+        path = self.entry_segments()[1]
         *others, put = segments.decode_segment(path.read_bytes()).entries
         rewrite_segment(
             path, lambda segment: segment._replace(entries=[*others, put._replace(data=put.data[:-1] + b"?")])
         )
         self.assertIn("differ in hash", utl("backup", "verify", self.source, succeeds=False))
-        rewrite_segment(path, lambda segment: segment._replace(revision=9))
+        rewrite_segment(self.entry_segments()[1], lambda segment: segment._replace(revision=9))
         self.assertIn("the member had 9", utl("backup", "verify", self.source, succeeds=False))
 
     def test_restore_rejects_a_segment_with_a_newer_format(self):
         self.start()
         self.put()
-        [path] = self.files("*.log")
+        path = self.entry_segments()[-1]
         segment = segments.decode_segment(path.read_bytes())
-        with patch.object(segments, "FORMAT_VERSION", b"2"):
+        with patch.object(segments, "FORMAT_VERSION", b"3"):
             path.write_bytes(segments.encode_segment(segment))
         self.assertIn("has a newer format", self.failed_restore_errors())
 
@@ -141,3 +162,163 @@ class RestoreTests(BackupCase):
             self.advance(10)
             self.assertEqual(self.member_state(), self.restored_state())
         self.assertIn("install the applier plugins 'no-puts'", self.failed_restore_errors())
+
+    def test_snapshot_beyond_the_last_segment_prevents_a_restore_of_the_latest_state(self):
+        """An interrupted copy of the backup leaves this, because segments sort last."""
+        self.start(backup_interval_seconds=15)
+        self.put(2)
+        for path in self.files("log-*")[3:]:
+            path.unlink()
+        self.assertRegex(self.failed_restore_errors(), "is newer than the last segment.* --to=2")
+        self.assertIn("is newer than", utl("backup", "verify", self.source, succeeds=False))
+
+    def test_restore_warns_of_an_empty_to_and_of_reused_revisions(self):
+        self.start()
+        self.put(2)
+        self.assertNotIn("Warning", self.restore_notices())
+        self.assertIn("--to is empty", self.restore_notices("--to="))
+        self.assertRegex(self.restore_notices("--to=2"), "reuse revisions up to 3.* --mark-compacted")
+        flags = "--to=2", f"--data-dir={self.mktemp()}", "--bump-revision=1", "--mark-compacted"
+        self.assertNotIn("Warning", utl("backup", "restore", self.source, *flags, stderr=True))
+
+
+class TimeTests(BackupCase):
+    def test_time_after_the_coverage_gives_the_latest_state_with_a_warning(self):
+        self.start()
+        self.put()
+        self.stop()
+        self.assertRegex(
+            self.restore_notices("--to", self.now(60)), r"(?s)last 6\d.0 s .* not covered.* revision 2 "
+        )
+
+    def test_downtime_without_writes_can_be_restored_by_time(self):
+        self.start()
+        self.put()
+        state, moment = self.member_state(), self.now(100)
+        self.stop()
+        self.wall_clock.advance(200)
+        self.start()
+        self.put()
+        self.assertEqual(
+            (state, []), (self.restored_state("--to", moment), ranges(self.source)[0]["unknown_times"])
+        )
+
+    def test_time_at_which_the_member_lagged_is_refused_and_listed_as_unknown(self):
+        self.start()
+        with patch.object(
+            self.disk_member.member.intake, "wait_for_read_index", lambda **_: fail(NoLeaderError())
+        ):
+            self.advance(10)
+            moment = self.now()
+            self.put()
+        self.put()
+        self.assertRegex(
+            self.failed_restore_errors("--to", moment), "unknown.* points are --to=2023.* and --to=2023"
+        )
+        self.assertIn("are unknown", utl("backup", "list", self.source))
+
+    def test_time_that_the_clock_showed_twice_is_refused(self):
+        self.start()
+        self.put(2)
+        moment = self.now(-5)
+        self.wall_clock.rightNow -= 10
+        self.put(3)
+        self.assertIn("more than once", self.failed_restore_errors("--to", moment))
+        self.assertEqual(6, self.restored_state("--to", self.now(-7))[0].revision)
+
+    def test_clock_that_steps_forward_and_back_does_not_date_the_skipped_times(self):
+        self.start()
+        for step_seconds in (3600, -3600):
+            self.wall_clock.rightNow += step_seconds
+            self.advance(3)
+        self.put(3)
+        self.assertEqual(3, self.restored_state("--to", self.now(-15))[0].revision)
+        self.stop()
+        self.assertIn("is unknown", self.failed_restore_errors("--to", self.now(5)))
+
+    def test_downtime_before_a_forced_membership_change_is_unknown(self):
+        """The members that ``--force-new-cluster`` removes may have had later writes."""
+        self.start()
+        self.put()
+        moment = self.now(100)
+        context = Member(9, ("http://127.0.0.1:9",), is_learner=True).to_conf_change_context()
+        self.disk_member.member.node.raft.propose_conf_change(
+            ConfChange(0, ConfChangeType.ADD_LEARNER_NODE, 9, context)
+        )
+        self.put(wait=1)
+        self.stop()
+        self.wall_clock.advance(200)
+        self.start(force_new_cluster=True)
+        self.put()
+        self.assertIn("is unknown", self.failed_restore_errors("--to", moment))
+
+    def test_verify_fails_if_the_backup_is_older_than_max_age(self):
+        self.start()
+        self.assertIn(
+            "more than --max-age", utl("backup", "verify", self.source, "--max-age=1h", succeeds=False)
+        )
+        utl("backup", "verify", self.source, "--max-age=1000000h")
+        for value in ("", "0s", "5min"):
+            self.assertIn(
+                "max-age", utl("backup", "verify", self.source, f"--max-age={value}", succeeds=False)
+            )
+
+
+class SeveralTimelinesTests(BackupCase):
+    def setUp(self):
+        """The member forgets its timeline, so that a second one continues the same history."""
+        super().setUp()
+        self.start()
+        self.put()
+        self.stop()
+        self.disk.remove(self.state_path)
+        self.wall_clock.rightNow = time.time() - 100
+        self.start()
+        self.put()
+        self.old, self.new = (row["timeline"] for row in ranges(self.source))
+
+    def prune(self, *flags, succeeds=True):
+        return utl("backup", "prune", self.source, *flags, succeeds=succeeds)
+
+    def test_list_recommends_the_timeline_that_has_every_write(self):
+        self.assertEqual([False, True], [row["recommended"] for row in ranges(self.source)])
+        self.assertRegex(
+            self.failed_restore_errors(), f"use --timeline={self.new}.* every write of {self.old}"
+        )
+        self.assertIn("lacks later writes", self.restore_notices("--timeline", self.old))
+
+    def test_prune_deletes_a_dead_timeline_only_when_confirmed(self):
+        files = self.files("*")
+        self.assertRegex(self.prune(), f"(?s)keep timeline {self.new}.*delete timeline {self.old}.*--yes")
+        self.assertEqual(files, self.files("*"))
+        self.prune("--yes")
+        self.assertEqual([path for path in files if self.old not in str(path)], self.files("*"))
+
+    def test_prune_keeps_a_timeline_in_use_and_the_last_one(self):
+        self.assertIn("was in use", self.prune("--yes", "--timeline", self.new, succeeds=False))
+        self.assertIn("is empty", self.prune("--yes", "--timeline=", succeeds=False))
+        self.assertIn("Nothing to delete", self.prune("--yes", "--older-than=0s"))
+        self.prune("--yes", "--timeline", self.old)
+        self.assertIn(
+            "no other", self.prune("--yes", "--older-than=0s", "--timeline", self.new, succeeds=False)
+        )
+
+    def test_prune_keeps_the_last_timeline_of_a_cluster(self):
+        [directory] = self.files(self.old)
+        (self.source / "other" / "member").mkdir(parents=True)
+        directory.rename(self.source / "other" / "member" / self.old)
+        self.assertIn("no timeline of its cluster is in use", self.prune("--yes"))
+        self.assertIn(
+            "cluster other ends", utl("backup", "verify", self.source, "--max-age=1h", succeeds=False)
+        )
+
+    def test_prune_deletes_nothing_if_the_remaining_snapshots_are_damaged(self):
+        flip_one_bit(*self.files(f"{self.new}/*.db"))
+        self.assertIn("no other timeline has an intact snapshot", self.prune("--yes"))
+
+    def test_prune_keeps_a_dead_timeline_with_later_revisions_than_the_cluster(self):
+        self.stop()
+        shutil.rmtree(*self.files(self.new))
+        self.disk = SimulatedFiles(Random(0))
+        self.start()
+        self.assertIn(f"keep timeline {self.old}: it has later revisions", self.prune("--yes"))

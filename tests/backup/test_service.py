@@ -2,19 +2,23 @@
 
 import errno
 import shutil
+from datetime import datetime
 from io import BytesIO
 from pathlib import Path
 from random import Random
-from unittest.mock import patch
+from unittest.mock import Mock, patch
+
+from twisted.internet.defer import Deferred, fail
 
 from tests.backup.case import BackupCase, ranges, utl
-from twistedetcd.backup import recorder, service, targets
+from twistedetcd.backup import environment, recorder, service, targets, writer
 from twistedetcd.backup.segments import decode_segment
-from twistedetcd.backup.targets import DirectoryTarget
+from twistedetcd.backup.targets import DirectoryTarget, RetryingTarget
 from twistedetcd.config import parse
 from twistedetcd.config.backup import parse_backup_location
-from twistedetcd.errors import BackupError, ConfigError, MemberError
+from twistedetcd.errors import BackupError, ConfigError, MemberError, NoLeaderError
 from twistedetcd.files.local import LocalFiles
+from twistedetcd.files.small import read_file, replace_file
 from twistedetcd.pb.raft_internal_pb2 import InternalAuthenticateRequest
 from twistedetcd.pb.rpc_pb2 import DeleteRangeRequest
 from twistedetcd.testing.simulated_files import SimulatedFiles
@@ -46,16 +50,119 @@ class ArchiveTests(BackupCase):
         self.start()
         self.assertEqual(2, len(self.files("*.db")))
 
-    def test_restart_takes_a_snapshot_if_the_wal_lacks_unarchived_entries(self):
-        self.start(snapshot_count=5)
+    def crash_with_unarchived_entries(self, **settings):
+        self.start(snapshot_count=5, segment_bytes=512, **settings)
         self.put()
         self.put(20, wait=0)
         self.advance(1)
         self.stop(flush=False)
+
+    def test_restart_recovers_entries_from_before_the_raft_snapshot(self):
+        self.crash_with_unarchived_entries()
+        self.start()
+        self.put()
+        self.assertEqual(([(1, 23)], 1), (self.revision_ranges(), len(self.files("*.db"))))
+        self.assertEqual(self.member_state(), self.restored_state())
+
+    def test_restart_takes_a_snapshot_if_the_unarchived_entries_cannot_be_recovered(self):
+        self.crash_with_unarchived_entries()
+        self.patch(service, "QUEUE_BYTES_MAX", 0)
         self.start()
         self.put()
         self.assertEqual([(1, 2), (22, 23)], self.revision_ranges())
         self.assertEqual(self.member_state(), self.restored_state())
+        self.assertIn("points are --to=2 and --to=22", self.failed_restore_errors("--to=9"))
+
+    def test_crash_loop_neither_shortens_the_retention_window_nor_fills_the_target(self):
+        self.patch(service, "QUEUE_BYTES_MAX", 0)
+        for _ in range(7):
+            self.crash_with_unarchived_entries(backup_keep=3)
+        self.assertEqual(((1, 2), 4), (self.revision_ranges()[0], len(self.files("*.db"))))
+
+    def test_idle_member_extends_its_coverage_and_old_records_of_that_expire(self):
+        self.start(backup_interval_seconds=60, backup_keep=2)
+        self.advance(400)
+        [row] = ranges(self.source)
+        self.assertLess(self.wall_clock.seconds() - datetime.fromisoformat(row["last_time"]).timestamp(), 22)
+        self.assertLess(len(self.files("*.log")), 12)
+
+    def test_member_without_a_quorum_reports_lag_and_takes_no_snapshot(self):
+        self.start(backup_interval_seconds=10)
+        self.advance(1)
+        self.patch(self.disk_member.member.intake, "wait_for_read_index", lambda **_: fail(NoLeaderError()))
+        self.advance(30)
+        files, success_time = self.files("*"), self.backups.status().last_success_time
+        self.advance(40)
+        status = self.backups.status()
+        self.assertEqual(
+            (files, success_time, 1), (self.files("*"), status.last_success_time, status.failures)
+        )
+        self.assertGreaterEqual(status.lag_seconds, 70)
+        self.assertEqual(1, len(self.files("*.db")))
+        self.failureResultOf(Deferred.fromCoroutine(self.backups.take_snapshot()), NoLeaderError)
+
+    def test_member_that_starts_empty_beside_backups_warns_and_list_recommends_neither(self):
+        self.start()
+        self.put(2)
+        self.stop()
+        self.disk = SimulatedFiles(Random(0))
+        self.start()
+        self.assertIn("has later revisions than this cluster", "".join(self.warnings))
+        self.assertEqual([False, False], [row["recommended"] for row in ranges(self.source)])
+        self.assertIn("histories of the timelines differ", utl("backup", "list", self.source, stderr=True))
+
+    def test_copy_of_a_member_leaves_the_timeline_and_its_writes_are_not_merged(self):
+        self.start()
+        self.put()
+        self.stop()
+        copy, states = self.disk.crashed(1.0), []
+        for disk in (self.disk, copy):
+            self.disk = disk
+            self.start()
+            self.put(2)
+            states.append(self.member_state())
+            self.stop()
+        self.assertIn("another copy of this member", "".join(self.warnings))
+        self.assertEqual(
+            states, [self.restored_state("--timeline", one["timeline"]) for one in ranges(self.source)]
+        )
+
+    def test_copies_that_append_at_the_same_time_become_separate_timelines(self):
+        self.start()
+        self.put()
+        self.stop()
+        copy, states, shared = self.disk.crashed(1.0), [], self.files("*.*")
+        for disk in (self.disk, copy):
+            self.disk = disk
+            hidden = {path: path.read_bytes() for path in self.files("*.*") if path not in shared}
+            for path in hidden:
+                path.unlink()
+            self.start()
+            self.put()
+            states.append(self.member_state())
+            self.stop()
+        for path, content in hidden.items():
+            path.write_bytes(content)
+        restored = [self.restored_state("--timeline", one["timeline"]) for one in ranges(self.source)]
+        self.assertCountEqual(states, restored)
+        self.assertIn("differ", self.failed_restore_errors())
+
+    def test_archiving_continues_when_the_data_directory_is_gone(self):
+        self.start()
+        self.target.member_directories = (self.mktemp(),)
+        self.patch(writer, "replace_file", Mock(side_effect=FileNotFoundError(errno.ENOENT, "gone")))
+        self.put(2)
+        self.assertEqual(([(1, 3)], 1), (self.revision_ranges(), self.backups.status().failures))
+
+    def test_requested_snapshot_has_every_write_and_does_not_displace_a_scheduled_one(self):
+        self.start(backup_keep=1)
+        for revision in (2, 3, 4):
+            self.put(wait=0)
+            taken = Deferred.fromCoroutine(self.backups.take_snapshot())
+            self.advance(1)
+            path, saved_revision = self.successResultOf(taken)
+            self.assertEqual((True, revision), ((self.source / path).exists(), saved_revision))
+        self.assertEqual(([(1, 4)], 2), (self.revision_ranges(), len(self.files("*.db"))))
 
     def test_backup_segments_cut_during_a_large_delete_restore_to_the_members_state(self):
         self.patch(recorder, "SEGMENT_BYTES", 1)
@@ -73,7 +180,7 @@ class ArchiveTests(BackupCase):
         self.disk_member.put(b"key", b"\xa2\x3f")
         self.advance(10)
         *_, login, put = (
-            one for path in self.files("*.log") for one in decode_segment(path.read_bytes()).entries
+            one for path in self.entry_segments() for one in decode_segment(path.read_bytes()).entries
         )
         self.assertEqual((b"", b"\xa2\x3f"), (login.data, put.data[-2:]))
 
@@ -82,13 +189,13 @@ class ArchiveTests(BackupCase):
         self.put()
         self.stop()
         others = set(self.files("*"))
-        (self.data_dir / "member" / "backup-timeline").unlink()
+        self.disk.remove(self.state_path)
         self.start(backup_interval_seconds=20, backup_keep=2)
         self.put(9)
         self.assertLess(others, set(self.files("*")))
         self.assertEqual([(1, 2), (8, 11)], self.revision_ranges())
         self.assertEqual(3, len(self.files("*.db")))
-        self.assertEqual(3, len(set(self.files("*.log")) - others))
+        self.assertEqual(3, len(set(self.entry_segments()) - others))
         utl("backup", "verify", self.source)
 
     def test_retention_does_not_count_a_snapshot_whose_file_is_missing(self):
@@ -104,7 +211,7 @@ class ArchiveTests(BackupCase):
         self.put()
         before, [old] = self.member_state(), self.files("*.sha256")
         self.stop()
-        (self.data_dir / "member" / "backup-timeline").unlink()
+        self.disk.remove(self.state_path)
         self.start()
         self.put()
         [new] = set(self.files("*.sha256")) - {old}
@@ -132,11 +239,10 @@ class ArchiveTests(BackupCase):
     def test_rolled_back_member_starts_a_new_timeline(self):
         """This holds even if it overtakes the archive while the target is unreachable."""
         self.start()
-        path = self.data_dir / "member" / "backup-timeline"
-        old = path.read_bytes()
+        old = read_file(self.disk, self.state_path)
         self.put(2)
         self.stop()
-        path.write_bytes(old)
+        replace_file(self.disk, self.state_path, old)
         with patch.object(self.target, "names", side_effect=OSError("unreachable")):
             self.start()
             self.put(3)
@@ -172,7 +278,7 @@ class TargetFailureTests(BackupCase):
         first, *_, last = self.revision_ranges()
         self.assertEqual(((1, 3), (9, 10)), (first, last))
         self.assertEqual(self.member_state(), self.restored_state())
-        self.assertRegex(self.failed_restore_errors("--to=8"), "has a gap .* last reachable revision")
+        self.assertRegex(self.failed_restore_errors("--to=8"), "has a gap .* --to=4 and --to=9")
         utl("backup", "verify", self.source)
 
     def test_stop_with_a_hanging_target_times_out_and_leaves_no_timer(self):
@@ -194,6 +300,88 @@ class TargetFailureTests(BackupCase):
         self.assertEqual((good, [(1, 4)]), (self.files("*.db*"), self.revision_ranges()))
         self.assertGreater(self.backups.status().failures, 0)
 
+    def test_upload_that_completes_after_a_restart_does_not_break_the_chain(self):
+        self.start()
+        late = {}
+
+        def time_out(name, content):
+            late[name] = content.read()
+            raise TimeoutError
+
+        with patch.object(self.target, "write", time_out):
+            self.put(2)
+            self.stop()
+        self.start()
+        for name, content in late.items():
+            self.target.write(name, BytesIO(content))
+        self.put()
+        self.assertEqual((1, self.member_state()), (len(late), self.restored_state()))
+        utl("backup", "verify", self.source)
+
+    def test_bucket_that_forbids_deletion_gets_snapshots_and_reports_failures(self):
+        self.patch(self.target, "delete", Mock(side_effect=PermissionError(errno.EACCES, "denied")))
+        self.start(backup_interval_seconds=10, backup_keep=1)
+        self.put(3)
+        self.assertEqual((4, self.member_state()), (len(self.files("*.db")), self.restored_state()))
+        self.assertGreater(self.backups.status().failures, 0)
+
+    def restart_on_full_target_with_lower_keep(self, prepare):
+        self.start(backup_interval_seconds=10)
+        self.put(3)
+        self.stop()
+        snapshots = self.files("*.db")
+        prepare(snapshots)
+        self.patch(self.target, "write", Mock(side_effect=OSError(errno.ENOSPC, "full")))
+        self.start(backup_interval_seconds=10, backup_keep=1)
+        return snapshots
+
+    def test_lower_keep_frees_a_full_target_before_the_next_upload(self):
+        snapshots = self.restart_on_full_target_with_lower_keep(lambda _: None)
+        self.assertEqual(snapshots[-1:], self.files("*.db"))
+
+    def test_lower_keep_retains_the_last_intact_snapshot(self):
+        snapshots = self.restart_on_full_target_with_lower_keep(lambda paths: paths[-1].write_bytes(b"?"))
+        self.assertEqual(snapshots[-2:], self.files("*.db"))
+        self.assertEqual(4, self.restored_state()[0].revision)
+
+    def test_broken_download_resumes_and_a_lasting_error_is_raised(self):
+        def read(name, offset):
+            yield from [b"abc"[offset : offset + 1]][: name == "slow"]
+            if name != "slow" or offset < 2:
+                raise ConnectionResetError
+
+        target = RetryingTarget(Mock(read=read), lambda seconds: None)
+        self.assertEqual(b"abc", b"".join(target.read("slow")))
+        self.assertRaises(ConnectionResetError, list, target.read("dead"))
+
+    def test_target_that_is_empty_at_a_restart_keeps_raising_the_failure_metric(self):
+        self.start()
+        self.stop()
+        shutil.rmtree(self.source)
+        self.start()
+        self.advance(130)
+        self.assertEqual(3, self.backups.status().failures)
+        self.assertIn("check that the target is mounted", "".join(self.warnings))
+
+    def test_lost_segment_or_snapshot_is_noticed_and_followed_by_a_new_snapshot(self):
+        self.patch(service, "CHAIN_CHECK_INTERVAL_SECONDS", 20)
+        self.start()
+        for find_file in (lambda: self.entry_segments()[-2], lambda: self.files("*.db")[-1]):
+            self.put(3)
+            failures = self.backups.status().failures
+            find_file().unlink()
+            self.put(4)
+            self.assertGreater(self.backups.status().failures, failures)
+            self.assertEqual(self.member_state(), self.restored_state())
+
+    def test_downtime_does_not_count_as_a_failure(self):
+        self.start()
+        self.stop()
+        self.wall_clock.advance(600)
+        self.start()
+        self.advance(30)
+        self.assertEqual((0, 0), self.backups.status()[2:])
+
     def test_emptied_backup_target_gets_a_new_snapshot(self):
         self.start()
         shutil.rmtree(self.source)
@@ -201,7 +389,7 @@ class TargetFailureTests(BackupCase):
         self.assertEqual(self.member_state(), self.restored_state())
 
     def test_snapshot_is_not_staged_in_disk_space_reserved_for_the_wal(self):
-        self.patch(service, "RESERVED_DISK_BYTES", 1 << 60)
+        self.patch(environment, "RESERVED_DISK_BYTES", 1 << 60)
         self.start()
         self.assertEqual([], self.files("*.db"))
         self.assertGreater(self.backups.status().failures, 0)

@@ -6,6 +6,7 @@ import os
 import re
 import shutil
 import subprocess
+import sys
 from io import BytesIO
 from pathlib import Path
 from random import Random
@@ -26,8 +27,10 @@ from tests.interop.servers import (
     reference_server,
     reference_tool,
     run,
+    script,
     wait_until,
 )
+from tests.interop.test_upgrade import LINK, ROOT, RUN, THIRD_RELEASE, unpack_release
 from twistedetcd.backup.targets import open_target
 from twistedetcd.cli.utl.stores import open_store_read_only
 from twistedetcd.mvcc.store import Store
@@ -151,6 +154,50 @@ class DirectoryTests(AnyTarget, ClusterCase):
     def setUp(self):
         self.source = os.path.abspath(self.mktemp())
 
+    def test_backup_now_saves_a_snapshot_only_for_root_on_a_member_with_backups(self):
+        server = self.server().start()
+
+        def ctl(*words):
+            command = [script("twistedetcdctl"), f"--endpoints={server.endpoint}", *words]
+            done = subprocess.run(command, capture_output=True, text=True, env=ENVIRONMENT)
+            return done.stdout + done.stderr
+
+        self.assertIn("makes no backups", ctl("backup", "now"))
+        revision = put(server)
+        for name in ("root", "other"):
+            call(server, "Auth/UserAdd", pb.AuthUserAddRequest(name=name, password="secret"))
+        call(server, "Auth/UserGrantRole", pb.AuthUserGrantRoleRequest(user="root", role="root"))
+        call(server, "Auth/AuthEnable", pb.AuthEnableRequest())
+        server.stop()
+        server.start(f"--backup-to={self.source}")
+        self.assertIn("permission denied", ctl("--user=other:secret", "backup", "now"))
+        saved = re.fullmatch(r"Saved revision (\d+) as (.*)\n", ctl("--user=root:secret", "backup", "now"))
+        self.assertEqual((revision, True), (int(saved[1]), Path(self.source, saved[2]).is_file()))
+
+    @if_long
+    def test_upgrade_from_0_2_0_keeps_its_history_restorable_and_0_2_0_refuses_the_result(self):
+        old = unpack_release(Path(self.mktemp()).absolute(), THIRD_RELEASE)
+        server = self.server(lambda directory: our_server(directory, [sys.executable, "-c", RUN]))
+        states = {}
+        for release in (old, ROOT):
+            (server.directory / LINK).unlink(missing_ok=True)
+            (server.directory / LINK).symlink_to(release)
+            server.start(f"--backup-to={self.source}")
+            wait_until(lambda: metric(server, "backup_last_snapshot_timestamp_seconds"), "a snapshot")
+            for _ in range(3):
+                revision = put(server)
+                states[revision] = served_state(server)
+            server.stop()
+            self.assertEqual(
+                [(1, revision)],
+                [(one["first_revision"], one["last_revision"]) for one in ranges(self.source)],
+            )
+            utl("backup", "verify", self.source)
+            self.assertEqual(states, {one: stored_state(self.restore(f"--to={one}")) for one in states})
+        program = "from twistedetcd.cli.utl.main import main; main()"
+        command = [sys.executable, "-c", program, "backup", "restore", self.source, "--output=stale.db"]
+        self.assertIn(b"has a newer format", subprocess.run(command, cwd=old, capture_output=True).stderr)
+
     def test_auto_defragmentation_shrinks_the_database_while_backups_continue(self):
         server = self.server().start("--auto-defrag-threshold=50", f"--backup-to={self.source}")
         revisions = [put(server, bytes(1 << 20)) for _ in range(34)]
@@ -265,6 +312,17 @@ class S3Tests(AnyTarget, SynchronousTestCase):
         self.assertEqual(served_state(server), stored_state(self.restore()))
         self.assertNotRegex(server.log.read_text(), f"{KEY_ID}|{SECRET}")
 
+    def test_rotated_credentials_file_is_read_again_and_downloads_resume_at_an_offset(self):
+        path = self.home / "credentials"
+        del os.environ["AWS_ACCESS_KEY_ID"], os.environ["AWS_SECRET_ACCESS_KEY"]
+        os.environ["AWS_SHARED_CREDENTIALS_FILE"] = str(path)
+        path.write_text(f"[default]\naws_access_key_id = revoked\naws_secret_access_key = {SECRET}\n")
+        target = open_target(self.source)
+        self.assertRaises(OSError, target.write, "file", BytesIO(b"content"))
+        path.write_text(path.read_text().replace("revoked", KEY_ID))
+        target.write("file", BytesIO(b"content"))
+        self.assertEqual(b"tent", b"".join(target.read("file", 3)))
+
     def test_multipart_snapshot_beyond_the_first_listing_page_is_restored(self):
         """A wrong secret is reported as an error."""
         target = open_target(self.source)
@@ -279,6 +337,7 @@ class S3Tests(AnyTarget, SynchronousTestCase):
         target.delete("0/0")
         self.assertRaises(FileNotFoundError, list, target.read("0/0"))
         self.assertEqual(1009, len(list(target.names("0/"))))
+        self.assertEqual(["999"], list(target.names("0/", after="998")))
         os.environ["AWS_SECRET_ACCESS_KEY"] = "wrong"
         errors = utl("backup", "list", self.source, succeeds=False)
         self.assertEqual(f"Error: {self.source}/: S3 request failed with SignatureDoesNotMatch\n", errors)

@@ -13,6 +13,7 @@ from twistedetcd.api.inspect.store import StoreInspectionAPI
 from twistedetcd.api.inspect.traffic import ClientTraffic
 from twistedetcd.api.interceptors.completion import shield_handler_from_wrappers
 from twistedetcd.api.rpc.auth import AuthAPI
+from twistedetcd.api.rpc.backup import BackupAPI
 from twistedetcd.api.rpc.cluster import ClusterAPI
 from twistedetcd.api.rpc.election import ElectionAPI
 from twistedetcd.api.rpc.health import Health
@@ -27,6 +28,7 @@ from twistedetcd.api.security.guards import guard
 from twistedetcd.api.security.identity import Identity
 from twistedetcd.api.security.passwords import Passwords
 from twistedetcd.api.security.tokens import SimpleTokens
+from twistedetcd.backup.service import BackupService
 from twistedetcd.interfaces import ICallLink
 from twistedetcd.pb.services import METHODS
 from twistedetcd.protocols.grpc import Method
@@ -42,6 +44,7 @@ def methods(
     passwords: Passwords | None = None,
     links: Sequence[ICallLink] = (),
     clients: ClientTraffic | None = None,
+    backups: BackupService | None = None,
 ) -> dict[bytes, Method]:
     """
     Return the table that the gRPC protocol serves.
@@ -55,6 +58,7 @@ def methods(
         passwords: The password hasher; runs in the calling thread by default.
         links: ServerCall interceptors, outermost first.
         clients: The traffic counters that the client ports update.
+        backups: The member's continuous backups, if it makes any.
     """
     access = Access(member, identity or Identity(member.auth, SimpleTokens(member)))
     clients = clients or ClientTraffic(access.identity)
@@ -78,6 +82,7 @@ def methods(
             **StoreInspectionAPI(member, access).methods(),
             **ClusterInspectionAPI(member, clients).methods(),
         },
+        "twistedetcdpb.Backup": BackupAPI(member, backups).methods(),
     }
     table = {}
     for path, spec in METHODS.items():

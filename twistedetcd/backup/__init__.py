@@ -1,6 +1,9 @@
 """
-Continuous backups and point-in-time restore.  ``docs/backup.md`` describes the file format.
+Continuous backups and point-in-time restore.  ``docs/backup-format.md`` describes the files.
 
 In a member, `service` passes database snapshots and the entries from `recorder` to `writer`, which stores
-them in one of the `targets`.  To restore, `catalog` finds the files and `replay` applies the entries.
+them in one of the `targets` and applies `retention`.  `time_spans` records which times a quorum confirmed.
+
+To restore, `catalog` finds the files, `coverage` tells which points they can give, `planning` chooses the
+snapshots for one point, and `replay` applies the entries.  `histories` compares timelines.
 """

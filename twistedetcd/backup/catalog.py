@@ -1,124 +1,168 @@
-"""The names of backup files, and verified reading of a timeline.  Everything that takes a target blocks."""
+"""
+Finds the timelines in a backup target, and reads their files verified.  All of this blocks.
+
+Each segment names its predecessor, so the segments of a directory form a tree.  A `Timeline` is one path
+through it, and a replay never leaves that path or crosses a missing segment.  A side branch is either an
+abandoned upload that completed late, which is ignored, or another writer's, which is a timeline of its own.
+"""
 
 from __future__ import annotations
 
-import re
+from bisect import bisect_left
 from collections import defaultdict
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from hashlib import sha256
-from typing import NamedTuple
+from itertools import pairwise
 
+from twistedetcd.backup.names import (
+    CHECKSUM_SUFFIX,
+    FORMAT_1_POINTER_FILE,
+    SegmentFile,
+    SnapshotFile,
+    parse_segment_names,
+    parse_snapshot_names,
+)
 from twistedetcd.backup.segments import Segment, decode_segment
 from twistedetcd.backup.targets import Target
 from twistedetcd.errors import BackupError
-
-LATEST_POINTER_FILE = "latest"
-"""The file that names the newest segment, whose loss would otherwise go unnoticed."""
-CHECKSUM_SUFFIX = ".sha256"
-"""The suffix of the checksum file that is written once a snapshot has been read back."""
-_match_snapshot_name = re.compile(r"([0-9]{20})-r([1-9][0-9]*)-t(0|[1-9][0-9]{0,13})\.db").fullmatch
-_match_segment_name = re.compile(r"([0-9]{20})-([0-9]{20})\.log").fullmatch
-
-
-class SnapshotFile(NamedTuple):
-    """A database snapshot whose last applied entry has the index ``last``."""
-
-    last: int
-    revision: int
-    time_ms: int
-
-    @property
-    def name(self) -> str:
-        return f"{self.last:020}-r{self.revision}-t{self.time_ms}.db"
-
-
-class SegmentFile(NamedTuple):
-    """A segment with the entries from ``first`` through ``last``."""
-
-    first: int
-    last: int
-
-    @property
-    def name(self) -> str:
-        return f"{self.first:020}-{self.last:020}.log"
-
-
-def _segment_files(names: Iterable[str]) -> list[SegmentFile]:
-    """Return the segments among file names, in log order."""
-    return sorted(
-        SegmentFile(int(match[1]), int(match[2])) for match in map(_match_segment_name, names) if match
-    )
+from twistedetcd.raft.types import Entry
 
 
 class Timeline:
     """
-    A listing of the backups of one member's linear history.
+    A listing of the backups of one linear history.
+
+    Args:
+        target: The backup storage.
+        directory: The timeline's directory in it.
+        names: The names of all files in that directory.
+        last_segment: The end of the path; by default the segment with the highest sequence number.
 
     Attributes:
-        snapshots: The verified snapshots, oldest first.
-        segments: The segments, oldest first.
-        last: The highest log index in any of them.
+        cluster_id: From the directory's path, like ``member_id``; ``-`` if the source is below that level.
+        snapshots: The verified snapshots of this path, oldest first.  Their files may have been lost.
+        segments: The segments of this path, oldest first, beginning with those of format 1.
+        last_index: The highest log index in any of them.
     """
 
-    def __init__(self, target: Target, directory: str, names: Iterable[str]) -> None:
+    def __init__(
+        self, target: Target, directory: str, names: Iterable[str], last_segment: SegmentFile | None = None
+    ) -> None:
         self._backup_target = target
         self.directory = directory
         self.id = directory.rstrip("/").rpartition("/")[2] or "."
+        self.cluster_id, self.member_id = ["-", "-", *directory.split("/")[:-2]][-2:]
         self.file_names = set(names)
-        matches = (_match_snapshot_name(name.removesuffix(CHECKSUM_SUFFIX)) for name in self.file_names)
-        snapshots = {SnapshotFile(*map(int, match.groups())) for match in matches if match}
-        self.unverified_snapshots = {
-            one for one in snapshots if one.name + CHECKSUM_SUFFIX not in self.file_names
+        self.all_segments = parse_segment_names(self.file_names)
+        self.segments = _path_to(self.all_segments, last_segment)
+        chains = _split_at_missing_segments(self.segments)
+        chain_by_digest = {file.snapshot_digest: chain for chain in chains for file in chain}
+        chain_by_digest[""] = chains[0]  # for the snapshots of format 1
+        self._chain_by_snapshot = {
+            snapshot: chain_by_digest[snapshot.name_digest]
+            for snapshot in parse_snapshot_names(self.file_names)
+            if snapshot.name_digest in chain_by_digest and snapshot.name + CHECKSUM_SUFFIX in self.file_names
         }
-        self.snapshots = sorted(snapshots - self.unverified_snapshots)
-        self.segments = _segment_files(self.file_names)
-        self.last = max([0, *(one.last for one in self.snapshots), *(one.last for one in self.segments)])
+        position_by_digest = {file.snapshot_digest: at for at, file in enumerate(self.segments)} | {"": -1}
+        self.snapshots = sorted(
+            self._chain_by_snapshot, key=lambda one: (one.last_index, position_by_digest[one.name_digest])
+        )
+        self.last_index = max(
+            [0, *(one.last_index for one in self.snapshots), *(one.last_index for one in self.segments)]
+        )
 
-    def segments_after(self, index: int) -> list[SegmentFile]:
-        """Return the consecutive segments that continue the log after ``index``."""
-        chained: list[SegmentFile] = []
-        for file in self.segments:
-            if file.first == index + 1 or (not chained and file.first <= index < file.last):
-                chained.append(file)
-                index = file.last
-        return chained
+    @property
+    def present_snapshots(self) -> list[SnapshotFile]:
+        """The `snapshots` whose files exist."""
+        return [one for one in self.snapshots if one.name in self.file_names]
 
-    def last_reachable_index(self, index: int) -> int:
-        """Return the last index of the `segments_after` after ``index``."""
-        return max((file.last for file in self.segments_after(index)), default=index)
+    @property
+    def highest_revision(self) -> int:
+        """The highest revision that the names of the files show."""
+        return max([0, *(one.revision for one in self.snapshots), *(one.revision for one in self.segments)])
 
-    def check_no_lost_segment(self, index: int) -> None:
-        """Raise `BackupError` if a chain ends at ``index`` because a file was lost."""
-        following = next((file for file in self.segments if file.last > index), None)
-        if following is not None:
-            name = self.read_segment(following).previous
-        else:
-            name = (
-                b"".join(self._read_file(LATEST_POINTER_FILE)).decode(errors="replace")
-                if LATEST_POINTER_FILE in self.file_names
-                else ""
+    def segments_after(self, snapshot: SnapshotFile) -> list[SegmentFile]:
+        """Return the segments that continue the log after a snapshot without a gap.  They may overlap."""
+        index, following = snapshot.last_index, []
+        for file in self._chain_by_snapshot[snapshot]:
+            if file.first_index <= index + 1 <= file.last_index:
+                following.append(file)
+                index = file.last_index
+        return following
+
+    def last_reachable_index(self, snapshot: SnapshotFile) -> int:
+        """Return the last index that a replay from a snapshot can reach."""
+        return max((file.last_index for file in self.segments_after(snapshot)), default=snapshot.last_index)
+
+    def is_linked_to_end(self, snapshot: SnapshotFile) -> bool:
+        """Return whether a replay from a snapshot reaches the last segment."""
+        is_in_last_chain = self._chain_by_snapshot[snapshot][-1:] == self.segments[-1:]
+        return is_in_last_chain and self.last_reachable_index(snapshot) == self.last_index
+
+    def check_no_later_snapshot(self) -> None:
+        """Raise `BackupError` if a snapshot that no segment refers to shows that the chain ends too early."""
+        linked = {"", *(file.snapshot_digest for file in self.all_segments)}
+        for one in reversed(parse_snapshot_names(self.file_names)):
+            is_verified = one.name + CHECKSUM_SUFFIX in self.file_names
+            if is_verified and one.last_index > self.last_index and one.name_digest not in linked:
+                raise BackupError(
+                    f"{self.directory}{one.name} is newer than the last segment, so an upload or a copy was "
+                    "interrupted; `snapshot restore` can restore that file"
+                )
+
+    def check_no_lost_segment(self, snapshot: SnapshotFile) -> None:
+        """Raise `BackupError` if the replay from a snapshot ends because a file was lost."""
+        chain, index = self._chain_by_snapshot[snapshot], self.last_reachable_index(snapshot)
+        if not chain or not chain[-1].sequence:
+            self._check_no_lost_format_1_segment(chain, index)
+        if len(self.segments) > (end := self.segments.index(chain[-1]) + 1 if chain else 0):
+            successor = self.segments[end]
+            raise BackupError(
+                f"segment {successor.sequence - 1} of {self.directory}, whose name ends with "
+                f"{successor.previous_digest}.log, is missing from the backup"
             )
-        for file in _segment_files([name.strip()]):
-            if file.last > index:
+
+    def _check_no_lost_format_1_segment(self, chain: Sequence[SegmentFile], index: int) -> None:
+        name = ""
+        if following := next((file for file in chain if file.last_index > index), None):
+            name = self.read_segment(following).format_1_previous_name
+        elif FORMAT_1_POINTER_FILE in self.file_names:
+            name = b"".join(self._read_file(FORMAT_1_POINTER_FILE)).decode(errors="replace").strip()
+        for file in parse_segment_names([name]):
+            if file.last_index > index:
                 self.read_segment(file)  # succeeds if a running member wrote it after the listing
 
+    def read_entries(self, after_index: int, last_index: int) -> Iterator[tuple[Entry, int]]:
+        """Yield the archived entries in a range of indexes, each with the time at which it was learned."""
+        for file in self.segments:
+            if max(after_index + 1, file.first_index) <= min(last_index, file.last_index):
+                segment = self.read_segment(file).without_entries_through(after_index)
+                for entry, time_ms in zip(segment.entries, segment.times_ms, strict=True):
+                    if entry.index <= last_index:
+                        yield entry, time_ms
+                after_index = file.last_index
+
     def read_segment(self, file: SegmentFile) -> Segment:
-        """Return a segment, or raise `BackupError` if it is missing or damaged."""
+        """Return a segment, or raise `BackupError` if it is missing, unreadable or damaged."""
+        content = b"".join(self._read_file(file.name))
         try:
-            segment = decode_segment(b"".join(self._read_file(file.name)))
+            segment = decode_segment(content)
         except ValueError as error:
             raise BackupError(f"{self.directory}{file.name} {error}") from error
-        if (segment.entries[0].index, segment.entries[-1].index) != file:
-            raise BackupError(f"{self.directory}{file.name} is damaged: its entries do not match its name")
+        if (segment.first_index, segment.last_index) != (file.first_index, file.last_index) or (
+            file.sequence and file.compute_digest(content) != file.digest
+        ):
+            raise BackupError(f"{self.directory}{file.name} is damaged: its content does not match its name")
         return segment
 
     def read_snapshot(self, file: SnapshotFile, check: bool = True) -> Iterator[bytes]:
-        """Yield a snapshot's content; raise `BackupError` if it is missing or, at its end, damaged."""
+        """Yield a snapshot; raise `BackupError` if it is missing, unreadable or, at its end, damaged."""
         expected, digest = b"".join(self._read_file(file.name + CHECKSUM_SUFFIX)), sha256()
         for chunk in self._read_file(file.name):
             digest.update(chunk)
             yield chunk
-        if check and not expected.startswith(digest.hexdigest().encode()):
+        actual = digest.hexdigest()
+        if check and not (expected.startswith(actual.encode()) and actual.startswith(file.digest)):
             raise BackupError(f"{self.directory}{file.name} is damaged: its checksum does not match")
 
     def _read_file(self, name: str) -> Iterator[bytes]:
@@ -126,16 +170,74 @@ class Timeline:
             yield from self._backup_target.read(self.directory + name)
         except FileNotFoundError as error:
             raise BackupError(f"{self.directory}{name} is missing from the backup") from error
+        except OSError as error:
+            raise BackupError(f"{self.directory}{name} is unreadable: {error.strerror or error}") from error
+
+
+def _path_to(segments: Sequence[SegmentFile], last: SegmentFile | None) -> list[SegmentFile]:
+    """Return a segment and its predecessors, oldest first.  Past a missing one, continue with the newest."""
+    linked = [file for file in segments if file.sequence]
+    by_digest = {file.digest: file for file in linked}
+    path: list[SegmentFile] = []
+    file = last or (linked[-1] if linked else None)
+    while file is not None:
+        path.append(file)
+        previous = by_digest.get(file.previous_digest)
+        if previous is None or previous.sequence != file.sequence - 1:
+            older_count = bisect_left(linked, file.sequence, key=lambda one: one.sequence)
+            previous = linked[older_count - 1] if older_count else None
+        file = previous
+    return [file for file in segments if not file.sequence] + path[::-1]
+
+
+def _split_at_missing_segments(path: Sequence[SegmentFile]) -> list[list[SegmentFile]]:
+    """Split a path into unbroken chains.  The first one, which may be empty, has the segments of format 1."""
+    chains = [[file for file in path if not file.sequence]]
+    for previous, file in pairwise([None, *path[len(chains[0]) :]]):
+        assert file is not None
+        if file.sequence > 1 and (previous is None or previous.digest != file.previous_digest):
+            chains.append([])
+        chains[-1].append(file)
+    return chains
 
 
 def find_timelines(target: Target) -> list[Timeline]:
     """Return the timelines, ordered by their newest snapshot; those without a verified one come first."""
-    directories = defaultdict(list)
+    names_by_directory = defaultdict(list)
     for path in target.names(""):
         directory, slash, name = path.rpartition("/")
-        directories[directory + slash].append(name)
-    timelines = (Timeline(target, directory, names) for directory, names in directories.items())
-    return sorted(
-        (timeline for timeline in timelines if timeline.snapshots or timeline.segments),
-        key=lambda timeline: timeline.snapshots[-1].time_ms if timeline.snapshots else 0,
-    )
+        names_by_directory[directory + slash].append(name)
+    timelines = []
+    for directory, names in sorted(names_by_directory.items()):
+        timeline = Timeline(target, directory, names)
+        sequences = [file.sequence for file in timeline.segments if file.sequence]
+        if sequences and sequences[-1] - sequences[0] >= len(sequences):
+            # A listing that runs beside an upload can have a segment without its predecessor.
+            timeline = Timeline(target, directory, target.names(directory))
+        if timeline.snapshots or timeline.segments:
+            timelines += [timeline, *_other_writers_branches(target, timeline)]
+    return sorted(timelines, key=lambda one: one.snapshots[-1].time_ms if one.snapshots else 0)
+
+
+def _other_writers_branches(target: Target, main: Timeline) -> Iterator[Timeline]:
+    """Yield the branches of a directory that have entries which contradict or extend its main path."""
+    seen = set(main.segments)
+    for last in reversed(main.all_segments):
+        if last not in seen:
+            branch = Timeline(target, main.directory, main.file_names, last)
+            exclusive = [file for file in branch.segments if file not in seen]
+            seen.update(exclusive)
+            if not all(_agrees_with_timeline(main, file) for file in exclusive if file.has_entries):
+                branch.id += f".{exclusive[0].digest[:8]}"
+                yield branch
+
+
+def _agrees_with_timeline(timeline: Timeline, file: SegmentFile) -> bool:
+    if file.last_index > timeline.last_index:
+        return False
+    try:
+        entries = timeline.read_segment(file).entries
+        overlap = timeline.read_entries(file.first_index - 1, file.last_index)
+        return all(entry == entries[entry.index - file.first_index] for entry, _ in overlap)
+    except BackupError:
+        return False  # Reading it as a timeline of its own reports the error.

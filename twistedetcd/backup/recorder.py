@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Sequence
-from math import ceil
 from typing import NamedTuple
 
-from twistedetcd.backup.segments import Segment
+from twistedetcd.backup.segments import RequestFingerprint, Segment, last_request_fingerprint
+from twistedetcd.backup.time_spans import ClockReading, TimeSpanTracker
 from twistedetcd.raft.sizes import entries_payload_size
 from twistedetcd.raft.types import Entry
 from twistedetcd.server.member import EtcdServer
@@ -18,7 +18,7 @@ _ENTRY_OVERHEAD_BYTES = 200  # the memory that an entry takes in addition to its
 
 
 class QueuedSegment(NamedTuple):
-    """A segment that awaits upload, and the monotonic time of its first entry."""
+    """A segment that awaits upload, and the monotonic time since which it has waited."""
 
     segment: Segment
     size_bytes: int
@@ -36,9 +36,11 @@ class EntryRecorder:
         recovered: The last applied entries of the previous run, which may not have been archived.
 
     Attributes:
+        time_spans: Dates the entries.  The caller reports each confirmed read to it.
         queued_segments: Complete segments, oldest first.  The caller removes each one after uploading it.
         start_index: Recording began after this index.
         last_dropped_index: The highest index that was dropped, or skipped by a snapshot from the leader.
+        last_drop_time: The monotonic time at which the entries of the last drop may have been committed.
         on_full: Called when a segment has reached `SEGMENT_BYTES`.
     """
 
@@ -50,7 +52,6 @@ class EntryRecorder:
         recovered: Sequence[Entry],
     ) -> None:
         self._member = member
-        self._wall_clock = wall_clock
         self._lease_ttl_min_seconds = lease_ttl_min_seconds
         self._buffered_entries: list[Entry] = []
         self._entry_times_ms: list[int] = []
@@ -58,8 +59,11 @@ class EntryRecorder:
         self._buffered_since = 0.0
         self._applied_position = member.applied_index, member.store.revision
         self._last_index = self.start_index = member.applied_index - len(recovered)
+        self._last_request: RequestFingerprint | None = None
+        self.time_spans = TimeSpanTracker(wall_clock, member.clock.seconds, self.start_index)
         self.queued_segments: deque[QueuedSegment] = deque()
         self.last_dropped_index = 0
+        self.last_drop_time = member.clock.seconds()
         self.on_full: Callable[[], None] = lambda: None
         if recovered:
             self._record_entries(recovered)
@@ -73,13 +77,22 @@ class EntryRecorder:
             return self.queued_segments[0].buffered_since
         return self._buffered_since if self._buffered_entries else None
 
+    def _earliest_commit_time(self, now: ClockReading) -> float:
+        """Return the monotonic time since which entries that arrive now may have been committed."""
+        confirmed_at = self.time_spans.confirmed_at
+        if confirmed_at is None or self.time_spans.is_up_to_date(now):
+            return now.monotonic_seconds
+        return confirmed_at.monotonic_seconds
+
     def _record_entries(self, entries: Sequence[Entry]) -> None:
         if entries[0].index != self._last_index + 1:
             self._skip_to_index(entries[0].index - 1)
+        now = self.time_spans.read_clocks()
+        self.time_spans.record_entries(entries, now)
         if not self._buffered_entries:
-            self._buffered_since = self._member.clock.seconds()
+            self._buffered_since = self._earliest_commit_time(now)
         self._buffered_entries += entries
-        self._entry_times_ms += [ceil(self._wall_clock() * 1000)] * len(entries)
+        self._entry_times_ms += [now.wall_ms] * len(entries)
         self._buffered_bytes += _entries_memory_bytes(entries)
         self._last_index = entries[-1].index
 
@@ -96,27 +109,41 @@ class EntryRecorder:
         self.cut_segment()
         self._buffered_entries, self._entry_times_ms, self._buffered_bytes = [], [], 0
         self._last_index = self.last_dropped_index = index
+        self._last_request = None
+        self.last_drop_time = self._earliest_commit_time(self.time_spans.read_clocks())
+        self.time_spans.skip_to_index(index)
 
     def cut_segment(self) -> None:
-        """Queue the applied entries as a segment, or drop them if the queue is full."""
-        entries, times_ms, (index, revision) = (
-            self._buffered_entries,
-            self._entry_times_ms,
-            self._applied_position,
-        )
+        """Queue the applied entries and their time spans as a segment, or drop them if the queue is full."""
+        entries, times_ms = self._buffered_entries, self._entry_times_ms
+        index, revision = self._applied_position
         count = len(entries) - (self._last_index - index)
-        if count <= 0:
+        if count < 0:
+            return  # The state that was skipped to is not in place yet.
+        spans = self.time_spans.take_spans(index)
+        if not count and not spans:
             return
+        now = self._member.clock.seconds()
         self._buffered_entries, self._entry_times_ms = entries[count:], times_ms[count:]
         del entries[count:], times_ms[count:]
         size = self._buffered_bytes - _entries_memory_bytes(self._buffered_entries)
         self._buffered_bytes -= size
-        if sum(one.size_bytes for one in self.queued_segments) >= QUEUE_BYTES_MAX:
-            self.last_dropped_index = index
+        self._last_request = last_request_fingerprint(entries) or self._last_request
+        if count and sum(one.size_bytes for one in self.queued_segments) >= QUEUE_BYTES_MAX:
+            self.last_dropped_index, self.last_drop_time = index, self._buffered_since
         else:
-            segment = Segment(entries, times_ms, revision, self._lease_ttl_min_seconds)
-            self.queued_segments.append(QueuedSegment(segment, size, self._buffered_since))
-        self._buffered_since = self._member.clock.seconds()
+            segment = Segment(
+                index + 1 - count,
+                entries,
+                times_ms,
+                revision,
+                self._lease_ttl_min_seconds,
+                spans,
+                self._last_request,
+            )
+            self.queued_segments.append(QueuedSegment(segment, size, self._buffered_since if count else now))
+        if count and self.time_spans.is_up_to_date(self.time_spans.read_clocks()):
+            self._buffered_since = now
 
 
 def _entries_memory_bytes(entries: Sequence[Entry]) -> int:

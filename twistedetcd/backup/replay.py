@@ -13,7 +13,8 @@ from twistedetcd.apply.chain import ApplierWrapper
 from twistedetcd.apply.request import decode
 from twistedetcd.apply.responses import Header
 from twistedetcd.apply.state import ReplicatedState, StateSettings, build_applier_chain, load_state
-from twistedetcd.backup.catalog import SegmentFile, SnapshotFile, Timeline
+from twistedetcd.backup.catalog import Timeline
+from twistedetcd.backup.names import SegmentFile, SnapshotFile
 from twistedetcd.errors import BackupError, EtcdError
 from twistedetcd.interfaces import IBackend
 from twistedetcd.mvcc.write_buffer import WriteBuffer
@@ -28,28 +29,22 @@ PluginLoader = Callable[[str], Sequence[ApplierWrapper]]
 """Loads the plugins named in ``--applier`` syntax, or raises `BackupError`."""
 
 
-class RestorePoint(NamedTuple):
-    """Where a replay ends: at a log index, a revision or a time.  The default is the end of the timeline."""
+class ReplayGoal(NamedTuple):
+    """Where a replay ends: at ``last_index``, or as soon as it has both ``revision`` and ``index_min``."""
 
-    last: float = inf
+    last_index: float = inf
     revision: float = inf
-    time_ms: float = inf
+    index_min: int = 0
 
+    def is_reached_at(self, index: int, revision: int) -> bool:
+        """Return whether a replay ends at or before a state."""
+        return index >= self.last_index or (revision >= self.revision and index >= self.index_min)
 
-def candidate_snapshots(timeline: Timeline, goal: RestorePoint) -> list[SnapshotFile]:
-    """Return the snapshots that are not beyond a goal, best first."""
-    candidates: list[SnapshotFile] = []
-    for snapshot in timeline.snapshots:
-        # A snapshot at the wanted revision can hold later changes to leases and users, so prefer a replay.
-        if (
-            candidates
-            and snapshot.revision == goal.revision
-            and timeline.last_reachable_index(candidates[0].last) >= snapshot.last
-        ):
-            candidates.append(snapshot)
-        elif snapshot.revision <= goal.revision and snapshot.time_ms <= goal.time_ms:
-            candidates.insert(0, snapshot)
-    return candidates
+    def may_be_passed_by(self, snapshot: SnapshotFile) -> bool:
+        """Return whether a snapshot may include entries after the goal."""
+        return snapshot.last_index > self.last_index or (
+            snapshot.revision >= self.revision and snapshot.last_index > self.index_min
+        )
 
 
 class Replay:
@@ -57,51 +52,51 @@ class Replay:
     Advances a backend that holds the snapshot ``start``.
 
     Attributes:
-        last: The index of the last applied entry.
+        index: The index of the last applied entry.
         revision: The revision after that entry.
-        time_ms: The time of that entry, or of the snapshot.
+        time_ms: When the member learned of that entry's commit; 0 if no entry was applied.
     """
 
     def __init__(
-        self, timeline: Timeline, start: SnapshotFile, goal: RestorePoint, plugins: PluginLoader
+        self, timeline: Timeline, start: SnapshotFile, goal: ReplayGoal, plugins: PluginLoader
     ) -> None:
-        self._timeline = timeline
-        self._restore_point = goal
+        self._timeline, self._start_snapshot, self._goal = timeline, start, goal
         self._load_plugins = plugins
         self._state_machine: ReplayStateMachine | None = None
         self._lease_ttl_min_seconds = 0
-        self.last, self.revision, self.time_ms = start
+        self.index, self.revision, self.time_ms = start.last_index, start.revision, 0
 
     def run(self, backend: IBackend, progress: Callable[[float], None]) -> None:
         """Apply entries up to the goal, or raise `BackupError` with the last reachable revision."""
-        timeline = self._timeline
-        files = [
-            file for file in timeline.segments_after(self.last) if file.first <= self._restore_point.last
-        ]
+        files = self._timeline.segments_after(self._start_snapshot)
+        files = [file for file in files if file.first_index <= self._goal.last_index]
         with closing(WriteBuffer(backend)) as pending:
             try:
                 for done, file in enumerate(files):
-                    progress(done / len(files))
-                    if self._reached_restore_point() or not self._apply_segment(file, backend, pending):
+                    if self._is_at_goal():
                         break
-                else:
-                    self._check_restore_point_reached()
+                    progress(done / len(files))
+                    self._apply_segment(file, backend, pending)
+                if not self._is_at_goal():
+                    raise BackupError(f"the archive has a gap after log entry {self.index}")
             except BackupError as error:
-                raise BackupError(f"{error}; the last reachable revision is {self.revision}") from error
+                raise BackupError(f"{error}; {self._describe_nearest_revisions()}") from error
             if self._state_machine is not None:
                 self._state_machine.flush()
                 self._state_machine = None
 
-    def _reached_restore_point(self) -> bool:
-        return self.last >= self._restore_point.last or self.revision >= self._restore_point.revision
+    def _is_at_goal(self) -> bool:
+        return self._goal.is_reached_at(self.index, self.revision)
 
-    def _apply_segment(self, file: SegmentFile, backend: IBackend, pending: WriteBuffer) -> bool:
-        """Apply a segment, and return whether all of it precedes the goal."""
-        segment, state, checked_revision = (
-            self._timeline.read_segment(file),
-            self._state_machine,
-            self.revision,
-        )
+    def _describe_nearest_revisions(self) -> str:
+        later = [one.revision for one in self._timeline.present_snapshots if one.revision > self.revision]
+        following = f", and the next restorable one is {later[0]}" if later else ""
+        return f"the last reachable revision is {self.revision}{following}"
+
+    def _apply_segment(self, file: SegmentFile, backend: IBackend, pending: WriteBuffer) -> None:
+        """Apply the entries of a segment that precede the goal."""
+        segment = self._timeline.read_segment(file).without_entries_through(self.index)
+        state, checked_revision = self._state_machine, self.revision
         if state is None or self._lease_ttl_min_seconds != segment.lease_ttl_min_seconds:
             if state is not None:
                 state.flush()
@@ -109,31 +104,14 @@ class Replay:
             loaded = run_to_completion(load_state(pending, StateSettings(segment.lease_ttl_min_seconds)))
             state = self._state_machine = ReplayStateMachine(backend, loaded, self._load_plugins)
         for entry, time_ms in zip(segment.entries, segment.times_ms, strict=True):
-            if entry.index > self.last:
-                if self._reached_restore_point() or time_ms > self._restore_point.time_ms:
-                    return False
-                self.last, self.revision, self.time_ms = entry.index, state.apply(entry), time_ms
+            if self._is_at_goal():
+                return
+            self.index, self.revision, self.time_ms = entry.index, state.apply(entry), time_ms
         if self.revision != segment.revision:
             reached, self.revision = self.revision, checked_revision
             raise BackupError(
                 f"replaying {self._timeline.directory}{file.name} gives revision {reached}, but the member "
                 f"had {segment.revision}: use the member's versions of twistedetcd and its applier plugins"
-            )
-        return True
-
-    def _check_restore_point_reached(self) -> None:
-        """Raise `BackupError` if the consecutive segments end before the goal."""
-        if self._reached_restore_point() or self.time_ms == self._restore_point.time_ms:
-            return
-        self._timeline.check_no_lost_segment(self.last)
-        if self.last < self._timeline.last:
-            raise BackupError(
-                f"the archive has a gap after log entry {self.last}; restore an earlier state with --to"
-            )
-        if self._restore_point.revision != inf:
-            raise BackupError(
-                f"the backup ends before revision {self._restore_point.revision}; "
-                "see `backup list` for the restorable revisions"
             )
 
 

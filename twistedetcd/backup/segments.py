@@ -6,11 +6,15 @@ import json
 import struct
 import sys
 from collections.abc import Sequence
-from itertools import accumulate, count, pairwise
+from hashlib import sha256
+from itertools import accumulate, count, pairwise, starmap
 from typing import NamedTuple
 
 from twistedetcd.apply import request as kinds
+from twistedetcd.backup.names import DIGEST_LENGTH
+from twistedetcd.backup.time_spans import TimeSpan
 from twistedetcd.raft.types import Entry
+from twistedetcd.server.revision_times import RevisionSample
 from twistedetcd.util.checksum import crc32c
 
 if sys.version_info >= (3, 14):
@@ -19,22 +23,53 @@ else:
     from backports import zstd
 
 MAGIC = b"twistedetcd-archive "
-FORMAT_VERSION = b"1"
+FORMAT_VERSION = b"2"
+_READABLE_VERSION_LINES = (MAGIC + b"1\n", MAGIC + b"2\n")
 _LOGIN_TAG = kinds.FIELD_TAG_BY_KIND[kinds.AUTHENTICATE]
 
 
-class Segment(NamedTuple):
-    """One or more consecutive log entries that a member has applied."""
+class RequestFingerprint(NamedTuple):
+    """A request's log index and hash.  Request IDs are random, so only one history has this pair."""
 
-    entries: Sequence[Entry]
-    times_ms: Sequence[int]
+    log_index: int
+    digest: str
+
+
+class Segment(NamedTuple):
+    """Consecutive log entries that a member has applied, if any, and what it knows about their times."""
+
+    first_index: int
+    entries: Sequence[Entry] = ()
+    times_ms: Sequence[int] = ()
     """For each entry, the Unix time at which the member learned that it was committed."""
-    revision: int
+    revision: int = 0
     """The store's revision after the last entry."""
-    lease_ttl_min_seconds: int
+    lease_ttl_min_seconds: int = 0
     """The only setting of the member that affects the replayed state."""
-    previous: str = ""
-    """The name of the segment archived before this one, which tells a lost file from a gap."""
+    time_spans: Sequence[TimeSpan] = ()
+    """They refer to entries of this segment or of earlier ones."""
+    last_request: RequestFingerprint | None = None
+    """The newest request up to the end of this segment, if known.  It outlives the segment that has it."""
+    format_1_previous_name: str = ""
+
+    @property
+    def last_index(self) -> int:
+        return self.first_index + len(self.entries) - 1
+
+    def without_entries_through(self, index: int) -> Segment:
+        """Return the segment without the entries up to ``index``."""
+        count = min(max(0, index + 1 - self.first_index), len(self.entries))
+        return self._replace(
+            first_index=self.first_index + count, entries=self.entries[count:], times_ms=self.times_ms[count:]
+        )
+
+
+def last_request_fingerprint(entries: Sequence[Entry]) -> RequestFingerprint | None:
+    """Return the fingerprint of the last archived request among entries, if there is one."""
+    for entry in reversed(entries):
+        if entry.data and not entry.type and not _is_login_entry(entry):
+            return RequestFingerprint(entry.index, sha256(entry.data).hexdigest()[:DIGEST_LENGTH])
+    return None
 
 
 def encode_segment(segment: Segment) -> bytes:
@@ -44,11 +79,12 @@ def encode_segment(segment: Segment) -> bytes:
         b"" if _LOGIN_TAG in entry.data and _is_login_entry(entry) else entry.data for entry in entries
     ]
     header = {
-        "first": entries[0].index,
+        "first": segment.first_index,
         "count": size,
         "revision": segment.revision,
         "lease_ttl_min_seconds": segment.lease_ttl_min_seconds,
-        "previous": segment.previous,
+        "spans": segment.time_spans,
+        "last_request": segment.last_request,
     }
     columns = [
         struct.pack(f"<{size}q", *segment.times_ms),
@@ -69,7 +105,7 @@ def decode_segment(content: bytes) -> Segment:
     """Parse a segment file, or raise `ValueError` with a reason that reads well after the file's name."""
     if not content.startswith(MAGIC) or crc32c(content[:-4]).to_bytes(4, "little") != content[-4:]:
         raise ValueError("is damaged: its checksum does not match")
-    if not content.startswith(MAGIC + FORMAT_VERSION + b"\n"):
+    if not content.startswith(_READABLE_VERSION_LINES):
         raise ValueError("has a newer format: upgrade twistedetcdutl")
     try:
         _, line, compressed = content[:-4].split(b"\n", 2)
@@ -77,11 +113,22 @@ def decode_segment(content: bytes) -> Segment:
         size = header["count"]
         layout = struct.Struct(f"<{size}q{size}Q{size}B{size}I")
         values = layout.unpack_from(body)
-        times, terms, types, lengths = (values[at : at + size] for at in range(0, len(values), size))
+        times, terms, types, lengths = (values[at * size : (at + 1) * size] for at in range(4))
         payloads = (body[start:end] for start, end in pairwise(accumulate(lengths, initial=layout.size)))
         entries = list(map(Entry, terms, count(header["first"]), payloads, types))
+        spans = [
+            TimeSpan(*span)._replace(leader_samples=tuple(starmap(RevisionSample, span[-1])))
+            for span in header.get("spans", ())
+        ]
         return Segment(
-            entries, times, header["revision"], header["lease_ttl_min_seconds"], header["previous"]
+            header["first"],
+            entries,
+            times,
+            header["revision"],
+            header["lease_ttl_min_seconds"],
+            spans,
+            RequestFingerprint(*header["last_request"]) if header.get("last_request") else None,
+            header.get("previous", ""),
         )
     except (ValueError, KeyError, TypeError, struct.error, zstd.ZstdError) as error:
         raise ValueError(f"is damaged: {error!r}") from error

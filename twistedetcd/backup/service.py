@@ -1,45 +1,47 @@
-"""Schedules a member's backups.  The member never waits for the target, except briefly when it stops."""
+"""Runs a member's backups.  The member never waits for the target, except briefly when it stops."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Coroutine
-from contextlib import ExitStack, closing
+from collections.abc import Sequence
+from contextlib import suppress
 from functools import partial
-from io import BufferedRandom
-from itertools import islice
-from math import ceil, inf
-from tempfile import TemporaryFile
-from typing import Any, NamedTuple
+from math import inf
+from typing import NamedTuple
 
 from twisted.application.service import Service
-from twisted.internet.defer import CancelledError, Deferred, succeed
-from twisted.internet.task import LoopingCall
+from twisted.internet.defer import Deferred, succeed
+from twisted.internet.interfaces import IDelayedCall
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
-from twistedetcd.backup.recorder import EntryRecorder
-from twistedetcd.backup.targets import DirectoryTarget, Target
+from twistedetcd.backup.confirmation import QuorumConfirmation
+from twistedetcd.backup.environment import BackupEnvironment
+from twistedetcd.backup.jobs import RetryingJob
+from twistedetcd.backup.recorder import QUEUE_BYTES_MAX, EntryRecorder
+from twistedetcd.backup.snapshots import SnapshotScheduler
+from twistedetcd.backup.targets import DirectoryTarget
+from twistedetcd.backup.time_spans import STALENESS_MS_MAX
 from twistedetcd.backup.writer import TimelineWriter
 from twistedetcd.config import Config
-from twistedetcd.errors import BackupError, MemberError, StoppedError
+from twistedetcd.errors import BackupError, EtcdError, MemberError, StoppedError
 from twistedetcd.files.data_directory import DataDirectory
-from twistedetcd.files.local import LocalFiles
-from twistedetcd.files.space import require_free_space
-from twistedetcd.interfaces import IImage, RunInThread
 from twistedetcd.raft.storage import MemoryStorage
-from twistedetcd.raft.types import NO_LIMIT
+from twistedetcd.raft.types import NO_LIMIT, Entry
 from twistedetcd.server.member import EtcdServer
 from twistedetcd.util.log_events import log_event
+from twistedetcd.wal.history import read_committed_entries
 
-POLL_SECONDS = 1.0
+POLL_SECONDS = 0.5
 ARCHIVE_INTERVAL_SECONDS = 5.0
 """The age at which entries are uploaded.  It leaves time to finish within the promised ten seconds."""
-SNAPSHOT_PAUSE_SECONDS = 30.0  # keeps a target that is too slow from causing back-to-back snapshots
-SNAPSHOT_RETRY_SECONDS_MAX = 300.0
+IDLE_ARCHIVE_INTERVAL_SECONDS = 20.0
+"""How often an idle member records that its backup is still complete."""
+CHAIN_CHECK_INTERVAL_SECONDS = 600.0
 LAG_WARNING_SECONDS = 60.0
+STARTUP_GRACE_SECONDS = 15.0  # A member starts with the lag of its downtime, which is no failure yet.
+INCIDENT_REMINDER_SECONDS = 900.0
+"""How long an incident is counted every minute: a single increase right after a start escapes alert rules."""
 STOP_TIMEOUT_SECONDS = 5.0
-RESERVED_DISK_BYTES = 128 * 1024 * 1024  # disk space that a staged snapshot must leave for the WAL
-_CHUNKS_PER_TURN = 4
 
 
 class BackupStatus(NamedTuple):
@@ -49,44 +51,6 @@ class BackupStatus(NamedTuple):
     last_snapshot_time: float
     lag_seconds: float
     failures: int
-
-
-class _RetryingJob:
-    """A coroutine function that runs once at a time, with exponential backoff after failures."""
-
-    def __init__(
-        self,
-        work: Callable[[], Coroutine[Any, Any, None]],
-        on_failure: Callable[[Failure], None],
-        now: Callable[[], float],
-        backoff_seconds_max: float,
-    ) -> None:
-        self._coroutine_function = work
-        self._on_failure = on_failure
-        self._monotonic_clock = now
-        self._backoff_seconds_max = backoff_seconds_max
-        self._backoff_seconds = 0.0
-        self.next_attempt_time = -inf
-        self.current_run: Deferred[None] | None = None
-
-    def start(self) -> None:
-        if self.current_run is None and self._monotonic_clock() >= self.next_attempt_time:
-            self.current_run = Deferred.fromCoroutine(self._coroutine_function())
-            self.current_run.addBoth(self._on_finished)
-
-    def _on_finished(self, failure: Failure | None) -> None:
-        self.current_run = None
-        if failure is None:
-            self._backoff_seconds = 0.0
-        elif not failure.check(CancelledError, StoppedError):
-            self._backoff_seconds = min(2 * self._backoff_seconds or POLL_SECONDS, self._backoff_seconds_max)
-            self.next_attempt_time = self._monotonic_clock() + self._backoff_seconds
-            self._on_failure(failure)
-
-    def cancel(self) -> None:
-        self.next_attempt_time = inf
-        if self.current_run is not None:
-            self.current_run.cancel()
 
 
 class BackupService(Service):
@@ -99,87 +63,139 @@ class BackupService(Service):
         member: The member.
         log: Its raft log, as recovered from the WAL.
         config: Its configuration.
-        target: The backup storage.
-        wall_clock: Returns Unix time in seconds.
-        run_in_thread: Runs blocking work concurrently.  Cancelling the result must abandon the work.
+        environment: The target and other resources.
     """
 
     _log = Logger()
 
     def __init__(
-        self,
-        member: EtcdServer,
-        log: MemoryStorage,
-        config: Config,
-        target: Target,
-        wall_clock: Callable[[], float],
-        run_in_thread: RunInThread,
+        self, member: EtcdServer, log: MemoryStorage, config: Config, environment: BackupEnvironment
     ) -> None:
-        self._member = member
-        self._config = config
-        self._wall_clock = wall_clock
-        self._run_in_thread = run_in_thread
+        self._member, self._config, self._environment = member, config, environment
         self._monotonic_clock = now = member.clock.seconds
-        if isinstance(target, DirectoryTarget):
-            target.member_directories = (config.data_dir, config.wal_dir or config.data_dir)
-        self._timeline_writer = TimelineWriter(
-            target,
+        directory = DataDirectory(config.data_dir, config.wal_dir)
+        if isinstance(environment.target, DirectoryTarget):
+            environment.target.member_directories = (config.data_dir, config.wal_dir or config.data_dir)
+        self._timeline_writer = writer = TimelineWriter(
+            environment.target,
             f"{member.cluster_id:x}/{member.identity.id:x}",
-            DataDirectory(config.data_dir).backup_timeline_path,
+            environment.files,
+            directory.backup_timeline_path,
             log.last_index(),
+            environment.randrange,
         )
-        first = max(log.first_index(), self._timeline_writer.archived_index + 1)
-        recovered = log.entries(first, member.applied_index + 1, NO_LIMIT)
-        self._recorder = EntryRecorder(member, wall_clock, config.lease_ttl_min_seconds, recovered)
-        self._archive_job = _RetryingJob(
+        recovered = self._recover_unarchived_entries(log, directory.wal)
+        self._recorder = EntryRecorder(
+            member, environment.wall_clock, config.lease_ttl_min_seconds, recovered
+        )
+        self._confirmation = QuorumConfirmation(member, self._recorder.time_spans, len(recovered))
+        self._confirmation_job = RetryingJob(
+            self._confirm_if_possible, partial(self._report_failure, "confirm"), now, ARCHIVE_INTERVAL_SECONDS
+        )
+        self._archive_job = RetryingJob(
             self._archive_segments, partial(self._report_failure, "archive"), now, ARCHIVE_INTERVAL_SECONDS
         )
-        self._snapshot_job = _RetryingJob(
-            self._take_snapshot, partial(self._report_failure, "snapshot"), now, SNAPSHOT_RETRY_SECONDS_MAX
+        self._snapshot_scheduler = SnapshotScheduler(
+            member, config, environment, writer, self._report_failure
         )
         self._recorder.on_full = self._archive_job.start
-        self._poll_timer = LoopingCall(self._start_due_jobs)
-        self._poll_timer.clock = member.clock
+        self._poll_timer: IDelayedCall | None = None
         self._is_timeline_open = False
-        self._next_snapshot_time = -inf
+        self._unconfirmed_since = now()
+        """Until the first confirmation, the time at which the backup was last known to be complete."""
         self._gap_start_time: float | None = None
-        self._last_warning_time = -inf
+        self._next_idle_archive_time = self._incident_time = -inf
+        self._last_warning_time = now() + STARTUP_GRACE_SECONDS - LAG_WARNING_SECONDS
+        self._next_chain_check_time = now() + CHAIN_CHECK_INTERVAL_SECONDS
+        self._last_incident = ""
         self._last_success_time = 0.0
         self._failure_count = 0
+
+    def _recover_unarchived_entries(self, log: MemoryStorage, wal_directory: str) -> Sequence[Entry]:
+        """Return the applied entries after the archive's end, as far back as they are unbroken."""
+        archived_index, first_index = self._timeline_writer.archived_index, log.first_index()
+        entries = log.entries(max(first_index, archived_index + 1), self._member.applied_index + 1, NO_LIMIT)
+        if not 0 < archived_index < first_index - 1:
+            return entries
+        try:
+            older = read_committed_entries(
+                self._environment.files,
+                wal_directory,
+                archived_index + 1,
+                (first_index - 1, log.term(first_index - 1)),
+                QUEUE_BYTES_MAX,
+            )
+        except (OSError, MemberError) as error:
+            log_event(self._log.warn, "cannot read unarchived entries from the WAL", error=str(error))
+            return entries
+        return [*older, *entries]
 
     def status(self) -> BackupStatus:
         """Return the figures for metrics and the console."""
         now, snapshot = self._monotonic_clock(), self._timeline_writer.snapshot
-        oldest = min(
-            one
-            for one in (now, self._gap_start_time, self._recorder.oldest_unarchived_time)
-            if one is not None
-        )
+        confirmed_at = self._recorder.time_spans.confirmed_at
+        if confirmed_at is None:
+            complete_until = self._unconfirmed_since
+        else:
+            is_recent = now - confirmed_at.monotonic_seconds <= STALENESS_MS_MAX / 1000
+            complete_until = now if is_recent else confirmed_at.monotonic_seconds
+        for since in (self._gap_start_time, self._recorder.oldest_unarchived_time):
+            complete_until = complete_until if since is None else min(complete_until, since)
+        if snapshot is not None and self._has_archive_gap:
+            complete_until = min(complete_until, self._recorder.last_drop_time)
         snapshot_time = snapshot.time_ms / 1000 if snapshot else 0.0
         return BackupStatus(
-            max(self._last_success_time, snapshot_time), snapshot_time, now - oldest, self._failure_count
+            max(self._last_success_time, snapshot_time),
+            snapshot_time,
+            now - complete_until,
+            self._failure_count,
         )
+
+    async def take_snapshot(self) -> tuple[str, int]:
+        """
+        Save a snapshot that includes every write acknowledged so far, and wait until it is verified.
+
+        Returns:
+            Its path in the target, and its revision.
+
+        Raises:
+            EtcdError: No quorum confirms that the member is up to date, or the member is stopping.
+            MemberError: The backup failed.
+            OSError: The target or the local disk failed.
+        """
+        await self._confirmation.confirm()
+        if not self.running:
+            raise StoppedError
+        if not self._is_timeline_open:
+            raise BackupError("the member has not reached its backup target yet; see its log")
+        self._recorder.cut_segment()
+        request = self._snapshot_scheduler.request_snapshot()
+        self._start_due_jobs()
+        file = await request
+        return self._timeline_writer.directory + file.name, file.revision
 
     def startService(self) -> None:
         super().startService()
-        self._poll_timer.start(POLL_SECONDS)
+        self._poll()
 
     def stopService(self) -> Deferred[None]:
         """Archive the remaining entries, waiting at most `STOP_TIMEOUT_SECONDS`."""
         if not self.running:
             return succeed(None)
         super().stopService()
-        self._poll_timer.stop()
-        self._snapshot_job.cancel()
+        if self._poll_timer is not None:
+            self._poll_timer.cancel()
+        self._confirmation_job.cancel()
+        self._snapshot_scheduler.stop()
         self._recorder.cut_segment()
         self._archive_job.next_attempt_time = -inf
         self._archive_job.start()
         archiving = self._archive_job.current_run or succeed(None)
-        return archiving.addTimeout(STOP_TIMEOUT_SECONDS, self._member.clock).addCallback(
-            self._warn_if_incomplete
-        )
+        return archiving.addTimeout(STOP_TIMEOUT_SECONDS, self._member.clock).addCallback(self._on_stopped)
 
-    def _warn_if_incomplete(self, _: None) -> None:
+    def _on_stopped(self, _: None) -> None:
+        self._timeline_writer.is_closed = True
+        self._report_incidents()
         if self._recorder.queued_segments or self._has_archive_gap:
             self._log.warn("stopping with an incomplete backup; the next start resumes it")
 
@@ -187,90 +203,103 @@ class BackupService(Service):
     def _has_archive_gap(self) -> bool:
         """Whether only a new snapshot can make the current state restorable."""
         snapshot = self._timeline_writer.snapshot
-        return snapshot is None or snapshot.last < self._recorder.last_dropped_index
+        return snapshot is None or snapshot.last_index < self._recorder.last_dropped_index
+
+    def _poll(self) -> None:
+        self._poll_timer = self._member.clock.callLater(POLL_SECONDS, self._poll)
+        self._confirmation_job.start()
+        self._start_due_jobs()
+        self._report_incidents()
+        now, lag = self._monotonic_clock(), self.status().lag_seconds
+        if now - self._last_warning_time < LAG_WARNING_SECONDS:
+            return
+        if lag >= LAG_WARNING_SECONDS:
+            cause = "" if self._is_up_to_date else "; no quorum confirms that this member is up to date"
+            self._report_failure(
+                "archive", Failure(BackupError(f"the backup is {lag:.0f} seconds behind{cause}"))
+            )
+        elif now - self._incident_time < INCIDENT_REMINDER_SECONDS:
+            self._report_last_incident()
+
+    @property
+    def _is_up_to_date(self) -> bool:
+        return self._recorder.time_spans.is_up_to_date(self._recorder.time_spans.read_clocks())
 
     def _start_due_jobs(self) -> None:
         now, recorder = self._monotonic_clock(), self._recorder
         since = recorder.oldest_unarchived_time
-        if since is not None and now - since >= ARCHIVE_INTERVAL_SECONDS and not recorder.queued_segments:
+        has_old_entries = since is not None and now - since >= ARCHIVE_INTERVAL_SECONDS
+        has_old_spans = recorder.time_spans.has_spans and now >= self._next_idle_archive_time
+        if (has_old_entries or has_old_spans) and not recorder.queued_segments:
             recorder.cut_segment()
+            self._next_idle_archive_time = now + IDLE_ARCHIVE_INTERVAL_SECONDS
         if recorder.queued_segments or not self._is_timeline_open:
             self._archive_job.start()
-        self._start_snapshot_if_due()
-        lag = self.status().lag_seconds
-        if lag >= LAG_WARNING_SECONDS and now - self._last_warning_time >= LAG_WARNING_SECONDS:
-            self._report_failure("archive", Failure(BackupError(f"the backup is {lag:.0f} seconds behind")))
-
-    def _start_snapshot_if_due(self) -> None:
         if not self._has_archive_gap:
             self._gap_start_time = None
         elif self._gap_start_time is None:
-            self._gap_start_time = self._monotonic_clock()
-        # A member that is still joining has no state worth saving.
-        can_snapshot = self._is_timeline_open and self._member.cluster.version
-        if can_snapshot and (self._has_archive_gap or self._monotonic_clock() >= self._next_snapshot_time):
-            self._snapshot_job.start()
+            self._gap_start_time = now - self.status().lag_seconds
+        if self._is_timeline_open:
+            self._snapshot_scheduler.poll(self._is_up_to_date, self._has_archive_gap)
+
+    async def _confirm_if_possible(self) -> None:
+        was_up_to_date = self._is_up_to_date
+        with suppress(EtcdError):  # The lag shows it, and is reported once it is serious.
+            await self._confirmation.confirm()
+            if not was_up_to_date and self.running:
+                self._next_idle_archive_time = -inf
+                self._start_due_jobs()
 
     async def _open_timeline(self) -> None:
         writer, recorder = self._timeline_writer, self._recorder
-        await self._run_in_thread(writer.open)
+        await self._environment.run_in_thread(writer.open)
         self._is_timeline_open = True
         log_event(self._log.info, "backing up", target=self._config.backup_to, timeline=writer.directory)
         if writer.archived_index < recorder.start_index:
             recorder.last_dropped_index = max(recorder.last_dropped_index, recorder.start_index)
-        if writer.snapshot is not None:
-            age = max(0.0, self._wall_clock() - writer.snapshot.time_ms / 1000)
-            self._next_snapshot_time = self._monotonic_clock() + self._config.backup_interval_seconds - age
-        self._start_snapshot_if_due()
+        if writer.previous_run_end_ms:  # A restart must not reset the lag of a member that is cut off.
+            self._last_success_time = writer.previous_run_end_ms / 1000
+            age = max(0.0, self._environment.wall_clock() - self._last_success_time)
+            self._unconfirmed_since = min(self._unconfirmed_since, self._monotonic_clock() - age)
+        self._snapshot_scheduler.schedule_after_existing_snapshot()
+        if self.running:
+            self._start_due_jobs()
 
     async def _archive_segments(self) -> None:
         if not self._is_timeline_open:
             await self._open_timeline()
         queue = self._recorder.queued_segments
         while queue:
-            await self._run_in_thread(partial(self._timeline_writer.add_segment, queue[0].segment))
-            queue.popleft()
-            self._last_success_time = self._wall_clock()
-
-    async def _take_snapshot(self) -> None:
-        started_at, interval = self._monotonic_clock(), self._config.backup_interval_seconds
-        state, db_snapshot = await self._member.create_db_snapshot()
-        time_ms = ceil(self._wall_clock() * 1000)
-        with closing(db_snapshot):
-            database = await self._stage_snapshot(db_snapshot)
-        file = await self._run_in_thread(
-            partial(self._timeline_writer.add_snapshot, database, state.index, time_ms)
-        )
-        self._next_snapshot_time = started_at + interval
-        self._snapshot_job.next_attempt_time = started_at + min(interval, SNAPSHOT_PAUSE_SECONDS)
-        log_event(self._log.info, "saved backup snapshot", file=file.name, revision=file.revision)
-        await self._run_in_thread(partial(self._timeline_writer.prune, file, self._config.backup_keep))
-
-    async def _stage_snapshot(self, db_snapshot: IImage) -> BufferedRandom:
-        """Copy a snapshot to a local file, so that a slow target cannot keep a read transaction open."""
-        directory, action = self._config.data_dir, "stage a backup snapshot"
-        await self._run_in_thread(
-            partial(
-                require_free_space,
-                LocalFiles(),
-                directory,
-                db_snapshot.size_bytes,
-                action,
-                RESERVED_DISK_BYTES,
+            await self._environment.run_in_thread(
+                partial(self._timeline_writer.add_segment, queue[0].segment)
             )
-        )
-        with ExitStack() as on_error:
-            file = on_error.enter_context(TemporaryFile(dir=directory))
-            chunks = db_snapshot.chunks()
-            while data := b"".join(islice(chunks, _CHUNKS_PER_TURN)):
-                await self._run_in_thread(partial(file.write, data))
-            on_error.pop_all()
-        return file
+            if queue.popleft().segment.time_spans:
+                self._last_success_time = self._environment.wall_clock()
+        if (
+            self.running
+            and self._monotonic_clock() >= self._next_chain_check_time
+            and not self._has_archive_gap
+        ):
+            self._next_chain_check_time = self._monotonic_clock() + CHAIN_CHECK_INTERVAL_SECONDS
+            await self._environment.run_in_thread(self._timeline_writer.check_chain)
+
+    def _report_incidents(self) -> None:
+        while self._timeline_writer.incidents:
+            self._last_incident = self._timeline_writer.incidents.popleft()
+            self._incident_time = self._monotonic_clock()
+            self._report_last_incident()
+
+    def _report_last_incident(self) -> None:
+        self._count_failure()
+        log_event(self._log.warn, "backup needs attention", error=self._last_incident)
 
     def _report_failure(self, step: str, failure: Failure) -> None:
-        self._failure_count += 1
-        self._last_warning_time = self._monotonic_clock()
-        if failure.check(OSError, MemberError):
+        self._count_failure()
+        if failure.check(OSError, MemberError, EtcdError):
             log_event(self._log.warn, "backup failed; retrying", step=step, error=failure.getErrorMessage())
         else:
             self._log.failure("backup failed unexpectedly; retrying", failure)
+
+    def _count_failure(self) -> None:
+        self._failure_count += 1
+        self._last_warning_time = self._monotonic_clock()

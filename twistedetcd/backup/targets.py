@@ -5,9 +5,9 @@ from __future__ import annotations
 import errno
 import os
 import shutil
-from collections.abc import Iterator
-from contextlib import closing, contextmanager
-from functools import cached_property
+import time
+from collections.abc import Callable, Iterator
+from contextlib import closing, contextmanager, suppress
 from importlib.util import find_spec
 from pathlib import Path
 from typing import IO, Any, Protocol
@@ -20,6 +20,7 @@ from twistedetcd.files.space import WAL_RESERVE_BYTES, require_free_space
 
 CHUNK_BYTES = 1 << 20
 PARTIAL_SUFFIX = ".part"
+RETRY_DELAYS_SECONDS = (0.2, 1.0, 3.0)
 
 
 class Target(Protocol):
@@ -28,11 +29,17 @@ class Target(Protocol):
     def write(self, name: str, content: IO[bytes]) -> None:
         """Create or replace a file, atomically and durably.  May close ``content``."""
 
-    def read(self, name: str) -> Iterator[bytes]:
-        """Yield a file's content, or raise `FileNotFoundError`."""
+    def read(self, name: str, offset: int = 0) -> Iterator[bytes]:
+        """Yield a file's content from ``offset``, or raise `FileNotFoundError`."""
 
-    def names(self, directory: str) -> Iterator[str]:
-        """Yield the relative names of all files below ``directory``, which is empty or ends with ``/``."""
+    def names(self, directory: str, after: str = "") -> Iterator[str]:
+        """
+        Yield the relative names of the files below a directory, in any order.
+
+        Args:
+            directory: Empty, or ends with ``/``.
+            after: Only names that sort after this one are yielded.
+        """
 
     def delete(self, name: str) -> None:
         """Delete a file if it exists."""
@@ -49,6 +56,39 @@ def open_target(location: str) -> Target:
     if any(os.path.exists(one) and not os.path.isdir(one) for one in (root, *root.parents)):
         raise BackupError(f"the backup location {path} is not a directory")
     return DirectoryTarget(root)
+
+
+class RetryingTarget:
+    """A `Target` whose reads and listings are repeated after an error.  A download resumes where it broke."""
+
+    def __init__(self, target: Target, sleep: Callable[[float], None] = time.sleep) -> None:
+        self._target, self._sleep = target, sleep
+        self.write, self.delete = target.write, target.delete
+
+    def read(self, name: str, offset: int = 0) -> Iterator[bytes]:
+        delays = iter(RETRY_DELAYS_SECONDS)
+        while True:
+            try:
+                for chunk in self._target.read(name, offset):
+                    offset += len(chunk)
+                    delays = iter(RETRY_DELAYS_SECONDS)  # only failures without progress count
+                    yield chunk
+                return
+            except OSError as error:
+                self._wait_or_raise(error, delays)
+
+    def names(self, directory: str, after: str = "") -> Iterator[str]:
+        delays = iter(RETRY_DELAYS_SECONDS)
+        while True:
+            try:
+                return iter(list(self._target.names(directory, after)))
+            except OSError as error:
+                self._wait_or_raise(error, delays)
+
+    def _wait_or_raise(self, error: OSError, delays: Iterator[float]) -> None:
+        if isinstance(error, FileNotFoundError | PermissionError) or (delay := next(delays, None)) is None:
+            raise error
+        self._sleep(delay)
 
 
 def create_private_file(path: str | Path) -> IO[bytes]:
@@ -90,31 +130,41 @@ class DirectoryTarget:
         start = content.tell()
         size = content.seek(0, os.SEEK_END) - start
         content.seek(start)
-        is_shared = os.stat(directory).st_dev in {os.stat(one).st_dev for one in self.member_directories}
+        member_devices = set()
+        for one in self.member_directories:
+            with suppress(OSError):  # A data directory that is gone or failing must not stop its backup.
+                member_devices.add(os.stat(one).st_dev)
+        is_shared = os.stat(directory).st_dev in member_devices
         reserve_bytes = WAL_RESERVE_BYTES if is_shared else 0
         require_free_space(self._files, directory, size, "write a backup file", reserve_bytes)
 
-    def read(self, name: str) -> Iterator[bytes]:
+    def read(self, name: str, offset: int = 0) -> Iterator[bytes]:
         with (
             adding_path_to_errors(str(self._root_directory / name)),
             open(self._root_directory / name, "rb") as file,
         ):
+            file.seek(offset)
             while chunk := file.read(CHUNK_BYTES):
                 yield chunk
 
-    def names(self, directory: str) -> Iterator[str]:
+    def names(self, directory: str, after: str = "") -> Iterator[str]:
         try:
             entries = list(os.scandir(self._root_directory / directory))
         except FileNotFoundError:
             return
         for entry in entries:
             if not entry.is_dir():
-                yield entry.name
+                if entry.name > after:
+                    yield entry.name
             elif entry.name != "lost+found":
-                yield from (f"{entry.name}/{name}" for name in self.names(f"{directory}{entry.name}/"))
+                nested = (f"{entry.name}/{name}" for name in self.names(f"{directory}{entry.name}/"))
+                yield from (name for name in nested if name > after)
 
     def delete(self, name: str) -> None:
         (self._root_directory / name).unlink(missing_ok=True)
+        with suppress(OSError):  # The directory has other files, so it stays.
+            for directory in Path(name).parents[:-1]:
+                (self._root_directory / directory).rmdir()
 
 
 class S3Target:
@@ -123,10 +173,16 @@ class S3Target:
     def __init__(self, bucket: str, prefix: str) -> None:
         self._bucket = bucket
         self._key_prefix = prefix
+        self._cached_client: Any = None
 
-    @cached_property
+    @property
     def _s3_client(self) -> Any:
         """Created on first use, because looking up credentials can block."""
+        if (client := self._cached_client) is None:
+            client = self._cached_client = self._create_client()
+        return client
+
+    def _create_client(self) -> Any:
         from boto3 import Session
         from botocore.config import Config
 
@@ -137,12 +193,16 @@ class S3Target:
     @contextmanager
     def _request_context(self, name: str) -> Iterator[str]:
         """Yield a file's key.  Errors keep only their code or type, since messages can quote credentials."""
-        from botocore.exceptions import ClientError
+        from botocore.exceptions import ClientError, NoCredentialsError
 
         try:
             yield self._key_prefix + name
         except Exception as error:
-            code = error.response.get("Error", {}).get("Code") if isinstance(error, ClientError) else None
+            response = error.response if isinstance(error, ClientError) else {}
+            code = response.get("Error", {}).get("Code")
+            status = response.get("ResponseMetadata", {}).get("HTTPStatusCode")
+            if status in (400, 401, 403) or isinstance(error, NoCredentialsError):
+                self._cached_client = None  # A client reads a credentials file only once.
             error_number = errno.ENOENT if code == "NoSuchKey" else errno.EIO
             url = f"s3://{self._bucket}/{self._key_prefix}{name}"
             raise OSError(
@@ -158,17 +218,20 @@ class S3Target:
                 content, self._bucket, key, Config=TransferConfig(use_threads=False)
             )
 
-    def read(self, name: str) -> Iterator[bytes]:
+    def read(self, name: str, offset: int = 0) -> Iterator[bytes]:
         with self._request_context(name) as key:
-            response = self._s3_client.get_object(Bucket=self._bucket, Key=key)
+            options = {"Range": f"bytes={offset}-"} if offset else {}
+            response = self._s3_client.get_object(Bucket=self._bucket, Key=key, **options)
             with closing(response["Body"]) as body:
                 yield from body.iter_chunks(CHUNK_BYTES)
 
-    def names(self, directory: str) -> Iterator[str]:
+    def names(self, directory: str, after: str = "") -> Iterator[str]:
         with self._request_context(directory) as prefix:
+            options = {"StartAfter": prefix + after} if after else {}
             paginator = self._s3_client.get_paginator("list_objects_v2")
-            for page in paginator.paginate(Bucket=self._bucket, Prefix=prefix):
-                yield from (one["Key"].removeprefix(prefix) for one in page.get("Contents", ()))
+            for page in paginator.paginate(Bucket=self._bucket, Prefix=prefix, **options):
+                names = (one["Key"].removeprefix(prefix) for one in page.get("Contents", ()))
+                yield from (name for name in names if name > after)
 
     def delete(self, name: str) -> None:
         with self._request_context(name) as key:

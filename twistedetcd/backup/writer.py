@@ -1,42 +1,55 @@
 """
-Writes a member's backups to its timeline, and applies retention.
+Appends a member's backups to its timeline, and applies retention.
 
-Ids, terms and indexes all repeat after a restore or a rollback of the data directory, so they cannot show
-that the log continues the archive.  A state file in the data directory does:
+IDs, terms and indexes all repeat after a restore, a rollback or a copy of the data directory, so they cannot
+show that the log continues the archive.  The `TimelineState` in the data directory does:
 
-1. Before a file is uploaded, the state file durably records its last index as ``reserved``.
-2. An archive that goes beyond ``reserved`` was therefore written from another copy of the data directory.
-3. A log that ends before ``reserved`` has lost entries that may be in the archive.
+1. Before a segment is uploaded, the state durably records its name and reserves its indexes.
+2. A successor of the last segment that the state does not name is therefore another copy's.
+3. A log that ends before the reserved index has lost entries that may be in the archive.
 
-In both cases, and without a state file, the member starts a new timeline.
+In both cases, and without a state, the member starts a new timeline.  A state that could not be saved is
+safe for the same reason: the next start takes the segments that it does not name for another copy's.
 """
 
 from __future__ import annotations
 
-import re
-import secrets
 from collections import deque
+from collections.abc import Callable, Iterable
 from hashlib import file_digest, sha256
 from io import BufferedRandom, BytesIO
 from threading import Lock
 
-from twistedetcd.backup.catalog import (
+from twistedetcd.backup.catalog import Timeline
+from twistedetcd.backup.names import (
     CHECKSUM_SUFFIX,
-    LATEST_POINTER_FILE,
+    DIGEST_LENGTH,
+    FORMAT_MARKER_FILE,
+    NO_PREDECESSOR,
     SegmentFile,
     SnapshotFile,
-    Timeline,
+    parse_segment_names,
+    segment_name_prefix,
+)
+from twistedetcd.backup.retention import (
+    RetentionPolicy,
+    abandoned_snapshots,
+    expired_file_names,
+    snapshot_file_names,
 )
 from twistedetcd.backup.segments import Segment, encode_segment
+from twistedetcd.backup.state import TimelineState
 from twistedetcd.backup.targets import PARTIAL_SUFFIX, Target
-from twistedetcd.errors import BackupError
-from twistedetcd.files.local import LocalFile, LocalFiles
+from twistedetcd.backup.time_spans import TimeSpan
+from twistedetcd.errors import BackupError, StoppedError
+from twistedetcd.files.local import LocalFile
 from twistedetcd.files.small import read_file, replace_file
+from twistedetcd.interfaces import IFiles
 from twistedetcd.mvcc.revision import main_revision_of
 from twistedetcd.schema import FINISHED_COMPACTION_KEY, KEY, META, SCHEDULED_COMPACTION_KEY
 from twistedetcd.snap.bbolt.reading import DBSnapshotReader
 
-_match_state_file = re.compile(rb"([0-9a-f]{16}) ([0-9]+) ([0-9]+)\n").fullmatch
+UNCONFIRMED_SEGMENTS_MAX = 64
 
 
 class TimelineWriter:
@@ -46,149 +59,304 @@ class TimelineWriter:
     Args:
         target: The backup storage.
         member_directory: The member's directory in the target.
+        files: The file system of the data directory.
         state_path: The state file.
         log_end: The last index in the member's log at startup.
+        randrange: Draws timeline IDs.
 
     Attributes:
-        archived_index: The last index in a segment; a lower bound until `open` has returned.
         snapshot: The newest snapshot, unless it is known to be lost or cut off from later segments.
+        chain_break_count: How often the segments written so far have become useless for later snapshots.
+        previous_run_end_ms: After `open`, a time up to which earlier runs confirmed the archive, or 0.
+        is_new_timeline: Whether the data directory had no timeline to continue at startup.
+        incidents: Problems that did not stop the backup but need an operator.  The caller removes them.
+        is_closed: Set by the caller, so that abandoned work does not overwrite the next run's state.
     """
 
-    def __init__(self, target: Target, member_directory: str, state_path: str, log_end: int) -> None:
+    def __init__(
+        self,
+        target: Target,
+        member_directory: str,
+        files: IFiles,
+        state_path: str,
+        log_end: int,
+        randrange: Callable[[int], int],
+    ) -> None:
         self._backup_target = target
         self._member_directory = member_directory
-        self._state_path = state_path
-        self._state_lock = Lock()
-        self._previous_segment_name = ""
+        self._files, self._state_path = files, state_path
+        self._randrange = randrange
+        self._chain_lock = Lock()
+        self._has_format_marker = self._is_state_unsaved = self.is_closed = False
+        self._lost_segment: SegmentFile | None = None
+        self._last_attempt: tuple[SegmentFile, Segment] | None = None
+        """An upload that may have succeeded although it raised an error."""
         self.snapshot: SnapshotFile | None = None
-        self._start_new_timeline()
-        state = _match_state_file(read_file(LocalFiles(), state_path))
-        if state and int(state[3]) <= log_end:
-            self._timeline_id, self.archived_index, self._reserved_index = (
-                state[1].decode(),
-                int(state[2]),
-                int(state[3]),
-            )
-        else:
-            self._reserve_index(0)  # before the log grows past the old reservation
+        self.chain_break_count = self.previous_run_end_ms = 0
+        self.incidents: deque[str] = deque()
+        state = TimelineState.decode(read_file(files, state_path))
+        self.is_new_timeline = state is None or state.reserved_index > log_end
+        if state is None or self.is_new_timeline:
+            state = self._new_state()
+            replace_file(files, state_path, state.encode())  # before the log grows past the old reservation
+        self._state = state
 
-    def _start_new_timeline(self) -> None:
-        self._timeline_id, self.archived_index, self._reserved_index = secrets.token_hex(8), 0, 0
+    def _new_state(self) -> TimelineState:
+        return TimelineState(f"{self._randrange(1 << 64):016x}")
 
-    def _reserve_index(self, index: int) -> None:
-        with self._state_lock:
-            self._reserved_index = max(self._reserved_index, index)
-            state = f"{self._timeline_id} {self.archived_index} {self._reserved_index}\n"
-            replace_file(LocalFiles(), self._state_path, state.encode())
+    @property
+    def archived_index(self) -> int:
+        """The last index in a segment; a lower bound until `open` has returned."""
+        return self._state.archived_index
 
     @property
     def directory(self) -> str:
         """The timeline's directory in the target."""
-        return f"{self._member_directory}/{self._timeline_id}/"
+        return f"{self._member_directory}/{self._state.timeline_id}/"
 
     def _list_timeline(self) -> Timeline:
-        return Timeline(self._backup_target, self.directory, self._backup_target.names(self.directory))
+        names = self._backup_target.names(self.directory)
+        return Timeline(self._backup_target, self.directory, names, self._state.last_segment)
 
     def open(self) -> None:
         """Find the end of the archive, or start a new timeline if this member's log does not continue it."""
+        if self._state.last_segment is None:
+            self._continue_format_1_archive()
+        self._find_end_of_chain()
         timeline = self._list_timeline()
-        if timeline.last > self._reserved_index:
-            self._start_new_timeline()
-            return
-        self.archived_index = 0
-        if timeline.segments:
-            self.archived_index, self._previous_segment_name = (
-                timeline.segments[-1].last,
-                timeline.segments[-1].name,
-            )
-        for newest in timeline.snapshots[-1:]:
-            if (
-                newest.name in timeline.file_names
-                and timeline.last_reachable_index(newest.last) == timeline.last
-            ):
+        self._has_format_marker = FORMAT_MARKER_FILE in timeline.file_names
+        span_ends_ms = [file.time_span_ms[1] for file in timeline.segments if file.time_span_ms]
+        self.previous_run_end_ms = max(
+            [0, *span_ends_ms[-1:], *(one.time_ms for one in timeline.snapshots[-1:])]
+        )
+        for newest in timeline.present_snapshots[-1:]:
+            if self._lost_segment is None and timeline.is_linked_to_end(newest):
                 self.snapshot = newest
-        for name in timeline.file_names:
-            if name.endswith(PARTIAL_SUFFIX):
-                self._backup_target.delete(self.directory + name)
+
+    def _continue_format_1_archive(self) -> None:
+        timeline = self._list_timeline()
+        indexes = [file.last_index for file in timeline.segments if not file.sequence]
+        snapshot_indexes = [one.last_index for one in timeline.snapshots if not one.digest]
+        if max([0, *indexes, *snapshot_indexes]) > self._state.reserved_index:
+            self._leave_timeline_to_other_writer()
+            return
+        if self._state.archived_index and not indexes:
+            self._report_lost_files()
+        self._state = self._state._replace(archived_index=max(indexes, default=0))
+
+    def _find_end_of_chain(self) -> None:
+        """Accept an unconfirmed upload that did complete, and notice lost files and other writers."""
+        state = self._state
+        sequence = state.last_segment.sequence if state.last_segment else 0
+        names = self._backup_target.names(self.directory, after=segment_name_prefix(sequence))
+        listed = parse_segment_names(names)
+        successors = [file for file in listed if file.sequence > sequence]
+        if not set(successors) <= set(state.unconfirmed_segments):
+            self._leave_timeline_to_other_writer()
+        elif successors:
+            self._advance_to(successors[-1])
+        elif state.last_segment not in (None, self._lost_segment, *listed):
+            self._lost_segment = state.last_segment
+            self._report_lost_files()
+
+    def _advance_to(self, file: SegmentFile) -> None:
+        self._state = self._state._replace(
+            archived_index=max(self.archived_index, file.last_index),
+            last_segment=file,
+            unconfirmed_segments=(),
+        )
+
+    def _leave_timeline_to_other_writer(self) -> None:
+        shared_directory, self._state = self.directory, self._new_state()
+        self._break_chain(
+            f"another copy of this member's data directory has written to {shared_directory}; continuing in "
+            f"{self.directory}; unless the data directory was rolled back, find and stop the copy"
+        )
+
+    def _report_lost_files(self) -> None:
+        self._break_chain(
+            f"backup files in {self.directory} have disappeared; check that the target is mounted and that "
+            "nothing else deletes files in it; a new snapshot will be written there"
+        )
+
+    def _break_chain(self, incident: str) -> None:
+        self.snapshot, self._has_format_marker = None, False
+        self.chain_break_count += 1
+        self.incidents.append(incident)
 
     def add_segment(self, segment: Segment) -> None:
-        """Upload the entries that are not archived yet.  After a failure, repeat with the same segment."""
-        skip = max(0, self.archived_index + 1 - segment.entries[0].index)
-        if not (entries := segment.entries[skip:]):
-            return
-        file = SegmentFile(entries[0].index, entries[-1].index)
-        self._reserve_index(file.last)
-        segment = segment._replace(
-            entries=entries, times_ms=segment.times_ms[skip:], previous=self._previous_segment_name
-        )
-        self._upload_file(file.name, encode_segment(segment))
-        self._upload_file(LATEST_POINTER_FILE, f"{file.name}\n".encode())
+        """Upload what is not archived yet of a segment.  After a failure, repeat with the same segment."""
+        with self._chain_lock:
+            self._find_end_of_chain()
+            last_segment = self._state.last_segment
+            if last_segment is None or self._last_attempt != (last_segment, segment):
+                self._append(segment, "", segment.last_index)
+            self._last_attempt = None
         self._check_snapshot_exists()
-        self.archived_index, self._previous_segment_name = file.last, file.name
+
+    def _append(self, complete: Segment, snapshot_digest: str, reserved_index: int) -> None:
+        """Upload a segment as the successor of the last one.  The caller holds the lock."""
+        state, segment = self._state, complete.without_entries_through(self.archived_index)
+        content, previous = encode_segment(segment), state.last_segment
+        file = SegmentFile(
+            previous.sequence + 1 if previous else 1,
+            segment.first_index,
+            segment.last_index,
+            segment.revision,
+            _time_span_for_name(segment),
+            snapshot_digest,
+            previous.digest if previous else NO_PREDECESSOR,
+        )
+        file = file._replace(digest=file.compute_digest(content))
+        unconfirmed = (*(one for one in state.unconfirmed_segments if one != file), file)
+        self._state = state._replace(
+            reserved_index=max(state.reserved_index, reserved_index),
+            unconfirmed_segments=unconfirmed[-UNCONFIRMED_SEGMENTS_MAX:],
+        )
+        self._save_state()
+        self._write_format_marker()
+        if not snapshot_digest:
+            self._last_attempt = file, complete
+        self._upload_file(self.directory + file.name, content)
+        self._advance_to(file)
+
+    def _save_state(self) -> None:
+        if self.is_closed:
+            raise StoppedError
+        try:
+            replace_file(self._files, self._state_path, self._state.encode())
+        except OSError as error:
+            # If the data directory is failing, the archive is needed more than ever.
+            if not self._is_state_unsaved:
+                self.incidents.append(f"cannot save the backup's state, but archiving continues: {error}")
+            self._is_state_unsaved = True
+        else:
+            self._is_state_unsaved = False
+
+    def _write_format_marker(self) -> None:
+        if not self._has_format_marker:
+            try:
+                list(self._backup_target.read(self.directory + FORMAT_MARKER_FILE))
+            except FileNotFoundError:
+                self._upload_file(self.directory + FORMAT_MARKER_FILE, encode_segment(Segment(0)))
+            self._has_format_marker = True
 
     def _check_snapshot_exists(self) -> None:
-        """Detect a target that was emptied or replaced, where segments alone would be useless."""
+        """Detect the loss of the snapshot, without which segments are useless."""
         if (snapshot := self.snapshot) is not None:
             try:
                 list(self._backup_target.read(self.directory + snapshot.name + CHECKSUM_SUFFIX))
             except FileNotFoundError:
-                if self.snapshot is snapshot:  # otherwise retention has just deleted it
-                    self.snapshot = None
+                with self._chain_lock:
+                    if self.snapshot is snapshot:  # otherwise retention has just deleted it
+                        self._report_lost_files()
 
-    def add_snapshot(self, database: BufferedRandom, index: int, time_ms: int) -> SnapshotFile:
-        """Append its digest to a bbolt file, upload it and read it back.  Closes ``database``."""
+    def check_chain(self) -> None:
+        """Detect the loss of any file that the latest state needs.  The archive must have no known gap."""
+        with self._chain_lock:
+            if (snapshot := self.snapshot) is not None:
+                timeline = self._list_timeline()
+                if snapshot not in timeline.present_snapshots or not timeline.is_linked_to_end(snapshot):
+                    self._report_lost_files()
+
+    def add_snapshot(
+        self, database: BufferedRandom, index: int, time_ms: int, chain_break_count: int
+    ) -> SnapshotFile:
+        """
+        Append its digest to a bbolt file, upload it, read it back and link it to the chain.
+
+        Args:
+            database: The file, which this method closes.
+            index: The index of its last entry.
+            time_ms: A time after its last entry was committed.
+            chain_break_count: The value of that attribute before the snapshot was taken.
+        """
+        directory = self.directory
         with database:
-            self._reserve_index(index)
-            self._delete_unverified_files()
             database.seek(0)
             digest = file_digest(database, sha256)
             database.write(digest.digest())
             digest.update(digest.digest())
             database.flush()
-            image = DBSnapshotReader(LocalFile("for the backup", database.fileno()))
-            file = SnapshotFile(index, _snapshot_revision(image), time_ms)
+            revision = _snapshot_revision(DBSnapshotReader(LocalFile("for the backup", database.fileno())))
+            file = SnapshotFile(index, revision, time_ms, digest.hexdigest()[:DIGEST_LENGTH])
             database.seek(0)
-            self._backup_target.write(self.directory + file.name, database)
+            self._backup_target.write(directory + file.name, database)
         stored = sha256()
-        for chunk in self._backup_target.read(self.directory + file.name):
+        for chunk in self._backup_target.read(directory + file.name):
             stored.update(chunk)
         if stored.digest() != digest.digest():
-            self._backup_target.delete(self.directory + file.name)
+            self._backup_target.delete(directory + file.name)
             raise BackupError(
-                f"{self.directory}{file.name} was damaged when it was read back; check the backup storage"
+                f"{directory}{file.name} was damaged when it was read back; check the backup storage"
             )
-        self._upload_file(file.name + CHECKSUM_SUFFIX, f"{digest.hexdigest()}  {file.name}\n".encode())
-        self.snapshot = file
+        checksum_line = f"{digest.hexdigest()}  {file.name}\n"
+        self._upload_file(directory + file.name + CHECKSUM_SUFFIX, checksum_line.encode())
+        with self._chain_lock:
+            self._find_end_of_chain()
+            if chain_break_count != self.chain_break_count:
+                raise BackupError(f"{directory} changed while a snapshot was being saved in it")
+            self._append(Segment(self.archived_index + 1), file.name_digest, index)
+            self.snapshot = file
         return file
 
-    def prune(self, verified: SnapshotFile, keep: int) -> None:
-        """Keep ``keep`` snapshots, including the one just ``verified``, and the segments that follow them."""
-        timeline = self._list_timeline()
-        others = [one for one in timeline.snapshots if one != verified and one.name in timeline.file_names]
-        kept = [*others, verified][-keep:]
-        for snapshot in sorted(set(timeline.snapshots) - set(kept)):
-            self._backup_target.delete(self.directory + snapshot.name + CHECKSUM_SUFFIX)
-            self._backup_target.delete(self.directory + snapshot.name)
-        oldest = min(kept)
-        for segment in timeline.segments[:-1]:  # the newest one marks the end of the archive
-            if segment.last <= oldest.last:
-                self._backup_target.delete(self.directory + segment.name)
+    def apply_retention(self, policy: RetentionPolicy, verified: SnapshotFile | None) -> None:
+        """
+        Delete expired files and what interrupted uploads left.  No snapshot may be in progress.
 
-    def _delete_unverified_files(self) -> None:
-        """Delete what interrupted attempts left, so that retries cannot fill the target."""
-        for snapshot in self._list_timeline().unverified_snapshots:
-            self._backup_target.delete(self.directory + snapshot.name)
+        Args:
+            policy: Which snapshots to keep.
+            verified: A snapshot that was just read back.  Any other is read before it replaces older ones.
+        """
+        with self._chain_lock:  # so that no segment is half written, and the timeline is still this member's
+            self._find_end_of_chain()
+            timeline = self._list_timeline()
+        partial_files = [name for name in timeline.file_names if name.endswith(PARTIAL_SUFFIX)]
+        self._delete_files(timeline, [*partial_files, *snapshot_file_names(abandoned_snapshots(timeline))])
+        snapshots, unusable = timeline.present_snapshots, list[SnapshotFile]()
+        while snapshots:
+            kept = policy.select_snapshots(timeline, snapshots)
+            if kept == snapshots or snapshots[-1] == verified or self._is_intact(timeline, snapshots[-1]):
+                self._delete_files(timeline, expired_file_names(timeline, kept + unusable))
+                break
+            unusable.append(snapshots.pop())
 
-    def _upload_file(self, name: str, content: bytes) -> None:
-        self._backup_target.write(self.directory + name, BytesIO(content))
+    def _is_intact(self, timeline: Timeline, snapshot: SnapshotFile) -> bool:
+        try:
+            deque(timeline.read_snapshot(snapshot), maxlen=0)
+        except BackupError as error:
+            self.incidents.append(f"{error}; keeping an older snapshot")
+            if self.snapshot == snapshot:
+                self.snapshot = None
+            return False
+        return True
+
+    def _delete_files(self, timeline: Timeline, names: Iterable[str]) -> None:
+        for name in names:
+            if self.is_closed:
+                raise StoppedError
+            if name in timeline.file_names:
+                self._backup_target.delete(timeline.directory + name)
+
+    def _upload_file(self, path: str, content: bytes) -> None:
+        self._backup_target.write(path, BytesIO(content))
 
 
-def _snapshot_revision(image: DBSnapshotReader) -> int:
+def _time_span_for_name(segment: Segment) -> tuple[int, int] | None:
+    """Return the times of a segment's span if they and its indexes say everything about it."""
+    for span in segment.time_spans[:1]:
+        plain = TimeSpan.continuation(span.start_ms, span.end_ms, segment.first_index - 1, segment.last_index)
+        if list(segment.time_spans) == [plain]:
+            return span.start_ms, span.end_ms
+    return None
+
+
+def _snapshot_revision(reader: DBSnapshotReader) -> int:
     """Return a snapshot's revision.  Reads every record, and so checks the file's structure."""
-    last = {bucket: deque(image.pairs(bucket), maxlen=1) for bucket in image.buckets}
+    last = {bucket: deque(reader.pairs(bucket), maxlen=1) for bucket in reader.buckets}
     compactions = [
         value
-        for key, value in image.pairs(META)
+        for key, value in reader.pairs(META)
         if key in (SCHEDULED_COMPACTION_KEY, FINISHED_COMPACTION_KEY)
     ]
     return max([1, *map(main_revision_of, compactions), *(main_revision_of(key) for key, _ in last[KEY])])

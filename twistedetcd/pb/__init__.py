@@ -17,7 +17,7 @@ module                              package                 holds
 ``record_pb2``, ``snap_pb2``        walpb, snappb           records of the log, snapshot files
 ``v3lock_pb2``, ``v3election_pb2``  v3lockpb, v3electionpb  the two services on top of keys
 ``health_pb2``                      grpc.health.v1          the health service
-``inspect_pb2``                     twistedetcdpb           the service that etcd does not have
+``inspect_pb2``, ``backup_pb2``     twistedetcdpb           the services that etcd does not have
 ==================================  ======================  ==========================================
 
 The classes use a private descriptor pool (see ``pool.py``).  Names and field numbers must match etcd's. To

@@ -11,7 +11,7 @@ from google.protobuf.descriptor_pb2 import FileDescriptorProto
 from google.protobuf.message import Message
 from google.protobuf.message_factory import GetMessageClass
 
-from twistedetcd.pb import health_pb2, inspect_pb2, rpc_pb2, v3election_pb2, v3lock_pb2
+from twistedetcd.pb import backup_pb2, health_pb2, inspect_pb2, rpc_pb2, v3election_pb2, v3lock_pb2
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,7 +52,7 @@ def _rpc_methods_in_file(file: FileDescriptor) -> Iterator[Method]:
 METHODS: Mapping[str, Method] = MappingProxyType(
     {
         method.path: method
-        for module in (rpc_pb2, v3lock_pb2, v3election_pb2, health_pb2, inspect_pb2)
+        for module in (rpc_pb2, v3lock_pb2, v3election_pb2, health_pb2, inspect_pb2, backup_pb2)
         for method in _rpc_methods_in_file(module.DESCRIPTOR)
     }
 )

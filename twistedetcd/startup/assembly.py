@@ -27,6 +27,7 @@ from twistedetcd.apply.quota import QuotaApplier
 from twistedetcd.apply.request import RequestEncoder
 from twistedetcd.apply.responses import Header
 from twistedetcd.apply.state import build_applier_chain
+from twistedetcd.backup.service import BackupService
 from twistedetcd.cluster.legacytree import encode_membership
 from twistedetcd.cluster.members import Cluster
 from twistedetcd.config import ETCD_VERSION, Config
@@ -115,6 +116,7 @@ class MemberAssembly:
         methods: The gRPC methods, by path.
         client_traffic: The traffic counters by client.
         raft_log: The log entries in memory; initially those recovered from the WAL.
+        backups: The continuous backups, if enabled.  `start` starts them; stop them after the member.
         has_interceptors: Whether any call interceptor is installed.
 
     Raises:
@@ -173,12 +175,17 @@ class MemberAssembly:
         links = self._build_call_interceptors(identity)
         self.has_interceptors = bool(links)
         self.client_traffic = ClientTraffic(identity)
+        self.backups = (
+            None if host.backups is None else BackupService(self.member, self.raft_log, config, host.backups)
+        )
         self.methods = self._build_grpc_methods(identity, links)
 
     def start(self) -> Deferred[None]:
         """Start the member as `EtcdServer.start` does, then run the initial corruption check if enabled."""
         is_new = not self.disk.consistent_index.index
         started = self.member.start()
+        if self.backups is not None:
+            self.backups.startService()
         if "InitialCorruptCheck=true" in self._config.feature_gates and not is_new:
             started.addCallback(
                 lambda _: Deferred.fromCoroutine(self.member.corruption_checker.run_initial_check())
@@ -494,6 +501,7 @@ class MemberAssembly:
             ),
             links=links,
             clients=self.client_traffic,
+            backups=self.backups,
         )
 
     def _load_saved_capabilities(self) -> SavedCapabilities:

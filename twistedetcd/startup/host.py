@@ -11,6 +11,7 @@ from twisted.python.failure import Failure
 
 from twistedetcd.api.interceptors.audit import Log
 from twistedetcd.api.security.identity import Identity
+from twistedetcd.backup.environment import BackupEnvironment
 from twistedetcd.interfaces import (
     IBackend,
     ICallLink,
@@ -59,6 +60,8 @@ class HostEnvironment:
     """Runs CPU-intensive password hashing."""
     audit: Log | None = None
     """The audit log's output, if enabled."""
+    backups: BackupEnvironment | None = None
+    """The resources of continuous backups, if they are enabled."""
     call_interceptors: Sequence[Callable[[EtcdServer, Identity], ICallLink]] = ()
     """Factories of additional interceptors, which run before the built-in ones."""
     yield_cpu: CPUYieldFunction = never_yield

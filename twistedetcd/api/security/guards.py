@@ -69,6 +69,7 @@ _POLICIES_BY_SERVICE = {
         AccessPolicy.USER: "Browse Changes Usage Times Overview",
         AccessPolicy.ROOT: "Top",
     },
+    "twistedetcdpb.Backup": {AccessPolicy.ROOT: "Now"},
 }
 
 RPC_POLICIES: Mapping[str, AccessPolicy] = MappingProxyType(
@@ -85,6 +86,7 @@ _METHODS_SERVED_BY_LEARNERS = {
     # A learner refuses by itself the proposals and linearizable reads of these methods.
     *("/etcdserverpb.KV/" + name for name in ("Range", "RangeStream", "Put")),
     *("/etcdserverpb.Maintenance/" + name for name in ("Status", "Snapshot")),
+    "/twistedetcdpb.Backup/Now",
 }
 
 

@@ -39,6 +39,7 @@ MODULE_BY_COMMAND: Mapping[str, str] = {
     "revert": "inspection",
     "du": "inspection",
     "top": "inspection",
+    "backup": "backup",
 }
 """The module that defines each top-level command, so that only the invoked one is imported.
 

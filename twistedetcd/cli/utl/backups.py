@@ -1,4 +1,4 @@
-"""Listing, verifying and restoring the backups that ``--backup-to`` writes."""
+"""Verifying and restoring the backups that ``--backup-to`` writes."""
 
 from __future__ import annotations
 
@@ -9,15 +9,20 @@ from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from itertools import zip_longest
 from tempfile import TemporaryDirectory
-from typing import NamedTuple
 
 from twistedetcd.apply.chain import ApplierWrapper
-from twistedetcd.backup.catalog import SnapshotFile, Timeline, find_timelines
-from twistedetcd.backup.replay import Replay, RestorePoint, candidate_snapshots
-from twistedetcd.backup.targets import create_private_file, open_target
+from twistedetcd.backup.catalog import Timeline
+from twistedetcd.backup.coverage import MILLISECOND, UNIX_EPOCH, Coverage, format_time
+from twistedetcd.backup.histories import group_by_history
+from twistedetcd.backup.names import SnapshotFile
+from twistedetcd.backup.planning import RestorePlan, RestorePoint, no_snapshot_message, plan_restore
+from twistedetcd.backup.replay import Replay, ReplayGoal
+from twistedetcd.backup.targets import create_private_file
 from twistedetcd.cli.errors import bad_arguments_error
 from twistedetcd.cli.moments import parse_revision_or_time
 from twistedetcd.cli.progress import ProgressCallback
+from twistedetcd.cli.utl.backup_list import describe_histories
+from twistedetcd.cli.utl.backup_source import BackupSource, format_timeline_ids
 from twistedetcd.cli.utl.convert import write_bbolt_file
 from twistedetcd.cli.utl.members import stage_member_data_dir
 from twistedetcd.cli.utl.restore import RestoreOptions, membership_from_options, restore_into_staging_dir
@@ -31,21 +36,7 @@ from twistedetcd.schema import ALARM, AUTH_ROLES, AUTH_USERS, LEASE
 from twistedetcd.startup.applier_plugins import ApplierPlugins
 from twistedetcd.startup.etcd_data import checksum, copy_bbolt_to_backend, open_bbolt_file
 
-_EPOCH = datetime.fromtimestamp(0, UTC)
-_MILLISECOND = timedelta(milliseconds=1)
-
-
-class RestorableRange(NamedTuple):
-    """A contiguous range of revisions that can all be restored from one member's backups."""
-
-    cluster: str
-    member: str
-    timeline: str
-    first_revision: int
-    last_revision: int
-    first_time: str
-    last_time: str
-    snapshots: int
+SUGGESTED_REVISION_BUMP = 1_000_000_000
 
 
 def parse_restore_point(text: str) -> RestorePoint:
@@ -58,106 +49,97 @@ def parse_restore_point(text: str) -> RestorePoint:
     time = now - moment if isinstance(moment, timedelta) else moment
     if time > now:
         raise bad_arguments_error(f"--to={text} is in the future; omit it to restore the latest state")
-    return RestorePoint(time_ms=(time - _EPOCH) // _MILLISECOND)
+    return RestorePoint(time_ms=(time - UNIX_EPOCH) // MILLISECOND)
 
 
 class BackupArchive:
     """
-    The backups at a location.  Methods raise `MemberError` or `OSError` on failure.
+    Replays the backups of a source.  Methods raise `MemberError` or `OSError` on failure.
 
     Args:
-        source: A directory or S3 URL.
-        timeline: The ID of the only timeline to use; empty for all.
-        notice: Receives warnings, and a line at the start of each long step.
+        source: The backups.
         progress: Receives the progress of each step.
     """
 
-    def __init__(
-        self, source: str, timeline: str, notice: Callable[[str], None], progress: ProgressCallback
-    ) -> None:
-        self._print_notice = notice
+    def __init__(self, source: BackupSource, progress: ProgressCallback) -> None:
+        self._source, self._print_notice = source, source.print_notice
         self._report_progress = progress
-        timelines = find_timelines(open_target(source))
-        if not any(one.snapshots for one in timelines):
-            raise BackupError(f"no backups found in {source}")
-        self._timelines = [one for one in timelines if timeline in ("", one.id)]
-        if not self._timelines:
-            raise BackupError(
-                f"{source} has no timeline {timeline}; set --timeline to one of {_timeline_ids(timelines)}"
-            )
 
-    def restorable_ranges(self) -> Iterator[RestorableRange]:
-        """Yield the restorable revision ranges, reading only file names and each range's last log segment."""
-        for timeline in self._timelines:
-            cluster, member = ["-", "-", *timeline.directory.split("/")[:-2]][-2:]
-            snapshots = [one for one in timeline.snapshots if one.name in timeline.file_names]
-            if not snapshots:
-                self._print_notice(f"Warning: {_no_snapshot_message(timeline)}")
-            while snapshots:
-                first = snapshots[0]
-                end = self._last_restorable_point(timeline, first)
-                covered = [one for one in snapshots if one.last <= end[0]]
-                _, revision, time_ms = max(end, covered[-1])
-                times = _format_timestamp(first.time_ms), _format_timestamp(max(first.time_ms, time_ms))
-                yield RestorableRange(
-                    cluster, member, timeline.id, first.revision, revision, *times, len(covered)
-                )
-                del snapshots[: len(covered)]
-
-    def _last_restorable_point(self, timeline: Timeline, start: SnapshotFile) -> tuple[int, int, int]:
-        """Return the last index, revision and time that a snapshot and its later log segments can restore."""
-        for file in reversed(timeline.segments_after(start.last)):
-            try:
-                segment = timeline.read_segment(file)
-            except BackupError as error:
-                self._print_notice(f"Warning: {error}")
-            else:
-                return file.last, segment.revision, segment.times_ms[-1]
-        return start
-
-    def verify(self, report: Callable[[str], None]) -> None:
+    def verify(self, report: Callable[[str], None], age_seconds_max: float | None = None) -> None:
         """Replay from each snapshot to the next one and compare their hashes; report each span."""
-        problems = [_no_snapshot_message(one) for one in self._timelines if not one.snapshots]
-        for timeline in self._timelines:
+        timelines = [one.timeline for one in self._source.selected_timelines]
+        problems = [no_snapshot_message(one.id) for one in timelines if not one.snapshots]
+        if age_seconds_max is not None:
+            problems += self._age_problems(age_seconds_max)
+        for timeline in timelines:
             replayed: dict[int, tuple[int, int]] = {}  # hashes by log index
             for start, following in zip_longest(timeline.snapshots, timeline.snapshots[1:]):
-                limit = following.last if following else timeline.last
                 try:
-                    report(self._verify_replay_from_snapshot(timeline, start, limit, replayed))
+                    report(self._verify_replay_from_snapshot(timeline, start, following, replayed))
                 except BackupError as error:
                     problems.append(str(error))
         if problems:
-            raise BackupError("\n".join(problems))
+            raise BackupError("\n".join(dict.fromkeys(problems)))
+
+    def _age_problems(self, age_seconds_max: float) -> Iterator[str]:
+        """Yield a problem for each cluster none of whose timelines is recent."""
+        ends_ms: dict[str, int] = {}
+        for one in self._source.selected_timelines:
+            if one.ranges:
+                cluster = one.timeline.cluster_id
+                ends_ms[cluster] = max(one.end_ms, ends_ms.get(cluster, 0))
+        for cluster, end_ms in ends_ms.items():
+            age_seconds = datetime.now(UTC).timestamp() - end_ms / 1000
+            subject = f"the backup of cluster {cluster} ends at {format_time(end_ms)}"
+            if age_seconds > age_seconds_max:
+                yield (
+                    f"{subject}, {age_seconds:.0f} s ago, which is more than --max-age; check the logs of "
+                    "its members, or prune its timelines if it no longer exists"
+                )
+            elif -age_seconds > age_seconds_max:
+                yield f"{subject}, which is in the future; check the clocks"
 
     def _verify_replay_from_snapshot(
-        self, timeline: Timeline, start: SnapshotFile, limit: int, replayed: dict[int, tuple[int, int]]
+        self,
+        timeline: Timeline,
+        start: SnapshotFile,
+        following: SnapshotFile | None,
+        replayed: dict[int, tuple[int, int]],
     ) -> str:
-        reach = timeline.last_reachable_index(start.last)
-        # Only a later snapshot makes a gap acceptable.
-        goal = RestorePoint() if start == timeline.snapshots[-1] else RestorePoint(last=min(limit, reach))
+        reach = timeline.last_reachable_index(start)
+        limit = following.last_index if following else timeline.last_index
         with self._temporary_backend(timeline, [start], None) as (_, backend, _):
-            if start.last in replayed and replayed[start.last] != _compute_store_hashes(backend):
+            if start.last_index in replayed and replayed[start.last_index] != _compute_store_hashes(backend):
                 raise BackupError(
                     f"snapshot {timeline.directory}{start.name} and the state replayed from the previous "
                     "snapshot differ in hash; take a new backup"
                 )
-            replay = Replay(timeline, start, goal, _load_applier_plugins)
+            replay = Replay(timeline, start, ReplayGoal(min(limit, reach)), _load_applier_plugins)
             self._replay_log_segments(replay, backend)
-            hashes = replayed[replay.last] = _compute_store_hashes(backend)
+            hashes = replayed[replay.index] = _compute_store_hashes(backend)
+        if following is None:
+            timeline.check_no_later_snapshot()
+        if reach < limit or following is None:
+            timeline.check_no_lost_segment(start)
         if reach < limit:
-            timeline.check_no_lost_segment(reach)
-            self._print_notice(f"Warning: timeline {timeline.id} has a gap after revision {replay.revision}")
+            gap = f"timeline {timeline.id} has a gap after revision {replay.revision}"
+            if following is None:
+                raise BackupError(f"{gap}, and no snapshot after it")
+            self._source.warn(gap)
         span = f"{start.revision} to {replay.revision}"
         return f"timeline {timeline.id}: replayed revisions {span}, hash {hashes[0]}"
 
-    def restore(self, goal: RestorePoint, options: RestoreOptions) -> None:
-        """Restore the backup up to the point ``goal`` into a data directory for a member of a new cluster."""
+    def restore(self, point: RestorePoint, options: RestoreOptions) -> None:
+        """Restore the state at a point into a data directory for a member of a new cluster."""
         membership_from_options(options)  # Bad flags are reported before the download.
-        timeline, candidates = self._plan_restore(goal)
+        coverage, plan = self._plan_restore(point)
+        timeline = coverage.timeline
+        if point.revision is not None:  # before the download, so that the user need not wait twice
+            self._warn_of_reused_revisions(point.revision + options.bump_revision, "restore again with")
         with stage_member_data_dir(options.data_dir, options.wal_dir) as member:
             path = os.path.join(member.directory, "snapshot.db")
-            start = self._download_snapshot(timeline, candidates, path, not options.skip_hash_check)
-            replay = Replay(timeline, start, goal, _load_applier_plugins)
+            start = self._download_snapshot(timeline, plan.snapshots, path, not options.skip_hash_check)
+            replay = Replay(timeline, start, plan.goal, _load_applier_plugins)
             checked = replace(options, skip_hash_check=True)
             restore_into_staging_dir(
                 member,
@@ -167,41 +149,56 @@ class BackupArchive:
                 lambda backend: self._replay_log_segments(replay, backend),
             )
             os.remove(path)
-        self._print_restored_revision(replay, options.data_dir)
+        self._warn_of_reused_revisions(replay.revision + options.bump_revision, "restore again with")
+        self._print_restored_revision(coverage, plan, replay, options.data_dir)
 
-    def export_snapshot(self, goal: RestorePoint, output: str, check: bool) -> None:
-        """Restore the backup up to the point ``goal`` into a new snapshot file."""
-        timeline, candidates = self._plan_restore(goal)
+    def export_snapshot(self, point: RestorePoint, output: str, check: bool) -> None:
+        """Restore the state at a point into a new snapshot file."""
+        coverage, plan = self._plan_restore(point)
         parent = os.path.dirname(os.path.abspath(output))
         require_path_exists(parent)
         if os.path.lexists(output):
             raise BackupError(f"{output} exists; remove it or choose another --output")
-        with self._temporary_backend(timeline, candidates, parent, check) as (start, backend, path):
-            replay = Replay(timeline, start, goal, _load_applier_plugins)
+        with self._temporary_backend(coverage.timeline, plan.snapshots, parent, check) as (
+            start,
+            backend,
+            path,
+        ):
+            replay = Replay(coverage.timeline, start, plan.goal, _load_applier_plugins)
             self._replay_log_segments(replay, backend)
             self._print_notice(f"writing {output}")
             with closing(backend.read()) as view:
                 write_bbolt_file(view, path, self._report_progress)
             os.rename(path, output)
         LocalFiles().sync_directory(parent)
-        self._print_restored_revision(replay, output)
+        self._warn_of_reused_revisions(replay.revision, "run `snapshot restore` with")
+        self._print_restored_revision(coverage, plan, replay, output)
 
-    def _plan_restore(self, goal: RestorePoint) -> tuple[Timeline, list[SnapshotFile]]:
-        if len(self._timelines) > 1:
+    def _plan_restore(self, point: RestorePoint) -> tuple[Coverage, RestorePlan]:
+        source = self._source
+        coverage, *others = source.selected_timelines
+        histories = group_by_history(source.all_timelines)
+        if others:
+            advice = describe_histories(histories) if histories else "see `backup list`"
             raise BackupError(
-                f"the source has several timelines ({_timeline_ids(self._timelines)}): "
-                "compare them with `backup list` and choose one with --timeline"
+                f"the source has several timelines ({format_timeline_ids([coverage, *others])}); {advice}"
             )
-        [timeline] = self._timelines
-        if not timeline.snapshots:
-            raise BackupError(_no_snapshot_message(timeline))
-        if not (candidates := candidate_snapshots(timeline, goal)):
-            _, revision, time_ms = timeline.snapshots[0]
-            raise BackupError(
-                "cannot restore to the requested point; choose a later --to: the oldest restorable state "
-                f"is revision {revision} at {_format_timestamp(time_ms)}"
+        plan = plan_restore(coverage, point, source.warn)
+        if plan.goal.last_index >= coverage.timeline.last_index and point.revision is None:
+            for best, *rest in histories:
+                if coverage in rest and best.ranges[-1].last_revision > coverage.ranges[-1].last_revision:
+                    source.warn(f"this timeline lacks later writes; {describe_histories([[best]])}")
+        return coverage, plan
+
+    def _warn_of_reused_revisions(self, revision: int, action: str) -> None:
+        issued = max(one.highest_revision for one in self._source.all_timelines)
+        if issued > revision:
+            bump = SUGGESTED_REVISION_BUMP * (1 + issued // SUGGESTED_REVISION_BUMP)
+            self._source.warn(
+                f"the restored cluster will reuse revisions up to {issued}, so clients that "
+                f"watch or cache keys can miss changes; to prevent this, {action} "
+                f"--bump-revision={bump} --mark-compacted"
             )
-        return timeline, candidates
 
     def _download_snapshot(
         self, timeline: Timeline, candidates: Sequence[SnapshotFile], path: str, check: bool
@@ -216,8 +213,11 @@ class BackupArchive:
                     file.write(chunk)
         except BackupError as error:
             if not others:
-                raise BackupError(f"{error}; no other snapshot in the backup can replace it") from error
-            self._print_notice(f"Warning: {error}; trying another snapshot")
+                raise BackupError(
+                    f"{error}; no other snapshot in the backup can replace it"
+                    f"{_describe_other_snapshots(timeline, start)}"
+                ) from error
+            self._source.warn(f"{error}; trying another snapshot")
             return self._download_snapshot(timeline, others, path, check)
         return start
 
@@ -242,10 +242,21 @@ class BackupArchive:
         replay.run(backend, self._report_progress)
         self._report_progress(1)
 
-    def _print_restored_revision(self, replay: Replay, path: str) -> None:
-        self._print_notice(
-            f"restored revision {replay.revision} as of {_format_timestamp(replay.time_ms)} to {path}"
-        )
+    def _print_restored_revision(
+        self, coverage: Coverage, plan: RestorePlan, replay: Replay, path: str
+    ) -> None:
+        time_ms = plan.time_ms or (replay.time_ms if coverage.is_entry_dated(replay.index) else 0)
+        time = f" as of {format_time(time_ms)}" if time_ms else ""
+        self._print_notice(f"restored revision {replay.revision}{time} to {path}")
+
+
+def _describe_other_snapshots(timeline: Timeline, unusable: SnapshotFile) -> str:
+    """Return the end of a message that names the nearest revisions that do not need a snapshot."""
+    others = timeline.present_snapshots
+    earlier = [one for one in others if timeline.last_reachable_index(one) < unusable.last_index]
+    revisions = [Coverage(timeline, lambda _: None).last_reachable_state(one)[1] for one in earlier[-1:]]
+    revisions += [one.revision for one in others if one.revision > unusable.revision][:1]
+    return f"; try {' or '.join(f'--to={one}' for one in revisions)}" if revisions else ""
 
 
 def _load_applier_plugins(spec: str) -> Sequence[ApplierWrapper]:
@@ -262,15 +273,3 @@ def _compute_store_hashes(backend: IBackend) -> tuple[int, int]:
     with closing(backend.read()) as view:
         others = checksum((LEASE, AUTH_USERS, AUTH_ROLES, ALARM), lambda name: view.range(name, b"", None))
     return compute_kv_hash(OpenedDatabase(backend, [], 0), 0).hash, others.crc
-
-
-def _no_snapshot_message(timeline: Timeline) -> str:
-    return f"timeline {timeline.id} has no verified snapshot (a .db file with its .sha256 file)"
-
-
-def _timeline_ids(timelines: Sequence[Timeline]) -> str:
-    return ", ".join(one.id for one in timelines)
-
-
-def _format_timestamp(time_ms: int) -> str:
-    return (_EPOCH + time_ms * _MILLISECOND).isoformat(timespec="milliseconds").replace("+00:00", "Z")

@@ -5,7 +5,8 @@ from __future__ import annotations
 import json
 import os
 import sys
-from collections.abc import Mapping, Sequence
+import time
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import replace
 from select import select
 from typing import Any, NamedTuple
@@ -13,11 +14,13 @@ from typing import Any, NamedTuple
 from twistedetcd.cli.commands import Command, CommandLineTool
 from twistedetcd.cli.completion import build_builtin_commands
 from twistedetcd.cli.errors import bad_arguments_error
-from twistedetcd.cli.flags import TEXT_TYPE, Flag, FlagValueType
-from twistedetcd.cli.printing import format_table
+from twistedetcd.cli.flags import DURATION_TYPE, TEXT_TYPE, Flag, FlagValueType
 from twistedetcd.cli.progress import make_progress_bar
 from twistedetcd.cli.utl import logs
-from twistedetcd.cli.utl.backups import BackupArchive, RestorableRange, parse_restore_point
+from twistedetcd.cli.utl.backup_list import format_ranges, list_ranges
+from twistedetcd.cli.utl.backup_prune import NAMED_TIMELINE_DEAD_AFTER_SECONDS, prune_timelines
+from twistedetcd.cli.utl.backup_source import BackupSource
+from twistedetcd.cli.utl.backups import BackupArchive, parse_restore_point
 from twistedetcd.cli.utl.convert import (
     OLDEST_STORAGE_VERSION,
     convert_backend,
@@ -48,6 +51,7 @@ class ParsedCommandLine(NamedTuple):
     command: str
     positionals: Sequence[str]
     flags: Mapping[str, Any]
+    given_flag_names: Collection[str]
 
     def single_argument(self) -> str:
         """Return the positional argument of a command that takes exactly one."""
@@ -109,29 +113,53 @@ def _parse_restore_options(flags: Mapping[str, Any]) -> RestoreOptions:
     )
 
 
+def _open_backup_source(arguments: ParsedCommandLine) -> BackupSource:
+    return BackupSource(arguments.single_argument(), arguments.flags["timeline"], arguments.print_notice)
+
+
 def _open_backup_archive(arguments: ParsedCommandLine) -> BackupArchive:
-    return BackupArchive(
-        arguments.single_argument(), arguments.flags["timeline"], arguments.print_notice, make_progress_bar()
-    )
+    return BackupArchive(_open_backup_source(arguments), make_progress_bar())
 
 
 def _backup_list_command(arguments: ParsedCommandLine) -> str:
     output_format = arguments.flags["write-out"]
     if output_format not in ("simple", "table", "json"):
         raise bad_arguments_error("backup list supports the output formats simple, table and json")
-    ranges = _open_backup_archive(arguments).restorable_ranges()
+    rows = list_ranges(_open_backup_source(arguments))
     if output_format == "json":
-        return json.dumps([one._asdict() for one in ranges], separators=(",", ":"))
-    return format_table(RestorableRange._fields, [list(map(str, one)) for one in ranges])
+        return json.dumps([row._asdict() for row in rows], separators=(",", ":"))
+    return format_ranges(rows)
 
 
 def _backup_verify_command(arguments: ParsedCommandLine) -> None:
-    _open_backup_archive(arguments).verify(print)
+    age_seconds_max = arguments.flags["max-age"] if "max-age" in arguments.given_flag_names else None
+    if age_seconds_max is not None and age_seconds_max <= 0:
+        raise bad_arguments_error("--max-age must be positive, such as 10m")
+    _open_backup_archive(arguments).verify(print, age_seconds_max)
+
+
+def _backup_prune_command(arguments: ParsedCommandLine) -> None:
+    flags, given = arguments.flags, arguments.given_flag_names
+    is_named, seconds = "timeline" in given, flags["older-than"]
+    if is_named and not flags["timeline"]:
+        raise bad_arguments_error("--timeline is empty; omit it to prune all unused timelines")
+    if seconds < 0:
+        raise bad_arguments_error("--older-than must not be negative")
+    source = _open_backup_source(arguments)
+    is_format_2 = any(file.sequence for file in source.selected_timelines[0].timeline.segments)
+    if is_named and is_format_2 and "older-than" not in given:
+        seconds = NAMED_TIMELINE_DEAD_AFTER_SECONDS
+    cutoff_ms = max(0, int((time.time() - seconds) * 1000))
+    prune_timelines(source, cutoff_ms, is_named, flags["yes"], print)
 
 
 def _backup_restore_command(arguments: ParsedCommandLine) -> None:
     flags = arguments.flags
     goal, options = parse_restore_point(flags["to"]), _parse_restore_options(flags)
+    if "to" in arguments.given_flag_names and not flags["to"]:
+        arguments.print_notice(
+            "Warning: --to is empty, so the latest state is restored, with any mistake in it"
+        )
     if not flags["output"]:
         _open_backup_archive(arguments).restore(goal, options)
         return
@@ -340,8 +368,25 @@ COMMANDS = (
         "<source>",
         "Replay the backups and compare hashes",
         _backup_verify_command,
-        (_TIMELINE_FLAG,),
-        example="backup verify /mnt/backups",
+        (
+            _TIMELINE_FLAG,
+            Flag("max-age", DURATION_TYPE, "0s", "Fail if the backup ends longer ago than this"),
+        ),
+        example="backup verify /mnt/backups --max-age=10m",
+    ),
+    Command(
+        "backup prune",
+        "<source>",
+        "Delete the timelines to which no member writes any more",
+        _backup_prune_command,
+        (
+            _TIMELINE_FLAG,
+            Flag(
+                "older-than", DURATION_TYPE, "48h", "How long a timeline must be unused; 2m with --timeline"
+            ),
+            Flag("yes", _SERVER_SWITCH_TYPE, "false", "Delete them instead of printing the plan"),
+        ),
+        example="backup prune /mnt/backups --older-than=168h",
     ),
     Command(
         "backup restore",

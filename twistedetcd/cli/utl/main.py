@@ -55,7 +55,7 @@ def _execute_command(argv: Sequence[str], program: str) -> object:
         raise CommandError(f"required flag(s) {', '.join(missing)} not set")
     if flags["write-out"] not in (OUTPUT_FORMATS if command.name in COMMANDS_WITH_WRITE_OUT else ("simple",)):
         raise CommandError("unsupported output format", EXIT_UNSUPPORTED_OPTION)
-    return command.run(ParsedCommandLine(program, command.name, words, flags))
+    return command.run(ParsedCommandLine(program, command.name, words, flags, given_flags))
 
 
 def _print_error_message(reason: str, status: int = EXIT_ERROR) -> int:

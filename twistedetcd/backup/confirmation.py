@@ -1,0 +1,48 @@
+"""Keeps asking a quorum whether a member is up to date; see `twistedetcd.backup.time_spans`."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from twistedetcd.backup.time_spans import TimeSpanTracker
+from twistedetcd.errors import EtcdError, TimeoutError
+from twistedetcd.server.member import EtcdServer
+from twistedetcd.server.revision_times import RevisionSample
+
+
+class QuorumConfirmation:
+    """
+    Reports linearizable reads to a `TimeSpanTracker`.
+
+    Args:
+        member: The member, which has not been started yet.
+        tracker: The tracker.
+        recovered_count: The number of applied entries that the tracker got from the WAL.
+    """
+
+    def __init__(self, member: EtcdServer, tracker: TimeSpanTracker, recovered_count: int) -> None:
+        self._member, self._tracker = member, tracker
+        self._dated_revision = member.store.revision - recovered_count
+        """The member knows the times up to this revision at least."""
+
+    async def confirm(self) -> None:
+        """Wait until a quorum has confirmed that the member is up to date, or raise `EtcdError`."""
+        member, tracker = self._member, self._tracker
+        samples: Sequence[RevisionSample] | None = None
+        for _ in range(3):  # The first read may be slow because it waits for a leader, or for catching up.
+            sent_at = tracker.read_clocks()
+            await member.intake.wait_for_read_index(for_learners=True)
+            if samples is None and tracker.has_undated_changes:
+                samples = await self._fetch_leader_samples()
+                # After --force-new-cluster, the index can have revisions that were discarded.
+                samples = [one for one in samples if one.revision <= member.store.revision]
+            elif tracker.confirm(sent_at, samples or ()):
+                self._dated_revision = member.store.revision
+                return
+        raise TimeoutError
+
+    async def _fetch_leader_samples(self) -> Sequence[RevisionSample]:
+        try:
+            return await self._member.revision_sampler.fetch_leader_samples(self._dated_revision)
+        except EtcdError:
+            return ()  # The leader is unreachable, etcd or an earlier release, so the times stay unknown.

@@ -1,0 +1,54 @@
+"""Background work that is repeated until it succeeds."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Coroutine
+from math import inf
+from typing import Any
+
+from twisted.internet.defer import CancelledError, Deferred
+from twisted.python.failure import Failure
+
+from twistedetcd.errors import StoppedError
+
+FIRST_RETRY_SECONDS = 1.0
+
+
+class RetryingJob:
+    """A coroutine function that runs once at a time, with exponential backoff after failures."""
+
+    def __init__(
+        self,
+        work: Callable[[], Coroutine[Any, Any, None]],
+        on_failure: Callable[[Failure], None],
+        now: Callable[[], float],
+        backoff_seconds_max: float,
+    ) -> None:
+        self._coroutine_function = work
+        self._on_failure = on_failure
+        self._monotonic_clock = now
+        self._backoff_seconds_max = backoff_seconds_max
+        self._backoff_seconds = 0.0
+        self.next_attempt_time = -inf
+        self.current_run: Deferred[None] | None = None
+
+    def start(self) -> None:
+        if self.current_run is None and self._monotonic_clock() >= self.next_attempt_time:
+            self.current_run = Deferred.fromCoroutine(self._coroutine_function())
+            self.current_run.addBoth(self._on_finished)
+
+    def _on_finished(self, failure: Failure | None) -> None:
+        self.current_run = None
+        if failure is None:
+            self._backoff_seconds = 0.0
+        elif not failure.check(CancelledError, StoppedError):
+            self._backoff_seconds = min(
+                2 * self._backoff_seconds or FIRST_RETRY_SECONDS, self._backoff_seconds_max
+            )
+            self.next_attempt_time = self._monotonic_clock() + self._backoff_seconds
+            self._on_failure(failure)
+
+    def cancel(self) -> None:
+        self.next_attempt_time = inf
+        if self.current_run is not None:
+            self.current_run.cancel()

@@ -1,0 +1,121 @@
+"""The names of backup files.  They hold enough to follow the chain and plan a restore from a listing."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable
+from hashlib import sha256
+from typing import NamedTuple
+
+CHECKSUM_SUFFIX = ".sha256"
+"""The suffix of the checksum file that is written once a snapshot has been read back."""
+FORMAT_MARKER_FILE = f"{0:020}-{'9' * 20}.log"
+"""Release 0.2.0 takes this file for a segment of a newer format, and so refuses to restore stale data."""
+FORMAT_1_POINTER_FILE = "latest"
+"""In format 1, the file that names the newest segment."""
+DIGEST_LENGTH = 16
+NO_PREDECESSOR = "0" * DIGEST_LENGTH
+
+_INDEX, _NUMBER, _DIGEST = "([0-9]{20})", "(0|[1-9][0-9]{0,18})", f"([0-9a-f]{{{DIGEST_LENGTH}}})"
+_TIME = "(0|[1-9][0-9]{0,13})"
+_match_snapshot = re.compile(rf"{_INDEX}-r{_NUMBER}-t{_TIME}(?:-{_DIGEST})?\.db").fullmatch
+_match_format_1_segment = re.compile(rf"{_INDEX}-{_INDEX}\.log").fullmatch
+_match_segment = re.compile(
+    rf"log-([0-9]{{12}})-{_NUMBER}-{_NUMBER}-r{_NUMBER}(?:-t{_TIME}-t{_TIME})?(?:-s{_DIGEST})?"
+    rf"-{_DIGEST}-{_DIGEST}\.log"
+).fullmatch
+
+
+class SnapshotFile(NamedTuple):
+    """A database snapshot.  Its ``digest`` is the start of its SHA-256, and empty in format 1."""
+
+    last_index: int
+    revision: int
+    time_ms: int
+    digest: str = ""
+
+    @property
+    def name(self) -> str:
+        digest = f"-{self.digest}" if self.digest else ""
+        return f"{self.last_index:020}-r{self.revision}-t{self.time_ms}{digest}.db"
+
+    @property
+    def name_digest(self) -> str:
+        """How a segment refers to this snapshot.  On an idle cluster, only the times differ."""
+        return sha256(self.name.encode()).hexdigest()[:DIGEST_LENGTH] if self.digest else ""
+
+
+class SegmentFile(NamedTuple):
+    """
+    A segment, which is one link of a timeline's chain.  Format 1 has only the indexes.
+
+    Attributes:
+        sequence: The position in the chain, from 1; 0 in format 1.
+        first_index: The index of the first entry; ``last_index + 1`` if there is none.
+        last_index: The index of the last entry.
+        revision: The revision after that entry.
+        time_span_ms: The start and end of the segment's time span, if the name describes that completely.
+        snapshot_digest: The `SnapshotFile.name_digest` of the snapshot that this segment attaches, if any.
+        previous_digest: The digest of the preceding segment.
+        digest: A hash of the content and of the fields above.
+    """
+
+    sequence: int
+    first_index: int
+    last_index: int
+    revision: int = 0
+    time_span_ms: tuple[int, int] | None = None
+    snapshot_digest: str = ""
+    previous_digest: str = ""
+    digest: str = ""
+
+    @property
+    def name(self) -> str:
+        if not self.sequence:
+            return f"{self.first_index:020}-{self.last_index:020}.log"
+        return f"{self._name_without_digest}-{self.digest}.log"
+
+    @property
+    def _name_without_digest(self) -> str:
+        times = "-t{}-t{}".format(*self.time_span_ms) if self.time_span_ms else ""
+        snapshot = f"-s{self.snapshot_digest}" if self.snapshot_digest else ""
+        return (
+            f"{segment_name_prefix(self.sequence)}-{self.first_index}-{self.last_index}-r{self.revision}"
+            f"{times}{snapshot}-{self.previous_digest}"
+        )
+
+    @property
+    def has_entries(self) -> bool:
+        return self.first_index <= self.last_index
+
+    def compute_digest(self, content: bytes) -> str:
+        """Return the digest that this segment has with the given content."""
+        hashed = sha256(f"{self._name_without_digest}\n".encode())
+        hashed.update(content)
+        return hashed.hexdigest()[:DIGEST_LENGTH]
+
+
+def segment_name_prefix(sequence: int) -> str:
+    """Return the start of the names with a sequence number.  It sorts after every other kind of name."""
+    return f"log-{sequence:012}"
+
+
+def parse_segment_names(names: Iterable[str]) -> list[SegmentFile]:
+    """Return the segments among file names, ordered by sequence number and then by index."""
+    found = []
+    for name in names:
+        if match := _match_segment(name):
+            sequence, first, last, revision = map(int, match.groups()[:4])
+            times = (int(match[5]), int(match[6])) if match[5] else None
+            found.append(
+                SegmentFile(sequence, first, last, revision, times, match[7] or "", match[8], match[9])
+            )
+        elif name != FORMAT_MARKER_FILE and (match := _match_format_1_segment(name)):
+            found.append(SegmentFile(0, int(match[1]), int(match[2])))
+    return sorted(found, key=lambda file: (file[:3], file.digest))
+
+
+def parse_snapshot_names(names: Iterable[str]) -> list[SnapshotFile]:
+    """Return the snapshots of which the names include the database or the checksum file, by index."""
+    matches = (_match_snapshot(name.removesuffix(CHECKSUM_SUFFIX)) for name in names)
+    return sorted({SnapshotFile(int(m[1]), int(m[2]), int(m[3]), m[4] or "") for m in matches if m})

@@ -1,0 +1,179 @@
+"""Takes the database snapshots of a member's backups, and has expired files deleted."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import ExitStack, closing
+from functools import partial
+from io import BufferedRandom
+from itertools import islice
+from math import ceil, inf
+
+from twisted.internet.defer import CancelledError, Deferred
+from twisted.logger import Logger
+from twisted.python.failure import Failure
+
+from twistedetcd.backup.catalog import find_timelines
+from twistedetcd.backup.environment import BackupEnvironment
+from twistedetcd.backup.jobs import RetryingJob
+from twistedetcd.backup.names import SnapshotFile
+from twistedetcd.backup.retention import RetentionPolicy
+from twistedetcd.backup.writer import TimelineWriter
+from twistedetcd.config import Config
+from twistedetcd.errors import MemberError, StoppedError
+from twistedetcd.interfaces import IImage
+from twistedetcd.server.member import EtcdServer
+from twistedetcd.util.log_events import log_event
+
+SNAPSHOT_PAUSE_SECONDS = 30.0  # keeps a target that is too slow from causing back-to-back snapshots
+SNAPSHOT_RETRY_SECONDS_MAX = 300.0
+_CHUNKS_PER_TURN = 4
+
+
+class SnapshotScheduler:
+    """
+    Takes one snapshot at a time.  The timeline must be open before `poll` or `request_snapshot` is called.
+
+    Args:
+        member: The member.
+        config: Its configuration.
+        environment: The resources of its backups.
+        writer: Writes to its timeline.
+        report_failure: Called with the name of a step that failed, and the failure.
+    """
+
+    _log = Logger()
+
+    def __init__(
+        self,
+        member: EtcdServer,
+        config: Config,
+        environment: BackupEnvironment,
+        writer: TimelineWriter,
+        report_failure: Callable[[str, Failure], None],
+    ) -> None:
+        self._member, self._environment, self._timeline_writer = member, environment, writer
+        self._data_dir = config.data_dir
+        self._retention_policy = RetentionPolicy(config.backup_interval_seconds, config.backup_keep)
+        self._report_failure = report_failure
+        self._job = RetryingJob(
+            self._run_due_steps,
+            partial(report_failure, "snapshot"),
+            member.clock.seconds,
+            SNAPSHOT_RETRY_SECONDS_MAX,
+        )
+        self._next_snapshot_time = -inf
+        self._is_snapshot_due = False
+        self._is_retention_due = True  # at startup too: a lower --backup-keep can free a full target
+        self._must_compare_with_other_timelines = writer.is_new_timeline
+        self._requests: list[Deferred[SnapshotFile]] = []
+
+    def schedule_after_existing_snapshot(self) -> None:
+        """Count the interval from the snapshot that the timeline has, if any."""
+        if (snapshot := self._timeline_writer.snapshot) is not None:
+            age = abs(self._environment.wall_clock() - snapshot.time_ms / 1000)
+            remaining = self._retention_policy.interval_seconds - age
+            self._next_snapshot_time = self._member.clock.seconds() + remaining
+
+    def poll(self, is_up_to_date: bool, has_archive_gap: bool) -> None:
+        """Start the work that is due.  A member that may be stale takes no snapshot."""
+        is_due = has_archive_gap or self._member.clock.seconds() >= self._next_snapshot_time
+        # A member that is still joining has no state worth saving.
+        self._is_snapshot_due = is_due and is_up_to_date and bool(self._member.cluster.version)
+        if self._requests:
+            self._job.next_attempt_time = -inf
+        if self._is_snapshot_due or self._is_retention_due or self._requests:
+            self._job.start()
+
+    def request_snapshot(self) -> Deferred[SnapshotFile]:
+        """Return a Deferred of a snapshot that begins with a later `poll`."""
+        self._requests.append(request := Deferred[SnapshotFile]())
+        return request
+
+    def stop(self) -> None:
+        """Abandon the current work, and fail the requests."""
+        self._job.cancel()
+        while self._requests:
+            self._requests.pop().errback(StoppedError())
+
+    async def _run_due_steps(self) -> None:
+        if self._is_retention_due:
+            await self._apply_retention(None)
+        if not (self._is_snapshot_due or self._requests):
+            return
+        requests, self._requests = self._requests, []
+        self._is_retention_due = True  # A failed attempt leaves files too.
+        try:
+            file = await self._take_snapshot()
+        except Exception as error:
+            for request in requests:
+                request.errback(StoppedError() if isinstance(error, CancelledError) else error)
+            raise
+        for request in requests:
+            request.callback(file)
+        await self._apply_retention(file)
+
+    async def _apply_retention(self, verified: SnapshotFile | None) -> None:
+        self._is_retention_due = False
+        try:
+            await self._environment.run_in_thread(
+                partial(self._timeline_writer.apply_retention, self._retention_policy, verified)
+            )
+        except (OSError, MemberError):
+            # A bucket may forbid deletions, which must not stop the backups.
+            self._report_failure("retention", Failure())
+
+    async def _take_snapshot(self) -> SnapshotFile:
+        member, writer, run_in_thread = self._member, self._timeline_writer, self._environment.run_in_thread
+        started_at, interval = member.clock.seconds(), self._retention_policy.interval_seconds
+        other_revision = await self._highest_revision_of_other_timelines()
+        await member.intake.wait_for_read_index(for_learners=True)
+        chain_break_count = writer.chain_break_count
+        state, db_snapshot = await member.create_db_snapshot()
+        time_ms = ceil(self._environment.wall_clock() * 1000)
+        if other_revision > member.store.revision:
+            log_event(
+                self._log.warn,
+                "the backup target has later revisions than this cluster; if the cluster has lost its data, "
+                "stop it and restore a backup; see `twistedetcdutl backup list`",
+                backup_revision=other_revision,
+                revision=member.store.revision,
+            )
+        with closing(db_snapshot):
+            database = await self._stage_snapshot(db_snapshot)
+        file: SnapshotFile = await run_in_thread(
+            partial(writer.add_snapshot, database, state.index, time_ms, chain_break_count)
+        )
+        self._next_snapshot_time = started_at + interval
+        self._job.next_attempt_time = started_at + min(interval, SNAPSHOT_PAUSE_SECONDS)
+        log_event(self._log.info, "saved backup snapshot", file=file.name, revision=file.revision)
+        return file
+
+    async def _highest_revision_of_other_timelines(self) -> int:
+        """Return 0, except before the first snapshot of a new data directory."""
+        if not self._must_compare_with_other_timelines:
+            return 0
+        try:
+            timelines = await self._environment.run_in_thread(
+                partial(find_timelines, self._environment.target)
+            )
+        except OSError as error:
+            # The member may be allowed to list only its own directory.
+            log_event(self._log.warn, "cannot look for earlier backups in the target", error=str(error))
+            return 0
+        self._must_compare_with_other_timelines = False
+        return max((timeline.highest_revision for timeline in timelines), default=0)
+
+    async def _stage_snapshot(self, db_snapshot: IImage) -> BufferedRandom:
+        """Copy a snapshot to a local file, so that a slow target cannot keep a read transaction open."""
+        run_in_thread = self._environment.run_in_thread
+        file: BufferedRandom = await run_in_thread(
+            partial(self._environment.create_staging_file, self._data_dir, db_snapshot.size_bytes)
+        )
+        with ExitStack() as on_error:
+            on_error.enter_context(file)
+            chunks = db_snapshot.chunks()
+            while data := b"".join(islice(chunks, _CHUNKS_PER_TURN)):
+                await run_in_thread(partial(file.write, data))
+            on_error.pop_all()
+        return file

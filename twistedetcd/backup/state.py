@@ -1,0 +1,60 @@
+"""The file in the data directory that ties a member's log to its timeline."""
+
+from __future__ import annotations
+
+import json
+import re
+from typing import NamedTuple
+
+from twistedetcd.backup.names import SegmentFile, parse_segment_names
+
+_match_format_1 = re.compile(rb"([0-9a-f]{16}) ([0-9]+) ([0-9]+)\n").fullmatch
+_match_timeline_id = re.compile("[0-9a-f]{16}").fullmatch
+
+
+class TimelineState(NamedTuple):
+    """
+    What a member has written to its timeline.
+
+    Attributes:
+        timeline_id: The name of the timeline's directory.
+        archived_index: The last index in a segment.
+        reserved_index: The highest index in any file whose upload has begun.
+        last_segment: The end of the chain; ``None`` before the first segment of format 2.
+        unconfirmed_segments: Successors of that segment whose uploads have begun, and may yet complete.
+    """
+
+    timeline_id: str
+    archived_index: int = 0
+    reserved_index: int = 0
+    last_segment: SegmentFile | None = None
+    unconfirmed_segments: tuple[SegmentFile, ...] = ()
+
+    def encode(self) -> bytes:
+        """Return the file's content."""
+        fields = {
+            "timeline": self.timeline_id,
+            "archived": self.archived_index,
+            "reserved": self.reserved_index,
+            "last": self.last_segment.name if self.last_segment else "",
+            "unconfirmed": [file.name for file in self.unconfirmed_segments],
+        }
+        return json.dumps(fields).encode() + b"\n"
+
+    @classmethod
+    def decode(cls, content: bytes) -> TimelineState | None:
+        """Parse the file of this release or of 0.2.0; return ``None`` if it is empty or unusable."""
+        if match := _match_format_1(content):
+            return cls(match[1].decode(), int(match[2]), int(match[3]))
+        try:
+            fields = json.loads(content)
+            state = cls(
+                fields["timeline"],
+                int(fields["archived"]),
+                int(fields["reserved"]),
+                next(iter(parse_segment_names([fields["last"]])), None),
+                tuple(parse_segment_names(fields["unconfirmed"])),
+            )
+            return state if _match_timeline_id(state.timeline_id) else None
+        except (ValueError, KeyError, TypeError):
+            return None

@@ -1,0 +1,193 @@
+"""
+Records the periods in which a member's clock can date the log.
+
+Entries carry no time.  A member notes when it learns of each commit, but that says nothing about a member
+that was down, cut off or lagging.  So it keeps making linearizable reads:
+
+1. When such a read completes, the member has every entry that was committed before the read was sent.
+2. At any time T within `STALENESS_MS_MAX` of that sending, the entries learned so far therefore give a
+   state that the cluster had at most that long before T, and they include no write made after T.
+3. Consecutive reads extend these periods into a `TimeSpan`.  Outside the spans, times are unknown.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Sequence
+from math import ceil
+from typing import NamedTuple
+
+from google.protobuf.message import DecodeError
+
+from twistedetcd.apply import request as kinds
+from twistedetcd.raft.types import Entry
+from twistedetcd.server.revision_times import RevisionSample
+
+STALENESS_MS_MAX = 2000
+BUFFERED_SPANS_MAX = 1000  # during an outage of the target; a dropped span only makes its times unknown
+_KEY_KINDS = {kinds.PUT, kinds.DELETE_RANGE, kinds.TXN}
+_KINDS_WITHOUT_RESTORED_STATE = {
+    kinds.AUTHENTICATE,
+    kinds.CLUSTER_MEMBER_ATTR_SET,
+    kinds.CLUSTER_VERSION_SET,
+    kinds.LEASE_CHECKPOINT,
+}
+
+
+class TimeSpan(NamedTuple):
+    """
+    A period in which a member was up to date.  Times are Unix milliseconds on its clock.
+
+    Attributes:
+        start_ms: The start of the period.
+        end_ms: Its end.
+        start_index: The last entry that the member had at the start.
+        end_index: The last entry that it had at the end.
+        change_index: No later entry up to ``start_index`` changes the state.
+        non_key_change_index: No later entry up to ``start_index`` changes anything but keys.
+        leader_samples: What the leader knew about the time before the span.
+    """
+
+    start_ms: int
+    end_ms: int
+    start_index: int
+    end_index: int
+    change_index: int
+    non_key_change_index: int
+    leader_samples: Sequence[RevisionSample] = ()
+
+    @classmethod
+    def continuation(cls, start_ms: int, end_ms: int, start_index: int, end_index: int) -> TimeSpan:
+        """Return a span that says nothing about the time before it."""
+        return cls(start_ms, end_ms, start_index, end_index, start_index, start_index)
+
+
+class ClockReading(NamedTuple):
+    """One moment on both clocks.  The wall clock can be set, and the other stops during a suspension."""
+
+    wall_ms: int
+    monotonic_seconds: float
+
+    def is_shortly_after(self, earlier: ClockReading) -> bool:
+        """Return whether both clocks agree that at most `STALENESS_MS_MAX` have passed."""
+        return (
+            0 <= self.wall_ms - earlier.wall_ms <= STALENESS_MS_MAX
+            and self.monotonic_seconds - earlier.monotonic_seconds <= STALENESS_MS_MAX / 1000
+        )
+
+
+class TimeSpanTracker:
+    """
+    Builds `TimeSpan` records from the entries that a member learns and the reads that a quorum confirms.
+
+    Args:
+        wall_clock: Returns Unix time in seconds.
+        monotonic_clock: Returns monotonic time in seconds.
+        start_index: The entries after this index will be recorded.
+
+    Attributes:
+        confirmed_at: When the last read that a quorum confirmed was sent; ``None`` before the first.
+    """
+
+    def __init__(
+        self, wall_clock: Callable[[], float], monotonic_clock: Callable[[], float], start_index: int
+    ) -> None:
+        self._wall_clock, self._monotonic_clock = wall_clock, monotonic_clock
+        self.confirmed_at: ClockReading | None = None
+        self._closed_spans: deque[TimeSpan] = deque(maxlen=BUFFERED_SPANS_MAX)
+        self._open_span: TimeSpan | None = None
+        """Its end is in `_span_end_ms` and `_span_end_index`, which change with every batch of entries."""
+        self._span_end_ms = 0
+        self._span_end_index = self._last_index = start_index
+        self._change_index = self._non_key_change_index = start_index
+        self._has_span_grown = False
+
+    def read_clocks(self) -> ClockReading:
+        """Return the current time."""
+        return ClockReading(ceil(self._wall_clock() * 1000), self._monotonic_clock())
+
+    def is_up_to_date(self, now: ClockReading) -> bool:
+        """Return whether the open span may be extended to ``now``."""
+        return (
+            self._open_span is not None
+            and self.confirmed_at is not None
+            and now.wall_ms >= self._span_end_ms
+            and now.is_shortly_after(self.confirmed_at)
+        )
+
+    @property
+    def has_undated_changes(self) -> bool:
+        """Whether the state changed after the last span, at times that this member does not know."""
+        return self._change_index > self._span_end_index
+
+    @property
+    def has_spans(self) -> bool:
+        """Whether `take_spans` has anything to return."""
+        return self._has_span_grown or bool(self._closed_spans)
+
+    def record_entries(self, entries: Sequence[Entry], now: ClockReading) -> None:
+        """Note that the member has just learned of the commit of consecutive entries."""
+        self._last_index = entries[-1].index
+        if self.is_up_to_date(now):
+            self._change_index = self._non_key_change_index = self._last_index
+            self._extend_span(now)
+            return
+        self._close_span()
+        for entry in reversed(entries):
+            if kind := state_change_kind(entry):
+                self._change_index = max(self._change_index, entry.index)
+                if kind not in _KEY_KINDS:
+                    self._non_key_change_index = entry.index
+                    break
+
+    def skip_to_index(self, index: int) -> None:
+        """Note that the member got the state at ``index`` without the entries that led to it."""
+        self._close_span()
+        self._last_index = self._change_index = self._non_key_change_index = index
+
+    def confirm(self, sent_at: ClockReading, leader_samples: Sequence[RevisionSample] = ()) -> bool:
+        """Note that a linearizable read has just completed, and return whether it was quick enough."""
+        now = self.read_clocks()
+        if not now.is_shortly_after(sent_at):
+            return False
+        if not self.is_up_to_date(now):
+            self._close_span()
+            index, changes = self._last_index, (self._change_index, self._non_key_change_index)
+            self._open_span = TimeSpan(now.wall_ms, now.wall_ms, index, index, *changes, leader_samples)
+        self.confirmed_at = sent_at
+        self._extend_span(now)
+        return True
+
+    def take_spans(self, last_index: int) -> list[TimeSpan]:
+        """Remove and return the spans that need no entry after ``last_index``."""
+        if self._open_span is not None and self._span_end_index <= last_index:
+            self._close_span()
+            end_ms, end_index = self._span_end_ms, self._span_end_index
+            self._open_span = TimeSpan.continuation(end_ms, end_ms, end_index, end_index)
+        spans = []
+        while self._closed_spans and self._closed_spans[0].end_index <= last_index:
+            spans.append(self._closed_spans.popleft())
+        return spans
+
+    def _extend_span(self, now: ClockReading) -> None:
+        self._span_end_ms, self._span_end_index, self._has_span_grown = now.wall_ms, self._last_index, True
+
+    def _close_span(self) -> None:
+        if self._open_span is not None and self._has_span_grown:
+            self._closed_spans.append(
+                self._open_span._replace(end_ms=self._span_end_ms, end_index=self._span_end_index)
+            )
+        self._open_span, self._has_span_grown = None, False
+
+
+def state_change_kind(entry: Entry) -> str:
+    """Return the kind of an entry's change, or an empty string if the state before it stays valid."""
+    if entry.type:
+        return "membership"  # It may stem from --force-new-cluster, which discards the others' later writes.
+    if not entry.data:
+        return ""
+    try:
+        kind = kinds.decode(entry.data).kind
+    except (DecodeError, ValueError):
+        return "unknown"  # The apply loop reports it.
+    return "" if kind in _KINDS_WITHOUT_RESTORED_STATE else kind

@@ -1,0 +1,44 @@
+"""The ``backup`` command, which etcdctl does not have."""
+
+from __future__ import annotations
+
+from twistedetcd.cli.commands import Command
+from twistedetcd.cli.ctl.invocation import Invocation
+from twistedetcd.cli.errors import CommandError, bad_arguments_error
+from twistedetcd.errors import Code, EtcdError
+from twistedetcd.pb.backup_pb2 import BackupNowRequest
+from twistedetcd.pb.rpc_pb2 import StatusRequest
+
+
+async def _backup_now_command(invocation: Invocation) -> None:
+    if invocation.positionals:
+        raise bad_arguments_error("backup now takes no arguments")
+    endpoints = await invocation.endpoints()
+    if len(endpoints) != 1:
+        raise bad_arguments_error("backup now needs exactly one endpoint: a member with --backup-to")
+    # This call notices an unreachable member.  The upload has no timeout unless the user sets one.
+    await invocation.call("Maintenance/Status", StatusRequest())
+    channel = await invocation.channel()
+    seconds = invocation.explicit_flag_values.get("command-timeout")
+    try:
+        response = await channel.call("/twistedetcdpb.Backup/Now", BackupNowRequest(), seconds)
+    except EtcdError as error:
+        if error.code is Code.UNIMPLEMENTED:
+            raise CommandError(
+                f"{endpoints[0]} runs etcd or an earlier release; use `snapshot save` instead"
+            ) from error
+        raise invocation.to_command_error(error) from error
+    invocation.display.print_response(response, f"Saved revision {response.revision} as {response.file}")
+
+
+COMMANDS = (
+    Command("backup", "<subcommand>", "Control the continuous backups of --backup-to"),
+    Command(
+        "backup now",
+        "",
+        "Save a snapshot in a member's backup target",
+        _backup_now_command,
+        description="Specify exactly one endpoint. The command ends when the snapshot has been verified.",
+        example="backup now --endpoints=10.0.0.1:2379",
+    ),
+)

@@ -1,0 +1,110 @@
+"""``backup list``: the restorable ranges, and which timeline to restore."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from itertools import pairwise
+from typing import NamedTuple
+
+from twistedetcd.backup.coverage import Coverage, RestorableRange, format_time
+from twistedetcd.backup.histories import group_by_history
+from twistedetcd.backup.planning import no_snapshot_message
+from twistedetcd.cli.printing import format_table
+from twistedetcd.cli.utl.backup_source import BackupSource, format_timeline_ids
+from twistedetcd.errors import BackupError
+
+_UNKNOWN_PERIODS_SHOWN_MAX = 5
+
+
+class RangeRow(NamedTuple):
+    """
+    A restorable range as ``backup list`` prints it.
+
+    Attributes:
+        recommended: Whether this timeline has every write that the others have.
+        unknown_times: The first and last time of each period in the range that cannot be restored by time.
+    """
+
+    cluster: str
+    member: str
+    timeline: str
+    first_revision: int
+    last_revision: int
+    first_time: str
+    last_time: str
+    snapshots: int
+    recommended: bool
+    unknown_times: Sequence[tuple[str, str]]
+
+
+def list_ranges(source: BackupSource) -> list[RangeRow]:
+    """Return the rows of the selected timelines, and print which timeline to restore."""
+    histories = group_by_history(source.all_timelines)
+    recommended = histories[0][0] if len(histories) == 1 else None
+    rows = []
+    for coverage in source.selected_timelines:
+        if not coverage.ranges:
+            source.warn(no_snapshot_message(coverage.timeline.id))
+        try:
+            coverage.timeline.check_no_later_snapshot()
+        except BackupError as error:
+            source.warn(str(error))
+        rows += [_build_row(coverage, one, coverage is recommended) for one in coverage.ranges]
+    if len(histories) > 1:
+        source.warn(describe_histories(histories))
+    elif histories and len(histories[0]) > 1:
+        source.print_notice(describe_histories(histories))
+    return rows
+
+
+def _build_row(coverage: Coverage, restorable: RestorableRange, is_recommended: bool) -> RangeRow:
+    times, snapshot_ms = restorable.times, restorable.snapshots[-1].time_ms
+    # Without dated periods, the columns show when the snapshot was taken, but do not offer that time.
+    unknown = (
+        [(end + 1, start - 1) for (_, end), (start, _) in pairwise(times)] if times else [(snapshot_ms,) * 2]
+    )
+    return RangeRow(
+        coverage.timeline.cluster_id,
+        coverage.timeline.member_id,
+        coverage.timeline.id,
+        restorable.first_revision,
+        restorable.last_revision,
+        format_time(times[0][0] if times else snapshot_ms),
+        format_time(times[-1][1] if times else snapshot_ms),
+        len(restorable.snapshots),
+        is_recommended,
+        [(format_time(first), format_time(last)) for first, last in unknown],
+    )
+
+
+def describe_histories(histories: Sequence[Sequence[Coverage]]) -> str:
+    """Say which timeline to restore and why, given the result of `group_by_history`."""
+    if len(histories) == 1:
+        best, *others = histories[0]
+        reason = f", and has every write of {format_timeline_ids(others)}" if others else ""
+        return f"use --timeline={_describe_end(best)}{reason}"
+    choices = "".join(f"\n  --timeline={_describe_end(best)}" for best, *_ in histories)
+    return (
+        "the histories of the timelines differ, or have too little in common to be compared. The newest is "
+        "not always the right one: a member that lost its data starts an empty history. "
+        f"The most complete timeline of each history:{choices}"
+    )
+
+
+def _describe_end(coverage: Coverage) -> str:
+    revision, time = coverage.ranges[-1].last_revision, format_time(coverage.end_ms)
+    return f"{coverage.timeline.id}, which reaches revision {revision} at {time}"
+
+
+def format_ranges(rows: Sequence[RangeRow]) -> str:
+    """Format rows as a table, followed by the newest periods whose times are unknown."""
+    cells = [[*map(str, row[:-2]), "yes" if row.recommended else ""] for row in rows]
+    lines = [format_table(RangeRow._fields[:-1], cells)]
+    for row in rows:
+        shown = row.unknown_times[-_UNKNOWN_PERIODS_SHOWN_MAX:]
+        if omitted_count := len(row.unknown_times) - len(shown):
+            lines.append(f"timeline {row.timeline}: -w json lists {omitted_count} earlier unknown periods")
+        lines += [
+            f"timeline {row.timeline}: times from {first} to {last} are unknown" for first, last in shown
+        ]
+    return "\n".join(lines)
