@@ -95,6 +95,7 @@ class MachineClock(Timers):
         # Lower bound on the reading, so that rounding never lets a call observe a time before it was due.
         self._reading_floor_seconds = -inf
         self.paused = False
+        self.suspended_seconds = self._suspended_since = 0.0
         self.failed: Callable[[], None] | None = None
 
     def seconds(self) -> float:
@@ -111,6 +112,8 @@ class MachineClock(Timers):
     def suspend(self) -> None:
         """Hold back scheduled calls and freeze the clock until `resume`."""
         self.paused = True
+        if self._current_clock_rate:
+            self._suspended_since = self._simulation_clock.seconds()
         self._offset_from_global_seconds, self._current_clock_rate = self.seconds(), 0.0
 
     def resume(self) -> None:
@@ -118,6 +121,7 @@ class MachineClock(Timers):
         self.paused = False
         if not self._current_clock_rate:
             self._current_clock_rate = self._nominal_clock_rate
+            self.suspended_seconds += self._simulation_clock.seconds() - self._suspended_since
             self._offset_from_global_seconds -= self._simulation_clock.seconds() * self._nominal_clock_rate
         self._schedule_wakeup()
 

@@ -11,6 +11,7 @@ from collections.abc import Callable, Sequence
 from concurrent.futures import ProcessPoolExecutor
 from math import nan
 
+from twistedetcd.testing.simulation.backups.scenario import run_with_backups
 from twistedetcd.testing.simulation.nemesis import FAULT_KINDS, parse_fault_kinds
 from twistedetcd.testing.simulation.run import DEFAULT_DURATION_SECONDS, SimulationResult, run
 
@@ -56,6 +57,11 @@ def parser() -> argparse.ArgumentParser:
         default=tuple(FAULT_KINDS),
         metavar="KIND,...",
         help=f"faults to inject: all (the default), none, or any of {', '.join(FAULT_KINDS)}",
+    )
+    options.add_argument(
+        "--backups",
+        action="store_true",
+        help="also back up every member to a faulty target, start clones, and verify restores",
     )
     options.add_argument(
         "--lines",
@@ -133,17 +139,19 @@ def _reduce_garbage_collection() -> None:
 
 
 def _run_simulation_for_seed(
-    arguments: tuple[int, float, int, tuple[str, ...]],
+    arguments: tuple[int, float, int, tuple[str, ...], bool],
 ) -> tuple[str, bool, Counter[str]]:
-    seed, seconds, members, chosen = arguments
-    outcome = run(seed, seconds, members, chosen)
+    seed, seconds, members, chosen, has_backups = arguments
+    outcome = (run_with_backups if has_backups else run)(seed, seconds, members, chosen)
     return describe(outcome), outcome.passed, outcome.counts
 
 
 def run_all(options: argparse.Namespace) -> int:
     """Run one simulation per seed and print each result; return exit status 1 if any failed, else 0."""
     started, failed, total = time.monotonic(), 0, Counter[str]()
-    work = [(seed, options.seconds, options.members, options.nemesis) for seed in options.seeds]
+    work = [
+        (seed, options.seconds, options.members, options.nemesis, options.backups) for seed in options.seeds
+    ]
     with ProcessPoolExecutor(options.jobs, initializer=_reduce_garbage_collection) as pool:
         for (seed, *_), (text, good, counts) in zip(
             work, pool.map(_run_simulation_for_seed, work), strict=True
@@ -154,6 +162,7 @@ def run_all(options: argparse.Namespace) -> int:
                 failed += 1
                 replay_options = f"--seconds {options.seconds:g} --members {options.members}"
                 replay_options += f" --nemesis {','.join(options.nemesis) or 'none'}"
+                replay_options += " --backups" if options.backups else ""
                 print(
                     f"again: python -m twistedetcd.testing.simulate --seed {seed} {replay_options}",
                     flush=True,
@@ -169,7 +178,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
     options = parser().parse_args(arguments)
     if options.seeds is not None:
         return run_all(options)
-    outcome = run(options.seed, options.seconds, options.members, options.nemesis, transcript=True)
+    run_seed = run_with_backups if options.backups else run
+    outcome = run_seed(options.seed, options.seconds, options.members, options.nemesis, transcript=True)
     print(describe(outcome, options.lines))
     return int(not outcome.passed)
 

@@ -57,7 +57,8 @@ class Machine:
         disk_error: The errno with which disk writes fail, or ``None``.
         expected_failure_reason: The reason why a fatal error is expected, or empty if none is.
         is_embedded: Whether the member is embedded in an application with a wall-clock reactor.
-        wall_clock_offset: How far the wall clock is ahead of the monotonic one.
+        wall_clock_offset: How far the wall clock is ahead of the simulated time.
+        wall_clock_offsets: Each value that this offset has had, with the simulated time at which it was set.
         is_restart_disabled: Whether automatic restart is disabled.
         has_volatile_backend: Whether the backend is in memory only, so that recovery relies on the WAL.
         stopped_after_removal: Whether the member stopped because peers reported its removal.
@@ -83,6 +84,7 @@ class Machine:
         wall = world.random(f"wall of {self.name}")
         self.is_embedded = wall.random() < 0.5
         self.wall_clock_offset = WALL_CLOCK_START_SECONDS + wall.uniform(-1.0, 1.0)
+        self.wall_clock_offsets = [(0.0, self.wall_clock_offset)]
         self.base_disk_latency = DiskLatency()
         self.files = self._install_disk_hooks(SimulatedFiles(world.random(f"disk {self.name}")))
         self.process: MemberProcess | None = None
@@ -110,6 +112,17 @@ class Machine:
     def note(self, text: str) -> None:
         """Append a line to the simulation's event log."""
         self.world.note(self.name, text)
+
+    def read_wall_clock(self) -> float:
+        """Return the machine's Unix time, which also advances while it is down or suspended."""
+        return self.world.clock.seconds() + self.wall_clock_offset
+
+    def copy_disk_and_clock(self, original: Machine) -> None:
+        """Make this machine a clone of another, from a snapshot of its disk."""
+        self.files = self._install_disk_hooks(original.files.crashed(1.0))
+        self.has_volatile_backend = original.has_volatile_backend
+        self.wall_clock_offset = original.wall_clock_offset
+        self.wall_clock_offsets = list(original.wall_clock_offsets)
 
     # Process lifecycle.
 
@@ -183,6 +196,7 @@ class Machine:
         """Set the wall clock forward, or back by a negative number."""
         self.note(f"has its clock set by {seconds:.3f} s")
         self.wall_clock_offset += seconds
+        self.wall_clock_offsets.append((self.world.clock.seconds(), self.wall_clock_offset))
         if self.process is not None and self.process.reactor is not None:
             self.process.reactor.shift_wall_clock(seconds)
 

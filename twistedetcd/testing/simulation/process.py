@@ -103,7 +103,7 @@ class MemberProcess:
         self.backend_thread = SimulatedThreads(self.clock, files, random, 1)
         return HostEnvironment(
             clock=clock,
-            wall_clock=lambda: self.clock.seconds() + machine.wall_clock_offset,
+            wall_clock=machine.read_wall_clock,
             files=files,
             open_backend=lambda directory: (
                 MemoryBackend() if machine.has_volatile_backend else JournalBackend(files, directory)
@@ -121,6 +121,7 @@ class MemberProcess:
             jitter=random.random,
             transport=self._peer_transport,
             join_info=joined,
+            backups=machine.world.create_backup_environment(self),
             on_failure=lambda failure: self._exit_on_error(failure.value),
         )
 
@@ -171,7 +172,10 @@ class MemberProcess:
             return
         self._is_stopping = True
         self.is_serving = False
-        self.assembly.member.stop().addBoth(self._on_member_stopped)
+        stopped, backups = self.assembly.member.stop(), self.assembly.backups
+        if backups is not None:
+            stopped.addBoth(lambda result: backups.stopService().addCallback(lambda _: result))
+        stopped.addBoth(self._on_member_stopped)
 
     def _on_member_stopped(self, result: object) -> None:
         machine = self.machine

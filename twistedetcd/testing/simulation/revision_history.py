@@ -36,6 +36,10 @@ class RevisionHistory:
         """The last revision that any member has reported."""
         return len(self._changes_by_revision) + 1
 
+    def change_at(self, revision: int) -> Change | None:
+        """Return the change of a revision, if a member has reported it."""
+        return self._changes_by_revision.get(revision)
+
     def witness(self) -> Witness:
         """
         Return the cluster's history of committed changes, for the consistency checks.

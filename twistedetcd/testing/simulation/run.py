@@ -98,15 +98,21 @@ class Simulation:
         members: How many members.
         kinds: The kinds of faults, see `twistedetcd.testing.simulation.nemesis.FAULT_KINDS`.
         transcript: Whether to record an event log.
+        extra_flags: Further flags for every member.
     """
 
     def __init__(
-        self, seed: int, members: int = 3, kinds: Sequence[str] = tuple(FAULT_KINDS), transcript: bool = False
+        self,
+        seed: int,
+        members: int = 3,
+        kinds: Sequence[str] = tuple(FAULT_KINDS),
+        transcript: bool = False,
+        extra_flags: Sequence[str] = (),
     ) -> None:
         self.world = world = World(seed, transcript)
         random = world.random("flags")
         flags = [f"--{name}={random.choice(values)}" for name, values in MEMBER_FLAG_CHOICES.items()]
-        flags.append("--bcrypt-cost=4")
+        flags += ["--bcrypt-cost=4", *extra_flags]
         world.note("", " ".join(flags))
         self.cluster = Cluster(world, founding_configs(members, *flags), flags)
         backend_random = world.random("engines")

@@ -134,6 +134,8 @@ class WatchStream:
         self._watch_call.send(WatchRequest(progress_request=WatchProgressRequest()).SerializeToString())
 
     def _on_watch_response(self, message: bytes) -> None:
+        if self.closed.called:
+            return  # The recording has ended, and the simulation runs on for other checks.
         response = WatchResponse.FromString(message)
         self._timestamped_responses.append((self._clock.seconds(), response))
         self._idle_timer.reset(WATCH_IDLE_TIMEOUT_SECONDS)

@@ -6,6 +6,7 @@ from collections.abc import Callable
 from random import Random
 from typing import TYPE_CHECKING
 
+from twistedetcd.backup.environment import BackupEnvironment
 from twistedetcd.testing.clock import SimulatedClock
 from twistedetcd.testing.network import SimulatedNetwork
 from twistedetcd.testing.simulation.transcript import Transcript
@@ -24,6 +25,7 @@ class World:
     Args:
         seed: Determines the entire run.
         transcript: Whether to record an event log, which is slower but does not change the run.
+        clock: The clock of another world that runs beside this one.
 
     Attributes:
         clock: The global simulated clock.
@@ -31,15 +33,17 @@ class World:
         transcript: The event log, if enabled.
         problems: Descriptions of failures that clients cannot observe.
         on_assembled: Callbacks for each member process that has loaded its data and is about to start.
+        create_backup_environment: Returns the resources of a process's backups, if members make any.
     """
 
-    def __init__(self, seed: int, transcript: bool = False) -> None:
+    def __init__(self, seed: int, transcript: bool = False, clock: SimulatedClock | None = None) -> None:
         self.seed = seed
-        self.clock = SimulatedClock()
+        self.clock = SimulatedClock() if clock is None else clock
         self.network = SimulatedNetwork(self.clock, self.random("network"))
         self.transcript = Transcript(self.clock) if transcript else None
         self.problems: list[str] = []
         self.on_assembled: list[Callable[[MemberProcess], None]] = []
+        self.create_backup_environment: Callable[[MemberProcess], BackupEnvironment | None] = lambda _: None
 
     def random(self, purpose: str) -> Random:
         """Return an independent random number generator derived from the seed and ``purpose``."""
