@@ -167,7 +167,7 @@ class RestoreTests(BackupCase):
         """An interrupted copy of the backup leaves this, because segments sort last."""
         self.start(backup_interval_seconds=15)
         self.put(2)
-        for path in self.files("log-*")[3:]:
+        for path in self.files("log-*")[4:]:
             path.unlink()
         self.assertRegex(self.failed_restore_errors(), "is newer than the last segment.* --to=2")
         self.assertIn("is newer than", utl("backup", "verify", self.source, succeeds=False))

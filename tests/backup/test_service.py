@@ -127,6 +127,24 @@ class ArchiveTests(BackupCase):
             states, [self.restored_state("--timeline", one["timeline"]) for one in ranges(self.source)]
         )
 
+    def test_timeline_whose_snapshot_has_unarchived_writes_is_not_taken_for_a_prefix(self):
+        self.start()
+        self.put()
+        self.stop()
+        copy = self.disk.crashed(1.0)
+        self.start(backup_interval_seconds=15)
+        self.advance(1)
+        with patch.object(recorder.EntryRecorder, "cut_segment"):
+            self.put()
+            self.stop(flush=False)
+        self.disk = copy
+        self.start()
+        self.put(3)
+        self.assertEqual(
+            [(3, False), (5, False)],
+            [(one["last_revision"], one["recommended"]) for one in ranges(self.source)],
+        )
+
     def test_copies_that_append_at_the_same_time_become_separate_timelines(self):
         self.start()
         self.put()

@@ -45,9 +45,15 @@ def _is_continued_by(shorter: Timeline, longer: Timeline) -> bool:
 
 
 def _last_request(timeline: Timeline) -> RequestFingerprint | None:
+    """Return a timeline's newest request, unless a snapshot or a gap may hide a later one."""
+    index = timeline.last_index
     for file in reversed(timeline.segments):
-        if not file.snapshot_digest:
-            segment = timeline.read_segment(file)
-            if request := segment.last_request or last_request_fingerprint(segment.entries):
-                return request
+        if file.snapshot_digest:
+            continue
+        if file.last_index < index:
+            break
+        segment = timeline.read_segment(file)
+        if request := segment.last_request or last_request_fingerprint(segment.entries):
+            return request
+        index = file.first_index - 1
     return None

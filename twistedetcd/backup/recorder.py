@@ -41,6 +41,7 @@ class EntryRecorder:
         start_index: Recording began after this index.
         last_dropped_index: The highest index that was dropped, or skipped by a snapshot from the leader.
         last_drop_time: The monotonic time at which the entries of the last drop may have been committed.
+        unconfirmed_since: Stands in for the time of the last confirmation until this run has had one.
         on_full: Called when a segment has reached `SEGMENT_BYTES`.
     """
 
@@ -63,7 +64,7 @@ class EntryRecorder:
         self.time_spans = TimeSpanTracker(wall_clock, member.clock.seconds, self.start_index)
         self.queued_segments: deque[QueuedSegment] = deque()
         self.last_dropped_index = 0
-        self.last_drop_time = member.clock.seconds()
+        self.last_drop_time = self.unconfirmed_since = member.clock.seconds()
         self.on_full: Callable[[], None] = lambda: None
         if recovered:
             self._record_entries(recovered)
@@ -80,9 +81,9 @@ class EntryRecorder:
     def _earliest_commit_time(self, now: ClockReading) -> float:
         """Return the monotonic time since which entries that arrive now may have been committed."""
         confirmed_at = self.time_spans.confirmed_at
-        if confirmed_at is None or self.time_spans.is_up_to_date(now):
-            return now.monotonic_seconds
-        return confirmed_at.monotonic_seconds
+        if confirmed_at is None:
+            return self.unconfirmed_since
+        return (now if self.time_spans.is_up_to_date(now) else confirmed_at).monotonic_seconds
 
     def _record_entries(self, entries: Sequence[Entry]) -> None:
         if entries[0].index != self._last_index + 1:

@@ -98,11 +98,10 @@ class BackupService(Service):
         self._snapshot_scheduler = SnapshotScheduler(
             member, config, environment, writer, self._report_failure
         )
+        self._snapshot_scheduler.on_snapshot_taken = self._archive_now
         self._recorder.on_full = self._archive_job.start
         self._poll_timer: IDelayedCall | None = None
         self._is_timeline_open = False
-        self._unconfirmed_since = now()
-        """Until the first confirmation, the time at which the backup was last known to be complete."""
         self._gap_start_time: float | None = None
         self._next_idle_archive_time = self._incident_time = -inf
         self._last_warning_time = now() + STARTUP_GRACE_SECONDS - LAG_WARNING_SECONDS
@@ -135,7 +134,7 @@ class BackupService(Service):
         now, snapshot = self._monotonic_clock(), self._timeline_writer.snapshot
         confirmed_at = self._recorder.time_spans.confirmed_at
         if confirmed_at is None:
-            complete_until = self._unconfirmed_since
+            complete_until = self._recorder.unconfirmed_since
         else:
             is_recent = now - confirmed_at.monotonic_seconds <= STALENESS_MS_MAX / 1000
             complete_until = now if is_recent else confirmed_at.monotonic_seconds
@@ -168,7 +167,6 @@ class BackupService(Service):
             raise StoppedError
         if not self._is_timeline_open:
             raise BackupError("the member has not reached its backup target yet; see its log")
-        self._recorder.cut_segment()
         request = self._snapshot_scheduler.request_snapshot()
         self._start_due_jobs()
         file = await request
@@ -242,6 +240,10 @@ class BackupService(Service):
         if self._is_timeline_open:
             self._snapshot_scheduler.poll(self._is_up_to_date, self._has_archive_gap)
 
+    def _archive_now(self) -> None:
+        self._recorder.cut_segment()
+        self._archive_job.start()
+
     async def _confirm_if_possible(self) -> None:
         was_up_to_date = self._is_up_to_date
         with suppress(EtcdError):  # The lag shows it, and is reported once it is serious.
@@ -260,7 +262,7 @@ class BackupService(Service):
         if writer.previous_run_end_ms:  # A restart must not reset the lag of a member that is cut off.
             self._last_success_time = writer.previous_run_end_ms / 1000
             age = max(0.0, self._environment.wall_clock() - self._last_success_time)
-            self._unconfirmed_since = min(self._unconfirmed_since, self._monotonic_clock() - age)
+            recorder.unconfirmed_since = min(recorder.unconfirmed_since, self._monotonic_clock() - age)
         self._snapshot_scheduler.schedule_after_existing_snapshot()
         if self.running:
             self._start_due_jobs()

@@ -62,6 +62,8 @@ class SnapshotScheduler:
             member.clock.seconds,
             SNAPSHOT_RETRY_SECONDS_MAX,
         )
+        self.on_snapshot_taken: Callable[[], None] = lambda: None
+        """Called before the upload.  Timelines can be compared only if their segments reach the snapshot."""
         self._next_snapshot_time = -inf
         self._is_snapshot_due = False
         self._is_retention_due = True  # at startup too: a lower --backup-keep can free a full target
@@ -131,6 +133,7 @@ class SnapshotScheduler:
         chain_break_count = writer.chain_break_count
         state, db_snapshot = await member.create_db_snapshot()
         time_ms = ceil(self._environment.wall_clock() * 1000)
+        self.on_snapshot_taken()
         if other_revision > member.store.revision:
             log_event(
                 self._log.warn,
