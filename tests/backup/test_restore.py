@@ -285,6 +285,9 @@ class SeveralTimelinesTests(BackupCase):
         self.assertRegex(
             self.failed_restore_errors(), f"use --timeline={self.new}.* every write of {self.old}"
         )
+        self.assertIn(
+            f"--timeline={self.old} has the", self.failed_restore_errors("--timeline", self.new, "--to=1")
+        )
         self.assertIn("lacks later writes", self.restore_notices("--timeline", self.old))
 
     def test_prune_deletes_a_dead_timeline_only_when_confirmed(self):

@@ -11,7 +11,7 @@ from unittest.mock import Mock, patch
 from twisted.internet.defer import Deferred, fail
 
 from tests.backup.case import BackupCase, ranges, utl
-from twistedetcd.backup import environment, recorder, service, targets, writer
+from twistedetcd.backup import environment, jobs, recorder, service, targets, writer
 from twistedetcd.backup.segments import decode_segment
 from twistedetcd.backup.targets import DirectoryTarget, RetryingTarget
 from twistedetcd.config import parse
@@ -138,10 +138,11 @@ class ArchiveTests(BackupCase):
             self.put()
             self.stop(flush=False)
         self.disk = copy
+        self.disk.remove(self.state_path)  # so that it archives the entries that both copies have
         self.start()
         self.put(3)
         self.assertEqual(
-            [(3, False), (5, False)],
+            [(2, False), (3, False), (5, False)],
             [(one["last_revision"], one["recommended"]) for one in ranges(self.source)],
         )
 
@@ -391,6 +392,46 @@ class TargetFailureTests(BackupCase):
             self.put(4)
             self.assertGreater(self.backups.status().failures, failures)
             self.assertEqual(self.member_state(), self.restored_state())
+
+    def test_only_snapshot_is_kept_if_its_checksum_file_is_lost_and_uploads_fail(self):
+        self.start()
+        self.stop()
+        self.files("*.sha256")[0].unlink()
+        self.patch(self.target, "write", Mock(side_effect=OSError(errno.ENOSPC, "full")))
+        self.start()
+        self.put()
+        self.assertEqual(1, len(self.files("*.db")))
+
+    def test_upload_that_succeeds_with_an_error_is_not_repeated_after_a_snapshot(self):
+        self.start()
+        write = self.target.write
+
+        def write_and_time_out(name, content):
+            write(name, content)
+            del self.target.write
+            raise TimeoutError
+
+        self.target.write = write_and_time_out
+        self.patch(jobs, "FIRST_RETRY_SECONDS", 5.0)  # The snapshot comes before the retry.
+        self.put(wait=6)
+        taken = Deferred.fromCoroutine(self.backups.take_snapshot())
+        self.put()
+        self.successResultOf(taken)
+        self.assertEqual(2, self.restored_state("--to", self.now(-14))[0].revision)
+
+    def test_stop_during_the_check_for_lost_files_archives_the_last_entries(self):
+        self.patch(service, "CHAIN_CHECK_INTERVAL_SECONDS", 0)
+        self.start()
+        self.thread.holding = True
+        self.put(wait=6)
+        self.thread.release()
+        self.put(wait=0)
+        self.disk_member.member.stop()
+        stopped = self.backups.stopService()
+        while self.thread.held:
+            self.thread.release()
+        self.successResultOf(stopped)
+        self.assertEqual([(1, 3)], self.revision_ranges())
 
     def test_downtime_does_not_count_as_a_failure(self):
         self.start()

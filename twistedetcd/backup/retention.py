@@ -77,13 +77,20 @@ def expired_file_names(timeline: Timeline, kept: Sequence[SnapshotFile]) -> Iter
 
 
 def abandoned_snapshots(timeline: Timeline) -> list[SnapshotFile]:
-    """Return the snapshots that were not verified, or that no branch of the chain refers to."""
-    digests = {"", *(file.snapshot_digest for file in timeline.all_segments)}
-    return [
+    """
+    Return the snapshots that were not verified, or that no branch of the chain refers to.
+
+    A lost small file makes a good snapshot look like that, so one is spared until the timeline has another.
+    """
+    names, digests = timeline.file_names, {"", *(file.snapshot_digest for file in timeline.all_segments)}
+    abandoned = [
         one
-        for one in parse_snapshot_names(timeline.file_names)
-        if one.name_digest not in digests or one.name + CHECKSUM_SUFFIX not in timeline.file_names
+        for one in parse_snapshot_names(names)
+        if one.name_digest not in digests or one.name + CHECKSUM_SUFFIX not in names
     ]
+    if not timeline.present_snapshots and (complete := [one for one in abandoned if one.name in names]):
+        abandoned.remove(max(complete, key=lambda one: (one.name + CHECKSUM_SUFFIX in names, one)))
+    return abandoned
 
 
 def snapshot_file_names(snapshots: Iterable[SnapshotFile]) -> Iterator[str]:

@@ -270,6 +270,14 @@ class BackupService(Service):
     async def _archive_segments(self) -> None:
         if not self._is_timeline_open:
             await self._open_timeline()
+        await self._upload_queued_segments()
+        is_check_due = self._monotonic_clock() >= self._next_chain_check_time
+        if self.running and is_check_due and not self._has_archive_gap:
+            self._next_chain_check_time = self._monotonic_clock() + CHAIN_CHECK_INTERVAL_SECONDS
+            await self._environment.run_in_thread(self._timeline_writer.check_chain)
+            await self._upload_queued_segments()  # The member may have begun to stop meanwhile.
+
+    async def _upload_queued_segments(self) -> None:
         queue = self._recorder.queued_segments
         while queue:
             await self._environment.run_in_thread(
@@ -277,13 +285,6 @@ class BackupService(Service):
             )
             if queue.popleft().segment.time_spans:
                 self._last_success_time = self._environment.wall_clock()
-        if (
-            self.running
-            and self._monotonic_clock() >= self._next_chain_check_time
-            and not self._has_archive_gap
-        ):
-            self._next_chain_check_time = self._monotonic_clock() + CHAIN_CHECK_INTERVAL_SECONDS
-            await self._environment.run_in_thread(self._timeline_writer.check_chain)
 
     def _report_incidents(self) -> None:
         while self._timeline_writer.incidents:

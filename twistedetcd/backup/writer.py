@@ -89,8 +89,9 @@ class TimelineWriter:
         self._chain_lock = Lock()
         self._has_format_marker = self._is_state_unsaved = self.is_closed = False
         self._lost_segment: SegmentFile | None = None
-        self._last_attempt: tuple[SegmentFile, Segment] | None = None
-        """An upload that may have succeeded although it raised an error."""
+        self._attempted_segments: dict[SegmentFile, Segment] = {}
+        """Uploads that may have succeeded although they raised an error."""
+        self._last_archived_segment: Segment | None = None
         self.snapshot: SnapshotFile | None = None
         self.chain_break_count = self.previous_run_end_ms = 0
         self.incidents: deque[str] = deque()
@@ -160,6 +161,8 @@ class TimelineWriter:
             self._report_lost_files()
 
     def _advance_to(self, file: SegmentFile) -> None:
+        self._last_archived_segment = self._attempted_segments.get(file, self._last_archived_segment)
+        self._attempted_segments.clear()
         self._state = self._state._replace(
             archived_index=max(self.archived_index, file.last_index),
             last_segment=file,
@@ -188,10 +191,8 @@ class TimelineWriter:
         """Upload what is not archived yet of a segment.  After a failure, repeat with the same segment."""
         with self._chain_lock:
             self._find_end_of_chain()
-            last_segment = self._state.last_segment
-            if last_segment is None or self._last_attempt != (last_segment, segment):
+            if segment is not self._last_archived_segment:
                 self._append(segment, "", segment.last_index)
-            self._last_attempt = None
         self._check_snapshot_exists()
 
     def _append(self, complete: Segment, snapshot_digest: str, reserved_index: int) -> None:
@@ -216,7 +217,7 @@ class TimelineWriter:
         self._save_state()
         self._write_format_marker()
         if not snapshot_digest:
-            self._last_attempt = file, complete
+            self._attempted_segments[file] = complete
         self._upload_file(self.directory + file.name, content)
         self._advance_to(file)
 

@@ -183,7 +183,15 @@ class BackupArchive:
             raise BackupError(
                 f"the source has several timelines ({format_timeline_ids([coverage, *others])}); {advice}"
             )
-        plan = plan_restore(coverage, point, source.warn)
+        try:
+            plan = plan_restore(coverage, point, source.warn)
+        except BackupError as error:
+            for other in (one for group in histories if coverage in group for one in group):
+                if other is not coverage and _has_point(other, point):
+                    raise BackupError(
+                        f"{error}; --timeline={other.timeline.id} has the requested point"
+                    ) from error
+            raise
         if plan.goal.last_index >= coverage.timeline.last_index and point.revision is None:
             for best, *rest in histories:
                 if coverage in rest and best.ranges[-1].last_revision > coverage.ranges[-1].last_revision:
@@ -248,6 +256,14 @@ class BackupArchive:
         time_ms = plan.time_ms or (replay.time_ms if coverage.is_entry_dated(replay.index) else 0)
         time = f" as of {format_time(time_ms)}" if time_ms else ""
         self._print_notice(f"restored revision {replay.revision}{time} to {path}")
+
+
+def _has_point(coverage: Coverage, point: RestorePoint) -> bool:
+    """Return whether ``backup list`` offers a revision or time."""
+    if point.revision is not None:
+        return any(one.first_revision <= point.revision <= one.last_revision for one in coverage.ranges)
+    times = (interval for one in coverage.ranges for interval in one.times)
+    return point.time_ms is not None and any(first <= point.time_ms <= last for first, last in times)
 
 
 def _describe_other_snapshots(timeline: Timeline, unusable: SnapshotFile) -> str:
