@@ -71,19 +71,19 @@ class Lineage:
             return self._parent.change(revision)
         return self._revision_history.change_at(revision)
 
-    def has_state(self, index: int, revision: int, records: Sequence[bytes], non_key: NonKeyState) -> bool:
-        """Return whether this lineage had these encoded keys at a revision, and the rest at an index."""
+    def has_keys(self, revision: int, records: Sequence[bytes]) -> bool:
+        """Return whether this lineage had exactly these encoded keys at a revision."""
         expected = {}
         for number in range(2, revision + 1):
             if (change := self.change(number)) is None:
                 return False
             for event in change.events:
                 expected[event.kv.key] = event.kv.SerializeToString() if event.type == Event.PUT else b""
-        # No member may have stopped between the entries of one batch.
-        recorded = self._non_key_states_by_index.get(index, non_key)
-        return list(records) == [record for _, record in sorted(expected.items()) if record] and (
-            recorded == non_key
-        )
+        return list(records) == [record for _, record in sorted(expected.items()) if record]
+
+    def has_non_key_state(self, index: int, state: NonKeyState) -> bool:
+        """Return whether no member had other leases or users at an index.  None may have stopped there."""
+        return self._non_key_states_by_index.get(index, state) == state
 
     def lifetime_of_state(self, index: int, revision: int) -> tuple[float, float]:
         """Return when the state at an index came to be, and when it changed next."""

@@ -39,10 +39,11 @@ RANDOM_TIME_COUNT = 12
 
 
 class RestoredState(NamedTuple):
-    """The position that a restore reached, and the lineages that had its content there."""
+    """The position that a restore reached, its keys, and the lineages that had its content there."""
 
     last_index: int
     revision: int
+    records: Sequence[bytes]
     lineages: Sequence[Lineage]
 
 
@@ -83,7 +84,9 @@ class RestoreChecker:
         for best, *others in group_by_history(coverages):
             lineages = self._restore_end(best).lineages if others else ()
             for other in others:
-                if not set(lineages) & set(self._restore_end(other).lineages):
+                # A clone that has made no writes differs from its original only in its last indexes.
+                end = self._restore_end(other)
+                if not any(one.has_keys(end.revision, end.records) for one in lineages):
                     self._report_problem(f"{best.timeline.id} is said to continue {other.timeline.id}")
 
     def _offered_points(self, coverage: Coverage) -> Iterator[RestorePoint]:
@@ -159,8 +162,13 @@ class RestoreChecker:
         with closing(WriteBuffer(backend)) as pending:
             store = Store(pending)
             run_to_completion(store.restore())
-            content = replay.index, store.revision, store.range(b"\0", b"")[0], read_non_key_state(pending)
-        return RestoredState(*content[:2], [one for one in self._lineages if one.has_state(*content)])
+            records, non_key_state = store.range(b"\0", b"")[0], read_non_key_state(pending)
+        lineages = [
+            one
+            for one in self._lineages
+            if one.has_keys(store.revision, records) and one.has_non_key_state(replay.index, non_key_state)
+        ]
+        return RestoredState(replay.index, store.revision, records, lineages)
 
     def _report_problem(self, text: str) -> None:
         self._world.problem("backup", text)
