@@ -16,8 +16,8 @@ from collections.abc import (
     Awaitable,
     Callable,
     Coroutine,
+    Iterable,
     Mapping,
-    Sequence,
 )
 from contextlib import asynccontextmanager, suppress
 from functools import partial
@@ -26,7 +26,7 @@ from typing import Any, Concatenate, NamedTuple, ParamSpec, Self, TypeVar, Unpac
 from twisted.internet.defer import CancelledError, Deferred
 
 from twistedetcd.bridge import handles
-from twistedetcd.bridge.session import EmbeddedMember, PerProcessValue, open_session
+from twistedetcd.bridge.session import EmbeddedMember, open_session_per_process
 from twistedetcd.bridge.thread import ReactorJob, ReactorThread
 from twistedetcd.client import election, lock, stm
 from twistedetcd.client.client import ConnectOptions, EtcdClient
@@ -84,10 +84,11 @@ def _wrap_as_asyncio_method(
     method: Callable[Concatenate[EtcdClient, P], Deferred[T]],
 ) -> Callable[Concatenate[Client, P], Coroutine[Any, Any, T]]:
     """Wrap a method of the Twisted client as an asyncio coroutine method."""
+    bind = handles.make_call_binder(method)
 
     async def call_client_method(self: Client, /, *arguments: P.args, **keywords: P.kwargs) -> T:
         thread, client, _ = self._get_client_session()
-        return await _await_reactor_job(ReactorJob(thread, partial(method, client, *arguments, **keywords)))
+        return await _await_reactor_job(ReactorJob(thread, bind(client, *arguments, **keywords)))
 
     handles.copy_method_metadata(call_client_method, method)
     return call_client_method
@@ -415,7 +416,7 @@ class Client(handles.BaseClient):
         await self.close()
 
 
-def connect(endpoints: str | Sequence[str] = "127.0.0.1:2379", **options: Unpack[ConnectOptions]) -> Client:
+def connect(endpoints: str | Iterable[str] = "127.0.0.1:2379", **options: Unpack[ConnectOptions]) -> Client:
     """
     Return a client that connects on first use.  Close it, or use ``async with``, to stop its thread.
 
@@ -424,7 +425,7 @@ def connect(endpoints: str | Sequence[str] = "127.0.0.1:2379", **options: Unpack
         options: ``user`` and ``password``; ``tls``; the RPC timeout ``call_seconds``; ``sync_seconds``, to
             refresh the endpoints from the member list; ``requires_leader``; ``message_bytes_max``.
     """
-    return Client(PerProcessValue(partial(open_session, endpoints, options)))
+    return Client(open_session_per_process(endpoints, options))
 
 
 class Member(NamedTuple):

@@ -15,8 +15,8 @@ import threading
 from collections.abc import (
     Callable,
     Generator,
+    Iterable,
     Mapping,
-    Sequence,
 )
 from contextlib import contextmanager, suppress
 from functools import partial
@@ -25,7 +25,7 @@ from typing import Concatenate, NamedTuple, ParamSpec, Self, TypeVar, Unpack
 from twisted.internet.defer import Deferred
 
 from twistedetcd.bridge import handles
-from twistedetcd.bridge.session import EmbeddedMember, PerProcessValue, open_session
+from twistedetcd.bridge.session import EmbeddedMember, open_session_per_process
 from twistedetcd.bridge.thread import ReactorJob
 from twistedetcd.client import election, lock, stm
 from twistedetcd.client.client import ConnectOptions, EtcdClient
@@ -61,10 +61,11 @@ def _wrap_as_blocking_method(
     method: Callable[Concatenate[EtcdClient, P], Deferred[T]],
 ) -> Callable[Concatenate[Client, P], T]:
     """Wrap a method of the Twisted client as a blocking method."""
+    bind = handles.make_call_binder(method)
 
     def call_client_method(self: Client, /, *arguments: P.args, **keywords: P.kwargs) -> T:
         thread, client, _ = self._get_client_session()
-        return _wait_for_reactor_job(ReactorJob(thread, partial(method, client, *arguments, **keywords)))
+        return _wait_for_reactor_job(ReactorJob(thread, bind(client, *arguments, **keywords)))
 
     handles.copy_method_metadata(call_client_method, method)
     return call_client_method
@@ -374,7 +375,7 @@ class Client(handles.BaseClient):
         self.close()
 
 
-def connect(endpoints: str | Sequence[str] = "127.0.0.1:2379", **options: Unpack[ConnectOptions]) -> Client:
+def connect(endpoints: str | Iterable[str] = "127.0.0.1:2379", **options: Unpack[ConnectOptions]) -> Client:
     """
     Return a client that connects on first use.  Close it, or use ``with``, to stop its thread.
 
@@ -383,7 +384,7 @@ def connect(endpoints: str | Sequence[str] = "127.0.0.1:2379", **options: Unpack
         options: ``user`` and ``password``; ``tls``; the RPC timeout ``call_seconds``; ``sync_seconds``, to
             refresh the endpoints from the member list; ``requires_leader``; ``message_bytes_max``.
     """
-    return Client(PerProcessValue(partial(open_session, endpoints, options)))
+    return Client(open_session_per_process(endpoints, options))
 
 
 class Member(NamedTuple):

@@ -41,6 +41,7 @@ from twistedetcd.pb.rpc_pb2 import (
     WatchCreateRequest,
     WatchResponse,
 )
+from twistedetcd.protocols.tls import TLSOptions
 from twistedetcd.util.monotonic import seconds_since_boot
 
 T = TypeVar("T")
@@ -207,6 +208,42 @@ class KeyTests(ClientCase):
 
         self.assertEqual(6, self.result(self.client.atomically(count)))
         self.assertEqual([None, b"5"], calls)
+
+
+class ArgumentTests(ClientCase):
+    def test_conditions_and_operations_may_come_from_generators(self) -> None:
+        for expected in (b"then", b"otherwise"):
+            response = self.client.txn(
+                (Key(key).version == 0 for key in "ab"),
+                (put(key, "then") for key in "ab"),
+                (put(key, "otherwise") for key in "ab"),
+            )
+            self.assertEqual(expected == b"then", self.result(response).succeeded)
+            self.assertEqual(
+                [expected] * 2, [kv.value for kv in self.result(self.client.range("a", "c")).kvs]
+            )
+
+    def test_conditions_have_no_truth_value(self) -> None:
+        version = Key("a").version
+        for wrong in (
+            lambda: 0 < version < 5,
+            lambda: version > 0 and version != 5,
+            lambda: version == 0 or version > 5,
+            lambda: not version > 0,
+            lambda: version in (1, 2),
+        ):
+            self.assertIn("list each condition", str(self.assertRaises(TypeError, wrong)))
+
+    def test_tls_options_keep_names_from_a_generator(self) -> None:
+        names: Any = iter(["a"])
+        self.assertEqual(TLSOptions(allowed_cns=("a",)), TLSOptions(allowed_cns=names))
+
+    def test_peer_urls_may_be_any_iterable_or_one_string(self) -> None:
+        urls = ["http://127.0.0.1:1", "http://127.0.0.1:2"]
+        with mock.patch.object(self.client, "call") as call:
+            for given in (iter(urls), dict.fromkeys(urls).keys(), ",".join(urls)):
+                self.client.add_member(given)
+                self.assertEqual(urls, list(call.call_args.args[1].peerURLs))
 
 
 class PrefixTests(ClientCase):

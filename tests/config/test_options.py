@@ -29,6 +29,12 @@ class OptionTests(SynchronousTestCase):
         for wrong in ({"data_dri": "d"}, {"max_wals": "many"}, {"election_timeout": 1}):
             self.assertRaises(ConfigError, Config.from_options, **wrong)
 
+    def test_list_options_accept_any_iterable_except_a_mapping(self):
+        expected = Config.from_options(host_whitelist=["a"])
+        for hosts in ({"a"}, iter(["a"])):
+            self.assertEqual(expected, Config.from_options(host_whitelist=hosts))
+        self.assertRaises(TypeError, Config.from_options, feature_gates={"LeaseCheckpoint": True})
+
     def test_from_file_reads_a_config_file_and_fails_if_it_is_missing(self):
         path = Path(self.mktemp())
         self.assertRaises(ConfigError, Config.from_file, path)

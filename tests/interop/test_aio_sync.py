@@ -6,6 +6,7 @@ import gc
 import inspect
 import subprocess
 import sys
+import threading
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from textwrap import dedent
@@ -17,7 +18,7 @@ from twisted.trial.unittest import SynchronousTestCase, TestCase
 
 from tests.interop.servers import ENVIRONMENT, wait_until
 from tests.test_service import config_of
-from twistedetcd import EtcdClient, aio, connect, errors, prefix, sync
+from twistedetcd import EtcdClient, Key, aio, connect, errors, prefix, sync, txn
 from twistedetcd.testing.server import ServerMixin
 
 
@@ -33,6 +34,11 @@ class AsyncioTests(ServerMixin, SynchronousTestCase):
             self.assertRaises(TimeoutError, asyncio.run, asyncio.wait_for(watch.next(), 0.01))
             asyncio.run(self.client.put("a", value))
             self.assertEqual(value, asyncio.run(watch.next()).kv.value)
+
+    def test_generator_arguments_run_in_the_callers_thread(self):
+        puts = (txn.put(key, threading.current_thread().name) for key in "a")
+        asyncio.run(self.client.txn([], then=puts))
+        self.assertEqual(threading.current_thread().name, self.etcd_server.client.get("a").value.decode())
 
     def test_embedded_member_keeps_its_data_and_raises_if_it_cannot_start(self):
 
@@ -88,6 +94,12 @@ class BlockingTests(ServerMixin, SynchronousTestCase):
         super().setUp()
         self.client = sync.connect(self.etcd_server.url)
         self.addCleanup(self.client.close)
+
+    def test_generator_arguments_may_use_the_client(self):
+        self.client.put("a", "1")
+        unchanged = (Key(key).value == self.client.get(key).value for key in "a")
+        self.assertTrue(self.client.txn(unchanged, []).succeeded)
+        self.assertFalse(self.client.txn((Key(key).version == 0 for key in "a"), []).succeeded)
 
     def test_threads_that_share_a_lock_exclude_each_other(self):
         client, lock = self.client, self.client.lock("L")
@@ -167,7 +179,7 @@ class ProcessTests(SynchronousTestCase):
             from twistedetcd.testing.server import temporary_member
 
             signal.signal(signal.SIGINT, signal.default_int_handler)
-            with temporary_member() as member, sync.connect(member.url) as client:
+            with temporary_member() as member, sync.connect(iter([member.url])) as client:
                 lock, mirror = client.lock("L"), client.mirror("a")
                 with lock:
                     if not os.fork():

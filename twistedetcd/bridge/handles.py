@@ -9,9 +9,9 @@ from __future__ import annotations
 import inspect
 import weakref
 from collections import deque
-from collections.abc import AsyncIterable, AsyncIterator, Callable, Mapping, Sequence
+from collections.abc import AsyncIterable, AsyncIterator, Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
-from functools import cache, update_wrapper
+from functools import cache, partial, update_wrapper
 from typing import Any, Generic, Self, TypeVar
 
 from twisted.internet.defer import Deferred
@@ -44,6 +44,29 @@ def copy_method_metadata(wrapper: Any, method: Any) -> None:
     signature = inspect.signature(method)
     result = signature.return_annotation.removeprefix("Deferred[").removesuffix("]")
     wrapper.__signature__ = signature.replace(return_annotation=result)
+
+
+def make_call_binder(method: Callable[..., ItemT]) -> Callable[..., Callable[[], ItemT]]:
+    """
+    Return a function that binds arguments to ``method``, for a call in the reactor's thread.
+
+    Arguments that are declared as ``Iterable`` are read in the caller's thread.  A generator may block, use
+    thread-local state or call the client, none of which works in the reactor's thread.
+    """
+    signature = inspect.signature(method)
+    names = [name for name, one in signature.parameters.items() if "Iterable[" in str(one.annotation)]
+    if not names:
+        return partial(partial, method)
+
+    def bind(*arguments: Any, **keywords: Any) -> Callable[[], ItemT]:
+        bound = signature.bind(*arguments, **keywords)
+        for name in names:
+            value = bound.arguments.get(name)
+            if isinstance(value, Iterable) and not isinstance(value, str):
+                bound.arguments[name] = list(value)
+        return partial(method, *bound.args, **bound.kwargs)
+
+    return bind
 
 
 class CrossThreadBatchQueue(Generic[ItemT]):

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from threading import RLock
 from typing import Generic, NamedTuple, TypeVar
 
@@ -55,6 +55,14 @@ def open_session(endpoints: str | Sequence[str], options: ConnectOptions) -> Cli
     except BaseException:
         thread.stop()
         raise
+
+
+def open_session_per_process(
+    endpoints: str | Iterable[str], options: ConnectOptions
+) -> PerProcessValue[ClientSession]:
+    """Create a network client now, and again in each forked child."""
+    reusable = endpoints if isinstance(endpoints, str) else list(endpoints)
+    return PerProcessValue(lambda: open_session(reusable, options))
 
 
 class EmbeddedMember:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+from collections.abc import Iterable
 from hashlib import sha256
 from pathlib import Path
 from tempfile import NamedTemporaryFile
@@ -25,6 +26,10 @@ CLUSTER_SERVICE, MAINTENANCE_SERVICE, AUTH_SERVICE = (
 )
 FSYNC_INTERVAL_BYTES = 4 << 20
 """A snapshot file is synced at this interval, so that no single fsync blocks the reactor for long."""
+
+
+def _as_url_list(urls: str | Iterable[str]) -> list[str]:
+    return urls.split(",") if isinstance(urls, str) else list(urls)
 
 
 class AdminClient:
@@ -86,14 +91,14 @@ class AdminClient:
             lambda response: list(response.members)
         )
 
-    def add_member(self, peer_urls: list[str], learner: bool = False) -> Deferred[rpc.Member]:
+    def add_member(self, peer_urls: str | Iterable[str], learner: bool = False) -> Deferred[rpc.Member]:
         """Add a voting member or a learner, and return it.  Start its process afterwards."""
-        request = rpc.MemberAddRequest(peerURLs=peer_urls, isLearner=learner)
+        request = rpc.MemberAddRequest(peerURLs=_as_url_list(peer_urls), isLearner=learner)
         return self.call(CLUSTER_SERVICE + "MemberAdd", request).addCallback(lambda response: response.member)
 
-    def update_member(self, member_id: int, peer_urls: list[str]) -> Deferred[None]:
+    def update_member(self, member_id: int, peer_urls: str | Iterable[str]) -> Deferred[None]:
         """Replace a member's peer URLs."""
-        request = rpc.MemberUpdateRequest(ID=member_id, peerURLs=peer_urls)
+        request = rpc.MemberUpdateRequest(ID=member_id, peerURLs=_as_url_list(peer_urls))
         return self._call_without_result(CLUSTER_SERVICE + "MemberUpdate", request)
 
     def promote_member(self, member_id: int) -> Deferred[None]:

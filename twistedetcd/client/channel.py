@@ -8,7 +8,7 @@ whether a failed RPC is retried.  This module runs that loop until the RPC's dea
 from __future__ import annotations
 
 import random
-from collections.abc import Callable, Coroutine, Sequence
+from collections.abc import Callable, Coroutine, Iterable, Sequence
 from typing import Any, NamedTuple
 
 from twisted.internet.defer import CancelledError, Deferred, fail
@@ -307,7 +307,7 @@ class NetworkChannel:
 
     def __init__(
         self,
-        endpoints: Sequence[str],
+        endpoints: Iterable[str],
         runtime: ChannelDependencies,
         *,
         user: str = "",
@@ -417,7 +417,7 @@ class NetworkChannel:
 
 def connect(
     reactor: Any,
-    endpoints: Sequence[str],
+    endpoints: Iterable[str],
     tls: TLSOptions | None = None,
     message_bytes_max: int = MESSAGE_BYTES_MAX,
     **options: Any,

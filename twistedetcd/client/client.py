@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import random
-from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
 from typing import Any, TypedDict, TypeVar, Unpack
 
 from twisted.internet.defer import Deferred, DeferredList
@@ -197,7 +197,7 @@ class EtcdClient(InspectionClient):
         return self.call(KV_SERVICE + "DeleteRange", request).addCallback(lambda response: response.deleted)
 
     def txn(
-        self, conditions: Sequence[Compare], then: Sequence[RequestOp], otherwise: Sequence[RequestOp] = ()
+        self, conditions: Iterable[Compare], then: Iterable[RequestOp], otherwise: Iterable[RequestOp] = ()
     ) -> Deferred[TxnResponse]:
         """
         Atomically execute ``then`` if all ``conditions`` hold, or else ``otherwise``.
@@ -207,7 +207,7 @@ class EtcdClient(InspectionClient):
         Returns:
             The response: ``succeeded`` is true if the conditions held; ``responses`` has each result.
         """
-        check_parts(conditions, then, otherwise)
+        conditions, then, otherwise = check_parts(conditions, then, otherwise)
         return self.call(KV_SERVICE + "Txn", TxnRequest(compare=conditions, success=then, failure=otherwise))
 
     def atomically(
@@ -328,7 +328,7 @@ class ConnectOptions(TypedDict, total=False):
 
 
 def connect(
-    endpoints: str | Sequence[str] = "127.0.0.1:2379",
+    endpoints: str | Iterable[str] = "127.0.0.1:2379",
     *,
     reactor: Any = None,
     **options: Unpack[ConnectOptions],

@@ -11,7 +11,7 @@ Builders for the conditions and operations of a transaction::
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import Any
+from typing import Any, NoReturn
 
 from twistedetcd.pb.rpc_pb2 import Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp
 
@@ -78,13 +78,14 @@ def range_of(key: str | bytes, end: str | bytes | None) -> dict[str, Any]:
     )
 
 
-def check_parts(conditions: Any, then: Any, otherwise: Any) -> None:
+def check_parts(conditions: Any, then: Any, otherwise: Any) -> list[list[Any]]:
     """
-    Check the types of a transaction's conditions and operations.
+    Return a transaction's conditions and its two branches as three lists, iterating over each only once.
 
     Raises:
-        TypeError: An argument is not a list, or contains an item of the wrong type.
+        TypeError: An argument is not iterable, or contains an item of the wrong type.
     """
+    checked = []
     for parts, kind, example in (
         (conditions, Compare, 'conditions, such as [Key(b"k").version == 0]'),
         (then, RequestOp, 'requests, such as [put(b"k", b"v")]'),
@@ -92,9 +93,23 @@ def check_parts(conditions: Any, then: Any, otherwise: Any) -> None:
     ):
         if not isinstance(parts, Iterable):
             raise TypeError(f"a transaction expects a list of {example}, not {parts!r}")
-        for part in parts:
+        checked.append(list(parts))
+        for part in checked[-1]:
             if not isinstance(part, kind):
                 raise TypeError(f"a transaction expects {example}, not {part!r}")
+    return checked
+
+
+def _reject_truth_test(condition: Compare) -> NoReturn:
+    raise TypeError(
+        "a transaction condition has no truth value, so it cannot be used with and, or, not, if, in or a "
+        'chained comparison: list each condition, as in [Key("k").version > 0, Key("k").version < 5]; '
+        "for alternatives, use one transaction for each"
+    )
+
+
+# Python would otherwise reduce `a and b` to `b`, and the transaction would silently lose a condition.
+Compare.__bool__ = _reject_truth_test  # type: ignore[attr-defined]
 
 
 class _ComparableField:

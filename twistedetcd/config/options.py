@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping
 from datetime import timedelta
 from os import PathLike, fsdecode
 from typing import TypedDict
@@ -22,7 +22,7 @@ def _format_flag_value(value: object) -> str:
         return fsdecode(value)
     if isinstance(value, timedelta):
         return f"{value.total_seconds():f}s"
-    if isinstance(value, Sequence):
+    if isinstance(value, Iterable) and not isinstance(value, Mapping):  # a mapping would lose its values
         return ",".join(map(_format_flag_value, value))
     if isinstance(value, int | float):
         return str(value).lower()
@@ -35,9 +35,9 @@ class Options(TypedDict, total=False):
     name: str
     data_dir: str | PathLike[str]
     wal_dir: str | PathLike[str]
-    listen_peer_urls: str | Sequence[str]
-    listen_client_urls: str | Sequence[str]
-    listen_client_http_urls: str | Sequence[str]
+    listen_peer_urls: str | Iterable[str]
+    listen_client_urls: str | Iterable[str]
+    listen_client_http_urls: str | Iterable[str]
     socket_reuse_port: bool
     enable_grpc_gateway: bool
     heartbeat_interval: int
@@ -60,13 +60,13 @@ class Options(TypedDict, total=False):
     max_learners: int
     raft_read_timeout: str | timedelta
     raft_write_timeout: str | timedelta
-    initial_advertise_peer_urls: str | Sequence[str]
-    advertise_client_urls: str | Sequence[str]
+    initial_advertise_peer_urls: str | Iterable[str]
+    advertise_client_urls: str | Iterable[str]
     initial_cluster: str
     discovery_srv: str
     discovery_srv_name: str
     discovery_token: str
-    discovery_endpoints: str | Sequence[str]
+    discovery_endpoints: str | Iterable[str]
     discovery_dial_timeout: str | timedelta
     discovery_request_timeout: str | timedelta
     discovery_keepalive_time: str | timedelta
@@ -89,10 +89,10 @@ class Options(TypedDict, total=False):
     client_key_file: str | PathLike[str]
     client_cert_auth: bool
     client_crl_file: str | PathLike[str]
-    client_cert_allowed_hostname: str | Sequence[str]
+    client_cert_allowed_hostname: str | Iterable[str]
     trusted_ca_file: str | PathLike[str]
-    cors: str | Sequence[str]
-    host_whitelist: str | Sequence[str]
+    cors: str | Iterable[str]
+    host_whitelist: str | Iterable[str]
     auto_tls: bool
     peer_cert_file: str | PathLike[str]
     peer_key_file: str | PathLike[str]
@@ -100,13 +100,13 @@ class Options(TypedDict, total=False):
     peer_client_key_file: str | PathLike[str]
     peer_client_cert_auth: bool
     peer_crl_file: str | PathLike[str]
-    peer_cert_allowed_cn: str | Sequence[str]
-    peer_cert_allowed_hostname: str | Sequence[str]
+    peer_cert_allowed_cn: str | Iterable[str]
+    peer_cert_allowed_hostname: str | Iterable[str]
     peer_trusted_ca_file: str | PathLike[str]
     peer_auto_tls: bool
     peer_skip_client_san_verification: bool
     self_signed_cert_validity: int
-    cipher_suites: str | Sequence[str]
+    cipher_suites: str | Iterable[str]
     tls_min_version: str
     tls_max_version: str
     auth_token: str
@@ -114,7 +114,7 @@ class Options(TypedDict, total=False):
     bcrypt_cost: int
     user_requests_per_second: int
     audit_log: str | PathLike[str]
-    listen_metrics_urls: str | Sequence[str]
+    listen_metrics_urls: str | Iterable[str]
     metrics: str
     enable_console: bool
     enable_pprof: bool
@@ -122,7 +122,7 @@ class Options(TypedDict, total=False):
     warning_unary_request_duration: str | timedelta
     log_level: str
     log_format: str
-    log_outputs: str | Sequence[str]
+    log_outputs: str | Iterable[str]
     enable_log_rotation: bool
     log_rotation_config_json: str
     enable_distributed_tracing: bool
@@ -148,6 +148,6 @@ class Options(TypedDict, total=False):
     auto_compaction_mode: str
     compaction_batch_limit: int
     compaction_sleep_interval: str | timedelta
-    feature_gates: str | Sequence[str]
+    feature_gates: str | Iterable[str]
     force_new_cluster: bool
     unsafe_no_fsync: bool

@@ -91,6 +91,12 @@ class TLSOptions:
     skip_verify: bool = False
     protocols: tuple[bytes, ...] = ()
 
+    def __post_init__(self) -> None:
+        # Every connection reads these again, which would find a generator exhausted.
+        for name in ("allowed_cns", "allowed_hostnames", "cipher_suites", "protocols"):
+            if not isinstance(value := getattr(self, name), str | None):
+                object.__setattr__(self, name, tuple(value))
+
 
 @dataclass(frozen=True, slots=True)
 class _LoadedTLSContext:
