@@ -35,6 +35,15 @@ class OptionTests(SynchronousTestCase):
             self.assertEqual(expected, Config.from_options(host_whitelist=hosts))
         self.assertRaises(TypeError, Config.from_options, feature_gates={"LeaseCheckpoint": True})
 
+    def test_options_beside_a_config_file_are_ignored_with_a_warning(self):
+        path = Path(self.mktemp())
+        path.write_text("max-wals: 3")
+        self.assertEqual((), Config.from_options(config_file=path, name=None).warnings)
+        config = Config.from_options(config_file=path, max_wals=4, data_dir="d")
+        self.assertEqual(3, config.max_wals)
+        [warning] = config.warnings
+        self.assertIn("max_wals, data_dir", warning)
+
     def test_from_file_reads_a_config_file_and_fails_if_it_is_missing(self):
         path = Path(self.mktemp())
         self.assertRaises(ConfigError, Config.from_file, path)

@@ -7,7 +7,7 @@ Defaults belong in ``flagtable.py``, and validation of flag combinations in ``ch
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from os import PathLike
 from typing import Any, Literal, NamedTuple, Unpack
 from urllib.parse import urlsplit
@@ -219,7 +219,14 @@ class Config:
         Raises:
             ConfigError: An option is unknown or invalid, exactly as its flag would be.
         """
-        return parse(options_to_arguments(options), {}, open)
+        config = parse(options_to_arguments(options), {}, open)
+        others = [name for name, value in options.items() if name != "config_file" and value is not None]
+        if config.config_file and others:
+            warning = (
+                f"options beside config_file are ignored: set {', '.join(others)} in {config.config_file}"
+            )
+            return replace(config, warnings=(*config.warnings, warning))
+        return config
 
     @staticmethod
     def from_file(path: str | PathLike[str]) -> Config:
