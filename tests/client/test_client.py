@@ -332,6 +332,19 @@ class WatchTests(ClientCase):
         error = self.failureResultOf(watch.next(), EtcdError).value
         self.assertEqual("watch events out of order: got revisions 6 to 6 after 6", str(error))
 
+    def test_unread_watch_buffers_a_bounded_number_of_bytes_and_misses_nothing(self) -> None:
+        self.patch(__import__("twistedetcd.client.watch", fromlist=["x"]), "BUFFERED_BYTES_MAX", 5000)
+        watch = self.client.watch(b"k")
+        self.result(watch.begun)
+        for in_batches in (False, True, False):
+            revisions = [self.result(self.client.put(b"k", bytes(1000))) for _ in range(20)]
+            self.assertEqual(5, len(watch._watch_stream._buffered_events))
+            events: list[Event] = []
+            while len(events) < len(revisions):
+                events += self.result(watch.batch()) if in_batches else [self.next(watch)]
+            self.assertEqual(revisions, [event.kv.mod_revision for event in events])
+            self.running.pump(0.5)
+
     def test_slow_watch_consumer_uses_bounded_memory_and_misses_nothing(self) -> None:
         self.patch(__import__("twistedetcd.client.watch", fromlist=["x"]), "BUFFERED_EVENTS_MAX", 10)
         watch = self.client.watch(b"k")

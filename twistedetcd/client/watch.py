@@ -30,6 +30,8 @@ from twistedetcd.pb.rpc_pb2 import WatchCreateRequest, WatchRequest, WatchRespon
 WATCH_PATH = "/etcdserverpb.Watch/Watch"
 BUFFERED_EVENTS_MAX = 10_000
 """Number of buffered events above which a watch is suspended.  It resumes once half are consumed."""
+BUFFERED_BYTES_MAX = 32 << 20
+"""The same limit for the encoded size of the buffered events.  The last response may exceed either."""
 INITIAL_BACKOFF_SECONDS = 0.2
 BACKOFF_SECONDS_MAX = 5.0
 _NON_RETRYABLE_STATUS_CODES = {
@@ -143,6 +145,9 @@ class WatchStream:
         self._clock = clock
         self._watch_create_request = request
         self._buffered_events: deque[Event] = deque()
+        self._buffered_responses: deque[tuple[int, int]] = deque()
+        """The last revision and size of each response with unread events.  One event keeps it all alive."""
+        self._buffered_bytes = 0
         self._event_waiter: Deferred[Event | None] | None = None
         self._watch_ended_signal = OneShotSignal()
         self._watch_call: IOpenCall | None = None
@@ -204,7 +209,11 @@ class WatchStream:
             self._last_received_revision = last
             self._buffered_events += response.events
             self._deliver_next_event()
-            if len(self._buffered_events) > BUFFERED_EVENTS_MAX:
+            if self._buffered_events:  # measuring encodes the response, so skip it if the consumer keeps up
+                size = response.ByteSize()
+                self._buffered_responses.append((last, size))
+                self._buffered_bytes += size
+            if len(self._buffered_events) > BUFFERED_EVENTS_MAX or self._buffered_bytes > BUFFERED_BYTES_MAX:
                 self._close_stream()
         else:
             # A progress notification.
@@ -281,9 +290,15 @@ class WatchStream:
                 waiter.errback(self._terminal_failure)
 
     def _reopen_stream_if_drained(self) -> None:
-        """Reopen a stream that was suspended, once the buffer has drained by half."""
+        """Account for delivered events, and reopen a suspended stream once half the buffer has drained."""
+        while self._buffered_responses and self._buffered_responses[0][0] <= self.revision:
+            self._buffered_bytes -= self._buffered_responses.popleft()[1]
         is_suspended = self._watch_call is None and self._stream_reopen_timer is None and not self._has_ended
-        if is_suspended and len(self._buffered_events) <= BUFFERED_EVENTS_MAX // 2:
+        if (
+            is_suspended
+            and len(self._buffered_events) <= BUFFERED_EVENTS_MAX // 2
+            and self._buffered_bytes <= BUFFERED_BYTES_MAX // 2
+        ):
             self._reopen_stream()
 
     def cancel(self) -> None:
