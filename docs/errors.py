@@ -26,8 +26,9 @@ def rows() -> Iterator[str]:
             when = " ".join(inspect.getdoc(kind).split()).replace("``", "`")
             text = f"`{kind.message}`" if kind.message else "(varies)"
             is_local = issubclass(kind, errors.UnsentError | errors.UnansweredError)
-            if not is_local and type(errors.EtcdError.told(kind.code, kind.message)) is not kind:
-                when += " The Twisted client raises a plain `EtcdError`."
+            received = type(errors.EtcdError.told(kind.code, kind.message))
+            if not is_local and received is not kind:
+                when += f" The Twisted client raises a plain `{received.__name__}`."
             yield f"| `{kind.__name__}` | `{kind.code.name}` | {text} | {when} |\n"
 
 

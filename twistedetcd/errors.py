@@ -6,6 +6,8 @@ etcd defines its messages in api/v3rpc/rpctypes/error.go and server/etcdserver/a
 
 Any package may raise these errors, but none may duplicate their messages.  Only gRPC's own messages
 (``grpc: ...``) are defined where they are raised.
+
+Every timeout is also Python's ``TimeoutError``, and thus an ``OSError``: catch `EtcdError` first.
 """
 
 from __future__ import annotations
@@ -51,7 +53,8 @@ class EtcdError(Exception):
     @classmethod
     def told(cls, code: Code, message: str) -> EtcdError:
         """Create the error for a received gRPC status, using the subclass that matches its message if any."""
-        error = _classes_by_message().get(message, cls)(message)
+        default = CallTimeoutError if cls is EtcdError and code == Code.DEADLINE_EXCEEDED else cls
+        error = _classes_by_message().get(message, default)(message)
         error.code = code
         return error
 
@@ -312,7 +315,7 @@ class LeaderChangedError(EtcdError):
     message = "etcdserver: leader changed"
 
 
-class TimeoutError(EtcdError):
+class TimeoutError(EtcdError, builtins.TimeoutError):
     """A write was not committed, or a linearizable read was not confirmed, before the timeout."""
 
     code = Code.UNAVAILABLE
@@ -338,13 +341,13 @@ class ConnectionLostError(TimeoutError):
     message = "etcdserver: request timed out, possibly due to connection lost"
 
 
-class TransferTooSlowError(EtcdError):
+class TransferTooSlowError(EtcdError, builtins.TimeoutError):
     """The leadership transfer timed out."""
 
     message = "etcdserver: request timed out, leader transfer took too long"
 
 
-class AppliedTooSlowlyError(EtcdError):
+class AppliedTooSlowlyError(EtcdError, builtins.TimeoutError):
     """A lease request timed out waiting for previously committed entries to be applied."""
 
     code = Code.UNAVAILABLE
@@ -622,6 +625,10 @@ class UnsentError(EtcdError):
     code = Code.UNAVAILABLE
 
 
+class UnsentTimeoutError(UnsentError, builtins.TimeoutError):
+    """The call timed out before any member could be reached, so it is safe to retry."""
+
+
 class UnansweredError(EtcdError):
     """The request was sent but no response arrived, so it may or may not have been applied."""
 
@@ -629,7 +636,7 @@ class UnansweredError(EtcdError):
 
 
 class CallTimeoutError(UnansweredError, builtins.TimeoutError):
-    """A call of the asyncio or blocking client timed out.  It is also Python's own ``TimeoutError``."""
+    """The deadline of a call or a wait elapsed.  A write may or may not have been applied."""
 
     code = Code.DEADLINE_EXCEEDED
 

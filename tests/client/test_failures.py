@@ -35,6 +35,24 @@ class ClusterClientCase(ClusterMixin, SynchronousTestCase):
         self.cluster.advance(0.1)
 
 
+class TimeoutTests(ClusterClientCase):
+    def test_timeouts_that_a_member_reports_are_builtin_timeout_errors(self):
+        kinds = [kind for kind in vars(errors).values() if "timed out" in getattr(kind, "message", "")]
+        self.assertIn(errors.TransferTooSlowError, kinds)
+        for kind in (*kinds, errors.NeverProposedError):
+            received = errors.EtcdError.told(kind.code, kind.message)
+            self.assertIsInstance(received, TimeoutError)
+            self.assertEqual((kind.code, kind.message), (received.code, str(received)))
+
+    def test_timeouts_of_sent_and_unsent_calls_are_builtin_timeout_errors(self):
+        self.cluster.partition([CLIENT_SIDE_NAME])
+        sent = self.assertRaises(TimeoutError, self.result, self.client.put("a", ""))
+        self.assertIsInstance(sent, errors.UnansweredError)
+        self.cluster.advance(60)
+        unsent = self.assertRaises(TimeoutError, self.result, self.client.put("a", ""))
+        self.assertIsInstance(unsent, errors.UnsentError)
+
+
 class LockTests(ClusterClientCase):
     def test_task_that_lost_a_lock_cannot_release_the_next_holder_of_the_same_lock_object(self):
         lock, resume = self.client.lock("L", 3), Deferred()

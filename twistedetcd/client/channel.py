@@ -36,6 +36,7 @@ from twistedetcd.errors import (
     EtcdError,
     InvalidAuthTokenError,
     PermissionDeniedError,
+    UnsentTimeoutError,
 )
 from twistedetcd.interfaces import IChannel, IOpenCall
 from twistedetcd.pb.rpc_pb2 import MemberListRequest
@@ -74,6 +75,11 @@ def validate_rpc(path: str, request: Any = None) -> None:
         raise ValueError(f"etcd has no gRPC method {path!r}")
     if request is not None and not isinstance(request, method.request):
         raise TypeError(f"the request for {path} must be a {method.request.__name__}, not {request!r}")
+
+
+def _error_at_deadline(last_error: EtcdError) -> EtcdError:
+    """Return the error of an RPC that has no time left to retry.  A member's own error keeps its class."""
+    return UnsentTimeoutError(last_error.message) if isinstance(last_error, UnsentError) else last_error
 
 
 class _RpcRetryLoop:
@@ -159,7 +165,7 @@ class _RpcRetryLoop:
     def _on_connect_timeout(self, result: object, seconds: float) -> Failure:
         fault = self._channel.balancer.connection_error_summary
         unsent = UnsentError(f"cannot connect to any endpoint within {self._timeout_seconds:g} s: {fault}")
-        return Failure(self._last_attempt_error or unsent)
+        return Failure(_error_at_deadline(self._last_attempt_error or unsent))
 
     async def _obtain_auth_metadata(self, connection: Connection) -> list[Header]:
         login = self._channel.authenticator
@@ -182,11 +188,12 @@ class _RpcRetryLoop:
         if (
             action is RetryAction.FAIL
             or self.has_response
-            or not self.remaining_seconds
             or self._login_attempt_count > LOGINS_PER_CALL_MAX
             or len(self._excluded_learner_endpoints) >= len(channel.balancer)
         ):
             raise error
+        if not self.remaining_seconds:
+            raise _error_at_deadline(error)
         self._failed_attempt_count += 1
         rounds, rest = divmod(self._failed_attempt_count, len(channel.balancer))
         if not rest:
@@ -194,7 +201,7 @@ class _RpcRetryLoop:
                 INITIAL_BACKOFF_SECONDS * 2 ** min(rounds - 1, BACKOFF_DOUBLINGS_MAX), channel.jitter
             )
             if delay >= self.remaining_seconds:
-                raise error
+                raise _error_at_deadline(error)
             await deferLater(channel.clock, delay)
 
 

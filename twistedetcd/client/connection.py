@@ -26,7 +26,7 @@ from twistedetcd.client.headers import (
     request_headers,
 )
 from twistedetcd.client.retry import UnansweredError, UnsentError
-from twistedetcd.errors import Code, EtcdError
+from twistedetcd.errors import CallTimeoutError, Code, EtcdError
 from twistedetcd.pb.services import METHODS
 from twistedetcd.protocols.http2.client import ClientConnection, ClientStream, HeaderFields
 from twistedetcd.protocols.http2.framing import ErrorCode, EventKind
@@ -279,8 +279,7 @@ class Connection(Protocol):
         # Ping before the RPC ends: etcd penalizes pings on a connection without streams.
         self._send_liveness_probe()
         text = f"{self.authority} did not respond within {seconds:.3g} s"
-        error = UnansweredError(f"{text}; the outcome of the request is not known")
-        error.code = Code.DEADLINE_EXCEEDED
+        error = CallTimeoutError(f"{text}; the outcome of the request is not known")
         call.fail(Failure(error))
 
     def open(

@@ -10,7 +10,7 @@ from twistedetcd.cli.commands import Command
 from twistedetcd.cli.ctl.invocation import Invocation
 from twistedetcd.cli.errors import EXIT_INTERRUPTED, CommandError, bad_arguments_error
 from twistedetcd.cli.progress import UNFINISHED_FRACTION_MAX, make_progress_bar
-from twistedetcd.errors import MemberError
+from twistedetcd.errors import EtcdError, MemberError
 from twistedetcd.files.local import LocalFiles
 from twistedetcd.files.space import free_space_reserve_bytes, require_free_space
 from twistedetcd.pb.rpc_pb2 import (
@@ -94,7 +94,7 @@ async def _save_snapshot(ctl: Invocation) -> None:
             version = await _download_snapshot(ctl, target, os.path.dirname(os.path.abspath(path)))
         os.rename(partial, path)
     except BaseException as error:
-        if isinstance(error, OSError):
+        if isinstance(error, OSError) and not isinstance(error, EtcdError):
             error.filename = error.filename or partial  # write errors such as ENOSPC name no file
         os.unlink(partial)
         raise
