@@ -11,6 +11,7 @@ applies to everything.  A cancelled write may still take effect.
 from __future__ import annotations
 
 import asyncio
+import sys
 from collections.abc import (
     AsyncGenerator,
     Awaitable,
@@ -247,8 +248,8 @@ class Lock(handles.BaseLock):
         """
         The `HeldLock` that the calling task acquired, or `None` if no task holds this ``Lock``.
 
-        A task that has lost the lock still gets its own `HeldLock`. A task that has not acquired the lock
-        gets the most recent holder's.
+        A task that has lost the lock still gets its own `HeldLock`. A task whose attempt failed gets
+        `None`, and one that made no attempt gets the most recent holder's.
         """
         held = self._get_reactor_lock().held
         return None if held is None else HeldLock(self._get_client_session().thread, held)
@@ -268,15 +269,25 @@ class Lock(handles.BaseLock):
         return _await_job_and_convert(self._try_acquire(), bool)
 
     async def release(self) -> None:
-        """Release the ``HeldLock`` in this lock's `held` attribute. Does nothing if the lock is not held."""
-        if held := self.held:
-            await held.release()
+        """
+        Release the caller's acquisition or, if it has not tried to acquire the lock, the current holder's.
+
+        Does nothing if the lock is not held, or if the caller's own attempt failed or its lock was lost.
+
+        Raises:
+            RuntimeError: The call could also be meant for an earlier acquisition that was lost.
+            EtcdError: The request failed.  The lock is released when its lease expires.
+        """
+        if held := self._get_reactor_lock()._ownership.choose_for_release():
+            await HeldLock(self._get_client_session().thread, held).release()
 
     async def __aenter__(self) -> HeldLock:
-        return await self.acquire()
+        held = await self.acquire()
+        self._get_reactor_lock()._ownership.enter_block(sys._getframe(1), held._lock_or_leadership)
+        return held
 
     async def __aexit__(self, kind: type[BaseException] | None, *exception: object) -> None:
-        if held := self._get_reactor_lock()._held_lock_to_release(kind):
+        if held := self._get_reactor_lock()._ownership.leave_block(sys._getframe(1), kind is not None):
             await HeldLock(self._get_client_session().thread, held).__aexit__(kind)
 
 

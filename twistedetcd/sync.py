@@ -11,6 +11,7 @@ watches, leases and acquisitions stay with the parent.
 
 from __future__ import annotations
 
+import sys
 import threading
 from collections.abc import (
     Callable,
@@ -22,7 +23,7 @@ from contextlib import contextmanager, suppress
 from functools import partial
 from typing import Concatenate, NamedTuple, ParamSpec, Self, TypeVar, Unpack
 
-from twisted.internet.defer import Deferred
+from twisted.internet.defer import Deferred, succeed
 
 from twistedetcd.bridge import handles
 from twistedetcd.bridge.session import EmbeddedMember, open_session_per_process
@@ -49,6 +50,8 @@ def _wait_for_reactor_job(job: ReactorJob[T], timeout: float | None = None) -> T
     done.acquire()
     try:
         job.start(done.release)
+        if timeout is not None and timeout <= 0:  # jobs start in order, so this one gets its chance first
+            _wait_for_reactor_job(ReactorJob(job.thread, partial(succeed, None)))
         if not done.acquire(timeout=-1 if timeout is None else max(timeout, 0)):
             raise CallTimeoutError(f"waiting for etcd timed out after {timeout:g} s")
     except BaseException:
@@ -207,8 +210,8 @@ class Lock(handles.BaseLock):
         """
         The ``HeldLock`` that the calling thread acquired, or `None` if no thread holds this ``Lock``.
 
-        A thread that has lost the lock still gets its own ``HeldLock``. A thread that has not acquired the
-        lock gets the most recent holder's.
+        A thread that has lost the lock still gets its own ``HeldLock``. A thread whose attempt failed gets
+        `None`, and one that made no attempt gets the most recent holder's.
         """
         held = self._get_reactor_lock().held
         return None if held is None else HeldLock(self._get_client_session().thread, held)
@@ -219,23 +222,42 @@ class Lock(handles.BaseLock):
         return held.lease if (held := self.held) else None
 
     def acquire(self, timeout: float | None = None) -> HeldLock:
-        """Wait until the lock is acquired, and return a ``HeldLock`` with its key and fencing token."""
-        return HeldLock(self._get_client_session().thread, _wait_for_reactor_job(self._acquire(), timeout))
+        """
+        Wait until the lock is acquired, and return a ``HeldLock`` with its key and fencing token.
+
+        A ``timeout`` of 0 waits for the cluster's response, but not for another holder.
+        """
+        thread = self._get_client_session().thread
+        if timeout is None or timeout > 0:
+            return HeldLock(thread, _wait_for_reactor_job(self._acquire(), timeout))
+        if held := _wait_for_reactor_job(self._try_acquire()):
+            return HeldLock(thread, held)
+        raise CallTimeoutError("the lock is not free, and the timeout is 0")
 
     def try_acquire(self) -> bool:
         """Acquire the lock only if it has no holder and no waiters, and return whether that succeeded."""
         return _wait_for_reactor_job(self._try_acquire()) is not None
 
     def release(self) -> None:
-        """Release the ``HeldLock`` in this lock's `held` attribute. Does nothing if the lock is not held."""
-        if held := self.held:
-            held.release()
+        """
+        Release the caller's acquisition or, if it has not tried to acquire the lock, the current holder's.
+
+        Does nothing if the lock is not held, or if the caller's own attempt failed or its lock was lost.
+
+        Raises:
+            RuntimeError: The call could also be meant for an earlier acquisition that was lost.
+            EtcdError: The request failed.  The lock is released when its lease expires.
+        """
+        if held := self._get_reactor_lock()._ownership.choose_for_release():
+            HeldLock(self._get_client_session().thread, held).release()
 
     def __enter__(self) -> HeldLock:
-        return self.acquire()
+        held = self.acquire()
+        self._get_reactor_lock()._ownership.enter_block(sys._getframe(1), held._lock_or_leadership)
+        return held
 
     def __exit__(self, kind: type[BaseException] | None, *exception: object) -> None:
-        if held := self._get_reactor_lock()._held_lock_to_release(kind):
+        if held := self._get_reactor_lock()._ownership.leave_block(sys._getframe(1), kind is not None):
             HeldLock(self._get_client_session().thread, held).__exit__(kind)
 
 
@@ -243,10 +265,17 @@ class Election(handles.BaseElection):
     """A named leader election, which a client can campaign in or observe."""
 
     def campaign(self, value: str | bytes, timeout: float | None = None) -> Leadership:
-        """Become a candidate that publishes ``value``, and wait to be elected."""
-        return Leadership(
-            self._get_client_session().thread, _wait_for_reactor_job(self._make_campaign_job(value), timeout)
-        )
+        """
+        Become a candidate that publishes ``value``, and wait to be elected.
+
+        A ``timeout`` of 0 waits for the cluster's response, but not for another leader.
+        """
+        thread = self._get_client_session().thread
+        if timeout is None or timeout > 0:
+            return Leadership(thread, _wait_for_reactor_job(self._make_campaign_job(value), timeout))
+        if leadership := _wait_for_reactor_job(self._make_try_campaign_job(value)):
+            return Leadership(thread, leadership)
+        raise CallTimeoutError("the election has another candidate, and the timeout is 0")
 
     def leader(self) -> KeyValue | None:
         """Return the current leader's key and value, or ``None`` if there is no leader."""

@@ -1,6 +1,9 @@
 """Particular failures of locks, leases, watches, mirrors and connections."""
 
 import gc
+import weakref
+from contextlib import AsyncExitStack, asynccontextmanager
+from contextvars import Context
 from itertools import count
 from unittest import mock
 
@@ -51,6 +54,125 @@ class TimeoutTests(ClusterClientCase):
         self.cluster.advance(60)
         unsent = self.assertRaises(TimeoutError, self.result, self.client.put("a", ""))
         self.assertIsInstance(unsent, errors.UnsentError)
+
+
+class _LockWrapper:
+    """Enters and leaves a lock in two unrelated frames."""
+
+    def __init__(self, lock):
+        self.lock = lock
+
+    async def __aenter__(self):
+        return await self.lock.__aenter__()
+
+    async def __aexit__(self, *exception):
+        await self.lock.__aexit__(*exception)
+
+
+@asynccontextmanager
+async def _with_statement(lock):
+    async with lock as held:
+        yield held
+
+
+@asynccontextmanager
+async def _exit_stack(lock):
+    async with AsyncExitStack() as stack:
+        yield await stack.enter_async_context(lock)
+
+
+class LockOwnershipTests(ClusterClientCase):
+    def setUp(self):
+        super().setUp()
+        self.lock = self.client.lock("L")
+
+    def in_new_task(self, function, *arguments):
+        async def call():
+            return await function(*arguments)
+
+        return self.result(Context().run(start, call()))
+
+    def lost_and_current_blocks(self, make_block):
+        lost, current = make_block(self.lock), make_block(self.lock)
+        self.result(self.in_new_task(lost.__aenter__).lease.revoke())
+        self.in_new_task(current.__aenter__)
+        return lost, current
+
+    def leave(self, block):
+        self.in_new_task(block.__aexit__, None, None, None)
+
+    def is_held(self):
+        return bool(self.result(self.client.range(*prefix("L/"))).count)
+
+    def test_block_that_ends_in_another_task_releases_only_its_own_acquisition(self):
+        for make_block in (_with_statement, _exit_stack):
+            for lost_ends_first in (True, False):
+                lost, current = self.lost_and_current_blocks(make_block)
+                self.leave(lost if lost_ends_first else current)
+                self.assertEqual(lost_ends_first, self.is_held())
+                self.leave(current if lost_ends_first else lost)
+                self.assertFalse(self.is_held())
+
+    def test_lock_keeps_neither_an_abandoned_block_nor_a_finished_blocks_variables_alive(self):
+        async def finish():
+            local = Clock()
+            async with self.lock:
+                return weakref.ref(local)
+
+        async def abandon():
+            reference = await finish()
+            gc.collect()
+            self.assertIsNone(reference())
+            async with self.lock:
+                await Deferred()
+
+        start(abandon())
+        self.cluster.advance(1)
+        self.assertTrue(self.is_held())
+        gc.collect()
+        self.cluster.advance(1)
+        self.assertFalse(self.is_held())
+
+    def test_unidentified_block_raises_and_the_last_one_frees_the_lock(self):
+        lost, current = self.lost_and_current_blocks(_LockWrapper)
+        self.assertRaises(RuntimeError, self.leave, lost)
+        self.assertTrue(self.is_held())
+        self.leave(current)
+        self.assertFalse(self.is_held())
+
+    def test_block_releases_a_lock_that_it_released_and_acquired_again(self):
+        async def work():
+            async with self.lock:
+                for _ in range(2):
+                    await self.lock.release()
+                    await self.lock.acquire()
+                self.assertFalse(await self.lock.try_acquire())
+
+        self.in_new_task(work)
+        self.assertFalse(self.is_held())
+
+    def test_failed_attempt_releases_nothing_even_in_a_child_task_of_the_holder(self):
+        async def fail_and_release():
+            self.assertFalse(await self.lock.try_acquire())
+            self.assertIsNone(self.lock.held)
+            await self.lock.release()
+
+        async def hold():
+            async with self.lock as held:
+                await start(fail_and_release())
+                await Context().run(start, fail_and_release())
+                await held.verify()
+
+        self.in_new_task(hold)
+        self.assertFalse(self.is_held())
+
+    def test_another_task_may_release_unless_it_could_mean_a_lost_acquisition(self):
+        self.result(self.in_new_task(self.lock.acquire).lease.revoke())
+        self.in_new_task(self.lock.acquire)
+        self.assertRaises(RuntimeError, self.in_new_task, self.lock.release)
+        self.assertTrue(self.is_held())
+        self.in_new_task(self.lock.release)
+        self.assertFalse(self.is_held())
 
 
 class LockTests(ClusterClientCase):

@@ -8,6 +8,7 @@ import subprocess
 import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import AsyncExitStack, ExitStack
 from pathlib import Path
 from textwrap import dedent
 from urllib.request import urlopen
@@ -77,6 +78,27 @@ class AsyncioTests(ServerMixin, SynchronousTestCase):
 
         self.assertFalse(asyncio.run(main()).is_lost)
 
+    def test_neither_a_lost_block_nor_a_timed_out_task_releases_the_holders_lock(self):
+        lock = self.client.lock("L")
+
+        async def time_out():
+            try:
+                await asyncio.wait_for(lock.acquire(), 0.01)
+            finally:
+                await lock.release()
+
+        async def main():
+            lost = AsyncExitStack()
+            await (await lost.enter_async_context(lock)).lease.revoke()
+            async with lock as held:
+                with self.assertRaises(errors.LockLostError):
+                    await lost.aclose()
+                with self.assertRaises(TimeoutError):
+                    await asyncio.create_task(time_out())
+                self.assertTrue((await self.client.txn([held.guard], [])).succeeded)
+
+        asyncio.run(main())
+
     def test_lost_lock_cancels_dependent_work_and_raises_on_exit(self):
 
         async def main():
@@ -121,6 +143,23 @@ class BlockingTests(ServerMixin, SynchronousTestCase):
         with self.client.lock("L"):
             self.assertRaises(TimeoutError, self.client.lock("L").acquire, timeout=0.05)
         wait_until(lambda: not self.client.range(*prefix("L")).count, "an empty queue")
+
+    def test_neither_a_lost_block_nor_a_timed_out_thread_releases_the_holders_lock(self):
+        lock, lost = self.client.lock("L"), ExitStack()
+        lost.enter_context(lock).lease.revoke()
+        with lock as held, ThreadPoolExecutor(1) as pool:
+            self.assertRaises(errors.LockLostError, lost.close)
+            self.assertRaises(TimeoutError, pool.submit(lock.acquire, 0.01).result)
+            pool.submit(lock.release).result()
+            self.assertTrue(self.client.txn([held.guard], []).succeeded)
+
+    def test_timeout_of_zero_takes_only_what_is_available(self):
+        with self.client.lock("L").acquire(timeout=0), self.client.election("E").campaign("me", timeout=0):
+            self.assertRaises(TimeoutError, self.client.lock("L").acquire, timeout=0)
+            self.assertRaises(TimeoutError, self.client.election("E").campaign, "you", timeout=0)
+            self.assertEqual(b"me", self.client.election("E").leader().value)
+        with self.client.mirror("a") as mirror:
+            mirror.wait_synced(timeout=0)
 
     def test_closing_a_client_wakes_waiting_threads(self):
         with ThreadPoolExecutor() as pool:

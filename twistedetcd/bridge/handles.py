@@ -25,6 +25,7 @@ from twistedetcd.client.election import Leadership
 from twistedetcd.client.lease import Lease
 from twistedetcd.client.lock import HeldLock
 from twistedetcd.client.mirror import Mirror
+from twistedetcd.client.ownership import AcquireAttempt
 from twistedetcd.client.queue import Holder
 from twistedetcd.client.stm import Transaction
 from twistedetcd.client.txn import range_of
@@ -310,6 +311,11 @@ def _release_holder_in_background(holder: Holder | None) -> None:
         holder.lease.give_up()
 
 
+def _undo_lock_attempt(attempt: AcquireAttempt, held: HeldLock | None) -> None:
+    attempt.held = None  # the caller saw the attempt fail
+    _release_holder_in_background(held)
+
+
 class BaseLock:
     """Base class of the asyncio and blocking lock handles."""
 
@@ -324,20 +330,20 @@ class BaseLock:
 
     def _acquire(self) -> ReactorJob[HeldLock]:
         lock = self._get_reactor_lock()
-        attempt = lock._record_acquire_attempt()
+        attempt = lock._ownership.begin_attempt()
         return ReactorJob(
             self._get_client_session().thread,
             lambda: lock._wait_until_held(attempt),
-            _release_holder_in_background,
+            partial(_undo_lock_attempt, attempt),
         )
 
     def _try_acquire(self) -> ReactorJob[HeldLock | None]:
         lock = self._get_reactor_lock()
-        attempt = lock._record_acquire_attempt()
+        attempt = lock._ownership.begin_attempt()
         return ReactorJob(
             self._get_client_session().thread,
             lambda: lock._acquire(attempt, wait=False),
-            _release_holder_in_background,
+            partial(_undo_lock_attempt, attempt),
         )
 
 
@@ -347,6 +353,14 @@ class BaseElection:
     def __init__(self, session: PerProcessValue[ClientSession], name: str | bytes, ttl_seconds: int) -> None:
         self._get_client_session = session
         self._get_reactor_election = PerProcessValue(lambda: session().client.election(name, ttl_seconds))
+
+    def _make_try_campaign_job(self, value: str | bytes) -> ReactorJob[Leadership | None]:
+        election = self._get_reactor_election()
+        return ReactorJob(
+            self._get_client_session().thread,
+            lambda: election._campaign_if_vacant(value),
+            _release_holder_in_background,
+        )
 
     def _make_campaign_job(self, value: str | bytes) -> ReactorJob[Leadership]:
         election = self._get_reactor_election()

@@ -11,6 +11,7 @@ from twisted.internet.defer import Deferred
 from twistedetcd.client.queue import (
     DEFAULT_LEASE_TTL_SECONDS,
     Holder,
+    acquire_lock_if_free,
     call_with_retries,
     enqueue_and_wait_until_first,
 )
@@ -87,6 +88,18 @@ class Election:
             lease.give_up()
             raise
         return Leadership(self._client, position, lease)
+
+    async def _campaign_if_vacant(self, value: str | bytes) -> Leadership | None:
+        value, position = as_bytes(value, "a value"), None
+        lease = await self._client.lease(self._lease_ttl_seconds)
+        try:
+            position = await lease.during(
+                acquire_lock_if_free(self._client, self._election_name, lease, value)
+            )
+        finally:
+            if position is None:
+                lease.give_up()
+        return None if position is None else Leadership(self._client, position, lease)
 
     def leader(self) -> Deferred[KeyValue | None]:
         """Return the current leader's key and proclaimed value, or ``None`` if there is no leader."""

@@ -2,15 +2,14 @@
 
 from __future__ import annotations
 
-from contextvars import ContextVar
-from dataclasses import dataclass
+import sys
 from types import TracebackType
 from typing import TYPE_CHECKING
-from weakref import WeakKeyDictionary
 
 from twisted.internet.defer import Deferred, DeferredLock, succeed
 
 from twistedetcd.client.lease import Lease
+from twistedetcd.client.ownership import AcquireAttempt, LockOwnership
 from twistedetcd.client.queue import (
     DEFAULT_LEASE_TTL_SECONDS,
     CandidateQueuePosition,
@@ -58,29 +57,12 @@ class HeldLock(Holder):
             return held is not None
 
         lock = Lock(self._client, self._lock_name, self.lease.ttl_seconds)
-        return Deferred.fromCoroutine(lock._acquire(LockAcquireAttempt(), wait)).addCallback(
+        return Deferred.fromCoroutine(lock._acquire(lock._ownership.begin_attempt(), wait)).addCallback(
             copy_reacquired_lock_state
         )
 
     async def __aenter__(self) -> HeldLock:
         return await self.acquire() if self.is_released else self
-
-
-@dataclass
-class LockAcquireAttempt:
-    """
-    One task's attempt to acquire a lock.
-
-    ``held`` is the resulting ``HeldLock``. Until the attempt succeeds, it is the task's previous one, if any.
-    """
-
-    held: HeldLock | None = None
-
-
-_current_task_acquire_attempts: ContextVar[WeakKeyDictionary[Lock, LockAcquireAttempt]] = ContextVar(
-    "attempts"
-)
-"""The running task's latest attempt on each lock.  Child tasks inherit the mapping, so it is copied."""
 
 
 class Lock:
@@ -102,8 +84,7 @@ class Lock:
         self._client = client
         self._lock_name = name
         self._lease_ttl_seconds = ttl_seconds
-        self._latest_held_lock: HeldLock | None = None
-        self._was_taken_over_after_loss = False  # whether a task has taken over from one that lost the lock
+        self._ownership = LockOwnership(name)
         self._in_process_lock = DeferredLock()  # tasks queue here, so that only one of them needs a lease
 
     @property
@@ -111,13 +92,10 @@ class Lock:
         """
         The ``HeldLock`` that the calling task acquired, or `None` if no task holds this ``Lock``.
 
-        A task that has lost the lock still gets its own ``HeldLock``. A task that has not acquired the lock
-        gets the most recent holder's.
+        A task that has lost the lock still gets its own ``HeldLock``. A task whose attempt failed gets
+        `None`, and one that made no attempt gets the most recent holder's.
         """
-        held = self._lock_held_by_current_task()
-        if held is None or (held.is_released and not held.is_lost):
-            held = self._latest_held_lock
-        return None if held is None or held.is_released else held
+        return self._ownership.current()
 
     @property
     def key(self) -> bytes:
@@ -129,24 +107,6 @@ class Lock:
         """The lease attached to the lock holder's key. The lock is lost if this lease expires."""
         return self.held.lease if self.held else None
 
-    def _lock_held_by_current_task(self) -> HeldLock | None:
-        attempts = _current_task_acquire_attempts.get(None)
-        return attempts[self].held if attempts and self in attempts else None
-
-    def _held_lock_to_release(self, kind: type[BaseException] | None) -> HeldLock | None:
-        """Return the ``HeldLock`` to release when the calling task leaves its ``with`` block."""
-        own = self._lock_held_by_current_task()
-        if own is None and kind is GeneratorExit and self._was_taken_over_after_loss:
-            return None  # the garbage collector closes a coroutine outside its task, so the owner is unknown
-        return own or self._latest_held_lock
-
-    def _record_acquire_attempt(self) -> LockAcquireAttempt:
-        """Record an attempt to acquire the lock. This must run in the acquiring task or thread."""
-        attempts = WeakKeyDictionary(_current_task_acquire_attempts.get(None) or {})
-        attempt = attempts[self] = LockAcquireAttempt(self._lock_held_by_current_task())
-        _current_task_acquire_attempts.set(attempts)
-        return attempt
-
     def acquire(self) -> Deferred[HeldLock]:
         """
         Wait until the lock is acquired, and return the acquisition.  Cancel the Deferred to stop waiting.
@@ -156,21 +116,21 @@ class Lock:
             EtcdError: A request failed.
         """
         require_reactor_thread(self._client.clock)
-        return Deferred.fromCoroutine(self._wait_until_held(self._record_acquire_attempt()))
+        return Deferred.fromCoroutine(self._wait_until_held(self._ownership.begin_attempt()))
 
     def try_acquire(self) -> Deferred[bool]:
         """Acquire the lock only if it has no holder and no waiters, and return whether that succeeded."""
         require_reactor_thread(self._client.clock)
-        return Deferred.fromCoroutine(self._acquire(self._record_acquire_attempt(), wait=False)).addCallback(
+        return Deferred.fromCoroutine(self._acquire(self._ownership.begin_attempt(), wait=False)).addCallback(
             bool
         )
 
-    async def _wait_until_held(self, attempt: LockAcquireAttempt) -> HeldLock:
+    async def _wait_until_held(self, attempt: AcquireAttempt) -> HeldLock:
         held = await self._acquire(attempt, wait=True)
         assert held is not None, "waiting ends with the lock or an error"
         return held
 
-    async def _acquire(self, attempt: LockAcquireAttempt, wait: bool) -> HeldLock | None:
+    async def _acquire(self, attempt: AcquireAttempt, wait: bool) -> HeldLock | None:
         if self._in_process_lock.locked and not wait:
             return None
         await self._in_process_lock.acquire()
@@ -192,11 +152,9 @@ class Lock:
                 lease.give_up()
         if position is None:
             return None
-        self._was_taken_over_after_loss |= (
-            self._latest_held_lock is not None and not self._latest_held_lock.is_released
-        )
-        attempt.held = self._latest_held_lock = HeldLock(client, position, lease, name)
-        return attempt.held
+        held = HeldLock(client, position, lease, name)
+        self._ownership.record_acquisition(attempt, held)
+        return held
 
     def _wake_next_local_waiter(self, _: object = None) -> None:
         if (
@@ -208,18 +166,25 @@ class Lock:
 
     def release(self) -> Deferred[None]:
         """
-        Release the ``HeldLock`` in this lock's `held` attribute. Does nothing if the lock is not held.
+        Release the caller's acquisition or, if it has not tried to acquire the lock, the current holder's.
+
+        Does nothing if the lock is not held, or if the caller's own attempt failed or its lock was lost.
 
         Raises:
+            RuntimeError: The call could also be meant for an earlier acquisition that was lost.
             EtcdError: The request failed.  The lock is released when its lease expires.
         """
-        return self.held.release() if self.held else succeed(None)
+        require_reactor_thread(self._client.clock)
+        held = self._ownership.choose_for_release()
+        return held.release() if held else succeed(None)
 
     async def __aenter__(self) -> HeldLock:
-        return await self.acquire()
+        held = await self.acquire()
+        self._ownership.enter_block(sys._getframe(1), held)
+        return held
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        if held := self._held_lock_to_release(kind):
+        if held := self._ownership.leave_block(sys._getframe(1), kind is not None):
             await held.__aexit__(kind, error, trace)

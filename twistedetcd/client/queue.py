@@ -101,11 +101,11 @@ class Holder:
 
 
 async def acquire_lock_if_free(
-    client: EtcdClient, name: bytes, lease: Lease
+    client: EtcdClient, name: bytes, lease: Lease, value: bytes = b""
 ) -> CandidateQueuePosition | None:
     """Acquire a lock only if it has no holder or waiters; return the queue position, or else `None`."""
     key = candidate_key(name, lease.id)
-    response = await client.txn([Key(*candidate_key_range(name)).version == 0], [put(key, b"", lease.id)])
+    response = await client.txn([Key(*candidate_key_range(name)).version == 0], [put(key, value, lease.id)])
     return CandidateQueuePosition(key, response.header.revision) if response.succeeded else None
 
 

@@ -1,0 +1,185 @@
+"""
+Decides which acquisition of a shared lock a ``release()`` or the end of a ``with`` block refers to.
+
+Neither names its acquisition, and several may be outstanding: a holder that lost the lock is still in its
+block when the next one enters.  A block is identified by the frame that runs it, because it may end in
+another thread or context.  The caller of ``release()`` is identified by its context.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from contextvars import ContextVar, Token
+from dataclasses import dataclass
+from threading import RLock
+from types import FrameType
+from typing import TYPE_CHECKING
+from weakref import WeakKeyDictionary
+
+if TYPE_CHECKING:
+    from twistedetcd.client.lock import HeldLock
+
+AMBIGUOUS_OWNER_MESSAGE = (
+    "cannot tell which acquisition of the lock {name!r} to release, because an earlier one was lost or its "
+    "block is still open; nothing was released: use the HeldLock that acquire() returns"
+)
+
+
+@dataclass(eq=False)
+class _Block:
+    """An open ``with`` block: the frame or exit stack that runs it, and what it acquired."""
+
+    runner: object
+    held: HeldLock
+
+
+@dataclass(eq=False)
+class AcquireAttempt:
+    """
+    One attempt to acquire a lock.
+
+    Attributes:
+        caller: Identifies the task or thread that made the attempt.
+        token: Proves whether a later attempt is made in the same context or in a copy of it.
+        held: The acquisition; ``None`` while the attempt is pending, and if it failed.
+        block: The block that made the attempt, or whose released acquisition it replaces.
+    """
+
+    caller: object
+    token: Token[None]
+    held: HeldLock | None = None
+    block: _Block | None = None
+
+
+_context_probe: ContextVar[None] = ContextVar("probe")
+_latest_attempts: ContextVar[WeakKeyDictionary[LockOwnership, AcquireAttempt]] = ContextVar("attempts")
+"""The running task's latest attempt on each lock.  Child tasks inherit the mapping, so it is copied."""
+
+
+def _was_made_in_this_context(attempt: AcquireAttempt) -> bool:
+    """Return whether an attempt is not inherited.  This uses up its token, so the caller must replace it."""
+    try:
+        _context_probe.reset(attempt.token)
+    except (ValueError, RuntimeError):  # the token belongs to another context, which may have used it
+        return False
+    return True
+
+
+def _block_runner(frame: FrameType) -> object:
+    """Return what identifies a block, given the frame that enters or leaves it."""
+    # An exit stack enters and leaves in two different methods.
+    return frame.f_locals.get("self", frame) if frame.f_globals is vars(contextlib) else frame
+
+
+class LockOwnership:
+    """The attempts and open blocks of one `Lock`.  Call its methods in the application's task or thread."""
+
+    def __init__(self, name: bytes) -> None:
+        self._lock_name = name
+        self._mutex = RLock()  # reentrant, because the garbage collector may end a block at any point
+        self._blocks: list[_Block] = []
+        self._acquisitions: list[tuple[object, HeldLock]] = []
+        """Callers and their acquisitions: those that were lost but never released, then the latest."""
+
+    def _own_attempt(self) -> AcquireAttempt | None:
+        attempts = _latest_attempts.get(None)
+        return attempts.get(self) if attempts else None
+
+    def begin_attempt(self) -> AcquireAttempt:
+        """Record that the calling task tries to acquire the lock."""
+        previous, caller, block = self._own_attempt(), object(), None
+        if previous is not None and _was_made_in_this_context(previous):
+            caller = previous.caller
+            if previous.block in self._blocks:
+                block = previous.block
+        attempts = WeakKeyDictionary(_latest_attempts.get(None) or {})
+        attempt = attempts[self] = AcquireAttempt(caller, _context_probe.set(None), block=block)
+        _latest_attempts.set(attempts)
+        return attempt
+
+    def record_acquisition(self, attempt: AcquireAttempt, held: HeldLock) -> None:
+        """Record that an attempt succeeded.  Any thread may call this."""
+        with self._mutex:
+            self._acquisitions = [
+                (caller, earlier)
+                for caller, earlier in self._acquisitions
+                if not earlier.is_released and caller is not attempt.caller
+            ]
+            self._acquisitions.append((attempt.caller, held))
+            attempt.held = held
+
+    def _own_acquisition(self) -> tuple[bool, HeldLock | None]:
+        """Return whether the caller's attempts determine its acquisition and, if so, that acquisition."""
+        attempt = self._own_attempt()
+        if attempt is None:
+            return False, None
+        if attempt.held is None:  # the caller may still hold the lock from an earlier attempt
+            return True, next((held for caller, held in self._acquisitions if caller is attempt.caller), None)
+        if attempt.held.is_lost or not attempt.held.is_released:
+            return True, attempt.held
+        # A second release must not end the block that another task has entered since.
+        return bool(self._blocks), None
+
+    def current(self) -> HeldLock | None:
+        """Return the caller's unreleased acquisition, or the latest one if the caller made no attempt."""
+        with self._mutex:
+            is_known, held = self._own_acquisition()
+            if not is_known and self._acquisitions:
+                held = self._acquisitions[-1][1]
+        return None if held is None or held.is_released else held
+
+    def choose_for_release(self) -> HeldLock | None:
+        """Return the acquisition that ``release()`` refers to, or raise `RuntimeError` if that is unknown."""
+        with self._mutex:
+            if not self._own_acquisition()[0]:
+                outstanding = [entry for entry in self._acquisitions if not entry[1].is_released]
+                if len(outstanding) > 1:
+                    # Count this call against a lost acquisition, so that the last release frees the lock.
+                    self._acquisitions.remove(outstanding[0])
+                    raise RuntimeError(AMBIGUOUS_OWNER_MESSAGE.format(name=self._lock_name))
+            return self.current()
+
+    def enter_block(self, frame: FrameType, held: HeldLock) -> None:
+        """Record that ``frame`` entered a block that acquired ``held``."""
+        block, attempt = _Block(_block_runner(frame), held), self._own_attempt()
+        if attempt is not None and attempt.held is held:  # tasks that share a context overwrite attempts
+            attempt.block = block
+        with self._mutex:
+            self._blocks.append(block)
+
+    def leave_block(self, frame: FrameType, has_error: bool) -> HeldLock | None:
+        """
+        Return the acquisition of the block that ``frame`` leaves.
+
+        Raises:
+            RuntimeError: The block cannot be identified, and has no error of its own to propagate.
+        """
+        runner, attempt = _block_runner(frame), self._own_attempt()
+        with self._mutex:
+            block = next((block for block in reversed(self._blocks) if block.runner is runner), None)
+            if block is None:
+                if attempt and attempt.held and not attempt.held.is_released and attempt.block is None:
+                    return attempt.held  # acquire(), then ExitStack.push(lock)
+                if not self._blocks:
+                    return self.current()
+                if len(self._blocks) > 1:
+                    self._discard_block_that_holds_nothing()
+                    if has_error:
+                        return None
+                    raise RuntimeError(AMBIGUOUS_OWNER_MESSAGE.format(name=self._lock_name))
+                block = self._blocks[0]
+            held = block.held
+            if held.is_released and attempt is not None and attempt.block is block:
+                held = self._own_acquisition()[1] or held  # the block released the lock and took it again
+            self._close_block(block)
+            return held
+
+    def _close_block(self, block: _Block) -> None:
+        self._blocks.remove(block)
+        block.runner = None  # the context keeps the block, and a frame would keep all its local variables
+
+    def _discard_block_that_holds_nothing(self) -> None:
+        """Count an unidentified exit against a block that is over, so that the last exit frees the lock."""
+        block = min(self._blocks, key=lambda block: not (block.held.is_lost or block.held.is_released))
+        self._close_block(block)
+        self._acquisitions = [entry for entry in self._acquisitions if entry[1] is not block.held]
