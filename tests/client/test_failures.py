@@ -4,6 +4,7 @@ import gc
 import weakref
 from contextlib import AsyncExitStack, asynccontextmanager
 from contextvars import Context
+from functools import partial
 from itertools import count
 from unittest import mock
 
@@ -139,6 +140,25 @@ class LockOwnershipTests(ClusterClientCase):
         self.assertTrue(self.is_held())
         self.leave(current)
         self.assertFalse(self.is_held())
+
+    def test_context_manager_that_delegates_to_a_lock_releases_its_own_acquisition(self):
+        wrapper = _LockWrapper(self.lock)
+        for make_block in (_with_statement, _exit_stack):
+            for lost_ends_first in (True, False):
+                lost, current = self.lost_and_current_blocks(lambda _, make=make_block: make(wrapper))
+                self.leave(lost if lost_ends_first else current)
+                self.assertEqual(lost_ends_first, self.is_held())
+                self.leave(current if lost_ends_first else lost)
+                self.assertFalse(self.is_held())
+
+    def test_worker_that_enters_and_leaves_for_several_blocks_does_not_identify_them(self):
+        async def work():
+            leave = partial(self.lock.__aexit__, None, None, None)
+            for call in (self.lock.__aenter__, lambda: self.lock.lease.revoke(), self.lock.__aenter__, leave):
+                await call()
+
+        self.assertRaises(RuntimeError, self.in_new_task, work)
+        self.assertTrue(self.is_held())
 
     def test_block_releases_a_lock_that_it_released_and_acquired_again(self):
         async def work():

@@ -23,14 +23,16 @@ AMBIGUOUS_OWNER_MESSAGE = (
     "cannot tell which acquisition of the lock {name!r} to release, because an earlier one was lost or its "
     "block is still open; nothing was released: use the HeldLock that acquire() returns"
 )
+_CONTEXT_MANAGER_METHODS = ("__enter__", "__exit__", "__aenter__", "__aexit__")
 
 
 @dataclass(eq=False)
 class _Block:
-    """An open ``with`` block: the frame or exit stack that runs it, and what it acquired."""
+    """An open ``with`` block: the frame or exit stack that runs it, what it acquired, and where."""
 
     runner: object
     held: HeldLock
+    entry_instruction: int | None
 
 
 @dataclass(eq=False)
@@ -65,10 +67,14 @@ def _was_made_in_this_context(attempt: AcquireAttempt) -> bool:
     return True
 
 
-def _block_runner(frame: FrameType) -> object:
-    """Return what identifies a block, given the frame that enters or leaves it."""
-    # An exit stack enters and leaves in two different methods.
-    return frame.f_locals.get("self", frame) if frame.f_globals is vars(contextlib) else frame
+def _block_runner(frame: FrameType) -> tuple[object, int | None]:
+    """Return what identifies a block and, if that is a frame, its current instruction."""
+    # Exit stacks, and context managers that delegate to a lock, enter and leave in two different methods.
+    while frame.f_globals is not vars(contextlib):
+        if frame.f_code.co_name not in _CONTEXT_MANAGER_METHODS or frame.f_back is None:
+            return frame, frame.f_lasti
+        frame = frame.f_back
+    return frame.f_locals.get("self", frame), None
 
 
 class LockOwnership:
@@ -141,7 +147,8 @@ class LockOwnership:
 
     def enter_block(self, frame: FrameType, held: HeldLock) -> None:
         """Record that ``frame`` entered a block that acquired ``held``."""
-        block, attempt = _Block(_block_runner(frame), held), self._own_attempt()
+        runner, instruction = _block_runner(frame)
+        block, attempt = _Block(runner, held, instruction), self._own_attempt()
         if attempt is not None and attempt.held is held:  # tasks that share a context overwrite attempts
             attempt.block = block
         with self._mutex:
@@ -154,9 +161,11 @@ class LockOwnership:
         Raises:
             RuntimeError: The block cannot be identified, and has no error of its own to propagate.
         """
-        runner, attempt = _block_runner(frame), self._own_attempt()
+        (runner, instruction), attempt = _block_runner(frame), self._own_attempt()
         with self._mutex:
             block = next((block for block in reversed(self._blocks) if block.runner is runner), None)
+            if block is not None and instruction is not None and instruction == block.entry_instruction:
+                block = None  # not a `with` statement, but a worker's loop that runs calls for any block
             if block is None:
                 if attempt and attempt.held and not attempt.held.is_released and attempt.block is None:
                     return attempt.held  # acquire(), then ExitStack.push(lock)
