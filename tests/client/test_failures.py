@@ -160,6 +160,21 @@ class LockOwnershipTests(ClusterClientCase):
         self.assertRaises(RuntimeError, self.in_new_task, work)
         self.assertTrue(self.is_held())
 
+    def test_pushed_lock_that_was_released_early_does_not_end_another_block(self):
+        other = _with_statement(self.lock)
+
+        async def work():
+            async with AsyncExitStack() as stack:
+                await self.lock.acquire()
+                stack.push_async_exit(self.lock)
+                await self.lock.release()
+                await Context().run(start, other.__aenter__())
+
+        self.in_new_task(work)
+        self.assertTrue(self.is_held())
+        self.leave(other)
+        self.assertFalse(self.is_held())
+
     def test_block_releases_a_lock_that_it_released_and_acquired_again(self):
         async def work():
             async with self.lock:

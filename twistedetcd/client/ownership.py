@@ -167,7 +167,13 @@ class LockOwnership:
             if block is not None and instruction is not None and instruction == block.entry_instruction:
                 block = None  # not a `with` statement, but a worker's loop that runs calls for any block
             if block is None:
-                if attempt and attempt.held and not attempt.held.is_released and attempt.block is None:
+                is_exit_stack = instruction is None
+                if (
+                    attempt
+                    and attempt.held
+                    and attempt.block is None
+                    and (is_exit_stack or not attempt.held.is_released)
+                ):
                     return attempt.held  # acquire(), then ExitStack.push(lock)
                 if not self._blocks:
                     return self.current()
