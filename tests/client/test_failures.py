@@ -175,6 +175,15 @@ class LockOwnershipTests(ClusterClientCase):
         self.leave(other)
         self.assertFalse(self.is_held())
 
+    def test_block_releases_a_lock_that_it_lost_and_acquired_again(self):
+        async def work():
+            async with self.lock as held:
+                await held.lease.revoke()
+                await self.lock.acquire()
+
+        self.in_new_task(work)
+        self.assertFalse(self.is_held())
+
     def test_block_releases_a_lock_that_it_released_and_acquired_again(self):
         async def work():
             async with self.lock:

@@ -9,9 +9,11 @@ another thread or context.  The caller of ``release()`` is identified by its con
 from __future__ import annotations
 
 import contextlib
+import sys
 from contextvars import ContextVar, Token
 from dataclasses import dataclass
 from threading import RLock
+from traceback import walk_stack
 from types import FrameType
 from typing import TYPE_CHECKING
 from weakref import WeakKeyDictionary
@@ -45,12 +47,14 @@ class AcquireAttempt:
         token: Proves whether a later attempt is made in the same context or in a copy of it.
         held: The acquisition; ``None`` while the attempt is pending, and if it failed.
         block: The block that made the attempt, or whose released acquisition it replaces.
+        is_inside_block: Whether the body of ``block`` made the attempt, which then replaces a lost one too.
     """
 
     caller: object
     token: Token[None]
     held: HeldLock | None = None
     block: _Block | None = None
+    is_inside_block: bool = False
 
 
 _context_probe: ContextVar[None] = ContextVar("probe")
@@ -100,6 +104,8 @@ class LockOwnership:
                 block = previous.block
         attempts = WeakKeyDictionary(_latest_attempts.get(None) or {})
         attempt = attempts[self] = AcquireAttempt(caller, _context_probe.set(None), block=block)
+        if block is not None:
+            attempt.is_inside_block = any(frame is block.runner for frame, _ in walk_stack(sys._getframe()))
         _latest_attempts.set(attempts)
         return attempt
 
@@ -184,8 +190,8 @@ class LockOwnership:
                     raise RuntimeError(AMBIGUOUS_OWNER_MESSAGE.format(name=self._lock_name))
                 block = self._blocks[0]
             held = block.held
-            if held.is_released and attempt is not None and attempt.block is block:
-                held = self._own_acquisition()[1] or held  # the block released the lock and took it again
+            if attempt and attempt.block is block and (held.is_released or attempt.is_inside_block):
+                held = self._own_acquisition()[1] or held  # the block took the lock again
             self._close_block(block)
             return held
 
