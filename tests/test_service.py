@@ -32,6 +32,7 @@ from twisted.trial.unittest import SynchronousTestCase, TestCase
 from twisted.web.client import Agent, FileBodyProducer, HTTPConnectionPool, readBody
 from twisted.web.resource import Resource
 
+from tests.interop.servers import free_ports
 from tests.unix_sockets import socket_path
 from twistedetcd import service
 from twistedetcd.backends.memory import MemoryBackend
@@ -302,7 +303,14 @@ class LifecycleTests(ServiceCase):
 
     @inlineCallbacks
     def test_fifty_restarts_leak_no_descriptors_threads_or_timers(self) -> Any:
-        pair = [self.build(), self.build(directory=os.path.join(self.directory, "two"), name="two")]
+        pair = []
+        for name in ("one", "two"):
+            # A restart reuses its ports, and another process can take an ephemeral one in between.
+            client, peer = ((f"http://127.0.0.1:{port}",) for port in free_ports(2))
+            config = config_of(os.path.join(self.directory, name), name=name)
+            config = dataclasses.replace(config, listen_client_urls=client, listen_peer_urls=peer)
+            pair.append(EtcdService(config, reactor))
+        self.services += pair
         left = set()
         for cycle in range(50):
             for etcd in pair:
