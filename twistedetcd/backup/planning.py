@@ -53,6 +53,14 @@ def plan_restore(coverage: Coverage, point: RestorePoint, warn: Callable[[str], 
         raise BackupError(f"{error}; {_describe_nearest_points(coverage, point)}") from error
 
 
+def offers_point(coverage: Coverage, point: RestorePoint) -> bool:
+    """Return whether ``backup list`` offers a revision or time."""
+    if point.revision is not None:
+        return any(one.first_revision <= point.revision <= one.last_revision for one in coverage.ranges)
+    times = (interval for one in coverage.ranges for interval in one.times)
+    return point.time_ms is not None and any(first <= point.time_ms <= last for first, last in times)
+
+
 def no_snapshot_message(timeline_id: str) -> str:
     """Return the error message for a timeline that cannot restore anything."""
     return f"timeline {timeline_id} has no verified snapshot (a .db file with its .sha256 file)"

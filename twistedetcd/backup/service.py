@@ -185,9 +185,8 @@ class BackupService(Service):
             self._poll_timer.cancel()
         self._confirmation_job.cancel()
         self._snapshot_scheduler.stop()
-        self._recorder.cut_segment()
         self._archive_job.next_attempt_time = -inf
-        self._archive_job.start()
+        self._archive_now()
         archiving = self._archive_job.current_run or succeed(None)
         return archiving.addTimeout(STOP_TIMEOUT_SECONDS, self._member.clock).addCallback(self._on_stopped)
 

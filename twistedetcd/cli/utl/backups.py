@@ -15,7 +15,13 @@ from twistedetcd.backup.catalog import Timeline
 from twistedetcd.backup.coverage import MILLISECOND, UNIX_EPOCH, Coverage, format_time
 from twistedetcd.backup.histories import group_by_history
 from twistedetcd.backup.names import SnapshotFile
-from twistedetcd.backup.planning import RestorePlan, RestorePoint, no_snapshot_message, plan_restore
+from twistedetcd.backup.planning import (
+    RestorePlan,
+    RestorePoint,
+    no_snapshot_message,
+    offers_point,
+    plan_restore,
+)
 from twistedetcd.backup.replay import Replay, ReplayGoal
 from twistedetcd.backup.targets import create_private_file
 from twistedetcd.cli.errors import bad_arguments_error
@@ -187,7 +193,7 @@ class BackupArchive:
             plan = plan_restore(coverage, point, source.warn)
         except BackupError as error:
             for other in (one for group in histories if coverage in group for one in group):
-                if other is not coverage and _has_point(other, point):
+                if other is not coverage and offers_point(other, point):
                     raise BackupError(
                         f"{error}; --timeline={other.timeline.id} has the requested point"
                     ) from error
@@ -256,14 +262,6 @@ class BackupArchive:
         time_ms = plan.time_ms or (replay.time_ms if coverage.is_entry_dated(replay.index) else 0)
         time = f" as of {format_time(time_ms)}" if time_ms else ""
         self._print_notice(f"restored revision {replay.revision}{time} to {path}")
-
-
-def _has_point(coverage: Coverage, point: RestorePoint) -> bool:
-    """Return whether ``backup list`` offers a revision or time."""
-    if point.revision is not None:
-        return any(one.first_revision <= point.revision <= one.last_revision for one in coverage.ranges)
-    times = (interval for one in coverage.ranges for interval in one.times)
-    return point.time_ms is not None and any(first <= point.time_ms <= last for first, last in times)
 
 
 def _describe_other_snapshots(timeline: Timeline, unusable: SnapshotFile) -> str:
