@@ -711,8 +711,16 @@ class MemberError(Exception):
     """The member cannot start or keep running.  The message is one sentence addressed to the operator."""
 
 
+class DataDamagedError(MemberError):
+    """This member's own data has provably changed since it was written.  The message names the file."""
+
+
 class BackendError(MemberError):
     """The storage backend is locked, unreadable, full, or in an unsupported format."""
+
+
+class StoreDamagedError(BackendError, DataDamagedError):
+    """The store's records do not match the checksum that was committed with them."""
 
 
 class StoreInDoubtError(BackendError):
@@ -725,6 +733,10 @@ class WALError(MemberError):
 
 class WALCorruptError(WALError):
     """A previously synced WAL record is corrupt.  The message gives the file and offset."""
+
+
+class WALDamagedError(WALCorruptError, DataDamagedError):
+    """A corrupt WAL record is followed by other records, so it is not a torn write."""
 
 
 class WALSnapshotError(WALError):

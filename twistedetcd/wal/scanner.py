@@ -19,7 +19,7 @@ import re
 from collections.abc import Callable, Iterator
 from typing import Final, NamedTuple
 
-from twistedetcd.errors import WALCorruptError
+from twistedetcd.errors import WALCorruptError, WALDamagedError
 from twistedetcd.util.checksum import crc32c
 from twistedetcd.util.varint import LOW_14_BITS_MASK, TWO_BYTE_VARINT_PREFIXES
 from twistedetcd.wal.record import CRC, CRC_VARINT_FINAL_BYTE_TABLE, ENTRY, build_record_framing
@@ -162,13 +162,13 @@ class RecordScanner:
             data = self._buffer[header.data_start : start + length]
             if header.kind == CRC:
                 if data or self.crc not in (None, header.crc):
-                    raise self.build_corruption_error(
+                    raise self._build_framing_error(
                         "the checksum does not match the end of the previous segment"
                     )
                 self.crc = header.crc
             else:
                 if self.crc is None or self.offset == 0:
-                    raise self.build_corruption_error("the segment does not begin with its checksum record")
+                    raise self._build_framing_error("the segment does not begin with its checksum record")
                 crc = crc32c(data, self.crc)
                 if crc != header.crc:
                     self._handle_invalid_record(length, "the checksum does not match")
@@ -208,6 +208,13 @@ class RecordScanner:
         """Return a corruption error with the file name and the current record's offset."""
         return WALCorruptError(f"{self._file_name} is corrupt at offset {self.offset}: {reason}")
 
+    def _build_framing_error(self, reason: str) -> WALCorruptError:
+        """Return the error for a bad frame or checksum: `WALDamagedError` unless it ends the WAL."""
+        error = self.build_corruption_error(reason)
+        if self._is_last_segment and not self._has_record_from(self.offset + _LENGTH_FIELD_BYTES):
+            return error
+        return WALDamagedError(*error.args)
+
     def _fill_buffer(self, length: int) -> int:
         """Buffer up to ``length`` bytes from `offset`, and return their position in the buffer."""
         at = self.offset - self._buffer_offset
@@ -242,8 +249,8 @@ class RecordScanner:
 
     def _handle_garbage_tail(self, reason: str) -> None:
         """Treat an invalid length field as a torn write, or raise a corruption error if a record follows."""
-        if self._has_record_header() or self._has_record_after_offset():
-            raise self.build_corruption_error(reason)
+        if self._has_record_header() or self._has_record_from(self.offset):
+            raise self._build_framing_error(reason)
         self._mark_tail_torn(reason)
         self.has_garbage_tail = True
 
@@ -255,13 +262,13 @@ class RecordScanner:
             )
         )
 
-    def _has_record_after_offset(self) -> bool:
+    def _has_record_from(self, offset: int) -> bool:
         """
-        Return whether a frame starts anywhere after `offset`.
+        Return whether a frame starts at or after ``offset``.
 
         Only the framing is checked, because each checksum depends on the unreadable bytes before it.
         """
-        for start in range(self.offset, self._file_size, READ_WINDOW_BYTES):
+        for start in range(offset, self._file_size, READ_WINDOW_BYTES):
             window = self._read_file_range(
                 start, min(READ_WINDOW_BYTES + SECTOR_BYTES, self._file_size - start)
             )
@@ -286,13 +293,13 @@ class RecordScanner:
         record_offset = self.offset + _LENGTH_FIELD_BYTES
         start = record_offset - self._buffer_offset
         if not has_zero_sector(memoryview(self._buffer)[start : start + length], record_offset):
-            raise self.build_corruption_error(reason)
+            raise self._build_framing_error(reason)
         self._check_record_header(length, length)
         self._mark_tail_torn(reason)
 
     def _mark_tail_torn(self, reason: str) -> None:
         if not self._is_last_segment:
-            raise self.build_corruption_error(reason)
+            raise self._build_framing_error(reason)
         self.has_torn_tail = True
 
     def _check_record_header(self, length: int, available: int) -> None:
@@ -308,9 +315,9 @@ class RecordScanner:
         try:
             header = _parse_record_header(head, 0, len(head), length)
         except _MalformedHeaderError:
-            raise self.build_corruption_error("the record cannot be decoded") from None
+            raise self._build_framing_error("the record cannot be decoded") from None
         if header is not None and header.length != length:
-            raise self.build_corruption_error(
+            raise self._build_framing_error(
                 f"record length {header.length} differs from its length field, {length}"
             )
 
