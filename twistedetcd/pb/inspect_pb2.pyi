@@ -181,7 +181,7 @@ class OverviewRequest(_message.Message):
     def __init__(self) -> None: ...
 
 class MemberOverview(_message.Message):
-    __slots__ = ("ID", "name", "client_urls", "is_learner", "error", "applied_index", "size_bytes", "used_bytes", "quota_bytes", "requests")
+    __slots__ = ("ID", "name", "client_urls", "is_learner", "error", "applied_index", "size_bytes", "used_bytes", "quota_bytes", "requests", "pending_actions")
     ID_FIELD_NUMBER: _ClassVar[int]
     NAME_FIELD_NUMBER: _ClassVar[int]
     CLIENT_URLS_FIELD_NUMBER: _ClassVar[int]
@@ -192,6 +192,7 @@ class MemberOverview(_message.Message):
     USED_BYTES_FIELD_NUMBER: _ClassVar[int]
     QUOTA_BYTES_FIELD_NUMBER: _ClassVar[int]
     REQUESTS_FIELD_NUMBER: _ClassVar[int]
+    PENDING_ACTIONS_FIELD_NUMBER: _ClassVar[int]
     ID: int
     name: str
     client_urls: _containers.RepeatedScalarFieldContainer[str]
@@ -202,7 +203,8 @@ class MemberOverview(_message.Message):
     used_bytes: int
     quota_bytes: int
     requests: int
-    def __init__(self, ID: _Optional[int] = ..., name: _Optional[str] = ..., client_urls: _Optional[_Iterable[str]] = ..., is_learner: _Optional[bool] = ..., error: _Optional[str] = ..., applied_index: _Optional[int] = ..., size_bytes: _Optional[int] = ..., used_bytes: _Optional[int] = ..., quota_bytes: _Optional[int] = ..., requests: _Optional[int] = ...) -> None: ...
+    pending_actions: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, ID: _Optional[int] = ..., name: _Optional[str] = ..., client_urls: _Optional[_Iterable[str]] = ..., is_learner: _Optional[bool] = ..., error: _Optional[str] = ..., applied_index: _Optional[int] = ..., size_bytes: _Optional[int] = ..., used_bytes: _Optional[int] = ..., quota_bytes: _Optional[int] = ..., requests: _Optional[int] = ..., pending_actions: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class OverviewResponse(_message.Message):
     __slots__ = ("header", "members", "leader", "alarms", "oldest_revision")

@@ -24,6 +24,7 @@ from twistedetcd.raft.types import ConfChange, Entry, Snapshot
 from twistedetcd.server.after_apply import ClientOutput, PostApplySteps
 from twistedetcd.server.alarms import AlarmController
 from twistedetcd.server.apply_loop import ApplyLoop
+from twistedetcd.server.automation import AutomaticActions
 from twistedetcd.server.consensus.intake import RequestIntake
 from twistedetcd.server.consensus.raftnode import RaftNode
 from twistedetcd.server.coordination.clustering import Clustering
@@ -107,6 +108,7 @@ class BackgroundControllers(NamedTuple):
     alarm_controller: AlarmController
     corruption_checker: CorruptionChecker
     stall_monitor: StallMonitor
+    automatic_actions: AutomaticActions
     overload_rejections: OverloadRejections
     streams: StreamRegistry
     watch_driver: WatchDriver
@@ -157,6 +159,7 @@ class EtcdServer:
             controllers.stall_monitor,
             controllers.overload_rejections,
         )
+        self.automatic_actions = controllers.automatic_actions
         self.revision_sampler = controllers.revision_sampler
         self.revision_times = self.revision_sampler.revision_times
         self._background_controllers = controllers

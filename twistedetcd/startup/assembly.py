@@ -454,6 +454,7 @@ class MemberAssembly:
                 storage.store_hasher, consensus, alarm_controller
             ),
             stall_monitor=stalls,
+            automatic_actions=self._host_environment.automatic_actions,
             overload_rejections=self._refused_request_counts,
             streams=StreamRegistry(clock, stalls.has_leader, election_seconds),
             watch_driver=WatchDriver(clock, state.watches, self._failure_signal),

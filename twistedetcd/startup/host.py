@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 from twisted.internet.defer import execute
 from twisted.internet.interfaces import IReactorTime
@@ -20,6 +20,7 @@ from twistedetcd.interfaces import (
     RunInThread,
 )
 from twistedetcd.protocols.yielding import CPUYieldFunction, never_yield
+from twistedetcd.server.automation import AutomaticActions
 from twistedetcd.server.member import EtcdServer
 from twistedetcd.server.storage.defragmentation import ReplacementStore
 from twistedetcd.startup.initial_cluster import JoinInfo
@@ -66,3 +67,5 @@ class HostEnvironment:
     """Factories of additional interceptors, which run before the built-in ones."""
     yield_cpu: CPUYieldFunction = never_yield
     """Yields the CPU after a response to a single client."""
+    automatic_actions: AutomaticActions = field(default_factory=AutomaticActions)
+    """Records automatic actions, including those taken before the member is assembled."""

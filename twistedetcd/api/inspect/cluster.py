@@ -90,6 +90,7 @@ class ClusterInspectionAPI:
             used_bytes=member.pending.size_in_use_bytes(),
             quota_bytes=member.quota.reported_quota_bytes,
             requests=self._client_traffic.requests,
+            pending_actions=member.automatic_actions.pending.values(),
         )
         return succeed(overview.SerializeToString())
 

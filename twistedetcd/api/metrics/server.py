@@ -42,6 +42,7 @@ def collect(member: EtcdServer, feature_gates: Sequence[str]) -> Iterator[Metric
     yield from _raft_metrics(member)
     yield from _request_metrics(member)
     yield from _overload_metrics(member)
+    yield from _automatic_action_metrics(member)
     yield from _lease_metrics(member)
     yield from _watch_metrics(member)
     yield from _version_metrics(member)
@@ -150,6 +151,20 @@ def _overload_metrics(member: EtcdServer) -> Iterator[Metric]:
         "twistedetcd_requests_refused_total",
         "Requests refused for load, by limit.",
         [({"limit": limit}, count) for limit, count in sorted(member.overload_rejections.counts.items())],
+    )
+
+
+def _automatic_action_metrics(member: EtcdServer) -> Iterator[Metric]:
+    actions = member.automatic_actions
+    yield counters(
+        "twistedetcd_automatic_actions_total",
+        "Actions that this member took without a command.",
+        [({"action": action}, count) for action, count in sorted(actions.counts.items())],
+    )
+    yield gauges(
+        "twistedetcd_automatic_action_pending",
+        "1 while this member is waiting to take the action.",
+        [({"action": action}, action in actions.pending) for action in sorted(actions.counts)],
     )
 
 

@@ -2,7 +2,7 @@
 
 import { metrics, state } from "./api.js";
 import { count, hexID, int, number, size, time } from "./format.js";
-import { badge, bar, card, fill, h, live, table } from "./ui.js";
+import { badge, bar, card, fill, h, live, notice, table } from "./ui.js";
 
 const CHART_MS = 60000;
 const nameOf = ({ members }, id) => members.find((member) => member.ID === id)?.name ?? hexID(id);
@@ -100,6 +100,9 @@ function membersTable({ members, leader }) {
   ]), 4);
 }
 
+const pendingActions = (overview) => overview.members.flatMap((member) => (member.pending_actions ?? [])
+  .map((text) => notice("warn", h("strong", `Pending on ${nameOf(overview, member.ID)}: `), text)));
+
 const tile = ({ title, value, detail, tone }) => h("section.card.tile", { ariaLabel: title },
   h("h2.muted", title), h(tone ? `strong.${tone}` : "strong", value), h(".muted", detail));
 
@@ -112,6 +115,7 @@ export function clusterView(page, _, signal) {
     render(sample) {
       samples = [...samples.filter((one) => sample.at - one.at <= CHART_MS), sample];
       return h(".stack",
+        pendingActions(sample.overview),
         h(".tiles", TILES.map((describe) => describe(sample)).filter(Boolean).map(tile)),
         h(".halves", CHARTS.map((one) => chart(one, samples))),
         card("Members", null, membersTable(sample.overview)));

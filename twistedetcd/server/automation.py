@@ -1,0 +1,42 @@
+"""Reports the actions that a member takes without a command: in the log, in metrics and in the console."""
+
+from __future__ import annotations
+
+from collections import Counter
+
+from twisted.logger import Logger
+
+
+class AutomaticActions:
+    """
+    The automatic actions that a member has taken since it started, and those that it is waiting to take.
+
+    An action is named by a constant such as ``transfer_leadership``, which becomes a metric label.
+
+    Attributes:
+        counts: How often each action was taken.
+        pending: For each action that is waiting, a sentence that says what it waits for.
+    """
+
+    _log = Logger()
+
+    def __init__(self) -> None:
+        self.counts: Counter[str] = Counter()
+        self.pending: dict[str, str] = {}
+
+    def record(self, action: str, description: str) -> None:
+        """Log and count an action that was taken, which is then no longer pending."""
+        self.clear_pending(action)
+        self.counts[action] += 1
+        self._log.warn("automatic action {action}: {description}", action=action, description=description)
+
+    def set_pending(self, action: str, description: str) -> bool:
+        """Show that an action is waiting. Return whether the description is new, and so worth logging."""
+        is_new = self.pending.get(action) != description
+        self.pending[action] = description
+        self.counts[action] += 0  # Prometheus computes an increase only from an earlier sample.
+        return is_new
+
+    def clear_pending(self, action: str) -> None:
+        """Stop showing an action as waiting, if it was."""
+        self.pending.pop(action, None)
