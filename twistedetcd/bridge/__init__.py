@@ -3,6 +3,7 @@ What `twistedetcd.aio` and `twistedetcd.sync` share: the Twisted client, running
 
 - ``thread``: a private reactor, and the jobs that other threads give it.
 - ``session``: a client or an embedded member on such a reactor, and their replacement after a fork.
+- ``methods``: the one list of client methods that both forward unchanged.
 - ``handles``: the parts of watches, mirrors, leases and locks that do not depend on how the caller waits.
 
 No application code runs in that thread, so a busy event loop or a blocked caller never delays a keepalive.

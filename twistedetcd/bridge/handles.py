@@ -6,17 +6,17 @@ They prepare calls for the reactor's thread (jobs); the subclasses await or bloc
 
 from __future__ import annotations
 
-import inspect
 import weakref
 from collections import deque
-from collections.abc import AsyncIterable, AsyncIterator, Callable, Iterable, Mapping, Sequence
+from collections.abc import AsyncIterable, AsyncIterator, Callable, Mapping, Sequence
 from contextlib import suppress
-from functools import cache, partial, update_wrapper
-from typing import Any, Generic, Self, TypeVar
+from functools import cache, partial
+from typing import Generic, Self, TypeVar
 
 from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
+from twistedetcd.bridge.methods import ClientMethods
 from twistedetcd.bridge.session import ClientSession, PerProcessValue
 from twistedetcd.bridge.thread import ReactorJob, ReactorThread
 from twistedetcd.client.channel import CALL_TIMEOUT_SECONDS
@@ -37,37 +37,6 @@ from twistedetcd.pb.kv_pb2 import Event, KeyValue
 ItemT = TypeVar("ItemT")
 ReactorObjectT = TypeVar("ReactorObjectT")
 HolderT = TypeVar("HolderT", bound=Holder)
-
-
-def copy_method_metadata(wrapper: Any, method: Any) -> None:
-    """Give a wrapper the name, docstring and signature of a Twisted client's method, without the Deferred."""
-    update_wrapper(wrapper, method, ("__name__", "__doc__"))
-    signature = inspect.signature(method)
-    result = signature.return_annotation.removeprefix("Deferred[").removesuffix("]")
-    wrapper.__signature__ = signature.replace(return_annotation=result)
-
-
-def make_call_binder(method: Callable[..., ItemT]) -> Callable[..., Callable[[], ItemT]]:
-    """
-    Return a function that binds arguments to ``method``, for a call in the reactor's thread.
-
-    Arguments that are declared as ``Iterable`` are read in the caller's thread.  A generator may block, use
-    thread-local state or call the client, none of which works in the reactor's thread.
-    """
-    signature = inspect.signature(method)
-    names = [name for name, one in signature.parameters.items() if "Iterable[" in str(one.annotation)]
-    if not names:
-        return partial(partial, method)
-
-    def bind(*arguments: Any, **keywords: Any) -> Callable[[], ItemT]:
-        bound = signature.bind(*arguments, **keywords)
-        for name in names:
-            value = bound.arguments.get(name)
-            if isinstance(value, Iterable) and not isinstance(value, str):
-                bound.arguments[name] = list(value)
-        return partial(method, *bound.args, **bound.kwargs)
-
-    return bind
 
 
 class CrossThreadBatchQueue(Generic[ItemT]):
@@ -390,7 +359,7 @@ class BaseTransaction:
         self._transaction.delete(key)
 
 
-class BaseClient:
+class BaseClient(ClientMethods):
     """Base class of the asyncio and blocking clients, which run a Twisted client in a background thread."""
 
     def __init__(self, session: PerProcessValue[ClientSession]) -> None:

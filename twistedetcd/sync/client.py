@@ -1,76 +1,34 @@
-"""
-The blocking client and embedded member::
-
-    with sync.connect("127.0.0.1:2379") as client:
-        client.put("greeting", "hello")
-
-Threads may share every object.  Ctrl-C cancels the call in flight, and so does an elapsed ``timeout``, in
-seconds, which raises `CallTimeoutError`.  Clients, locks, elections and mirrors reconnect after a fork;
-watches, leases and acquisitions stay with the parent.
-"""
+"""The blocking client and its handles: watches, mirrors, leases, locks and elections."""
 
 from __future__ import annotations
 
 import sys
-import threading
 from collections.abc import (
     Callable,
-    Generator,
-    Iterable,
     Mapping,
 )
-from contextlib import contextmanager, suppress
+from contextlib import suppress
 from functools import partial
-from typing import Concatenate, NamedTuple, ParamSpec, Self, TypeVar, Unpack
-
-from twisted.internet.defer import Deferred, succeed
+from typing import Any, Self, TypeVar
 
 from twistedetcd.bridge import handles
-from twistedetcd.bridge.session import EmbeddedMember, open_session_per_process
+from twistedetcd.bridge.methods import CallBinder
 from twistedetcd.bridge.thread import ReactorJob
 from twistedetcd.client import election, lock, stm
-from twistedetcd.client.client import ConnectOptions, EtcdClient
 from twistedetcd.client.queue import DEFAULT_LEASE_TTL_SECONDS, Holder
-from twistedetcd.config import Config
-from twistedetcd.config.options import Options
 from twistedetcd.errors import CallTimeoutError, EtcdError
 from twistedetcd.pb.kv_pb2 import Event, KeyValue
-
-__all__ = ["Client", "Election", "HeldLock", "Leadership", "Lease", "Lock", "Member", "Mirror", "Stream"]
-__all__ += ["Transaction", "Watch", "connect", "serve"]
+from twistedetcd.sync.jobs import close_session, wait_for_reactor_job
 
 T = TypeVar("T")
 H = TypeVar("H", bound=Holder)
-P = ParamSpec("P")
 
 
-def _wait_for_reactor_job(job: ReactorJob[T], timeout: float | None = None) -> T:
-    """Block on a call in the reactor's thread, and cancel it if the wait is interrupted or times out."""
-    done = threading.Lock()
-    done.acquire()
-    try:
-        job.start(done.release)
-        if timeout is not None and timeout <= 0:  # jobs start in order, so this one gets its chance first
-            _wait_for_reactor_job(ReactorJob(job.thread, partial(succeed, None)))
-        if not done.acquire(timeout=-1 if timeout is None else max(timeout, 0)):
-            raise CallTimeoutError(f"waiting for etcd timed out after {timeout:g} s")
-    except BaseException:
-        job.cancel()
-        raise
-    return job.result()
-
-
-def _wrap_as_blocking_method(
-    method: Callable[Concatenate[EtcdClient, P], Deferred[T]],
-) -> Callable[Concatenate[Client, P], T]:
-    """Wrap a method of the Twisted client as a blocking method."""
-    bind = handles.make_call_binder(method)
-
-    def call_client_method(self: Client, /, *arguments: P.args, **keywords: P.kwargs) -> T:
+def _wrap_as_blocking_method(bind: CallBinder) -> Callable[..., Any]:
+    def call_client_method(self: Client, /, *arguments: Any, **keywords: Any) -> Any:
         thread, client, _ = self._get_client_session()
-        return _wait_for_reactor_job(ReactorJob(thread, bind(client, *arguments, **keywords)))
+        return wait_for_reactor_job(ReactorJob(thread, bind(client, *arguments, **keywords)))
 
-    handles.copy_method_metadata(call_client_method, method)
     return call_client_method
 
 
@@ -81,7 +39,7 @@ class Stream(handles.BaseStream[T]):
         """Wait for the next item, or return ``None`` at the end."""
         item = self._pop_buffered_item()
         try:
-            while item is None and _wait_for_reactor_job(self._make_wait_for_items_job(), timeout):
+            while item is None and wait_for_reactor_job(self._make_wait_for_items_job(), timeout):
                 item = self._pop_buffered_item()
         finally:
             del self  # a traceback must not keep an abandoned loop alive
@@ -126,7 +84,7 @@ class Mirror(handles.BaseMirror):
 
     def wait_synced(self, timeout: float | None = None) -> None:
         """Wait until the initial keys are loaded."""
-        _wait_for_reactor_job(self._make_wait_synced_job(), timeout)
+        wait_for_reactor_job(self._make_wait_synced_job(), timeout)
 
     def __iter__(self) -> Stream[Event]:
         return Stream(self._create_event_queue())
@@ -145,12 +103,12 @@ class Lease(handles.BaseLease):
     def revoke(self) -> None:
         """Revoke the lease, which deletes all keys attached to it."""
         if not self.is_over:
-            _wait_for_reactor_job(ReactorJob(self._reactor_thread, self._lease.revoke))
+            wait_for_reactor_job(ReactorJob(self._reactor_thread, self._lease.revoke))
 
     def wait_ended(self, timeout: float | None = None) -> None:
         """Wait until the lease is revoked or has expired."""
         if not self.is_over:
-            _wait_for_reactor_job(ReactorJob(self._reactor_thread, lambda: self._lease.ended), timeout)
+            wait_for_reactor_job(ReactorJob(self._reactor_thread, lambda: self._lease.ended), timeout)
 
     def __enter__(self) -> Self:
         return self
@@ -171,17 +129,17 @@ class _LockOrLeadership(handles.BaseLockOrLeadershipHandle[H]):
 
     def release(self) -> None:
         """Release this lock or leadership.  This never affects a later acquisition."""
-        _wait_for_reactor_job(ReactorJob(self._reactor_thread, self._lock_or_leadership.release))
+        wait_for_reactor_job(ReactorJob(self._reactor_thread, self._lock_or_leadership.release))
 
     def __enter__(self) -> Self:
         return self
 
     def __exit__(self, kind: type[BaseException] | None, *exception: object) -> None:
         if kind is None:
-            _wait_for_reactor_job(ReactorJob(self._reactor_thread, self._verify_held_and_release))
+            wait_for_reactor_job(ReactorJob(self._reactor_thread, self._verify_held_and_release))
         else:
             with suppress(EtcdError):  # the block's own exception takes precedence
-                _wait_for_reactor_job(self._make_timed_release_job())
+                wait_for_reactor_job(self._make_timed_release_job())
 
 
 class HeldLock(_LockOrLeadership[lock.HeldLock]):
@@ -193,7 +151,7 @@ class Leadership(_LockOrLeadership[election.Leadership]):
 
     def proclaim(self, value: str | bytes) -> None:
         """Publish a new value to the observers, or raise `ElectionNotLeaderError`."""
-        _wait_for_reactor_job(
+        wait_for_reactor_job(
             ReactorJob(self._reactor_thread, partial(self._lock_or_leadership.proclaim, value))
         )
 
@@ -229,14 +187,14 @@ class Lock(handles.BaseLock):
         """
         thread = self._get_client_session().thread
         if timeout is None or timeout > 0:
-            return HeldLock(thread, _wait_for_reactor_job(self._acquire(), timeout))
-        if held := _wait_for_reactor_job(self._try_acquire()):
+            return HeldLock(thread, wait_for_reactor_job(self._acquire(), timeout))
+        if held := wait_for_reactor_job(self._try_acquire()):
             return HeldLock(thread, held)
         raise CallTimeoutError("the lock is not free, and the timeout is 0")
 
     def try_acquire(self) -> bool:
         """Acquire the lock only if it has no holder and no waiters, and return whether that succeeded."""
-        return _wait_for_reactor_job(self._try_acquire()) is not None
+        return wait_for_reactor_job(self._try_acquire()) is not None
 
     def release(self) -> None:
         """
@@ -272,14 +230,14 @@ class Election(handles.BaseElection):
         """
         thread = self._get_client_session().thread
         if timeout is None or timeout > 0:
-            return Leadership(thread, _wait_for_reactor_job(self._make_campaign_job(value), timeout))
-        if leadership := _wait_for_reactor_job(self._make_try_campaign_job(value)):
+            return Leadership(thread, wait_for_reactor_job(self._make_campaign_job(value), timeout))
+        if leadership := wait_for_reactor_job(self._make_try_campaign_job(value)):
             return Leadership(thread, leadership)
         raise CallTimeoutError("the election has another candidate, and the timeout is 0")
 
     def leader(self) -> KeyValue | None:
         """Return the current leader's key and value, or ``None`` if there is no leader."""
-        return _wait_for_reactor_job(
+        return wait_for_reactor_job(
             ReactorJob(self._get_client_session().thread, self._get_reactor_election().leader)
         )
 
@@ -293,50 +251,11 @@ class Transaction(handles.BaseTransaction):
 
     def get(self, key: str | bytes) -> bytes | None:
         """Return the value of a key, or ``None`` if the key does not exist."""
-        return _wait_for_reactor_job(ReactorJob(self._reactor_thread, partial(self._transaction.get, key)))
+        return wait_for_reactor_job(ReactorJob(self._reactor_thread, partial(self._transaction.get, key)))
 
 
-class Client(handles.BaseClient):
+class Client(handles.BaseClient, wrap=_wrap_as_blocking_method):
     """A blocking etcd client; see `connect`.  Keys and values may be ``str`` or bytes; results are bytes."""
-
-    get = _wrap_as_blocking_method(EtcdClient.get)
-    range = _wrap_as_blocking_method(EtcdClient.range)
-    put = _wrap_as_blocking_method(EtcdClient.put)
-    delete = _wrap_as_blocking_method(EtcdClient.delete)
-    txn = _wrap_as_blocking_method(EtcdClient.txn)
-    compact = _wrap_as_blocking_method(EtcdClient.compact)
-    history = _wrap_as_blocking_method(EtcdClient.history)
-    diff = _wrap_as_blocking_method(EtcdClient.diff)
-    plan_revert = _wrap_as_blocking_method(EtcdClient.plan_revert)
-    revert = _wrap_as_blocking_method(EtcdClient.revert)
-    usage = _wrap_as_blocking_method(EtcdClient.usage)
-    top = _wrap_as_blocking_method(EtcdClient.top)
-    call = _wrap_as_blocking_method(EtcdClient.call)
-    snapshot = _wrap_as_blocking_method(EtcdClient.snapshot)
-    members = _wrap_as_blocking_method(EtcdClient.members)
-    add_member = _wrap_as_blocking_method(EtcdClient.add_member)
-    update_member = _wrap_as_blocking_method(EtcdClient.update_member)
-    promote_member = _wrap_as_blocking_method(EtcdClient.promote_member)
-    remove_member = _wrap_as_blocking_method(EtcdClient.remove_member)
-    status = _wrap_as_blocking_method(EtcdClient.status)
-    defragment = _wrap_as_blocking_method(EtcdClient.defragment)
-    alarms = _wrap_as_blocking_method(EtcdClient.alarms)
-    disarm = _wrap_as_blocking_method(EtcdClient.disarm)
-    enable_auth = _wrap_as_blocking_method(EtcdClient.enable_auth)
-    disable_auth = _wrap_as_blocking_method(EtcdClient.disable_auth)
-    users = _wrap_as_blocking_method(EtcdClient.users)
-    add_user = _wrap_as_blocking_method(EtcdClient.add_user)
-    delete_user = _wrap_as_blocking_method(EtcdClient.delete_user)
-    change_password = _wrap_as_blocking_method(EtcdClient.change_password)
-    user_roles = _wrap_as_blocking_method(EtcdClient.user_roles)
-    grant_role = _wrap_as_blocking_method(EtcdClient.grant_role)
-    revoke_role = _wrap_as_blocking_method(EtcdClient.revoke_role)
-    roles = _wrap_as_blocking_method(EtcdClient.roles)
-    add_role = _wrap_as_blocking_method(EtcdClient.add_role)
-    delete_role = _wrap_as_blocking_method(EtcdClient.delete_role)
-    role_permissions = _wrap_as_blocking_method(EtcdClient.role_permissions)
-    grant_permission = _wrap_as_blocking_method(EtcdClient.grant_permission)
-    revoke_permission = _wrap_as_blocking_method(EtcdClient.revoke_permission)
 
     def scan(
         self, key: str | bytes, end: str | bytes, revision: int = 0, page_size: int = 1000
@@ -354,9 +273,9 @@ class Client(handles.BaseClient):
         while True:
             with transaction._suppress_errors_if_compacted():
                 result = function(Transaction(thread, transaction))
-                if _wait_for_reactor_job(ReactorJob(thread, transaction._commit)):
+                if wait_for_reactor_job(ReactorJob(thread, transaction._commit)):
                     return result
-            transaction = _wait_for_reactor_job(ReactorJob(thread, transaction._restart_after_backoff))
+            transaction = wait_for_reactor_job(ReactorJob(thread, transaction._restart_after_backoff))
 
     def watch(
         self, key: str | bytes, end: str | bytes | None = None, revision: int = 0, prev_kv: bool = False
@@ -367,7 +286,7 @@ class Client(handles.BaseClient):
         Without a revision, the watch starts when a member accepts it, which this call waits for.
         """
         watch = Watch(self._get_client_session(), key, end, revision, prev_kv)
-        _wait_for_reactor_job(watch._make_wait_created_job())
+        wait_for_reactor_job(watch._make_wait_created_job())
         return watch
 
     def mirror(self, key: str | bytes, end: str | bytes | None = None) -> Mirror:
@@ -378,7 +297,7 @@ class Client(handles.BaseClient):
         """Grant a lease and keep it alive in the background."""
         thread, client, _ = self._get_client_session()
         granting = ReactorJob(thread, partial(client.lease, ttl_seconds), lambda lease: lease.give_up())
-        return Lease(thread, _wait_for_reactor_job(granting))
+        return Lease(thread, wait_for_reactor_job(granting))
 
     def lock(self, name: str | bytes, ttl_seconds: int = DEFAULT_LEASE_TTL_SECONDS) -> Lock:
         """Return a distributed `Lock`, not yet acquired, that is backed by a lease of ``ttl_seconds``."""
@@ -390,61 +309,10 @@ class Client(handles.BaseClient):
 
     def close(self) -> None:
         """Revoke the client's leases, stop its watches and disconnect.  Closing again does nothing."""
-        thread, client, owns_reactor_thread = self._get_client_session()
-        if owns_reactor_thread:
-            thread.stop(client.close)
-            thread.join()
-        elif not client.channel.closed:
-            _wait_for_reactor_job(ReactorJob(thread, client.close))
+        close_session(self._get_client_session())
 
     def __enter__(self) -> Self:
         return self
 
     def __exit__(self, *exception: object) -> None:
         self.close()
-
-
-def connect(endpoints: str | Iterable[str] = "127.0.0.1:2379", **options: Unpack[ConnectOptions]) -> Client:
-    """
-    Return a client that connects on first use.  Close it, or use ``with``, to stop its thread.
-
-    Args:
-        endpoints: ``HOST:PORT`` addresses or URLs, as a list or separated by commas.
-        options: ``user`` and ``password``; ``tls``; the RPC timeout ``call_seconds``; ``sync_seconds``, to
-            refresh the endpoints from the member list; ``requires_leader``; ``message_bytes_max``.
-    """
-    return Client(open_session_per_process(endpoints, options))
-
-
-class Member(NamedTuple):
-    """An embedded member: its in-process ``client``, which has every permission, and its client ``urls``."""
-
-    client: Client
-    urls: tuple[str, ...]
-
-    @property
-    def url(self) -> str:
-        """The first client URL."""
-        return self.urls[0]
-
-
-@contextmanager
-def serve(config: Config | None = None, **options: Unpack[Options]) -> Generator[Member, None, None]:
-    """
-    Run a member in a background thread for the duration of a ``with`` block.
-
-    Args:
-        config: The member's configuration, instead of ``options``.
-        options: Flag names with underscores, such as ``data_dir="mine"``.
-
-    Raises:
-        ConfigError: An option is invalid.
-        MemberError: The member could not start, or had to stop during the block.
-    """
-    member = EmbeddedMember(config, options)
-    try:
-        yield Member(Client(_wait_for_reactor_job(member.start())), member.urls)
-    finally:
-        if not member.thread.is_in_forked_child:
-            member.stop()
-            member.thread.join()

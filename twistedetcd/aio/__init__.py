@@ -1,0 +1,29 @@
+"""
+The asyncio client and embedded member::
+
+    async with aio.connect("127.0.0.1:2379") as client:
+        await client.put("greeting", "hello")
+
+A client works in any event loop, and in several.  Cancelling a task cancels its call, so `asyncio.timeout`
+applies to everything.  A cancelled write may still take effect.
+"""
+
+from twistedetcd.aio.client import (
+    Client,
+    Election,
+    HeldLock,
+    Leadership,
+    Lease,
+    Lock,
+    Mirror,
+    Stream,
+    Transaction,
+    Watch,
+)
+from twistedetcd.aio.client import H as H
+from twistedetcd.aio.client import T as T
+from twistedetcd.aio.lifecycle import Member, connect, serve
+from twistedetcd.bridge.methods import P as P
+
+__all__ = ["Client", "Election", "HeldLock", "Leadership", "Lease", "Lock", "Member", "Mirror", "Stream"]
+__all__ += ["Transaction", "Watch", "connect", "serve"]

@@ -1,0 +1,64 @@
+"""How asyncio code waits for the reactor's thread."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import (
+    Callable,
+)
+from contextlib import suppress
+from functools import partial
+from typing import Any, TypeVar
+
+from twisted.internet.defer import CancelledError
+
+from twistedetcd.bridge.session import ClientSession
+from twistedetcd.bridge.thread import ReactorJob, ReactorThread
+
+T = TypeVar("T")
+
+
+def _resolve_pending_futures(futures: list[asyncio.Future[None]]) -> None:
+    for future in futures:
+        if not future.done():
+            future.set_result(None)
+
+
+def _resolve_futures_threadsafe(loop: asyncio.AbstractEventLoop, futures: list[asyncio.Future[None]]) -> None:
+    with suppress(RuntimeError):  # the loop is closed, so nothing is waiting
+        loop.call_soon_threadsafe(_resolve_pending_futures, futures)
+
+
+async def await_reactor_job(job: ReactorJob[T]) -> T:
+    """Await a call in the reactor's thread, propagating cancellation between asyncio and Twisted."""
+    loop = asyncio.get_running_loop()
+    done = loop.create_future()
+    try:
+        job.start(partial(job.thread.add_to_callback_batch, _resolve_futures_threadsafe, loop, done))
+        await done
+    except BaseException:
+        job.cancel()
+        raise
+    try:
+        return job.result()
+    except CancelledError:
+        raise asyncio.CancelledError from None
+
+
+async def await_job_and_convert(job: ReactorJob[Any], convert: Callable[[Any], T]) -> T:
+    return convert(await await_reactor_job(job))
+
+
+async def join_thread(thread: ReactorThread) -> None:
+    await asyncio.wrap_future(thread.finished)
+    thread.join()
+
+
+async def close_session(session: ClientSession) -> None:
+    """Close a client, and stop its thread unless an embedded member shares it."""
+    thread, client, owns_reactor_thread = session
+    if owns_reactor_thread:
+        thread.stop(client.close)
+        await join_thread(thread)
+    elif not client.channel.closed:
+        await await_reactor_job(ReactorJob(thread, client.close))
