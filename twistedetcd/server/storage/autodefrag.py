@@ -4,9 +4,8 @@ from __future__ import annotations
 
 from math import inf
 
-from twisted.internet.defer import Deferred
-from twisted.internet.interfaces import IReactorTime
-from twisted.internet.task import LoopingCall
+from twisted.internet.defer import Deferred, succeed
+from twisted.internet.interfaces import IDelayedCall, IReactorTime
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
@@ -33,12 +32,12 @@ class AutoDefragmentation:
     def __init__(
         self, clock: IReactorTime, percent: int, pending: WriteBuffer, storage: StorageComponents
     ) -> None:
-        self._now = clock.seconds
+        self._clock = clock
         self._free_percent_threshold = percent
         self._write_buffer = pending
         self._storage_components = storage
-        self._compaction_poll_loop = LoopingCall(self._poll_for_compaction)
-        self._compaction_poll_loop.clock = clock
+        self._poll_timer: IDelayedCall | None = None
+        self._defragmentation: Deferred[None] = succeed(None)
         self._last_handled_compaction_at: float | None = None
         """The end time of the last compaction that needs no further attention."""
         self._cooldown_seconds = COOLDOWN_SECONDS
@@ -46,20 +45,24 @@ class AutoDefragmentation:
 
     def start(self) -> None:
         """Start watching for finished compactions."""
-        self._compaction_poll_loop.start(COMPACTION_POLL_SECONDS, now=False)
+        # Not a LoopingCall, whose constructor installs the global reactor.
+        self._poll_timer = self._clock.callLater(COMPACTION_POLL_SECONDS, self._poll_for_compaction)
 
     def stop(self) -> None:
         """Stop checking whether the database needs defragmentation."""
-        if self._compaction_poll_loop.running:
-            self._compaction_poll_loop.stop()
+        if self._poll_timer is not None:
+            self._poll_timer.cancel()
+            self._poll_timer = None
 
-    def _poll_for_compaction(self) -> Deferred[None] | None:
+    def _poll_for_compaction(self) -> None:
+        self.start()
         if (
-            self._storage_components.compactions.last_finished_at == self._last_handled_compaction_at
-            or self._now() < self._cooldown_ends_at
+            not self._defragmentation.called
+            or self._storage_components.compactions.last_finished_at == self._last_handled_compaction_at
+            or self._clock.seconds() < self._cooldown_ends_at
         ):
-            return None
-        return Deferred.fromCoroutine(self._defragment_if_needed()).addErrback(
+            return
+        self._defragmentation = Deferred.fromCoroutine(self._defragment_if_needed()).addErrback(
             self._on_defragmentation_failed
         )
 
@@ -81,7 +84,7 @@ class AutoDefragmentation:
         self._cooldown_seconds = (
             min(2 * self._cooldown_seconds, COOLDOWN_SECONDS_MAX) if back_off else COOLDOWN_SECONDS
         )
-        self._cooldown_ends_at = self._now() + self._cooldown_seconds
+        self._cooldown_ends_at = self._clock.seconds() + self._cooldown_seconds
 
     def _on_defragmentation_failed(self, failure: Failure) -> None:
         self._start_cooldown(back_off=True)

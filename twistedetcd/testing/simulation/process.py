@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Protocol
 from twisted.python.failure import Failure
 
 from twistedetcd.backends.memory import MemoryBackend
-from twistedetcd.errors import BackendError, MemberError, MemberRemovedError, StoppedError
+from twistedetcd.errors import MemberError, MemberRemovedError, StoppedError
 from twistedetcd.startup.assembly import MemberAssembly
 from twistedetcd.startup.host import HostEnvironment
 from twistedetcd.startup.initial_cluster import JoinInfo
@@ -17,6 +17,7 @@ from twistedetcd.testing.simulation.applications import WallClockReactor, monoto
 from twistedetcd.testing.simulation.journal import JournalBackend
 from twistedetcd.testing.simulation.threads import SimulatedThreads
 from twistedetcd.testing.simulation.voters import voter_mismatch
+from twistedetcd.util.failures import is_system_error
 from twistedetcd.wal.opening import LogOptions
 
 if TYPE_CHECKING:
@@ -91,6 +92,8 @@ class MemberProcess:
             machine.world.assembled(self)
             assembly.start().addCallbacks(self._on_member_ready, self._on_startup_failure)
         except (MemberRemovedError, MemberError, OSError) as error:
+            if isinstance(error, OSError) and not is_system_error(error):
+                raise
             self._exit_on_error(error)
 
     def _build_member_host(self, joined: JoinInfo | None) -> HostEnvironment:
@@ -180,16 +183,16 @@ class MemberProcess:
     def _on_member_stopped(self, result: object) -> None:
         machine = self.machine
         if isinstance(result, Failure) and not (
-            machine.expected_failure_reason and result.check(BackendError, MemberError, OSError, StoppedError)
+            machine.expected_failure_reason
+            and (result.check(MemberError, StoppedError) or is_system_error(result.value))
         ):
             machine.world.problem(machine.name, f"member failed to shut down: {result.getTraceback()}")
         while self._exit_cleanup_callbacks and not self.has_exited:
             try:
                 self._exit_cleanup_callbacks.pop()()
             except OSError as error:
-                if not (
-                    machine.expected_failure_reason or self.has_exited
-                ):  # dead: power was lost while closing
+                # The process has exited if power was lost while closing.
+                if not (is_system_error(error) and (machine.expected_failure_reason or self.has_exited)):
                     machine.world.problem(machine.name, f"failed to close a resource: {error}")
         if not self.has_exited:
             machine.exited("shutdown was requested")
