@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import dataclasses
 import os
 import resource
@@ -13,13 +14,14 @@ import time
 from collections.abc import Sequence
 from io import BytesIO
 from pathlib import Path
+from tempfile import TemporaryDirectory
 from typing import Any
 from unittest import mock
 
 import grpc  # type: ignore[import-untyped]
 from twisted.application.service import MultiService
 from twisted.internet import reactor as global_reactor
-from twisted.internet.defer import Deferred, DeferredQueue, gatherResults, inlineCallbacks
+from twisted.internet.defer import Deferred, DeferredList, DeferredQueue, gatherResults, inlineCallbacks
 from twisted.internet.endpoints import TCP4ClientEndpoint, connectProtocol
 from twisted.internet.interfaces import IDelayedCall
 from twisted.internet.protocol import Protocol, connectionDone
@@ -39,9 +41,12 @@ from twistedetcd.backends.memory import MemoryBackend
 from twistedetcd.config import Config, parse
 from twistedetcd.errors import (
     BackendError,
+    CallTimeoutError,
     Code,
     ConfigError,
+    EtcdError,
     MemberError,
+    NoLeaderError,
     PermissionDeniedError,
     StoppedError,
     StoreInDoubtError,
@@ -633,7 +638,7 @@ class LifecycleTests(ServiceCase):
         with capturedLogs() as events, mock.patch("os.pwrite", full):
             yield self.assertFailure(put(etcd, b"b"), RuntimeError)
             yield deferLater(reactor, 0)
-        segment = os.path.join(self.directory, "member", "wal", "0000000000000000-0000000000000000.wal")
+        segment = Path(self.directory, "member/wal/0000000000000000-0000000000000000.wal").absolute()
         sentence = f"[Errno 28] No space left on device: '{segment}'"
         self.assertEqual([sentence], [failure.getErrorMessage() for failure in failures])
         [logged] = [event for event in events if event["log_level"] == LogLevel.critical]
@@ -653,6 +658,62 @@ class LifecycleTests(ServiceCase):
         error = yield self.assertFailure(other.ready, MemberError)
         self.assertRegex(str(error), f"cannot listen on 127.0.0.1:{taken}: .*in use")
         self.assertEqual(1, len(failures))
+
+    async def test_every_waiter_of_ready_gets_the_startup_error(self) -> None:
+        """This includes an error that ``startService`` raises."""
+        taken = (await self.started()).client_ports[0].getHost().port
+        for field in ("listen_client_urls", "listen_peer_urls"):
+            config = config_of(os.path.join(self.directory, field))
+            etcd = EtcdService(
+                dataclasses.replace(config, **{field: (f"http://127.0.0.1:{taken}",)}), reactor
+            )
+            self.services.append(etcd)
+            early = [self.assertFailure(etcd.ready, MemberError) for _ in range(2)]
+            with contextlib.suppress(MemberError):
+                etcd.startService()
+            await gatherResults([*early, self.assertFailure(etcd.ready, MemberError)])
+
+    async def test_failed_member_gives_the_cause_to_calls_watches_mirrors_leases_and_locks(self) -> None:
+        etcd = await self.started("--fsync-in=reactor")
+        client = etcd.client.prefixed("app/")
+        held, mirror = await client.lock("L").acquire(), client.mirror("a")
+        await mirror.synced
+        waiting = [client.watch("a").next(), mirror.ended, client.lock("L").acquire()]
+        waiting.append(Deferred.fromCoroutine(held.lease.during(Deferred())))
+        await deferLater(reactor, 0.01)
+        with mock.patch("os.pwrite", side_effect=OSError(28, "No space left on device")):
+            await DeferredList([put := client.put("a", ""), fast_put := etcd.client.put("a", "")])
+        waiting += [put, fast_put, client.get("a"), client.watch("a").next(), etcd.client_of("new").get("a")]
+        for one in waiting:
+            self.assertIn("No space left", str(await self.assertFailure(one, EtcdError)))
+        self.assertTrue(held.is_lost)
+
+    async def test_timeout_that_stops_a_member_is_logged_as_a_bug_not_as_a_disk_error(self) -> None:
+        (await self.started()).member.failed(Failure(CallTimeoutError()))
+        self.assertEqual(1, len(self.flushLoggedErrors(CallTimeoutError)))
+
+    async def test_in_process_watch_is_not_created_without_a_leader(self) -> None:
+        etcd = await self.started()
+        with mock.patch.object(etcd.member, "require_leader", side_effect=NoLeaderError):
+            begun = etcd.client.watch("a").begun
+            self.assertNoResult(begun)
+        await begun
+
+    async def test_member_keeps_its_files_and_socket_when_the_working_directory_changes(self) -> None:
+        home = self.enterContext(TemporaryDirectory())
+        self.enterContext(contextlib.chdir(home))
+        config = config_of("data", "--snapshot-count=2", "--backup-to=backups", "--audit-log=audit")
+        etcd = EtcdService(dataclasses.replace(config, listen_client_urls=("unix://socket:1",)), reactor)
+        self.services.append(etcd)
+        os.mkdir("elsewhere")
+        for revisions in (range(2, 7), range(7, 12)):
+            etcd.startService()
+            os.chdir(os.path.join(home, "elsewhere"))
+            await etcd.ready
+            self.assertEqual(list(revisions), [await etcd.client.put("a", "") for _ in revisions])
+            await etcd.stopService()
+        self.assertEqual([], os.listdir())
+        self.assertNotIn("socket:1", os.listdir(home))
 
     @inlineCallbacks
     def test_unexpectedly_closed_listening_socket_stops_the_member(self) -> Any:
@@ -1113,7 +1174,7 @@ class StartupErrorTests(ServiceCase):
         url = "https://127.0.0.1:2379"
         flags = (f"--listen-client-urls={url}", f"--advertise-client-urls={url}", "--key-file=nowhere")
         etcd = EtcdService(config_of(self.directory, *flags, "--cert-file=nowhere", scheme="https"), reactor)
-        with self.assertRaisesRegex(MemberError, "^cannot read nowhere: No such file or directory$"):
+        with self.assertRaisesRegex(MemberError, "^cannot read /.*/nowhere: No such file or directory$"):
             etcd.startService()
         self.assert_nothing_left()
 

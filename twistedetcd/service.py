@@ -39,6 +39,7 @@ from twistedetcd.backup.environment import BackupEnvironment
 from twistedetcd.backup.service import BackupService
 from twistedetcd.backup.targets import open_target
 from twistedetcd.client.client import EtcdClient
+from twistedetcd.client.waiting import OneShotSignal
 from twistedetcd.config import ETCD_VERSION, Config
 from twistedetcd.errors import MemberError, MemberRemovedError, StoppedError
 from twistedetcd.files.descriptors import DescriptorMonitor
@@ -63,10 +64,12 @@ from twistedetcd.startup.freeports import allocate_free_client_ports
 from twistedetcd.startup.host import HostEnvironment
 from twistedetcd.startup.initial_cluster import JoinInfo
 from twistedetcd.startup.joining import first_start_needs_network, prepare_first_start
+from twistedetcd.startup.paths import with_absolute_paths
 from twistedetcd.startup.services import ThreadPoolService, TracingService, run_in_daemon_thread
 from twistedetcd.startup.store_cleanup import remove_inactive_stores
 from twistedetcd.startup.store_replacement import ReplacementStore
 from twistedetcd.startup.v3_discovery import discovery_dialer, register
+from twistedetcd.util.failures import is_system_error
 from twistedetcd.util.log_events import log_event
 from twistedetcd.util.monotonic import monotonic_reactor
 
@@ -97,7 +100,8 @@ class EtcdService(MultiService):
     Args:
         config: The member's configuration.
         reactor: Defaults to the global reactor.  The member's timers always use the monotonic clock.
-        on_fatal: Called with the failure if the member stops because of an error.
+        on_fatal: Called with the failure if the member stops because of an error.  The calls, watches and
+            mirrors of the in-process clients then fail with a `StoppedError` that names the cause.
         transport: Creates the peer transport at each start, overriding ``--peer-transport``.  The transport
             must use ``reactor`` and report times by its clock.
         joined: The member's identity in the cluster that it joins; by default it is fetched from the peers.
@@ -110,8 +114,8 @@ class EtcdService(MultiService):
             ``systemd:domain=INET:name=etcd`` for socket activation.
 
     Attributes:
-        ready: Fires when the member serves clients.  Fails with any startup error that `startService` did not
-            raise, or with `StoppedError`.  Each start has a new one.
+        keeps_relative_paths: Set by a program that never changes its working directory, so that logs and
+            errors show paths as they were typed.  Otherwise the first start makes them absolute.
         on_waiting: Called before each startup step that can wait indefinitely, with what it waits for:
             ``"discovery"``, ``"lock"`` or ``"quorum"``.  The member has not opened client or peer ports yet.
     """
@@ -159,8 +163,19 @@ class EtcdService(MultiService):
         self._client_listeners: ClientPorts | None = None
         self._backup_service: BackupService | None = None
         self._port_reservation_sockets: list[socket] = []
-        self.ready: Deferred[None] = Deferred()
+        self._ready_signal = OneShotSignal()
+        self._fatal_error: BaseException | None = None
+        self.keeps_relative_paths = False
         self.on_waiting: Callable[[str], None] = lambda _: None
+
+    @property
+    def ready(self) -> Deferred[None]:
+        """
+        A new Deferred that fires when the member serves clients.  After a stop, it refers to the next start.
+
+        It fails with the startup error, or with `StoppedError` if a stop cancels the start.
+        """
+        return self._ready_signal.wait()
 
     @property
     def member(self) -> EtcdServer:
@@ -186,6 +201,8 @@ class EtcdService(MultiService):
             channel = InProcessChannel(
                 self._grpc_methods, self._reactor, user, self._member_without_interceptors
             )
+            if self._fatal_error is not None:
+                channel.close(self._fatal_error)
             self._clients_by_user[user] = EtcdClient(channel, self._reactor)
         return self._clients_by_user[user]
 
@@ -209,8 +226,8 @@ class EtcdService(MultiService):
         """
         if self._lifecycle_state not in (_ServiceState.STOPPED, _ServiceState.STOPPING):
             return
-        if self.ready.called or self._startup_deferred is not None:
-            self.ready = Deferred()
+        if self._ready_signal.has_fired or self._startup_deferred is not None:
+            self._ready_signal = OneShotSignal()
         if self._lifecycle_state is _ServiceState.STOPPING:
             self._lifecycle_state = _ServiceState.RESTARTING
             Service.startService(self)
@@ -219,10 +236,23 @@ class EtcdService(MultiService):
             from twisted.internet import reactor
 
             self._unwrapped_reactor = reactor
+        try:
+            self._begin_start()
+        except Exception:
+            waiting, self._ready_signal = self._ready_signal, OneShotSignal()
+            self._ready_signal.fire(Failure())
+            if waiting:  # the caller comes first, because a waiter may end the process without a message
+                self._unwrapped_reactor.callLater(0, waiting.fire, Failure())
+            raise
+
+    def _begin_start(self) -> None:
+        self._fatal_error = None
         self._log_lifecycle_event(
             "starting an etcd server", etcd_version=ETCD_VERSION, twistedetcd_version=__version__
         )
         try:
+            if not self.keeps_relative_paths:
+                self._config = with_absolute_paths(self._config)
             ensure_auto_tls_certificates(self._config, datetime.now(UTC))
         except OSError as error:
             raise MemberError(str(error)) from error
@@ -232,7 +262,7 @@ class EtcdService(MultiService):
         self._lifecycle_state = _ServiceState.STARTING
         super().startService()
         self._startup_deferred = Deferred.fromCoroutine(self._start(opened))
-        self._startup_deferred.addBoth(self._on_start_finished, self.ready)
+        self._startup_deferred.addBoth(self._on_start_finished, self._ready_signal)
 
     async def _start(self, opened: Deferred[None] | MemberError | None) -> None:
         """Wait for discovery, the data directory's lock and a quorum, then open the client ports."""
@@ -257,20 +287,20 @@ class EtcdService(MultiService):
         if self._lifecycle_state is not _ServiceState.STARTING:
             raise StoppedError
 
-    def _on_start_finished(self, failure: Failure | None, ready: Deferred[None]) -> None:
+    def _on_start_finished(self, failure: Failure | None, ready: OneShotSignal) -> None:
         self._startup_deferred = None
         if self._lifecycle_state is not _ServiceState.STARTING:
-            ready.errback(StoppedError())
+            ready.fire(Failure(StoppedError()))
             return
         self._lifecycle_state = _ServiceState.STARTED
         if failure is None:
-            ready.callback(None)
+            ready.fire()
             return
         if self._member is None:
             self._release_monotonic_reactor()
         if not failure.check(StoppedError):
             self._handle_fatal_error(failure)
-        ready.errback(failure)
+        ready.fire(failure)
 
     async def _discover_cluster(self) -> JoinInfo | None:
         """Complete the configuration from the host, DNS and the discovery service, then query the peers."""
@@ -303,7 +333,7 @@ class EtcdService(MultiService):
             if isinstance(error, MemberError) and is_data_locked_error(error):
                 return error
             self._release_monotonic_reactor()
-            if isinstance(error, OSError):
+            if is_system_error(error):
                 raise MemberError(str(error)) from error
             raise
 
@@ -437,9 +467,14 @@ class EtcdService(MultiService):
         await self._client_listeners.listen_on_endpoints(self._extra_client_endpoints)
 
     def _handle_fatal_error(self, failure: Failure) -> None:
-        if not failure.check(MemberError, OSError, MemberRemovedError):
+        if not (failure.check(MemberError, MemberRemovedError) or is_system_error(failure.value)):
             self._log.failure("the member failed unexpectedly", failure)
         self._log.critical("stopping the member: {reason}", reason=failure.getErrorMessage())
+        self._fatal_error = failure.value
+        for client in list(self._clients_by_user.values()):
+            assert isinstance(client.channel, InProcessChannel), "client_of creates no other kind"
+            client.channel.close(failure.value)
+            client.close()
         if self._on_fatal_error is not None:
             self._on_fatal_error(failure)
 
@@ -454,7 +489,7 @@ class EtcdService(MultiService):
         self._stop_waiters.append(stopped)
         if previous is _ServiceState.RESTARTING:
             Service.stopService(self)
-            self.ready.errback(StoppedError())
+            self._ready_signal.fire(Failure(StoppedError()))
         return stopped
 
     async def _stop(self) -> None:
@@ -475,8 +510,8 @@ class EtcdService(MultiService):
                 if self._backup_service is not None:
                     await self._backup_service.stopService()
                 await self._close_resources()
-                if self.ready.called:
-                    self.ready = Deferred()
+                if self._ready_signal.has_fired:
+                    self._ready_signal = OneShotSignal()
                 # Results that the threads have queued may hold files to close, so let them arrive first.
                 delivered: Deferred[None] = Deferred()
                 self._reactor.callFromThread(delivered.callback, None)
@@ -493,7 +528,6 @@ class EtcdService(MultiService):
                 self.startService()
             except Exception:
                 self._handle_fatal_error(Failure())
-                self.ready.errback()
         for stopped in waiters:
             stopped.callback(None)
         return result

@@ -251,6 +251,7 @@ class MemberProcess(StandaloneProcess):
         super().__init__(own_log, twistd)
         self._config = config
         self._etcd_service = EtcdService(config, on_fatal=self._on_fatal_error)
+        self._etcd_service.keeps_relative_paths = True
         self._etcd_service.on_waiting = self._prepare_for_indefinite_wait
         self._etcd_service.setServiceParent(self)
         # on_fatal has reported a failure to start.

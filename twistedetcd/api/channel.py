@@ -28,8 +28,10 @@ from twistedetcd.pb.rpc_pb2 import PutRequest
 from twistedetcd.pb.services import METHODS
 from twistedetcd.protocols.grpc.calls import Method, Request
 from twistedetcd.server.member import EtcdServer
+from twistedetcd.util.failures import stopped_error
 
 _parse_key_value_message = KeyValue.FromString
+WATCH_PATH = "/etcdserverpb.Watch/Watch"
 DEADLINE_EXCEEDED_MESSAGE = "context deadline exceeded"
 
 
@@ -60,14 +62,12 @@ class _FastPathCall(Deferred[Any]):
             self.callback(self.channel.member.store.revision)  # type: ignore[union-attr]
 
     def fail(self, code: Code, message: str, *more: object) -> None:
-        self.channel.calls_in_flight.pop(self, None)
-        if not self.called:
-            self.errback(EtcdError.told(code, message))
+        self.channel.deliver_call_result(self, Failure(EtcdError.told(code, message)))
 
-    def fail_as_stopped(self) -> None:
+    def fail_as_stopped(self, error: StoppedError) -> None:
         """Fail the call because the channel is closed."""
         if not self.called:
-            self.errback(StoppedError())
+            self.errback(error)
 
 
 class _ServerStreamCall(NonGRPCCall):
@@ -178,6 +178,7 @@ class InProcessChannel:
 
     Attributes:
         calls_in_flight: The unary calls in flight.
+        failure: The error that stopped the member, if the channel was closed because of one.
     """
 
     def __init__(
@@ -197,14 +198,21 @@ class InProcessChannel:
         )
         self.calls_in_flight: dict[InProcessUnaryCall | _FastPathCall, None] = {}
         self._open_streams: dict[_ServerStreamCall, None] = {}
+        self._watch_metadata = Request(
+            None, None, b"identity", (), None, CallMetadata(True, False, user=user)
+        )
+        """Watches require a leader, as they do over the network."""
         self.closed = False
+        self.failure: BaseException | None = None
 
     def _start_stream(self, path: str, on_response: Callable[[bytes], None]) -> _ClientStreamCall:
-        server_call = _ServerStreamCall(self._call_metadata, on_response)
+        server_call = _ServerStreamCall(
+            self._watch_metadata if path == WATCH_PATH else self._call_metadata, on_response
+        )
         self._open_streams[server_call] = None
         server_call.ended.addBoth(self._forget_ended_stream, server_call)
         if self.closed:
-            server_call.abort(Failure(StoppedError()))
+            server_call.abort(Failure(stopped_error(self.failure)))
             return _ClientStreamCall(server_call, _NO_OP_METHOD)
         return _ClientStreamCall(server_call, self._parser_and_method_by_path[path][1])
 
@@ -233,16 +241,16 @@ class InProcessChannel:
 
     def deliver_call_result(self, call: InProcessUnaryCall | _FastPathCall, result: Any) -> None:
         """Deliver a call's result, delaying a synchronous one so that loops cannot starve the reactor."""
-        if call in self.calls_in_flight:
-            del self.calls_in_flight[call]
-            call.callback(result)
+        # A failing member rejects its calls before it reports the cause, which `close` then gives to them.
+        if call in self.calls_in_flight and not (type(result) is Failure and result.check(StoppedError)):
+            self._deliver_result(call, result)
         else:
-            self._clock.callLater(0, self._deliver_delayed_result, call, result)
+            self._clock.callLater(0, self._deliver_result, call, result)
 
     def _forget_abandoned_call(self, call: InProcessUnaryCall) -> None:
         self.calls_in_flight.pop(call, None)
 
-    def _deliver_delayed_result(self, call: InProcessUnaryCall | _FastPathCall, result: Any) -> None:
+    def _deliver_result(self, call: InProcessUnaryCall | _FastPathCall, result: Any) -> None:
         self.calls_in_flight.pop(call, None)
         if not call.called:
             call.callback(result)
@@ -292,13 +300,13 @@ class InProcessChannel:
         parse, _ = self._parser_and_method_by_path[path]
         return self._start_stream(path, lambda message: received(parse(message)))
 
-    def close(self) -> Deferred[None]:
-        """Close the channel and fail all calls in flight."""
-        self.closed = True
+    def close(self, failure: BaseException | None = None) -> Deferred[None]:
+        """Close the channel and fail all calls, naming the ``failure`` that stopped the member, if any."""
+        self.closed, self.failure = True, self.failure or failure
         for server_call in list(self._open_streams):
-            server_call.abort(Failure(StoppedError()))
+            server_call.abort(Failure(stopped_error(self.failure)))
         for call in list(self.calls_in_flight):
-            call.fail_as_stopped()
+            call.fail_as_stopped(stopped_error(self.failure))
         return succeed(None)
 
 

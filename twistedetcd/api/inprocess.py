@@ -82,11 +82,11 @@ class InProcessUnaryCall(Deferred[Any], NonGRPCCall):
         self._on_abandoned(self)
         super().abandon()
 
-    def fail_as_stopped(self) -> None:
+    def fail_as_stopped(self, error: StoppedError) -> None:
         """Fail the call because its channel is closed."""
         self.abandon()
         if not self.called:
-            self.errback(StoppedError())
+            self.errback(error)
 
 
 class LocalCalls:

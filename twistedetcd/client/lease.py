@@ -11,10 +11,11 @@ from twisted.internet.interfaces import IDelayedCall, IReactorTime
 from twisted.python.failure import Failure
 
 from twistedetcd.client.retry import is_transient_error
-from twistedetcd.client.waiting import OneShotSignal, Waiters, require_reactor_thread
+from twistedetcd.client.waiting import OneShotSignal, Waiters, member_failure, require_reactor_thread
 from twistedetcd.errors import EtcdError, LeaseNotFoundError, SessionExpiredError
 from twistedetcd.interfaces import IChannel, IOpenCall
 from twistedetcd.pb.rpc_pb2 import LeaseKeepAliveRequest, LeaseKeepAliveResponse, LeaseRevokeRequest
+from twistedetcd.util.failures import stopped_error
 
 KEEPALIVE_TIMEOUT_SECONDS_MIN = 1.0
 """Minimum time to wait for a keepalive response before retrying."""
@@ -160,7 +161,7 @@ class Lease:
         if not isinstance(doing, Deferred):
             if self.is_over:
                 doing.close()
-                raise SessionExpiredError
+                raise self._lost_error()
             doing = Deferred.fromCoroutine(doing)
         if self.is_over:
             doing.cancel()
@@ -169,13 +170,20 @@ class Lease:
             result = await doing
         except CancelledError:
             if self.is_over:
-                raise SessionExpiredError from None
+                raise self._lost_error()  # noqa: B904 (it has its own cause)
             raise
         finally:
             self._tasks_to_cancel_on_loss.remove(doing)
         if self.is_over:  # the work ignored its cancellation, or blocked the reactor
-            raise SessionExpiredError
+            raise self._lost_error()
         return result
+
+    def _lost_error(self, kind: type[SessionExpiredError] = SessionExpiredError) -> SessionExpiredError:
+        """Return the error for work that needed this lease, with the cause if an embedded member failed."""
+        failure = member_failure(self._channel)
+        error = kind(None if failure is None else f"{kind.message}: {stopped_error(failure)}")
+        error.__cause__ = failure
+        return error
 
     def revoke(self) -> Deferred[None]:
         """

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import AsyncIterator, Iterator, Mapping, Sequence
 from itertools import groupby
-from threading import Lock
+from threading import RLock
 from types import MappingProxyType
 from typing import TYPE_CHECKING
 
@@ -17,11 +17,12 @@ from twistedetcd.client.retry import is_transient_error
 from twistedetcd.client.waiting import (
     OneShotSignal,
     Waiters,
+    closed_channel_error,
     keep_alive_until_fired,
     require_reactor_thread,
     when_garbage_collected,
 )
-from twistedetcd.errors import ClientClosedError, CompactedError, EtcdError, StoppedError
+from twistedetcd.errors import CompactedError, EtcdError, StoppedError
 from twistedetcd.pb.kv_pb2 import Event, KeyValue
 
 if TYPE_CHECKING:
@@ -132,7 +133,7 @@ class MirrorReplica:
         self._event_waiters: Waiters[None] = Waiters()
         self._backpressure_waiters: Waiters[None] = Waiters()
         self._cached_records_copy: Mapping[bytes, KeyValue] | None = None
-        self._records_copy_lock = Lock()
+        self._records_copy_lock = RLock()  # reentrant, because a finalizer may read the records at any point
         self._watch_task = Deferred.fromCoroutine(self._load_and_watch(key, end))
         self._watch_task.addErrback(self._on_load_or_watch_failure)
 
@@ -181,12 +182,12 @@ class MirrorReplica:
         elif self._records_seen_by_iterators is None:
             self._records_seen_by_iterators = dict(self.records)
         with self._records_copy_lock:
-            self._last_applied_revision, self._cached_records_copy = revision, None
             for event in events:
                 if event.type == Event.PUT:
                     self.records[event.kv.key] = event.kv
                 else:
                     self.records.pop(event.kv.key, None)
+            self._last_applied_revision, self._cached_records_copy = revision, None
         if not self._event_waiters:
             self.synced.fire()
         self._event_waiters.notify(None)
@@ -248,7 +249,7 @@ class MirrorReplica:
 
     def stop(self) -> None:
         """Stop the mirror with `ClientClosedError`. Called when the client is closed."""
-        self.end(Failure(ClientClosedError()))
+        self.end(Failure(closed_channel_error(self._client.channel)))
 
     def end(self, failure: Failure | None = None) -> None:
         """Stop updating, and notify all waiters."""

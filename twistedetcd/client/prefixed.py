@@ -9,6 +9,7 @@ from twisted.internet.defer import Deferred, fail, succeed
 from zope.interface import implementer
 
 from twistedetcd.client.txn import UNBOUNDED_RANGE_END, prefix
+from twistedetcd.client.waiting import member_failure
 from twistedetcd.errors import ClientClosedError, EmptyKeyError
 from twistedetcd.interfaces import IChannel, IOpenCall
 from twistedetcd.pb.inspect_pb2 import UsageRequest, UsageResponse
@@ -58,6 +59,11 @@ class PrefixedChannel:
     @property
     def closed(self) -> bool:
         return self._is_closed or bool(self._wrapped_channel.closed)
+
+    @property
+    def failure(self) -> BaseException | None:
+        """The error that stopped the wrapped channel's embedded member, if any."""
+        return member_failure(self._wrapped_channel)
 
     def call(self, path: str, request: Any, seconds: float | None = None) -> Deferred[Any]:
         """Make a unary RPC within the prefix.  See `IChannel.call`."""

@@ -12,7 +12,8 @@ from twisted.internet.defer import Deferred
 from twisted.python import threadable
 from twisted.python.failure import Failure
 
-from twistedetcd.errors import WrongThreadError
+from twistedetcd.errors import ClientClosedError, StoppedError, WrongThreadError
+from twistedetcd.util.failures import stopped_error
 
 ResultT = TypeVar("ResultT")
 
@@ -76,8 +77,20 @@ class OneShotSignal(Waiters[None]):
     def fire(self, failure: Failure | None = None) -> None:
         """Notify present and future waiters.  Only the first call has an effect."""
         if not self.has_fired:
+            self._drop_unreferenced_waiter()  # it would log the failure as unhandled
             self.has_fired, self._fired_with_failure = True, failure
             self.notify(failure)
+
+
+def member_failure(channel: object) -> BaseException | None:
+    """Return the error that stopped the embedded member behind a channel, if any."""
+    return getattr(channel, "failure", None)
+
+
+def closed_channel_error(channel: object) -> StoppedError:
+    """Return the error that ends the watches and mirrors of a closed channel."""
+    failure = member_failure(channel)
+    return ClientClosedError() if failure is None else stopped_error(failure)
 
 
 def keep_alive_until_fired(owner: object, waiting: Deferred[ResultT]) -> Deferred[ResultT]:

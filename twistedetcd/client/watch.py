@@ -18,11 +18,12 @@ from twisted.python.failure import Failure
 
 from twistedetcd.client.waiting import (
     OneShotSignal,
+    closed_channel_error,
     keep_alive_until_fired,
     require_reactor_thread,
     when_garbage_collected,
 )
-from twistedetcd.errors import ClientClosedError, Code, CompactedError, EtcdError
+from twistedetcd.errors import Code, CompactedError, EtcdError
 from twistedetcd.interfaces import IChannel, IOpenCall
 from twistedetcd.pb.kv_pb2 import Event
 from twistedetcd.pb.rpc_pb2 import WatchCreateRequest, WatchRequest, WatchResponse
@@ -235,7 +236,7 @@ class WatchStream:
         ):
             self._end_with_failure(failure)
         elif self._channel.closed:
-            self._end_with_failure(Failure(ClientClosedError()))
+            self._end_with_failure(Failure(closed_channel_error(self._channel)))
         else:
             self._stream_reopen_timer = self._clock.callLater(
                 self._reopen_backoff_seconds, self._reopen_stream
@@ -312,7 +313,7 @@ class WatchStream:
     def stop(self) -> None:
         """End the watch with `ClientClosedError`.  Called when the client is closed."""
         if not self._has_ended:
-            self._end_with_failure(Failure(ClientClosedError()))
+            self._end_with_failure(Failure(closed_channel_error(self._channel)))
 
     def _end_with_failure(self, failure: Failure) -> None:
         self._terminal_failure = failure
