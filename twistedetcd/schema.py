@@ -22,6 +22,7 @@ STORAGE_VERSION = b"storageVersion"  # server: text
 INSTALLING_SNAPSHOT_INDEX = (
     b"installing"  # snap: index of the snapshot being installed, if any, 8 bytes big-endian
 )
+RECORD_CHECKSUM = b"recordChecksum"  # record_checksum: local to a member, and in no snapshot or hash
 
 MEMBERS = b"members"
 """Bucket owned by cluster: member ID in lower-case hex → the member as JSON."""

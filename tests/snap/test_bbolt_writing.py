@@ -20,7 +20,14 @@ from tests.snap.bboltfile import (
     snapshot_of,
 )
 from twistedetcd.backends.lmdb import LMDBFactory
-from twistedetcd.schema import CONF_STATE, CONSISTENT_INDEX, INSTALLING_SNAPSHOT_INDEX, META, SNAPSHOT_BUCKETS
+from twistedetcd.schema import (
+    CONF_STATE,
+    CONSISTENT_INDEX,
+    INSTALLING_SNAPSHOT_INDEX,
+    META,
+    RECORD_CHECKSUM,
+    SNAPSHOT_BUCKETS,
+)
 from twistedetcd.snap.bbolt.pages import MetaPage, encode_meta
 from twistedetcd.snap.bbolt.writing import (
     BYTES_PER_WORK_SLICE,
@@ -32,8 +39,8 @@ from twistedetcd.util.work import run_to_completion
 
 SETTINGS = settings(derandomize=True, deadline=None, database=None, max_examples=60)
 KEYS = st.binary(min_size=1, max_size=500).filter(
-    lambda key: key != INSTALLING_SNAPSHOT_INDEX
-)  # the installation marker
+    lambda key: key not in (INSTALLING_SNAPSHOT_INDEX, RECORD_CHECKSUM)
+)
 VALUES = st.one_of(
     st.binary(max_size=300),
     st.integers(0, 20_000).map(bytes),

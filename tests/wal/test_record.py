@@ -8,7 +8,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase
 
-from twistedetcd.errors import WALCorruptError
+from twistedetcd.errors import DataDamagedError, WALCorruptError
 from twistedetcd.pb import record_pb2
 from twistedetcd.wal.record import (
     CRC,
@@ -128,8 +128,15 @@ class DamageTests(SynchronousTestCase):
         ):
             data = bytearray(self.data + zeros)
             data[start + at] ^= bits
-            with self.assertRaisesRegex(WALCorruptError, f"file is corrupt at offset {start}: "):
+            with self.assertRaisesRegex(WALCorruptError, f"file is corrupt at offset {start}: ") as caught:
                 scan(bytes(data))
+            self.assertIsInstance(caught.exception, DataDamagedError)
+
+    def test_bad_checksum_of_the_last_record_is_not_provable_damage(self) -> None:
+        data = bytearray(self.data + bytes(5000))
+        data[len(self.data) - 20] ^= 1
+        self.assertNotIsInstance(self.assertRaises(WALCorruptError, scan, bytes(data)), DataDamagedError)
+        self.assertRaises(DataDamagedError, scan, bytes(data), last=False)
 
     def test_oversized_length_field_is_rejected_without_a_large_read(self) -> None:
         at = len(self.head)

@@ -13,6 +13,7 @@ from typing import Final
 
 from twistedetcd.errors import BackendError, SnapshotImageError
 from twistedetcd.interfaces import Batch, IBackend, IReadTransaction, Work
+from twistedetcd.record_checksum import without_checksum
 from twistedetcd.schema import INSTALLING_SNAPSHOT_INDEX, META
 from twistedetcd.snap.bbolt.pages import KeyValuePair
 from twistedetcd.snap.bbolt.reading import DBSnapshotReader
@@ -57,7 +58,10 @@ def install(
         SnapshotImageError: The snapshot is corrupt, or its ``meta`` bucket exceeds one batch.
         BackendError: A write failed.
     """
-    batches = _generate_write_batches(db_snapshot.pairs(META), operations_max, bytes_max)
+    # An earlier release includes the checksum that a later one left in its store.
+    batches = _generate_write_batches(
+        without_checksum(META, db_snapshot.pairs(META)), operations_max, bytes_max
+    )
     meta = dict(next(batches, []))
     if next(batches, None) is not None:
         raise SnapshotImageError(

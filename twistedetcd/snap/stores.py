@@ -38,11 +38,18 @@ class DBSnapshotStore:
     Args:
         sync: Whether to fsync.
         corrections: Returns the records to write over those of a database snapshot that is being installed.
+        store_path: Returns the store's file, for error messages.
     """
 
     def __init__(
-        self, files: IFiles, directory: str, sync: bool, corrections: Callable[[DBSnapshotReader], Batch]
+        self,
+        files: IFiles,
+        directory: str,
+        sync: bool,
+        corrections: Callable[[DBSnapshotReader], Batch],
+        store_path: Callable[[], str] = str,
     ) -> None:
+        self._get_store_path = store_path
         self._directory = directory
         self._snapshot_files = DBSnapshotFiles(files, directory, sync)
         self._build_record_overrides = corrections
@@ -75,7 +82,10 @@ class DBSnapshotStore:
 
     def prepare_snapshot(self, view: IReadTransaction) -> Work[IImage]:
         """Prepare a database snapshot of ``view``.  Closing the snapshot closes the view."""
-        return OutgoingSnapshot((yield from prepare_db_snapshot(view, extra_records_for_etcd(view))), view)
+        path = self._get_store_path() or self._directory
+        return OutgoingSnapshot(
+            (yield from prepare_db_snapshot(view, extra_records_for_etcd(view), path)), view
+        )
 
     def receive(self, index: int, bytes_max: int) -> IncomingSnapshot:
         """Start receiving the database snapshot at ``index``."""

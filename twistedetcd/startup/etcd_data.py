@@ -33,6 +33,7 @@ from twistedetcd.files.store_directory import StoreDirectory
 from twistedetcd.interfaces import Batch, IBackend, IReadTransaction, Recovered
 from twistedetcd.raft.changebytes import decode_conf_change
 from twistedetcd.raft.types import ConfChange, ConfChangeType, ConfState, Entry, Snapshot
+from twistedetcd.record_checksum import without_checksum
 from twistedetcd.schema import (
     APPLIED_TERM_KEY,
     AUTH_ROLES,
@@ -362,7 +363,7 @@ def checksum(
     """Hash the records that ``pairs`` returns for each bucket."""
     crc = size = 0
     for bucket in sorted(buckets):
-        for key, value in pairs(bucket):
+        for key, value in without_checksum(bucket, pairs(bucket)):
             crc = crc32c(value, crc32c(bucket + key, crc))
             size += len(key) + len(value)
     return DatabaseChecksum(crc, size)

@@ -4,10 +4,11 @@ from __future__ import annotations
 
 from platform import python_implementation
 
-__all__ = ["crc32c"]
+__all__ = ["crc32c", "crc32c_of"]
 
 if python_implementation() != "PyPy":
     from google_crc32c import extend
+    from google_crc32c import value as crc32c_of  # no Python frame, for use with `map`
 
     def crc32c(data: bytes, value: int = 0) -> int:
         """Return the checksum of ``data``, continuing from the checksum ``value`` of the preceding bytes."""
@@ -17,3 +18,5 @@ if python_implementation() != "PyPy":
 else:
     # On PyPy, google-crc32c falls back to pure Python, which is about a hundred times slower.
     from crc32c import crc32c
+
+    crc32c_of = crc32c

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from random import Random
+from types import SimpleNamespace
 from typing import Any, cast
 
 from twisted.internet.defer import CancelledError, Deferred, succeed
@@ -44,7 +45,8 @@ class FakeImages:
 
     def prepare_snapshot(self, view: IReadTransaction) -> Work[Any]:
         yield
-        return dict(view.range(b"b", b"", None))
+        content = dict(view.range(b"b", b"", None))
+        return SimpleNamespace(size_bytes=0, chunks=content.items)
 
     def install(self, backend: IBackend, index: int) -> Work[None]:
         for key in (b"k1", b"k2"):
@@ -93,7 +95,7 @@ class SnapshotCreationTests(SynchronousTestCase):
             self.clock.advance(0)
         self.successResultOf(installed)
         self.clock.advance(0)
-        self.assertEqual({b"k1": b"new", b"k2": b"new"}, self.successResultOf(image)[1])
+        self.assertEqual({b"k1": b"new", b"k2": b"new"}, dict(self.successResultOf(image)[1].chunks()))
 
     def test_cancelled_snapshot_leaves_no_open_read_transaction(self) -> None:
         self.writer.holding = True

@@ -14,6 +14,7 @@ from twistedetcd.mvcc.hash import KeyValueHash
 from twistedetcd.mvcc.store import Store
 from twistedetcd.mvcc.write_buffer import WriteBuffer
 from twistedetcd.pb.kv_pb2 import KeyValue
+from twistedetcd.record_checksum import without_checksum
 from twistedetcd.schema import KEY, META, STORAGE_VERSION
 from twistedetcd.snap.stores import extra_records_for_etcd
 from twistedetcd.util.checksum import crc32c
@@ -44,10 +45,13 @@ def compute_database_status(database: OpenedDatabase) -> DatabaseStatus:
     try:
         version = (view.get(META, STORAGE_VERSION) or b"").decode()
         # A store is hashed as its snapshot would be.  The added key is the last of its bucket.
-        added_records = {} if isinstance(database.backend, SnapshotBackend) else extra_records_for_etcd(view)
+        is_snapshot = isinstance(database.backend, SnapshotBackend)
+        added_records = {} if is_snapshot else extra_records_for_etcd(view)
         for bucket in database.buckets:
             crc = crc32c(bucket, crc)
-            for key, value in chain(view.range(bucket, b"", None), added_records.get(bucket, {}).items()):
+            pairs = view.range(bucket, b"", None)
+            stored = pairs if is_snapshot else without_checksum(bucket, pairs)
+            for key, value in chain(stored, added_records.get(bucket, {}).items()):
                 crc = crc32c(value, crc32c(key, crc))
                 if bucket == KEY:
                     revision = revisions.main_revision_of(key)

@@ -10,7 +10,7 @@ A snapshot is sent from a read transaction, which blocks nothing. Installation h
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from functools import partial
 from typing import Any, NamedTuple, Protocol
 
@@ -20,7 +20,7 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 from zope.interface import implementer
 
-from twistedetcd.errors import StoppedError, TooManyRequestsError
+from twistedetcd.errors import DataDamagedError, StoppedError, TooManyRequestsError
 from twistedetcd.interfaces import (
     IBackend,
     IImage,
@@ -98,6 +98,7 @@ class SnapshotTransfer:
 
     Attributes:
         on_snapshot_loaded: Called with the result of `ReplicatedStateHooks.reload`.
+        on_damage_found: Called when a snapshot finds the store damaged; the member must stop.
         snapshot_receive_stats: Statistics of incoming snapshots, by sender id.
         download_duration_histogram: Duration of snapshot downloads by clients.
     """
@@ -120,8 +121,10 @@ class SnapshotTransfer:
         self._snapshotter = ISnapshotter(snapshotter)
         self._scheduler = Scheduler(clock)
         self._replicated_state_hooks = replica
+        self._clock = clock
         self._now = clock.seconds
         self.on_snapshot_loaded: list[Callable[[Callable[[], tuple[int, int]]], None]] = []
+        self.on_damage_found: list[Callable[[Failure], None]] = []
         self._require_disk_space = require_space
         self.snapshot_receive_stats: dict[int, SnapshotStats] = {}
         self.is_installing_snapshot = False
@@ -147,6 +150,8 @@ class SnapshotTransfer:
         Raises:
             StoppedError: The member is stopping.
             BackendError: The backend failed.
+            StoreDamagedError: The store is damaged, which also stops the member.  The snapshot's ``chunks``
+                may raise this too.
         """
         return Deferred.fromCoroutine(self._create_db_snapshot())
 
@@ -155,12 +160,20 @@ class SnapshotTransfer:
             self._flush_and_open_reader
         )  # not during an installation
         try:
-            snapshot = self._replicated_state_hooks.build_raft_snapshot(view)
+            # First, so that a damaged member list is reported as damage.
             image: IImage = await self._scheduler.run(self._db_snapshot_store.prepare_snapshot(view))
-        except BaseException:
+            snapshot = self._replicated_state_hooks.build_raft_snapshot(view)
+        except BaseException as error:
             view.close()
+            if isinstance(error, DataDamagedError):
+                self._report_damage(error)
             raise
-        return snapshot, image
+        return snapshot, _DamageReportingSnapshot(image, self._report_damage)
+
+    def _report_damage(self, error: DataDamagedError) -> None:
+        # In a later turn, because stopping the member closes the transfer that is reading the snapshot.
+        for listener in self.on_damage_found:
+            self._clock.callLater(0, listener, Failure(error))
 
     def _flush_and_open_reader(self) -> Deferred[IReadTransaction]:
         return self._committer.flush(stamp_index=True).addCallback(lambda _: self._backend.read())
@@ -260,6 +273,25 @@ class SnapshotTransfer:
                 self._replicated_state_hooks.get_applied_index()
             )
         )
+
+
+@implementer(IImage)
+class _DamageReportingSnapshot:
+    """A database snapshot that also reports damage to the member, since its readers only end the transfer."""
+
+    def __init__(self, image: IImage, report: Callable[[DataDamagedError], None]) -> None:
+        self._image, self._report_damage = image, report
+        self.size_bytes = image.size_bytes
+
+    def chunks(self) -> Iterator[bytes]:
+        try:
+            yield from self._image.chunks()
+        except DataDamagedError as error:
+            self._report_damage(error)
+            raise
+
+    def close(self) -> None:
+        self._image.close()
 
 
 @implementer(IImageSink)

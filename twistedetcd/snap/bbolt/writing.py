@@ -2,7 +2,8 @@
 Serializes a read transaction of any backend as a bbolt file.
 
 The meta pages come first but contain the file size and root page, so there are two passes: one computes the
-layout, and the other encodes the pages.  No records are buffered between them.
+layout, and the other encodes the pages.  No records are buffered between them.  Each pass verifies the
+store's checksum before its last page, so a snapshot of a damaged store is never complete.
 """
 
 from __future__ import annotations
@@ -11,6 +12,7 @@ from collections.abc import Iterator, Mapping
 from typing import Final
 
 from twistedetcd.interfaces import Batch, IReadTransaction, Work
+from twistedetcd.record_checksum import RecordChecksum, without_checksum
 from twistedetcd.schema import INSTALLING_SNAPSHOT_INDEX, META, SNAPSHOT_BUCKETS
 from twistedetcd.snap.bbolt.packing import Page, PagePacker
 from twistedetcd.snap.bbolt.pages import PAGE_BYTES, KeyValuePair, MetaPage, encode_meta
@@ -29,7 +31,8 @@ class DBSnapshotWriter:
     renew or close the view meanwhile.
     """
 
-    def __init__(self, view: IReadTransaction, changes: Batch, pages: int, root: int) -> None:
+    def __init__(self, view: IReadTransaction, changes: Batch, pages: int, root: int, path: str) -> None:
+        self._store_path = path
         self._backend_view = view
         self._record_overrides = changes
         self._page_count = pages
@@ -45,7 +48,7 @@ class DBSnapshotWriter:
                 number, MetaPage(PAGE_BYTES, self._root_page_number, self._page_count, transaction)
             )
         packer = PagePacker(_FIRST_DATA_PAGE)
-        for page in _generate_pages(self._backend_view, self._record_overrides, packer):
+        for page in _generate_pages(self._backend_view, self._record_overrides, packer, self._store_path):
             buffer += page.encode()
             while len(buffer) >= chunk_bytes:
                 yield bytes(buffer[:chunk_bytes])
@@ -55,32 +58,41 @@ class DBSnapshotWriter:
             yield bytes(buffer)
 
 
-def prepare_db_snapshot(view: IReadTransaction, changes: Batch | None = None) -> Work[DBSnapshotWriter]:
+def prepare_db_snapshot(
+    view: IReadTransaction, changes: Batch | None = None, path: str = "the data directory"
+) -> Work[DBSnapshotWriter]:
     """
     Compute the layout of a database snapshot of ``view`` with ``changes`` applied, and return the snapshot.
 
     The view must not contain a partially installed snapshot (see `twistedetcd.snap.install`).
+
+    Raises:
+        StoreDamagedError: The store, which ``path`` names, is damaged.  The snapshot's ``chunks`` may raise
+            this too.
     """
     assert view.get(META, INSTALLING_SNAPSHOT_INDEX) is None, "a database snapshot is partially installed"
     changed = {} if changes is None else changes
     packer = PagePacker(_FIRST_DATA_PAGE)
     root = records = size = 0
-    for page in _generate_pages(view, changed, packer):
+    for page in _generate_pages(view, changed, packer, path):
         root = page.page_number
         records += len(page.elements)
         size += page.size_bytes
         if records >= RECORDS_PER_WORK_SLICE or size >= BYTES_PER_WORK_SLICE:
             yield
             records = size = 0
-    return DBSnapshotWriter(view, changed, packer.next_page_number, root)
+    return DBSnapshotWriter(view, changed, packer.next_page_number, root, path)
 
 
-def _generate_pages(view: IReadTransaction, changes: Batch, packer: PagePacker) -> Iterator[Page]:
+def _generate_pages(view: IReadTransaction, changes: Batch, packer: PagePacker, path: str) -> Iterator[Page]:
     """Yield the bbolt pages of a database snapshot, except the meta pages; the root page comes last."""
     buckets: list[KeyValuePair] = []
+    checksum = RecordChecksum()
     for name in sorted({*SNAPSHOT_BUCKETS, *view.buckets(), *changes}):
-        pairs = _merge_record_overrides(view.range(name, b"", None), changes.get(name, {}))
+        stored = checksum.add_while_iterating(name, without_checksum(name, view.range(name, b"", None)))
+        pairs = _merge_record_overrides(stored, changes.get(name, {}))
         buckets.append((name, (yield from packer.bucket(pairs))))
+    checksum.verify(view, path)
     yield from packer.root(buckets)
 
 

@@ -5,15 +5,21 @@ from __future__ import annotations
 import errno
 import os
 from collections.abc import Callable
+from contextlib import closing
 from dataclasses import dataclass
 
 from twistedetcd.cluster.member import member_id
 from twistedetcd.config import Config
+from twistedetcd.files.data_directory import DataDirectory
+from twistedetcd.schema import KEY
 from twistedetcd.startup.disk import must_join_cluster
 from twistedetcd.startup.initial_cluster import JoinInfo
 from twistedetcd.testing.simulated_files import SimulatedFiles
+from twistedetcd.testing.simulation.journal import JournalBackend
 from twistedetcd.testing.simulation.process import MemberProcess
 from twistedetcd.testing.simulation.world import World
+from twistedetcd.wal.record import CRC
+from twistedetcd.wal.scanner import RecordScanner
 
 WALL_CLOCK_START_SECONDS = 1_700_000_000.0
 """The base Unix time of simulated wall clocks."""
@@ -90,7 +96,7 @@ class Machine:
         self.process: MemberProcess | None = None
         self.start_count = 0
         self.disk_error: int | None = None
-        self.expected_failure_reason = ""
+        self.expected_failure_reason = self._damage_reason = ""
         self.is_restart_disabled = self.stopped_after_removal = self.has_volatile_backend = False
         self._writes_until_power_cut: int | None = None
         self._power_cut_counts_only_syncs = self._is_only_fsync_failing = False
@@ -133,7 +139,7 @@ class Machine:
             self.expected_failure_reason = (
                 "the member has not joined the cluster yet"
                 if must_join_cluster(self.config, self.files)
-                else ""
+                else self._damage_reason
             )
         self.start_count += 1
         self.note(f"starts (run {self.start_count})")
@@ -228,6 +234,54 @@ class Machine:
         self.note(f"disk now fails every {'fsync' if only_syncs else 'write'}")
         self.expected_failure_reason = "its disk returned I/O errors"
         self.disk_error, self._is_only_fsync_failing = errno.EIO, only_syncs
+
+    def flip_bit_in_store(self, bucket: bytes = KEY) -> bool:
+        """
+        Flip a bit in a random record of a bucket, whether or not the member runs; return whether it has one.
+
+        The member notices at its next snapshot or start.
+        """
+        directory = DataDirectory(self.config.data_dir).store.path
+        if self.process is not None and self.process.assembly is not None:
+            backend = self.process.assembly.disk.backend.target
+        elif self.files.exists(f"{directory}/journal"):
+            backend = JournalBackend(self.files, directory)
+        else:
+            return False
+        with closing(backend.read()) as view:
+            pairs = [(key, value) for key, value in view.range(bucket, b"", None) if value]
+        if not pairs:
+            return False
+        key, value = self.random.choice(pairs)
+        self.note(f"has a flipped bit in record {key.hex()} of its store")
+        self.expected_failure_reason = self._damage_reason = "its store was damaged"
+        backend.write({bucket: {key: value[:-1] + bytes([value[-1] ^ 1])}})
+        return True
+
+    def flip_bit_in_wal(self) -> bool:
+        """
+        Flip a bit in a record of the newest WAL segment that others follow; return whether there is one.
+
+        The member must be down, and notices at its next start.
+        """
+        assert self.process is None, "the member is running"
+        directory = DataDirectory(self.config.data_dir, self.config.wal_dir).wal
+        names = self.files.list(directory) if self.files.exists(directory) else []
+        newest = max((name for name in names if name.endswith(".wal")), default=None)
+        if newest is None:
+            return False
+        with closing(self.files.open(f"{directory}/{newest}")) as file:
+            scanner = RecordScanner(file.read, file.size(), None, newest, last=True)
+            # The checksum begins at byte 11 of a frame.
+            offsets = [scanner.offset + 11 for kind, _ in scanner if kind != CRC][:-1]
+            if not offsets:
+                return False
+            offset = self.random.choice(offsets)
+            self.note(f"has a flipped bit at offset {offset} of {newest}")
+            self.expected_failure_reason = self._damage_reason = "its WAL was damaged"
+            file.write(offset, bytes([file.read(offset, 1)[0] ^ 1]))
+            file.sync()
+        return True
 
     def slow_disk(self, factor: float) -> None:
         """Multiply the disk's normal latency by ``factor``."""

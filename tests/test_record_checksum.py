@@ -1,0 +1,163 @@
+"""A store's checksum follows every write, detects changed records, and accuses no other writer."""
+
+from __future__ import annotations
+
+import os
+from contextlib import closing
+from random import Random
+
+from twisted.trial.unittest import SkipTest, SynchronousTestCase
+
+from twistedetcd.backends import berkeleydb
+from twistedetcd.backends.checksummed import ChecksummedBackend
+from twistedetcd.backends.lmdb import LMDBBackend
+from twistedetcd.backends.memory import MemoryBackend
+from twistedetcd.errors import StoreDamagedError
+from twistedetcd.schema import (
+    AUTH,
+    AUTH_REVISION,
+    CONSISTENT_INDEX,
+    FINISHED_COMPACTION_KEY,
+    FIRST_AUTH_REVISION,
+    KEY,
+    LEASE,
+    META,
+    RECORD_CHECKSUM,
+    SCHEDULED_COMPACTION_KEY,
+    STORAGE_VERSION,
+)
+from twistedetcd.snap.bbolt.reading import DBSnapshotReader
+from twistedetcd.snap.bbolt.writing import prepare_db_snapshot
+from twistedetcd.snap.install import install
+from twistedetcd.testing.simulated_files import SimulatedFiles
+from twistedetcd.util.work import run_to_completion
+
+RECORDS = {b"%03d" % number: b"value" * 100 for number in range(50)}
+
+
+def at_index(index):
+    return {CONSISTENT_INDEX: index.to_bytes(8, "big")}
+
+
+class MemoryTests(SynchronousTestCase):
+    def open_backend(self, directory):
+        return MemoryBackend()
+
+    def setUp(self):
+        self.directory = self.mktemp()
+        os.makedirs(self.directory)
+        self.store = self.open_backend(self.directory)
+        self.addCleanup(self.store.close)
+        self.restart()
+        self.backend.write({KEY: RECORDS, LEASE: {b"1": b"lease"}, META: at_index(1)})
+
+    def restart(self):
+        self.backend = ChecksummedBackend(self.store, self.directory)
+        self.backend.verify()
+
+    def assert_damaged(self):
+        self.assertIn(self.directory, str(self.assertRaises(StoreDamagedError, self.restart)))
+
+    def assert_intact_and_protected(self):
+        self.restart()
+        self.backend.write({LEASE: {b"2": b"lease"}})
+        self.restart()
+        self.store.write({LEASE: {b"2": b"leasd"}})
+        self.assert_damaged()
+
+    def snapshot(self):
+        with closing(self.store.read()) as view:
+            return b"".join(run_to_completion(prepare_db_snapshot(view)).chunks())
+
+    def install(self, content):
+        file = SimulatedFiles(Random(1)).open("/snapshot", create=True)
+        file.write(0, content)
+        run_to_completion(install(self.backend, DBSnapshotReader(file)))
+
+    def test_checksum_follows_random_puts_overwrites_and_deletions(self):
+        random = Random(1)
+        for _ in range(10):
+            self.backend.write(
+                {
+                    bucket: {
+                        b"%03d" % random.randrange(80): random.choice((None, b"", random.randbytes(9)))
+                        for _ in range(10)
+                    }
+                    for bucket in (KEY, LEASE, AUTH)
+                }
+            )
+            self.restart()
+        self.assert_intact_and_protected()
+
+    def test_changed_missing_added_and_moved_records_are_damage(self):
+        for damage, repair in (
+            ({KEY: {b"007": b"valud" * 100}}, {KEY: RECORDS}),
+            ({KEY: {b"007": None}}, {KEY: RECORDS}),
+            ({KEY: {b"999": b""}}, {KEY: {b"999": None}}),
+            ({LEASE: {b"1": None, b"0": b"lease"}}, {LEASE: {b"0": None, b"1": b"lease"}}),
+            ({LEASE: {b"1": None}, AUTH: {b"1": b"lease"}}, {AUTH: {b"1": None}, LEASE: {b"1": b"lease"}}),
+        ):
+            self.store.write(damage)
+            self.assert_damaged()
+            self.store.write(repair)
+            self.restart()
+
+    def test_removing_or_overwriting_a_damaged_record_does_not_hide_the_damage(self):
+        self.store.write({KEY: {b"007": b"damaged"}, LEASE: {b"1": b"damaged"}})
+        self.backend.write({KEY: {b"007": None}, LEASE: {b"1": b"new"}, META: at_index(2)})
+        self.assert_damaged()
+
+    def test_store_is_not_accused_after_an_earlier_release_applied_entries(self):
+        self.store.write({KEY: {b"999": b"new"}, META: at_index(2)})
+        self.assert_intact_and_protected()
+
+    def test_store_is_not_accused_after_an_earlier_release_continued_a_compaction(self):
+        self.backend.write({META: {SCHEDULED_COMPACTION_KEY: b"9"}})
+        self.store.write({KEY: {b"001": None}})
+        self.assert_intact_and_protected()
+
+    def test_store_is_not_accused_after_an_earlier_release_finished_a_compaction(self):
+        self.backend.write({META: {SCHEDULED_COMPACTION_KEY: b"9"}})
+        self.store.write({KEY: {b"001": None}, META: {FINISHED_COMPACTION_KEY: b"9"}})
+        self.assert_intact_and_protected()
+
+    def test_store_is_not_accused_after_an_earlier_release_converted_it_for_etcd(self):
+        self.store.write({AUTH: {AUTH_REVISION: FIRST_AUTH_REVISION}})
+        self.assert_intact_and_protected()
+
+    def test_changing_the_storage_version_does_not_hide_damage(self):
+        self.store.write({KEY: {b"007": b"damaged"}, META: {STORAGE_VERSION: b"3.5.0"}})
+        self.assert_damaged()
+
+    def test_snapshot_lacks_the_checksum_and_its_installation_computes_a_new_one(self):
+        content = self.snapshot()
+        self.assertNotIn(RECORD_CHECKSUM, content)
+        self.store.write({KEY: {b"007": b"damaged"}})
+        self.install(content)
+        self.snapshot()
+        self.store.write({KEY: {b"007": b"damaged"}})
+        self.assert_damaged()
+
+    def test_snapshot_of_a_damaged_store_is_refused(self):
+        self.store.write({KEY: {b"007": b"damaged"}})
+        self.assertRaises(StoreDamagedError, self.snapshot)
+
+    def test_damage_while_a_snapshot_is_sent_leaves_it_incomplete(self):
+        with closing(self.store.read()) as view:
+            snapshot, received = run_to_completion(prepare_db_snapshot(view)), []
+            self.store.write({KEY: {b"007": b"valud" * 100}})
+            view.renew()
+            self.assertRaises(StoreDamagedError, received.extend, snapshot.chunks(4096))
+        self.assertLess(sum(map(len, received)), snapshot.size_bytes)
+
+
+class LMDBTests(MemoryTests):
+    def open_backend(self, directory):
+        return LMDBBackend(directory, map_bytes=1 << 26)
+
+
+class BerkeleyDBTests(MemoryTests):
+    def open_backend(self, directory):
+        if berkeleydb.db is None:
+            raise SkipTest("berkeleydb is not installed")
+        return berkeleydb.BerkeleyDBFactory().open(directory)

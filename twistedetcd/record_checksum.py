@@ -1,0 +1,140 @@
+"""
+The checksum of a store's records, by which a member detects damage of its own data.
+
+It is the sum of each record's CRC-32C, so a write updates it without reading the other records.  It covers
+every bucket except ``meta``, where it is stored.
+
+Earlier releases and offline tools keep the stored checksum without updating it, which must not be taken for
+damage.  It therefore carries a *stamp*, a hash of the store's position, and counts only while that matches:
+
+1. Applying an entry, restoring a snapshot, and scheduling or finishing a compaction change the position.
+2. Defragmentation and conversion copy the records unchanged, so the checksum still holds, or still fails.
+3. Continuing a compaction removes records at the same position.  While one is unfinished, a store with fewer
+   records than were counted is therefore not accused.
+4. Conversion to etcd may add the default auth revision, so that record is never counted.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping
+from dataclasses import dataclass
+from itertools import islice
+from struct import Struct
+from typing import Final
+
+from twistedetcd.errors import StoreDamagedError
+from twistedetcd.interfaces import IReadTransaction
+from twistedetcd.schema import (
+    APPLIED_TERM_KEY,
+    AUTH,
+    AUTH_REVISION,
+    CONF_STATE,
+    CONSISTENT_INDEX,
+    FINISHED_COMPACTION_KEY,
+    FIRST_AUTH_REVISION,
+    INSTALLING_SNAPSHOT_INDEX,
+    META,
+    RECORD_CHECKSUM,
+    SCHEDULED_COMPACTION_KEY,
+)
+from twistedetcd.util.checksum import crc32c, crc32c_of
+from twistedetcd.util.work import SLICE_KEYS
+
+POSITION_KEYS: Final = (
+    CONSISTENT_INDEX,
+    APPLIED_TERM_KEY,
+    CONF_STATE,
+    SCHEDULED_COMPACTION_KEY,
+    FINISHED_COMPACTION_KEY,
+    INSTALLING_SNAPSHOT_INDEX,
+)
+"""The keys of the ``meta`` bucket that make up a store's position."""
+
+_STORED_FORMAT: Final = Struct(">IQQ")  # stamp, count, total
+_BUFFERED_BYTES_MAX: Final = 256 * 1024
+_UINT64_MASK: Final = (1 << 64) - 1
+
+Pair = tuple[bytes, bytes]
+Position = Mapping[bytes, bytes | None]
+
+
+def read_position(view: IReadTransaction) -> Position:
+    """Return the values of the `POSITION_KEYS`."""
+    return {key: view.get(META, key) for key in POSITION_KEYS}
+
+
+@dataclass(slots=True)
+class RecordChecksum:
+    """The number of records, and the sum of their CRCs; both modulo 2**64."""
+
+    count: int = 0
+    total: int = 0
+
+    @classmethod
+    def of_store(cls, view: IReadTransaction) -> RecordChecksum:
+        """Read all records and return their checksum.  Blocks."""
+        checksum = cls()
+        for bucket in view.buckets():
+            checksum.add(bucket, view.range(bucket, b"", None))
+        return checksum
+
+    def add(self, bucket: bytes, pairs: Iterable[Pair], sign: int = 1) -> None:
+        """Add records of a bucket, or subtract them if ``sign`` is -1."""
+        if bucket == META:
+            return
+        if bucket == AUTH:
+            pairs = (pair for pair in pairs if pair != (AUTH_REVISION, FIRST_AUTH_REVISION))
+        weight = sign * (crc32c(bucket) | 1)  # odd, so that the product loses no bit
+        # The loop over records runs in C, in slices that let other threads run.
+        crcs = map(crc32c_of, map(b"".join, pairs))
+        while part := list(islice(crcs, SLICE_KEYS)):
+            self.count = self.count + sign * len(part) & _UINT64_MASK
+            self.total = self.total + weight * sum(part) & _UINT64_MASK
+
+    def add_while_iterating(self, bucket: bytes, pairs: Iterable[Pair]) -> Iterator[Pair]:
+        """Yield the records of a bucket; they have all been added once the iterator is exhausted."""
+        seen: list[Pair] = []
+        size = 0
+        for pair in pairs:
+            yield pair
+            seen.append(pair)
+            size += len(pair[1])
+            if len(seen) == SLICE_KEYS or size >= _BUFFERED_BYTES_MAX:
+                self.add(bucket, seen)
+                seen, size = [], 0
+        self.add(bucket, seen)
+
+    def encode(self, position: Position) -> bytes:
+        """Return the value to store in the batch that leaves the store at ``position``."""
+        return _STORED_FORMAT.pack(_stamp(position), self.count, self.total)
+
+    def verify(self, view: IReadTransaction, path: str) -> None:
+        """Raise `StoreDamagedError` if this checksum of the store at ``path`` contradicts the stored one."""
+        stored, position = view.get(META, RECORD_CHECKSUM), read_position(view)
+        if stored is None or len(stored) != _STORED_FORMAT.size:
+            return
+        stamp, count, total = _STORED_FORMAT.unpack(stored)
+        if stamp != _stamp(position) or (count, total) == (self.count, self.total):
+            return
+        if self.count < count and position[SCHEDULED_COMPACTION_KEY] != position[FINISHED_COMPACTION_KEY]:
+            return
+        raise StoreDamagedError(
+            f"the store in {path} is damaged: its records do not match their checksum; "
+            "check the disk, then replace this member or restore a backup"
+        )
+
+
+def verify_store(view: IReadTransaction, path: str) -> RecordChecksum:
+    """Read all records of the store at ``path``; return their checksum or raise `StoreDamagedError`."""
+    checksum = RecordChecksum.of_store(view)
+    checksum.verify(view, path)
+    return checksum
+
+
+def without_checksum(bucket: bytes, pairs: Iterable[Pair]) -> Iterable[Pair]:
+    """Return a bucket's records except the stored checksum, which belongs in no snapshot or hash."""
+    return (pair for pair in pairs if pair[0] != RECORD_CHECKSUM) if bucket == META else pairs
+
+
+def _stamp(position: Position) -> int:
+    return crc32c(b"\0".join(position[key] or b"" for key in POSITION_KEYS))
