@@ -614,6 +614,12 @@ SUPPORTED_FLAGS: Mapping[str, tuple[Flag, ...]] = MappingProxyType(
                 "Clear the NOSPACE alarm once 10% of the quota is free.",
             ),
             Flag(
+                "slow-disk-leader-transfer",
+                BOOL_TYPE,
+                "true",
+                "Transfer leadership to a voter whose disk is much faster, at most once in ten minutes.",
+            ),
+            Flag(
                 "auto-defrag-threshold",
                 make_integer_type(0, 99),
                 "0",

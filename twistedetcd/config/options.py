@@ -132,6 +132,7 @@ class Options(TypedDict, total=False):
     distributed_tracing_sampling_rate: int
     quota_backend_bytes: int
     quota_auto_disarm: bool
+    slow_disk_leader_transfer: bool
     corrupt_check_time: str | timedelta
     auto_defrag_threshold: int
     backup_to: str | PathLike[str]

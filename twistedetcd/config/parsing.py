@@ -190,6 +190,7 @@ class Config:
     distributed_tracing_sampling_rate: int = 0
     quota_backend_bytes: int = 0
     quota_auto_disarm: bool = False
+    slow_disk_leader_transfer: bool = True
     auto_defrag_threshold: int = 0
     backup_to: str = ""
     backup_interval_seconds: float = 6 * 3600.0
