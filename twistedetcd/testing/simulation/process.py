@@ -116,7 +116,8 @@ class MemberProcess:
                 run_sync=self.wal_thread,
                 segment_bytes=WAL_SEGMENT_BYTES,
                 applied_bytes=RETAINED_ENTRY_BYTES,
-                seconds=clock.seconds,
+                # A simulated task takes no time while it runs, but the WAL must measure its fsyncs.
+                seconds=lambda: clock.seconds() + files.total_latency_seconds,
             ),
             run_in_backend_writer=self.backend_thread,
             run_in_worker=worker,
