@@ -5,7 +5,7 @@ from __future__ import annotations
 import os.path
 from collections.abc import Callable
 
-from twistedetcd.errors import WALCorruptError, WALSnapshotError
+from twistedetcd.errors import WALCorruptError, WALDamagedError, WALSnapshotError
 from twistedetcd.interfaces import IFile, IFiles, Recovered
 from twistedetcd.raft.types import Entry, EntryType, HardState
 from twistedetcd.wal.record import CRC, ENTRY, METADATA, SNAPSHOT, STATE
@@ -68,12 +68,19 @@ class WALReader:
             raise scanner.build_corruption_error("the first segment ends before its initial snapshot record")
         if scanner.has_garbage_tail:
             self._check_no_entries_lost(scanner)
+        elif last and self.applied_index > self._last_readable_index() and scanner.has_later_record():
+            # Zeros look like a torn write, but an entry is applied only once it is durable.
+            reason = f"entry {self.applied_index} was applied, but the WAL is unreadable before it"
+            raise WALDamagedError(*scanner.build_corruption_error(reason).args)
         self.crc = scanner.crc
         return scanner
 
+    def _last_readable_index(self) -> int:
+        return max([self._last_index, *(snapshot.index for snapshot in self.snapshots)])
+
     def _check_no_entries_lost(self, scanner: RecordScanner) -> None:
         """Raise `WALCorruptError` if a committed or applied entry lies beyond the last readable record."""
-        last = max([self._last_index, *(snapshot.index for snapshot in self.snapshots)])
+        last = self._last_readable_index()
         committed_index = max(self.hard_state.commit, self.applied_index)
         if committed_index > last:
             raise scanner.build_corruption_error(

@@ -211,9 +211,13 @@ class RecordScanner:
     def _build_framing_error(self, reason: str) -> WALCorruptError:
         """Return the error for a bad frame or checksum: `WALDamagedError` unless it ends the WAL."""
         error = self.build_corruption_error(reason)
-        if self._is_last_segment and not self._has_record_from(self.offset + _LENGTH_FIELD_BYTES):
+        if self._is_last_segment and not self.has_later_record():
             return error
         return WALDamagedError(*error.args)
+
+    def has_later_record(self) -> bool:
+        """Return whether a frame follows the one at `offset`, where reading has stopped."""
+        return self._has_record_from(self.offset + _LENGTH_FIELD_BYTES)
 
     def _fill_buffer(self, length: int) -> int:
         """Buffer up to ``length`` bytes from `offset`, and return their position in the buffer."""
