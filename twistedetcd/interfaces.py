@@ -1170,6 +1170,36 @@ class IRaftReceiver(Interface):
         """
 
 
+class DirectoryIdentities(NamedTuple):
+    """The data directory identities in a handshake.  Both are empty from etcd and from earlier releases."""
+
+    sender: str = ""
+    """The identity of the sender's directory."""
+    recipient: str = ""
+    """The identity that the sender remembers for the recipient; empty if they have never met."""
+
+
+class IDirectoryChecker(Interface):
+    """
+    An `IRaftReceiver` that recognizes a member which has lost its data, and with it its votes.
+
+    A transport that does not use this works, but lets such a member vote again.
+    """
+
+    def directory_identities(peer: int) -> DirectoryIdentities:
+        """Return the identities to send to a peer.  Ask again for each connection."""
+
+    def check_directories(peer: int, presented: DirectoryIdentities) -> str:
+        """
+        Check the identities that a peer has sent, and remember its own if they match.
+
+        Call this after every other check of the handshake, including `IRaftReceiver.admit`.
+
+        Returns:
+            An empty string; or the reason why nothing may be exchanged with the peer, to be sent to it.
+        """
+
+
 class IPeerTransport(Interface):
     """
     The transport for raft messages, snapshots and RPCs between this member and its peers.

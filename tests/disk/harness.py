@@ -189,6 +189,7 @@ class CrashScenario:
         self.acknowledged: dict[bytes, int] = {}
         self.snapshots = 0
         self._puts = self._starts = 0
+        self._identity = ""
         self._config = dataclasses.replace(CONFIG, wal_dir=wal_dir)
 
     def run(self) -> None:
@@ -226,7 +227,7 @@ class CrashScenario:
     def _open_member(self) -> DiskMember:
         random = self.random
         self._starts += 1
-        return DiskMember(
+        member = DiskMember(
             self.files,
             config=self._config,
             snapshot_count=random.choice((3, 10, 30)),
@@ -234,6 +235,10 @@ class CrashScenario:
             in_thread=random.random() < 0.5,
             life=self._starts,
         )
+        identity = member.member.clustering.peers.directory_identities(0).sender
+        assert self._identity in ("", identity), "the directory's identity changed after its first use"
+        self._identity = identity
+        return member
 
     def run_briefly(self) -> None:
         """Start the member and make three small puts."""

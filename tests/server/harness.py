@@ -257,7 +257,7 @@ class MemberHarness:
             build_wal_options=lambda directory, busy: log_options,
             run_in_backend_writer=self.writer,
             run_in_worker=self.worker,
-            randrange=lambda limit: life << 20 if limit == INITIAL_REQUEST_ID_BOUND else 0,
+            randrange=lambda limit: life << 20 if limit >= INITIAL_REQUEST_ID_BOUND else 0,
             jitter=lambda: 0.0,
             transport=NullPeerTransport(),
             on_failure=self.failures.append,

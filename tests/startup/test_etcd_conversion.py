@@ -32,6 +32,8 @@ from twistedetcd.cluster.legacytree import encode_membership
 from twistedetcd.cluster.member import Member, member_id
 from twistedetcd.config import parse
 from twistedetcd.errors import MemberError
+from twistedetcd.files.data_directory import DataDirectory
+from twistedetcd.files.identity import IdentityRecord, read_identity, write_identity
 from twistedetcd.files.local import LocalFiles
 from twistedetcd.files.store_directory import StoreDirectory
 from twistedetcd.mvcc.revision import record_key
@@ -219,6 +221,16 @@ class FromEtcdTests(ConversionCase):
         self.create(entries)
         self.import_etcd_data_dir(self.wal.rename(self.root / "wal"))
         self.assertEqual(entries, verify(LocalFiles(), str(self.root / "new/member/wal"), 5, 1).entries)
+
+    def test_import_carries_the_directory_identities_and_restore_does_not(self):
+        record = IdentityRecord("a" * 32, (1, 2), {2: "b" * 32})
+        write_identity(DataDirectory(str(self.data)), record)
+        new = DataDirectory(str(self.root / "new"))
+        self.import_etcd_data_dir()
+        self.assertEqual(record, read_identity(new))
+        shutil.rmtree(new.path)
+        self.restore(self.db)
+        self.assertIsNone(read_identity(new))
 
     def test_database_without_a_wal_is_refused_unless_never_used(self):
         shutil.rmtree(self.wal)

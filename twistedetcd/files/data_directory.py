@@ -40,6 +40,7 @@ class DataDirectory:
         member: The directory that holds everything below, except a separate WAL.
         wal: The directory of the WAL.
         store: The directory of the snapshots and the backend.
+        identity_path: The identities of this directory and of its peers' directories.
         capabilities_path: The cache of the peers' capabilities.
         revision_times_path: The time index.
         backup_timeline_path: The state of the continuous backup.
@@ -60,6 +61,7 @@ class DataDirectory:
         self.member = member = os.path.join(path, member_name)
         self.wal = wal_dir or os.path.join(member, "wal")
         self.store = StoreDirectory(os.path.join(member, "snap"), files)
+        self.identity_path = os.path.join(member, "identity")
         self.capabilities_path = os.path.join(member, "capabilities")
         self.revision_times_path = os.path.join(member, "revision-times")
         self.backup_timeline_path = os.path.join(member, "backup-timeline")

@@ -29,11 +29,12 @@ from twistedetcd.apply.responses import Header
 from twistedetcd.apply.state import build_applier_chain
 from twistedetcd.backup.service import BackupService
 from twistedetcd.cluster.legacytree import encode_membership
-from twistedetcd.cluster.members import Cluster
+from twistedetcd.cluster.members import Cluster, Member
 from twistedetcd.config import ETCD_VERSION, Config
 from twistedetcd.config.retention import parse_compaction_retention
 from twistedetcd.errors import MemberError, MemberRemovedError, StoppedError
 from twistedetcd.files.data_directory import DataDirectory
+from twistedetcd.files.identity import bind_identity, write_identity
 from twistedetcd.files.journal import RotatingRecordFile
 from twistedetcd.files.small import read_file, replace_file
 from twistedetcd.files.space import free_space_reserve_bytes, require_free_space
@@ -62,6 +63,7 @@ from twistedetcd.server.consensus.readindex import ReadIndex
 from twistedetcd.server.coordination.capabilities import SavedCapabilities
 from twistedetcd.server.coordination.clocks import ClockDriftMonitor
 from twistedetcd.server.coordination.clustering import Clustering, ClusteringOptions
+from twistedetcd.server.coordination.directories import PeerDirectories
 from twistedetcd.server.coordination.local_role import LocalRole
 from twistedetcd.server.coordination.peers import PeerHooks, Peers
 from twistedetcd.server.corruption import CorruptionChecker
@@ -142,9 +144,13 @@ class MemberAssembly:
             closers,
             host.join_info,
         )
+        self._identity_record = bind_identity(self.disk.directory, self.disk.identity, host.randrange)
+        self._formed_with = tuple(
+            Member.from_json(one.encode()) for one in self._identity_record.initial_members
+        )
         state = self._build_member_state()
         quota, compactions = self._build_backend_quota(), self._build_compaction_queue()
-        raft, self.raft_log = self.disk.raft(host.randrange)
+        raft, self.raft_log = self.disk.raft(host.randrange, self._formed_with)
         role = LocalRole(raft, state.cluster)
         proposals = Proposals(raft)
         slow_log = SlowRequestLog(
@@ -356,6 +362,19 @@ class MemberAssembly:
             hooks=hooks,
             request_timeout_seconds=request_timeout_seconds(self._config),
             refusals=self._refused_request_counts,
+            directories=self._build_peer_directories(),
+        )
+
+    def _build_peer_directories(self) -> PeerDirectories:
+        disk, record = self.disk, self._identity_record
+        return PeerDirectories(
+            disk.identity.node_id,
+            record.identity,
+            record.peers,
+            disk.cluster,
+            lambda peers: self._host_environment.run_in_backend_writer(
+                lambda: write_identity(disk.directory, record._replace(peers=peers))
+            ),
         )
 
     def _build_clustering_options(self, state: MemberState) -> ClusteringOptions:

@@ -21,12 +21,14 @@ from twisted.python.failure import Failure
 
 from twistedetcd.apply.state import StateSettings, load_state
 from twistedetcd.backends.replaceable import ReplaceableBackend
+from twistedetcd.cluster.member import cluster_id
 from twistedetcd.cluster.members import Cluster, Member, member_id
 from twistedetcd.cluster.version import Version, check_version_not_older
 from twistedetcd.config import ETCD_VERSION, Config
 from twistedetcd.config.flagtable import DEFAULT_PEER_URL
 from twistedetcd.errors import MemberError, WALSnapshotError
 from twistedetcd.files.data_directory import DataDirectory
+from twistedetcd.files.identity import discard_used_identity
 from twistedetcd.files.probe import measure_median_fsync_seconds
 from twistedetcd.interfaces import IWAL, Batch, IBackend, IBoundedWAL, IFiles, Recovered, RunInThread, Work
 from twistedetcd.mvcc.write_buffer import WriteBuffer
@@ -212,6 +214,7 @@ class MemberDisk:
                 f"{self._snap_dir} holds a store, but {self._wal_dir} holds no WAL; "
                 "check --wal-dir, or replace this member"
             )
+        discard_used_identity(self.directory)
         self._wal = self._configured_wal_plugin.create(encode_metadata(self.identity), self._wal_options)
 
     def _check_wal_matches_backend(self, recovered: Recovered) -> None:
@@ -391,14 +394,24 @@ class MemberDisk:
             config.max_learners,
         )
 
-    def raft(self, randrange: Callable[[int], int]) -> tuple[RawNode, MemoryStorage]:
-        """Create or restore the raft state machine; ``randrange`` behaves like `random.randrange`."""
+    def raft(
+        self, randrange: Callable[[int], int], formed_with: Sequence[Member] = ()
+    ) -> tuple[RawNode, MemoryStorage]:
+        """
+        Create or restore the raft state machine.
+
+        Args:
+            randrange: Behaves like `random.randrange`.
+            formed_with: The initial members, if this is one of them and the cluster formed itself.
+        """
         ticks, pre_vote = self._config.election_ticks, self._config.pre_vote
         recovered, node_id = self._recovered_wal_contents, self.identity.node_id
-        if self._config.initial_cluster_state == "new" and (
-            recovered is None or not recovered.hard_state.term
-        ):
-            # An initial member's first save has a term; without it, bootstrapping again is safe.
+        # An initial member's first save has a term; without it, bootstrapping again is safe.
+        is_log_empty = recovered is None or not recovered.hard_state.term
+        if is_log_empty and cluster_id([one.id for one in formed_with]) == self.identity.cluster_id:
+            [local_member] = [one for one in formed_with if one.id == node_id]
+            return new_raft(local_member, ticks, pre_vote, randrange, formed_with)
+        if is_log_empty and self._config.initial_cluster_state == "new":
             initial_cluster = compute_bootstrap_join_info(self._config)
             if self.identity != (initial_cluster.local_member.id, initial_cluster.cluster_id):
                 raise MemberError(

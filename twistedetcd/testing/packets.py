@@ -5,6 +5,7 @@ from __future__ import annotations
 from enum import IntEnum
 from typing import NamedTuple
 
+from twistedetcd.interfaces import DirectoryIdentities
 from twistedetcd.raft.types import Message
 from twistedetcd.wire import decode_message
 
@@ -33,6 +34,7 @@ class Packet(NamedTuple):
         number: Identifies the peer RPC or snapshot transfer.
         chunk_number: The chunk number within a snapshot transfer.
         cluster: The id of the sender's cluster.
+        directories: What a real transport sends in its handshake.
     """
 
     sender: int
@@ -43,6 +45,7 @@ class Packet(NamedTuple):
     number: int = 0
     chunk_number: int = 0
     cluster: int = 0
+    directories: DirectoryIdentities = DirectoryIdentities()
 
     @property
     def message(self) -> Message | None:

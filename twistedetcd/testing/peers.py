@@ -13,6 +13,7 @@ from zope.interface import implementer
 
 from twistedetcd.errors import Code, EtcdError, MemberRemovedError, TimeoutError
 from twistedetcd.interfaces import IImage, IPeerTransport, IRaftReceiver
+from twistedetcd.peers.directories import check_directories, directory_identities
 from twistedetcd.raft.types import URGENT_MESSAGE_TYPES, Message, MessageType
 from twistedetcd.testing.images import IncomingSnapshots, OutgoingSnapshots
 from twistedetcd.testing.packets import Lane, Packet
@@ -146,9 +147,11 @@ class SimulatedTransport:
         self, member: int, lane: Lane, kind: str, body: bytes = b"", number: int = 0, part: int = 0
     ) -> None:
         """Send a packet, and report the peer as unreachable if the lane is full."""
-        if self._raft_receiver is None:
+        receiver = self._raft_receiver
+        if receiver is None:
             return
-        packet = Packet(self.member, member, lane, kind, body, number, part, self._raft_receiver.cluster_id)
+        directories = directory_identities(receiver, member)
+        packet = Packet(self.member, member, lane, kind, body, number, part, receiver.cluster_id, directories)
         if not self.network.send(packet):
             self.clock.callLater(0, self.lost, member)
 
@@ -172,6 +175,9 @@ class SimulatedTransport:
         """Dispatch an incoming packet by its kind, ignoring packets from other clusters."""
         receiver, sender, kind = self._raft_receiver, packet.sender, packet.kind
         if receiver is None or packet.cluster != receiver.cluster_id:
+            return
+        if check_directories(receiver, sender, packet.directories):
+            self._notify_sender_if_removed(sender)
             return
         now = self.clock.seconds()
         since, last = self._activity_times_by_peer.get(sender, (now, now))

@@ -39,6 +39,7 @@ from twistedetcd.raft.types import (
     Snapshot,
 )
 from twistedetcd.server.coordination import peers as module
+from twistedetcd.server.coordination.directories import PeerDirectories
 from twistedetcd.server.coordination.peers import (
     SHUTDOWN_NOTICE_RPC,
     SNAPSHOT_BACKOFF_SECONDS_MAX,
@@ -169,6 +170,7 @@ class PeersCase(SynchronousTestCase):
             hooks,
             TIMEOUT_SECONDS,
             refusals=OverloadRejections(self.clock.seconds),
+            directories=PeerDirectories(SELF, "0" * 32, {}, self.cluster, lambda peers: succeed(None)),
         )
         self.peers.start(self.node)
 

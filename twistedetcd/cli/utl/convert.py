@@ -199,6 +199,7 @@ def import_etcd_data_dir(
             log_bytes = sum(len(entry.data) for entry in log.entries)
             require_free_space(LocalFiles(), wal_dir or data_dir, log_bytes, "copy the WAL")
             member.write_wal(decode_metadata(log.metadata), log.hard_state, data.snapshot, log.entries)
+            member.copy_identity(etcd)
     warnings = []
     if data.v2_keys:
         warnings.append(f"{describe_v2_keys(data.v2_keys)}; they remain only in {source}")

@@ -16,6 +16,7 @@ from twistedetcd.cli.utl.status import compute_database_status
 from twistedetcd.cli.utl.stores import open_store_read_only
 from twistedetcd.config import parse
 from twistedetcd.files.data_directory import DataDirectory
+from twistedetcd.files.identity import read_identity, write_identity
 from twistedetcd.files.local import LocalFiles
 from twistedetcd.files.space import require_free_space
 from twistedetcd.interfaces import IBackend
@@ -44,6 +45,12 @@ class StagedDataDirectory:
         self.snap_directory = staged.store.path
         self._wal_directory = staged.wal
         self._files = staged.files
+        self._staged = staged
+
+    def copy_identity(self, source: DataDirectory) -> None:
+        """Take over the identity of the directory whose WAL is copied, so that peers recognize the member."""
+        if (record := read_identity(source)) is not None:
+            write_identity(self._staged, record)
 
     def create_backend(self, spec: str, path: str, progress: ProgressCallback) -> IBackend:
         """Create the backend that ``spec`` names from a bbolt or LMDB file.  The caller closes it."""

@@ -62,7 +62,7 @@ class ReconnectingConnection(ConnectionOwner):
         jitter: Returns a number in [0, 1), like `random.random`.
         endpoint: Returns the client endpoint for a URL.
         urls: The peer's URLs, tried in rotation.
-        local_hello: This member's `Hello`.
+        build_hello: Returns this member's `Hello` for a new connection.
         limits: The frame size limit and read timeout.
         owner: Receives the connection's events.
 
@@ -76,7 +76,7 @@ class ReconnectingConnection(ConnectionOwner):
         jitter: Callable[[], float],
         endpoint: Callable[[str], IStreamClientEndpoint],
         urls: Sequence[str],
-        local_hello: Hello,
+        build_hello: Callable[[], Hello],
         limits: PeerConnectionLimits,
         owner: ReconnectingConnectionOwner,
     ) -> None:
@@ -85,7 +85,7 @@ class ReconnectingConnection(ConnectionOwner):
         self._random_fraction = jitter
         self._endpoint_for_url = endpoint
         self._peer_urls = urls
-        self._local_hello = local_hello
+        self._build_hello = build_hello
         self._connection_limits = limits
         self._connection_owner = owner
         self._current_connection: PeerConnection | None = None
@@ -110,7 +110,7 @@ class ReconnectingConnection(ConnectionOwner):
             self._redial_timer.cancel()
             self._redial_timer = None
         self.url = url = self._peer_urls[self._dial_failure_count % len(self._peer_urls)]
-        connection = PeerConnection(self, self._clock, self._connection_limits, self._local_hello)
+        connection = PeerConnection(self, self._clock, self._connection_limits, self._build_hello())
         factory = Factory.forProtocol(lambda: connection)
         factory.noisy = False
         # Creating the endpoint may raise: the URL comes from the membership and may be invalid.

@@ -14,6 +14,8 @@ from collections.abc import Iterator
 from enum import IntEnum
 from typing import Final, NamedTuple
 
+from twistedetcd.interfaces import DirectoryIdentities
+
 PROTOCOL_VERSION: Final = 1
 """The peer protocol version; members with different versions reject each other."""
 HELLO_BYTES_MAX: Final = 4096
@@ -139,6 +141,7 @@ class Hello(NamedTuple):
     server_version: str
     """The sender's server version, for logging."""
     protocol: int = PROTOCOL_VERSION
+    directories: DirectoryIdentities = DirectoryIdentities()
 
     def encode(self) -> bytes:
         """Encode the handshake message as JSON, so that later versions can add fields."""
@@ -150,6 +153,8 @@ class Hello(NamedTuple):
                 "to": f"{self.to:x}",
                 "lane": self.lane.name.lower(),
                 "server": self.server_version,
+                "from-directory": self.directories.sender,
+                "to-directory": self.directories.recipient,
             }
         ).encode()
 
@@ -165,7 +170,11 @@ class Hello(NamedTuple):
             fields = json.loads(data)
             protocol = fields["protocol"]
             cluster, sender, to = (int(fields[name], 16) for name in ("cluster", "from", "to"))
-            hello = cls(cluster, sender, to, Lane[fields["lane"].upper()], str(fields["server"]), protocol)
+            directories = DirectoryIdentities(
+                str(fields.get("from-directory", "")), str(fields.get("to-directory", ""))
+            )
+            lane = Lane[fields["lane"].upper()]
+            hello = cls(cluster, sender, to, lane, str(fields["server"]), protocol, directories)
         except (ValueError, LookupError, TypeError, AttributeError, RecursionError) as error:
             # `!a` because PyPy 7.3.19 cannot otherwise format some JSON decoding errors.
             raise FrameError(f"malformed peer handshake: {error!a}") from error

@@ -12,6 +12,7 @@ A peer is active while both classes of traffic have a connection, inbound or out
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
+from functools import partial
 from typing import Any
 
 from twisted.internet.defer import Deferred, DeferredList, fail, maybeDeferred, succeed
@@ -34,6 +35,7 @@ from twistedetcd.interfaces import (
     IRaftReceiver,
     PeerStatistics,
 )
+from twistedetcd.peers.directories import check_directories, directory_identities
 from twistedetcd.peers.limits import PEER_READ_TIMEOUT_SECONDS, PeerConnectionLimits
 from twistedetcd.peers.native.connection import (
     INVALID_FRAME_CODE,
@@ -176,7 +178,7 @@ class PeerTransport(ConnectionOwner):
                 self._random_fraction,
                 self._peer_network.endpoint,
                 tuple(urls),
-                self._build_hello(member, lane),
+                partial(self._build_hello, member, lane),
                 self._connection_limits,
                 owner,
             )
@@ -292,7 +294,7 @@ class PeerTransport(ConnectionOwner):
             self._connection_limits,
             message,
             image,
-            self.check_greeting,
+            partial(self.check_welcome, member),
             self._on_snapshot_sent,
         )
         outgoing.start()
@@ -311,10 +313,22 @@ class PeerTransport(ConnectionOwner):
     # Handshakes.
 
     def _build_hello(self, to: int, lane: Lane) -> Hello:
+        receiver = self._raft_receiver
+        assert receiver is not None, "not started"
+        hello = Hello(receiver.cluster_id, receiver.member_id, to, lane, self._server_version)
+        return hello._replace(directories=directory_identities(receiver, to))
+
+    def check_welcome(self, member: int, connection: PeerConnection, theirs: Hello) -> None:
+        """Validate the reply of a member that was dialed; raise `CloseReason` to reject it."""
+        self.check_greeting(connection, theirs)
+        if theirs.sender != member:
+            raise CloseReason("member", f"member ID mismatch: expected {member:x}, got {theirs.sender:x}")
+        self._check_directories(theirs)
+
+    def _check_directories(self, theirs: Hello) -> None:
         assert self._raft_receiver is not None, "not started"
-        return Hello(
-            self._raft_receiver.cluster_id, self._raft_receiver.member_id, to, lane, self._server_version
-        )
+        if reason := check_directories(self._raft_receiver, theirs.sender, theirs.directories):
+            raise CloseReason("directory", reason)
 
     def check_greeting(self, connection: PeerConnection, theirs: Hello) -> None:
         """
@@ -355,6 +369,7 @@ class PeerTransport(ConnectionOwner):
             self._raft_receiver.admit(theirs.sender)
         except MemberRemovedError as error:
             raise CloseReason(MEMBER_REMOVED_CODE, error.message) from error
+        self._check_directories(theirs)
         return self._build_hello(theirs.sender, theirs.lane)
 
     def opened(self, connection: PeerConnection) -> None:
@@ -547,11 +562,7 @@ class _OutboundEventForwarder:
         self._remote_member_id = member
 
     def greet(self, connection: PeerConnection, theirs: Hello) -> None:
-        self._peer_transport.check_greeting(connection, theirs)
-        if theirs.sender != self._remote_member_id:
-            raise CloseReason(
-                "member", f"member ID mismatch: expected {self._remote_member_id:x}, got {theirs.sender:x}"
-            )
+        self._peer_transport.check_welcome(self._remote_member_id, connection, theirs)
 
     def taken(self, connection: PeerConnection, kind: FrameKind, body: bytes) -> None:
         self._peer_transport.taken(connection, kind, body)

@@ -142,7 +142,7 @@ class PeerDialer:
         self._endpoint_for_url = endpoint
         self._common_request_headers = headers
 
-    def connect(self, url: str) -> Deferred[ClientConnection]:
+    def connect(self, url: str, headers: Headers) -> Deferred[ClientConnection]:
         """Connect to a peer URL; fails with `HTTPRequestError`, or with ``CancelledError`` if cancelled."""
 
         def cancel(result: Deferred[ClientConnection]) -> None:
@@ -155,13 +155,13 @@ class PeerDialer:
 
         result = Deferred[ClientConnection](cancel)
         # The URL comes from the membership or from a peer, and may be invalid.
-        dialing = maybeDeferred(self._dial, url).addTimeout(CONNECT_TIMEOUT_SECONDS, self._clock)
+        dialing = maybeDeferred(self._dial, url, headers).addTimeout(CONNECT_TIMEOUT_SECONDS, self._clock)
         dialing.addCallbacks(result.callback, on_dial_failed)
         return result
 
-    async def _dial(self, url: str) -> ClientConnection:
+    async def _dial(self, url: str, headers: Headers) -> ClientConnection:
         host = quote(urlsplit(url).netloc, safe=":[]") or "localhost"
-        connection = ClientConnection(self._clock, {"host": host, **self._common_request_headers})
+        connection = ClientConnection(self._clock, {"host": host, **self._common_request_headers, **headers})
         factory = Factory.forProtocol(lambda: connection)
         factory.noisy = False
         await self._endpoint_for_url(url).connect(factory)
@@ -174,12 +174,16 @@ class PeerClient:
     """
     Sends requests to one peer, reusing connections and moving to its next URL after a failure.
 
+    Args:
+        build_headers: Returns further headers for the requests on a new connection.
+
     Attributes:
         urls: The peer's URLs.  A change affects only new connections.
     """
 
-    def __init__(self, dialer: PeerDialer, urls: Sequence[str]) -> None:
+    def __init__(self, dialer: PeerDialer, urls: Sequence[str], build_headers: Callable[[], Headers]) -> None:
         self.urls = urls
+        self._build_headers = build_headers
         self._dialer = dialer
         self._url_failure_count = 0
         self._idle_connections: list[tuple[str, ClientConnection]] = []
@@ -188,6 +192,10 @@ class PeerClient:
     def url(self) -> str:
         """The URL to dial next."""
         return self.urls[self._url_failure_count % len(self.urls)]
+
+    def connect(self, url: str) -> Deferred[ClientConnection]:
+        """Open a connection to one of the peer's URLs, as `PeerDialer.connect` does."""
+        return self._dialer.connect(url, self._build_headers())
 
     def record_url_failure(self, url: str) -> None:
         """Record that ``url`` failed, so that the next connection tries the peer's next URL."""
@@ -201,7 +209,7 @@ class PeerClient:
         ]
         try:
             connection = (
-                self._idle_connections.pop()[1] if self._idle_connections else await self._dialer.connect(url)
+                self._idle_connections.pop()[1] if self._idle_connections else await self.connect(url)
             )
             connection.set_close_timeout(timeout_seconds)
             response = await connection.request(request)

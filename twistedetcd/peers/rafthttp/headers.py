@@ -7,6 +7,7 @@ from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 from urllib.parse import quote
 
+from twistedetcd.interfaces import DirectoryIdentities
 from twistedetcd.util.go_urls import is_valid_etcd_peer_url
 
 CLUSTER_ID_HEADER = "x-etcd-cluster-id"
@@ -17,6 +18,8 @@ MIN_VERSION_HEADER = "x-min-cluster-version"
 PEER_URLS_HEADER = "x-peerurls"
 PROTOCOLS_HEADER = "x-twistedetcd-protocols"
 """The peer protocols that a twistedetcd member speaks.  etcd neither sends nor reads this header."""
+_DIRECTORY_HEADERS = ("x-twistedetcd-from-directory", "x-twistedetcd-to-directory")
+"""The fields of `DirectoryIdentities`, in a twistedetcd member's requests."""
 _NATIVE_PROTOCOL_NAME = "tcp"
 _OLDEST_SUPPORTED_VERSION = "3.5.0"
 """Older etcd panics at the entry that publishes a member. It refuses requests that state this minimum."""
@@ -52,6 +55,16 @@ class AdvertisedMemberInfo(NamedTuple):
             PEER_URLS_HEADER: ",".join(urls),
             PROTOCOLS_HEADER: f"rafthttp {_NATIVE_PROTOCOL_NAME}" if self.speaks_native else "rafthttp",
         }
+
+
+def encode_directory_headers(identities: DirectoryIdentities) -> Headers:
+    """Return the headers that present data directory identities."""
+    return {name: value for name, value in zip(_DIRECTORY_HEADERS, identities, strict=True) if value}
+
+
+def decode_directory_headers(headers: Headers) -> DirectoryIdentities:
+    """Return the data directory identities that a request presents."""
+    return DirectoryIdentities(*(headers.get(name, "") for name in _DIRECTORY_HEADERS))
 
 
 def speaks_native(headers: Headers) -> bool:

@@ -21,6 +21,7 @@ from twisted.python.failure import Failure
 
 from twistedetcd.errors import EtcdError, MemberRemovedError, TimeoutError
 from twistedetcd.interfaces import IImage, IRaftReceiver
+from twistedetcd.peers.directories import directory_identities
 from twistedetcd.peers.limits import (
     OUTGOING_RPCS_MAX,
     RECONNECT_DELAY_SECONDS,
@@ -37,6 +38,7 @@ from twistedetcd.peers.rafthttp.headers import (
     RECIPIENT_HEADER,
     VERSION_HEADER,
     Headers,
+    encode_directory_headers,
     is_version_supported,
     speaks_native,
 )
@@ -86,7 +88,11 @@ class Peer(PeerTraffic):
     def __init__(self, context: TransportContext, member: int, urls: Sequence[str]) -> None:
         super().__init__()
         self.member = member
-        self.client = PeerClient(context.dialer, urls)
+        self.client = PeerClient(
+            context.dialer,
+            urls,
+            lambda: encode_directory_headers(directory_identities(context.receiver, member)),
+        )
         self.is_in_membership = False
         self.is_etcd: bool | None = None
         self._transport_context = context
@@ -178,7 +184,7 @@ class Peer(PeerTraffic):
         request = Request(
             "GET", f"{STREAM_PATH}{stream.value}/{local:x}", headers={RECIPIENT_HEADER: self._member_id_hex}
         )
-        connection = await context.dialer.connect(url)
+        connection = await self.client.connect(url)
         connection.set_close_timeout(context.limits.silence_seconds)
         response = await connection.request(request, partial(self._on_stream_data, connection, decoder))
         is_rafthttp = VERSION_HEADER in response.headers
@@ -320,7 +326,7 @@ class Peer(PeerTraffic):
         self._snapshot_upload.addBoth(self._on_snapshot_sent, image)
 
     async def _upload_snapshot(self, message: Message, image: IImage) -> None:
-        connection = await self._transport_context.dialer.connect(self.client.url)
+        connection = await self.client.connect(self.client.url)
         _require_no_content_status(
             await SnapshotUpload(self._transport_context.clock, connection, image).send(message)
         )

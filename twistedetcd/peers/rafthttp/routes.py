@@ -14,6 +14,7 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from twistedetcd.errors import Code, EtcdError, MemberRemovedError
+from twistedetcd.peers.directories import check_directories
 from twistedetcd.peers.limits import RPC_REQUEST_BYTES_MAX
 from twistedetcd.peers.rafthttp import codec, rpc, snapshots
 from twistedetcd.peers.rafthttp.headers import (
@@ -22,6 +23,7 @@ from twistedetcd.peers.rafthttp.headers import (
     Headers,
     RequestRejectedError,
     check_peer_compatible,
+    decode_directory_headers,
     parse_member_id,
     speaks_native,
 )
@@ -99,6 +101,8 @@ class PeerRequestRouter:
             raise RequestRejectedError(412, "the sender uses this member's own ID")
         if speaks_native(headers) and speaks_native(self._local_headers):
             raise RequestRejectedError(412, "both members speak twistedetcd's protocol; switching to it")
+        if reason := check_directories(self._raft_receiver, sender, decode_directory_headers(headers)):
+            raise RequestRejectedError(412, reason)
         return sender
 
     def _serve_raft_stream(

@@ -30,6 +30,8 @@ from twistedetcd.errors import (
     UnsupportedError,
 )
 from twistedetcd.interfaces import (
+    DirectoryIdentities,
+    IDirectoryChecker,
     IImage,
     IImageSink,
     IPeerObservatory,
@@ -47,6 +49,7 @@ from twistedetcd.raft.types import (
     Snapshot,
 )
 from twistedetcd.server.consensus.raftnode import RaftNode
+from twistedetcd.server.coordination.directories import PeerDirectories
 from twistedetcd.server.refusals import OverloadRejections
 from twistedetcd.server.storage.snapshot_stats import SnapshotStats
 from twistedetcd.server.storage.snapshot_transfer import SnapshotTransfer
@@ -95,7 +98,7 @@ class PeerHooks(NamedTuple):
     validate_proposal: Callable[[Entry], Entry | None]
 
 
-@implementer(IRaftReceiver)
+@implementer(IRaftReceiver, IDirectoryChecker)
 class Peers:
     """
     Connects the raft node and the peer RPC handlers to the transport.
@@ -126,7 +129,9 @@ class Peers:
         hooks: PeerHooks,
         request_timeout_seconds: float,
         refusals: OverloadRejections,
+        directories: PeerDirectories,
     ) -> None:
+        self._directories = directories
         self.overload_rejections = refusals
         self._clock = clock
         self._transport = IPeerTransport(transport)
@@ -349,6 +354,14 @@ class Peers:
         """Raise `MemberRemovedError` if the sending peer was removed from the cluster."""
         if self._cluster.is_removed(sender):
             raise MemberRemovedError
+
+    def directory_identities(self, peer: int) -> DirectoryIdentities:
+        """Return the data directory identities to send to a peer."""
+        return self._directories.identities_for(peer)
+
+    def check_directories(self, peer: int, presented: DirectoryIdentities) -> str:
+        """Return why a peer with these data directory identities must be refused, or an empty string."""
+        return self._directories.check(peer, presented)
 
     def receive(self, message: Message) -> None:
         """Validate a peer's Raft message and pass it to the Raft node; log and drop an invalid one."""
