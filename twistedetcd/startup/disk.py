@@ -20,8 +20,12 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from twistedetcd.apply.state import StateSettings, load_state
+<<<<<<< Updated upstream
 from twistedetcd.backends.replaceable import ReplaceableBackend
 from twistedetcd.cluster.member import cluster_id
+=======
+from twistedetcd.backends.checksummed import ChecksummedBackend
+>>>>>>> Stashed changes
 from twistedetcd.cluster.members import Cluster, Member, member_id
 from twistedetcd.cluster.version import Version, check_version_not_older
 from twistedetcd.config import ETCD_VERSION, Config
@@ -91,6 +95,7 @@ class MemberDisk:
 
     Raises:
         MemberError: The data is unreadable or inconsistent, or the cluster cannot be bootstrapped.
+        DataDamagedError: The store or the WAL fails its checksum.
         MemberRemovedError: The member was removed from its cluster.
         OSError: Disk I/O failed.
     """
@@ -329,7 +334,7 @@ class MemberDisk:
 
     def _open_backend(self, open_backend: Callable[[str], IBackend]) -> int:
         """Open the backend and return its consistent index."""
-        self.backend = backend = ReplaceableBackend(open_backend(self._snap_dir))
+        self.backend = backend = ChecksummedBackend(open_backend(self._snap_dir), self._snap_dir)
         self._cleanup_callbacks.append(backend.close)
         view = backend.read()
         self._applied_index, _, _ = read_consistent_index(view.get)
@@ -343,8 +348,10 @@ class MemberDisk:
             self._snap_dir,
             not self._config.unsafe_no_fsync,
             self._snapshot_membership_repairs,
+            lambda: backend.path,
         )
         self.db_snapshots.recover(backend, self.snapshot.index, self._applied_index)
+        backend.verify()
         self.pending = pending = WriteBuffer(backend)
         self._cleanup_callbacks.append(pending.close)
         self.consistent_index = ConsistentIndex(pending)

@@ -239,7 +239,7 @@ def export_snapshot(data_dir: str, target: str, progress: ProgressCallback) -> i
     ):
         view = store.backend.read()
         try:
-            write_bbolt_file(view, temporary, progress)
+            write_bbolt_file(view, temporary, progress, store_path=getattr(store.backend, "path", source))
             os.rename(temporary, target)
             LocalFiles().sync_directory(os.path.dirname(os.path.abspath(target)))
             return read_consistent_index(view.get)[0]
@@ -250,10 +250,14 @@ def export_snapshot(data_dir: str, target: str, progress: ProgressCallback) -> i
 
 
 def write_bbolt_file(
-    view: IReadTransaction, path: str, progress: ProgressCallback, with_digest: bool = True
+    view: IReadTransaction,
+    path: str,
+    progress: ProgressCallback,
+    with_digest: bool = True,
+    store_path: str = "the data directory",
 ) -> None:
     """Write a store as a bbolt file and fsync it.  A backup ends with a digest; etcd's ``db`` does not."""
-    image = run_to_completion(prepare_db_snapshot(view, extra_records_for_etcd(view)))
+    image = run_to_completion(prepare_db_snapshot(view, extra_records_for_etcd(view), store_path))
     directory = os.path.dirname(os.path.abspath(path))
     require_free_space(LocalFiles(), directory, image.size_bytes, "write the database")
     digest = sha256()

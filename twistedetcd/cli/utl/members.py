@@ -21,6 +21,8 @@ from twistedetcd.files.local import LocalFiles
 from twistedetcd.files.space import require_free_space
 from twistedetcd.interfaces import IBackend
 from twistedetcd.raft.types import Entry, HardState, Snapshot
+from twistedetcd.record_checksum import verify_store
+from twistedetcd.schema import META, RECORD_CHECKSUM
 from twistedetcd.server.storage.defragmentation import read_in_batches
 from twistedetcd.snap.files import SnapshotFiles
 from twistedetcd.startup.backend_selection import open_backend
@@ -60,6 +62,7 @@ class StagedDataDirectory:
                 check_database_version(image.pairs, path)
                 return copy_bbolt_to_backend(image, spec, self.snap_directory, progress)
         with open_store_read_only(path) as store, closing(store.backend.read()) as view:
+            verify_store(view, path)
             compute_database_status(store)  # decodes every record
             check_database_version(lambda bucket: view.range(bucket, b"", None), path)
             require_free_space(
@@ -71,6 +74,7 @@ class StagedDataDirectory:
                 for batch in read_in_batches(view):
                     backend.write(batch)
                     progress(min(0.99, backend.size_bytes() / store.size_bytes))
+                backend.write({META: {RECORD_CHECKSUM: None}})  # The caller's writes do not maintain it.
             except BaseException:
                 backend.close()
                 raise
