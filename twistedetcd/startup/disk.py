@@ -20,12 +20,8 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from twistedetcd.apply.state import StateSettings, load_state
-<<<<<<< Updated upstream
-from twistedetcd.backends.replaceable import ReplaceableBackend
-from twistedetcd.cluster.member import cluster_id
-=======
 from twistedetcd.backends.checksummed import ChecksummedBackend
->>>>>>> Stashed changes
+from twistedetcd.cluster.member import cluster_id
 from twistedetcd.cluster.members import Cluster, Member, member_id
 from twistedetcd.cluster.version import Version, check_version_not_older
 from twistedetcd.config import ETCD_VERSION, Config
