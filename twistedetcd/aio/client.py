@@ -20,7 +20,7 @@ from twistedetcd.bridge.methods import CallBinder
 from twistedetcd.bridge.thread import ReactorJob
 from twistedetcd.client import election, lock, stm
 from twistedetcd.client.queue import DEFAULT_LEASE_TTL_SECONDS, Holder
-from twistedetcd.errors import EtcdError, SessionExpiredError
+from twistedetcd.errors import EtcdError
 from twistedetcd.pb.kv_pb2 import Event, KeyValue
 
 T = TypeVar("T")
@@ -127,7 +127,8 @@ class Lease(handles.BaseLease):
             ended.cancel()
             await asyncio.wait([task, ended])
         if self.is_over:
-            raise SessionExpiredError from (None if task.cancelled() else task.exception())
+            error = self._lease._lost_error()
+            raise error from ((None if task.cancelled() else task.exception()) or error.__cause__)
         return task.result()
 
     async def __aenter__(self) -> Self:

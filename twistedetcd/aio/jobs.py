@@ -29,9 +29,15 @@ def _resolve_futures_threadsafe(loop: asyncio.AbstractEventLoop, futures: list[a
         loop.call_soon_threadsafe(_resolve_pending_futures, futures)
 
 
+def _require_cooperative_loop(thread: ReactorThread, loop: asyncio.AbstractEventLoop) -> None:
+    if thread.is_greenlet and not isinstance(loop, asyncio.SelectorEventLoop):
+        raise RuntimeError("under gevent or eventlet, use twistedetcd.sync or asyncio's own event loop")
+
+
 async def await_reactor_job(job: ReactorJob[T]) -> T:
     """Await a call in the reactor's thread, propagating cancellation between asyncio and Twisted."""
     loop = asyncio.get_running_loop()
+    _require_cooperative_loop(job.thread, loop)
     done = loop.create_future()
     try:
         job.start(partial(job.thread.add_to_callback_batch, _resolve_futures_threadsafe, loop, done))
@@ -50,8 +56,11 @@ async def await_job_and_convert(job: ReactorJob[Any], convert: Callable[[Any], T
 
 
 async def join_thread(thread: ReactorThread) -> None:
-    await asyncio.wrap_future(thread.finished)
-    thread.join()
+    """Wait until a thread that was told to stop has ended, unless that could hang."""
+    if thread.can_be_waited_for:
+        _require_cooperative_loop(thread, asyncio.get_running_loop())
+        await asyncio.wrap_future(thread.finished)
+        thread.join()
 
 
 async def close_session(session: ClientSession) -> None:
@@ -60,5 +69,7 @@ async def close_session(session: ClientSession) -> None:
     if owns_reactor_thread:
         thread.stop(client.close)
         await join_thread(thread)
+    elif not thread.can_be_waited_for:
+        thread.submit(client.close)
     elif not client.channel.closed:
         await await_reactor_job(ReactorJob(thread, client.close))

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import (
     AsyncGenerator,
     Iterable,
@@ -11,10 +12,12 @@ from typing import NamedTuple, Unpack
 
 from twistedetcd.aio.client import Client
 from twistedetcd.aio.jobs import await_reactor_job, join_thread
-from twistedetcd.bridge.session import EmbeddedMember, open_session_per_process
+from twistedetcd.bridge.member import EmbeddedMember
+from twistedetcd.bridge.session import open_session_per_process
 from twistedetcd.client.client import ConnectOptions
 from twistedetcd.config import Config
 from twistedetcd.config.options import Options
+from twistedetcd.errors import CallTimeoutError
 
 
 def connect(endpoints: str | Iterable[str] = "127.0.0.1:2379", **options: Unpack[ConnectOptions]) -> Client:
@@ -29,35 +32,72 @@ def connect(endpoints: str | Iterable[str] = "127.0.0.1:2379", **options: Unpack
     return Client(open_session_per_process(endpoints, options))
 
 
-class Member(NamedTuple):
-    """An embedded member: its in-process ``client``, which has every permission, and its client ``urls``."""
-
+class _MemberFields(NamedTuple):
     client: Client
     urls: tuple[str, ...]
+
+
+class Member(_MemberFields):
+    """An embedded member: its in-process ``client``, which has every permission, and its client ``urls``."""
+
+    _embedded: EmbeddedMember
 
     @property
     def url(self) -> str:
         """The first client URL."""
         return self.urls[0]
 
+    async def close(self) -> None:
+        """
+        Stop the member before its block ends.  Closing again, or in a forked child, does nothing.
+
+        Raises:
+            MemberError: The member had failed, or could not store its last writes.
+        """
+        with self._embedded.closing() as thread:
+            await join_thread(thread)
+
+    async def wait_stopped(self, timeout: float | None = None) -> None:
+        """
+        Wait until the member has been closed or has failed, and has released its ports and files.
+
+        Raises:
+            MemberError: The member failed.  The message gives the cause.
+            CallTimeoutError: It is still running after ``timeout`` seconds.
+        """
+        with self._embedded.waiting_until_stopped() as job:
+            try:
+                async with asyncio.timeout(timeout):
+                    await await_reactor_job(job)
+            except TimeoutError:
+                if not self._embedded.has_stopped:
+                    raise CallTimeoutError(f"the member is still running after {timeout:g} s") from None
+
 
 @asynccontextmanager
-async def serve(config: Config | None = None, **options: Unpack[Options]) -> AsyncGenerator[Member, None]:
+async def serve(
+    config: Config | None = None, *, timeout: float | None = None, **options: Unpack[Options]
+) -> AsyncGenerator[Member, None]:
     """
     Run a member in a background thread for the duration of an ``async with`` block.
 
     Args:
         config: The member's configuration, instead of ``options``.
+        timeout: Seconds to wait for discovery, a locked data directory and a quorum; by default no limit.
         options: Flag names with underscores, such as ``data_dir="mine"``.
 
     Raises:
         ConfigError: An option is invalid.
-        MemberError: The member could not start, or had to stop during the block.
+        MemberError: The member could not start, or had to stop during the block.  After ``timeout``, the
+            error is also a `TimeoutError`.
     """
-    member = EmbeddedMember(config, options)
+    embedded = EmbeddedMember(config, options)
     try:
-        yield Member(Client(await await_reactor_job(member.start())), member.urls)
+        await await_reactor_job(embedded.start(timeout))
+        embedded.raise_if_failed()
+        member = Member(Client(embedded.session), embedded.urls)
+        member._embedded = embedded
+        yield member
     finally:
-        if not member.thread.is_in_forked_child:
-            member.stop()
-            await join_thread(member.thread)
+        with embedded.closing() as thread:
+            await join_thread(thread)

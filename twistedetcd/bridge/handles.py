@@ -264,9 +264,11 @@ class BaseLockOrLeadershipHandle(Generic[HolderT]):
         holder = self._lock_or_leadership
         if holder.is_released:
             if holder.is_lost:
-                raise LockLostError
+                raise holder.lease._lost_error(LockLostError)
             return
         try:
+            if holder.is_lost:
+                raise holder.lease._lost_error(LockLostError)
             await holder.verify()
         except BaseException:
             _release_holder_in_background(holder)

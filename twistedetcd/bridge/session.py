@@ -1,4 +1,4 @@
-"""Runs a client or an embedded member in a background thread, and recreates the client after a fork."""
+"""Runs a client in a background thread, and recreates it after a fork."""
 
 from __future__ import annotations
 
@@ -7,12 +7,9 @@ from collections.abc import Callable, Iterable, Sequence
 from threading import RLock
 from typing import Generic, NamedTuple, TypeVar
 
-from twisted.python.failure import Failure
-
-from twistedetcd.bridge.thread import ReactorJob, ReactorThread
-from twistedetcd.client.client import ConnectOptions, EtcdClient, connect
-from twistedetcd.config import Config
-from twistedetcd.config.options import Options
+from twistedetcd.bridge.thread import ReactorThread
+from twistedetcd.client.channel import connect
+from twistedetcd.client.client import ConnectOptions, EtcdClient
 
 ValueT = TypeVar("ValueT")
 
@@ -49,12 +46,11 @@ def open_session(endpoints: str | Sequence[str], options: ConnectOptions) -> Cli
     """Create a network client with a thread of its own."""
     thread = ReactorThread()
     try:
-        return ClientSession(
-            thread, connect(endpoints, reactor=thread.reactor, **options), owns_reactor_thread=True
-        )
+        channel = connect(thread.reactor, endpoints, on_dropped=thread.stop, **options)
     except BaseException:
         thread.stop()
         raise
+    return ClientSession(thread, EtcdClient(channel, thread.reactor), owns_reactor_thread=True)
 
 
 def open_session_per_process(
@@ -62,46 +58,6 @@ def open_session_per_process(
 ) -> PerProcessValue[ClientSession]:
     """Create a network client now, and again in each forked child."""
     reusable = endpoints if isinstance(endpoints, str) else list(endpoints)
+    if tls := options.get("tls"):  # a child may have another working directory
+        options = {**options, "tls": tls.with_absolute_paths()}
     return PerProcessValue(lambda: open_session(reusable, options))
-
-
-class EmbeddedMember:
-    """A member with a thread of its own.  ``urls`` are its client URLs, once it is ready."""
-
-    def __init__(self, config: Config | None, options: Options) -> None:
-        from twistedetcd.service import EtcdService  # programs that only connect do not load the server
-
-        if config is not None and options:
-            raise TypeError("pass either a Config or options, not both")
-        config = config or Config.from_options(**options)
-        self.urls: tuple[str, ...] = ()
-        self.thread = ReactorThread()
-        self._fatal_failure: Failure | None = None
-        self._etcd_service = EtcdService(config, self.thread.reactor, on_fatal=self._on_fatal_failure)
-
-    def _on_fatal_failure(self, failure: Failure) -> None:
-        if self.urls:  # a failure to start is raised by the start itself
-            self._fatal_failure = failure
-
-    def start(self) -> ReactorJob[PerProcessValue[ClientSession]]:
-        """Return a job that starts the embedded member. Forked children connect to it over the network."""
-        return ReactorJob(self.thread, self._start_etcd_service)
-
-    async def _start_etcd_service(self) -> PerProcessValue[ClientSession]:
-        self._etcd_service.startService()
-        await self._etcd_service.ready
-        self.urls = self._etcd_service.client_urls
-        local = ClientSession(self.thread, self._etcd_service.client)
-        return PerProcessValue(
-            lambda: open_session(self.urls, {}) if self.thread.is_in_forked_child else local
-        )
-
-    def stop(self) -> None:
-        """Begin stopping the member and its thread; ``thread.join()`` raises the member's fatal error."""
-        self.thread.stop(self._stop_etcd_service)
-
-    async def _stop_etcd_service(self) -> None:
-        if self._etcd_service.running:
-            await self._etcd_service.stopService()
-        if self._fatal_failure is not None:
-            self._fatal_failure.raiseException()

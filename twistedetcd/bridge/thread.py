@@ -4,19 +4,32 @@ from __future__ import annotations
 
 import os
 import select
+import sys
+import threading  # not its names, which gevent and eventlet may replace later
 import time
+import weakref
 from collections import deque
 from collections.abc import Awaitable, Callable
 from concurrent.futures import Future
 from functools import partial
-from threading import RLock, Thread, get_ident
 from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
 from twisted.internet.defer import Deferred, maybeDeferred
+from twisted.internet.posixbase import PosixReactorBase
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
-from twistedetcd.errors import CallTimeoutError, ClientClosedError, Code, EtcdError
+from twistedetcd.bridge.green import NEEDS_REAL_THREADS_MESSAGE, GreenReactor, green_thread_library
+from twistedetcd.bridge.logs import forward_logs_to_logging, is_background_thread
+from twistedetcd.client.waiting import current_thread_id
+from twistedetcd.errors import (
+    CallTimeoutError,
+    ClientClosedError,
+    Code,
+    EtcdError,
+    UnansweredError,
+    UnsentError,
+)
 from twistedetcd.util.twisted_private import skip_io_thread_registration
 
 if TYPE_CHECKING or hasattr(select, "poll"):  # unlike epoll, poll shares no state with a forked child
@@ -26,9 +39,11 @@ else:
 
 ResultT = TypeVar("ResultT")
 USED_AFTER_FORK_MESSAGE = "this object belongs to the parent process: create a new one after the fork"
+USED_AT_EXIT_MESSAGE = "the interpreter is exiting and has stopped the client's thread: use atexit instead"
+CANNOT_WAIT_MESSAGE = "a finalizer or log handler cannot wait for etcd in one of twistedetcd's own threads"
 
 
-class _IsolatedReactor(_Base):
+class _IsolatedReactor(PosixReactorBase):
     """A reactor on the monotonic clock that leaves the process's global state alone."""
 
     seconds = staticmethod(time.monotonic)
@@ -55,58 +70,117 @@ class _IsolatedReactor(_Base):
             deliver(target, items)
 
 
+class _NativeReactor(_IsolatedReactor, _Base):
+    """The reactor of a real thread."""
+
+
+class _GreenletReactor(_IsolatedReactor, GreenReactor):
+    """The reactor of a greenlet."""
+
+
+class _Waker:
+    """Wakes a reactor.  Its pipe is closed with the last reference, so never while a thread writes to it."""
+
+    def __init__(self, reactor: Any) -> None:
+        self.call_from_thread = reactor.callFromThread
+        weakref.finalize(self, self._close_pipe, reactor).atexit = False
+
+    @staticmethod
+    def _close_pipe(reactor: Any) -> None:
+        waker, reactor.waker = reactor.waker, None
+        waker.connectionLost(None)
+
+
 class ReactorThread:
     """
     A reactor that is not installed globally, and the thread that runs it.
 
+    Args:
+        runs_member: Whether it runs a member, which starts real threads when it needs them.
+
     Attributes:
         reactor: The reactor.
+        is_greenlet: Whether gevent or eventlet runs the thread as a greenlet.
         running_jobs: The jobs that have started but not finished.
         finished: Completes when the reactor has stopped and released its resources.
     """
 
     _log = Logger()
 
-    def __init__(self) -> None:
-        self.reactor: Any = _IsolatedReactor()
+    def __init__(self, runs_member: bool = False) -> None:
+        self._runs_member = runs_member
+        forward_logs_to_logging()
+        self.is_greenlet = green_thread_library() is not None
+        self.reactor: Any = _GreenletReactor() if self.is_greenlet else _NativeReactor()
         self.running_jobs: set[ReactorJob[Any]] = set()
         self.finished: Future[None] = Future()
         self.finished.set_running_or_notify_cancel()  # a waiter that is cancelled must not cancel it
         self._owner_pid = os.getpid()
         self._submitted_calls: deque[Callable[[], object]] = deque()
-        self._submission_lock = RLock()  # reentrant, because finalizers submit work from any point
-        self._is_wakeup_pending = self._is_closed = self._is_stopping = False
+        self._waker: _Waker | None = _Waker(self.reactor)  # None once the reactor has stopped
+        self._run_count = 0
+        self._run_count_at_wakeup = -1
+        self._is_stopping = False
         self._cleanup_failure: Failure | None = None
-        self._os_thread = Thread(target=self._run_reactor, name="twistedetcd reactor", daemon=True)
-        self._os_thread.start()
+        self._os_thread = threading.Thread(target=self._run_reactor, name="twistedetcd reactor", daemon=True)
+        if not sys.is_finalizing():  # the start would never return
+            self._os_thread.start()
 
     @property
     def is_in_forked_child(self) -> bool:
         """Whether this is a forked child, in which the thread does not exist."""
         return self._owner_pid != os.getpid()
 
+    @property
+    def can_be_waited_for(self) -> bool:
+        """Whether the thread can make progress while the caller waits."""
+        return not (
+            self.is_in_forked_child
+            or sys.is_finalizing()
+            or is_background_thread()
+            or self.has_lost_real_threads
+        )
+
+    @property
+    def has_lost_real_threads(self) -> bool:
+        """Whether it runs a member in a process that gevent or eventlet has patched since."""
+        return self._runs_member and green_thread_library() is not None
+
+    @property
+    def shares_callers_os_thread(self) -> bool:
+        """Whether the thread is a greenlet beside the caller's."""
+        return self._os_thread.native_id == threading.get_native_id()
+
     def submit(self, function: Callable[[], object]) -> bool:
-        """Call a function in the thread, in order of submission.  Return false if the thread is gone."""
-        if self.is_in_forked_child:
+        """
+        Call a function in the thread, in order of submission.  Return false if the thread is gone.
+
+        This takes no lock, because a finalizer or signal handler may interrupt it and then wait for a job.
+        """
+        if self.is_in_forked_child or sys.is_finalizing():
             return False
-        with self._submission_lock:
-            if self._is_closed:
-                return False
-            self._submitted_calls.append(function)
-            if not self._is_wakeup_pending:  # one wake-up serves all that is submitted before the thread runs
-                try:
-                    self._is_wakeup_pending = True
-                    self.reactor.callFromThread(self._run_submitted_calls)
-                except BaseException:  # after Ctrl-C, the wake-up may be missing
-                    self._is_wakeup_pending = False
-                    raise
+        self._submitted_calls.append(function)
+        if (waker := self._waker) is None:
+            try:
+                self._submitted_calls.remove(function)
+            except ValueError:  # the thread's last run took it
+                return True
+            return False
+        # One wake-up serves all that is submitted before the next run.  It is recorded only once it is sent.
+        if (run_count := self._run_count) != self._run_count_at_wakeup:
+            waker.call_from_thread(self._run_submitted_calls)
+            self._run_count_at_wakeup = run_count
         return True
 
     def _run_submitted_calls(self) -> None:
-        self._is_wakeup_pending = False
+        self._run_count += 1
         for _ in range(len(self._submitted_calls)):
             try:
-                self._submitted_calls.popleft()()
+                function = self._submitted_calls.popleft()
+            except IndexError:  # the reactor has stopped, and a submitter took its call back
+                return
+            try:
+                function()
             except Exception:
                 self._log.failure("unexpected error in the etcd client's thread")
 
@@ -135,16 +209,13 @@ class ReactorThread:
         self._os_thread.join()
 
     def _run_reactor(self) -> None:
-        self.reactor.thread_id = get_ident()
+        self.reactor.thread_id = current_thread_id()
         self.reactor.run(installSignalHandlers=False)
-        with self._submission_lock:
-            self._is_closed = True
+        self._waker = None
         self._run_submitted_calls()
         for job in list(self.running_jobs):
             job.finish(Failure(ClientClosedError()))
         self.reactor.run_batched_callbacks()
-        waker, self.reactor.waker = self.reactor.waker, None
-        waker.connectionLost(None)
         if self._cleanup_failure is None:
             self.finished.set_result(None)
         else:
@@ -163,6 +234,7 @@ class ReactorJob(Generic[ResultT]):
 
     _function_deferred: Deferred[Any] | None = None
     _result_or_failure: ResultT | Failure
+    _is_detached = False
 
     def __init__(
         self,
@@ -175,10 +247,25 @@ class ReactorJob(Generic[ResultT]):
         self._undo_result_callback = undo
 
     def start(self, notify: Callable[[], object]) -> None:
-        """Start the call.  ``notify`` is called in the reactor's thread once `result` is available."""
+        """
+        Start the call.  ``notify`` is called in the reactor's thread once `result` is available.
+
+        Raises:
+            EtcdError: The thread is gone, or waiting for it could deadlock.
+        """
         self._completion_callback = notify
+        if self.thread.has_lost_real_threads:
+            raise UnsentError(NEEDS_REAL_THREADS_MESSAGE)
+        # The garbage collector runs finalizers in any thread, including those that this call needs.
+        self._is_detached = is_background_thread()
+        if self._is_detached and self._undo_result_callback is not None:
+            raise UnsentError(f"{CANNOT_WAIT_MESSAGE}; the call was not made")
         if not self.thread.submit(self._start_function_in_reactor):
+            if sys.is_finalizing():
+                raise ClientClosedError(USED_AT_EXIT_MESSAGE)
             raise ClientClosedError(USED_AFTER_FORK_MESSAGE if self.thread.is_in_forked_child else None)
+        if self._is_detached:  # a lock must be released even so
+            raise UnansweredError(f"{CANNOT_WAIT_MESSAGE}; the call continues in the background")
 
     def _start_function_in_reactor(self) -> None:
         self.thread.running_jobs.add(self)
@@ -203,7 +290,8 @@ class ReactorJob(Generic[ResultT]):
 
     def cancel(self) -> None:
         """Cancel the call. If it succeeds anyway, release its result with the job's ``undo`` callback."""
-        self.thread.submit(self._cancel_in_reactor)
+        if not self._is_detached:
+            self.thread.submit(self._cancel_in_reactor)
 
     def _cancel_in_reactor(self) -> None:
         if self._function_deferred is not None:

@@ -50,7 +50,7 @@ class AdminClient:
     def snapshot(self, path: str | os.PathLike[str]) -> Deferred[None]:
         """Save a database snapshot.  The file appears only once it is complete, verified and durable."""
         require_reactor_thread(self.clock)
-        return Deferred.fromCoroutine(self._download_snapshot(Path(path)))
+        return Deferred.fromCoroutine(self._download_snapshot(Path(path).absolute()))
 
     async def _download_snapshot(self, path: Path) -> None:
         digest, tail = sha256(), b""  # the stream ends with the digest of everything before it

@@ -7,7 +7,10 @@ whether a failed RPC is retried.  This module runs that loop until the RPC's dea
 
 from __future__ import annotations
 
+import os
 import random
+import warnings
+import weakref
 from collections.abc import Callable, Coroutine, Iterable, Sequence
 from typing import Any, NamedTuple
 
@@ -305,6 +308,7 @@ class NetworkChannel:
     Attributes:
         closed: Whether `close` was called.
         release_clock_callback: Called to release the clock once the channel has closed.
+        finalizer: Closes the connections if the channel is collected before `close` is called.
 
     Raises:
         ValueError: ``endpoints`` is empty or contains an invalid endpoint.
@@ -325,6 +329,7 @@ class NetworkChannel:
     ) -> None:
         dial, clock, jitter = runtime
         self.closed = False
+        self.finalizer: weakref.finalize[..., NetworkChannel] | None = None
         self.release_clock_callback: Callable[[], None] = lambda: None
         self.clock = clock
         self.jitter = jitter
@@ -371,7 +376,9 @@ class NetworkChannel:
         if not len(self.balancer):
             self.balancer.set_endpoints(self._configured_endpoints)
             if self._endpoint_sync_interval_seconds:
-                self._endpoint_sync_task = Deferred.fromCoroutine(self._run_endpoint_sync_loop())
+                self._endpoint_sync_task = Deferred.fromCoroutine(
+                    self._run_endpoint_sync_loop(weakref.ref(self))
+                )
                 self._endpoint_sync_task.addErrback(lambda failure: failure.trap(CancelledError))
         self._active_retry_loops.add(loop)
         return loop.start(attempt).addBoth(self._remove_retry_loop, loop)
@@ -380,20 +387,28 @@ class NetworkChannel:
         self._active_retry_loops.discard(loop)
         return result
 
-    async def _run_endpoint_sync_loop(self) -> None:
-        """Periodically update the endpoints from the cluster's member list."""
-        while True:
-            try:
-                response = await self.call(MEMBER_LIST_PATH, MemberListRequest(linearizable=True))
-            except EtcdError as error:
-                if self.closed:
-                    return
-                self._log.warn("cannot fetch the etcd member list to sync endpoints: {error}", error=error)
-                # The advertised URLs may be unreachable from this host, so restore the configured ones too.
-                self.balancer.set_endpoints([*self.balancer.endpoint_addresses, *self._configured_endpoints])
-            else:
-                self._set_endpoints_from_members(response.members)
-            await deferLater(self.clock, self._endpoint_sync_interval_seconds)
+    @staticmethod
+    async def _run_endpoint_sync_loop(reference: weakref.ref[NetworkChannel]) -> None:
+        """Periodically update the endpoints, without keeping a dropped channel alive in between."""
+        while (channel := reference()) is not None:
+            await channel._sync_endpoints()
+            if channel.closed:
+                return
+            pause: Deferred[None] = deferLater(channel.clock, channel._endpoint_sync_interval_seconds)
+            del channel
+            await pause
+
+    async def _sync_endpoints(self) -> None:
+        try:
+            response = await self.call(MEMBER_LIST_PATH, MemberListRequest(linearizable=True))
+        except EtcdError as error:
+            if self.closed:
+                return
+            self._log.warn("cannot fetch the etcd member list to sync endpoints: {error}", error=error)
+            # The advertised URLs may be unreachable from this host, so restore the configured ones too.
+            self.balancer.set_endpoints([*self.balancer.endpoint_addresses, *self._configured_endpoints])
+        else:
+            self._set_endpoints_from_members(response.members)
 
     def _set_endpoints_from_members(self, members: Sequence[Any]) -> None:
         # A member without a name was never started.
@@ -409,6 +424,8 @@ class NetworkChannel:
     def close(self) -> Deferred[None]:
         """Fail all RPCs in flight with `ClientClosedError`, and fire once all connections are closed."""
         self.closed = True
+        if self.finalizer is not None:
+            self.finalizer.detach()
         if self._endpoint_sync_task is not None:
             self._endpoint_sync_task.cancel()
         for loop in list(self._active_retry_loops):
@@ -427,10 +444,14 @@ def connect(
     endpoints: Iterable[str],
     tls: TLSOptions | None = None,
     message_bytes_max: int = MESSAGE_BYTES_MAX,
+    on_dropped: Callable[[], object] = lambda: None,
     **options: Any,
 ) -> NetworkChannel:
     """
     Create a network channel to a cluster.  The channel connects on first use.
+
+    Clients, their handles, calls in flight and leases that are being renewed all refer to their channel.
+    Once none is left, a channel that is still open is closed with a `ResourceWarning`.
 
     Args:
         reactor: The reactor.  Regardless of its clock, the channel uses a monotonic clock that keeps running
@@ -438,6 +459,7 @@ def connect(
         endpoints: A list of ``HOST:PORT``, ``http://HOST:PORT``, ``https://HOST:PORT``, ``unix://PATH``.
         tls: Certificate files and TLS settings.  If given, endpoints without a scheme also use TLS.
         message_bytes_max: Maximum size of a response message.
+        on_dropped: Called in the reactor's thread after such a channel has been closed.
         options: Keyword arguments of `NetworkChannel`, such as ``user``, ``password`` and ``call_seconds``.
 
     Raises:
@@ -446,7 +468,12 @@ def connect(
     """
     monotonic, release_clock_callback = monotonic_reactor(reactor, seconds_since_boot)
     try:
-        dialer = Dialer(monotonic, tls, DIAL_TIMEOUT_SECONDS, message_bytes_max=message_bytes_max)
+        dialer = Dialer(
+            monotonic,
+            tls and tls.with_absolute_paths(),
+            DIAL_TIMEOUT_SECONDS,
+            message_bytes_max=message_bytes_max,
+        )
         channel = NetworkChannel(
             endpoints, ChannelDependencies(dialer.connect, monotonic, random.random), **options
         )
@@ -454,4 +481,22 @@ def connect(
         release_clock_callback()
         raise
     channel.release_clock_callback = release_clock_callback
+    balancer, pid = channel.balancer, os.getpid()
+    names = ",".join(map(str, channel._configured_endpoints))
+
+    async def close_connections() -> None:
+        try:
+            await balancer.close()
+        finally:
+            release_clock_callback()
+            on_dropped()
+
+    def close_dropped_channel() -> None:  # in any thread
+        if os.getpid() == pid:  # a forked child leaves its parent's connections alone
+            reactor.callFromThread(lambda: Deferred.fromCoroutine(close_connections()))
+            message = f"unclosed etcd client for {names}: call close(), or use a with block"
+            warnings.warn(message, ResourceWarning, stacklevel=3)
+
+    channel.finalizer = weakref.finalize(channel, close_dropped_channel)
+    channel.finalizer.atexit = False
     return channel

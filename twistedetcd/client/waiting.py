@@ -16,6 +16,8 @@ from twistedetcd.errors import ClientClosedError, StoppedError, WrongThreadError
 from twistedetcd.util.failures import stopped_error
 
 ResultT = TypeVar("ResultT")
+current_thread_id = get_ident
+"""The source of a reactor's ``thread_id``.  gevent replaces `threading.get_ident`, so it is bound once."""
 
 
 class Waiters(Generic[ResultT]):
@@ -109,7 +111,7 @@ def when_garbage_collected(owner: object, clock: Any, release: Callable[[], obje
 def require_reactor_thread(clock: Any) -> None:
     """Raise `WrongThreadError` if ``clock`` is a reactor that is running in another thread."""
     owner = getattr(clock, "thread_id", threadable.ioThread)
-    if owner != get_ident() and owner is not None and getattr(clock, "running", False) is True:
+    if owner != current_thread_id() and owner is not None and getattr(clock, "running", False) is True:
         raise WrongThreadError(
             "the Twisted etcd client was called from outside the reactor thread: "
             "use reactor.callFromThread, or the thread-safe client in twistedetcd.sync"

@@ -54,11 +54,12 @@ class HostResolver:
     def __init__(
         self,
         reactor: Any,
-        getaddrinfo: Callable[..., Any] = socket.getaddrinfo,
+        getaddrinfo: Callable[..., Any] | None = None,
         run: RunInThread = run_in_daemon_thread,
     ) -> None:
         self._reactor = reactor
-        self._getaddrinfo = getaddrinfo
+        # Not a default argument, because gevent may replace the function after this module is imported.
+        self._getaddrinfo: Callable[..., Any] = getaddrinfo or socket.getaddrinfo
         self._run_in_thread = run
         self._waiters_by_host: dict[str, list[Deferred[Sequence[str]]]] = {}
 

@@ -9,12 +9,13 @@ from collections.abc import (
 from contextlib import contextmanager
 from typing import NamedTuple, Unpack
 
-from twistedetcd.bridge.session import EmbeddedMember, open_session_per_process
+from twistedetcd.bridge.member import EmbeddedMember
+from twistedetcd.bridge.session import open_session_per_process
 from twistedetcd.client.client import ConnectOptions
 from twistedetcd.config import Config
 from twistedetcd.config.options import Options
 from twistedetcd.sync.client import Client
-from twistedetcd.sync.jobs import wait_for_reactor_job
+from twistedetcd.sync.jobs import join_thread, wait_for_reactor_job
 
 
 def connect(endpoints: str | Iterable[str] = "127.0.0.1:2379", **options: Unpack[ConnectOptions]) -> Client:
@@ -29,35 +30,67 @@ def connect(endpoints: str | Iterable[str] = "127.0.0.1:2379", **options: Unpack
     return Client(open_session_per_process(endpoints, options))
 
 
-class Member(NamedTuple):
-    """An embedded member: its in-process ``client``, which has every permission, and its client ``urls``."""
-
+class _MemberFields(NamedTuple):
     client: Client
     urls: tuple[str, ...]
+
+
+class Member(_MemberFields):
+    """An embedded member: its in-process ``client``, which has every permission, and its client ``urls``."""
+
+    _embedded: EmbeddedMember
 
     @property
     def url(self) -> str:
         """The first client URL."""
         return self.urls[0]
 
+    def close(self) -> None:
+        """
+        Stop the member before its block ends.  Closing again, or in a forked child, does nothing.
+
+        Raises:
+            MemberError: The member had failed, or could not store its last writes.
+        """
+        with self._embedded.closing() as thread:
+            join_thread(thread)
+
+    def wait_stopped(self, timeout: float | None = None) -> None:
+        """
+        Wait until the member has been closed or has failed, and has released its ports and files.
+
+        Raises:
+            MemberError: The member failed.  The message gives the cause.
+            CallTimeoutError: It is still running after ``timeout`` seconds.
+        """
+        with self._embedded.waiting_until_stopped() as job:
+            wait_for_reactor_job(job, timeout)
+
 
 @contextmanager
-def serve(config: Config | None = None, **options: Unpack[Options]) -> Generator[Member, None, None]:
+def serve(
+    config: Config | None = None, *, timeout: float | None = None, **options: Unpack[Options]
+) -> Generator[Member, None, None]:
     """
     Run a member in a background thread for the duration of a ``with`` block.
 
     Args:
         config: The member's configuration, instead of ``options``.
+        timeout: Seconds to wait for discovery, a locked data directory and a quorum; by default no limit.
         options: Flag names with underscores, such as ``data_dir="mine"``.
 
     Raises:
         ConfigError: An option is invalid.
-        MemberError: The member could not start, or had to stop during the block.
+        MemberError: The member could not start, or had to stop during the block.  After ``timeout``, the
+            error is also a `TimeoutError`.
     """
-    member = EmbeddedMember(config, options)
+    embedded = EmbeddedMember(config, options)
     try:
-        yield Member(Client(wait_for_reactor_job(member.start())), member.urls)
+        wait_for_reactor_job(embedded.start(timeout))
+        embedded.raise_if_failed()
+        member = Member(Client(embedded.session), embedded.urls)
+        member._embedded = embedded
+        yield member
     finally:
-        if not member.thread.is_in_forked_child:
-            member.stop()
-            member.thread.join()
+        with embedded.closing() as thread:
+            join_thread(thread)

@@ -9,11 +9,13 @@ view of it that has its own timers.
 
 from __future__ import annotations
 
+import os
+import sys
+import threading
 import time
 from asyncio import AbstractEventLoop
 from collections.abc import Callable
 from functools import partial
-from threading import Event, Thread
 from typing import Any
 
 from twisted.internet.base import ReactorBase
@@ -168,18 +170,22 @@ def monotonic_reactor(
         return reactor, lambda: None
     loop = get_asyncio_loop(reactor)
     timers = MonotonicTimers(reactor, seconds, wake=None if loop is None else partial(AsyncioWakeup, loop))
-    stopped = Event()
+    stopped, pid = threading.Event(), os.getpid()
 
     def run_watchdog() -> None:
-        while not stopped.wait(WATCHDOG_INTERVAL_SECONDS):  # Event.wait uses the monotonic clock
+        # Event.wait uses the monotonic clock.  Under gevent, this thread survives in a child, and sleeps.
+        while not stopped.wait(WATCHDOG_INTERVAL_SECONDS if os.getpid() == pid else None):
             timers.wake_if_overdue()
 
-    watchdog = Thread(target=run_watchdog, name="twistedetcd clock", daemon=True)
-    watchdog.start()
+    # gevent replaces the class, and the original cannot be joined afterwards.
+    watchdog = threading.Thread(target=run_watchdog, name="twistedetcd clock", daemon=True)
+    if not sys.is_finalizing():  # the start would never return
+        watchdog.start()
 
     def stop_watchdog() -> None:
         stopped.set()
-        watchdog.join()
+        if not sys.is_finalizing():
+            watchdog.join()
         timers.reschedule_reactor_wakeups()
 
     return _reactor_with_timers(reactor, timers), stop_watchdog

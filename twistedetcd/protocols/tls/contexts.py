@@ -12,8 +12,10 @@ from __future__ import annotations
 import os
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import asdict, dataclass, replace
 from ipaddress import ip_address
+from pathlib import Path
+from typing import Any
 
 from cryptography import x509
 from OpenSSL import SSL, crypto
@@ -96,6 +98,12 @@ class TLSOptions:
         for name in ("allowed_cns", "allowed_hostnames", "cipher_suites", "protocols"):
             if not isinstance(value := getattr(self, name), str | None):
                 object.__setattr__(self, name, tuple(value))
+
+    def with_absolute_paths(self) -> TLSOptions:
+        """Return options that name the same files after a change of the working directory."""
+        paths = {name: path for name, path in asdict(self).items() if name.endswith("_file") and path}
+        absolute: dict[str, Any] = {name: str(Path(path).absolute()) for name, path in paths.items()}
+        return replace(self, **absolute)
 
 
 @dataclass(frozen=True, slots=True)

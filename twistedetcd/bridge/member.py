@@ -1,0 +1,158 @@
+"""Runs an embedded member in a background thread, and reports why it did not start or had to stop."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+from twisted.internet.defer import CancelledError, Deferred
+from twisted.python.failure import Failure
+
+from twistedetcd.bridge.green import NEEDS_REAL_THREADS_MESSAGE, green_thread_library
+from twistedetcd.bridge.session import ClientSession, PerProcessValue, open_session
+from twistedetcd.bridge.thread import ReactorJob, ReactorThread
+from twistedetcd.client.waiting import OneShotSignal
+from twistedetcd.config import Config
+from twistedetcd.config.options import Options
+from twistedetcd.errors import CallTimeoutError, ClientClosedError, MemberError, MemberRemovedError
+from twistedetcd.util.failures import is_system_error
+
+_ADVICE_BY_STARTUP_STEP = {
+    "discovery": "waiting for the discovery service; check that it is reachable and that all members started",
+    "lock": "another member uses its data directory; stop that one, or choose another data_dir",
+    "quorum": "waiting for a quorum; start the other members, and check that their peer URLs are reachable",
+    "": "contacting its peers; check that their peer URLs are reachable",
+}
+
+
+class _StartupTimeoutError(MemberError, CallTimeoutError):
+    """The member was not ready in time."""
+
+
+class _RemovedError(MemberError, MemberRemovedError):
+    """The member was removed from its cluster."""
+
+
+def _as_member_error(error: BaseException) -> MemberError:
+    """Convert an error to the documented type.  Only an unexpected one keeps its traceback."""
+    if isinstance(error, MemberError):
+        converted = error
+    elif isinstance(error, MemberRemovedError):
+        converted = _RemovedError(str(error))
+    elif is_system_error(error):
+        converted = MemberError(str(error))
+        converted.__cause__ = error
+    else:
+        converted = MemberError(f"the member failed unexpectedly: {error!r}")
+        converted.__cause__ = error
+        return converted
+    converted.__suppress_context__ = True
+    if (cause := converted.__cause__) is not None:
+        converted.__cause__ = cause.with_traceback(None) if is_system_error(cause) else None
+        cause.__cause__ = None  # also hides its context
+    return converted.with_traceback(None)
+
+
+class EmbeddedMember:
+    """
+    A member with a thread of its own.
+
+    Attributes:
+        urls: Its client URLs, once it is ready.
+        session: Its in-process client, once it is ready.  Forked children connect over the network.
+    """
+
+    session: PerProcessValue[ClientSession]
+
+    def __init__(self, config: Config | None, options: Options) -> None:
+        if config is not None and options:
+            raise TypeError("pass either a Config or options, not both")
+        if green_thread_library() is not None:
+            raise MemberError(NEEDS_REAL_THREADS_MESSAGE)
+        from twistedetcd.service import EtcdService  # programs that only connect do not load the server
+
+        try:
+            config = config or Config.from_options(**options)
+        except MemberError as error:
+            raise _as_member_error(error) from None
+        self.urls: tuple[str, ...] = ()
+        self.thread = ReactorThread(runs_member=True)
+        self._error: MemberError | None = None
+        self._is_stopping = self._is_closed = False
+        self._stopped_signal = OneShotSignal()
+        self._startup_step = ""
+        self._etcd_service = EtcdService(config, self.thread.reactor, on_fatal=self._on_fatal_failure)
+        self._etcd_service.on_waiting = lambda step: setattr(self, "_startup_step", step)
+
+    def start(self, timeout: float | None) -> ReactorJob[None]:
+        """Return a job that starts the member.  Afterwards, `raise_if_failed` raises any startup error."""
+        return ReactorJob(self.thread, lambda: self._start_service(timeout))
+
+    async def _start_service(self, timeout: float | None) -> None:
+        try:
+            self._etcd_service.startService()
+            ready = self._etcd_service.ready
+            if timeout is not None:
+                ready.addTimeout(max(timeout, 0), self.thread.reactor, self._on_startup_timeout)
+            await ready
+        except CancelledError:
+            raise
+        except Exception as error:
+            self._error = _as_member_error(error)
+            return
+        self.urls = self._etcd_service.client_urls
+        local = ClientSession(self.thread, self._etcd_service.client)
+        self.session = PerProcessValue(
+            lambda: open_session(self.urls, {}) if self.thread.is_in_forked_child else local
+        )
+
+    def _on_startup_timeout(self, result: object, seconds: float) -> None:
+        advice = _ADVICE_BY_STARTUP_STEP[self._startup_step]
+        raise _StartupTimeoutError(f"the member was not ready within {seconds:g} s: {advice}")
+
+    def _on_fatal_failure(self, failure: Failure) -> None:
+        if self.urls:  # a failure to start is raised by the start itself
+            self._record_failure(failure)
+            # Free the ports and the data directory.  The thread stays, to give later calls the cause.
+            self.thread.submit(self._stop_service)
+
+    def _record_failure(self, failure: Failure) -> None:
+        assert failure.value is not None, "a failure has an exception"
+        self._error = self._error or _as_member_error(failure.value)
+
+    def _stop_service(self) -> Deferred[None]:
+        if not self._is_stopping:
+            self._is_stopping = True
+            stopping = self._etcd_service.stopService().addErrback(self._record_failure)
+            stopping.addCallback(lambda _: self._stopped_signal.fire())
+        return self._stopped_signal.wait()
+
+    @property
+    def has_stopped(self) -> bool:
+        """Whether the member has stopped and released its ports and files."""
+        return self._stopped_signal.has_fired
+
+    def raise_if_failed(self) -> None:
+        """Raise the error that prevented the start or stopped the member, if any."""
+        if self._error is not None:
+            raise self._error.with_traceback(None)
+
+    @contextmanager
+    def waiting_until_stopped(self) -> Iterator[ReactorJob[None]]:
+        """Provide a job for the caller to wait on, then raise the member's error, if any."""
+        try:
+            yield ReactorJob(self.thread, self._stopped_signal.wait)
+        except ClientClosedError:
+            if not self.has_stopped:
+                raise
+        self.raise_if_failed()
+
+    @contextmanager
+    def closing(self) -> Iterator[ReactorThread]:
+        """Stop the member and provide its thread to be joined.  The first close raises any error."""
+        self.thread.stop(self._stop_service)
+        yield self.thread
+        if self.thread.can_be_waited_for and not self._is_closed:
+            self._is_closed = True
+            if self.urls:  # otherwise the start has raised it
+                self.raise_if_failed()
