@@ -343,7 +343,8 @@ class ThirdReleaseTests(SecureUpgradeMixin, UpgradeCase):
         previous = (members["m1"].directory / LINK).readlink()
         load = Load(members, self.connect)
         self.addCleanup(load.stop)
-        for release in (ROOT, previous):
+        # The last upgrade finds stores whose checksum the previous release has left stale.
+        for release in (ROOT, previous, ROOT):
             for name in members.servers:
                 self.restart(name, release)
                 load.wait_for_more(10, *members.servers)

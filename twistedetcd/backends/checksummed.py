@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Mapping
 from contextlib import closing
 from dataclasses import replace
 
 from twistedetcd.backends.replaceable import ReplaceableBackend
 from twistedetcd.interfaces import Batch, IBackend, IReadTransaction
-from twistedetcd.record_checksum import Pair, Position, RecordChecksum, read_position, verify_store
+from twistedetcd.record_checksum import Position, RecordChecksum, read_position, verify_store
 from twistedetcd.schema import INSTALLING_SNAPSHOT_INDEX, KEY, META, RECORD_CHECKSUM
 
 
@@ -53,22 +53,27 @@ class ChecksummedBackend(ReplaceableBackend):
         with closing(self.target.read()) as view:
             for bucket, values in batch.items():
                 if bucket != META:
-                    checksum.add(bucket, _replaced_records(view, bucket, values), sign=-1)
-                    checksum.add(bucket, ((key, value) for key, value in values.items() if value is not None))
+                    _add_changes(checksum, view, bucket, values)
         position = {key: meta.get(key, value) for key, value in self._position.items()}
         super().write({**batch, META: {**meta, RECORD_CHECKSUM: checksum.encode(position)}})
         self._checksum, self._position = checksum, position
 
 
-def _replaced_records(
-    view: IReadTransaction, bucket: bytes, values: Mapping[bytes, bytes | None]
-) -> Iterator[Pair]:
-    """Yield the stored records that a batch overwrites or deletes."""
-    # New revisions sort after all stored ones; confirming that once saves a lookup per put.
-    is_append = False
-    if bucket == KEY:
-        first = min((key for key, value in values.items() if value is not None), default=None)
-        is_append = first is None or next(view.range(KEY, first, None), None) is None
-    for key, value in values.items():
-        if (value is None or not is_append) and (old := view.get(bucket, key)) is not None:
-            yield key, old
+def _add_changes(
+    checksum: RecordChecksum, view: IReadTransaction, bucket: bytes, values: Mapping[bytes, bytes | None]
+) -> None:
+    """Add the records that a batch writes to a bucket, and subtract those that it overwrites or deletes."""
+    # Most batches only append revisions. Confirming that once saves a lookup and a Python loop per put.
+    if (
+        bucket == KEY
+        and isinstance(values, dict)
+        and values
+        and all(values.values())
+        and next(view.range(KEY, min(values), None), None) is None
+    ):
+        checksum.add(bucket, values.items())
+        return
+    checksum.add(
+        bucket, ((key, old) for key in values if (old := view.get(bucket, key)) is not None), sign=-1
+    )
+    checksum.add(bucket, ((key, value) for key, value in values.items() if value is not None))
