@@ -360,7 +360,7 @@ class LifecycleTests(ServiceCase):
     def test_stop_cancels_a_start_that_waits_for_a_peer_lock_or_endpoint(self) -> Any:
         peers = "--initial-cluster=one=http://localhost:2380,b=http://127.0.0.1:1,c=http://127.0.0.1:2"
         for owner, name, flags in (
-            (service.HTTPClient, "_get_without_timeout", (peers, "--initial-cluster-state=existing")),
+            (service.HTTPClient, "_request_without_timeout", (peers, "--initial-cluster-state=existing")),
             (clientports.ClientPorts, "listen_on_endpoints", ()),
             (service, "deferLater", ()),
         ):

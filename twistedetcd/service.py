@@ -50,15 +50,20 @@ from twistedetcd.peers.tcp import ETCD_COMPATIBLE_TRANSPORTS, TCPNetwork
 from twistedetcd.protocols import yielding
 from twistedetcd.protocols.grpc.calls import Method
 from twistedetcd.protocols.http1.client import HTTPClient, HTTPResponse
+from twistedetcd.server.auto.manager import AutoMembership
+from twistedetcd.server.automation import AutomaticActions
 from twistedetcd.server.member import EtcdServer
 from twistedetcd.sockets.discovery import discover, system_resolver
 from twistedetcd.sockets.listener_watch import ClosedListenerMonitor
 from twistedetcd.sockets.security import ensure_auto_tls_certificates
 from twistedetcd.startup.advertising import default_route_address, with_advertise_address
 from twistedetcd.startup.assembly import MemberAssembly
+from twistedetcd.startup.auto.network import AutoNetwork
+from twistedetcd.startup.auto.opening import open_in_auto_mode, record_damage_for_next_start
+from twistedetcd.startup.auto.waiting import AutoEnvironment, WaitingResponder
 from twistedetcd.startup.backend_selection import open_backend
 from twistedetcd.startup.clientports import ClientPorts, connections_max
-from twistedetcd.startup.disk import is_data_locked_error, log_options
+from twistedetcd.startup.disk import is_data_locked_error, is_first_start, log_options
 from twistedetcd.startup.etcd_conversion import convert_from_etcd
 from twistedetcd.startup.freeports import allocate_free_client_ports
 from twistedetcd.startup.host import HostEnvironment
@@ -162,6 +167,8 @@ class EtcdService(MultiService):
         self._clients_by_user: dict[str, EtcdClient] = {}
         self._client_listeners: ClientPorts | None = None
         self._backup_service: BackupService | None = None
+        self._auto_membership: AutoMembership | None = None
+        self._promotion: Deferred[None] | None = None
         self._port_reservation_sockets: list[socket] = []
         self._ready_signal = OneShotSignal()
         self._fatal_error: BaseException | None = None
@@ -173,6 +180,7 @@ class EtcdService(MultiService):
         """
         A new Deferred that fires when the member serves clients.  After a stop, it refers to the next start.
 
+        With ``--initial-cluster-state=auto``, a member that joins must also have been promoted.
         It fails with the startup error, or with `StoppedError` if a stop cancels the start.
         """
         return self._ready_signal.wait()
@@ -256,9 +264,16 @@ class EtcdService(MultiService):
             ensure_auto_tls_certificates(self._config, datetime.now(UTC))
         except OSError as error:
             raise MemberError(str(error)) from error
-        needs_discovery = self._join_info is None and first_start_needs_network(self._config, LocalFiles())
+        self._automatic_actions = AutomaticActions()
+        needs_network = self._is_auto_mode or (
+            self._join_info is None and first_start_needs_network(self._config, LocalFiles())
+        )
         self._reactor, self._release_monotonic_reactor = monotonic_reactor(self._unwrapped_reactor)
-        opened = None if needs_discovery else self._try_open_member(self._join_info)
+        try:
+            opened = None if needs_network else self._try_open_member(self._join_info)
+        except BaseException:
+            self._release_monotonic_reactor()
+            raise
         self._lifecycle_state = _ServiceState.STARTING
         super().startService()
         self._startup_deferred = Deferred.fromCoroutine(self._start(opened))
@@ -266,21 +281,63 @@ class EtcdService(MultiService):
 
     async def _start(self, opened: Deferred[None] | MemberError | None) -> None:
         """Wait for discovery, the data directory's lock and a quorum, then open the client ports."""
-        joined = self._join_info
-        if opened is None:
-            joined = await self._discover_cluster()
-            self._raise_if_start_cancelled()
-            opened = self._try_open_member(joined)
+        if opened is not None:
+            member_ready = await self._wait_for_data_lock(self._join_info, opened)
+        elif self._is_auto_mode:
+            member_ready = await self._open_in_auto_mode()
+        else:
+            member_ready = await self._open_when_unlocked(await self._discover_cluster())
+        quorum: Deferred[None] = Deferred()  # shields the member from cancellation
+        member_ready.chainDeferred(quorum)
+        await quorum
+        await self._listen_for_clients()
+        if self._auto_membership is not None:
+            # A learner refuses nearly every call.
+            self._promotion = self._auto_membership.promotion.when_promoted()
+            try:
+                await self._promotion
+            finally:
+                self._promotion = None
+
+    @property
+    def _is_auto_mode(self) -> bool:
+        return self._config.initial_cluster_state == "auto"
+
+    async def _open_in_auto_mode(self) -> Deferred[None]:
+        if is_first_start(self._config, LocalFiles()):
+            self._config = with_advertise_address(self._config, default_route_address)
+        network = AutoNetwork(self._config, self._reactor)
+
+        def listen(responder: WaitingResponder) -> Callable[[], Deferred[Any]]:
+            self.on_waiting("discovery")
+            return network.listen(responder)
+
+        randrange = random.SystemRandom().randrange
+        environment = AutoEnvironment(
+            self._reactor, LocalFiles(), randrange, network.send, listen, self._automatic_actions
+        )
+        try:
+            return await open_in_auto_mode(self._config, environment, self._open_when_unlocked)
+        except OSError as error:
+            if is_system_error(error):
+                raise MemberError(str(error)) from error
+            raise
+
+    async def _open_when_unlocked(self, joined: JoinInfo | None) -> Deferred[None]:
+        self._raise_if_start_cancelled()
+        return await self._wait_for_data_lock(joined, self._try_open_member(joined))
+
+    async def _wait_for_data_lock(
+        self, joined: JoinInfo | None, opened: Deferred[None] | MemberError
+    ) -> Deferred[None]:
+        """Repeat `_try_open_member` while it finds the data locked, and return its Deferred."""
         if isinstance(opened, MemberError):
             self._log.warn("data directory is still in use; waiting: {reason}", reason=str(opened))
             self.on_waiting("lock")
         while isinstance(opened, MemberError):
             await deferLater(self._reactor, DATA_LOCK_POLL_SECONDS)
             opened = self._try_open_member(joined)
-        quorum: Deferred[None] = Deferred()  # shields the member from cancellation
-        opened.chainDeferred(quorum)
-        await quorum
-        await self._listen_for_clients()
+        return opened
 
     def _raise_if_start_cancelled(self) -> None:
         """Abort a cancelled start; discovery mistakes a cancelled request for an unreachable peer."""
@@ -332,7 +389,6 @@ class EtcdService(MultiService):
             self._close_resources()
             if isinstance(error, MemberError) and is_data_locked_error(error):
                 return error
-            self._release_monotonic_reactor()
             if is_system_error(error):
                 raise MemberError(str(error)) from error
             raise
@@ -355,6 +411,10 @@ class EtcdService(MultiService):
             interceptors.insert(0, tracing.interceptor)
         files = LocalFiles()
         transport = self._open_peer_transport()
+        if self._is_auto_mode and not IHTTPCarrier.providedBy(transport):
+            raise MemberError(
+                "--initial-cluster-state=auto needs a peer transport that serves HTTP, such as auto"
+            )
         host = HostEnvironment(
             clock=clock,
             wall_clock=time.time,
@@ -374,6 +434,8 @@ class EtcdService(MultiService):
             jitter=random.random,
             transport=transport,
             join_info=joined,
+            send_auto_request=AutoNetwork(config, clock).send if self._is_auto_mode else None,
+            automatic_actions=self._automatic_actions,
             on_failure=self._handle_fatal_error,
             run_in_password_thread=self._add_thread_pool("hasher", PASSWORD_HASH_THREADS).run,
             audit=self._open_audit_log(),
@@ -389,14 +451,14 @@ class EtcdService(MultiService):
         assembly = MemberAssembly(config, host, self._cleanup_callbacks)
         remove_inactive_stores(assembly.disk.directory.store)
         self._member = member = assembly.member
-        self._grpc_methods = assembly.methods
+        self._grpc_methods, self._auto_membership = assembly.methods, assembly.auto_membership
         self._member_without_interceptors = None if assembly.has_interceptors else member
         descriptors = DescriptorMonitor(clock)
         descriptors.start()
         self._cleanup_callbacks.append(descriptors.stop)
         if IHTTPCarrier.providedBy(transport):
             tokens = assembly.tokens if config.peer_transport in ETCD_COMPATIBLE_TRANSPORTS else None
-            transport.http = peer_site(member, clock, tokens)
+            transport.http = peer_site(member, clock, tokens, assembly.auto_membership)
         collectors: list[Collector] = [*timing_interceptors]
         self._backup_service = assembly.backups
         if self._backup_service is not None:
@@ -467,6 +529,10 @@ class EtcdService(MultiService):
         await self._client_listeners.listen_on_endpoints(self._extra_client_endpoints)
 
     def _handle_fatal_error(self, failure: Failure) -> None:
+        if self._promotion is not None:
+            self._promotion.errback(failure)  # fails the start, which calls this method again
+            return
+        record_damage_for_next_start(self._config, LocalFiles(), failure.value)
         if not (failure.check(MemberError, MemberRemovedError) or is_system_error(failure.value)):
             self._log.failure("the member failed unexpectedly", failure)
         self._log.critical("stopping the member: {reason}", reason=failure.getErrorMessage())
@@ -540,7 +606,7 @@ class EtcdService(MultiService):
     def _close_resources(self) -> Any:
         """Close resources in reverse order of opening, then stop the child services."""
         self._close_clients()
-        self._member = self._backup_service = None
+        self._member = self._backup_service = self._auto_membership = None
         while self._cleanup_callbacks:
             try:
                 self._cleanup_callbacks.pop()()

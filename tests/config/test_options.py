@@ -14,7 +14,7 @@ from twistedetcd.errors import ConfigError
 class OptionTests(SynchronousTestCase):
     def test_options_declares_exactly_the_supported_flags(self):
         names = {flag.name.replace("-", "_") for flags in SUPPORTED_FLAGS.values() for flag in flags}
-        self.assertEqual(names, set(Options.__annotations__))
+        self.assertEqual(names | {"address", "peers"}, set(Options.__annotations__))
 
     def test_keyword_options_are_parsed_and_validated_like_flags(self):
         flags = "--data-dir=d --pre-vote=false --max-wals=3 --host-whitelist=a,b --corrupt-check-time=90s"

@@ -68,9 +68,30 @@ def validate_config_fields(fields: dict[str, Any], warnings: list[str]) -> None:
     fields["data_dir"] = fields["data_dir"] or f"{fields['name']}.etcd"
     fields["wal_dir"] = fields["wal_dir"] or None
     fields["initial_cluster"] = MappingProxyType(_initial_peer_urls_by_name(fields, warnings))
+    if fields["initial_cluster_state"] == "auto":
+        _check_auto_cluster_flags(fields, warnings)
 
 
 _CORS_ORIGIN_PATTERN = re.compile(r"[a-z][a-z0-9+.-]*://[^/\s]+", re.IGNORECASE)
+
+
+def _check_auto_cluster_flags(fields: Mapping[str, Any], warnings: list[str]) -> None:
+    if not fields["initial_cluster"]:
+        raise ConfigError(
+            "--initial-cluster-state=auto needs its seeds in --initial-cluster, not from discovery"
+        )
+    if fields["max_learners"] < 1:
+        raise ConfigError(
+            "--initial-cluster-state=auto adds members as learners; set --max-learners to 1 or more"
+        )
+    verifies_peers = fields["peer_client_cert_auth"] or fields["peer_trusted_ca_file"]
+    for url in fields["listen_peer_urls"]:
+        if url.startswith("http:") or (url.startswith("https:") and not verifies_peers):
+            warnings.append(
+                f"the peer port {url} is unauthenticated, so with --initial-cluster-state=auto any process "
+                "that reaches it can join the cluster and read all data; use https with "
+                "--peer-trusted-ca-file"
+            )
 
 
 def _check_backup_flags(fields: Mapping[str, Any]) -> None:

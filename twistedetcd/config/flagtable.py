@@ -96,7 +96,7 @@ LOG_LEVEL_TYPE = _make_optional_type(
     make_choice_type("debug", "info", "warn", "error", "dpanic", "panic", "fatal")
 )
 LOG_FORMAT_TYPE = _make_optional_type(make_choice_type("json", "console"))
-CLUSTER_STATE_TYPE = make_choice_type("new", "existing")
+CLUSTER_STATE_TYPE = make_choice_type("new", "existing", "auto")
 FSYNC_MODE_TYPE = make_choice_type("auto", "reactor", "thread")
 OPTIONAL_URLS_TYPE = _make_optional_type(URLS_TYPE, ())
 OPTIONAL_BOOL_TYPE = _make_optional_type(BOOL_TYPE)
@@ -363,8 +363,8 @@ SUPPORTED_FLAGS: Mapping[str, tuple[Flag, ...]] = MappingProxyType(
                 "initial-cluster-state",
                 CLUSTER_STATE_TYPE,
                 "new",
-                "Whether to bootstrap a new cluster or join an existing one; ignored once the member has "
-                "data.",
+                "Whether a member without data bootstraps a new cluster or joins an existing one. With auto, "
+                "--initial-cluster lists seeds, and members form, join and replace themselves.",
             ),
             Flag(
                 "initial-cluster-token",

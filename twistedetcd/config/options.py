@@ -32,6 +32,10 @@ def _format_flag_value(value: object) -> str:
 class Options(TypedDict, total=False):
     """The names and types of the options, for type checkers.  ``docs/flags.md`` describes them."""
 
+    address: str
+    """This member's peer address, as ``HOST:PORT``; it needs ``peers``.  Neither is a flag."""
+    peers: str | Iterable[str]
+    """The peer addresses of the seeds of a self-managing cluster, the same on every member."""
     name: str
     data_dir: str | PathLike[str]
     wal_dir: str | PathLike[str]

@@ -24,6 +24,7 @@ from twistedetcd.config.flagtable import (
 from twistedetcd.config.gates import FEATURE_GATES
 from twistedetcd.config.manual import ETCD_VERSION, format_plugin_list, help_text, version_text
 from twistedetcd.config.options import Options, options_to_arguments
+from twistedetcd.config.peers_option import expand_peers_option
 from twistedetcd.config.settings import (
     FlagSetting,
     did_you_mean_hint,
@@ -217,10 +218,12 @@ class Config:
         """
         Build a configuration from flag names with underscores, ignoring environment variables.
 
+        ``address`` and ``peers`` configure a member of a self-managing cluster; see ``docs/auto-cluster.md``.
+
         Raises:
             ConfigError: An option is unknown or invalid, exactly as its flag would be.
         """
-        config = parse(options_to_arguments(options), {}, open)
+        config = parse(options_to_arguments(expand_peers_option(options)), {}, open)
         others = [name for name, value in options.items() if name != "config_file" and value is not None]
         if config.config_file and others:
             warning = (

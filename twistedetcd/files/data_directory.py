@@ -20,6 +20,7 @@ from twistedetcd.files.store_directory import StoreDirectory
 from twistedetcd.interfaces import IFiles
 
 _MEMBER_DIRECTORY = "member"
+_DAMAGED_PREFIX = ".damaged-"
 STAGING_DIRECTORY_NAME = "member.unfinished"
 """Where restore and import build a member inside the data directory, until they rename it to ``member``."""
 STAGING_MARKER_FILE_NAME = "unfinished.tmp"
@@ -41,6 +42,8 @@ class DataDirectory:
         wal: The directory of the WAL.
         store: The directory of the snapshots and the backend.
         identity_path: The identities of this directory and of its peers' directories.
+        damage_path: Exists if the member's data is damaged, and it is to replace itself.
+        enrollment_lock_path: Locked while a member without usable data waits for a place in its cluster.
         capabilities_path: The cache of the peers' capabilities.
         revision_times_path: The time index.
         backup_timeline_path: The state of the continuous backup.
@@ -62,6 +65,8 @@ class DataDirectory:
         self.wal = wal_dir or os.path.join(member, "wal")
         self.store = StoreDirectory(os.path.join(member, "snap"), files)
         self.identity_path = os.path.join(member, "identity")
+        self.damage_path = os.path.join(member, "damage")
+        self.enrollment_lock_path = os.path.join(member, "enrollment.lock")
         self.capabilities_path = os.path.join(member, "capabilities")
         self.revision_times_path = os.path.join(member, "revision-times")
         self.backup_timeline_path = os.path.join(member, "backup-timeline")
@@ -90,6 +95,29 @@ class DataDirectory:
             paths.append(os.path.join(self.wal, STAGING_MARKER_FILE_NAME))
         for path in filter(self.files.exists, paths):
             raise MemberError(f"a restore or import has not finished: run it again, or remove {path}")
+
+    def set_member_aside(self, label: str) -> str:
+        """
+        Rename the member's data in place of any earlier copy, and return its new path.
+
+        A separate WAL directory may be a mount point, so its files get hidden names there.  Renaming
+        ``member`` comes last; after a crash, a call with the same ``label`` continues.
+        """
+        files, suffix = self.files, f"{_DAMAGED_PREFIX}{label}"
+        for name in files.list(self.path):
+            if name.startswith(_MEMBER_DIRECTORY + _DAMAGED_PREFIX):
+                files.remove_directory(os.path.join(self.path, name))
+        files.sync_directory(self.path)
+        if not Path(self.wal).is_relative_to(self.member) and files.exists(self.wal):
+            for name in files.list(self.wal):
+                path = os.path.join(self.wal, name)
+                if name.startswith(_DAMAGED_PREFIX) and not name.startswith(f"{suffix}."):
+                    files.remove(path)
+                elif not name.startswith(".") and name != "lost+found":
+                    files.rename(path, os.path.join(self.wal, f"{suffix}.{name}"))
+            files.sync_directory(self.wal)
+        rename_durably(files, self.member, self.member + suffix)
+        return self.member + suffix
 
     def holding_etcd_database_lock(self) -> AbstractContextManager[None]:
         """Raise `MemberError` if a running etcd has locked the database, and keep etcd from opening it."""

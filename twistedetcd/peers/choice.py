@@ -110,7 +110,7 @@ def open_transport(config: Config, reactor: Any) -> IPeerTransport:
     """
     factory, options = select_plugin("--peer-transport", config.peer_transport)
     if factory.name == NO_TRANSPORT and (
-        len(config.initial_cluster) > 1 or config.initial_cluster_state == "existing"
+        len(config.initial_cluster) > 1 or config.initial_cluster_state != "new"
     ):
         raise ConfigError(
             f"--peer-transport={NO_TRANSPORT} supports only single-member clusters; use --peer-transport=auto"

@@ -54,6 +54,9 @@ from twistedetcd.raft.node import RawNode
 from twistedetcd.raft.types import Message, Snapshot
 from twistedetcd.server.alarms import AlarmController
 from twistedetcd.server.apply_loop import ApplyLoop
+from twistedetcd.server.auto.leader import LeaderContext
+from twistedetcd.server.auto.manager import AutoMembership, AutoOptions
+from twistedetcd.server.auto.seeds import Seeds
 from twistedetcd.server.bootstrap import read_consistent_index
 from twistedetcd.server.consensus.intake import AdmissionConditions, RequestIntake
 from twistedetcd.server.consensus.proposal_check import validate_forwarded_proposal
@@ -119,6 +122,7 @@ class MemberAssembly:
         client_traffic: The traffic counters by client.
         raft_log: The log entries in memory; initially those recovered from the WAL.
         backups: The continuous backups, if enabled.  `start` starts them; stop them after the member.
+        auto_membership: Its part in ``--initial-cluster-state=auto``, if it runs in that mode.
         has_interceptors: Whether any call interceptor is installed.
 
     Raises:
@@ -173,6 +177,7 @@ class MemberAssembly:
         )
         snapshots = self._build_snapshot_manager(node, role, storage)
         consensus = ConsensusComponents(intake, node, apply_loop, snapshots, clustering, slow_log, self.turn)
+        self.auto_membership = self._build_auto_membership(consensus)
         controllers = self._build_background_controllers(state, storage, consensus)
         self.member: EtcdServer = EtcdServer(host.clock, state, storage, consensus, controllers)
         self.tokens = tokens = self._build_token_provider()
@@ -451,6 +456,8 @@ class MemberAssembly:
             clock, self._load_revision_times(), consensus.node, clustering.peers, election_seconds
         )
         periodic.append(sampler)
+        if self.auto_membership is not None:
+            periodic.append(self.auto_membership)
         retention = CompactionRetention(
             *parse_compaction_retention(config.auto_compaction_mode, config.auto_compaction_retention)
         )
@@ -482,6 +489,23 @@ class MemberAssembly:
             failure_signal=self._failure_signal,
             on_fatal_error=self._host_environment.on_failure,
         )
+
+    def _build_auto_membership(self, consensus: ConsensusComponents) -> AutoMembership | None:
+        config, host = self._config, self._host_environment
+        if config.initial_cluster_state != "auto":
+            return None
+        assert host.send_auto_request is not None, "the host does not support this mode"
+        context = LeaderContext(
+            host.clock, self.disk.cluster, consensus.node, consensus.clustering, host.automatic_actions
+        )
+        options = AutoOptions(
+            seeds=Seeds(config.initial_cluster.values()),
+            token=config.initial_cluster_token,
+            learners_max=config.max_learners,
+            identity=self._identity_record.identity,
+            initial_members=self._formed_with,
+        )
+        return AutoMembership(context, options, host.send_auto_request)
 
     def _build_corruption_checker(
         self, hashes: StoreHasher, consensus: ConsensusComponents, alarm_controller: AlarmController

@@ -20,6 +20,7 @@ from twistedetcd.interfaces import (
     RunInThread,
 )
 from twistedetcd.protocols.yielding import CPUYieldFunction, never_yield
+from twistedetcd.server.auto.messages import SendFunction
 from twistedetcd.server.automation import AutomaticActions
 from twistedetcd.server.member import EtcdServer
 from twistedetcd.server.storage.defragmentation import ReplacementStore
@@ -55,6 +56,8 @@ class HostEnvironment:
     """Called if the member stops because of an error."""
     join_info: JoinInfo | None = None
     """The member's identity in the cluster it joins; see `twistedetcd.startup.disk.must_join_cluster`."""
+    send_auto_request: SendFunction | None = None
+    """Reaches members without data; required with ``--initial-cluster-state=auto``."""
     create_replacement_store: Callable[[str], ReplacementStore] | None = None
     """Creates a replacement for the backend in a directory, for defragmentation."""
     run_in_password_thread: RunInThread = execute

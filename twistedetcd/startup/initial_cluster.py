@@ -8,6 +8,7 @@ member must already have been added with its peer URLs, and adopts the ID that t
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from dataclasses import replace
 from typing import NamedTuple
 
 from twistedetcd.cluster.member import Member, cluster_id, member_id
@@ -45,6 +46,21 @@ def compute_bootstrap_join_info(config: Config) -> JoinInfo:
     [local_member] = [member for member in members if member.name == config.name]
     ids = [member.id for member in members]
     return JoinInfo(local_member, tuple(sorted(members)), cluster_id(ids))
+
+
+def check_seeds(config: Config) -> None:
+    """
+    Check ``--initial-cluster`` as a list of seeds, which need not include this member.
+
+    Raises:
+        ConfigError: A URL is invalid or shared, or this member is listed with other URLs than it advertises.
+    """
+    _check_peer_urls_distinct(config)
+    _check_peer_urls_parse(config)
+    advertised = config.initial_advertise_peer_urls
+    for name, urls in config.initial_cluster.items():
+        if name == config.name or set(urls) & set(advertised):
+            _check_advertised_urls_listed(replace(config, name=name))
 
 
 def check_not_bootstrapped(join_info: JoinInfo, members: Sequence[Member]) -> None:

@@ -13,6 +13,7 @@ from twisted.web.http import Request
 from twisted.web.resource import EncodingResourceWrapper, IResource, Resource
 from twisted.web.server import GzipEncoderFactory, Site
 
+from twistedetcd.api.http.auto_routes import AUTO_PATH_PREFIX, AutoClusterResource
 from twistedetcd.api.http.cors import OriginPolicy
 from twistedetcd.api.http.debug import DebugPages
 from twistedetcd.api.http.gateway.resource import Gateway
@@ -26,6 +27,7 @@ from twistedetcd.errors import MemberError
 from twistedetcd.protocols.grpc.counting import CallCounters
 from twistedetcd.protocols.http1.site import IGNORED_BODY_BYTES_MAX as IGNORED_BODY_BYTES_MAX
 from twistedetcd.protocols.http1.site import BodyLimitingSite, RequestBodyPolicy
+from twistedetcd.server.auto.messages import Responder
 from twistedetcd.server.member import EtcdServer
 
 _GATEWAY_PATH_PREFIX = b"/v3"
@@ -173,8 +175,10 @@ def metrics_site(
 class _PeerRootResource(Resource):
     """Selects an endpoint by the whole path, because several share their first segment."""
 
-    def __init__(self, member: EtcdServer, pages: Sequence[Page]) -> None:
+    def __init__(self, member: EtcdServer, pages: Sequence[Page], auto: Responder | None) -> None:
         super().__init__()
+        if auto is not None:
+            self.putChild(AUTO_PATH_PREFIX.strip(b"/"), AutoClusterResource(auto))
         self._pages = pages
         self._not_found_page = Page(member)
 
@@ -182,17 +186,20 @@ class _PeerRootResource(Resource):
         return next((page for page in self._pages if page.serves(request.path)), self._not_found_page)
 
 
-def peer_site(member: EtcdServer, clock: IReactorTime, tokens: Tokens | None = None) -> Site:
+def peer_site(
+    member: EtcdServer, clock: IReactorTime, tokens: Tokens | None = None, auto: Responder | None = None
+) -> Site:
     """
     Build the peer port's site: ``/members``, ``/version`` and ``/downgrade/enabled``.
 
-    With ``tokens``, it also serves the peer RPCs of etcd members; see `peer_rpc_endpoints`.
+    With ``tokens``, it also serves the peer RPCs of etcd members; see `peer_rpc_endpoints`.  With ``auto``,
+    it serves the requests of ``--initial-cluster-state=auto``.
     """
     pages = [_MembersPage(member), _VersionPage(member), _DowngradeEnabledPage(member)]
     if tokens is not None:
         pages += peer_rpc_endpoints(member, tokens)
     return BodyLimitingSite(
-        _PeerRootResource(member, pages),
+        _PeerRootResource(member, pages, auto),
         clock,
-        RequestBodyPolicy((b"/leases", b"/members"), IGNORED_BODY_BYTES_MAX),
+        RequestBodyPolicy((b"/leases", b"/members", AUTO_PATH_PREFIX), IGNORED_BODY_BYTES_MAX),
     )

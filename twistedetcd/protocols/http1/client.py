@@ -1,4 +1,4 @@
-"""An HTTP/1.1 client for GET requests, with size and time limits."""
+"""An HTTP/1.1 client with size and time limits."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from collections.abc import Callable, Mapping
 from typing import Any, NamedTuple
 
 from OpenSSL.SSL import Error as TLSError
-from twisted.internet.defer import CancelledError, Deferred
+from twisted.internet.defer import CancelledError, Deferred, succeed
 from twisted.internet.error import ConnectError, ConnectingCancelledError, ConnectionDone, DNSLookupError
 from twisted.internet.interfaces import IReactorTime, IStreamClientEndpoint
 from twisted.internet.protocol import Protocol, connectionDone
@@ -20,7 +20,8 @@ from twisted.web.client import (
     ResponseFailed,
 )
 from twisted.web.http import PotentialDataLoss
-from twisted.web.iweb import IAgentEndpointFactory, IResponse
+from twisted.web.http_headers import Headers
+from twisted.web.iweb import IAgentEndpointFactory, IBodyProducer, IResponse
 from zope.interface import implementer
 
 RESPONSE_BYTES_MAX = 1 << 20
@@ -72,7 +73,7 @@ class _AgentEndpointFactory:
 
 class HTTPClient:
     """
-    Sends GET requests, each on a new connection.
+    Sends requests, each on a new connection.
 
     Args:
         reactor: Schedules timeouts.
@@ -87,12 +88,20 @@ class HTTPClient:
 
     async def get(self, url: str) -> HTTPResponse:
         """Fetch ``url``; raise `HTTPRequestError` on failure, timeout or an oversized response."""
-        fetching: Deferred[HTTPResponse] = Deferred.fromCoroutine(self._get_without_timeout(url))
+        return await self._request(b"GET", url)
+
+    async def post_json(self, url: str, body: bytes) -> HTTPResponse:
+        """Post encoded JSON to ``url``; the errors are those of `get`."""
+        headers = Headers({b"content-type": [b"application/json"]})
+        return await self._request(b"POST", url, headers, _BytesProducer(body))
+
+    async def _request(self, method: bytes, url: str, *content: Any) -> HTTPResponse:
+        fetching = Deferred.fromCoroutine(self._request_without_timeout(method, url, *content))
         return await fetching.addTimeout(RESPONSE_TIMEOUT_SECONDS, self._reactor, _make_timeout_failure)
 
-    async def _get_without_timeout(self, url: str) -> HTTPResponse:
+    async def _request_without_timeout(self, method: bytes, url: str, *content: Any) -> HTTPResponse:
         try:
-            response: IResponse = await self._agent.request(b"GET", url.encode())
+            response: IResponse = await self._agent.request(method, url.encode(), *content)
         except _REQUEST_ERROR_TYPES as error:
             raise HTTPRequestError(_describe_request_error(error)) from error
         body: Deferred[bytes] = Deferred(lambda _: reader.close())
@@ -106,6 +115,24 @@ class HTTPClient:
             for name, values in response.headers.getAllRawHeaders()
         }
         return HTTPResponse(data, headers)
+
+
+@implementer(IBodyProducer)
+class _BytesProducer:
+    """Writes a small request body at once.  Twisted's ``FileBodyProducer`` would use the global reactor."""
+
+    def __init__(self, body: bytes) -> None:
+        self._body = body
+        self.length = len(body)
+
+    def startProducing(self, consumer: Any) -> Deferred[None]:
+        consumer.write(self._body)
+        return succeed(None)
+
+    def pauseProducing(self) -> None:
+        """Do nothing: the body has been written."""
+
+    resumeProducing = stopProducing = pauseProducing
 
 
 class _ResponseBodyReader(Protocol):

@@ -113,6 +113,16 @@ class Membership:
         kind = ConfChangeType.ADD_LEARNER_NODE if learner else ConfChangeType.ADD_NODE
         return member, self._propose_conf_change(kind, target_id, member.to_conf_change_context())
 
+    def add_learner(self, learner: Member) -> Deferred[None]:
+        """
+        Propose adding a learner whose ID is already chosen, whatever the voters' health.
+
+        A learner does not affect the quorum, and it may be the one that restores the cluster's health.
+        """
+        return self._propose_conf_change(
+            ConfChangeType.ADD_LEARNER_NODE, learner.id, learner.to_conf_change_context()
+        )
+
     def remove(self, target_id: int) -> Deferred[None]:
         """Propose removing a member from the cluster."""
         self._reject_zero_or_removed_id(target_id)

@@ -1,0 +1,5 @@
+"""
+A running member's part in ``--initial-cluster-state=auto``: it admits, replaces and promotes members.
+
+`twistedetcd.startup.auto` has the part of a member without usable data, and the manual has the rules.
+"""

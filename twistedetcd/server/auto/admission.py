@@ -1,0 +1,171 @@
+"""
+The leader's handling of a member without usable data: remove its predecessor, and add it as a learner.
+
+The leader keeps no record of a request.  The new ID follows from the sender's directory and the request names
+the old one, so any leader can continue from the member list alone.
+"""
+
+from __future__ import annotations
+
+from twistedetcd.cluster.member import Member
+from twistedetcd.cluster.urls import are_equivalent_urls, parse_peer_urls
+from twistedetcd.server.auto.leader import LeaderContext, MustWait
+from twistedetcd.server.auto.messages import (
+    Action,
+    ChangeRequest,
+    ChangeResponse,
+    Outcome,
+    Requester,
+    RequestError,
+)
+from twistedetcd.server.auto.seeds import Seeds, derive_member_id
+
+INACTIVE_SECONDS_MIN = 5.0
+"""How long a member must be disconnected to be replaced.  This gives a new learner time to start."""
+REQUESTS_IN_FLIGHT_MAX = 16
+
+
+class Admission:
+    """
+    Handles `ChangeRequest` on the leader.
+
+    Args:
+        learners_max: ``--max-learners``.
+    """
+
+    def __init__(self, leader: LeaderContext, seeds: Seeds, requester: Requester, learners_max: int) -> None:
+        self._leader = leader
+        self._cluster = leader.cluster
+        self._seeds = seeds
+        self._requester = requester
+        self._learners_max = learners_max
+        self._requests_in_flight = 0
+        self._inactive_since: dict[int, float] = {}
+
+    def observe_peers(self) -> None:
+        """Note which members are disconnected.  Followers do too, so a new leader need not start over."""
+        now, peers = self._leader.clock.seconds(), self._leader.peers
+        self._inactive_since = {
+            member.id: self._inactive_since.get(member.id, now)
+            for member in self._cluster.members
+            if member.id != peers.member_id and peers.active_since(member.id) is None
+        }
+
+    async def handle(self, request: ChangeRequest) -> ChangeResponse:
+        """
+        Make the requested change, or return why it must wait.
+
+        Raises:
+            EtcdError: A peer URL is invalid, or the change did not commit in time.
+        """
+        self._leader.require_leadership()
+        request = request._replace(peer_urls=parse_peer_urls(request.peer_urls))
+        who = ",".join(request.peer_urls)
+        if self._requests_in_flight >= REQUESTS_IN_FLIGHT_MAX:
+            return ChangeResponse(reason="too many members are joining at once")
+        self._requests_in_flight += 1
+        try:
+            if reason := await self._find_sender_mismatch(request):
+                return ChangeResponse(reason=reason)
+            async with self._leader.changing_membership():
+                change = self._join if request.action == Action.JOIN else self._remove_damaged
+                response = await change(request)
+        except MustWait as wait:
+            self._leader.show_wait(who, str(wait))
+            return ChangeResponse(reason=str(wait))
+        finally:
+            self._requests_in_flight -= 1
+        self._leader.end_wait(who)
+        return response
+
+    async def _find_sender_mismatch(self, request: ChangeRequest) -> str:
+        """
+        Return why the sender is not the process at its peer URLs, or an empty string.
+
+        This refuses a late request of a process that has died, a second process with the same flags, and a
+        member with a wrong URL, which could not receive a snapshot and would occupy a learner slot.
+        """
+        remedy = "check --initial-advertise-peer-urls"
+        try:
+            status = await self._requester.status(request.peer_urls)
+        except RequestError as error:
+            return f"the leader cannot reach this member at its peer URLs: {error}; {remedy}"
+        if status.identity != request.identity:
+            return f"the leader reaches another process at this member's peer URLs; {remedy}"
+        return ""
+
+    async def _join(self, request: ChangeRequest) -> ChangeResponse:
+        learner = Member(derive_member_id(request.identity), request.peer_urls, is_learner=True)
+        if self._cluster.is_removed(learner.id):
+            return ChangeResponse(Outcome.REMOVED)
+        if self._cluster.member(learner.id) is None:
+            if (old := self._check_replacement(request)) is not None:
+                await self._remove(old, "it has lost its data")
+            await self._leader.membership.add_learner(learner)
+            self._leader.actions.record(
+                "add_learner", f"added member {learner.id:x} at {','.join(learner.peer_urls)} as a learner"
+            )
+        return ChangeResponse(Outcome.ADDED, members=tuple(self._cluster.members))
+
+    async def _remove_damaged(self, request: ChangeRequest) -> ChangeResponse:
+        if not self._cluster.is_removed(request.old_id):
+            if (old := self._check_replacement(request)) is None:
+                raise MustWait(
+                    f"member {request.old_id:x} is not listed at these peer URLs; replace it by hand"
+                )
+            if request.action != Action.REMOVE:
+                return ChangeResponse(Outcome.REMOVABLE)
+            await self._remove(old, "its data is damaged")
+        return ChangeResponse(Outcome.REMOVED)
+
+    async def _remove(self, old: Member, why: str) -> None:
+        await self._leader.membership.remove(old.id)
+        self._leader.actions.record(
+            "remove_member", f"removed member {old.id:x} at {','.join(old.peer_urls)}, because {why}"
+        )
+
+    def _check_replacement(self, request: ChangeRequest) -> Member | None:
+        """Return the member that must be removed first, if any; raise `MustWait` unless one can be added."""
+        old = None
+        for member in self._cluster.members:
+            if member_has_any_url(member, request.peer_urls):
+                if member.id != request.old_id:
+                    raise MustWait(f"its peer URL belongs to member {member.id:x}, which it did not name")
+                old = member
+        others = [member for member in self._cluster.members if member != old]
+        free_slots = self._learners_max - sum(member.is_learner for member in others)
+        if free_slots <= 0:
+            raise MustWait(
+                f"the cluster has its maximum of {self._learners_max} learners; unless one is about to be "
+                "promoted, remove one or raise --max-learners"
+            )
+        # A learner that cannot be promoted would hold the last slot for ever, and no seed could be replaced.
+        voters = [member for member in others if not member.is_learner]
+        if free_slots == 1 and not self._seeds.may_vote(request.peer_urls, voters):
+            raise MustWait(
+                "it could not be promoted, because the voters that are not seeds would be a quorum, and it "
+                "would occupy the last learner slot"
+            )
+        if old is not None:
+            self._check_removal(old)
+        return old
+
+    def _check_removal(self, old: Member) -> None:
+        self.observe_peers()
+        now = self._leader.clock.seconds()
+        if old.id not in self._inactive_since:
+            raise MustWait(
+                f"member {old.id:x} has the same peer URL and is still running; stop one of the two"
+            )
+        if now - self._inactive_since[old.id] < INACTIVE_SECONDS_MIN:
+            raise MustWait(f"member {old.id:x} has been inactive for less than {INACTIVE_SECONDS_MIN:g} s")
+        if not self._seeds.may_be_replaced(old, self._cluster.voters):
+            raise MustWait(
+                f"without member {old.id:x}, the voters that are not seeds would be a quorum; the other "
+                "seeds must be voters first"
+            )
+
+
+def member_has_any_url(member: Member, urls: tuple[str, ...]) -> bool:
+    """Return whether one of a member's peer URLs is among ``urls``."""
+    return any(are_equivalent_urls([ours], [theirs]) for ours in member.peer_urls for theirs in urls)

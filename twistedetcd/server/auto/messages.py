@@ -1,0 +1,176 @@
+"""
+The requests that a member without usable data exchanges with other members, as JSON on the peer port.
+
+The sender has no member ID yet, so these cannot be peer RPCs.  Unknown fields are ignored.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable, Mapping
+from enum import StrEnum
+from typing import Any, NamedTuple, Protocol, TypeVar
+
+from twisted.internet.defer import Deferred
+from twisted.internet.interfaces import IReactorTime
+from twisted.python.failure import Failure
+
+from twistedetcd.cluster.member import Member
+
+STATUS_REQUEST, CHANGE_REQUEST = "status", "change"
+STATUS_TIMEOUT_SECONDS = 3.0
+"""A distant member needs two seconds: four round trips of half a second for TCP, TLS and HTTP."""
+CHANGE_TIMEOUT_SECONDS = 10.0
+"""A change that takes longer still completes, and the next request finds that out."""
+
+SendFunction = Callable[[str, str, bytes], Deferred[bytes]]
+"""Sends a request of some kind to a peer URL.  Fails with `RequestError`, or ``CancelledError``."""
+
+_MessageT = TypeVar("_MessageT", "StatusRequest", "Status", "ChangeRequest", "ChangeResponse")
+
+
+class RequestError(Exception):
+    """A request or its response is malformed, or there was no response."""
+
+
+class Responder(Protocol):
+    """Serves the requests."""
+
+    def respond(self, kind: str, body: bytes) -> Deferred[bytes]:
+        """Return the encoded response; raise or fail with `RequestError` if the request is invalid."""
+
+
+class State(StrEnum):
+    """What a process knows about its data.  Only ``EMPTY`` lets a cluster form."""
+
+    MEMBER = "member"
+    DAMAGED = "damaged"
+    DIALED = "dialed"
+    """Empty, but a member of an existing cluster is trying to reach it."""
+    STARTING = "starting"
+    """Empty, but such a member has not had the time to try."""
+    EMPTY = "empty"
+
+
+class Action(StrEnum):
+    """What a `ChangeRequest` asks for."""
+
+    JOIN = "join"
+    """Remove the old member, if there is one, and add the sender as a learner."""
+    CHECK_REMOVAL = "check-removal"
+    """Report whether ``REMOVE`` would succeed."""
+    REMOVE = "remove"
+    """Remove the old member, whose damaged data the sender holds."""
+
+
+class Outcome(StrEnum):
+    """The result of a `ChangeRequest`."""
+
+    ADDED = "added"
+    REMOVABLE = "removable"
+    REMOVED = "removed"
+    """The removal of the sender's own member has committed, now or earlier."""
+    WAIT = "wait"
+
+
+class StatusRequest(NamedTuple):
+    """Asks for a `Status`.  The first seed reserves the other seeds by naming its ``identity``."""
+
+    identity: str = ""
+
+
+class Status(NamedTuple):
+    """A process's state.  A member adds its view of the cluster, which may be out of date."""
+
+    state: str = ""
+    identity: str = ""
+    token: str = ""
+    seed_urls: tuple[str, ...] = ()
+    cluster_id: int = 0
+    members: tuple[Member, ...] = ()
+    initial_members: tuple[Member, ...] = ()
+
+
+class ChangeRequest(NamedTuple):
+    """Asks the leader for a membership change on the sender's behalf."""
+
+    action: str = ""
+    identity: str = ""
+    peer_urls: tuple[str, ...] = ()
+    cluster_id: int = 0
+    token: str = ""
+    old_id: int = 0
+    """The member to remove.  Naming it keeps a repeated request from removing its replacement."""
+
+
+class ChangeResponse(NamedTuple):
+    """The leader's response.  ``WAIT`` comes with a reason, and ``ADDED`` with the members."""
+
+    outcome: str = Outcome.WAIT
+    reason: str = ""
+    members: tuple[Member, ...] = ()
+
+
+def encode(message: _MessageT) -> bytes:
+    """Encode a request or response."""
+    fields: dict[str, Any] = message._asdict()
+    for name in fields:
+        if name.endswith("members"):
+            fields[name] = [json.loads(member.to_json()) for member in fields[name]]
+    return json.dumps(fields).encode()
+
+
+def decode(message_type: type[_MessageT], data: bytes) -> _MessageT:
+    """Decode a request or response, or raise `RequestError`."""
+    try:
+        fields = json.loads(data)
+        defaults: Mapping[str, Any] = message_type._field_defaults
+        return message_type(
+            **{
+                name: _decode_field(name, fields[name], defaults[name])
+                for name in defaults.keys() & fields.keys()
+            }
+        )
+    except (ValueError, AttributeError, RecursionError) as error:
+        raise RequestError(f"malformed message: {error!a}") from error
+
+
+def _decode_field(name: str, value: object, default: object) -> Any:
+    if isinstance(default, tuple) and isinstance(value, list):
+        return tuple(map(Member.from_json_fields if name.endswith("members") else str, value))
+    if isinstance(default, str) and isinstance(value, str):
+        return value
+    if isinstance(default, int) and isinstance(value, int) and 0 <= value < 1 << 64:
+        return value
+    raise ValueError(f"invalid {name}")
+
+
+class Requester:
+    """Sends the requests, with their timeouts.  The methods raise `RequestError`."""
+
+    def __init__(self, clock: IReactorTime, send: SendFunction) -> None:
+        self._clock = clock
+        self._send = send
+
+    async def status(self, urls: tuple[str, ...], reserve_for: str = "") -> Status:
+        """Return the status of the process at the first of its peer URLs that responds."""
+        body = encode(StatusRequest(reserve_for))
+        return decode(Status, await self._request(urls, STATUS_REQUEST, body, STATUS_TIMEOUT_SECONDS))
+
+    async def change(self, urls: tuple[str, ...], request: ChangeRequest) -> ChangeResponse:
+        """Send a request to the leader through the member at these peer URLs."""
+        response = await self._request(urls, CHANGE_REQUEST, encode(request), CHANGE_TIMEOUT_SECONDS)
+        return decode(ChangeResponse, response)
+
+    async def _request(self, urls: tuple[str, ...], kind: str, body: bytes, seconds: float) -> bytes:
+        reasons = []
+        for url in urls:
+            try:
+                return await self._send(url, kind, body).addTimeout(seconds, self._clock, _timeout_failure)
+            except RequestError as error:
+                reasons.append(str(error))
+        raise RequestError("; ".join(reasons))
+
+
+def _timeout_failure(result: object, seconds: float) -> Failure:
+    return Failure(RequestError(f"no response within {seconds:g} s"))

@@ -1,0 +1,51 @@
+"""The seeds of a self-managing cluster, and the rules that keep a second cluster from forming beside it."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+
+from twistedetcd.cluster.member import Member, member_id
+from twistedetcd.cluster.reconfig import quorum
+from twistedetcd.cluster.urls import are_equivalent_urls
+
+
+def derive_member_id(identity: str) -> int:
+    """Return the ID of the member on a data directory.  A new directory gives a new ID."""
+    return member_id((), identity)
+
+
+class Seeds:
+    """
+    The members that ``--initial-cluster`` lists, recognized by their peer URLs.
+
+    Empty seeds form a new cluster.  That is safe only if the old one cannot work without them.
+
+    Attributes:
+        peer_urls: The URLs of each seed, sorted.  The first seed forms the cluster.
+    """
+
+    def __init__(self, peer_urls: Iterable[Sequence[str]]) -> None:
+        self.peer_urls = tuple(sorted(map(tuple, peer_urls)))
+
+    def is_seed(self, peer_urls: Sequence[str]) -> bool:
+        """Return whether these are the peer URLs of a seed."""
+        return any(are_equivalent_urls(seed, peer_urls) for seed in self.peer_urls)
+
+    def may_vote(self, peer_urls: Sequence[str], voters: Sequence[Member]) -> bool:
+        """Return whether a member may join these voters, without the non-seeds becoming a quorum."""
+        return self.is_seed(peer_urls) or self._count_non_seeds(voters) + 1 < quorum(len(voters) + 1)
+
+    def may_be_replaced(self, member: Member, voters: Sequence[Member]) -> bool:
+        """
+        Return whether a member may be removed from these voters until its replacement is promoted.
+
+        Removing a seed can make the non-seeds a quorum.  It then waits for the other seeds to be voters, but
+        no longer: with as many non-seeds as seeds, it could otherwise never be replaced.
+        """
+        if member.is_learner or not self.is_seed(member.peer_urls):
+            return True
+        non_seeds = self._count_non_seeds(voters)
+        return non_seeds < quorum(len(voters) - 1) or len(voters) - non_seeds == len(self.peer_urls)
+
+    def _count_non_seeds(self, voters: Sequence[Member]) -> int:
+        return sum(not self.is_seed(voter.peer_urls) for voter in voters)

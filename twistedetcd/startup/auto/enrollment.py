@@ -1,0 +1,197 @@
+"""
+An empty member finds its place: it forms a cluster, takes the place that one has for it, or asks to join.
+
+Two processes can claim to be the first seed, for example an old and a new pod.  Only one gets a quorum:
+
+1. Having seen every seed empty, the first seed reserves each for its own identity, twice.
+2. A seed that another identity reserves takes a new identity, which voids any place under the old one.
+3. Equal identities in both rounds prove that all seeds were reserved for this process at one moment.  A rival
+   that later proves the same has voided every one of them.
+"""
+
+from __future__ import annotations
+
+from math import inf
+
+from twisted.internet.defer import Deferred, succeed
+
+from twistedetcd.cluster.member import Member, cluster_id
+from twistedetcd.cluster.urls import are_equivalent_urls
+from twistedetcd.config import Config
+from twistedetcd.errors import MemberRemovedError
+from twistedetcd.files.data_directory import DataDirectory
+from twistedetcd.files.identity import IdentityRecord, new_identity, read_identity, write_identity
+from twistedetcd.server.auto.leader import MustWait
+from twistedetcd.server.auto.messages import (
+    STATUS_REQUEST,
+    Action,
+    ChangeRequest,
+    Outcome,
+    RequestError,
+    State,
+    Status,
+    StatusRequest,
+    decode,
+    encode,
+)
+from twistedetcd.server.auto.seeds import derive_member_id
+from twistedetcd.startup.auto.waiting import (
+    AutoEnvironment,
+    PeerURLs,
+    SeedClient,
+    Statuses,
+    describe_seeds,
+    running_members,
+)
+from twistedetcd.startup.initial_cluster import JoinInfo
+
+DIAL_WAIT_SECONDS = 4.0
+"""How long a seed listens before it counts as empty.  A member's failed dial and backoff take three."""
+DIAL_MEMORY_SECONDS = 30.0
+"""How long a seed does not count as empty after a member has dialed it."""
+
+
+class Enrollment:
+    """The start of a member whose data directory is empty.  The caller holds the directory's lock."""
+
+    def __init__(self, config: Config, environment: AutoEnvironment, directory: DataDirectory) -> None:
+        self._config = config
+        self._environment = environment
+        self._directory = directory
+        self._client = SeedClient(config, environment)
+        self._started_at = environment.clock.seconds()
+        self._dialed_at = -inf
+        self._has_place = False
+        self._save(read_identity(directory) or new_identity(environment.randrange))
+
+    async def run(self) -> JoinInfo:
+        """
+        Wait until this member has a place in a cluster.
+
+        Raises:
+            MemberRemovedError: The place was removed before this member could take it.
+            MemberError: A peer URL cannot be bound.
+            OSError: Disk I/O failed.
+        """
+        async with self._client.listening(self):
+            while True:
+                try:
+                    statuses = await self._client.statuses()
+                    members = running_members(statuses)
+                    return await (self._join(members) if members else self._form(statuses))
+                except MustWait as wait:
+                    await self._client.wait("form or join a cluster", str(wait))
+
+    def dialed(self) -> None:
+        """Note that a cluster exists, whose members expect a member here."""
+        self._dialed_at = self._environment.clock.seconds()
+
+    def respond(self, kind: str, body: bytes) -> Deferred[bytes]:
+        """Report this member's status, after reserving it for the first seed if that asks."""
+        if kind != STATUS_REQUEST:
+            raise RequestError("this member has not joined a cluster yet")
+        asker, record = decode(StatusRequest, body).identity, self._record
+        if self._status.state == State.EMPTY and asker not in ("", record.reserved_by):
+            if record.reserved_by:
+                record = new_identity(self._environment.randrange)
+            try:
+                self._save(record._replace(reserved_by=asker))
+            except OSError as error:
+                raise RequestError(f"it cannot write to its data directory: {error}") from error
+        return succeed(encode(self._status))
+
+    @property
+    def _status(self) -> Status:
+        now, state = self._environment.clock.seconds(), State.EMPTY
+        if now - self._dialed_at < DIAL_MEMORY_SECONDS:
+            state = State.DIALED
+        elif self._has_place or now - self._started_at < DIAL_WAIT_SECONDS:
+            state = State.STARTING
+        return self._client.local_status(state, self._record.identity)
+
+    def _save(self, record: IdentityRecord) -> None:
+        write_identity(self._directory, record)
+        self._record = record
+
+    async def _form(self, statuses: Statuses) -> JoinInfo:
+        client = self._client
+        if not client.seeds.is_seed(client.local_urls):
+            raise MustWait(f"the seeds have not formed a cluster: {describe_seeds(statuses)}")
+        self._require_all_empty(statuses)
+        first = client.seeds.peer_urls[0]
+        if not are_equivalent_urls(first, client.local_urls):
+            raise MustWait(f"all seeds are empty; the first seed, {first[0]}, forms the cluster")
+        reserved = self._require_all_empty(await client.statuses(self._record.identity))
+        if reserved != self._require_all_empty(await client.statuses(self._record.identity)):
+            raise MustWait(
+                "a seed has changed its identity; check for a second process at the first seed's URL"
+            )
+        names = {tuple(urls): name for name, urls in self._config.initial_cluster.items()}
+        members = tuple(
+            sorted(
+                Member(derive_member_id(reserved.get(urls, self._record.identity)), urls, name=names[urls])
+                for urls in client.seeds.peer_urls
+            )
+        )
+        place = self._take_place(cluster_id([member.id for member in members]), members, is_initial=True)
+        self._environment.actions.record(
+            "form_cluster", f"formed cluster {place.cluster_id:x}, because all {len(members)} seeds are empty"
+        )
+        return place
+
+    def _require_all_empty(self, statuses: Statuses) -> dict[PeerURLs, str]:
+        """Return the identities of all seeds; raise `MustWait` unless each has said that it is empty."""
+        local = self._status
+        everyone = {**statuses, self._client.local_urls: local}
+        empty = {
+            urls: status
+            for urls, status in everyone.items()
+            if isinstance(status, Status) and status.state == State.EMPTY
+        }
+        if len(empty) < len(everyone):
+            raise MustWait(describe_seeds({urls: one for urls, one in everyone.items() if urls not in empty}))
+        for urls, status in empty.items():
+            if not are_equivalent_urls(status.seed_urls, local.seed_urls):
+                raise MustWait(f"seed {urls[0]} lists other seeds; give all the same --initial-cluster")
+        if len({status.identity for status in empty.values()}) < len(empty):
+            raise MustWait(
+                "two seeds have the same identity; check for a copied data directory or a wrong URL"
+            )
+        return {urls: status.identity for urls, status in empty.items()}
+
+    async def _join(self, members: dict[PeerURLs, Status]) -> JoinInfo:
+        identity = self._record.identity
+        local_id = derive_member_id(identity)
+        for status in members.values():
+            if any(member.id == local_id for member in status.initial_members):
+                return self._join_as(status.cluster_id, status.initial_members, is_initial=True)
+        for status in members.values():
+            if any(member.id == local_id for member in status.members):
+                return self._join_as(status.cluster_id, status.members)
+        urls, status = self._client.choose_member(members)
+        request = ChangeRequest(
+            Action.JOIN, identity, cluster_id=status.cluster_id, old_id=self._client.find_predecessor(status)
+        )
+        response = await self._client.change(urls, request)
+        if response.outcome == Outcome.REMOVED:
+            raise MemberRemovedError
+        return self._join_as(status.cluster_id, response.members)
+
+    def _join_as(self, cluster: int, members: tuple[Member, ...], is_initial: bool = False) -> JoinInfo:
+        place = self._take_place(cluster, members, is_initial)
+        role = "a learner" if place.local_member.is_learner else "a voter"
+        self._environment.actions.record(
+            "join_cluster", f"joined cluster {cluster:x} as member {place.local_member.id:x}, {role}"
+        )
+        return place
+
+    def _take_place(self, cluster: int, members: tuple[Member, ...], is_initial: bool) -> JoinInfo:
+        local_id = derive_member_id(self._record.identity)
+        local = next((member for member in members if member.id == local_id), None)
+        if local is None:
+            raise MustWait("this member's identity has changed during the request")
+        # Every initial member writes the same first entries, also after a crash that leaves its WAL empty.
+        initial = tuple(member.to_json().decode() for member in members) if is_initial else ()
+        self._save(self._record._replace(initial_members=initial))
+        self._has_place = True
+        return JoinInfo(local._replace(name=self._config.name), members, cluster)

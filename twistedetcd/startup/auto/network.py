@@ -1,0 +1,112 @@
+"""The real network of ``--initial-cluster-state=auto``: HTTP on the peer port, under its TLS checks."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+from twisted.internet.defer import CancelledError, Deferred, gatherResults, maybeDeferred
+from twisted.python.failure import Failure
+from twisted.web.http import Request
+from twisted.web.resource import Resource
+
+from twistedetcd.api.http.auto_routes import AUTO_PATH_PREFIX, AutoClusterResource
+from twistedetcd.api.http.page import error
+from twistedetcd.config import Config
+from twistedetcd.peers.limits import RPC_REQUEST_BYTES_MAX, PeerConnectionLimits
+from twistedetcd.peers.native.connection import CloseReason, ConnectionOwner, PeerConnection
+from twistedetcd.peers.native.frames import HELLO_BYTES_MAX, FrameKind, Hello
+from twistedetcd.peers.port import PeerPortFactory
+from twistedetcd.peers.rafthttp.headers import CLUSTER_ID_HEADER
+from twistedetcd.peers.tcp import TCPNetwork
+from twistedetcd.protocols.http1.client import HTTPClient, HTTPRequestError
+from twistedetcd.protocols.http1.site import BodyLimitingSite, RequestBodyPolicy
+from twistedetcd.protocols.log_limit import LogLimiter
+from twistedetcd.server.auto.messages import RequestError
+from twistedetcd.startup.auto.waiting import WaitingResponder
+
+_NO_DATA = "the member at this URL has no usable data, and is waiting to join the cluster"
+
+
+class AutoNetwork:
+    """Provides ``send`` and ``listen`` of `twistedetcd.startup.auto.waiting.AutoEnvironment`."""
+
+    def __init__(self, config: Config, reactor: Any) -> None:
+        self._config = config
+        self._reactor = reactor
+        self._dialer = TCPNetwork(config, reactor)
+
+    def send(self, url: str, kind: str, body: bytes) -> Deferred[bytes]:
+        """Send a request to a peer URL, and return the body of its response."""
+
+        def cancel(result: Deferred[bytes]) -> None:
+            result.errback(CancelledError())  # the client reports a cancelled request as a failed one
+            posting.cancel()
+
+        def on_failure(failure: Failure) -> None:
+            if not result.called:
+                reason = failure.getErrorMessage()
+                if reason.startswith("status 404"):
+                    reason = "it does not run with --initial-cluster-state=auto, or it is Go etcd"
+                result.errback(RequestError(reason) if failure.check(HTTPRequestError) else failure)
+
+        client = HTTPClient(self._reactor, lambda _: self._dialer.endpoint(url))
+        base = url if url.startswith("http") else "http://localhost"  # a Unix socket has no host
+        result: Deferred[bytes] = Deferred(cancel)
+        posting = Deferred.fromCoroutine(client.post_json(f"{base}{AUTO_PATH_PREFIX.decode()}{kind}", body))
+        posting.addCallbacks(lambda response: result.callback(response.body), on_failure)
+        return result
+
+    def listen(self, responder: WaitingResponder) -> Callable[[], Deferred[Any]]:
+        """Serve the peer URLs for a member without data, and return a function that closes them."""
+        reactor = self._reactor
+        policy = RequestBodyPolicy((AUTO_PATH_PREFIX,), RPC_REQUEST_BYTES_MAX)
+        site = BodyLimitingSite(_WaitingRoot(responder), reactor, policy)
+        factory = PeerPortFactory(reactor, _DialListener(reactor, responder), site, LogLimiter(reactor))
+        ports = TCPNetwork(self._config, reactor).listen(factory)
+        return lambda: gatherResults(
+            [*(maybeDeferred(port.stopListening) for port in ports), factory.close_connections()],
+            consumeErrors=True,
+        )
+
+
+class _DialListener(ConnectionOwner):
+    """Notices and refuses handshakes in the native peer protocol."""
+
+    def __init__(self, reactor: Any, responder: WaitingResponder) -> None:
+        self._reactor = reactor
+        self._responder = responder
+
+    def accepted(self) -> PeerConnection:
+        return PeerConnection(self, self._reactor, PeerConnectionLimits(HELLO_BYTES_MAX))
+
+    def greet(self, connection: PeerConnection, theirs: Hello) -> Hello:
+        self._responder.dialed()
+        raise CloseReason("waiting", _NO_DATA)
+
+    def opened(self, connection: PeerConnection) -> None:
+        raise AssertionError("every handshake is refused")
+
+    def taken(self, connection: PeerConnection, kind: FrameKind, body: bytes) -> None:
+        raise AssertionError("every handshake is refused")
+
+    def lost(self, connection: PeerConnection, why: CloseReason | Failure) -> None:
+        return  # the dialing member logs the refusal
+
+
+class _WaitingRoot(Resource):
+    """Serves the requests of this mode, and notices and refuses those in etcd's peer protocol."""
+
+    isLeaf = True
+
+    def __init__(self, responder: WaitingResponder) -> None:
+        super().__init__()
+        self._responder = responder
+        self._requests = AutoClusterResource(responder)
+
+    def render(self, request: Request) -> bytes | int:
+        if request.path.startswith(AUTO_PATH_PREFIX):
+            return self._requests.render(request)
+        if request.getHeader(CLUSTER_ID_HEADER):
+            self._responder.dialed()
+        return error(request, 503, f"{_NO_DATA}\n".encode())

@@ -1,0 +1,179 @@
+"""What a member without usable data needs while it waits for the seeds: the network, queries and its log."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Callable, Mapping
+from contextlib import asynccontextmanager
+from typing import NamedTuple, Protocol
+
+from twisted.internet.defer import Deferred, FirstError, gatherResults
+from twisted.internet.interfaces import IReactorTime
+from twisted.internet.task import deferLater
+from twisted.logger import Logger
+
+from twistedetcd.cluster.urls import are_equivalent_urls
+from twistedetcd.config import Config
+from twistedetcd.interfaces import IFiles
+from twistedetcd.server.auto.admission import member_has_any_url
+from twistedetcd.server.auto.leader import MustWait
+from twistedetcd.server.auto.messages import (
+    ChangeRequest,
+    ChangeResponse,
+    Outcome,
+    Requester,
+    RequestError,
+    Responder,
+    SendFunction,
+    State,
+    Status,
+)
+from twistedetcd.server.auto.seeds import Seeds
+from twistedetcd.server.automation import AutomaticActions
+
+RETRY_SECONDS = 0.5
+REPEAT_LOG_SECONDS = 60.0
+"""How often an unchanged reason for waiting is logged again."""
+
+PeerURLs = tuple[str, ...]
+Statuses = Mapping[PeerURLs, Status | RequestError]
+"""The response of each other seed, or why there was none."""
+
+
+class WaitingResponder(Responder, Protocol):
+    """Serves the peer port of a member without usable data."""
+
+    def dialed(self) -> None:
+        """Note that a member of some cluster has tried to open a Raft connection."""
+
+
+class AutoEnvironment(NamedTuple):
+    """The machine on which a member waits: real in `twistedetcd.service`, simulated in tests."""
+
+    clock: IReactorTime
+    files: IFiles
+    randrange: Callable[[int], int]
+    send: SendFunction
+    listen: Callable[[WaitingResponder], Callable[[], Deferred[object]]]
+    """Serves the peer URLs, or raises `MemberError`.  Returns a function that closes them again."""
+    actions: AutomaticActions
+
+
+class SeedClient:
+    """
+    A waiting member's requests to the seeds.
+
+    Attributes:
+        seeds: The seeds, which may include this member.
+        local_urls: This member's peer URLs.
+    """
+
+    _log = Logger()
+
+    def __init__(self, config: Config, environment: AutoEnvironment) -> None:
+        self.seeds = Seeds(config.initial_cluster.values())
+        self.local_urls = config.initial_advertise_peer_urls
+        self._token = config.initial_cluster_token
+        self._environment = environment
+        self._requester = Requester(environment.clock, environment.send)
+        self._logged_at: dict[str, float] = {}
+        self._attempts = 0
+
+    @asynccontextmanager
+    async def listening(self, responder: WaitingResponder) -> AsyncIterator[None]:
+        """Serve the peer URLs for the duration of the context."""
+        stop = self._environment.listen(responder)
+        try:
+            yield
+        finally:
+            await stop()
+
+    def local_status(self, state: State, identity: str) -> Status:
+        """Return this member's response to a status request."""
+        return Status(
+            state, identity, self._token, tuple(url for seed in self.seeds.peer_urls for url in seed)
+        )
+
+    async def statuses(self, reserve_for: str = "") -> Statuses:
+        """Ask all other seeds at once."""
+
+        async def ask(urls: PeerURLs) -> Status | RequestError:
+            try:
+                status = await self._requester.status(urls, reserve_for)
+            except RequestError as error:
+                return error
+            return (
+                status
+                if status.token == self._token
+                else RequestError("it has another --initial-cluster-token")
+            )
+
+        others = [urls for urls in self.seeds.peer_urls if not are_equivalent_urls(urls, self.local_urls)]
+        try:
+            found = await gatherResults(
+                [Deferred.fromCoroutine(ask(urls)) for urls in others], consumeErrors=True
+            )
+        except FirstError as error:
+            error.subFailure.raiseException()
+        return dict(zip(others, found, strict=True))
+
+    def choose_member(self, members: Mapping[PeerURLs, Status]) -> tuple[PeerURLs, Status]:
+        """Return another of the running seeds each time, since any of them may be cut off from the leader."""
+        if len({status.cluster_id for status in members.values()}) > 1:
+            clusters = ", ".join(f"{urls[0]} to {status.cluster_id:x}" for urls, status in members.items())
+            raise MustWait(f"the seeds belong to different clusters: {clusters}; stop those of the wrong one")
+        self._attempts += 1
+        return list(members.items())[self._attempts % len(members)]
+
+    def find_predecessor(self, status: Status) -> int:
+        """Return the ID of the member that a seed lists at this member's peer URLs, or 0."""
+        return next((one.id for one in status.members if member_has_any_url(one, self.local_urls)), 0)
+
+    async def change(self, through: PeerURLs, request: ChangeRequest) -> ChangeResponse:
+        """Ask the leader for a change; raise `MustWait` unless it was made."""
+        try:
+            response = await self._requester.change(
+                through, request._replace(peer_urls=self.local_urls, token=self._token)
+            )
+        except RequestError as error:
+            raise MustWait(f"{through[0]} did not respond: {error}") from error
+        if response.outcome == Outcome.WAIT:
+            raise MustWait(response.reason)
+        return response
+
+    async def wait(self, goal: str, reason: str) -> None:
+        """Log why this member waits, unless it has just done so, and pause before the next attempt."""
+        clock = self._environment.clock
+        now = clock.seconds()
+        self._logged_at = {text: at for text, at in self._logged_at.items() if now - at < REPEAT_LOG_SECONDS}
+        if reason not in self._logged_at:
+            self._logged_at[reason] = now
+            self._log.warn("waiting to {goal}: {reason}", goal=goal, reason=reason)
+        await deferLater(clock, RETRY_SECONDS)
+
+
+def running_members(statuses: Statuses) -> dict[PeerURLs, Status]:
+    """Return the responses of the seeds that are members of a cluster."""
+    return {
+        urls: status
+        for urls, status in statuses.items()
+        if isinstance(status, Status) and status.state == State.MEMBER
+    }
+
+
+_STATE_DESCRIPTIONS: Mapping[str, str] = {
+    State.MEMBER: "belongs to another cluster",
+    State.DAMAGED: "has damaged data, which only a quorum can replace",
+    State.DIALED: "is being dialed by a member of an existing cluster",
+    State.STARTING: "is waiting to see whether a member of an existing cluster dials it",
+    State.EMPTY: "is empty",
+}
+
+
+def describe_seeds(statuses: Statuses) -> str:
+    """Describe the seeds' responses for the log."""
+    return "; ".join(
+        f"seed {urls[0]} {_STATE_DESCRIPTIONS.get(status.state, 'is in an unknown state')}"
+        if isinstance(status, Status)
+        else f"seed {urls[0]} gives no usable response: {status}"
+        for urls, status in statuses.items()
+    )
