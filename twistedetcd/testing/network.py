@@ -184,6 +184,15 @@ class SimulatedNetwork:
         """Drop all packets from ``sender`` to ``to``."""
         self._blocked_directions.add((sender, to))
 
+    def is_cut(self, sender: int, to: int) -> bool:
+        """Return whether all packets from ``sender`` to ``to`` are dropped."""
+        return (sender, to) in self._blocked_directions
+
+    def copy_partitions(self, member: int, successor: int) -> None:
+        """Cut a new member off from whatever the previous member on its machine is cut off from."""
+        for sender, to in list(self._blocked_directions):
+            self.cut(successor if sender == member else sender, successor if to == member else to)
+
     def silence(self, member: int, seconds: float) -> None:
         """Delay a member's outgoing packets until ``seconds`` from now, keeping its connections open."""
         self._sends_delayed_until[member] = self.clock.seconds() + seconds

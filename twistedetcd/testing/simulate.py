@@ -9,8 +9,10 @@ import time
 from collections import Counter
 from collections.abc import Callable, Sequence
 from concurrent.futures import ProcessPoolExecutor
+from functools import partial
 from math import nan
 
+from twistedetcd.testing.simulation.auto.scenario import run_in_auto_mode
 from twistedetcd.testing.simulation.backups.scenario import run_with_backups
 from twistedetcd.testing.simulation.nemesis import FAULT_KINDS, parse_fault_kinds
 from twistedetcd.testing.simulation.run import DEFAULT_DURATION_SECONDS, SimulationResult, run
@@ -58,10 +60,16 @@ def parser() -> argparse.ArgumentParser:
         metavar="KIND,...",
         help=f"faults to inject: all (the default), none, or any of {', '.join(FAULT_KINDS)}",
     )
-    options.add_argument(
+    scenarios = options.add_mutually_exclusive_group()
+    scenarios.add_argument(
         "--backups",
         action="store_true",
         help="also back up every member to a faulty target, start clones, and verify restores",
+    )
+    scenarios.add_argument(
+        "--auto",
+        action="store_true",
+        help="use --initial-cluster-state=auto, and also wipe, damage and duplicate members",
     )
     options.add_argument(
         "--lines",
@@ -138,38 +146,37 @@ def _reduce_garbage_collection() -> None:
     gc.set_threshold(GC_ALLOCATION_THRESHOLD, 50, 50)
 
 
-def _run_simulation_for_seed(
-    arguments: tuple[int, float, int, tuple[str, ...], bool],
-) -> tuple[str, bool, Counter[str]]:
-    seed, seconds, members, chosen, has_backups = arguments
-    outcome = (run_with_backups if has_backups else run)(seed, seconds, members, chosen)
+def _run_seed(options: argparse.Namespace, seed: int, transcript: bool = False) -> SimulationResult:
+    scenario = run_with_backups if options.backups else run_in_auto_mode if options.auto else run
+    return scenario(seed, options.seconds, options.members, options.nemesis, transcript=transcript)
+
+
+def _summarize_seed(options: argparse.Namespace, seed: int) -> tuple[str, bool, Counter[str]]:
+    outcome = _run_seed(options, seed)
     return describe(outcome), outcome.passed, outcome.counts
 
 
 def run_all(options: argparse.Namespace) -> int:
     """Run one simulation per seed and print each result; return exit status 1 if any failed, else 0."""
     started, failed, total = time.monotonic(), 0, Counter[str]()
-    work = [
-        (seed, options.seconds, options.members, options.nemesis, options.backups) for seed in options.seeds
-    ]
+    seeds = options.seeds
     with ProcessPoolExecutor(options.jobs, initializer=_reduce_garbage_collection) as pool:
-        for (seed, *_), (text, good, counts) in zip(
-            work, pool.map(_run_simulation_for_seed, work), strict=True
-        ):
+        summaries = pool.map(partial(_summarize_seed, options), seeds)
+        for seed, (text, good, counts) in zip(seeds, summaries, strict=True):
             print(text, flush=True)
             total += counts
             if not good:
                 failed += 1
                 replay_options = f"--seconds {options.seconds:g} --members {options.members}"
                 replay_options += f" --nemesis {','.join(options.nemesis) or 'none'}"
-                replay_options += " --backups" if options.backups else ""
+                replay_options += " --backups" if options.backups else " --auto" if options.auto else ""
                 print(
                     f"again: python -m twistedetcd.testing.simulate --seed {seed} {replay_options}",
                     flush=True,
                 )
     counts_text = ", ".join(f"{name} {count}" for name, count in total.items())
     elapsed = time.monotonic() - started
-    print(f"{len(work)} seeds of {options.seconds:g} s in {elapsed:.0f} s, {failed} broken; {counts_text}")
+    print(f"{len(seeds)} seeds of {options.seconds:g} s in {elapsed:.0f} s, {failed} broken; {counts_text}")
     return int(failed > 0)
 
 
@@ -178,8 +185,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     options = parser().parse_args(arguments)
     if options.seeds is not None:
         return run_all(options)
-    run_seed = run_with_backups if options.backups else run
-    outcome = run_seed(options.seed, options.seconds, options.members, options.nemesis, transcript=True)
+    outcome = _run_seed(options, options.seed, transcript=True)
     print(describe(outcome, options.lines))
     return int(not outcome.passed)
 

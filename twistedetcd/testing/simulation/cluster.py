@@ -9,6 +9,7 @@ from twistedetcd.errors import MemberError
 from twistedetcd.raft.types import Role
 from twistedetcd.startup.initial_cluster import JoinInfo
 from twistedetcd.testing.simulation.machine import Machine
+from twistedetcd.testing.simulation.process import MemberProcess
 from twistedetcd.testing.simulation.revision_history import RevisionHistory
 from twistedetcd.testing.simulation.world import World
 
@@ -37,6 +38,7 @@ class Cluster:
         self.flags = flags
         self.random = world.random("cluster")
         self.chronicle = RevisionHistory(world)
+        world.on_assembled.append(self._record_changes)
         self.machines = [self._new_machine(config) for config in configs]
         self.retired: list[Machine] = []
         self.added = 0
@@ -44,6 +46,9 @@ class Cluster:
 
     def _new_machine(self, config: Config, number: int | None = None) -> Machine:
         return Machine(self.world, config, self.random.random() < 0.7, number, self.entrance)
+
+    def _record_changes(self, process: MemberProcess) -> None:
+        self.chronicle.follow(process)
 
     def next_name(self) -> tuple[str, str]:
         """Allocate the name and peer URL for a new machine."""
@@ -87,10 +92,14 @@ class Cluster:
 
     def start(self) -> None:
         """Start all members, and periodically restart any that is down, unless its restart is disabled."""
+        self.start_stopped_members()
+        self.world.clock.callLater(RESTART_CHECK_INTERVAL_SECONDS, self.start)
+
+    def start_stopped_members(self) -> None:
+        """Start each member that is down, unless its restart is disabled."""
         for machine in self.machines:
             if machine.process is None and not machine.is_restart_disabled:
                 machine.start()
-        self.world.clock.callLater(RESTART_CHECK_INTERVAL_SECONDS, self.start)
 
     def leader(self) -> Machine | None:
         """Return the machine of the leader with the highest term, or ``None``."""
@@ -143,7 +152,7 @@ def founding_configs(count: int, *flags: str) -> list[Config]:
         flags: Additional flags for every member.
     """
     urls = {f"m{number}": f"http://10.0.0.{number}:2380" for number in range(1, count + 1)}
-    return [_build_member_config(name, url, urls, *flags) for name, url in urls.items()]
+    return [build_member_config(name, url, urls, *flags) for name, url in urls.items()]
 
 
 def joining_config(name: str, url: str, others: Mapping[str, str], *flags: str) -> Config:
@@ -156,10 +165,11 @@ def joining_config(name: str, url: str, others: Mapping[str, str], *flags: str) 
         others: The existing members' peer URLs, by name.
         flags: Additional flags.
     """
-    return _build_member_config(name, url, {**others, name: url}, "--initial-cluster-state=existing", *flags)
+    return build_member_config(name, url, {**others, name: url}, "--initial-cluster-state=existing", *flags)
 
 
-def _build_member_config(name: str, url: str, urls: Mapping[str, str], *flags: str) -> Config:
+def build_member_config(name: str, url: str, urls: Mapping[str, str], *flags: str) -> Config:
+    """Return the configuration of the member at ``url``, whose ``--initial-cluster`` lists ``urls``."""
     members = ",".join(f"{peer_name}={peer_url}" for peer_name, peer_url in urls.items())
     arguments = [
         f"--name={name}",

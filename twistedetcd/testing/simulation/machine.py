@@ -143,8 +143,11 @@ class Machine:
             )
         self.start_count += 1
         self.note(f"starts (run {self.start_count})")
-        self.process = MemberProcess(self)
+        self.process = self._create_process()
         self.process.begin()
+
+    def _create_process(self) -> MemberProcess:
+        return MemberProcess(self)
 
     def crash(self, chance: float | None = None) -> None:
         """Simulate power loss. Unsynced writes survive with probability ``chance`` (random by default)."""

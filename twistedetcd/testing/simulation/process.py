@@ -83,18 +83,20 @@ class MemberProcess:
         self.clock.callLater(0, self._start_member)
 
     def _start_member(self) -> None:
-        machine = self.machine
         try:
-            host = self._build_member_host(machine.join_info_if_needed())
-            self.assembly = assembly = MemberAssembly(machine.config, host, self._exit_cleanup_callbacks)
-            assembly.member.apply_loop.on_raft_entry.append(self._check_voters_match_membership)
-            assembly.member.apply_loop.on_backlog_applied.append(self._check_voters_match_membership)
-            machine.world.assembled(self)
-            assembly.start().addCallbacks(self._on_member_ready, self._on_startup_failure)
+            self._open_member(self.machine.join_info_if_needed())
         except (MemberRemovedError, MemberError, OSError) as error:
             if isinstance(error, OSError) and not is_system_error(error):
                 raise
             self._exit_on_error(error)
+
+    def _open_member(self, joined: JoinInfo | None) -> None:
+        machine, host = self.machine, self._build_member_host(joined)
+        self.assembly = assembly = MemberAssembly(machine.config, host, self._exit_cleanup_callbacks)
+        assembly.member.apply_loop.on_raft_entry.append(self._check_voters_match_membership)
+        assembly.member.apply_loop.on_backlog_applied.append(self._check_voters_match_membership)
+        machine.world.assembled(self)
+        assembly.start().addCallbacks(self._on_member_ready, self._on_startup_failure)
 
     def _build_member_host(self, joined: JoinInfo | None) -> HostEnvironment:
         machine, files = self.machine, self.machine.files

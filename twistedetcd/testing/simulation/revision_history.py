@@ -29,7 +29,6 @@ class RevisionHistory:
     def __init__(self, world: World) -> None:
         self._simulation_environment = world
         self._changes_by_revision: dict[int, Change] = {}
-        world.on_assembled.append(self._attach_change_listener)
 
     @property
     def revision(self) -> int:
@@ -51,7 +50,8 @@ class RevisionHistory:
             [self._changes_by_revision[revision] for revision in sorted(self._changes_by_revision)]
         )
 
-    def _attach_change_listener(self, process: MemberProcess) -> None:
+    def follow(self, process: MemberProcess) -> None:
+        """Record the changes of a member that is about to start."""
         ChangeListener(self, process)
 
     def record_events(self, member_name: str, events: Sequence[bytes]) -> None:

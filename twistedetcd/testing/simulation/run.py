@@ -114,10 +114,7 @@ class Simulation:
         flags = [f"--{name}={random.choice(values)}" for name, values in MEMBER_FLAG_CHOICES.items()]
         flags += ["--bcrypt-cost=4", *extra_flags]
         world.note("", " ".join(flags))
-        self.cluster = Cluster(world, founding_configs(members, *flags), flags)
-        backend_random = world.random("engines")
-        for machine in self.cluster.machines:
-            machine.has_volatile_backend = backend_random.random() < VOLATILE_BACKEND_PROBABILITY
+        self.cluster = self._create_cluster(members, flags)
         self.client_history = Record()
         self.client_network = NetworkConditions()
         self.operator = MembershipOperator(self._new_caller("op", NetworkConditions()), self.cluster)
@@ -140,6 +137,13 @@ class Simulation:
         self.watchers = [
             WatchClient(self._new_caller(f"w{number}"), machines) for number in range(1, WATCHER_COUNT + 1)
         ]
+
+    def _create_cluster(self, members: int, flags: Sequence[str]) -> Cluster:
+        cluster = Cluster(self.world, founding_configs(members, *flags), flags)
+        backend_random = self.world.random("engines")
+        for machine in cluster.machines:
+            machine.has_volatile_backend = backend_random.random() < VOLATILE_BACKEND_PROBABILITY
+        return cluster
 
     def _new_caller(self, name: str, client_network: NetworkConditions | None = None) -> Caller:
         random = self.world.random(f"road of {name}")
@@ -165,9 +169,7 @@ class Simulation:
     def _run_workload_and_verify(self, seconds: float) -> SimulationResult:
         world, cluster = self.world, self.cluster
         cluster.start()
-        if not cluster.wait_until(
-            lambda: all(m.is_serving for m in cluster.machines), CLUSTER_START_TIMEOUT_SECONDS
-        ):
+        if not self._wait_for_cluster_start():
             world.problem("", f"the cluster did not start: {cluster.machines}")
             return self._build_simulation_result([])
         running = [client.run() for client in self.clients]
@@ -205,6 +207,12 @@ class Simulation:
         if self.administrator is not None:
             self.administrator.check_permission_enforcement()
         return self._build_simulation_result(self._verify_client_history(healed_at))
+
+    def _wait_for_cluster_start(self) -> bool:
+        machines = self.cluster.machines
+        return self.cluster.wait_until(
+            lambda: all(one.is_serving for one in machines), CLUSTER_START_TIMEOUT_SECONDS
+        )
 
     def _wait_for_cluster_recovery(self) -> bool:
         """Reconcile the membership and wait until all members are serving; return false on timeout."""

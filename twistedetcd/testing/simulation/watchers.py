@@ -154,6 +154,7 @@ class WatchStream:
     def stop_recording(self) -> None:
         """End the recording at the end of a run, when the stream is still open."""
         if not self.closed.called:
+            self._watch_call.cancel()
             self._record_watch_and_close(None)
 
     def _record_watch_and_close(self, ended_at: float | None) -> None:

@@ -95,7 +95,9 @@ class BackupScenario:
         original = self._random.choice(self._cluster.machines)
         world = World(self._random.getrandbits(64), clock=self._world.clock)
         world.create_backup_environment = self._create_environment
-        self._lineages.append(Lineage(world, RevisionHistory(world), self._lineages[0]))
+        history = RevisionHistory(world)
+        world.on_assembled.append(history.follow)
+        self._lineages.append(Lineage(world, history, self._lineages[0]))
         clone = Machine(world, replace(original.config, force_new_cluster=True), number=original.member_id)
         clone.copy_disk_and_clock(original)
         original.note("is cloned")

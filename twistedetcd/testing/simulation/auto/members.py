@@ -1,0 +1,224 @@
+"""Simulated members that find their own place in the cluster, and so change their IDs."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from dataclasses import replace
+from typing import Any
+
+from twisted.internet.defer import Deferred, maybeDeferred, succeed
+from twisted.python.failure import Failure
+
+from twistedetcd.config import Config
+from twistedetcd.errors import DataDamagedError
+from twistedetcd.server.auto.messages import RequestError, Responder
+from twistedetcd.server.automation import AutomaticActions
+from twistedetcd.startup.auto.opening import open_in_auto_mode, record_damage_for_next_start
+from twistedetcd.startup.auto.waiting import AutoEnvironment, WaitingResponder
+from twistedetcd.startup.host import HostEnvironment
+from twistedetcd.startup.initial_cluster import JoinInfo
+from twistedetcd.testing.simulated_files import SimulatedFiles
+from twistedetcd.testing.simulation.cluster import Cluster, build_member_config
+from twistedetcd.testing.simulation.machine import Machine
+from twistedetcd.testing.simulation.process import MemberProcess
+from twistedetcd.testing.simulation.revision_history import RevisionHistory
+from twistedetcd.testing.simulation.world import World
+
+DIAL_INTERVAL_SECONDS = 1.0
+LATE_DELIVERY_SECONDS_MAX = 20.0
+"""How long a lossy network may hold back a request or response, which outlasts its sender."""
+
+
+def auto_configs(count: int, *flags: str) -> list[Config]:
+    """Return the configurations of ``count`` members, of which up to three, or else a majority, are seeds."""
+    urls = {f"m{number}": f"http://10.0.0.{number}:2380" for number in range(1, count + 1)}
+    seeds = dict(list(urls.items())[: max(3, count // 2 + 1)])
+    return [
+        build_member_config(name, url, seeds, "--initial-cluster-state=auto", *flags)
+        for name, url in urls.items()
+    ]
+
+
+class AutoCluster(Cluster):
+    """
+    Machines in this mode.  They may form several clusters in turn.
+
+    Attributes:
+        machines_by_url: The machines that each peer URL leads to, at random if there are several.
+        actions: The automatic actions of all processes.
+    """
+
+    def __init__(self, world: World, configs: Sequence[Config], flags: Sequence[str] = ()) -> None:
+        self.machines_by_url: dict[str, list[AutoMachine]] = {}
+        self.actions = AutomaticActions()
+        self._histories: dict[int, RevisionHistory] = {}
+        self._duplicate_count = 0
+        super().__init__(world, configs, flags)
+
+    def _new_machine(self, config: Config, number: int | None = None) -> Machine:
+        machine = AutoMachine(self, config)
+        self.machines_by_url[machine.url] = [machine]
+        return machine
+
+    def _record_changes(self, process: MemberProcess) -> None:
+        assert process.assembly is not None
+        cluster_id = process.assembly.member.cluster_id
+        if cluster_id not in self._histories:
+            self.chronicle = self._histories[cluster_id] = RevisionHistory(self.world)
+        self._histories[cluster_id].follow(process)
+
+    def duplicate(self, original: Machine) -> Machine:
+        """Give a machine's peer URL to a new machine with an empty disk, while its process keeps running."""
+        self._duplicate_count += 1
+        name = f"{original.name.partition('-')[0]}-{self._duplicate_count}"
+        machine = self._new_machine(replace(original.config, name=name))
+        original.note(f"loses its URL to {name}")
+        original.expected_failure_reason = "it was replaced"
+        self.machines[self.machines.index(original)] = machine
+        self.retired.append(original)
+        return machine
+
+    def is_dialed(self, machine: AutoMachine) -> bool:
+        """Return whether a running member has a peer at the machine's URL, and can reach it."""
+        return machine in self.machines_by_url[machine.url] and any(
+            other.process is not None
+            and other.process.assembly is not None
+            and not other.paused
+            and self._are_connected(other, machine)
+            and other.process.assembly.member.cluster.member_by_peer_url(machine.url) is not None
+            for other in (*self.machines, *self.retired)
+        )
+
+    def _are_connected(self, one: Machine, other: Machine) -> bool:
+        network = self.world.network
+        return not (
+            network.is_cut(one.member_id, other.member_id) or network.is_cut(other.member_id, one.member_id)
+        )
+
+    def send(self, sender: AutoProcess, url: str, kind: str, body: bytes) -> Deferred[bytes]:
+        """Deliver a request to the process at a URL, and its response; either may be late or lost."""
+        response: Deferred[bytes] = Deferred()
+        target = self.random.choice(self.machines_by_url[url])
+
+        def transmit(arrive: Callable[..., object], *arguments: Any) -> None:
+            faults = self.world.network.faults
+            if self._are_connected(sender.machine, target):
+                delay = self.random.uniform(*faults.latency_seconds)
+                if self.random.random() < faults.drop:
+                    delay += self.random.uniform(0, LATE_DELIVERY_SECONDS_MAX)
+                self.world.clock.callLater(delay, arrive, *arguments)
+
+        def serve(process: AutoProcess | None) -> None:
+            if process is None or process.responder is None:
+                reply(Failure(RequestError("connection refused")))
+            else:
+                maybeDeferred(process.responder.respond, kind, body).addBoth(
+                    lambda result: None if process.has_exited else reply(result)
+                )
+
+        def arrive() -> None:
+            if isinstance(process := target.process, AutoProcess):
+                process.clock.soon(serve, process)
+            else:
+                serve(None)
+
+        def reply(result: bytes | Failure) -> None:
+            transmit(sender.clock.soon, lambda: None if response.called else response.callback(result))
+
+        if not sender.has_exited:
+            transmit(arrive)
+        return response
+
+
+class AutoMachine(Machine):
+    """A machine whose ``member_id`` is that of the last member that it ran."""
+
+    def __init__(self, cluster: AutoCluster, config: Config) -> None:
+        super().__init__(cluster.world, config, cluster.random.random() < 0.7)
+        self.cluster = cluster
+        [self.url] = config.initial_advertise_peer_urls
+
+    def _create_process(self) -> MemberProcess:
+        return AutoProcess(self)
+
+    def wipe(self) -> None:
+        """Crash the machine, and replace its disk with an empty one."""
+        self.crash()
+        self.note("loses its disk")
+        self.files = self._install_disk_hooks(
+            SimulatedFiles(self.world.random(f"disk {self.start_count} {self.name}"))
+        )
+
+    def become_member(self, member_id: int) -> None:
+        """Take a new member ID, behind the same partitions as before."""
+        self.note(f"is member {member_id:x}")
+        self.world.network.copy_partitions(self.member_id, member_id)
+        self.member_id = member_id
+        if self.expected_failure_reason == self._damage_reason:
+            self.expected_failure_reason = ""
+        self._damage_reason = ""
+
+
+class AutoProcess(MemberProcess):
+    """
+    A process that starts as `twistedetcd.service` does in this mode.
+
+    Attributes:
+        responder: What serves its peer URL, if anything does.
+    """
+
+    machine: AutoMachine
+
+    def __init__(self, machine: AutoMachine) -> None:
+        super().__init__(machine)
+        self.responder: Responder | None = None
+        self._cluster = machine.cluster
+
+    def _start_member(self) -> None:
+        machine = self.machine
+        random = machine.world.random(f"start {self.number} of {machine.name}")
+        environment = AutoEnvironment(
+            self.clock, machine.files, random.randrange, self._send, self._listen, self._cluster.actions
+        )
+        opening = Deferred.fromCoroutine(open_in_auto_mode(machine.config, environment, self._open))
+        opening.addErrback(self._on_startup_failure)
+
+    def _send(self, url: str, kind: str, body: bytes) -> Deferred[bytes]:
+        return self._cluster.send(self, url, kind, body)
+
+    def _listen(self, responder: WaitingResponder) -> Callable[[], Deferred[object]]:
+        def notice_dials() -> None:
+            if self.responder is responder:
+                self.clock.callLater(DIAL_INTERVAL_SECONDS, notice_dials)
+                if self._cluster.is_dialed(self.machine):
+                    responder.dialed()
+
+        def stop() -> Deferred[object]:
+            self.responder = None
+            return succeed(None)
+
+        self.responder = responder
+        self.clock.callLater(DIAL_INTERVAL_SECONDS, notice_dials)
+        return stop
+
+    async def _open(self, joined: JoinInfo | None) -> None:
+        if joined is not None:
+            self.machine.become_member(joined.local_member.id)
+        self._peer_transport = self.machine.world.network.transport(self.machine.member_id, self.clock)
+        try:
+            self._open_member(joined)
+        except DataDamagedError:
+            while self._exit_cleanup_callbacks:
+                self._exit_cleanup_callbacks.pop()()
+            raise
+        assert self.assembly is not None
+        self.responder = self.assembly.auto_membership
+
+    def _build_member_host(self, joined: JoinInfo | None) -> HostEnvironment:
+        host = super()._build_member_host(joined)
+        return replace(host, send_auto_request=self._send, automatic_actions=self._cluster.actions)
+
+    def _exit_on_error(self, error: BaseException | None) -> None:
+        if not self.has_exited:
+            record_damage_for_next_start(self.machine.config, self.machine.files, error)
+        super()._exit_on_error(error)

@@ -1,0 +1,114 @@
+"""
+One run of a self-managing cluster, in three phases.
+
+1. The members form a cluster while they crash and are partitioned.
+2. The usual workload runs, and members also lose their data, but never a quorum.  The cluster must return to
+   full strength, and its history must pass every check.
+3. Any member loses its data, all seeds at once included.  Nothing need recover, but the members of one
+   cluster must not diverge, and no cluster may form beside one that could still work.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from twistedetcd.pb.rpc_pb2 import PutRequest
+from twistedetcd.testing.checks import Violation
+from twistedetcd.testing.simulation.auto.losses import DataLedger, DataLosses
+from twistedetcd.testing.simulation.auto.members import AutoCluster, AutoMachine, auto_configs
+from twistedetcd.testing.simulation.nemesis import FAULT_KINDS, Nemesis
+from twistedetcd.testing.simulation.run import DEFAULT_DURATION_SECONDS, Simulation, SimulationResult
+
+FORMING_FAULTS = ("crash", "crash-all", "kill", "pause", "partition", "network", "bad-disk")
+FORMING_SECONDS_MAX = 25.0
+FULL_STRENGTH_TIMEOUT_SECONDS = 180.0
+WRITE_INTERVAL_SECONDS = 0.5
+
+
+class AutoSimulation(Simulation):
+    """A `Simulation` of ``--initial-cluster-state=auto``, in which no operator changes the membership."""
+
+    cluster: AutoCluster
+
+    def __init__(self, seed: int, members: int, kinds: Sequence[str], transcript: bool) -> None:
+        self._fault_kinds = [kind for kind in kinds if kind != "members"]
+        super().__init__(seed, members, self._fault_kinds, transcript)
+        self._ledger = DataLedger(self.cluster)
+        self._losses = DataLosses(self.cluster, self._ledger)
+        self._random = self.world.random("phases")
+
+    def _create_cluster(self, members: int, flags: Sequence[str]) -> AutoCluster:
+        return AutoCluster(self.world, auto_configs(members, *flags), flags)
+
+    def _start_forming_faults(self) -> Nemesis:
+        kinds = [kind for kind in FORMING_FAULTS if kind in self._fault_kinds]
+        nemesis = Nemesis(self.cluster, kinds, self.client_network, self.operator)
+        nemesis.start()
+        return nemesis
+
+    def _wait_for_cluster_start(self) -> bool:
+        nemesis = self._start_forming_faults()
+        for machine in self.cluster.machines:
+            if self._random.random() < 0.3:
+                machine.cut_power_after(self._random.randrange(60))
+        self.world.clock.advance(self._random.uniform(0, FORMING_SECONDS_MAX))
+        nemesis.stop()
+        self._losses.is_enabled = True
+        return self.cluster.wait_until(
+            lambda: self.cluster.leader() is not None, FULL_STRENGTH_TIMEOUT_SECONDS
+        )
+
+    def _wait_for_cluster_recovery(self) -> bool:
+        self._losses.is_enabled = False
+        return (
+            self.cluster.wait_until(self._has_full_strength, FULL_STRENGTH_TIMEOUT_SECONDS)
+            and super()._wait_for_cluster_recovery()
+        )
+
+    def _has_full_strength(self) -> bool:
+        cluster = self.cluster
+        if not cluster.recovered() or any(machine.process for machine in cluster.retired):
+            return False
+        return len(cluster.voters()) == len(cluster.machines)
+
+    def _verify_client_history(self, healed_at: float) -> list[Violation]:
+        violations = super()._verify_client_history(healed_at)
+        if self._ledger.cluster_count > 1:
+            self.world.problem("", "a second cluster formed, although a quorum kept its data")
+        return violations
+
+    def _run_workload_and_verify(self, seconds: float) -> SimulationResult:
+        result = super()._run_workload_and_verify(seconds)
+        if result.passed:
+            self._lose_anything(seconds)
+        result.counts.update(self.cluster.actions.counts, losses=self._losses.count)
+        return result
+
+    def _lose_anything(self, seconds: float) -> None:
+        cluster, random, losses = self.cluster, self._random, self._losses
+        cluster.world.note("", "from now on, a quorum may lose its data")
+        losses.is_enabled, losses.spares_quorum = True, False
+        self._start_forming_faults()
+        machines = [machine for machine in cluster.machines if isinstance(machine, AutoMachine)]
+        seeds = machines[: len(machines[0].config.initial_cluster)]
+        for machine in random.choice((machines, seeds, seeds[:-1], [])):
+            losses.wipe(machine)
+        if random.random() < 0.3:
+            cluster.start_stopped_members()
+            losses.duplicate(seeds[0])
+        writer = self._new_caller("end")
+        for number in range(int(seconds / WRITE_INTERVAL_SECONDS)):
+            writer.ask(random.choice(cluster.machines), PutRequest(key=b"late", value=b"%d" % number))
+            self.world.clock.advance(WRITE_INTERVAL_SECONDS)
+
+
+def run_in_auto_mode(
+    seed: int,
+    seconds: float = DEFAULT_DURATION_SECONDS,
+    members: int = 3,
+    kinds: Sequence[str] = tuple(FAULT_KINDS),
+    *,
+    transcript: bool = False,
+) -> SimulationResult:
+    """Run one seed as `twistedetcd.testing.simulation.run.run` does, with members that manage themselves."""
+    return AutoSimulation(seed, members, kinds, transcript).run(seconds)
