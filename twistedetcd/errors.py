@@ -642,9 +642,15 @@ class CallTimeoutError(UnansweredError, builtins.TimeoutError):
 
 
 class LockLostError(SessionExpiredError):
-    """A lock or leadership was lost before the end of its ``with`` block."""
+    """A lock, leadership or semaphore slot was lost before the end of its ``with`` block."""
 
     message = "the lock or leadership was lost before it was released"
+
+
+class JobLostError(LockLostError):
+    """A job was not finished, and nothing was written, because its claim had ended or it was deleted."""
+
+    message = "the job was not finished, because its claim had ended or it was deleted"
 
 
 class WrongThreadError(RuntimeError):

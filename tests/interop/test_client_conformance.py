@@ -11,7 +11,7 @@ from twisted.trial.unittest import TestCase
 
 from tests.interop.servers import our_server, reference_etcd
 from twistedetcd import Key, aio, connect, errors, prefix, sync, txn
-from twistedetcd.pb.rpc_pb2 import AlarmRequest, LeaseRevokeRequest
+from twistedetcd.pb.rpc_pb2 import AlarmRequest, LeaseRevokeRequest, LeaseTimeToLiveRequest
 from twistedetcd.testing.server import ServerMixin
 
 
@@ -33,6 +33,11 @@ def reader(iterable):
     """Return a function that waits for the next item, or ``None`` at the end."""
     iterator, step = (iter(iterable), next) if hasattr(iterable, "__iter__") else (aiter(iterable), anext)
     return lambda: done(step(iterator, None))
+
+
+def revoke(client, lease):
+    """Revoke a lease without the knowledge of the client that renews it."""
+    return done(client.call("/etcdserverpb.Lease/LeaseRevoke", LeaseRevokeRequest(ID=lease.id)))
 
 
 def finish(coroutine):
@@ -125,7 +130,7 @@ class ClientSuite:
         lock = client.lock("L")
         first = await done(lock.acquire())
         self.assertFalse(await done(lock.try_acquire()))
-        await done(client.call("/etcdserverpb.Lease/LeaseRevoke", LeaseRevokeRequest(ID=first.lease.id)))
+        await revoke(client, first.lease)
         async with using(client.lock("L")) as second:
             await done(lock.release())
             self.assertLess(first.token, second.token)
@@ -188,6 +193,78 @@ class ClientSuite:
             await done(client.delete_user(name))
             await done(client.delete_role(name))
         self.assertEqual([], await done(client.roles()))
+
+    @on_all_clients
+    async def test_reads_sort_and_count_and_writes_return_previous_values(self, client):
+        self.assertIsNone(await done(client.swap("b", "1")))
+        await done(client.put("a", "2"))
+        newest = await done(client.range("a", "z", limit=1, sort_by="create_revision", descending=True))
+        counted = await done(client.range("a", "z", count_only=True))
+        self.assertEqual((b"a", 2, []), (newest.kvs[0].key, counted.count, list(counted.kvs)))
+        async with using(client.watch("a", "z", only="delete")) as watch:
+            self.assertEqual(b"1", (await done(client.swap("b", "3"))).value)
+            self.assertEqual([(b"a", b"2")], [(one.key, one.value) for one in await done(client.pop("a"))])
+            self.assertEqual(b"a", (await reader(watch)()).kv.key)
+        async with using(client.mirror("b")) as mirror:
+            self.assertEqual((counted.header.revision + 2, True), (mirror.revision, mirror.is_connected))
+
+    @on_all_clients
+    async def test_key_with_a_ttl_keeps_its_lease_after_the_client_closes(self, client):
+        await done(client.put("a", "", ttl_seconds=60))
+        inner = client.prefixed("inner/")
+        await done(inner.put("a", "", ttl_seconds=60))
+        await done(inner.close())
+        request = LeaseTimeToLiveRequest(ID=(await done(client.get("inner/a"))).lease)
+        self.assertEqual(
+            60, (await done(client.call("/etcdserverpb.Lease/LeaseTimeToLive", request))).grantedTTL
+        )
+        with self.assertRaises(ValueError):
+            await done(client.put("a", "", ttl_seconds=0))
+
+    @on_all_clients
+    async def test_registration_returns_after_its_lease_is_revoked_and_ends_with_its_block(self, client):
+        async with (
+            using(client.register("a", "1")) as registration,
+            using(client.watch("a", only="put")) as watch,
+        ):
+            await revoke(client, registration.lease)
+            self.assertEqual(b"1", (await reader(watch)()).kv.value)
+        self.assertEqual((None, False), (await done(client.get("a")), registration.is_registered))
+
+    @on_all_clients
+    async def test_semaphore_admits_up_to_the_lowest_limit_and_blocks_release_their_own_slot(self, client):
+        semaphore = client.semaphore("S", limit=2)
+        async with using(semaphore) as first:
+            async with using(semaphore) as second:
+                self.assertIsNone(await done(client.semaphore("S", limit=5).try_acquire()))
+                with self.assertRaises(TimeoutError):
+                    await done(semaphore.acquire(timeout=0.02))
+                await done((await done(client.semaphore("S/other", limit=1).acquire(timeout=0))).release())
+            for held in (first, second):
+                self.assertEqual(held is first, (await done(client.txn([held.guard], []))).succeeded)
+
+    @on_all_clients
+    async def test_queue_returns_failed_jobs_and_lets_only_the_current_claim_finish(self, client):
+        jobs = client.queue("Q")
+        keys = [await done(jobs.put(value)) for value in "abc"]
+        with self.assertRaises(ZeroDivisionError):
+            async with using(jobs.take(timeout=5)):
+                raise ZeroDivisionError
+        paused = await done(jobs.take())
+        await revoke(client, paused.lease)
+        async with using(jobs.take(timeout=0)) as job, using(await done(jobs.take())) as second:
+            self.assertEqual(keys[:2], [job.key, second.key])
+            with self.assertRaises(errors.JobLostError):
+                await done(paused.finish(txn.put("stale", "")))
+            await done(job.finish(txn.put("done", job.value)))
+        async with using(jobs.take()) as job:
+            self.assertEqual(b"c", job.value)
+        with self.assertRaises(TimeoutError):
+            await done(jobs.take(timeout=0))
+        left = (await done(client.range(*prefix("")))).kvs
+        self.assertEqual([(b"done", b"a")], [(one.key, one.value) for one in left])
+        with self.assertRaises(TimeoutError):
+            await done(jobs.take(timeout=0.02))
 
 
 class OurMemberTests(ClientSuite, ServerMixin, TestCase):

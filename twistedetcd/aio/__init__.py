@@ -12,10 +12,15 @@ from twistedetcd.aio.client import (
     Client,
     Election,
     HeldLock,
+    HeldSemaphore,
+    Job,
+    JobQueue,
     Leadership,
     Lease,
     Lock,
     Mirror,
+    Registration,
+    Semaphore,
     Stream,
     Transaction,
     Watch,
@@ -27,3 +32,4 @@ from twistedetcd.bridge.methods import P as P
 
 __all__ = ["Client", "Election", "HeldLock", "Leadership", "Lease", "Lock", "Member", "Mirror", "Stream"]
 __all__ += ["Transaction", "Watch", "connect", "serve"]
+__all__ += ["HeldSemaphore", "Job", "JobQueue", "Registration", "Semaphore"]

@@ -28,7 +28,7 @@ from twistedetcd.client.mirror import Mirror
 from twistedetcd.client.ownership import AcquireAttempt
 from twistedetcd.client.queue import Holder
 from twistedetcd.client.stm import Transaction
-from twistedetcd.client.txn import range_of
+from twistedetcd.client.txn import EventKind, range_of, watch_filters
 from twistedetcd.client.waiting import Waiters
 from twistedetcd.client.watch import Watch
 from twistedetcd.errors import CallTimeoutError, EtcdError, LockLostError
@@ -132,11 +132,18 @@ class BaseWatch(BaseStream[Event]):
     """Base class of the asyncio and blocking watch handles."""
 
     def __init__(
-        self, session: ClientSession, key: str | bytes, end: str | bytes | None, revision: int, prev_kv: bool
+        self,
+        session: ClientSession,
+        key: str | bytes,
+        end: str | bytes | None,
+        revision: int,
+        prev_kv: bool,
+        only: EventKind | None = None,
     ) -> None:
         range_of(key, end)  # raises TypeError in the caller's thread
+        watch_filters(only)
         self._get_reactor_watch = watch = _build_object_in_reactor(
-            session.thread, lambda: session.client.watch(key, end, revision, prev_kv)
+            session.thread, lambda: session.client.watch(key, end, revision, prev_kv, only=only)
         )
         super().__init__(CrossThreadBatchQueue(session.thread, _watch_event_batches(watch)))
 
@@ -163,13 +170,23 @@ class _PerProcessMirrorState:
 
     def __init__(self, session: ClientSession, key: str | bytes, end: str | bytes | None) -> None:
         self.thread = session.thread
-        self.get_reactor_mirror = _build_object_in_reactor(
-            session.thread, lambda: session.client.mirror(key, end)
-        )
+        created: list[Mirror] = []  # a closure over self would keep a dropped mirror alive in a cycle
+
+        def create_mirror() -> Mirror:
+            created.append(session.client.mirror(key, end))
+            return created[0]
+
+        self._created_mirrors = created
+        self.get_reactor_mirror = _build_object_in_reactor(session.thread, create_mirror)
         self.loaded_mirror: Mirror | None = None
         self.unread_events: deque[Event] = (
             deque()
         )  # shared by successive loops, so that leaving one loses nothing
+
+    @property
+    def reactor_mirror(self) -> Mirror | None:
+        """The Twisted mirror, once the reactor's thread has created it.  Any thread may read this."""
+        return self._created_mirrors[0] if self._created_mirrors else None
 
     async def wait_until_loaded(self) -> None:
         await self.get_reactor_mirror()._replica.loaded.wait()
@@ -184,6 +201,18 @@ class BaseMirror:
     ) -> None:
         range_of(key, end)  # raises TypeError in the caller's thread
         self._get_process_mirror_state = PerProcessValue(lambda: _PerProcessMirrorState(session(), key, end))
+
+    @property
+    def revision(self) -> int:
+        """The revision of the last load or change in the records; 0 until they are loaded."""
+        mirror = self._get_process_mirror_state().reactor_mirror
+        return 0 if mirror is None else mirror.revision
+
+    @property
+    def is_connected(self) -> bool:
+        """Whether a member is sending updates.  If not, the records may be stale."""
+        mirror = self._get_process_mirror_state().reactor_mirror
+        return mirror is not None and mirror.is_connected
 
     def _records_if_loaded(self) -> Mapping[bytes, KeyValue] | None:
         mirror = self._get_process_mirror_state().loaded_mirror
@@ -278,8 +307,7 @@ class BaseLockOrLeadershipHandle(Generic[HolderT]):
 
 def _release_holder_in_background(holder: Holder | None) -> None:
     if holder is not None:
-        holder._mark_released()
-        holder.lease.give_up()
+        holder.release_in_background()
 
 
 def _undo_lock_attempt(attempt: AcquireAttempt, held: HeldLock | None) -> None:

@@ -89,6 +89,8 @@ class ClientMethods:
     range = _Forwarded(EtcdClient.range)
     put = _Forwarded(EtcdClient.put)
     delete = _Forwarded(EtcdClient.delete)
+    swap = _Forwarded(EtcdClient.swap)
+    pop = _Forwarded(EtcdClient.pop)
     txn = _Forwarded(EtcdClient.txn)
     compact = _Forwarded(EtcdClient.compact)
     history = _Forwarded(EtcdClient.history)

@@ -20,8 +20,22 @@ from twistedetcd.client.lock import Lock
 from twistedetcd.client.mirror import Mirror, MirrorReplica
 from twistedetcd.client.prefixed import PrefixedChannel
 from twistedetcd.client.queue import DEFAULT_LEASE_TTL_SECONDS
+from twistedetcd.client.recipes.common import EnterableDeferred
+from twistedetcd.client.recipes.job_queue import JobQueue
+from twistedetcd.client.recipes.registration import REGISTRATION_TTL_SECONDS, Registration
+from twistedetcd.client.recipes.semaphore import Semaphore
 from twistedetcd.client.stm import Transaction
-from twistedetcd.client.txn import as_bytes, as_number, check_parts, range_of
+from twistedetcd.client.txn import (
+    EventKind,
+    SortField,
+    as_bytes,
+    as_number,
+    as_positive_number,
+    check_parts,
+    range_of,
+    read_request,
+    watch_filters,
+)
 from twistedetcd.client.waiting import require_reactor_thread
 from twistedetcd.client.watch import Watch, WatchStream
 from twistedetcd.interfaces import IChannel, IEtcdClient
@@ -43,6 +57,7 @@ from twistedetcd.protocols.tls import TLSOptions
 
 KV_SERVICE = "/etcdserverpb.KV/"
 RANGE_PATH, PUT_PATH = KV_SERVICE + "Range", KV_SERVICE + "Put"
+LEASE_GRANT_PATH = "/etcdserverpb.Lease/LeaseGrant"
 RPC_RETRY_PAUSE_SECONDS = 0.2
 LEASE_REGRANT_TIMEOUT_SECONDS_MIN = 0.5
 LEASE_REVOKE_TIMEOUT_SECONDS = 1.0
@@ -73,6 +88,12 @@ class EtcdClient(InspectionClient):
         self._resources_to_close: dict[Lease | WatchStream | MirrorReplica, None] = {}
         self._parent_client: EtcdClient | None = None
         """The client from which `prefixed` created this one."""
+        self._was_close_called = False
+
+    @property
+    def _is_closing(self) -> bool:
+        """Whether leases end because this client or its parent is closing, and so must not be replaced."""
+        return self._was_close_called or (self._parent_client is not None and self._parent_client._is_closing)
 
     def _register_for_close(self, resource: OpenResourceT) -> OpenResourceT:
         """Register a lease, watch or mirror so that closing the client stops it."""
@@ -124,9 +145,13 @@ class EtcdClient(InspectionClient):
         limit: int = 0,
         keys_only: bool = False,
         serializable: bool = False,
+        *,
+        count_only: bool = False,
+        sort_by: SortField = "key",
+        descending: bool = False,
     ) -> Deferred[RangeResponse]:
         """
-        Read a range of keys in ascending order.  To read a prefix, call ``range(*prefix(b"jobs/"))``.
+        Read a range of keys.  To read a prefix, call ``range(*prefix(b"jobs/"))``.
 
         Args:
             key: The start of the range, inclusive.
@@ -135,9 +160,16 @@ class EtcdClient(InspectionClient):
             limit: Maximum number of keys; 0 for no limit.  The response's ``more`` is set if keys remain.
             keys_only: Omit the values.
             serializable: Read the member's local, possibly stale state instead of making a linearizable read.
+            count_only: Omit the keys too, leaving only the response's ``count``.
+            sort_by: The field to order by, before ``limit`` applies.  The member then reads the whole range.
+            descending: Reverse the order.
         """
-        request = RangeRequest(
-            **range_of(key, end),
+        request = read_request(
+            key,
+            end,
+            sort_by,
+            descending,
+            count_only=count_only,
             revision=revision,
             limit=limit,
             keys_only=keys_only,
@@ -168,7 +200,9 @@ class EtcdClient(InspectionClient):
                 return
             key, revision = page.kvs[-1].key + b"\0", revision if revision > 0 else page.header.revision
 
-    def put(self, key: str | bytes, value: str | bytes, lease: int = 0) -> Deferred[int]:
+    def put(
+        self, key: str | bytes, value: str | bytes, lease: int = 0, *, ttl_seconds: int | None = None
+    ) -> Deferred[int]:
         """
         Set the value of a key.
 
@@ -176,11 +210,19 @@ class EtcdClient(InspectionClient):
             key: The key to write.
             value: The new value.
             lease: The ID of a lease to attach the key to.  The key is deleted when the lease expires.
+            ttl_seconds: Instead of ``lease``: delete the key after this time, even if the client has gone.
 
         Returns:
             The revision of the write.
         """
         key, value = as_bytes(key, "a key"), as_bytes(value, "a value")
+        if ttl_seconds is not None:
+            if lease:
+                raise ValueError("pass either lease or ttl_seconds, not both")
+            grant = LeaseGrantRequest(TTL=as_positive_number(ttl_seconds, "ttl_seconds"))
+            return self.call(LEASE_GRANT_PATH, grant).addCallback(
+                lambda granted: self.put(key, value, granted.ID)
+            )
         if lease:
             lease = as_number(lease, "a lease")
         if self._fast_path_put_function is not None:
@@ -195,6 +237,20 @@ class EtcdClient(InspectionClient):
         """Delete a key, or the range [``key``, ``end``), and return the number of keys deleted."""
         request = DeleteRangeRequest(**range_of(key, end))
         return self.call(KV_SERVICE + "DeleteRange", request).addCallback(lambda response: response.deleted)
+
+    def swap(self, key: str | bytes, value: str | bytes, lease: int = 0) -> Deferred[KeyValue | None]:
+        """Set the value of a key like `put`, and return the record that it replaced, or ``None``."""
+        key, value, lease = as_bytes(key, "a key"), as_bytes(value, "a value"), as_number(lease, "a lease")
+        return self.call(PUT_PATH, PutRequest(key=key, value=value, lease=lease, prev_kv=True)).addCallback(
+            lambda response: response.prev_kv if response.HasField("prev_kv") else None
+        )
+
+    def pop(self, key: str | bytes, end: str | bytes | None = None) -> Deferred[list[KeyValue]]:
+        """Delete a key, or the range [``key``, ``end``), and return the deleted records."""
+        request = DeleteRangeRequest(**range_of(key, end), prev_kv=True)
+        return self.call(KV_SERVICE + "DeleteRange", request).addCallback(
+            lambda response: list(response.prev_kvs)
+        )
 
     def txn(
         self, conditions: Iterable[Compare], then: Iterable[RequestOp], otherwise: Iterable[RequestOp] = ()
@@ -232,7 +288,13 @@ class EtcdClient(InspectionClient):
         return self.call(KV_SERVICE + "Compact", request).addCallback(lambda _: None)
 
     def watch(
-        self, key: str | bytes, end: str | bytes | None = None, revision: int = 0, prev_kv: bool = False
+        self,
+        key: str | bytes,
+        end: str | bytes | None = None,
+        revision: int = 0,
+        prev_kv: bool = False,
+        *,
+        only: EventKind | None = None,
     ) -> Watch:
         """
         Watch a key or a range of keys for changes.
@@ -242,8 +304,11 @@ class EtcdClient(InspectionClient):
             end: The end of the range, exclusive; ``b""`` for no upper bound; ``None`` for ``key`` only.
             revision: The first revision to report; by default only future changes are reported.
             prev_kv: Include the previous key-value pair in each event.
+            only: ``"put"`` or ``"delete"``, to have the member send only events of that kind.
         """
-        request = WatchCreateRequest(**range_of(key, end), start_revision=revision, prev_kv=prev_kv)
+        request = WatchCreateRequest(
+            **range_of(key, end), start_revision=revision, prev_kv=prev_kv, filters=watch_filters(only)
+        )
         watch = Watch(self.channel, self.clock, request)
         self._register_for_close(watch._watch_stream)
         return watch
@@ -259,7 +324,7 @@ class EtcdClient(InspectionClient):
         return Deferred.fromCoroutine(self._grant_lease(LeaseGrantRequest(TTL=ttl_seconds)))
 
     async def _grant_lease(self, request: LeaseGrantRequest) -> Lease:
-        path, requested_at = "/etcdserverpb.Lease/LeaseGrant", self.clock.seconds()
+        path, requested_at = LEASE_GRANT_PATH, self.clock.seconds()
         granted = await self.call(path, request)
         if (waited := self.clock.seconds() - requested_at) >= granted.TTL / 2:
             # A grant that waited out an outage may have too little time left for a renewal. The second
@@ -279,6 +344,29 @@ class EtcdClient(InspectionClient):
     def election(self, name: str | bytes, ttl_seconds: int = DEFAULT_LEASE_TTL_SECONDS) -> Election:
         """Return an `Election`, used to campaign for leadership under ``name`` or to observe the leader."""
         return Election(self, as_bytes(name, "a name"), ttl_seconds)
+
+    def semaphore(
+        self, name: str | bytes, limit: int, ttl_seconds: int = DEFAULT_LEASE_TTL_SECONDS
+    ) -> Semaphore:
+        """Return a distributed `Semaphore` with ``limit`` slots, each held by a lease of ``ttl_seconds``."""
+        return Semaphore(self, name, limit, ttl_seconds)
+
+    def queue(self, name: str | bytes, ttl_seconds: int = DEFAULT_LEASE_TTL_SECONDS) -> JobQueue:
+        """Return a `JobQueue`.  The job of a dead consumer returns to it after ``ttl_seconds``."""
+        return JobQueue(self, name, ttl_seconds)
+
+    def register(
+        self, key: str | bytes, value: str | bytes, ttl_seconds: int = REGISTRATION_TTL_SECONDS
+    ) -> EnterableDeferred[Registration]:
+        """
+        Write a key and keep it in place, also after a lost lease: ``async with client.register(key, value)``.
+
+        If the process dies, the key disappears after ``ttl_seconds``.
+        """
+        require_reactor_thread(self.clock)
+        key, value = as_bytes(key, "a key"), as_bytes(value, "a value")
+        creating = Registration.create(self, key, value, as_positive_number(ttl_seconds, "ttl_seconds"))
+        return EnterableDeferred(Deferred.fromCoroutine(creating))
 
     def prefixed(self, start: str | bytes) -> EtcdClient:
         """Return a client that transparently prefixes all keys with ``start``.  Close it separately."""
@@ -304,6 +392,7 @@ class EtcdClient(InspectionClient):
             await closing
 
     async def _release_resources_and_close(self) -> None:
+        self._was_close_called = True
         leases = [resource for resource in self._resources_to_close if isinstance(resource, Lease)]
         if leases:
             # Leases that are not revoked in time expire on their own.

@@ -163,13 +163,14 @@ class Lease:
                 doing.close()
                 raise self._lost_error()
             doing = Deferred.fromCoroutine(doing)
-        if self.is_over:
+        if was_over := self.is_over:
             doing.cancel()
         self._tasks_to_cancel_on_loss.append(doing)
         try:
             result = await doing
         except CancelledError:
-            if self.is_over:
+            # After a stall `is_over` is also true for the caller's own cancellation, which must propagate.
+            if was_over or self._is_keepalive_stopped:
                 raise self._lost_error()  # noqa: B904 (it has its own cause)
             raise
         finally:

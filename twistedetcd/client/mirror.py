@@ -22,6 +22,7 @@ from twistedetcd.client.waiting import (
     require_reactor_thread,
     when_garbage_collected,
 )
+from twistedetcd.client.watch import WatchStream
 from twistedetcd.errors import CompactedError, EtcdError, StoppedError
 from twistedetcd.pb.kv_pb2 import Event, KeyValue
 
@@ -70,6 +71,17 @@ class Mirror:
     def ended(self) -> Deferred[None]:
         """Fires after `cancel`, or fails with the error that stopped the updates."""
         return self._replica.ended.addCallback(lambda _: self._replica.failure)
+
+    @property
+    def revision(self) -> int:
+        """The revision of the last load or change in `records`; 0 until they are loaded."""
+        return self._replica._last_applied_revision
+
+    @property
+    def is_connected(self) -> bool:
+        """Whether a member is sending updates.  If not, `records` may be stale."""
+        stream = self._replica.watch_stream
+        return stream is not None and stream.is_connected
 
     def copy(self) -> Mapping[bytes, KeyValue]:
         """Return a read-only copy of the records, or raise the error that stopped the mirror. Thread-safe."""
@@ -122,6 +134,7 @@ class MirrorReplica:
         self.loaded = OneShotSignal()
         self.synced = OneShotSignal()  # loaded, and seen by a running loop
         self.failure: Failure | None = None
+        self.watch_stream: WatchStream | None = None
         self._client = client
         self._last_applied_revision = 0
         self._mirror_ended_signal = OneShotSignal()
@@ -160,6 +173,7 @@ class MirrorReplica:
                 continue
             revision, current = response.header.revision, {record.key: record for record in response.kvs}
             watch = client.watch(key, end, revision + 1)
+            self.watch_stream = watch._watch_stream
             try:
                 await self._apply_events(
                     revision, list(_diff_records_as_events(self.records, current, revision))

@@ -1,5 +1,5 @@
 """
-Decides which acquisition of a shared lock a ``release()`` or the end of a ``with`` block refers to.
+Decides which acquisition of a shared lock or semaphore a ``release()`` or the end of a block refers to.
 
 Neither names its acquisition, and several may be outstanding: a holder that lost the lock is still in its
 block when the next one enters.  A block is identified by the frame that runs it, because it may end in
@@ -15,7 +15,7 @@ from dataclasses import dataclass
 from threading import RLock
 from traceback import walk_stack
 from types import FrameType
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Generic, TypeVar
 from weakref import WeakKeyDictionary
 
 if TYPE_CHECKING:
@@ -25,6 +25,7 @@ AMBIGUOUS_OWNER_MESSAGE = (
     "cannot tell which acquisition of the lock {name!r} to release, because an earlier one was lost or its "
     "block is still open; nothing was released: use the HeldLock that acquire() returns"
 )
+SlotT = TypeVar("SlotT")
 _CONTEXT_MANAGER_METHODS = ("__enter__", "__exit__", "__aenter__", "__aexit__")
 
 
@@ -204,3 +205,45 @@ class LockOwnership:
         block = min(self._blocks, key=lambda block: not (block.held.is_lost or block.held.is_released))
         self._close_block(block)
         self._acquisitions = [entry for entry in self._acquisitions if entry[1] is not block.held]
+
+
+class SemaphoreBlocks(Generic[SlotT]):
+    """The open blocks of one semaphore.  Unlike a lock's, any number of them hold a valid slot at once."""
+
+    def __init__(self, name: str | bytes) -> None:
+        self._semaphore_name = name
+        self._mutex = RLock()  # reentrant, because the garbage collector may end a block at any point
+        self._blocks: list[tuple[object, int | None, SlotT]] = []
+        self._unidentified_exit_count = 0
+
+    def enter(self, frame: FrameType, slot: SlotT) -> None:
+        """Record that ``frame`` entered a block that acquired ``slot``."""
+        with self._mutex:
+            self._blocks.append((*_block_runner(frame), slot))
+
+    def leave(self, frame: FrameType, has_error: bool) -> list[SlotT]:
+        """
+        Return the slots to release: that of the block which ``frame`` leaves, then any that are left over.
+
+        Raises:
+            RuntimeError: The block cannot be identified, and has no error of its own to propagate.
+        """
+        runner, instruction = _block_runner(frame)
+        with self._mutex:
+            block = next((block for block in reversed(self._blocks) if block[0] is runner), None)
+            # The same instruction is not a `with` statement, but a worker's loop that runs any block's calls.
+            if block is None or (instruction is not None and instruction == block[1]):
+                self._unidentified_exit_count += 1
+                ended = []
+            else:
+                self._blocks.remove(block)
+                ended = [block]
+            if self._unidentified_exit_count >= len(self._blocks):
+                ended += self._blocks
+                self._blocks, self._unidentified_exit_count = [], 0
+            elif not (ended or has_error):
+                raise RuntimeError(
+                    f"cannot tell which slot of the semaphore {self._semaphore_name!r} to release, so it "
+                    "stays held until all blocks have ended: use the slot that acquire() returns"
+                )
+        return [slot for _, _, slot in ended]

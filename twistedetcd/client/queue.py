@@ -49,7 +49,7 @@ class CandidateQueuePosition(NamedTuple):
 
 class Holder:
     """
-    One acquisition of a lock, or one term as an election's leader.
+    One acquisition of a lock, semaphore or job, or one term as an election's leader.
 
     Attributes:
         key: The holder's key.
@@ -88,6 +88,11 @@ class Holder:
         require_reactor_thread(self._client.clock)
         self._mark_released()
         return self.lease.revoke()
+
+    def release_in_background(self) -> None:
+        """Start to release it.  If that fails, the lease is left to expire."""
+        self._mark_released()
+        self.lease.give_up()
 
     def _mark_released(self) -> None:
         self._was_ownership_lost = self.is_lost

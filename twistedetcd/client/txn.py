@@ -11,12 +11,28 @@ Builders for the conditions and operations of a transaction::
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import Any, NoReturn
+from typing import Any, Literal, NoReturn
 
-from twistedetcd.pb.rpc_pb2 import Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp
+from twistedetcd.pb.rpc_pb2 import (
+    Compare,
+    DeleteRangeRequest,
+    PutRequest,
+    RangeRequest,
+    RequestOp,
+    WatchCreateRequest,
+)
 
 UNBOUNDED_RANGE_END = b"\0"
 """The range end that means "no upper bound" in etcd's API."""
+EventKind = Literal["put", "delete"]
+SortField = Literal["key", "value", "version", "create_revision", "mod_revision"]
+_SORT_TARGETS = {
+    "key": RangeRequest.KEY,
+    "value": RangeRequest.VALUE,
+    "version": RangeRequest.VERSION,
+    "create_revision": RangeRequest.CREATE,
+    "mod_revision": RangeRequest.MOD,
+}
 
 
 def prefix(start: str | bytes) -> tuple[bytes, bytes]:
@@ -59,6 +75,13 @@ def as_number(value: int, what: str) -> int:
     number = getattr(value, "id", None)
     hint = f"its id, {number}" if isinstance(number, int) else "an integer"
     raise TypeError(f"{what} must be a number, not {value!r}: pass {hint}")
+
+
+def as_positive_number(value: int, what: str) -> int:
+    """Check that an argument is an integer of at least 1 and return it, or raise `ValueError`."""
+    if as_number(value, what) < 1:
+        raise ValueError(f"{what} must be at least 1, not {value}")
+    return value
 
 
 def range_of(key: str | bytes, end: str | bytes | None) -> dict[str, Any]:
@@ -183,17 +206,56 @@ class Key:
         self.lease = _ComparableField(keys, Compare.LEASE, "lease")
 
 
-def put(key: str | bytes, value: str | bytes, lease: int = 0) -> RequestOp:
-    """Return a transaction operation that sets a key's value."""
+def read_request(
+    key: str | bytes,
+    end: str | bytes | None,
+    sort_by: SortField = "key",
+    descending: bool = False,
+    **fields: Any,
+) -> RangeRequest:
+    """Build a range request; raise `ValueError` if ``sort_by`` is not a field of a key."""
+    request = RangeRequest(**range_of(key, end), **fields)
+    if sort_by != "key" or descending:
+        if sort_by not in _SORT_TARGETS:
+            raise ValueError(f"sort_by must be one of {', '.join(_SORT_TARGETS)}, not {sort_by!r}")
+        request.sort_target = _SORT_TARGETS[sort_by]
+        request.sort_order = RangeRequest.DESCEND if descending else RangeRequest.ASCEND
+    return request
+
+
+def watch_filters(only: EventKind | None) -> list[WatchCreateRequest.FilterType]:
+    """Return the filters that leave a watch only one kind of event; raise `ValueError` for an unknown one."""
+    if only is None:
+        return []
+    if only not in ("put", "delete"):
+        raise ValueError(f'only must be "put" or "delete", not {only!r}')
+    return [WatchCreateRequest.NODELETE if only == "put" else WatchCreateRequest.NOPUT]
+
+
+def put(key: str | bytes, value: str | bytes, lease: int = 0, *, prev_kv: bool = False) -> RequestOp:
+    """Return a transaction operation that sets a key's value.  ``prev_kv`` returns the record it replaces."""
     value, lease = as_bytes(value, "a value"), as_number(lease, "a lease")
-    return RequestOp(request_put=PutRequest(**range_of(key, None), value=value, lease=lease))
+    return RequestOp(request_put=PutRequest(**range_of(key, None), value=value, lease=lease, prev_kv=prev_kv))
 
 
-def get(key: str | bytes, end: str | bytes | None = None, limit: int = 0) -> RequestOp:
-    """Return a transaction operation that reads a key or a range."""
-    return RequestOp(request_range=RangeRequest(**range_of(key, end), limit=limit))
+def get(
+    key: str | bytes,
+    end: str | bytes | None = None,
+    limit: int = 0,
+    *,
+    keys_only: bool = False,
+    count_only: bool = False,
+    sort_by: SortField = "key",
+    descending: bool = False,
+) -> RequestOp:
+    """Return a transaction operation that reads a key or a range, with the options of ``client.range``."""
+    return RequestOp(
+        request_range=read_request(
+            key, end, sort_by, descending, limit=limit, keys_only=keys_only, count_only=count_only
+        )
+    )
 
 
-def delete(key: str | bytes, end: str | bytes | None = None) -> RequestOp:
-    """Return a transaction operation that deletes a key or a range."""
-    return RequestOp(request_delete_range=DeleteRangeRequest(**range_of(key, end)))
+def delete(key: str | bytes, end: str | bytes | None = None, *, prev_kv: bool = False) -> RequestOp:
+    """Return a transaction operation that deletes a key or a range.  ``prev_kv`` returns the records."""
+    return RequestOp(request_delete_range=DeleteRangeRequest(**range_of(key, end), prev_kv=prev_kv))

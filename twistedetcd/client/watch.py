@@ -160,12 +160,18 @@ class WatchStream:
         """The revision up to which all events have been received from the cluster."""
         self.revision = self._last_received_revision
         self.begun = OneShotSignal()
+        self._is_resuming = False
         self._open_stream()
 
     @property
     def ended(self) -> Deferred[None]:
         """Fires when no more events will arrive."""
         return self._watch_ended_signal.wait()
+
+    @property
+    def is_connected(self) -> bool:
+        """Whether a stream is open and, unless it is the first, a member has confirmed the watch on it."""
+        return self._watch_call is not None and not self._is_resuming
 
     # The watch stream.
 
@@ -195,6 +201,7 @@ class WatchStream:
             return
         self._reopen_backoff_seconds = INITIAL_BACKOFF_SECONDS
         if response.created:
+            self._is_resuming = False
             if self._last_received_revision < 0:
                 self._last_received_revision = self.revision = response.header.revision
             self.begun.fire()
@@ -244,6 +251,7 @@ class WatchStream:
             self._reopen_backoff_seconds = min(2 * self._reopen_backoff_seconds, BACKOFF_SECONDS_MAX)
 
     def _reopen_stream(self) -> None:
+        self._is_resuming = True
         try:
             self._open_stream()
         except Exception:  # the reactor would only log it, and leave the watch silent

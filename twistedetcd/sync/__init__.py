@@ -14,10 +14,15 @@ from twistedetcd.sync.client import (
     Client,
     Election,
     HeldLock,
+    HeldSemaphore,
+    Job,
+    JobQueue,
     Leadership,
     Lease,
     Lock,
     Mirror,
+    Registration,
+    Semaphore,
     Stream,
     Transaction,
     Watch,
@@ -28,3 +33,4 @@ from twistedetcd.sync.lifecycle import Member, connect, serve
 
 __all__ = ["Client", "Election", "HeldLock", "Leadership", "Lease", "Lock", "Member", "Mirror", "Stream"]
 __all__ += ["Transaction", "Watch", "connect", "serve"]
+__all__ += ["HeldSemaphore", "Job", "JobQueue", "Registration", "Semaphore"]

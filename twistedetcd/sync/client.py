@@ -1,23 +1,28 @@
-"""The blocking client and its handles: watches, mirrors, leases, locks and elections."""
+"""The blocking client and its handles: watches, mirrors, leases, locks, elections and recipes."""
 
 from __future__ import annotations
 
 import sys
 from collections.abc import (
     Callable,
+    Iterable,
     Mapping,
 )
 from contextlib import suppress
 from functools import partial
 from typing import Any, Self, TypeVar
 
-from twistedetcd.bridge import handles
+from twistedetcd.bridge import handles, recipes
 from twistedetcd.bridge.methods import CallBinder
 from twistedetcd.bridge.thread import ReactorJob
 from twistedetcd.client import election, lock, stm
 from twistedetcd.client.queue import DEFAULT_LEASE_TTL_SECONDS, Holder
+from twistedetcd.client.recipes import job_queue, semaphore
+from twistedetcd.client.recipes.registration import REGISTRATION_TTL_SECONDS
+from twistedetcd.client.txn import EventKind
 from twistedetcd.errors import CallTimeoutError, EtcdError
 from twistedetcd.pb.kv_pb2 import Event, KeyValue
+from twistedetcd.pb.rpc_pb2 import RequestOp
 from twistedetcd.sync.jobs import close_session, wait_for_reactor_job
 
 T = TypeVar("T")
@@ -246,6 +251,96 @@ class Election(handles.BaseElection):
         return Stream(self._create_leader_change_queue())
 
 
+class HeldSemaphore(_LockOrLeadership[semaphore.HeldSemaphore]):
+    """One slot of a semaphore, with its ``key``, ``token`` and transaction ``guard``."""
+
+
+class Semaphore(recipes.BaseSemaphore):
+    """A limit on concurrent holders, in order of arrival.  Leaving a lost slot raises `LockLostError`."""
+
+    def acquire(self, timeout: float | None = None) -> HeldSemaphore:
+        """
+        Wait for a slot and return it, or raise `CallTimeoutError` after ``timeout`` seconds.
+
+        A ``timeout`` of 0 waits for the cluster's response, but not for another holder.
+        """
+        return HeldSemaphore(self._get_client_session().thread, wait_for_reactor_job(self._acquire(timeout)))
+
+    def try_acquire(self) -> HeldSemaphore | None:
+        """Return a slot if one is free, or else ``None``."""
+        held = wait_for_reactor_job(self._try_acquire())
+        return None if held is None else HeldSemaphore(self._get_client_session().thread, held)
+
+    def __enter__(self) -> HeldSemaphore:
+        held = self.acquire()
+        self._get_reactor_semaphore()._blocks.enter(sys._getframe(1), held._lock_or_leadership)
+        return held
+
+    def __exit__(self, kind: type[BaseException] | None, *exception: object) -> None:
+        if held := self._leave_block(sys._getframe(1), kind is not None):
+            HeldSemaphore(self._get_client_session().thread, held).__exit__(kind)
+
+
+class Job(recipes.BaseJob, _LockOrLeadership[job_queue.Job]):
+    """
+    A claimed job, with its ``key`` and ``value``, and the ``guard`` and ``token`` of the claim.
+
+    Leaving its block finishes it.  An exception, or ``release()``, returns it to the queue.
+    """
+
+    def finish(self, *operations: RequestOp | Iterable[RequestOp]) -> None:
+        """
+        Remove the job and execute ``operations`` in one transaction, provided that the claim still holds.
+
+        The claim ends in any case, so a job that was not finished returns to the queue.
+
+        Raises:
+            JobLostError: Nothing was written: the claim had ended, or the job was deleted.
+            UnansweredError: The cluster was unreachable until the claim ended, so the outcome is unknown.
+            EtcdError: The cluster rejected the transaction.
+        """
+        wait_for_reactor_job(self._finish(operations))
+
+
+class JobQueue(recipes.BaseJobQueue):
+    """A distributed work queue for any number of producers and consumers."""
+
+    def put(self, value: str | bytes) -> bytes:
+        """Add a job and return its key.  After a timeout or a lost connection, it may have been added."""
+        return wait_for_reactor_job(self._put(value))
+
+    def take(self, timeout: float | None = None) -> Job:
+        """
+        Claim the oldest free job, or raise `CallTimeoutError` after waiting ``timeout`` seconds for one.
+
+        A ``timeout`` of 0 waits for the cluster's response, but not for a job.
+        """
+        return Job(self._get_client_session().thread, wait_for_reactor_job(self._take(timeout)))
+
+
+class Registration(recipes.BaseRegistration):
+    """A ``key`` that the client keeps in place until `close`, or the end of its block."""
+
+    @property
+    def lease(self) -> Lease:
+        """The current lease, which is replaced after it is lost."""
+        return Lease(self._reactor_thread, self._registration.lease)
+
+    def close(self) -> None:
+        """Remove the key, unless another client has overwritten it."""
+        wait_for_reactor_job(ReactorJob(self._reactor_thread, self._registration.close))
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, kind: type[BaseException] | None, *exception: object) -> None:
+        if kind is None:
+            self.close()
+        else:
+            with suppress(EtcdError):  # the block's own exception takes precedence
+                wait_for_reactor_job(self._close_after_error())
+
+
 class Transaction(handles.BaseTransaction):
     """The reads and writes of a function passed to `Client.atomically`.  All reads see one revision."""
 
@@ -278,14 +373,21 @@ class Client(handles.BaseClient, wrap=_wrap_as_blocking_method):
             transaction = wait_for_reactor_job(ReactorJob(thread, transaction._restart_after_backoff))
 
     def watch(
-        self, key: str | bytes, end: str | bytes | None = None, revision: int = 0, prev_kv: bool = False
+        self,
+        key: str | bytes,
+        end: str | bytes | None = None,
+        revision: int = 0,
+        prev_kv: bool = False,
+        *,
+        only: EventKind | None = None,
     ) -> Watch:
         """
         Watch a key, or the range [``key``, ``end``), from ``revision``.  ``prev_kv`` adds previous values.
 
+        With ``only`` set to ``"put"`` or ``"delete"``, the member sends only events of that kind.
         Without a revision, the watch starts when a member accepts it, which this call waits for.
         """
-        watch = Watch(self._get_client_session(), key, end, revision, prev_kv)
+        watch = Watch(self._get_client_session(), key, end, revision, prev_kv, only)
         wait_for_reactor_job(watch._make_wait_created_job())
         return watch
 
@@ -306,6 +408,27 @@ class Client(handles.BaseClient, wrap=_wrap_as_blocking_method):
     def election(self, name: str | bytes, ttl_seconds: int = DEFAULT_LEASE_TTL_SECONDS) -> Election:
         """Return an `Election`, used to campaign for leadership under ``name`` or to observe the leader."""
         return Election(self._get_client_session, name, ttl_seconds)
+
+    def semaphore(
+        self, name: str | bytes, limit: int, ttl_seconds: int = DEFAULT_LEASE_TTL_SECONDS
+    ) -> Semaphore:
+        """Return a distributed `Semaphore` with ``limit`` slots, each held by a lease of ``ttl_seconds``."""
+        return Semaphore(self._get_client_session, name, limit, ttl_seconds)
+
+    def queue(self, name: str | bytes, ttl_seconds: int = DEFAULT_LEASE_TTL_SECONDS) -> JobQueue:
+        """Return a `JobQueue`.  The job of a dead consumer returns to it after ``ttl_seconds``."""
+        return JobQueue(self._get_client_session, name, ttl_seconds)
+
+    def register(
+        self, key: str | bytes, value: str | bytes, ttl_seconds: int = REGISTRATION_TTL_SECONDS
+    ) -> Registration:
+        """
+        Write a key and keep it in place, also after a lost lease: ``with client.register(key, value)``.
+
+        If the process dies, the key disappears after ``ttl_seconds``.
+        """
+        job = recipes.make_register_job(self._get_client_session(), key, value, ttl_seconds)
+        return Registration(job.thread, wait_for_reactor_job(job))
 
     def close(self) -> None:
         """Revoke the client's leases, stop its watches and disconnect.  Closing again does nothing."""

@@ -1,0 +1,108 @@
+"""Base classes of the ``aio`` and ``sync`` handles for queues, semaphores and registrations."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from functools import partial
+from types import FrameType
+
+from twistedetcd.bridge.handles import BaseLockOrLeadershipHandle
+from twistedetcd.bridge.session import ClientSession, PerProcessValue
+from twistedetcd.bridge.thread import ReactorJob, ReactorThread
+from twistedetcd.client.client import LEASE_REVOKE_TIMEOUT_SECONDS
+from twistedetcd.client.recipes.job_queue import Job, flatten_operations
+from twistedetcd.client.recipes.registration import Registration
+from twistedetcd.client.recipes.semaphore import HeldSemaphore
+from twistedetcd.pb.rpc_pb2 import RequestOp
+
+
+class BaseJob(BaseLockOrLeadershipHandle[Job]):
+    """Base class of the asyncio and blocking handles for a claimed job."""
+
+    def __init__(self, thread: ReactorThread, job: Job) -> None:
+        super().__init__(thread, job)
+        self.value = job.value
+
+    def _finish(self, operations: Iterable[RequestOp | Iterable[RequestOp]]) -> ReactorJob[None]:
+        finish = partial(self._lock_or_leadership.finish, flatten_operations(operations))
+        return ReactorJob(self._reactor_thread, finish)
+
+    async def _verify_held_and_release(self) -> None:
+        await self._lock_or_leadership._finish_unless_ended()
+
+
+class BaseJobQueue:
+    """Base class of the asyncio and blocking queue handles."""
+
+    def __init__(self, session: PerProcessValue[ClientSession], name: str | bytes, ttl_seconds: int) -> None:
+        self._get_client_session = session
+        self._get_reactor_queue = PerProcessValue(lambda: session().client.queue(name, ttl_seconds))
+
+    def _put(self, value: str | bytes) -> ReactorJob[bytes]:
+        return ReactorJob(self._get_client_session().thread, partial(self._get_reactor_queue().put, value))
+
+    def _take(self, timeout: float | None) -> ReactorJob[Job]:
+        take = partial(self._get_reactor_queue().take, timeout)
+        return ReactorJob(self._get_client_session().thread, take, Job.release_in_background)
+
+
+class BaseSemaphore:
+    """Base class of the asyncio and blocking semaphore handles."""
+
+    def __init__(
+        self, session: PerProcessValue[ClientSession], name: str | bytes, limit: int, ttl_seconds: int
+    ) -> None:
+        self._get_client_session = session
+        self._get_reactor_semaphore = PerProcessValue(
+            lambda: session().client.semaphore(name, limit, ttl_seconds)
+        )
+
+    def _acquire(self, timeout: float | None) -> ReactorJob[HeldSemaphore]:
+        acquire = partial(self._get_reactor_semaphore().acquire, timeout)
+        return ReactorJob(self._get_client_session().thread, acquire, HeldSemaphore.release_in_background)
+
+    def _try_acquire(self) -> ReactorJob[HeldSemaphore | None]:
+        return ReactorJob(
+            self._get_client_session().thread,
+            self._get_reactor_semaphore().try_acquire,
+            lambda held: None if held is None else held.release_in_background(),
+        )
+
+    def _leave_block(self, frame: FrameType, has_error: bool) -> HeldSemaphore | None:
+        """Return the slot of the block that ``frame`` leaves, and release any that are left over."""
+        slots = self._get_reactor_semaphore()._blocks.leave(frame, has_error)
+        for other in slots[1:]:
+            self._get_client_session().thread.submit(other.release_in_background)
+        return slots[0] if slots else None
+
+
+class BaseRegistration:
+    """Base class of the asyncio and blocking registration handles."""
+
+    def __init__(self, thread: ReactorThread, registration: Registration) -> None:
+        self.key, self.value = registration.key, registration.value
+        self._reactor_thread = thread
+        self._registration = registration
+
+    @property
+    def is_registered(self) -> bool:
+        """Whether, as far as the client knows, the key exists and belongs to this registration."""
+        return self._registration.is_registered
+
+    def _close_after_error(self) -> ReactorJob[None]:
+        """Return a job that closes the registration, without letting an outage delay an exception."""
+        thread = self._reactor_thread
+        return ReactorJob(
+            thread,
+            lambda: self._registration.close().addTimeout(
+                LEASE_REVOKE_TIMEOUT_SECONDS, thread.reactor, lambda *_: None
+            ),
+        )
+
+
+def make_register_job(
+    session: ClientSession, key: str | bytes, value: str | bytes, ttl_seconds: int
+) -> ReactorJob[Registration]:
+    """Return a job that registers a key, and removes it again if the caller has cancelled."""
+    register = partial(session.client.register, key, value, ttl_seconds)
+    return ReactorJob(session.thread, register, Registration._close_in_background)

@@ -1,0 +1,143 @@
+"""A key that exists for as long as its process runs, and is restored after a lost lease or a deletion."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from types import TracebackType
+from typing import TYPE_CHECKING
+
+from twisted.internet.defer import CancelledError, Deferred
+from twisted.internet.task import deferLater
+from twisted.logger import Logger
+from twisted.python.failure import Failure
+
+from twistedetcd.client.lease import Lease
+from twistedetcd.client.queue import call_with_retries
+from twistedetcd.client.retry import is_transient_error
+from twistedetcd.client.txn import Key, get, put
+from twistedetcd.client.waiting import require_reactor_thread
+from twistedetcd.errors import CompactedError, EtcdError, LeaseNotFoundError, SessionExpiredError
+from twistedetcd.pb.rpc_pb2 import RequestOp, TxnRequest
+
+if TYPE_CHECKING:
+    from twistedetcd.client.client import EtcdClient
+
+REGISTRATION_TTL_SECONDS = 10
+
+
+class Registration:
+    """
+    A key that the client keeps in place until `close`, or the end of an ``async with`` block.
+
+    If another client overwrites the key, it is restored only once that client's key is gone.
+
+    Attributes:
+        key: The registered key.
+        value: Its value.
+        lease: The current lease, which is replaced after it is lost.
+    """
+
+    _log = Logger()
+
+    def __init__(self, client: EtcdClient, key: bytes, value: bytes, lease: Lease, revision: int) -> None:
+        self.key, self.value, self.lease = key, value, lease
+        self._client = client
+        self._attached_lease_id = lease.id
+        """The lease that this registration last saw on the key as its own, or 0."""
+        self._is_closed = False
+        self._task = Deferred.fromCoroutine(self._keep_registered(revision))
+        self._task.addErrback(self._on_task_failure)
+
+    @classmethod
+    async def create(cls, client: EtcdClient, key: bytes, value: bytes, ttl_seconds: int) -> Registration:
+        """Write the key, replacing any other, and start to maintain it."""
+        lease = await client.lease(ttl_seconds)
+        try:
+            revision = await lease.during(call_with_retries(client, lambda: client.put(key, value, lease.id)))
+        except BaseException:
+            lease.give_up()
+            raise
+        return cls(client, key, value, lease, revision)
+
+    @property
+    def is_registered(self) -> bool:
+        """Whether, as far as the client knows, the key exists and belongs to this registration."""
+        return self._attached_lease_id == self.lease.id and not self.lease.is_over
+
+    def _should_stop(self) -> bool:
+        return self._is_closed or self._client._is_closing or self._client.channel.closed
+
+    async def _keep_registered(self, revision: int) -> None:
+        client, ttl_seconds = self._client, self.lease.ttl_seconds
+        with suppress(EtcdError):  # the loop below meets any persistent error again, and logs it
+            await self.lease.during(self._wait_for_change(revision))
+        while not self._should_stop():
+            try:
+                if self.lease.is_over:
+                    self.lease = await client.lease(ttl_seconds)
+                await self.lease.during(self._restore_and_wait_for_change())
+            except (SessionExpiredError, LeaseNotFoundError):
+                self.lease.stop()
+            except EtcdError as error:
+                if self._should_stop():
+                    return
+                if is_transient_error(error):
+                    await client.pause()
+                    continue
+                self._log.warn(
+                    "cannot maintain the registration {key!r}, retrying: {error}", key=self.key, error=error
+                )
+                await deferLater(client.clock, ttl_seconds / 3)
+
+    async def _restore_and_wait_for_change(self) -> None:
+        key, write = Key(self.key), put(self.key, self.value, self.lease.id)
+        otherwise = [get(self.key, keys_only=True)]
+        if self._attached_lease_id not in (0, self.lease.id):  # the cluster may still have the old lease
+            move = TxnRequest(compare=[key.lease == self._attached_lease_id], success=[write])
+            otherwise.insert(0, RequestOp(request_txn=move))
+        response = await self._client.txn([key.version == 0], [write], otherwise)
+        is_own = response.succeeded or response.responses[-1].response_range.kvs[0].lease == self.lease.id
+        self._attached_lease_id = self.lease.id if is_own else 0
+        await self._wait_for_change(response.header.revision)
+
+    async def _wait_for_change(self, revision: int) -> None:
+        watch = self._client.watch(self.key, revision=revision + 1)
+        try:
+            with suppress(CompactedError):  # the next transaction sees the current state
+                event = await watch.next()
+                if event is not None and event.kv.lease != self.lease.id:
+                    self._attached_lease_id = 0
+        finally:
+            watch.cancel()
+
+    def _on_task_failure(self, failure: Failure) -> None:
+        if not failure.check(CancelledError):
+            self._log.failure("stopped maintaining the registration {key!r}", failure, key=self.key)
+
+    def _stop_maintaining(self) -> None:
+        self._is_closed = True
+        self._task.cancel()
+
+    def close(self) -> Deferred[None]:
+        """
+        Remove the key, unless another client has overwritten it.
+
+        Raises:
+            EtcdError: The request failed.  The key disappears when its lease expires.
+        """
+        require_reactor_thread(self._client.clock)
+        self._stop_maintaining()
+        return self.lease.revoke()
+
+    def _close_in_background(self) -> None:
+        self._stop_maintaining()
+        self.lease.give_up()
+
+    async def __aenter__(self) -> Registration:
+        return self
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        self._stop_maintaining()
+        await self.lease.__aexit__(kind, error, trace)
