@@ -11,6 +11,7 @@ from twistedetcd.apply import request as kinds
 from twistedetcd.errors import Code
 from twistedetcd.pb.rpc_pb2 import PutRequest, PutResponse, RangeRequest, RangeResponse
 from twistedetcd.raft.types import MessageType
+from twistedetcd.server import slow_disk
 from twistedetcd.testing.checks import Refused, Unknown
 from twistedetcd.testing.packets import Packet
 from twistedetcd.testing.simulation.machine import Machine
@@ -207,6 +208,7 @@ class SlowDiskTests(MembershipScenario):
         self.assertNotIn(b"late", self.keys())
 
     def test_leader_keeps_sending_heartbeats_during_slow_syncs(self) -> None:
+        self.patch(slow_disk, "SLOW_FSYNC_SECONDS", 1.0)  # so that it does not transfer its leadership
         self.assert_put_succeeds(b"a")
         leader, term = self.leader, self.cluster.term
         leader.files.latency_function = lambda what, path: 0.8 if what.startswith("sync") else 0.0

@@ -89,6 +89,7 @@ from twistedetcd.server.revision_times import (
     RevisionTimes,
 )
 from twistedetcd.server.scheduler import CompactionQueue, Scheduler, StoreHasher
+from twistedetcd.server.slow_disk import SlowDiskMonitor
 from twistedetcd.server.stalls import MonitoredComponents, StallMonitor
 from twistedetcd.server.storage.autocompaction import AutoCompaction, CompactionRetention
 from twistedetcd.server.storage.autodefrag import AutoDefragmentation
@@ -471,6 +472,10 @@ class MemberAssembly:
             consensus.node, consensus.apply_loop, storage.committer, state.pending, clustering
         )
         stalls = StallMonitor(monitored, config.tick_seconds)
+        actions = self._host_environment.automatic_actions
+        SlowDiskMonitor(
+            clock.seconds, consensus.node, clustering, stalls, actions, config.slow_disk_leader_transfer
+        )
         return BackgroundControllers(
             leases=Leases(
                 clock, self.disk.lessor, context, election_seconds, request_timeout_seconds(config)
@@ -480,7 +485,7 @@ class MemberAssembly:
                 storage.store_hasher, consensus, alarm_controller
             ),
             stall_monitor=stalls,
-            automatic_actions=self._host_environment.automatic_actions,
+            automatic_actions=actions,
             overload_rejections=self._refused_request_counts,
             streams=StreamRegistry(clock, stalls.has_leader, election_seconds),
             watch_driver=WatchDriver(clock, state.watches, self._failure_signal),
