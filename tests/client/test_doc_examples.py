@@ -56,3 +56,12 @@ class DocExampleTests(TestCase):
             namespace = {"print": printed.append, "config": config_of(self.mktemp())}
             exec(program.replace(ENDPOINTS, repr(member.url)), namespace)
         self.assertEqual(EXPECTED_OUTPUT.findall(program), list(map(str, printed)))
+
+    def test_recipes_print_the_documented_output(self) -> None:
+        program = "\n".join(manual.programs("recipes.md"))
+        printed: list[object] = []
+        with temporary_member() as member:
+            namespace: dict[str, Any] = {"print": printed.append}
+            exec(program.replace(ENDPOINTS, repr(member.url)), namespace)
+            namespace["client"].close()
+        self.assertEqual(EXPECTED_OUTPUT.findall(program), list(map(str, printed)))
