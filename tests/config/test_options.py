@@ -35,6 +35,41 @@ class OptionTests(SynchronousTestCase):
             self.assertEqual(expected, Config.from_options(host_whitelist=hosts))
         self.assertRaises(TypeError, Config.from_options, feature_gates={"LeaseCheckpoint": True})
 
+    def test_address_and_peers_derive_the_name_urls_and_mode(self):
+        for peers in (["b:2380", "a:2380"], " A , b:2380/,", iter(["http://a:2380", "b"])):
+            config = Config.from_options(data_dir="d", address="a:2380", peers=peers)
+            self.assertEqual(
+                {"a:2380": ("http://a:2380",), "b:2380": ("http://b:2380",)}, dict(config.initial_cluster)
+            )
+        self.assertEqual(("a:2380", "auto"), (config.name, config.initial_cluster_state))
+        self.assertEqual(("http://0.0.0.0:2380",), config.listen_peer_urls)
+        self.assertEqual(("http://127.0.0.1:0",), config.listen_client_urls)
+        self.assertIn("is unauthenticated", config.warnings[0])
+
+    def test_address_follows_peer_tls_and_explicit_options_prevail(self):
+        config = Config.from_options(
+            address="[::1]:7", peers=["[::1]:7"], name="one", peer_cert_file="c", peer_key_file="k",
+            peer_trusted_ca_file="ca", listen_client_urls=iter(["http://127.0.0.1:9"]),
+        )  # fmt: skip
+        self.assertEqual(
+            ("one", ("https://[::1]:7",), ()), (config.name, config.listen_peer_urls, config.warnings)
+        )
+        self.assertEqual(("http://127.0.0.1:9",), config.advertise_client_urls)
+
+    def test_incomplete_or_conflicting_address_and_peers_are_refused(self):
+        for options in (
+            {"address": "a:1"},
+            {"peers": ["a:1"]},
+            {"address": "", "peers": ["a:1"]},
+            {"address": "a:1", "peers": ""},
+            {"address": "0.0.0.0:1", "peers": ["a:1"]},
+            {"address": "a:0", "peers": ["a:1"]},
+            {"address": "a:1", "peers": ["a:x"]},
+            {"address": "a:1", "peers": ["a:1"], "initial_cluster_state": "new"},
+            {"address": "a:1", "peers": ["a:1"], "max_learners": 0},
+        ):
+            self.assertRaises(ConfigError, Config.from_options, **options)
+
     def test_options_beside_a_config_file_are_ignored_with_a_warning(self):
         path = Path(self.mktemp())
         path.write_text("max-wals: 3")

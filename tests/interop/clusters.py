@@ -345,6 +345,11 @@ class Members:
         self._change(MEMBER_ADD, MemberAddRequest(peerURLs=[self.peer_url(name)], isLearner=learner))
         return self.make_joining(name)
 
+    def make_unlisted(self, name: str) -> Server:
+        """Create a member with the initial members' flags, which do not list it, without starting it."""
+        self._reserve_ports(name)
+        return self.make(name, self.initial_cluster_flag)
+
     def make_joining(self, name: str) -> Server:
         """Create the server of a member that has been added, without starting it."""
         known_urls = {url for member in self.members().values() for url in member.peerURLs}

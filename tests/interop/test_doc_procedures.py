@@ -14,7 +14,7 @@ from pathlib import Path
 
 from twisted.trial.unittest import SkipTest, SynchronousTestCase
 
-from tests.interop.servers import ENVIRONMENT, ID, free_ports, script
+from tests.interop.servers import ENVIRONMENT, ID, free_ports, if_long, script
 
 DOCS = Path(__file__).parents[2] / "docs"
 SECONDS_MAX = 120.0
@@ -60,6 +60,10 @@ class ProcedureTests(SynchronousTestCase):
 
     def test_clustering_page_commands_work_as_written(self) -> None:
         self.check(self.page("clustering.md"))
+
+    @if_long
+    def test_self_managing_cluster_page_commands_work_as_written(self) -> None:
+        self.check(self.page("auto-cluster.md"))
 
     def test_tls_page_commands_secure_a_cluster(self) -> None:
         self.check(self.page("tls.md"))

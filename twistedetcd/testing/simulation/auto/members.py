@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 from typing import Any
@@ -45,12 +46,12 @@ class AutoCluster(Cluster):
 
     Attributes:
         machines_by_url: The machines that each peer URL leads to, at random if there are several.
-        actions: The automatic actions of all processes.
+        action_counts: How often the processes have taken each automatic action.
     """
 
     def __init__(self, world: World, configs: Sequence[Config], flags: Sequence[str] = ()) -> None:
         self.machines_by_url: dict[str, list[AutoMachine]] = {}
-        self.actions = AutomaticActions()
+        self.action_counts = Counter[str]()
         self._histories: dict[int, RevisionHistory] = {}
         self._duplicate_count = 0
         super().__init__(world, configs, flags)
@@ -173,12 +174,14 @@ class AutoProcess(MemberProcess):
         super().__init__(machine)
         self.responder: Responder | None = None
         self._cluster = machine.cluster
+        self._actions = AutomaticActions()
+        self._actions.counts = machine.cluster.action_counts
 
     def _start_member(self) -> None:
         machine = self.machine
         random = machine.world.random(f"start {self.number} of {machine.name}")
         environment = AutoEnvironment(
-            self.clock, machine.files, random.randrange, self._send, self._listen, self._cluster.actions
+            self.clock, machine.files, random.randrange, self._send, self._listen, self._actions
         )
         opening = Deferred.fromCoroutine(open_in_auto_mode(machine.config, environment, self._open))
         opening.addErrback(self._on_startup_failure)
@@ -216,7 +219,7 @@ class AutoProcess(MemberProcess):
 
     def _build_member_host(self, joined: JoinInfo | None) -> HostEnvironment:
         host = super()._build_member_host(joined)
-        return replace(host, send_auto_request=self._send, automatic_actions=self._cluster.actions)
+        return replace(host, send_auto_request=self._send, automatic_actions=self._actions)
 
     def _exit_on_error(self, error: BaseException | None) -> None:
         if not self.has_exited:

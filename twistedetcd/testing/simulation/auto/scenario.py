@@ -81,7 +81,7 @@ class AutoSimulation(Simulation):
         result = super()._run_workload_and_verify(seconds)
         if result.passed:
             self._lose_anything(seconds)
-        result.counts.update(self.cluster.actions.counts, losses=self._losses.count)
+        result.counts.update(self.cluster.action_counts, losses=self._losses.count)
         return result
 
     def _lose_anything(self, seconds: float) -> None:

@@ -1,0 +1,28 @@
+"""
+A job queue that needs no server: each of three processes embeds a member of one self-managing cluster.
+
+    python examples/replicated_jobs.py DATA_DIR ADDRESS PEER,PEER,PEER
+
+Type a job into any process, and one of them does it.  Delete a data directory, and its process still returns.
+"""
+
+import sys
+from threading import Thread
+
+from twistedetcd import sync, txn
+from twistedetcd.errors import EtcdError, StoppedError
+
+data_dir, address, peers = sys.argv[1:]
+with sync.serve(data_dir=data_dir, address=address, peers=peers) as member:
+    jobs = member.client.queue("jobs")
+    print("ready at", member.url, flush=True)
+    Thread(target=lambda: [jobs.put(line.strip()) for line in sys.stdin], daemon=True).start()
+    while True:
+        try:
+            with jobs.take() as job:
+                job.finish(txn.put(b"done/" + job.value, job.value.upper()))
+            print("did", job.value.decode(), flush=True)
+        except StoppedError:
+            raise
+        except EtcdError as error:  # such as a timeout during an election; an unfinished job returns
+            print("retrying after:", error, file=sys.stderr)

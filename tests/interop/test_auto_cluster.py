@@ -1,0 +1,164 @@
+"""Real processes with ``--initial-cluster-state=auto`` form, grow and heal without a command."""
+
+import contextlib
+import json
+import shutil
+import subprocess
+import sys
+import urllib.error
+import urllib.request
+from itertools import count
+from pathlib import Path
+from signal import SIGTERM
+from threading import Event, Thread
+
+from tests.interop.clusters import FAST_ELECTIONS, ClusterCase
+from tests.interop.servers import ENVIRONMENT, free_ports, if_long, wait_until
+from twistedetcd import prefix, sync
+from twistedetcd.errors import EtcdError
+
+AUTO = "--initial-cluster-state=auto"
+HEALING_SECONDS_MAX = 120.0
+EXAMPLE = Path(__file__).parents[2] / "examples" / "replicated_jobs.py"
+
+
+def eventually(condition, what):
+    """Wait for a condition, which may fail while the cluster changes."""
+
+    def holds():
+        with contextlib.suppress(EtcdError):
+            return condition()
+
+    wait_until(holds, what, seconds_max=HEALING_SECONDS_MAX)
+
+
+class AutoClusterTests(ClusterCase):
+    def connect(self, names, **options):
+        client = sync.connect([self.members[name].endpoint for name in names], call_seconds=3, **options)
+        self.addCleanup(client.close)
+        return client
+
+    def test_waiting_member_names_the_silent_seed_refuses_bad_requests_and_stops_on_sigterm(self):
+        members = self.create_cluster(flags=[AUTO], tls=False)
+        members["m1"].run()
+        wait_until(
+            lambda: members.peer_url("m3") + " gives no" in members["m1"].log.read_text(), "the log line"
+        )
+        self.assertIn("is unauthenticated", members["m1"].log.read_text())
+
+        def post(kind, body, content_type="application/json"):
+            url = f"{members.peer_url('m1')}/auto-cluster/{kind}"
+            opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+            with opener.open(urllib.request.Request(url, body, {"Content-Type": content_type})) as response:
+                return json.load(response)
+
+        self.assertIn(post("status", b"{}")["state"], ("starting", "empty"))
+        for arguments in (("status", b"{"), ("change", b"{}"), ("status", b"{}", "text/plain")):
+            with self.assertRaises(urllib.error.HTTPError, post, *arguments) as refusal:
+                self.assertEqual(400, refusal.code)
+        self.assertEqual(-SIGTERM, members["m1"].stop())
+
+    def test_seeds_form_a_cluster_over_mutual_tls(self):
+        self.create_cluster(flags=[AUTO, *FAST_ELECTIONS]).start()
+        self.assertEqual([False] * 3, [member.isLearner for member in self.members.members().values()])
+        self.assertNotIn("is unauthenticated", self.members["m1"].log.read_text())
+
+    @if_long
+    def test_cluster_with_users_grows_to_five_and_replaces_each_wiped_member_under_load(self):
+        members = self.create_cluster(
+            flags=[AUTO, "--bcrypt-cost=4", "--snapshot-count=500", "--snapshot-catchup-entries=50"]
+        )
+        members.start()
+        setup = self.connect(members.servers)
+        setup.add_user("root", "secret")
+        setup.grant_role("root", "root")
+        setup.enable_auth()
+        for name in ("m4", "m5"):
+            members.make_unlisted(name)
+        login = {"user": "root", "password": "secret"}
+        acknowledged, stopped = [], Event()
+
+        def write(name, client):
+            for number in count():
+                with contextlib.suppress(EtcdError):
+                    client.put(f"load/{name}-{number}", "x")
+                    acknowledged.append(f"load/{name}-{number}".encode())
+                if stopped.wait(0.01):
+                    return
+
+        clients = {name: self.connect([name], **login) for name in members.servers}
+        writers = [Thread(target=write, args=pair) for pair in clients.items()]
+        for writer in writers:
+            writer.start()
+            self.addCleanup(writer.join)
+        self.addCleanup(stopped.set)
+
+        def voter_ids(name):
+            return {one.name: one.ID for one in clients[name].members() if not one.isLearner}
+
+        for name in ("m4", "m5"):
+            members[name].run()
+        eventually(lambda: len(voter_ids("m1")) == 5, "five voters")
+        for name in members.servers:
+            old_ids = voter_ids("m1")
+            members.kill(name)
+            members.wipe(name)
+            members[name].run()
+            eventually(lambda name=name: len(voter_ids(name)) == 5, f"{name} to be a voter")
+            self.assertEqual([name], [one for one, new in voter_ids(name).items() if new != old_ids[one]])
+        stopped.set()
+        for writer in writers:
+            writer.join()
+        self.assertGreater(len(acknowledged), 1000)
+        for client in clients.values():
+            self.assertLessEqual(set(acknowledged), {item.key for item in client.range(*prefix("load/")).kvs})
+
+
+class ExampleTests(ClusterCase):
+    def start(self, address):
+        command = [sys.executable, EXAMPLE, self.directory / address, address, ",".join(self.addresses)]
+        with (self.directory / f"{address}.out").open("w") as output:
+            process = subprocess.Popen(
+                command, stdin=subprocess.PIPE, stdout=output, stderr=output, env=ENVIRONMENT
+            )
+        self.addCleanup(process.communicate)
+        self.addCleanup(process.kill)
+        self.processes[address] = process
+
+    def connect(self, address):
+        output = self.directory / f"{address}.out"
+        eventually(lambda: "ready at" in output.read_text(), f"{address} to be ready")
+        client = sync.connect(output.read_text().partition("ready at")[2].split()[0])
+        self.addCleanup(client.close)
+        return client
+
+    def submit(self, address, *jobs):
+        self.processes[address].stdin.write("".join(f"{job}\n" for job in jobs).encode())
+        self.processes[address].stdin.flush()
+
+    @if_long
+    def test_jobs_survive_the_loss_of_the_leaders_data(self):
+        self.directory, self.processes = Path(self.mktemp()).absolute(), {}
+        self.directory.mkdir()
+        self.addresses = [f"127.0.0.1:{port}" for port in free_ports(3)]
+        for address in self.addresses:
+            self.start(address)
+        clients = {address: self.connect(address) for address in self.addresses}
+        statuses = {address: client.status() for address, client in clients.items()}
+        [leader] = [
+            address for address, status in statuses.items() if status.leader == status.header.member_id
+        ]
+        survivor = next(address for address in self.addresses if address != leader)
+        self.submit(leader, "before")
+        eventually(lambda: clients[survivor].get("done/before"), "the first job")
+        for number in range(200):
+            clients[survivor].queue("jobs").put(f"job{number}")
+        self.processes[leader].kill()
+        self.processes[leader].wait()
+        shutil.rmtree(self.directory / leader)
+        self.start(leader)
+        returned = self.connect(leader)
+        self.submit(leader, "after")
+        eventually(lambda: len(returned.range(*prefix("done/")).kvs) == 202, "every job")
+        self.assertEqual({1}, {item.version for item in returned.range(*prefix("done/")).kvs})
+        self.assertNotEqual(statuses[leader].header.member_id, returned.status().header.member_id)
