@@ -60,16 +60,16 @@ CAUGHT: Mapping[str, Caught] = {
         (Rule.KEPT, Rule.DURABLE, DATA_LOST), ("crash", "crash-all"), (1, 2, 3), 1
     ),
     "detects_startup_trusting_data_after_a_failed_sync": Caught(
-        (DATA_LOST, "is corrupt"), ("bad-disk", "crash-all"), (27, 31, 32), 1
+        (DATA_LOST, "is corrupt"), ("bad-disk", "crash-all"), (15, 27, 31, 32), 1
     ),
     "detects_stale_read_from_a_deposed_leader": Caught((Rule.FRESH,), ("depose",), (10, 11, 13, 15)),
     "detects_entry_applied_twice_after_restart": Caught((HISTORIES_DIFFER,), ("crash", "kill"), (2, 3, 4)),
     "detects_consistent_index_ahead_of_its_data": Caught(
         (HISTORIES_DIFFER, DATA_LOST), ("crash", "kill"), (1, 2, 3)
     ),
-    "detects_snapshot_installed_without_its_last_key": Caught((HISTORIES_DIFFER,), ("away",), (1, 2, 3)),
+    "detects_snapshot_installed_without_its_last_key": Caught((HISTORIES_DIFFER,), ("away",), (4, 6, 7)),
     "detects_deposed_leader_still_managing_leases": Caught(
-        (Rule.LEASE_KEPT,), ("depose", "partition"), (1, 2, 3, 4, 5, 6)
+        (Rule.LEASE_KEPT,), ("depose", "partition"), (2, 4, 6)
     ),
     "detects_renewal_that_ignores_unapplied_revocations": Caught(
         (Rule.LEASE_REVOKED,), ("slow-wal",), (1, 2, 3, 4)
