@@ -61,7 +61,8 @@ class FailureTests(SynchronousTestCase):
 
     def test_leader_crash_fails_forwarded_writes_with_the_documented_error(self) -> None:
         self.start_cluster(3)
-        clients = [self.cluster.client() for _ in range(8)]  # at any member
+        # Each client picks a member at random, and some write must be in flight through a follower.
+        clients = [self.cluster.client() for _ in range(30)]
         for client in clients:
             self.cluster.result(client.get(b"a"))
         waiting = [client.put(b"a", b"2") for client in clients]

@@ -425,7 +425,7 @@ class SeedRuleTests(SynchronousTestCase):
 class RandomHistoryTests(SynchronousTestCase):
     """`make simulate ARGS=--auto` runs more seeds."""
 
-    def find_broken(self, seeds, kinds=("crash", "partition")):
+    def find_broken(self, seeds, kinds=("away", "partition")):
         results = (run_in_auto_mode(seed, 25, 3, kinds) for seed in seeds)
         return next((describe(result) for result in results if not result.passed), None)
 

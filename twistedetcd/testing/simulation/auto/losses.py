@@ -10,6 +10,7 @@ from twistedetcd.files.data_directory import DataDirectory
 from twistedetcd.raft.types import ConfState
 from twistedetcd.server.bootstrap import read_consistent_index
 from twistedetcd.testing.simulation.auto.members import AutoCluster, AutoMachine
+from twistedetcd.testing.simulation.machine import Machine
 from twistedetcd.testing.simulation.process import MemberProcess
 
 OBSERVATION_INTERVAL_SECONDS = 0.25
@@ -19,7 +20,7 @@ MEAN_LOSS_INTERVALS_SECONDS = (3.0, 8.0, 20.0)
 
 class DataLedger:
     """
-    Knows which members have their data, and reports two clusters that could work at the same time.
+    Knows which members have their data, and reports a cluster that should not have formed.
 
     Attributes:
         intact_ids: The members that have run, and have not lost their data.
@@ -41,9 +42,21 @@ class DataLedger:
         return len(self._latest_by_cluster)
 
     def _on_assembled(self, process: MemberProcess) -> None:
+        assert process.assembly is not None
+        if process.assembly.member.cluster_id not in self._latest_by_cluster:
+            self._check_seeds_are_empty(process.machine)
         if process.machine.member_id not in self._seen_ids:
             self._seen_ids.add(process.machine.member_id)
             self.intact_ids.add(process.machine.member_id)
+        self._observe()
+
+    def _check_seeds_are_empty(self, first: Machine) -> None:
+        urls = first.config.initial_advertise_peer_urls
+        if any(one.config.initial_advertise_peer_urls == urls for one in self._cluster.retired):
+            return  # a duplicate may have formed a cluster since this one was decided
+        for seed in self._cluster.machines[: len(first.config.initial_cluster)]:
+            if seed.member_id in self.intact_ids:
+                self._cluster.world.problem(first.name, f"formed a cluster although {seed.name} has data")
 
     def _observe_periodically(self) -> None:
         self._cluster.world.clock.callLater(OBSERVATION_INTERVAL_SECONDS, self._observe_periodically)
@@ -125,10 +138,17 @@ class DataLosses:
             random.choice((self.wipe, self._damage, self.duplicate))(machine)
 
     def wipe(self, machine: AutoMachine) -> None:
-        """Give a machine an empty disk, and sometimes cut its power during one of its next steps."""
+        """Give a machine an empty disk; sometimes also isolate it, or cut its power at a later step."""
         self._ledger.intact_ids.discard(machine.member_id)
         machine.wipe()
         self._sometimes_cut_power(machine)
+        if self._random.random() < 0.3:
+            network = self._cluster.world.network
+            machine.note("is cut off")
+            network.partition(
+                [machine.member_id], [one.member_id for one in self._cluster.machines if one is not machine]
+            )
+            self._cluster.world.clock.callLater(self._random.uniform(1.0, 25.0), network.heal)
 
     def _damage(self, machine: AutoMachine) -> None:
         if machine.member_id not in self._ledger.intact_ids:

@@ -5,7 +5,7 @@ One run of a self-managing cluster, in three phases.
 2. The usual workload runs, and members also lose their data, but never a quorum.  The cluster must return to
    full strength, and its history must pass every check.
 3. Any member loses its data, all seeds at once included.  Nothing need recover, but the members of one
-   cluster must not diverge, and no cluster may form beside one that could still work.
+   cluster must not diverge, and no cluster may form while a seed has data or another cluster could work.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from twistedetcd.testing.simulation.auto.members import AutoCluster, AutoMachine
 from twistedetcd.testing.simulation.nemesis import FAULT_KINDS, Nemesis
 from twistedetcd.testing.simulation.run import DEFAULT_DURATION_SECONDS, Simulation, SimulationResult
 
-FORMING_FAULTS = ("crash", "crash-all", "kill", "pause", "partition", "network", "bad-disk")
+FORMING_FAULTS = ("crash", "away", "crash-all", "kill", "pause", "partition", "network", "bad-disk")
 FORMING_SECONDS_MAX = 25.0
 FULL_STRENGTH_TIMEOUT_SECONDS = 180.0
 WRITE_INTERVAL_SECONDS = 0.5
