@@ -14,7 +14,7 @@ import time
 from types import SimpleNamespace
 from typing import Any
 
-from twisted.application.service import Application, IServiceMaker, MultiService
+from twisted.application.service import Application, IServiceMaker, MultiService, Service
 from twisted.internet import reactor
 from twisted.internet.defer import Deferred, fail
 from twisted.internet.error import ReactorNotRunning
@@ -196,6 +196,7 @@ class ProcessTests(TapCase):
         self.patch(reactor, "callWhenRunning", lambda stop: stop())
         self.patch(reactor, "stop", lambda: exit_actions.append("stop"))
         self.patch(tap.yielding, "is_standalone_process", False)
+        self.patch(tap, "ReactorWatchdog", lambda reactor, limit_seconds: Service())
         for name in ("dump_threads_on_sigquit", "ignore_signals"):
             self.patch(tap, name, lambda: None)
         self.addCleanup(signal.signal, signal.SIGINT, signal.getsignal(signal.SIGINT))
@@ -232,7 +233,7 @@ class ProcessTests(TapCase):
         for served in (False, True):
             process, exit_actions = self.process()
             if served:
-                process._etcd_service.ready.callback(None)
+                process._etcd_service._ready_signal.fire()
             process._etcd_service._handle_fatal_error(Failure(MemberError("the disk is full")))
             self.assertEqual([tap._flush_and_exit_with_failure, "stop"], exit_actions)
         statuses: list[int] = []
@@ -242,7 +243,7 @@ class ProcessTests(TapCase):
 
     def test_member_removed_while_serving_logs_the_reason_and_exits_with_0(self) -> None:
         process, exit_actions = self.process()
-        process._etcd_service.ready.callback(None)
+        process._etcd_service._ready_signal.fire()
         with capturedLogs() as logged:
             process._etcd_service._handle_fatal_error(Failure(MemberRemovedError()))
         self.assertEqual(["stop"], exit_actions)
@@ -337,7 +338,7 @@ class ProcessTests(TapCase):
         self.patch(process._etcd_service, "stopService", lambda: stopped)
         process.startService()
         self.assertEqual([], manager.received())
-        process._etcd_service.ready.callback(None)
+        process._etcd_service._ready_signal.fire()
         self.assertEqual(["READY=1"], manager.received())
         process.stopService()
         self.assertEqual(["STOPPING=1"], manager.received())
@@ -355,7 +356,7 @@ class ProcessTests(TapCase):
             self.patch(gc, name, lambda *_, name=name: done.append(name))
         process, _ = self.process()
         self.assertEqual([], done)
-        process._etcd_service.ready.callback(None)
+        process._etcd_service._ready_signal.fire()
         self.assertEqual(["collect", "freeze", "set_threshold"], done)
 
     def test_console_script_runs_twistd_in_foreground_without_pidfile(self) -> None:

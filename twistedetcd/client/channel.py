@@ -12,6 +12,7 @@ import random
 import warnings
 import weakref
 from collections.abc import Callable, Coroutine, Iterable, Sequence
+from functools import partial
 from typing import Any, NamedTuple
 
 from twisted.internet.defer import CancelledError, Deferred, fail
@@ -491,9 +492,12 @@ def connect(
             release_clock_callback()
             on_dropped()
 
+    # A fake clock has no threads.
+    call_in_reactor = getattr(reactor, "callFromThread", None) or partial(reactor.callLater, 0)
+
     def close_dropped_channel() -> None:  # in any thread
         if os.getpid() == pid:  # a forked child leaves its parent's connections alone
-            reactor.callFromThread(lambda: Deferred.fromCoroutine(close_connections()))
+            call_in_reactor(lambda: Deferred.fromCoroutine(close_connections()))
             message = f"unclosed etcd client for {names}: call close(), or use a with block"
             warnings.warn(message, ResourceWarning, stacklevel=3)
 
