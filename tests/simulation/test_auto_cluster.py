@@ -9,6 +9,7 @@ from tests.interop.servers import if_long
 from tests.simulation.members import MembershipScenario
 from twistedetcd.cluster.member import Member, member_id
 from twistedetcd.files.data_directory import DataDirectory
+from twistedetcd.files.identity import read_identity, write_identity
 from twistedetcd.pb.rpc_pb2 import MemberRemoveRequest, MemberRemoveResponse, PutRequest, PutResponse
 from twistedetcd.server.auto import admission, promotion
 from twistedetcd.server.auto.messages import (
@@ -75,6 +76,9 @@ class AutoScenario(MembershipScenario):
             )
 
         self.wait_until(has_voters, 120)
+
+    def directory(self, machine):
+        return DataDirectory(machine.config.data_dir, machine.config.wal_dir, machine.files)
 
     def listed(self):
         return self.assembly(self.leader).member.cluster.members
@@ -201,6 +205,14 @@ class ReplacementTests(AutoScenario):
         self.assert_replaced(duplicate, duplicate.member_id)
         self.assertEqual({}, actions.pending)
 
+    def test_copy_of_a_directory_from_before_its_wal_does_not_take_the_place_again(self):
+        self.form()
+        machine, old_id = self.followers[0], self.followers[0].member_id
+        unused = read_identity(self.directory(machine))._replace(owner=None, peers={})
+        machine.wipe()
+        write_identity(self.directory(machine), unused)
+        self.assert_replaced(machine, old_id)
+
     def test_late_request_cannot_remove_the_replacement(self):
         self.form()
         machine = self.followers[0]
@@ -275,9 +287,6 @@ class ReplacementTests(AutoScenario):
 
 
 class DamageTests(AutoScenario):
-    def directory(self, machine):
-        return DataDirectory(machine.config.data_dir, machine.config.wal_dir, machine.files)
-
     def lose_wal(self, machine):
         machine.files.remove_directory(self.directory(machine).wal)
         machine.files.sync_directory(self.directory(machine).wal_parent_directory)
@@ -363,6 +372,17 @@ class GrowingTests(AutoScenario):
             fourth.resume()
         self.assertEqual(0, self.counts["promote"])
         self.wait_for_voters(4)
+
+    def test_copy_of_a_directory_does_not_take_the_place_at_another_url(self):
+        fourth, fifth = self.machines[3:]
+        self.start(fifth)
+        self.wait_until(lambda: self.counts["add_learner"], 30)
+        self.crash_and_hold(fourth)
+        write_identity(self.directory(fifth), read_identity(self.directory(fourth))._replace(owner=None))
+        fifth.is_restart_disabled = False
+        self.run_for(15)
+        self.assertFalse(fifth.is_serving)
+        self.assert_logged("is a copy")
 
     def test_seeds_that_a_member_dials_do_not_form_a_second_cluster(self):
         self.form()

@@ -163,6 +163,8 @@ class Enrollment:
         identity = self._record.identity
         local_id = derive_member_id(identity)
         for status in members.values():
+            self._drop_copied_identity((*status.members, *status.initial_members))
+        for status in members.values():
             if any(member.id == local_id for member in status.initial_members):
                 return self._join_as(status.cluster_id, status.initial_members, is_initial=True)
         for status in members.values():
@@ -175,7 +177,21 @@ class Enrollment:
         response = await self._client.change(urls, request)
         if response.outcome == Outcome.REMOVED:
             raise MemberRemovedError
+        self._drop_copied_identity(response.members)
         return self._join_as(status.cluster_id, response.members)
+
+    def _drop_copied_identity(self, members: tuple[Member, ...]) -> None:
+        """Take a new identity and raise `MustWait` if this one's member has started, or is elsewhere."""
+        local_id = derive_member_id(self._record.identity)
+        for member in members:
+            if member.id == local_id and (
+                member.client_urls or not are_equivalent_urls(member.peer_urls, self._client.local_urls)
+            ):
+                self._save(new_identity(self._environment.randrange))
+                raise MustWait(
+                    f"this empty data directory is a copy of that of member {local_id:x} at "
+                    f"{','.join(member.peer_urls)}; continuing with a new identity"
+                )
 
     def _join_as(self, cluster: int, members: tuple[Member, ...], is_initial: bool = False) -> JoinInfo:
         place = self._take_place(cluster, members, is_initial)
