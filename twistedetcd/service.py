@@ -60,7 +60,7 @@ from twistedetcd.startup.advertising import default_route_address, with_advertis
 from twistedetcd.startup.assembly import MemberAssembly
 from twistedetcd.startup.auto.network import AutoNetwork
 from twistedetcd.startup.auto.opening import open_in_auto_mode, record_damage_for_next_start
-from twistedetcd.startup.auto.waiting import AutoEnvironment, WaitingResponder
+from twistedetcd.startup.auto.waiting import AutoEnvironment
 from twistedetcd.startup.backend_selection import open_backend
 from twistedetcd.startup.clientports import ClientPorts, connections_max
 from twistedetcd.startup.disk import is_data_locked_error, is_first_start, log_options
@@ -122,7 +122,8 @@ class EtcdService(MultiService):
         keeps_relative_paths: Set by a program that never changes its working directory, so that logs and
             errors show paths as they were typed.  Otherwise the first start makes them absolute.
         on_waiting: Called before each startup step that can wait indefinitely, with what it waits for:
-            ``"discovery"``, ``"lock"`` or ``"quorum"``.  The member has not opened client or peer ports yet.
+            ``"discovery"``, ``"seeds"``, ``"lock"``, ``"quorum"`` or ``"promotion"``.  Only before the last
+            has the member opened its client and peer ports.
     """
 
     _log = Logger()
@@ -294,6 +295,8 @@ class EtcdService(MultiService):
         if self._auto_membership is not None:
             # A learner refuses nearly every call.
             self._promotion = self._auto_membership.promotion.when_promoted()
+            if not self._promotion.called:
+                self.on_waiting("promotion")
             try:
                 await self._promotion
             finally:
@@ -307,14 +310,15 @@ class EtcdService(MultiService):
         if is_first_start(self._config, LocalFiles()):
             self._config = with_advertise_address(self._config, default_route_address)
         network = AutoNetwork(self._config, self._reactor)
-
-        def listen(responder: WaitingResponder) -> Callable[[], Deferred[Any]]:
-            self.on_waiting("discovery")
-            return network.listen(responder)
-
         randrange = random.SystemRandom().randrange
         environment = AutoEnvironment(
-            self._reactor, LocalFiles(), randrange, network.send, listen, self._automatic_actions
+            self._reactor,
+            LocalFiles(),
+            randrange,
+            network.send,
+            network.listen,
+            self._automatic_actions,
+            self.on_waiting,
         )
         try:
             return await open_in_auto_mode(self._config, environment, self._open_when_unlocked)

@@ -278,6 +278,8 @@ class MemberProcess(StandaloneProcess):
         """
         from twisted.internet import reactor
 
+        if awaited == "promotion":
+            return  # The ports are open, and the wait for a quorum has set the limit.
         config = self._config
         if awaited != "lock":  # The process that holds the lock probably holds the ports too.
             # Client ports are opened only once there is a quorum, which may be much later.

@@ -15,7 +15,9 @@ from threading import Event, Thread
 from tests.interop.clusters import FAST_ELECTIONS, ClusterCase
 from tests.interop.servers import ENVIRONMENT, free_ports, if_long, wait_until
 from twistedetcd import prefix, sync
-from twistedetcd.errors import EtcdError
+from twistedetcd.errors import EtcdError, MemberError
+from twistedetcd.files.data_directory import DataDirectory
+from twistedetcd.files.local import LocalFiles
 
 AUTO = "--initial-cluster-state=auto"
 HEALING_SECONDS_MAX = 120.0
@@ -57,6 +59,28 @@ class AutoClusterTests(ClusterCase):
             with self.assertRaises(urllib.error.HTTPError, post, *arguments) as refusal:
                 self.assertEqual(400, refusal.code)
         self.assertEqual(-SIGTERM, members["m1"].stop())
+
+    def test_startup_timeout_names_the_seeds_or_the_lock_that_it_waited_for(self):
+        peers = [f"127.0.0.1:{port}" for port in free_ports(2)]
+        options = {"data_dir": self.mktemp(), "address": peers[0], "peers": peers, "timeout": 0.2}
+        with self.assertRaisesRegex(MemberError, "waiting for the seeds"), sync.serve(**options):
+            pass
+        with contextlib.closing(
+            LocalFiles().open(DataDirectory(options["data_dir"]).enrollment_lock_path)
+        ) as lock:
+            lock.lock()
+            with self.assertRaisesRegex(MemberError, "uses its data directory"), sync.serve(**options):
+                pass
+
+    @if_long
+    def test_startup_timeout_of_a_learner_names_its_promotion(self):
+        seed, other = (f"127.0.0.1:{port}" for port in free_ports(2))
+        with (
+            sync.serve(data_dir=self.mktemp(), address=seed, peers=[seed]),
+            self.assertRaisesRegex(MemberError, "to be promoted"),
+            sync.serve(data_dir=self.mktemp(), address=other, peers=[seed], timeout=9),
+        ):
+            pass
 
     def test_seeds_form_a_cluster_over_mutual_tls(self):
         self.create_cluster(flags=[AUTO, *FAST_ELECTIONS]).start()

@@ -132,4 +132,5 @@ async def _lock(directory: DataDirectory, environment: AutoEnvironment) -> IFile
         if not has_logged:
             has_logged = True
             _log.warn("data directory {path} is in use by another process; waiting", path=directory.path)
+            environment.on_waiting("lock")
         await deferLater(environment.clock, RETRY_SECONDS)

@@ -56,6 +56,8 @@ class AutoEnvironment(NamedTuple):
     listen: Callable[[WaitingResponder], Callable[[], Deferred[object]]]
     """Serves the peer URLs, or raises `MemberError`.  Returns a function that closes them again."""
     actions: AutomaticActions
+    on_waiting: Callable[[str], None] = lambda step: None
+    """Called with ``"lock"`` or ``"seeds"`` before the member waits for them."""
 
 
 class SeedClient:
@@ -81,6 +83,7 @@ class SeedClient:
     @asynccontextmanager
     async def listening(self, responder: WaitingResponder) -> AsyncIterator[None]:
         """Serve the peer URLs for the duration of the context."""
+        self._environment.on_waiting("seeds")
         stop = self._environment.listen(responder)
         try:
             yield
