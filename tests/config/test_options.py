@@ -56,6 +56,11 @@ class OptionTests(SynchronousTestCase):
         )
         self.assertEqual(("http://127.0.0.1:9",), config.advertise_client_urls)
 
+    def test_auto_mode_without_seeds_is_refused(self):
+        for options in ({}, {"initial_cluster": ""}):
+            with self.assertRaisesRegex(ConfigError, "needs its seeds"):
+                Config.from_options(initial_cluster_state="auto", **options)
+
     def test_incomplete_or_conflicting_address_and_peers_are_refused(self):
         for options in (
             {"address": "a:1"},

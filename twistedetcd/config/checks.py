@@ -67,18 +67,19 @@ def validate_config_fields(fields: dict[str, Any], warnings: list[str]) -> None:
     parse_compaction_retention(fields["auto_compaction_mode"], fields["auto_compaction_retention"])
     fields["data_dir"] = fields["data_dir"] or f"{fields['name']}.etcd"
     fields["wal_dir"] = fields["wal_dir"] or None
-    fields["initial_cluster"] = MappingProxyType(_initial_peer_urls_by_name(fields, warnings))
     if fields["initial_cluster_state"] == "auto":
         _check_auto_cluster_flags(fields, warnings)
+    fields["initial_cluster"] = MappingProxyType(_initial_peer_urls_by_name(fields, warnings))
 
 
 _CORS_ORIGIN_PATTERN = re.compile(r"[a-z][a-z0-9+.-]*://[^/\s]+", re.IGNORECASE)
 
 
 def _check_auto_cluster_flags(fields: Mapping[str, Any], warnings: list[str]) -> None:
-    if not fields["initial_cluster"]:
+    if not _parse_initial_cluster(fields["initial_cluster"]):  # each member would be its own only seed
         raise ConfigError(
-            "--initial-cluster-state=auto needs its seeds in --initial-cluster, not from discovery"
+            "--initial-cluster-state=auto needs its seeds in --initial-cluster, also with existing data; "
+            "it does not use discovery"
         )
     if fields["max_learners"] < 1:
         raise ConfigError(
