@@ -12,6 +12,8 @@ from pathlib import Path
 from signal import SIGTERM
 from threading import Event, Thread
 
+from twisted.logger import formatEvent, globalLogPublisher
+
 from tests.interop.clusters import FAST_ELECTIONS, ClusterCase
 from tests.interop.servers import ENVIRONMENT, free_ports, if_long, wait_until
 from twistedetcd import prefix, sync
@@ -71,6 +73,17 @@ class AutoClusterTests(ClusterCase):
             lock.lock()
             with self.assertRaisesRegex(MemberError, "uses its data directory"), sync.serve(**options):
                 pass
+
+    def test_polling_the_seeds_does_not_log_each_connection(self):
+        peers, events = [f"127.0.0.1:{port}" for port in free_ports(2)], []
+        globalLogPublisher.addObserver(events.append)
+        self.addCleanup(globalLogPublisher.removeObserver, events.append)
+        with (
+            self.assertRaisesRegex(MemberError, "not ready"),
+            sync.serve(data_dir=self.mktemp(), address=peers[0], peers=peers, timeout=0.3),
+        ):
+            pass
+        self.assertEqual([], [line for line in map(formatEvent, events) if "ing factory" in line])
 
     @if_long
     def test_startup_timeout_of_a_learner_names_its_promotion(self):

@@ -62,13 +62,25 @@ def _make_timeout_failure(result: object, seconds: float) -> Failure:
     return Failure(HTTPRequestError(f"no response within {seconds:g} s"))
 
 
+@implementer(IStreamClientEndpoint)
+class _QuietEndpoint:
+    """Keeps Twisted from logging the start and stop of each connection's factory."""
+
+    def __init__(self, endpoint: IStreamClientEndpoint) -> None:
+        self._endpoint = endpoint
+
+    def connect(self, protocolFactory: Any) -> Deferred[Any]:
+        protocolFactory.noisy = False
+        return self._endpoint.connect(protocolFactory)
+
+
 @implementer(IAgentEndpointFactory)
 class _AgentEndpointFactory:
     def __init__(self, endpoint: Callable[[str], IStreamClientEndpoint]) -> None:
         self._endpoint_for_url = endpoint
 
     def endpointForURI(self, uri: URI) -> IStreamClientEndpoint:
-        return self._endpoint_for_url(uri.toBytes().decode())
+        return _QuietEndpoint(self._endpoint_for_url(uri.toBytes().decode()))
 
 
 class HTTPClient:
