@@ -13,6 +13,7 @@ from twistedetcd.backends.checksummed import ChecksummedBackend
 from twistedetcd.backends.lmdb import LMDBBackend
 from twistedetcd.backends.memory import MemoryBackend
 from twistedetcd.errors import StoreDamagedError
+from twistedetcd.record_checksum import RecordChecksum
 from twistedetcd.schema import (
     AUTH,
     AUTH_REVISION,
@@ -88,6 +89,15 @@ class MemoryTests(SynchronousTestCase):
             )
             self.restart()
         self.assert_intact_and_protected()
+
+    def test_revisions_that_the_caller_has_read_are_not_read_again(self):
+        revisions = RecordChecksum()
+        pairs = list(revisions.add_revisions_reading_ahead(iter(RECORDS.items())))
+        self.assertEqual(list(RECORDS.items()), pairs)
+        self.store.write({KEY: {b"007": b"damaged"}})
+        self.backend.verify(revisions)
+        self.store.write({LEASE: {b"1": b"damaged"}})
+        self.assertRaises(StoreDamagedError, self.backend.verify, revisions)
 
     def test_changed_missing_added_and_moved_records_are_damage(self):
         for damage, repair in (

@@ -17,8 +17,8 @@ damage.  It therefore carries a *stamp*, a hash of the store's position, and cou
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
-from dataclasses import dataclass
-from itertools import islice
+from dataclasses import dataclass, replace
+from itertools import chain, islice
 from struct import Struct
 from typing import Final
 
@@ -33,6 +33,7 @@ from twistedetcd.schema import (
     FINISHED_COMPACTION_KEY,
     FIRST_AUTH_REVISION,
     INSTALLING_SNAPSHOT_INDEX,
+    KEY,
     META,
     RECORD_CHECKSUM,
     SCHEDULED_COMPACTION_KEY,
@@ -52,6 +53,7 @@ POSITION_KEYS: Final = (
 
 _STORED_FORMAT: Final = Struct(">IQQ")  # stamp, count, total
 _BUFFERED_BYTES_MAX: Final = 256 * 1024
+_READ_AHEAD_RECORDS: Final = 32  # few enough to be still in the CPU's cache when they are indexed
 _UINT64_MASK: Final = (1 << 64) - 1
 
 Pair = tuple[bytes, bytes]
@@ -69,14 +71,6 @@ class RecordChecksum:
 
     count: int = 0
     total: int = 0
-
-    @classmethod
-    def of_store(cls, view: IReadTransaction) -> RecordChecksum:
-        """Read all records and return their checksum.  Blocks."""
-        checksum = cls()
-        for bucket in view.buckets():
-            checksum.add(bucket, view.range(bucket, b"", None))
-        return checksum
 
     def add(self, bucket: bytes, pairs: Iterable[Pair], sign: int = 1) -> None:
         """Add records of a bucket, or subtract them if ``sign`` is -1."""
@@ -104,6 +98,20 @@ class RecordChecksum:
                 seen, size = [], 0
         self.add(bucket, seen)
 
+    def add_revisions_reading_ahead(self, pairs: Iterator[Pair]) -> Iterator[Pair]:
+        """
+        Like `add_while_iterating` for the ``key`` bucket, but without a Python loop over the records.
+
+        The records in memory are limited in number and not in bytes, so this is only for startup.
+        """
+
+        def parts() -> Iterator[list[Pair]]:
+            while part := list(islice(pairs, _READ_AHEAD_RECORDS)):
+                self.add(KEY, part)
+                yield part
+
+        return chain.from_iterable(parts())
+
     def encode(self, position: Position) -> bytes:
         """Return the value to store in the batch that leaves the store at ``position``."""
         return _STORED_FORMAT.pack(_stamp(position), self.count, self.total)
@@ -124,9 +132,18 @@ class RecordChecksum:
         )
 
 
-def verify_store(view: IReadTransaction, path: str) -> RecordChecksum:
-    """Read all records of the store at ``path``; return their checksum or raise `StoreDamagedError`."""
-    checksum = RecordChecksum.of_store(view)
+def verify_store(
+    view: IReadTransaction, path: str, revisions: RecordChecksum | None = None
+) -> RecordChecksum:
+    """
+    Read all records of the store at ``path``; return their checksum or raise `StoreDamagedError`.
+
+    ``revisions`` is the checksum of the whole ``key`` bucket, if the caller has just read that.
+    """
+    checksum = RecordChecksum() if revisions is None else replace(revisions)
+    for bucket in view.buckets():
+        if revisions is None or bucket != KEY:
+            checksum.add(bucket, view.range(bucket, b"", None))
     checksum.verify(view, path)
     return checksum
 

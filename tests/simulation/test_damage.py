@@ -43,6 +43,9 @@ class DamageTests(MembershipScenario):
     def test_member_with_a_damaged_lease_does_not_start(self):
         self.assert_stopped_for_damage(self.restart_after(lambda one: one.flip_bit_in_store(LEASE)), "snap")
 
+    def test_record_that_cannot_be_loaded_is_reported_as_damage(self):
+        self.assert_stopped_for_damage(self.restart_after(lambda one: one.flip_bit_in_store(MEMBERS)), "snap")
+
     def test_member_with_a_damaged_wal_does_not_start(self):
         self.assert_stopped_for_damage(self.restart_after(lambda one: one.flip_bit_in_wal()), ".wal")
 

@@ -18,7 +18,7 @@ from twistedetcd.cluster.members import Cluster
 from twistedetcd.cluster.roster import LEARNERS_MAX
 from twistedetcd.interfaces import Work
 from twistedetcd.lease.lessor import Lessor
-from twistedetcd.mvcc.store import COMPACTION_BATCH_SIZE, Store
+from twistedetcd.mvcc.store import COMPACTION_BATCH_SIZE, RecordObserver, Store
 from twistedetcd.mvcc.write_buffer import WriteBuffer
 from twistedetcd.util.work import SLICE_KEYS
 
@@ -56,12 +56,14 @@ class ReplicatedState:
         self.alarms.restore()
 
 
-def load_state(pending: WriteBuffer, settings: StateSettings) -> Work[ReplicatedState]:
+def load_state(
+    pending: WriteBuffer, settings: StateSettings, observe: RecordObserver = iter
+) -> Work[ReplicatedState]:
     """Load the replicated state of a backend, in slices; raise `BackendError` if it is damaged."""
     lessor = Lessor(pending, settings.lease_ttl_min_seconds, settings.lease_checkpoint_seconds)
     lessor.restore()
     store, missing_lease_ids = Store(pending, settings.compaction_batch), []
-    lease_of = yield from store.restore()
+    lease_of = yield from store.restore(observe)
     for count, (key, lease_id) in enumerate(lease_of.items(), 1):
         if not lessor.attach(key, lease_id):
             missing_lease_ids.append(lease_id)

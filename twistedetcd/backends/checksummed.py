@@ -35,10 +35,10 @@ class ChecksummedBackend(ReplaceableBackend):
         """The store's file, or its directory if the backend does not name one."""
         return str(getattr(self.target, "path", self._directory))
 
-    def verify(self) -> None:
-        """Read all records, and raise `StoreDamagedError` if they have changed.  Blocks."""
+    def verify(self, revisions: RecordChecksum | None = None) -> None:
+        """Raise `StoreDamagedError` if the records have changed; see `verify_store`.  Blocks."""
         with closing(self.target.read()) as view:
-            self._checksum, self._position = verify_store(view, self.path), read_position(view)
+            self._checksum, self._position = verify_store(view, self.path, revisions), read_position(view)
 
     def write(self, batch: Batch) -> None:
         meta = batch.get(META, {})

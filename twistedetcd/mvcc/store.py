@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from itertools import islice
 
 from zope.interface import implementer
@@ -23,6 +23,9 @@ _encode_record_key = revisions.record_key
 _encode_record = revisions.record
 COMPACTION_BATCH_SIZE = 1000  # revisions removed in one slice (upstream's default)
 _RECORDS_PER_RESTORE_SLICE = 10_000  # records read in one slice (upstream's default)
+
+RecordObserver = Callable[[Iterator[tuple[bytes, bytes]]], Iterator[tuple[bytes, bytes]]]
+"""Wraps the iterator over all records from which the index is rebuilt, and yields them unchanged."""
 
 Changes = list[tuple[int, bytes, bytes | None]]
 """
@@ -65,14 +68,14 @@ class Store:
 
     # Startup.
 
-    def restore(self) -> Work[dict[bytes, int]]:
+    def restore(self, observe: RecordObserver = iter) -> Work[dict[bytes, int]]:
         """Rebuild the index and return each leased key's lease ID; raise `BackendError` on corruption."""
         compact_markers = [
             self._write_buffer.get(META, name) for name in (FINISHED_COMPACTION_KEY, SCHEDULED_COMPACTION_KEY)
         ]
         last = 1
         lease_of: dict[bytes, int] = {}
-        records = self._write_buffer.range(KEY, b"", None)
+        records = observe(self._write_buffer.range(KEY, b"", None))
         while (
             reached := self._index.restore(islice(records, _RECORDS_PER_RESTORE_SLICE), lease_of)
         ) is not None:

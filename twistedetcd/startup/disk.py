@@ -19,7 +19,7 @@ from twisted.internet.interfaces import IReactorTime
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
-from twistedetcd.apply.state import StateSettings, load_state
+from twistedetcd.apply.state import ReplicatedState, StateSettings, load_state
 from twistedetcd.backends.checksummed import ChecksummedBackend
 from twistedetcd.cluster.member import cluster_id
 from twistedetcd.cluster.members import Cluster, Member, member_id
@@ -36,6 +36,7 @@ from twistedetcd.raft.errors import ConfChangeError, InvariantError
 from twistedetcd.raft.node import RawNode
 from twistedetcd.raft.storage import MemoryStorage
 from twistedetcd.raft.types import HardState, Snapshot
+from twistedetcd.record_checksum import RecordChecksum
 from twistedetcd.schema import META
 from twistedetcd.server.bootstrap import (
     ConsistentIndex,
@@ -347,12 +348,11 @@ class MemberDisk:
             lambda: backend.path,
         )
         self.db_snapshots.recover(backend, self.snapshot.index, self._applied_index)
-        backend.verify()
         self.pending = pending = WriteBuffer(backend)
         self._cleanup_callbacks.append(pending.close)
         self.consistent_index = ConsistentIndex(pending)
         try:
-            self.state = state = run_to_completion(load_state(pending, self._build_state_settings))
+            self.state = state = self._load_verified_state()
             self.store, self.lessor, self.cluster = state.store, state.lessor, state.cluster
             _report_missing_leases(state.missing_lease_ids)
             if self.cluster.version:
@@ -362,6 +362,19 @@ class MemberDisk:
                 f"the backend in {self._snap_dir} is damaged: {error}; "
                 "replace this member or restore a backup"
             ) from error
+
+    def _load_verified_state(self) -> ReplicatedState:
+        """Load the state and verify the store's checksum, in one pass over the revisions."""
+        revisions = RecordChecksum()
+        try:
+            state = run_to_completion(
+                load_state(self.pending, self._build_state_settings, revisions.add_revisions_reading_ahead)
+            )
+        except Exception:
+            self.backend.verify()  # Damage can cause any error, and must be reported as damage.
+            raise
+        self.backend.verify(revisions)
+        return state
 
     def reload(self) -> Work[Callable[[], tuple[int, int]]]:
         """
