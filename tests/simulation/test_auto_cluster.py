@@ -27,6 +27,7 @@ from twistedetcd.server.auto.messages import (
 )
 from twistedetcd.server.auto.seeds import Seeds
 from twistedetcd.startup.auto import enrollment
+from twistedetcd.startup.auto.damage import describe_damage, write_damage
 from twistedetcd.startup.auto.waiting import SeedClient
 from twistedetcd.testing.simulate import describe
 from twistedetcd.testing.simulation.auto.members import AutoCluster, auto_configs
@@ -325,6 +326,19 @@ class DamageTests(AutoScenario):
         self.assertEqual(["member"], damaged.files.list(damaged.config.data_dir))
         self.assertEqual(1, self.counts["form_cluster"])
         self.assert_logged("has damaged data")
+
+    def test_recovery_from_data_that_passes_its_checks_discards_the_damage_record(self):
+        self.form()
+        for machine in self.machines:
+            self.crash_and_hold(machine)
+        directory, config = self.directory(machine), machine.config
+        write_damage(directory, describe_damage(directory, "its WAL was not mounted"))
+        machine.is_restart_disabled = False
+        for is_forced in (True, False):
+            machine.config = replace(config, force_new_cluster=is_forced)
+            self.wait_until(lambda: machine.is_serving, 30)
+            self.assertEqual([b"kept"], self.keys(machine))
+            machine.crash()
 
     def test_separate_wal_directory_keeps_one_hidden_copy(self):
         self.create("--wal-dir=/wal")

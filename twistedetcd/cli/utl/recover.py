@@ -14,6 +14,7 @@ from twistedetcd.errors import MemberError
 from twistedetcd.files.data_directory import DataDirectory
 from twistedetcd.interfaces import IOverlay
 from twistedetcd.server.bootstrap import read_consistent_index
+from twistedetcd.startup.auto.damage import discard_damage
 from twistedetcd.startup.store_reading import open_backend_for_reading
 from twistedetcd.wire import decode_metadata
 
@@ -98,7 +99,8 @@ def recover_from_quorum_loss(data_dirs: Sequence[str], confirmed: bool) -> list[
     return [
         *lines,
         f"{best.directory} is now a single-member cluster, without {removed_members}.",
-        "Start it as before, without --initial-cluster, and add new members with empty data directories.",
+        "Start it as before, without --initial-cluster unless --initial-cluster-state is auto, and add new "
+        "members with empty data directories.",
     ]
 
 
@@ -112,5 +114,5 @@ def _force_new_cluster(survivor: SurvivingMember) -> None:
         f"--initial-cluster={','.join(f'{survivor.member.name}={url}' for url in survivor.member.peer_urls)}",
         "--force-new-cluster",
     ]
-    with open_member_data_dir(location.name, flags):
-        pass
+    with open_member_data_dir(location.name, flags) as disk:
+        discard_damage(disk.directory)

@@ -63,6 +63,13 @@ def write_damage(directory: DataDirectory, damage: Damage) -> None:
     replace_checked_json(directory.files, directory.damage_path, damage._asdict())
 
 
+def discard_damage(directory: DataDirectory) -> None:
+    """Durably remove the record, once a forced new cluster has opened and verified the data.  Blocks."""
+    if directory.files.exists(directory.damage_path):
+        directory.files.remove(directory.damage_path)
+        directory.files.sync_directory(directory.member)
+
+
 class DamagedMember:
     """The start of a member whose data is damaged.  The caller holds the directory's lock."""
 

@@ -15,7 +15,14 @@ from twistedetcd.files.data_directory import DataDirectory
 from twistedetcd.files.directories import make_directory
 from twistedetcd.files.identity import read_identity
 from twistedetcd.interfaces import IFile, IFiles
-from twistedetcd.startup.auto.damage import Damage, DamagedMember, describe_damage, read_damage, write_damage
+from twistedetcd.startup.auto.damage import (
+    Damage,
+    DamagedMember,
+    describe_damage,
+    discard_damage,
+    read_damage,
+    write_damage,
+)
 from twistedetcd.startup.auto.enrollment import Enrollment
 from twistedetcd.startup.auto.waiting import RETRY_SECONDS, AutoEnvironment
 from twistedetcd.startup.initial_cluster import JoinInfo, check_seeds
@@ -56,11 +63,15 @@ async def open_in_auto_mode(
     while True:
         if has_usable_data():
             try:
-                return await open_member(None)
+                opened = await open_member(None)
             except DataDamagedError as error:
                 if config.force_new_cluster:
                     raise
                 _record_damage(directory, error)
+            else:
+                if config.force_new_cluster:
+                    discard_damage(directory)
+                return opened
         check_seeds(config)
         directory.reject_unfinished_restore(has_wal=wal.exists())
         with closing(await _lock(directory, environment)):
