@@ -9,7 +9,7 @@ from pathlib import Path
 from twisted.trial.unittest import SkipTest, SynchronousTestCase
 
 from tests.interop.clusters import Members
-from tests.interop.servers import wait_until
+from tests.interop.servers import if_long, wait_until
 from twistedetcd import sync
 from twistedetcd.client.txn import prefix, put
 
@@ -24,7 +24,7 @@ def expect(locator):
     return expect(locator)
 
 
-class ConsoleTests(SynchronousTestCase):
+class BrowserCase(SynchronousTestCase):
     """Set CONSOLE_SCREENSHOTS to a directory to save a picture of each state."""
 
     def setUp(self):
@@ -33,31 +33,15 @@ class ConsoleTests(SynchronousTestCase):
             raise (AssertionError if os.environ.get("CI") else SkipTest)("needs chromium and playwright")
         from playwright.sync_api import sync_playwright
 
-        stack = ExitStack()
+        self.stack = stack = ExitStack()
         self.addCleanup(stack.close)
-        self.members = Members(
-            self.mktemp(), flags=["--enable-console", "--backup-to=backups", "--bcrypt-cost=4"], tls=False
-        )
-        stack.callback(self.members.clean_up)
-        self.members.start()
-        self.leader = self.members.leader()
-        self.follower = next(name for name in self.members.servers if name != self.leader)
-        endpoint = self.members[self.follower].endpoint
-        with sync.connect(endpoint) as client:
-            for name in ("root", "ann"):
-                client.add_user(name, "secret")
-                client.add_role(name)
-                client.grant_role(name, name)
-            client.grant_permission("ann", "read", *prefix("/app/"))
-            client.enable_auth()
-        self.client = stack.enter_context(sync.connect(endpoint, user="root", password="secret"))
+        self.url = f"http://{self.start_cluster()}/console/"
         playwright = stack.enter_context(sync_playwright())
         browser = playwright.chromium.launch(
             executable_path=chromium, args=["--disable-gpu", "--disable-quic"]
         )
         stack.callback(browser.close)
         self.page = browser.new_page(viewport={"width": 1200, "height": 750})
-        self.url = f"http://{endpoint}/console/"
         self.problems = []
         self.page.on("pageerror", lambda error: self.problems.append(error))
         self.page.on("console", self.logged)
@@ -86,6 +70,51 @@ class ConsoleTests(SynchronousTestCase):
         self.page.get_by_label("User").fill(user)
         self.page.get_by_label("Password").fill(password)
         self.page.keyboard.press("Enter")
+
+
+class PendingActionTests(BrowserCase):
+    def start_cluster(self):
+        self.members = Members(
+            self.mktemp(), ["m1"], flags=["--enable-console", "--initial-cluster-state=auto"], tls=False
+        )
+        self.stack.callback(self.members.clean_up)
+        self.members.start()
+        return self.members["m1"].endpoint
+
+    @if_long
+    def test_cluster_view_shows_another_members_pending_action_while_that_member_runs(self):
+        self.visit("cluster")
+        self.expect_text("1 of 1")
+        notice = self.page.get_by_text("This learner cannot vote yet")
+        expect(notice).to_have_count(0)
+        self.members.make_unlisted("m2")
+        self.members["m2"].run()
+        expect(notice).to_contain_text("Pending on m2: ")
+        self.screenshot("pending")
+        self.members.kill("m2")
+        expect(notice).to_have_count(0)
+        self.assertEqual([], self.problems)
+
+
+class ConsoleTests(BrowserCase):
+    def start_cluster(self):
+        self.members = Members(
+            self.mktemp(), flags=["--enable-console", "--backup-to=backups", "--bcrypt-cost=4"], tls=False
+        )
+        self.stack.callback(self.members.clean_up)
+        self.members.start()
+        self.leader = self.members.leader()
+        self.follower = next(name for name in self.members.servers if name != self.leader)
+        endpoint = self.members[self.follower].endpoint
+        with sync.connect(endpoint) as client:
+            for name in ("root", "ann"):
+                client.add_user(name, "secret")
+                client.add_role(name)
+                client.grant_role(name, name)
+            client.grant_permission("ann", "read", *prefix("/app/"))
+            client.enable_auth()
+        self.client = self.stack.enter_context(sync.connect(endpoint, user="root", password="secret"))
+        return endpoint
 
     def test_console_scenarios_work_without_script_errors_or_policy_violations(self):
         """The scenarios share one browser and cluster."""
