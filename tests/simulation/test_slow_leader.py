@@ -113,6 +113,19 @@ class SlowLeaderTests(SlowLeaderScenario):
         self.assertIn(TRANSFER_ACTION, self.member(self.leader).automatic_actions.pending)
 
 
+class LongElectionTimeoutTests(SlowLeaderScenario):
+    flags = ("--election-timeout=5000", "--heartbeat-interval=500")
+
+    def test_voter_that_is_still_in_its_first_slow_fsync_is_not_chosen(self):
+        """Nothing commits, so it has not fallen behind, and it does not count as stalled yet."""
+        self.write_for(7)
+        leader = self.leader
+        self.set_fsync_seconds(0.1, leader)
+        self.set_fsync_seconds(8.0, *self.followers)
+        self.write_for(7.5)
+        self.assertEqual({}, self.member(leader).automatic_actions.pending)
+
+
 class DisabledTests(SlowLeaderScenario):
     flags = ("--slow-disk-leader-transfer=false",)
 

@@ -54,7 +54,7 @@ class DiskReport(NamedTuple):
     """What a member reports to a leader that looks for a faster disk."""
 
     fsync_seconds: float
-    """Its slowest recent sample; infinite if that is unknown or its storage is stalled."""
+    """Its slowest recent sample or write in progress; infinite if unknown or if its storage is stalled."""
     cooldown_seconds: float
     applied_index: int
 
@@ -193,7 +193,9 @@ class SlowDiskMonitor:
         return reports
 
     def _handle_report_rpc(self, body: bytes) -> Deferred[bytes]:
-        latency = inf if self._stall_monitor.stalled_resources else max(self._recent_latencies(), default=inf)
+        stalls = self._stall_monitor
+        sampled = inf if stalls.stalled_resources else max(self._recent_latencies(), default=inf)
+        latency = max(sampled, stalls.wal_delay_seconds)  # An fsync is sampled only once it has ended.
         return succeed(_REPORT_FORMAT.pack(latency, self._cooldown_seconds, self._node.applied_index))
 
     def _handle_notice_rpc(self, body: bytes) -> Deferred[bytes]:

@@ -98,6 +98,11 @@ class StallMonitor:
         member.node.on_tick.append(self._check_for_stalls)
         member.clustering.peers.rpc_handlers[STORAGE_DELAY_RPC] = self._handle_storage_delay_rpc
 
+    @property
+    def wal_delay_seconds(self) -> float:
+        """The least time that the WAL write in progress has taken so far; 0 if there is none."""
+        return max(0, self._raft_node.wal_save_elapsed_ticks - 1) * self._tick_interval_seconds
+
     def reason(self) -> str:
         """Return why the member's storage is unhealthy, or an empty string."""
         if not self.stalled_resources:
