@@ -55,6 +55,25 @@ class RecipeTests(ClusterMixin, SynchronousTestCase):
         self.result(consume())
         self.assertEqual(key, self.result(self.jobs.take(timeout=1)).key)
 
+    def test_block_does_not_finish_a_job_whose_finish_had_invalid_arguments(self):
+        async def consume():
+            async with self.jobs.take() as job:
+                self.assertRaises(TypeError, job.finish, "done")
+
+        key = self.result(self.jobs.put("a"))
+        self.result(consume())
+        self.assertEqual(key, self.result(self.jobs.take(timeout=1)).key)
+
+    def test_closing_client_claims_no_job_with_a_lease_that_it_will_not_revoke(self):
+        self.result(self.jobs.put("a"))
+        revocation, lease = Deferred(), self.result(self.client.lease(60))
+        self.patch(lease, "revoke", lambda: revocation)
+        closing, taking = self.client.close(), self.jobs.take()
+        self.assertRaises(errors.ClientClosedError, self.result, taking)
+        revocation.callback(None)
+        self.result(closing)
+        self.assertEqual([], self.keys("Q/.queue/claims/"))
+
     def test_one_job_wakes_only_the_first_two_consumers_and_closing_fails_the_rest(self):
         clients, takes = [self.cluster.client() for _ in range(4)], []
         for client in clients:

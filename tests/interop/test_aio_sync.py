@@ -41,6 +41,18 @@ class AsyncioTests(ServerMixin, SynchronousTestCase):
         asyncio.run(self.client.txn([], then=puts))
         self.assertEqual(threading.current_thread().name, self.etcd_server.client.get("a").value.decode())
 
+    def test_block_does_not_finish_a_job_whose_finish_never_ran(self):
+        async def main():
+            async with aio.serve(config_of(self.mktemp())) as member:
+                jobs = member.client.queue("Q")
+                key = await jobs.put("a")
+                async with jobs.take() as job:
+                    with self.assertRaises(TimeoutError):
+                        await asyncio.wait_for(job.finish(txn.put("done", "")), 0)
+                self.assertEqual(key, (await jobs.take(timeout=0)).key)
+
+        asyncio.run(main())
+
     def test_embedded_member_keeps_its_data_and_raises_if_it_cannot_start(self):
 
         async def put(**changes):
@@ -197,6 +209,7 @@ class TwistedTests(ServerMixin, TestCase):
             methods = [getattr(kind, name) for kind in (EtcdClient, aio.Client, sync.Client)]
             self.assertEqual(1, len({tuple(inspect.signature(one).parameters) for one in methods}), name)
             self.assertTrue(all(one.__doc__ for one in methods), name)
+            self.assertEqual(f"Client.{name}", getattr(sync.Client, name).__qualname__.removeprefix("Base"))
 
 
 class ProcessTests(SynchronousTestCase):

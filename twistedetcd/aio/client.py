@@ -116,7 +116,7 @@ class Lease(handles.BaseLease):
             await await_reactor_job(ReactorJob(self._reactor_thread, self._lease.revoke))
 
     async def wait_ended(self) -> None:
-        """Wait until the lease is revoked or has expired."""
+        """Wait until the lease is revoked or has expired, or its embedded member fails: see `failure`."""
         if not self.is_over:
             await await_reactor_job(ReactorJob(self._reactor_thread, lambda: self._lease.ended))
 
@@ -297,7 +297,7 @@ class Job(recipes.BaseJob, _LockOrLeadership[job_queue.Job]):
     Leaving its block finishes it.  An exception, or ``release()``, returns it to the queue.
     """
 
-    async def finish(self, *operations: RequestOp | Iterable[RequestOp]) -> None:
+    def finish(self, *operations: RequestOp | Iterable[RequestOp]) -> Coroutine[Any, Any, None]:
         """
         Remove the job and execute ``operations`` in one transaction, provided that the claim still holds.
 
@@ -308,7 +308,8 @@ class Job(recipes.BaseJob, _LockOrLeadership[job_queue.Job]):
             UnansweredError: The cluster was unreachable until the claim ended, so the outcome is unknown.
             EtcdError: The cluster rejected the transaction.
         """
-        await await_reactor_job(self._finish(operations))
+        # The block must know of this call even if the coroutine never runs.
+        return await_reactor_job(self._finish(operations))
 
 
 class JobQueue(recipes.BaseJobQueue):

@@ -83,6 +83,7 @@ class ClientMethods:
             if wrap is not None and isinstance(forwarded, _Forwarded):
                 function = wrap(make_call_binder(forwarded.method))
                 copy_method_metadata(function, forwarded.method)
+                function.__qualname__ = f"{cls.__qualname__}.{name}"
                 setattr(cls, name, function)
 
     get = _Forwarded(EtcdClient.get)

@@ -10,7 +10,7 @@ from twistedetcd.bridge.handles import BaseLockOrLeadershipHandle
 from twistedetcd.bridge.session import ClientSession, PerProcessValue
 from twistedetcd.bridge.thread import ReactorJob, ReactorThread
 from twistedetcd.client.client import LEASE_REVOKE_TIMEOUT_SECONDS
-from twistedetcd.client.recipes.job_queue import Job, flatten_operations
+from twistedetcd.client.recipes.job_queue import Job
 from twistedetcd.client.recipes.registration import Registration
 from twistedetcd.client.recipes.semaphore import HeldSemaphore
 from twistedetcd.pb.rpc_pb2 import RequestOp
@@ -24,8 +24,8 @@ class BaseJob(BaseLockOrLeadershipHandle[Job]):
         self.value = job.value
 
     def _finish(self, operations: Iterable[RequestOp | Iterable[RequestOp]]) -> ReactorJob[None]:
-        finish = partial(self._lock_or_leadership.finish, flatten_operations(operations))
-        return ReactorJob(self._reactor_thread, finish)
+        job = self._lock_or_leadership
+        return ReactorJob(self._reactor_thread, partial(job.finish, job._prepare_finish(operations)))
 
     async def _verify_held_and_release(self) -> None:
         await self._lock_or_leadership._finish_unless_ended()

@@ -36,7 +36,7 @@ from twistedetcd.client.txn import (
     read_request,
     watch_filters,
 )
-from twistedetcd.client.waiting import require_reactor_thread
+from twistedetcd.client.waiting import closed_channel_error, require_reactor_thread
 from twistedetcd.client.watch import Watch, WatchStream
 from twistedetcd.interfaces import IChannel, IEtcdClient
 from twistedetcd.pb.kv_pb2 import KeyValue
@@ -333,6 +333,8 @@ class EtcdClient(InspectionClient):
             granted = await self.channel.call(
                 path, request, max(LEASE_REGRANT_TIMEOUT_SECONDS_MIN, CALL_TIMEOUT_SECONDS - waited)
             )
+        if self._is_closing:  # closing would not revoke this lease, so it must get no keys
+            raise closed_channel_error(self.channel)
         return self._register_for_close(
             Lease(self.channel, self.clock, granted.ID, granted.TTL, requested_at)
         )

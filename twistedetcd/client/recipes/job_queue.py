@@ -59,12 +59,6 @@ WAITING_TTL_SECONDS_MAX = 10
 FINISHED_CLAIM_VALUE = b"finished"
 
 
-def flatten_operations(operations: Iterable[RequestOp | Iterable[RequestOp]]) -> list[RequestOp]:
-    """Return the arguments of `Job.finish` as one list, or raise `TypeError`."""
-    groups = (each if isinstance(each, Iterable) else [each] for each in operations)
-    return check_parts([], [operation for group in groups for operation in group], [])[1]
-
-
 class Job(Holder):
     """
     A claimed job.  Leaving its ``async with`` block finishes it; an exception returns it to the queue.
@@ -82,7 +76,7 @@ class Job(Holder):
         self.value = job.value
         self.guard = Key(claim.key).mod_revision == self.token
         self._claim_key = claim.key
-        self._has_finish_started = False
+        self._was_finish_called = self._has_finish_started = False
 
     def finish(self, *operations: RequestOp | Iterable[RequestOp]) -> Deferred[None]:
         """
@@ -96,7 +90,13 @@ class Job(Holder):
             EtcdError: The cluster rejected the transaction.
         """
         require_reactor_thread(self._client.clock)
-        return Deferred.fromCoroutine(self._finish(flatten_operations(operations)))
+        return Deferred.fromCoroutine(self._finish(self._prepare_finish(operations)))
+
+    def _prepare_finish(self, operations: Iterable[RequestOp | Iterable[RequestOp]]) -> list[RequestOp]:
+        """Return the arguments of `finish` as one list, or raise `TypeError`.  Any thread may call this."""
+        self._was_finish_called = True
+        groups = (each if isinstance(each, Iterable) else [each] for each in operations)
+        return check_parts([], [operation for group in groups for operation in group], [])[1]
 
     async def _finish(self, operations: list[RequestOp]) -> None:
         if self._has_finish_started or self.is_released:
@@ -145,8 +145,11 @@ class Job(Holder):
         )
 
     async def _finish_unless_ended(self) -> None:
-        # After a failed finish(), finishing here would remove the job without its results.
-        if not (self._has_finish_started or self.is_released):
+        if self._has_finish_started or self.is_released:
+            return
+        if self._was_finish_called:  # it failed early, and finishing here would drop the job's results
+            await self.release()
+        else:
             await self._finish([])
 
     async def __aenter__(self) -> Job:
