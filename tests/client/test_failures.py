@@ -294,6 +294,16 @@ class LeaseTests(ClusterClientCase):
         for pending in (working, lease.during(work()), lease.during(Deferred())):
             self.failureResultOf(pending, errors.SessionExpiredError)
 
+    def test_cancellation_after_a_stall_is_not_reported_as_a_lost_lease(self):
+        """A waiting ``take`` starts again after a lost lease, and would otherwise ignore its timeout."""
+        clock = Clock()
+        lease = Lease(mock.Mock(), clock, 1, 5)
+        working = start(lease.during(Deferred()))
+        clock.rightNow += 6  # no timer has run yet
+        self.assertTrue(lease.is_over)
+        working.cancel()
+        self.failureResultOf(working, CancelledError)
+
     def test_client_measures_lease_expiry_from_when_it_sent_the_grant_request(self):
         clock = Clock()
         lease = Lease(mock.Mock(), clock, 1, 5, requested_at=-2)

@@ -21,7 +21,7 @@ from twisted.trial.unittest import SynchronousTestCase, TestCase
 
 from tests.interop.servers import ENVIRONMENT, wait_until
 from tests.test_service import config_of
-from twistedetcd import TLSOptions, aio, connect, errors, prefix, sync
+from twistedetcd import TLSOptions, aio, connect, errors, prefix, sync, txn
 from twistedetcd.pb.rpc_pb2 import LeaseRevokeRequest
 from twistedetcd.testing.server import ServerMixin, temporary_member
 
@@ -51,16 +51,35 @@ class EmbeddedMemberTests(SynchronousTestCase):
         client = member.client
         watch, mirror, held = client.watch("a"), client.mirror("a"), client.lock("L").acquire()
         mirror.wait_synced()
+        self.assertIsNone(held.lease.failure)
         with full_disk():
             assert_names_cause(errors.StoppedError, client.put, "a", "")
         assert_names_cause(errors.MemberError, member.wait_stopped, 30)
         assert_names_cause(errors.StoppedError, watch.next, 30)
         assert_names_cause(errors.StoppedError, lambda: mirror.records)
         assert_names_cause(errors.StoppedError, client.lock("M").acquire)
+        held.lease.wait_ended(30)
+        self.assertIn("No space left", str(held.lease.failure))
         assert_names_cause(errors.LockLostError, held.__exit__, None)
         with sync.serve(self.config, timeout=30) as successor:
             self.assertIsNone(successor.client.get("a"))
         assert_names_cause(errors.MemberError, block.close)
+
+    def test_finalizer_that_interrupts_the_copying_of_a_mirror_can_wait_for_the_client(self):
+        def copy_with_interruption(records):
+            patch.stop()
+            with client.watch("b") as watch:
+                revision = client.txn([], [txn.delete("a"), txn.put("b", "")]).header.revision
+                watch.next(30)
+            wait_until(lambda: mirror.revision == revision, "the mirror")
+            return {b"a": first, **records}  # a copy that is at no single revision
+
+        with sync.serve(self.config) as (client, _), client.mirror("a", "c") as mirror:
+            revision, first = client.put("a", ""), client.get("a")
+            wait_until(lambda: mirror.revision == revision, "the mirror")
+            patch = mock.patch("twistedetcd.client.mirror.dict", copy_with_interruption, create=True)
+            patch.start()
+            self.assertEqual([b"b"], list(mirror.records))
 
     def test_close_stops_the_member_early_and_wakes_those_who_wait_for_it(self):
         async def main():

@@ -31,7 +31,7 @@ from twistedetcd.client.stm import Transaction
 from twistedetcd.client.txn import EventKind, range_of, watch_filters
 from twistedetcd.client.waiting import Waiters
 from twistedetcd.client.watch import Watch
-from twistedetcd.errors import CallTimeoutError, EtcdError, LockLostError
+from twistedetcd.errors import CallTimeoutError, EtcdError, LockLostError, StoppedError
 from twistedetcd.pb.kv_pb2 import Event, KeyValue
 
 ItemT = TypeVar("ItemT")
@@ -258,6 +258,11 @@ class BaseLease:
     def is_over(self) -> bool:
         """Whether the lease was revoked or has expired."""
         return self._lease.is_over
+
+    @property
+    def failure(self) -> StoppedError | None:
+        """The error that names the cause if the lease's embedded member has failed, or else ``None``."""
+        return self._lease.failure
 
 
 class BaseLockOrLeadershipHandle(Generic[HolderT]):

@@ -12,7 +12,7 @@ from twisted.python.failure import Failure
 
 from twistedetcd.client.retry import is_transient_error
 from twistedetcd.client.waiting import OneShotSignal, Waiters, member_failure, require_reactor_thread
-from twistedetcd.errors import EtcdError, LeaseNotFoundError, SessionExpiredError
+from twistedetcd.errors import EtcdError, LeaseNotFoundError, SessionExpiredError, StoppedError
 from twistedetcd.interfaces import IChannel, IOpenCall
 from twistedetcd.pb.rpc_pb2 import LeaseKeepAliveRequest, LeaseKeepAliveResponse, LeaseRevokeRequest
 from twistedetcd.util.failures import stopped_error
@@ -90,6 +90,12 @@ class Lease:
     def is_over(self) -> bool:
         """Whether the lease has ended.  After a stall this is true even before `ended` can fire."""
         return self._is_keepalive_stopped or self._clock.seconds() >= self._expires_at
+
+    @property
+    def failure(self) -> StoppedError | None:
+        """The error that names the cause if the lease's embedded member has failed, or else ``None``."""
+        cause = member_failure(self._channel)
+        return None if cause is None else stopped_error(cause)
 
     def _send_keepalive(self) -> None:
         """Send a keepalive request, and schedule a retry in case no response arrives."""

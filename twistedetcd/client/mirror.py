@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import AsyncIterator, Iterator, Mapping, Sequence
+from dataclasses import dataclass
 from itertools import groupby
-from threading import RLock
 from types import MappingProxyType
 from typing import TYPE_CHECKING
 
@@ -124,6 +124,15 @@ class _MirrorIterator(AsyncIterator[Event]):
             del self  # a traceback must not keep an abandoned loop alive, which would hold back the records
 
 
+@dataclass(eq=False)
+class _RecordsUpdate:
+    """Events that are being applied to the records, the update that follows, and a copy of the result."""
+
+    events: Sequence[Event]
+    following: _RecordsUpdate | None = None
+    records_copy: Mapping[bytes, KeyValue] | None = None
+
+
 class MirrorReplica:
     """The background task of a `Mirror`.  It has no reference to the mirror, which can thus be collected."""
 
@@ -145,8 +154,7 @@ class MirrorReplica:
         )
         self._event_waiters: Waiters[None] = Waiters()
         self._backpressure_waiters: Waiters[None] = Waiters()
-        self._cached_records_copy: Mapping[bytes, KeyValue] | None = None
-        self._records_copy_lock = RLock()  # reentrant, because a finalizer may read the records at any point
+        self._latest_update = _RecordsUpdate(())
         self._watch_task = Deferred.fromCoroutine(self._load_and_watch(key, end))
         self._watch_task.addErrback(self._on_load_or_watch_failure)
 
@@ -195,18 +203,19 @@ class MirrorReplica:
             self._events_pending_iteration += events
         elif self._records_seen_by_iterators is None:
             self._records_seen_by_iterators = dict(self.records)
-        with self._records_copy_lock:
-            for event in events:
-                if event.type == Event.PUT:
-                    self.records[event.kv.key] = event.kv
-                else:
-                    self.records.pop(event.kv.key, None)
-            self._last_applied_revision, self._cached_records_copy = revision, None
+        self._publish_update(events)
+        _apply_to_records(self.records, events)
+        self._last_applied_revision = revision
+        self._publish_update(())  # frees the events
         if not self._event_waiters:
             self.synced.fire()
         self._event_waiters.notify(None)
         self.loaded.fire()
         self._raise_if_ended()
+
+    def _publish_update(self, events: Sequence[Event]) -> None:
+        update = self._latest_update.following = _RecordsUpdate(events)
+        self._latest_update = update
 
     def _raise_if_ended(self) -> None:
         """Stop if a callback has just ended the mirror: Twisted cannot cancel a coroutine while it runs."""
@@ -217,10 +226,21 @@ class MirrorReplica:
         """Return a copy of the mirrored records, all at one revision. Thread-safe."""
         if self.failure is not None:
             self.failure.raiseException()
-        with self._records_copy_lock:
-            if self._cached_records_copy is None:
-                self._cached_records_copy = MappingProxyType(dict(self.records))
-            return self._cached_records_copy
+        # No lock, because a finalizer may interrupt this and wait for the reactor's thread.  Instead:
+        # 1. Every update is published before it changes the records.
+        # 2. The copy therefore contains all updates before `update`, and none after `last`.
+        # 3. Applying those in between, some for a second time, gives the state after `last`.
+        update = self._latest_update
+        if update.records_copy is not None:
+            return update.records_copy
+        records = dict(self.records)
+        last = self._latest_update
+        _apply_to_records(records, update.events)
+        while update is not last and update.following is not None:
+            update = update.following
+            _apply_to_records(records, update.events)
+        last.records_copy = MappingProxyType(records)
+        return last.records_copy
 
     def attach_iterator(self) -> None:
         """Register an iterator over the mirror, and queue the changes that earlier iterators missed."""
@@ -274,6 +294,14 @@ class MirrorReplica:
             for signal in (self.loaded, self.synced):
                 signal.fire(failure or Failure(StoppedError("the mirror was cancelled before it was loaded")))
             self._event_waiters.notify(None)
+
+
+def _apply_to_records(records: RecordsByKey, events: Sequence[Event]) -> None:
+    for event in events:
+        if event.type == Event.PUT:
+            records[event.kv.key] = event.kv
+        else:
+            records.pop(event.kv.key, None)
 
 
 def _diff_records_as_events(old: RecordsByKey, new: RecordsByKey, revision: int) -> Iterator[Event]:
