@@ -11,6 +11,7 @@ from tests.manual import DOCS, programs
 from twistedetcd.client.client import EtcdClient
 from twistedetcd.errors import EtcdError
 from twistedetcd.pb.rpc_pb2 import CORRUPT, AlarmRequest
+from twistedetcd.raft.types import MessageType
 from twistedetcd.testing.cluster import SimulatedCluster
 
 
@@ -61,13 +62,16 @@ class FailureTests(SynchronousTestCase):
 
     def test_leader_crash_fails_forwarded_writes_with_the_documented_error(self) -> None:
         self.start_cluster(3)
-        # Each client picks a member at random, and some write must be in flight through a follower.
-        clients = [self.cluster.client() for _ in range(30)]
+        clients = [self.cluster.client() for _ in range(8)]  # at any member
         for client in clients:
             self.cluster.result(client.get(b"a"))
+        forwarded = self.cluster.world.network.hold(
+            lambda packet: packet.message is not None and packet.message.type is MessageType.PROP
+        )
         waiting = [client.put(b"a", b"2") for client in clients]
-        self.cluster.advance(0.002)
+        self.cluster.advance(0.05)
         self.cluster.crash(self.cluster.leader)
+        forwarded.end()
         self.cluster.advance(10.0)
         failed = [self.failureResultOf(one).value for one in waiting if not self.written(one)]
         kind, code = table()["Leader crashes", "Forwarded writes"]

@@ -108,6 +108,12 @@ class FormingTests(AutoScenario):
             (1, 2, 0), tuple(self.counts[name] for name in ("form_cluster", "join_cluster", "add_learner"))
         )
 
+    def test_mistyped_backend_is_refused_before_waiting(self):
+        self.machine.config = replace(self.machine.config, backend="lmbd")
+        self.start(*self.machines[1:])
+        self.run_for(0.1)
+        self.assertIn("unknown backend", self.world.problems.pop())
+
     def test_silent_seed_prevents_forming_and_is_named(self):
         self.start(self.machines[2])
         self.run_for(60)
@@ -339,6 +345,14 @@ class DamageTests(AutoScenario):
             self.wait_until(lambda: machine.is_serving, 30)
             self.assertEqual([b"kept"], self.keys(machine))
             machine.crash()
+
+    def test_member_that_keeps_only_its_separate_wal_replaces_itself(self):
+        self.create("--wal-dir=/wal")
+        self.form()
+        machine, old_id = self.followers[0], self.followers[0].member_id
+        machine.kill()
+        machine.files.remove_directory(machine.config.data_dir)
+        self.assert_replaced(machine, old_id)
 
     def test_separate_wal_directory_keeps_one_hidden_copy(self):
         self.create("--wal-dir=/wal")

@@ -10,6 +10,7 @@ from twisted.internet.task import deferLater
 from twisted.logger import Logger
 
 from twistedetcd.config import Config
+from twistedetcd.config.plugins import select_plugin
 from twistedetcd.errors import DataDamagedError, MemberError
 from twistedetcd.files.data_directory import DataDirectory
 from twistedetcd.files.directories import make_directory
@@ -58,7 +59,9 @@ async def open_in_auto_mode(
     wal = select_configured_wal(config, environment.files)
 
     def has_usable_data() -> bool:
-        return wal.exists() and (config.force_new_cluster or read_damage(directory) is None)
+        if config.force_new_cluster:
+            return wal.exists()
+        return wal.exists() and read_damage(directory) is None and not _has_only_a_wal(directory)
 
     while True:
         if has_usable_data():
@@ -73,12 +76,15 @@ async def open_in_auto_mode(
                     discard_damage(directory)
                 return opened
         check_seeds(config)
+        _check_plugins(config)
         directory.reject_unfinished_restore(has_wal=wal.exists())
         with closing(await _lock(directory, environment)):
             if has_usable_data():
                 continue  # another process has finished this step meanwhile
             damage = read_damage(directory)
-            if damage is None:
+            if damage is None and wal.exists():
+                damage = Damage(f"{directory.wal} holds a WAL, but {directory.path} holds no member")
+            elif damage is None:
                 wal.check_wal_plugin()
                 damage = _find_lost_wal(directory)
             if damage is None:
@@ -103,6 +109,19 @@ def _record_damage(directory: DataDirectory, error: DataDamagedError) -> None:
     _log.error("this member's data is damaged, so it must be replaced: {reason}", reason=str(error))
     if read_damage(directory) is None:
         write_damage(directory, describe_damage(directory, str(error)))
+
+
+def _check_plugins(config: Config) -> None:
+    """Raise `ConfigError` for a mistyped plugin now, not after the cluster has made room for this member."""
+    select_plugin("--backend", config.backend)
+    select_plugin("--peer-transport", config.peer_transport)
+
+
+def _has_only_a_wal(directory: DataDirectory) -> bool:
+    """Return whether everything beside the WAL is lost, as when only a separate WAL volume survives."""
+    return not directory.files.exists(directory.identity_path) and not directory.files.list(
+        directory.store.path
+    )
 
 
 def _find_lost_wal(directory: DataDirectory) -> Damage | None:
