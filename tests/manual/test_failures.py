@@ -62,9 +62,10 @@ class FailureTests(SynchronousTestCase):
 
     def test_leader_crash_fails_forwarded_writes_with_the_documented_error(self) -> None:
         self.start_cluster(3)
-        clients = [self.cluster.client() for _ in range(8)]  # at any member
-        for client in clients:
-            self.cluster.result(client.get(b"a"))
+        clients = [self.cluster.client() for _ in range(8)]
+        for number, client in enumerate(clients):
+            for _ in range(number + 1):  # calls go round robin, so this spreads the puts over the members
+                self.cluster.result(client.get(b"a"))
         forwarded = self.cluster.world.network.hold(
             lambda packet: packet.message is not None and packet.message.type is MessageType.PROP
         )
