@@ -97,6 +97,8 @@ class ClientMethods:
     history = _Forwarded(EtcdClient.history)
     diff = _Forwarded(EtcdClient.diff)
     plan_revert = _Forwarded(EtcdClient.plan_revert)
+    plan_undo = _Forwarded(EtcdClient.plan_undo)
+    dump = _Forwarded(EtcdClient.dump)
     revert = _Forwarded(EtcdClient.revert)
     usage = _Forwarded(EtcdClient.usage)
     top = _Forwarded(EtcdClient.top)

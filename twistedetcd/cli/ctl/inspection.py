@@ -1,242 +1,152 @@
-"""The commands that etcdctl lacks: ``history``, ``diff``, ``revert``, ``du`` and ``top``."""
+"""The read-only commands that etcdctl lacks: ``history``, ``diff``, ``dump``, ``du`` and ``top``."""
 
 from __future__ import annotations
 
-import json
 import os
-import shlex
 import shutil
-from base64 import b64encode
-from collections.abc import Iterable, Iterator, Sequence
-from datetime import datetime
+from collections.abc import Iterator
 from typing import Any
 
-from twisted.internet.defer import Deferred
-
 from twistedetcd.cli.commands import Command
-from twistedetcd.cli.ctl.display import text
+from twistedetcd.cli.ctl.inspection_common import (
+    MATCH_FLAG,
+    PREFIX_FLAG,
+    REVISION_OR_TIME_HELP,
+    connect_inspection_client,
+    diff_as_json,
+    diff_summary,
+    format_json,
+    format_key_or_value,
+    format_table_or_columns,
+    format_timestamp,
+    hint_at_prefix_flag,
+    key_difference_lines,
+    parse_key_range,
+    parse_match_flag,
+    parse_revision_or_time_flag,
+    pluralize,
+    print_json_or_lines,
+)
 from twistedetcd.cli.ctl.invocation import Invocation
-from twistedetcd.cli.errors import CommandError, bad_arguments_error
+from twistedetcd.cli.errors import bad_arguments_error
 from twistedetcd.cli.flags import SWITCH_TYPE, TEXT_TYPE, UINT_TYPE, Flag
-from twistedetcd.cli.moments import parse_revision_or_time
-from twistedetcd.cli.numbers import quoted
 from twistedetcd.cli.printing import format_size, format_table
 from twistedetcd.client.inspection import (
     USAGE_TIMEOUT_SECONDS,
-    Difference,
-    InspectionClient,
+    Change,
     Moment,
-    RevertPlan,
 )
-from twistedetcd.client.txn import prefix
-from twistedetcd.interfaces import IChannel
+from twistedetcd.client.inspection.history import ChangeFilter, KeyHistory
 
-REVERT_PREVIEW_LINES_MAX = 50
-_CREDENTIAL_FLAG_NAMES = ("password", "auth-jwt-token")
+COLUMN_WIDTH_MAX = 60
 
 
-class _CommandTimeoutClient(InspectionClient):
-    """A client that applies ``--command-timeout`` to each RPC."""
+class _HistoryPrinter:
+    """Prints batches of changes as they arrive, up to ``--limit``."""
 
-    def __init__(self, channel: IChannel, invocation: Invocation) -> None:
-        super().__init__(channel, invocation.runtime.reactor)
-        self._timeout_seconds = invocation.global_flag_values["command-timeout"]
+    def __init__(self, invocation: Invocation) -> None:
+        self._invocation = invocation
+        self._headers = "REVISION TIME TYPE KEY" + ("" if invocation.flags["keys-only"] else " VALUE")
+        self._widths = [len(header) for header in self._headers.split()]
+        self.count = 0
+        self.first_omitted: Change | None = None
 
-    def call(self, path: str, request: Any, seconds: float | None = None) -> Deferred[Any]:
-        return super().call(path, request, seconds or self._timeout_seconds)
+    def print_batch(self, changes: list[Change]) -> None:
+        limit, output_format = self._invocation.flags["limit"], self._invocation.display.output_format
+        if limit and self.count + len(changes) > limit:
+            *changes, self.first_omitted = changes
+        if not changes:
+            return
+        if output_format == "json":
+            items = ",".join(format_json(self._document(change)) for change in changes)
+            self._invocation.output.write(("," if self.count else '{"changes":[') + items)
+        elif output_format == "table":
+            table = format_table(self._headers.split(), map(self._row, changes))
+            self._invocation.output.write_lines([table])
+        else:
+            rows = ([] if self.count else [self._headers.split()]) + list(map(self._row, changes))
+            self._widths = [
+                min(max(width, *map(len, column)), COLUMN_WIDTH_MAX)
+                for width, *column in zip(self._widths, *rows, strict=True)
+            ]
+            self._invocation.output.write_lines(
+                "  ".join(map(str.ljust, row, self._widths)).rstrip() for row in rows
+            )
+        self.count += len(changes)
 
+    def finish(self) -> None:
+        if self._invocation.display.output_format == "json":
+            self._invocation.output.write_lines(["]}" if self.count else '{"changes":[]}'])
+        elif not self.count:
+            self._invocation.output.write_lines(["No retained changes."])
 
-async def _connect_inspection_client(invocation: Invocation) -> _CommandTimeoutClient:
-    if invocation.display.output_format not in ("simple", "table", "json"):
-        raise invocation.display.unsupported_format_error()
-    return _CommandTimeoutClient(await invocation.channel(), invocation)
+    def _document(self, change: Change) -> dict[str, Any]:
+        document = {"type": "DELETE" if change.value is None else "PUT", **change._asdict()}
+        if self._invocation.flags["keys-only"]:
+            del document["value"]
+        return document
 
-
-def _parse_key_range(invocation: Invocation) -> tuple[bytes, bytes | None]:
-    if len(invocation.positionals) != 1:
-        raise bad_arguments_error('expected one key; use "" --prefix for all keys')
-    key = os.fsencode(invocation.positionals[0])
-    return prefix(key) if invocation.flags["prefix"] else (key, None)
-
-
-def _parse_revision_or_time_flag(invocation: Invocation, flag: str) -> Moment:
-    return parse_revision_or_time(invocation.flags[flag], flag)
-
-
-def _format_key_or_value(invocation: Invocation, data: bytes) -> str:
-    """Format a key or value on one line, quoting it unless it is plain text."""
-    if invocation.display.is_hex_output:
-        return "".join(f"\\x{byte:02x}" for byte in data)
-    plain = text(data)
-    is_plain = plain and plain.isprintable() and plain == plain.strip() and not plain.startswith('"')
-    return plain if is_plain else quoted(plain)
-
-
-def _pluralize(number: int, noun: str) -> str:
-    return f"{number} {noun}" if number == 1 else f"{number} {noun}s"
-
-
-def _print_json_or_lines(invocation: Invocation, document: Any, lines: Iterable[str]) -> None:
-    if invocation.display.output_format == "json":
-        lines = [json.dumps(document, default=_to_json_value, separators=(",", ":"))]
-    invocation.output.write_lines(lines)
-
-
-def _to_json_value(value: Any) -> Any:
-    if isinstance(value, bytes):
-        return b64encode(value).decode()
-    if isinstance(value, datetime):
-        return _format_timestamp(value)
-    if hasattr(value, "DESCRIPTOR"):
-        return {field.name: getattr(value, field.name) for field in value.DESCRIPTOR.fields}
-    return list(value)
+    def _row(self, change: Change) -> list[str]:
+        revision, time, key, value, _ = change
+        row = [str(revision), format_timestamp(time), "DELETE" if value is None else "PUT"]
+        row += (format_key_or_value(self._invocation, data) if data else "" for data in (key, value))
+        return row[: len(self._widths)]
 
 
-def _format_timestamp(time: datetime | None) -> str:
-    return "unknown" if time is None else f"{time:%Y-%m-%dT%H:%M:%S}.{time.microsecond // 100_000}Z"
-
-
-def _format_table_or_columns(
-    invocation: Invocation, headers: str, rows: Iterable[Sequence[object]]
-) -> Iterator[str]:
-    cells = [headers.split(), *([str(cell) for cell in row] for row in rows)]
-    if invocation.display.output_format == "table":
-        yield from format_table(cells[0], cells[1:]).split("\n")
-        return
-    widths = [min(max(map(len, column)), 60) for column in zip(*cells, strict=True)]
-    for row in cells:
-        yield "  ".join(map(str.ljust, row, widths)).rstrip()
-
-
-def _diff_as_json(differences: list[Difference]) -> Iterator[dict[str, Any]]:
-    return ({"kind": difference.kind, **difference._asdict()} for difference in differences)
-
-
-def _key_difference_lines(invocation: Invocation, differences: list[Difference]) -> Iterator[str]:
-    for difference in differences:
-        yield f"{difference.kind} {_format_key_or_value(invocation, difference.key)}"
-        for sign, record in (("-", difference.before), ("+", difference.after)):
-            if record is not None:
-                lease = f" (lease {record.lease:016x})" if record.lease else ""
-                yield f"  {sign} {_format_key_or_value(invocation, record.value)}{lease}"
-
-
-def _diff_summary(differences: list[Difference]) -> str:
-    kinds = [difference.kind for difference in differences]
-    return ", ".join(f"{kinds.count(kind)} {kind}" for kind in ("added", "changed", "deleted"))
+def _parse_optional_state(invocation: Invocation, flag: str) -> Moment | None:
+    return parse_revision_or_time_flag(invocation, flag) if flag in invocation.command_line_flags else None
 
 
 async def _history_command(invocation: Invocation) -> None:
-    keys = _parse_key_range(invocation)
-    changes = await (await _connect_inspection_client(invocation)).history(*keys)
-    changes_with_type = [("DELETE" if change.value is None else "PUT", change) for change in changes]
-    rows = (
-        (
-            revision,
-            _format_timestamp(time),
-            kind,
-            _format_key_or_value(invocation, key),
-            _format_key_or_value(invocation, value) if value else "",
+    keys, flags = parse_key_range(invocation), invocation.flags
+    since, to = _parse_optional_state(invocation, "from"), _parse_optional_state(invocation, "to")
+    if isinstance(since, int) and isinstance(to, int) and since > to:
+        raise bad_arguments_error("--from is after --to")
+    # One more than the limit shows whether the list is complete.
+    limit = flags["limit"] and flags["limit"] + 1
+    wanted = ChangeFilter(since, to, limit, flags["deletes"], flags["keys-only"])
+    client, printer = await connect_inspection_client(invocation), _HistoryPrinter(invocation)
+    await KeyHistory(client, *keys).stream_changes(wanted, printer.print_batch)
+    printer.finish()
+    if printer.first_omitted is not None:
+        invocation.print_notice(
+            f"Stopped at --limit; the next change is at revision {printer.first_omitted.revision}."
         )
-        for kind, (revision, time, key, value, _) in changes_with_type
-    )
-    document = {"changes": ({"type": kind, **change._asdict()} for kind, change in changes_with_type)}
-    lines = _format_table_or_columns(invocation, "REVISION TIME TYPE KEY VALUE", rows)
-    _print_json_or_lines(invocation, document, lines if changes else ["No retained changes."])
+    if not printer.count:
+        await hint_at_prefix_flag(invocation, client)
+
+
+async def _dump_command(invocation: Invocation) -> None:
+    keys, match = parse_key_range(invocation), parse_match_flag(invocation)
+    at = None if invocation.flags["rev"] == "0" else _parse_optional_state(invocation, "rev")
+    if invocation.display.output_format == "table":
+        raise invocation.display.unsupported_format_error()
+    client, lines = await connect_inspection_client(invocation), 0
+
+    def write(data: bytes) -> None:
+        nonlocal lines
+        lines += data.count(b"\n")
+        invocation.output.write(data.decode())
+
+    await client.dump(*keys, write=write, at=at, match=match)
+    if lines == 2:  # the header and the end record
+        await hint_at_prefix_flag(invocation, client)
 
 
 async def _diff_command(invocation: Invocation) -> None:
-    keys, since = _parse_key_range(invocation), _parse_revision_or_time_flag(invocation, "from")
-    to = _parse_revision_or_time_flag(invocation, "to") if invocation.flags["to"] else None
-    diff = await (await _connect_inspection_client(invocation)).diff(*keys, since=since, to=to)
+    keys, since = parse_key_range(invocation), parse_revision_or_time_flag(invocation, "from")
+    to = parse_revision_or_time_flag(invocation, "to") if invocation.flags["to"] else None
+    client = await connect_inspection_client(invocation)
+    diff = await client.diff(*keys, since=since, to=to)
 
     def diff_output_lines() -> Iterator[str]:
-        yield from _key_difference_lines(invocation, diff.differences)
-        yield f"From revision {diff.since} to {diff.to}: {_diff_summary(diff.differences)}."
+        yield from key_difference_lines(invocation, diff.differences)
+        yield f"From revision {diff.since} to {diff.to}: {diff_summary(diff.differences)}."
 
-    document = {"from": diff.since, "to": diff.to, "differences": _diff_as_json(diff.differences)}
-    _print_json_or_lines(invocation, document, diff_output_lines())
-
-
-def _confirm_revert_command_line(invocation: Invocation, plan: RevertPlan) -> str:
-    """Return the ``revert --yes`` command line that executes a previewed revert, omitting passwords."""
-    words = [invocation.program]
-    for name, value in invocation.command_line_flags.items():
-        if name in invocation.global_flag_values and name not in _CREDENTIAL_FLAG_NAMES:
-            if isinstance(value, tuple):
-                value = ",".join(value)
-            elif isinstance(value, float):
-                value = f"{value}s"
-            words.append(f"--{name}={value.partition(':')[0] if name == 'user' else value}")
-    flags = ["--prefix"] if invocation.flags["prefix"] else []
-    flags += ["--unchanged-since", str(plan.unchanged_since), "--to", str(plan.to), "--yes"]
-    key = invocation.positionals[0]
-    return shlex.join([*words, "revert", *([*flags, "--", key] if key.startswith("-") else [key, *flags])])
-
-
-def _skipped_key_lines(invocation: Invocation, conflicts: list[bytes], expired: list[bytes]) -> Iterator[str]:
-    yield from (
-        f"conflict {_format_key_or_value(invocation, key)}: modified since the plan was made"
-        for key in conflicts
-    )
-    yield from (f"skipped {_format_key_or_value(invocation, key)}: its lease has expired" for key in expired)
-
-
-def _atomicity_note(plan: RevertPlan) -> str:
-    if (transactions := plan.transactions) > 1:
-        return f"This needs {transactions} transactions, so clients can see a partly reverted state."
-    return "This needs one transaction."
-
-
-def _revert_plan_lines(invocation: Invocation, plan: RevertPlan) -> Iterator[str]:
-    yield from _key_difference_lines(invocation, plan.writes[:REVERT_PREVIEW_LINES_MAX])
-    if len(plan.writes) > REVERT_PREVIEW_LINES_MAX:
-        yield f"... and {len(plan.writes) - REVERT_PREVIEW_LINES_MAX} more; -w json lists all"
-    yield from _skipped_key_lines(invocation, plan.conflicts, plan.expired)
-    if plan.writes:
-        yield f"Plan to restore revision {plan.to}: {_diff_summary(plan.writes)}. {_atomicity_note(plan)}"
-        yield f"Nothing was written. To confirm, run:\n  {_confirm_revert_command_line(invocation, plan)}"
-    else:
-        yield f"Nothing to revert to revision {plan.to}."
-
-
-async def _revert_command(invocation: Invocation) -> None:
-    keys, to, since = (
-        _parse_key_range(invocation),
-        _parse_revision_or_time_flag(invocation, "to"),
-        invocation.flags["unchanged-since"],
-    )
-    client = await _connect_inspection_client(invocation)
-    plan = await client.plan_revert(*keys, to=to, unchanged_since=min(since, 2**63 - 1))
-    command = _confirm_revert_command_line(invocation, plan)
-    document = {"applied": invocation.flags["yes"], "to": plan.to, "command": command}
-    if not invocation.flags["yes"]:
-        document |= vars(plan) | {"writes": _diff_as_json(plan.writes), "transactions": plan.transactions}
-        _print_json_or_lines(invocation, document, _revert_plan_lines(invocation, plan))
-        return
-    if plan.writes:
-        invocation.print_notice(f"{_atomicity_note(plan)} If interrupted, resume with:\n  {command}")
-    reported_at = client.clock.seconds()
-
-    def report_revert_progress(handled: int) -> None:
-        nonlocal reported_at
-        if client.clock.seconds() - reported_at >= 1:
-            reported_at = client.clock.seconds()
-            invocation.print_notice(
-                f"{handled} of {len(plan.writes)} keys ({handled / len(plan.writes):.0%})"
-            )
-
-    result = await client.revert(plan, report_revert_progress)
-    reverted, transactions = (
-        _pluralize(result.reverted, "key"),
-        _pluralize(result.transactions, "transaction"),
-    )
-    lines = [*_skipped_key_lines(invocation, result.conflicts, result.expired)]
-    lines.append(f"Reverted {reverted} to revision {plan.to} in {transactions}.")
-    _print_json_or_lines(invocation, document | vars(result), lines)
-    if result.conflicts:
-        conflicts = _pluralize(len(result.conflicts), "conflicting key")
-        raise CommandError(f"{conflicts} not reverted; to overwrite, repeat without --unchanged-since")
+    document = {"from": diff.since, "to": diff.to, "differences": diff_as_json(diff.differences)}
+    print_json_or_lines(invocation, document, diff_output_lines())
+    if not diff.differences:
+        await hint_at_prefix_flag(invocation, client)
 
 
 async def _du_command(invocation: Invocation) -> None:
@@ -245,27 +155,27 @@ async def _du_command(invocation: Invocation) -> None:
     for flag, maximum in (("depth", 16), ("limit", 1000)):
         if not 1 <= invocation.flags[flag] <= maximum:
             raise bad_arguments_error(f"--{flag} must be between 1 and {maximum}")
-    client = await _connect_inspection_client(invocation)
+    client = await connect_inspection_client(invocation)
     start, flags = os.fsencode("".join(invocation.positionals)), invocation.flags
     seconds = invocation.explicit_flag_values.get("command-timeout", USAGE_TIMEOUT_SECONDS)
     usage = await client.usage(start, flags["depth"], flags["limit"], seconds)
-    total = f"(total, with {_pluralize(usage.omitted, 'row')} beyond --limit)" if usage.omitted else "(total)"
+    total = f"(total, with {pluralize(usage.omitted, 'row')} beyond --limit)" if usage.omitted else "(total)"
     named = [
-        *((row, _format_key_or_value(invocation, row.prefix)) for row in usage.rows),
+        *((row, format_key_or_value(invocation, row.prefix)) for row in usage.rows),
         (usage.total, total),
     ]
     rows = (
         (row.keys, format_size(row.live_bytes), format_size(row.history_bytes), name) for row, name in named
     )
-    _print_json_or_lines(
-        invocation, usage, _format_table_or_columns(invocation, "KEYS LIVE HISTORY PREFIX", rows)
+    print_json_or_lines(
+        invocation, usage, format_table_or_columns(invocation, "KEYS LIVE HISTORY PREFIX", rows)
     )
 
 
 async def _top_command(invocation: Invocation) -> None:
     if invocation.positionals:
         raise bad_arguments_error("top takes no arguments")
-    client = await _connect_inspection_client(invocation)
+    client = await connect_inspection_client(invocation)
     while True:
         sample = await client.top()
         rows = (
@@ -273,7 +183,7 @@ async def _top_command(invocation: Invocation) -> None:
                 *(
                     row.address,
                     row.last_port or "-",
-                    _format_key_or_value(invocation, row.user.encode() or b"-"),
+                    format_key_or_value(invocation, row.user.encode() or b"-"),
                 ),
                 *(row.member, row.requests_per_second),
                 *(format_size(row.received_bytes_per_second), format_size(row.sent_bytes_per_second)),
@@ -282,28 +192,33 @@ async def _top_command(invocation: Invocation) -> None:
             for row in sample.clients
         )
         lines = [f"Member {name} did not report its clients." for name in sample.missing_members]
-        lines += _format_table_or_columns(
+        lines += format_table_or_columns(
             invocation, "ADDRESS PORT USER MEMBER REQ/S IN/S OUT/S WATCHES REQUESTS BYTES", rows
         )
         if not invocation.output.is_terminal or invocation.display.output_format == "json":
-            _print_json_or_lines(invocation, sample, lines)
+            print_json_or_lines(invocation, sample, lines)
             return
         invocation.output.clear_screen()
         invocation.output.write_lines(lines[: shutil.get_terminal_size().lines - 1])
 
 
-_PREFIX_FLAG = Flag("prefix", SWITCH_TYPE, "false", "Select every key that starts with <key>")
-_REVISION_OR_TIME_HELP = (
-    "A state is a revision (42), an age (5m, 1h30m) or a timestamp (2026-03-01T12:00:00Z; local time\n"
-    "without a zone). Times are accurate to about a second, and are not available from Go etcd."
-)
 COMMANDS = (
     Command(
         "history",
         "<key>",
         "List the retained changes of a key or prefix",
         _history_command,
-        (_PREFIX_FLAG,),
+        (
+            Flag("deletes", SWITCH_TYPE, "false", "List only deletions"),
+            Flag(
+                "from", TEXT_TYPE, "", "The first revision to list, or the time after which to list changes"
+            ),
+            Flag("keys-only", SWITCH_TYPE, "false", "Omit the values"),
+            Flag("limit", UINT_TYPE, "0", "List only this many of the oldest changes; 0 for all"),
+            PREFIX_FLAG,
+            Flag("to", TEXT_TYPE, "", "The last state to list; the current one by default"),
+        ),
+        REVISION_OR_TIME_HELP,
         example="history jobs/ --prefix",
     ),
     Command(
@@ -313,25 +228,24 @@ COMMANDS = (
         _diff_command,
         (
             Flag("from", TEXT_TYPE, "", "The first state (required)"),
-            _PREFIX_FLAG,
+            PREFIX_FLAG,
             Flag("to", TEXT_TYPE, "", "The second state; the current one by default"),
         ),
-        _REVISION_OR_TIME_HELP,
+        REVISION_OR_TIME_HELP,
         example="diff jobs/ --prefix --from 5m",
     ),
     Command(
-        "revert",
+        "dump",
         "<key>",
-        "Restore an earlier state of a key or prefix",
-        _revert_command,
+        "Print the keys at one revision as JSON Lines, for revert --to-dump",
+        _dump_command,
         (
-            _PREFIX_FLAG,
-            Flag("to", TEXT_TYPE, "", "The state to restore (required)"),
-            Flag("unchanged-since", UINT_TYPE, "0", "Report keys changed after this revision as conflicts"),
-            Flag("yes", SWITCH_TYPE, "false", "Make the writes instead of printing the plan"),
+            MATCH_FLAG,
+            PREFIX_FLAG,
+            Flag("rev", TEXT_TYPE, "", "The state to dump; the current one by default"),
         ),
-        _REVISION_OR_TIME_HELP,
-        example="revert jobs/ --prefix --to 5m",
+        REVISION_OR_TIME_HELP,
+        example="dump jobs/ --prefix --rev 5m",
     ),
     Command(
         "du",

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import io
 import json
 import os
 import sys
@@ -14,7 +15,8 @@ from typing import Any, NamedTuple
 from twistedetcd.cli.commands import Command, CommandLineTool
 from twistedetcd.cli.completion import build_builtin_commands
 from twistedetcd.cli.errors import bad_arguments_error
-from twistedetcd.cli.flags import DURATION_TYPE, TEXT_TYPE, Flag, FlagValueType
+from twistedetcd.cli.flags import TEXT_TYPE, Flag, FlagValueType
+from twistedetcd.cli.moments import parse_age_seconds
 from twistedetcd.cli.progress import make_progress_bar
 from twistedetcd.cli.utl import logs
 from twistedetcd.cli.utl.backup_list import format_ranges, list_ranges
@@ -29,6 +31,7 @@ from twistedetcd.cli.utl.convert import (
     import_etcd_data_dir,
     set_storage_version,
 )
+from twistedetcd.cli.utl.dump import dump_lines
 from twistedetcd.cli.utl.live_import import SourceEndpoint, import_live
 from twistedetcd.cli.utl.printing import format_kv_hash, format_snapshot_status
 from twistedetcd.cli.utl.recover import recover_from_quorum_loss
@@ -36,6 +39,8 @@ from twistedetcd.cli.utl.restore import RestoreOptions, has_sha256_trailer, rest
 from twistedetcd.cli.utl.status import compute_database_status, compute_kv_hash
 from twistedetcd.cli.utl.stores import open_store_read_only
 from twistedetcd.cli.utl.to_etcd import convert_to_etcd
+from twistedetcd.client.inspection.dump import KeySelection
+from twistedetcd.client.txn import prefix, range_of
 from twistedetcd.config.flagtable import SIGNED_INT_TYPE
 from twistedetcd.config.kinds import BOOL_TYPE, UINT_TYPE
 from twistedetcd.errors import MemberError
@@ -176,6 +181,31 @@ def _hashkv_command(arguments: ParsedCommandLine) -> str:
         return format_kv_hash(compute_kv_hash(store, arguments.flags["rev"]), arguments.flags["write-out"])
 
 
+def _dump_command(arguments: ParsedCommandLine) -> None:
+    flags = arguments.flags
+    if len(arguments.positionals) != 2 or not (arguments.positionals[1] or flags["prefix"]):
+        raise bad_arguments_error('dump requires a snapshot file and a key; use "" --prefix for all keys')
+    if flags["write-out"] not in ("simple", "json"):
+        raise bad_arguments_error("dump supports the output formats simple and json")
+    if "match" in arguments.given_flag_names and not flags["match"]:
+        raise bad_arguments_error("--match is empty; omit it to select all keys")
+    path, key = arguments.positionals[0], os.fsencode(arguments.positionals[1])
+    keys = range_of(*prefix(key)) if flags["prefix"] else range_of(key, None)
+    selection = KeySelection(**keys, match=os.fsencode(flags["match"]) or None)
+    if isinstance(sys.stdout, io.TextIOWrapper):
+        sys.stdout.reconfigure(encoding="utf-8")
+    count = 0
+    with open_store_read_only(path) as store:
+        if os.path.isfile(path) and has_sha256_trailer(path):
+            verify_sha256_trailer(path)
+        for line in dump_lines(store, selection):
+            sys.stdout.write(line)
+            count += 1
+    sys.stdout.flush()
+    if count == 2 and not flags["prefix"]:  # the header and the end record
+        arguments.print_notice("The key does not exist. Add --prefix for the keys that start with it.")
+
+
 def _defrag_command(arguments: ParsedCommandLine) -> None:
     data_dir = arguments.flags["data-dir"]
     try:
@@ -292,6 +322,7 @@ _SERVER_SWITCH_TYPE, _SERVER_UINT_TYPE = (
     FlagValueType(BOOL_TYPE.parse, is_switch=True),
     FlagValueType(UINT_TYPE.parse),
 )
+_AGE_TYPE = FlagValueType(parse_age_seconds)
 _DEFAULT_PEER_URL = "http://localhost:2380"
 _DEFAULT_INITIAL_CLUSTER = f"default={_DEFAULT_PEER_URL}"
 _QUOTA_FLAG = Flag(
@@ -306,7 +337,7 @@ _TO_BACKEND_FLAG = Flag(
     "to", TEXT_TYPE, "", "New backend, in the syntax of the server's --backend, or etcd (required)"
 )
 REQUIRED_FLAGS = (_DATA_DIR_FLAG, _TARGET_VERSION_FLAG, _TO_BACKEND_FLAG)
-COMMANDS_WITH_WRITE_OUT = ("snapshot status", "hashkv", "backup list")
+COMMANDS_WITH_WRITE_OUT = ("snapshot status", "hashkv", "backup list", "dump")
 """The commands that support ``--write-out``."""
 _NEW_MEMBER_FLAGS = (
     Flag("data-dir", TEXT_TYPE, "", "Data directory to create; NAME.etcd if empty"),
@@ -370,7 +401,7 @@ COMMANDS = (
         _backup_verify_command,
         (
             _TIMELINE_FLAG,
-            Flag("max-age", DURATION_TYPE, "0s", "Fail if the backup ends longer ago than this"),
+            Flag("max-age", _AGE_TYPE, "0s", "Fail if the backup ends longer ago than this"),
         ),
         example="backup verify /mnt/backups --max-age=10m",
     ),
@@ -381,9 +412,7 @@ COMMANDS = (
         _backup_prune_command,
         (
             _TIMELINE_FLAG,
-            Flag(
-                "older-than", DURATION_TYPE, "48h", "How long a timeline must be unused; 2m with --timeline"
-            ),
+            Flag("older-than", _AGE_TYPE, "48h", "How long a timeline must be unused; 2m with --timeline"),
             Flag("yes", _SERVER_SWITCH_TYPE, "false", "Delete them instead of printing the plan"),
         ),
         example="backup prune /mnt/backups --older-than=168h",
@@ -408,6 +437,17 @@ COMMANDS = (
         _hashkv_command,
         (Flag("rev", _SERVER_UINT_TYPE, "0", "Hash up to this revision; 0 for the latest"),),
         example="hashkv backup.db --rev=1000",
+    ),
+    Command(
+        "dump",
+        "<file> <key>",
+        "Print a snapshot's keys as JSON Lines, for twistedetcdctl revert --to-dump",
+        _dump_command,
+        (
+            Flag("match", TEXT_TYPE, "", "Select only keys that match this shell pattern; * also matches /"),
+            Flag("prefix", _SERVER_SWITCH_TYPE, "false", "Select every key that starts with <key>"),
+        ),
+        example="dump backup.db /app/ --prefix",
     ),
     Command(
         "defrag",

@@ -7,8 +7,10 @@ from collections.abc import Callable
 from twisted.internet.defer import Deferred
 
 from twistedetcd.client.admin import AdminClient
+from twistedetcd.client.inspection.dump import Dump, DumpError, parse_dump
 from twistedetcd.client.inspection.history import (
     Change,
+    ChangeFilter,
     Diff,
     Difference,
     KeyHistory,
@@ -16,15 +18,28 @@ from twistedetcd.client.inspection.history import (
     call_inspect_service,
 )
 from twistedetcd.client.inspection.revert import (
+    RevertOptions,
     RevertPlan,
     RevertResult,
     apply_revert_plan,
     build_revert_plan,
+    build_undo_plan,
 )
 from twistedetcd.client.txn import as_bytes
 from twistedetcd.pb.inspect_pb2 import TopRequest, TopResponse, UsageRequest, UsageResponse
 
-__all__ = ["Change", "Diff", "Difference", "InspectionClient", "Moment", "RevertPlan", "RevertResult"]
+__all__ = [
+    "Change",
+    "Diff",
+    "Difference",
+    "Dump",
+    "DumpError",
+    "InspectionClient",
+    "Moment",
+    "RevertPlan",
+    "RevertResult",
+    "parse_dump",
+]
 
 USAGE_TIMEOUT_SECONDS = 300.0
 
@@ -36,9 +51,60 @@ class InspectionClient(AdminClient):
     Go etcd servers do not support timestamps, `usage` or `top`.
     """
 
-    def history(self, key: str | bytes, end: str | bytes | None = None) -> Deferred[list[Change]]:
-        """Return the retained changes of a key, or of the range [``key``, ``end``), oldest first."""
-        return Deferred.fromCoroutine(KeyHistory(self, key, end).changes())
+    def history(
+        self,
+        key: str | bytes,
+        end: str | bytes | None = None,
+        *,
+        since: Moment | None = None,
+        to: Moment | None = None,
+        limit: int = 0,
+        deletes: bool = False,
+        keys_only: bool = False,
+    ) -> Deferred[list[Change]]:
+        """
+        Return the retained changes of a key, or of the range [``key``, ``end``), oldest first.
+
+        Args:
+            key: The key, or the inclusive start of the range.
+            end: The end of the range, exclusive; ``b""`` for no upper bound; ``None`` for ``key`` only.
+            since: The first revision to list, or the age or time after which to list changes.
+            to: The last revision to list, or an age or time; the current revision by default.
+            limit: Return only this many of the oldest changes; 0 for all.
+            deletes: Return only deletions.
+            keys_only: Return ``b""`` as the value of each put.
+
+        Raises:
+            CompactedError: ``since`` or ``to`` was compacted.
+            UnknownTimeError: The member does not know which revision was current at that time.
+        """
+        wanted = ChangeFilter(since, to, limit, deletes, keys_only)
+        return Deferred.fromCoroutine(KeyHistory(self, key, end).changes(wanted))
+
+    def dump(
+        self,
+        key: str | bytes,
+        end: str | bytes | None = None,
+        *,
+        write: Callable[[bytes], object],
+        at: Moment | None = None,
+        match: str | bytes | None = None,
+    ) -> Deferred[int]:
+        """
+        Stream the keys at one revision as JSON Lines, which `parse_dump` reads, and return that revision.
+
+        Args:
+            key: The key, or the inclusive start of the range.
+            end: The end of the range, exclusive; ``b""`` for no upper bound; ``None`` for ``key`` only.
+            write: Called in the reactor's thread with each piece, such as the ``write`` of a binary file.
+            at: The state to dump: a revision, an age or a time; the current one by default.
+            match: Dump only keys that match this shell pattern, in which ``*`` also matches ``/``.
+
+        Raises:
+            CompactedError: The state was compacted, possibly during the dump, which then has no end record.
+            UnknownTimeError: The member does not know which revision was current at that time.
+        """
+        return Deferred.fromCoroutine(KeyHistory(self, key, end, match).dump(at, write))
 
     def diff(
         self, key: str | bytes, end: str | bytes | None = None, *, since: Moment, to: Moment | None = None
@@ -59,7 +125,16 @@ class InspectionClient(AdminClient):
         return Deferred.fromCoroutine(KeyHistory(self, key, end).diff(since, to))
 
     def plan_revert(
-        self, key: str | bytes, end: str | bytes | None = None, *, to: Moment, unchanged_since: int = 0
+        self,
+        key: str | bytes,
+        end: str | bytes | None = None,
+        *,
+        to: Moment | Dump,
+        unchanged_since: int = 0,
+        include_leased: bool = False,
+        keep_extra: bool = False,
+        match: str | bytes | None = None,
+        one_per_revision: bool = False,
     ) -> Deferred[RevertPlan]:
         """
         Find the writes that would restore an earlier state.  Nothing changes until `revert` gets the plan.
@@ -67,21 +142,62 @@ class InspectionClient(AdminClient):
         Args:
             key: The key, or the inclusive start of the range.
             end: The end of the range, exclusive; ``b""`` for no upper bound; ``None`` for ``key`` only.
-            to: The state to restore: a revision, an age as a ``timedelta``, or a ``datetime``.
+            to: The state to restore: a revision, an age as a ``timedelta``, a ``datetime``, or a `Dump`
+                from `parse_dump`.  Keys outside a dump's pattern are left alone.
             unchanged_since: Treat keys that changed after this revision as conflicts.  To resume an
                 interrupted revert, pass its plan's ``to`` and ``unchanged_since``.
+            include_leased: Also write keys that have a lease now.  This can give a lock two holders.
+            keep_extra: Delete nothing.
+            match: Write only keys that match this shell pattern, in which ``*`` also matches ``/``.
+            one_per_revision: Give each write its own transaction, as Kubernetes' watchers need.
 
         Raises:
+            DumpError: The dump does not cover the range.
             CompactedError: The state was compacted.  The message names the oldest available revision.
             UnknownTimeError: The member does not know which revision was current at that time.
         """
-        return Deferred.fromCoroutine(build_revert_plan(KeyHistory(self, key, end), to, unchanged_since))
+        options = RevertOptions(unchanged_since, include_leased, keep_extra, one_per_revision)
+        return Deferred.fromCoroutine(build_revert_plan(KeyHistory(self, key, end, match), to, options))
+
+    def plan_undo(
+        self,
+        revision: int,
+        key: str | bytes | None = None,
+        end: str | bytes | None = None,
+        *,
+        include_leased: bool = False,
+        match: str | bytes | None = None,
+        one_per_revision: bool = False,
+    ) -> Deferred[RevertPlan]:
+        """
+        Find the writes that would reverse one revision.  Nothing changes until `revert` gets the plan.
+
+        Args:
+            revision: The revision to reverse.  Its keys that have changed since are conflicts.
+            key: Reverse only the change to this key, or to the range that starts here.  Without it, the user
+                must be allowed to read all keys.
+            end: The end of the range, exclusive; ``b""`` for no upper bound; ``None`` for ``key`` only.
+            include_leased: Also write keys that have a lease now.  This can give a lock two holders.
+            match: Write only keys that match this shell pattern, in which ``*`` also matches ``/``.
+            one_per_revision: Give each write its own transaction, as Kubernetes' watchers need.
+
+        Raises:
+            CompactedError: The state before the revision was compacted.
+        """
+        history = (
+            KeyHistory(self, b"", end or b"", match) if key is None else KeyHistory(self, key, end, match)
+        )
+        options = RevertOptions(include_leased=include_leased, one_per_revision=one_per_revision)
+        return Deferred.fromCoroutine(build_undo_plan(history, revision, options))
 
     def revert(
         self, plan: RevertPlan, progress: Callable[[int], object] | None = None
     ) -> Deferred[RevertResult]:
         """
-        Execute a plan from `plan_revert`, skipping keys that were modified since or whose lease has expired.
+        Execute a plan from `plan_revert` or `plan_undo`.
+
+        Keys that were modified since, whose lease has expired, or that the server refuses do not stop the
+        rest.  Check the result's ``conflicts``, ``expired`` and ``failed``.
 
         Args:
             plan: The writes to make.  More than 128, or more than 1 MB, need several transactions.

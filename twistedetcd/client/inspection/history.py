@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator
+from collections.abc import AsyncGenerator, AsyncIterator, Callable
+from contextlib import aclosing, closing
 from datetime import UTC, datetime, timedelta
 from typing import Any, Literal, NamedTuple, TypeAlias
 
@@ -10,17 +11,26 @@ from twisted.internet.task import deferLater
 from twisted.python.failure import Failure
 
 from twistedetcd.client.admin import AdminClient
-from twistedetcd.client.txn import range_of
+from twistedetcd.client.inspection.dump import END_LINE, KeySelection, format_header, format_record
+from twistedetcd.client.txn import as_bytes, range_of
 from twistedetcd.client.watch import WATCH_PATH as WATCH
 from twistedetcd.errors import Code, CompactedError, EtcdError, UnknownTimeError, UnsupportedError
 from twistedetcd.pb.inspect_pb2 import TimesRequest
 from twistedetcd.pb.kv_pb2 import Event, KeyValue
-from twistedetcd.pb.rpc_pb2 import RangeRequest, WatchCreateRequest, WatchRequest, WatchResponse
+from twistedetcd.pb.rpc_pb2 import (
+    RangeRequest,
+    ResponseHeader,
+    WatchCreateRequest,
+    WatchRequest,
+    WatchResponse,
+)
 
 RANGE_PATH = "/etcdserverpb.KV/Range"
 RANGE_PAGE_BYTES = 4 * 1024 * 1024
 RANGE_PAGE_KEYS_MAX = 25_000
-TIMESTAMP_LOOKUP_BATCH_SIZE = 5000
+CHANGE_BATCH_SIZE = 2000
+CHANGE_BATCH_BYTES = 1024 * 1024
+WATCH_UNREAD_BYTES_MAX = 2 * 1024 * 1024
 WATCH_POLL_INTERVAL_SECONDS = 0.02
 ETCD_PROGRESS_POLL_SECONDS = 1.0
 """
@@ -41,6 +51,16 @@ class Change(NamedTuple):
     key: bytes
     value: bytes | None
     lease: int
+
+
+class ChangeFilter(NamedTuple):
+    """Which changes to list.  `InspectionClient.history` describes the fields."""
+
+    since: Moment | None = None
+    to: Moment | None = None
+    limit: int = 0
+    deletes: bool = False
+    keys_only: bool = False
 
 
 class Difference(NamedTuple):
@@ -84,23 +104,41 @@ async def call_inspect_service(
 
 
 class KeyHistory:
-    """The retained history of a key, or of the range [``key``, ``end``)."""
+    """The retained history of a key, or of the keys in [``key``, ``end``) that match a pattern."""
 
-    def __init__(self, client: AdminClient, key: str | bytes, end: str | bytes | None) -> None:
+    def __init__(
+        self, client: AdminClient, key: str | bytes, end: str | bytes | None, match: str | bytes | None = None
+    ) -> None:
         self.client = client
         self._range_request_fields = range_of(key, end)
+        pattern = None if match is None else as_bytes(match, "a pattern")
+        self.selection = KeySelection(**self._range_request_fields, match=pattern)
 
-    async def _fetch_current_revision(self, check: int = 0) -> int:
-        """Return the current revision; raise `EtcdError` if the revision ``check`` cannot be read."""
-        request = RangeRequest(key=self._range_request_fields["key"], revision=check, count_only=True)
-        return int((await self.client.call(RANGE_PATH, request)).header.revision)
+    async def fetch_header(self, check: int = 0) -> ResponseHeader:
+        """Return a current response header; raise `EtcdError` if the revision ``check`` cannot be read."""
+        request = RangeRequest(key=self.selection.key, revision=check, count_only=True)
+        header: ResponseHeader = (await self.client.call(RANGE_PATH, request)).header
+        return header
+
+    async def check_readable(self, revision: int) -> ResponseHeader:
+        """Like `fetch_header`, but a `CompactedError` names the oldest available revision."""
+        try:
+            return await self.fetch_header(revision)
+        except CompactedError as error:
+            raise await self._compacted_error(revision) from error
+
+    async def _compacted_error(self, revision: int) -> CompactedError:
+        oldest = await self._find_oldest_readable_revision()
+        return CompactedError(
+            f"revision {revision} has been compacted; the oldest available revision is {oldest}"
+        )
 
     async def _find_oldest_readable_revision(self) -> int:
         """Find the oldest readable revision by bisection, because no unary RPC of etcd reports it."""
-        low, probe, high = 1, 1, await self._fetch_current_revision()
+        low, probe, high = 1, 1, (await self.fetch_header()).revision
         while low < high:
             try:
-                await self._fetch_current_revision(probe)
+                await self.fetch_header(probe)
                 high = probe
             except CompactedError:
                 low = probe + 1
@@ -110,7 +148,7 @@ class KeyHistory:
     async def resolve_to_revision(self, moment: Moment | None) -> int:
         """Convert a revision, age or timestamp to a revision; `None` means the current revision."""
         if moment is None:
-            return await self._fetch_current_revision()
+            return (await self.fetch_header()).revision
         if isinstance(moment, timedelta):
             request = TimesRequest(age_ms=round(moment.total_seconds() * 1000))
         elif isinstance(moment, datetime):
@@ -130,24 +168,23 @@ class KeyHistory:
             )
         return int(response.revision)
 
-    async def _scan_range_at_revision(self, revision: int) -> AsyncIterator[KeyValue]:
+    async def scan(self, revision: int, keys_only: bool = False) -> AsyncIterator[KeyValue]:
+        """Yield the records at a revision in key order, reading a page at a time."""
         # Pages grow, because the server counts the rest of the range for each one.
-        request = RangeRequest(**self._range_request_fields, revision=revision, limit=64)
+        request = RangeRequest(**self._range_request_fields, revision=revision, limit=8, keys_only=keys_only)
         while True:
             try:
                 page = await self.client.call(RANGE_PATH, request)
             except CompactedError as error:
-                oldest = await self._find_oldest_readable_revision()
-                raise CompactedError(
-                    f"revision {revision} has been compacted; the oldest available revision is {oldest}"
-                ) from error
+                raise await self._compacted_error(revision) from error
             except EtcdError as error:
                 if error.code is not Code.RESOURCE_EXHAUSTED or request.limit == 1:
                     raise
                 request.limit = max(1, request.limit // 8)
                 continue
             for record in page.kvs:
-                yield record
+                if self.selection.match is None or record.key in self.selection:
+                    yield record
             if not page.more:
                 return
             request.key = page.kvs[-1].key + b"\0"
@@ -157,10 +194,7 @@ class KeyHistory:
     async def diff(self, since: Moment | None, to: Moment | None) -> Diff:
         """Compare the key range at two revisions or times, by merging two sorted scans."""
         diff = Diff(await self.resolve_to_revision(since), await self.resolve_to_revision(to), [])
-        old_records, new_records = (
-            self._scan_range_at_revision(diff.since),
-            self._scan_range_at_revision(diff.to),
-        )
+        old_records, new_records = self.scan(diff.since), self.scan(diff.to)
         old, new = await anext(old_records, None), await anext(new_records, None)
         while keys := [record.key for record in (old, new) if record is not None]:
             key, before, after = min(keys), None, None
@@ -168,63 +202,145 @@ class KeyHistory:
                 before, old = old, await anext(old_records, None)
             if new is not None and new.key == key:
                 after, new = new, await anext(new_records, None)
-            if before is None or after is None or (before.value, before.lease) != (after.value, after.lease):
+            if records_differ(before, after):
                 diff.differences.append(Difference(key, before, after))
         return diff
 
-    async def changes(self) -> list[Change]:
-        """Return the values that survived the last compaction, followed by every later change."""
-        try:
-            await call_inspect_service(self.client, "Times", TimesRequest())
-            has_times = True
-        except UnsupportedError:
-            has_times = False
-        oldest, newest = await self._find_oldest_readable_revision(), await self._fetch_current_revision()
-        events = [
-            Event(kv=record)
-            async for record in self._scan_range_at_revision(oldest)
-            if record.mod_revision < oldest
-        ]
-        events.sort(key=lambda event: event.kv.mod_revision)
-        events += await self._replay_watch_events(
-            oldest, newest, WATCH_POLL_INTERVAL_SECONDS if has_times else ETCD_PROGRESS_POLL_SECONDS
-        )
-        times = (
-            await self._fetch_revision_timestamps(list({event.kv.mod_revision for event in events}))
-            if has_times
-            else {}
-        )
-        changes = []
-        for event in events:
-            kv = event.kv
-            value = None if event.type == Event.DELETE else kv.value
-            changes.append(Change(kv.mod_revision, times.get(kv.mod_revision), kv.key, value, kv.lease))
+    async def dump(self, at: Moment | None, write: Callable[[bytes], object]) -> int:
+        """Pass the dump of one state to ``write`` in pieces of whole lines, and return its revision."""
+        revision = await self.resolve_to_revision(at)
+        header = await self.check_readable(revision)
+        pending = bytearray(format_header(self.selection, revision, header.cluster_id).encode())
+        async for record in self.scan(revision):
+            pending += format_record(record).encode()
+            if len(pending) >= CHANGE_BATCH_BYTES:
+                write(bytes(pending))
+                pending.clear()
+        write(bytes(pending) + END_LINE.encode())
+        return revision
+
+    async def changes(self, wanted: ChangeFilter) -> list[Change]:
+        """Return all the changes that `stream_changes` finds."""
+        changes: list[Change] = []
+        await self.stream_changes(wanted, changes.extend)
         return changes
 
-    async def _fetch_revision_timestamps(self, revisions: list[int]) -> dict[int, datetime | None]:
-        times: dict[int, datetime | None] = {}
-        for offset in range(0, len(revisions), TIMESTAMP_LOOKUP_BATCH_SIZE):
-            batch = revisions[offset : offset + TIMESTAMP_LOOKUP_BATCH_SIZE]
-            response = await call_inspect_service(self.client, "Times", TimesRequest(revisions=batch))
-            times.update(zip(batch, map(_datetime_from_ms, response.times_ms), strict=True))
-        return times
+    async def stream_changes(self, wanted: ChangeFilter, receive: Callable[[list[Change]], object]) -> None:
+        """Pass on the values that survived the last compaction, then every later change, in batches."""
+        if wanted.limit < 0:
+            raise ValueError(f"the limit must not be negative, but is {wanted.limit}")
+        batch: list[Change] = []
+        count = size = 0
 
-    async def _replay_watch_events(self, first: int, last: int, poll_seconds: float) -> list[Event]:
-        """Watch from revision ``first`` until an event or a progress notification reaches ``last``."""
-        events: list[Event] = []
+        async def deliver() -> None:
+            times = await self.fetch_times(list({change.revision for change in batch}))
+            receive([change._replace(time=times.get(change.revision)) for change in batch])
+            batch.clear()
+
+        async with aclosing(self._retained_events(wanted)) as events:
+            async for event in events:
+                kv = event.kv
+                value = None if event.type == Event.DELETE else b"" if wanted.keys_only else kv.value
+                batch.append(Change(kv.mod_revision, None, kv.key, value, kv.lease))
+                count, size = count + 1, size + len(kv.key) + len(value or b"")
+                if count == wanted.limit:
+                    break
+                if len(batch) == CHANGE_BATCH_SIZE or size >= CHANGE_BATCH_BYTES:
+                    await deliver()
+                    size = 0
+        if batch:
+            await deliver()
+
+    async def _retained_events(self, wanted: ChangeFilter) -> AsyncGenerator[Event]:
+        last = await self.resolve_to_revision(wanted.to)
+        first = await self._resolve_first_revision(wanted.since)
+        await self.check_readable(last)
+        if first:
+            await self.check_readable(min(first, last))
+        else:
+            first = await self._find_oldest_readable_revision()
+            if not wanted.deletes:
+                async with aclosing(self._compaction_survivors(first, wanted.keys_only)) as survivors:
+                    async for event in survivors:
+                        yield event
+        filters = [WatchCreateRequest.NOPUT] if wanted.deletes else []
+        async with aclosing(self.replay(first, last, filters=filters)) as events:
+            async for event in events:
+                yield event
+
+    async def _resolve_first_revision(self, since: Moment | None) -> int:
+        """Return the first revision to list, or 0 to list all that are retained."""
+        if since is None:
+            return 0
+        if isinstance(since, int):
+            return await self.resolve_to_revision(since)
+        try:
+            return await self.resolve_to_revision(since) + 1
+        except UnknownTimeError:
+            time = datetime.now(UTC) - since if isinstance(since, timedelta) else since
+            index = await call_inspect_service(self.client, "Times", TimesRequest())
+            if time.timestamp() * 1000 < index.oldest_time_ms:
+                return 0
+            raise
+
+    async def _compaction_survivors(self, oldest: int, keys_only: bool) -> AsyncGenerator[Event]:
+        """Yield the records that were written before the oldest readable revision, oldest first."""
+        import sqlite3  # few programs need it
+
+        # A database without a name moves to a temporary file when it outgrows its small cache.
+        with closing(sqlite3.connect("")) as database:
+            database.execute("CREATE TABLE records (revision, record)")
+            async for record in self.scan(oldest, keys_only):
+                if record.mod_revision < oldest:
+                    row = record.mod_revision, record.SerializeToString()
+                    database.execute("INSERT INTO records VALUES (?, ?)", row)
+            for (data,) in database.execute("SELECT record FROM records ORDER BY revision, rowid"):
+                yield Event(kv=KeyValue.FromString(data))
+
+    async def fetch_times(self, revisions: list[int]) -> dict[int, datetime | None]:
+        """Return when each revision was written.  The result is empty if the server records no times."""
+        try:
+            response = await call_inspect_service(self.client, "Times", TimesRequest(revisions=revisions))
+        except UnsupportedError:
+            return {}
+        return dict(zip(revisions, map(_datetime_from_ms, response.times_ms), strict=True))
+
+    async def replay(self, first: int, last: int, **watch_options: Any) -> AsyncGenerator[Event]:
+        """Yield the events of the revisions from ``first`` to ``last``.  The caller closes the generator."""
+        if first > last:
+            return
+        is_twistedetcd = bool(await self.fetch_times([first]))
+        poll_seconds = WATCH_POLL_INTERVAL_SECONDS if is_twistedetcd else ETCD_PROGRESS_POLL_SECONDS
         inbox: list[WatchResponse | Failure | None] = []
-        call = self.client.channel.open(WATCH, inbox.append)
+        unread_bytes = 0
+
+        def receive(response: WatchResponse) -> None:
+            nonlocal unread_bytes
+            inbox.append(response)
+            unread_bytes += response.ByteSize()
+            if unread_bytes > WATCH_UNREAD_BYTES_MAX:
+                call.pause()
+
+        call = self.client.channel.open(WATCH, receive)
         call.ended.addBoth(inbox.append)
-        create = WatchCreateRequest(**self._range_request_fields, start_revision=first, fragment=True)
+        create = WatchCreateRequest(
+            **self._range_request_fields, start_revision=first, fragment=True, **watch_options
+        )
         call.send(WatchRequest(create_request=create), lasts=True)
         reached, quiet_seconds = 0, 0.0
         try:
             while reached < last:
+                unread_bytes = 0
+                call.resume()
                 await deferLater(self.client.clock, WATCH_POLL_INTERVAL_SECONDS)
                 quiet_seconds = 0.0 if inbox else quiet_seconds + WATCH_POLL_INTERVAL_SECONDS
                 while inbox and reached < last:
                     response = _watch_response_or_raise(inbox.pop(0))
-                    events += (event for event in response.events if event.kv.mod_revision <= last)
+                    for event in response.events:
+                        if event.kv.mod_revision > last:
+                            return
+                        if event.kv.key in self.selection:
+                            yield event
                     if response.events and not response.fragment:
                         reached = response.events[-1].kv.mod_revision
                     elif not response.events and not response.created:
@@ -233,7 +349,13 @@ class KeyHistory:
                     call.send(WatchRequest(progress_request={}), lasts=True)
         finally:
             call.ended.cancel()
-        return events
+
+
+def records_differ(one: KeyValue | None, other: KeyValue | None) -> bool:
+    """Return whether two states of a key differ in existence, value or lease."""
+    if one is None or other is None:
+        return one is not other
+    return (one.value, one.lease) != (other.value, other.lease)
 
 
 def _watch_response_or_raise(received: WatchResponse | Failure | None) -> WatchResponse:

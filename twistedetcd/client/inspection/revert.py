@@ -2,17 +2,31 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Collection, Iterator
+from contextlib import aclosing
 from dataclasses import dataclass, field
+from datetime import datetime
+from typing import NamedTuple
 
 from twistedetcd.client.admin import AdminClient
-from twistedetcd.client.inspection.history import Difference, KeyHistory, Moment
-from twistedetcd.errors import Code, EtcdError, LeaseNotFoundError, RequestTooLargeError, TooManyOpsError
+from twistedetcd.client.inspection.dump import Dump, DumpError
+from twistedetcd.client.inspection.history import Difference, KeyHistory, Moment, records_differ
+from twistedetcd.errors import Code, CompactedError, EtcdError, LeaseNotFoundError
+from twistedetcd.pb.kv_pb2 import Event, KeyValue
 from twistedetcd.pb.rpc_pb2 import Compare, LeaseTimeToLiveRequest, TxnRequest
 
 # Within the defaults of --max-txn-ops and --max-request-bytes.
 REVERT_TXN_WRITES_MAX = 128
 REVERT_TXN_BYTES_MAX = 1_000_000
+
+
+class RevertOptions(NamedTuple):
+    """How to plan.  `InspectionClient.plan_revert` describes the fields."""
+
+    unchanged_since: int = 0
+    include_leased: bool = False
+    keep_extra: bool = False
+    one_per_revision: bool = False
 
 
 @dataclass
@@ -25,7 +39,11 @@ class RevertPlan:
         unchanged_since: Keys that changed after this revision are not overwritten.
         writes: Each key to write, with its current record as ``before`` and the restored one as ``after``.
         conflicts: Keys that are skipped because they changed after ``unchanged_since``.
-        expired: Keys that are skipped because their lease no longer exists.
+        expired: Keys that are skipped because their lease no longer exists, or belongs to another cluster.
+        leased: Keys that are skipped because they have a lease now, and so belong to a running client.
+        kept: Keys that are not deleted because of ``keep_extra``.
+        time: When the revision ``to`` was written, if the member knows.  ``None`` for a dump.
+        one_per_revision: Whether each write gets its own transaction.
     """
 
     to: int
@@ -33,11 +51,20 @@ class RevertPlan:
     writes: list[Difference] = field(default_factory=list)
     conflicts: list[bytes] = field(default_factory=list)
     expired: list[bytes] = field(default_factory=list)
+    leased: list[bytes] = field(default_factory=list)
+    kept: list[bytes] = field(default_factory=list)
+    time: datetime | None = None
+    one_per_revision: bool = False
+
+    @property
+    def reattached(self) -> list[bytes]:
+        """The keys among ``writes`` that get their old lease back, and will be deleted when it expires."""
+        return [key for key, _, after in self.writes if after is not None and after.lease]
 
     @property
     def transactions(self) -> int:
         """The number of transactions needed if nothing conflicts and the server has the default limits."""
-        return sum(1 for _ in _split_into_txn_batches(self.writes))
+        return sum(1 for _ in _split_into_txn_batches(self))
 
 
 @dataclass
@@ -50,47 +77,152 @@ class RevertResult:
         expired: Keys that were skipped because their lease no longer exists.
         reverted: The number of keys that were put or deleted.
         transactions: The number of transactions that wrote them.
+        leased: Keys that were skipped because they had a lease when the plan was made.
+        failed: Keys that the server refused to write, each with the reason.
     """
 
     conflicts: list[bytes]
     expired: list[bytes]
     reverted: int = 0
     transactions: int = 0
+    leased: list[bytes] = field(default_factory=list)
+    failed: list[tuple[bytes, str]] = field(default_factory=list)
 
 
-async def build_revert_plan(history: KeyHistory, to: Moment, unchanged_since: int) -> RevertPlan:
-    """Plan the writes that revert a key range to its state at ``to``, omitting keys that already match."""
-    current, target, differences = await history.diff(None, to)
-    plan = RevertPlan(target, unchanged_since or current)
+async def build_revert_plan(history: KeyHistory, to: Moment | Dump, options: RevertOptions) -> RevertPlan:
+    """Plan the writes that revert a key range to a state or a dump, omitting keys that already match."""
+    foreign: Collection[bytes] = ()
+    if isinstance(to, Dump):
+        header = await history.fetch_header()
+        current, differences = header.revision, await _compare_with_dump(history, header.revision, to)
+        foreign = await _keys_with_foreign_leases(history, to, header.cluster_id, current)
+        plan = RevertPlan(to.revision, options.unchanged_since or current)
+    else:
+        current, target, differences = await history.diff(None, to)
+        time = (await history.fetch_times([target])).get(target)
+        plan = RevertPlan(target, options.unchanged_since or current, time=time)
     changed = set()
     if plan.unchanged_since != current:  # deleted keys have no mod revision to check
-        changed = {
-            difference.key for difference in (await history.diff(unchanged_since, current)).differences
-        }
-    is_alive = {0: True}
-    for difference in differences:
-        lease = difference.after.lease if difference.after else 0
-        if lease not in is_alive:
-            request = LeaseTimeToLiveRequest(ID=lease)
-            response = await history.client.call("/etcdserverpb.Lease/LeaseTimeToLive", request)
-            is_alive[lease] = response.TTL >= 0
-        if difference.key in changed or (
-            difference.before and difference.before.mod_revision > plan.unchanged_since
-        ):
-            plan.conflicts.append(difference.key)
-        elif is_alive[lease]:
-            plan.writes.append(difference)
-        else:
-            plan.expired.append(difference.key)
+        since = await history.diff(plan.unchanged_since, current)
+        changed = {difference.key for difference in since.differences}
+    leases = await _living_leases(history.client, differences)
+    restorable = {key for key, _, after in differences if after and after.lease in leases} - set(foreign)
+    _sort_into_plan(plan, differences, changed, restorable, options)
     return plan
+
+
+async def build_undo_plan(history: KeyHistory, revision: int, options: RevertOptions) -> RevertPlan:
+    """Plan the writes that reverse the changes of one revision."""
+    if not isinstance(revision, int) or revision < 2:
+        raise ValueError(f"expected a revision from 2 on, the first that can change keys, not {revision!r}")
+    current = (await history.check_readable(revision)).revision
+    await history.check_readable(revision - 1)
+    target: dict[bytes, KeyValue | None] = {}
+    now: dict[bytes, KeyValue | None] = {}
+    async with aclosing(history.replay(revision, revision, prev_kv=True)) as events:
+        async for event in events:
+            target.setdefault(event.kv.key, event.prev_kv if event.HasField("prev_kv") else None)
+            now[event.kv.key] = None if event.type == Event.DELETE else event.kv
+    # After a compaction, an event lacks the previous record, as if it had created the key.
+    await history.check_readable(revision - 1)
+    changed = set()
+    if target:
+        span = KeyHistory(history.client, min(target), max(target) + b"\0" if len(target) > 1 else None)
+        async with aclosing(span.replay(revision + 1, current)) as events:
+            async for event in events:
+                if event.kv.key in target:
+                    changed.add(event.kv.key)
+                    now[event.kv.key] = None if event.type == Event.DELETE else _detached(event.kv)
+    differences = [
+        Difference(key, now[key], target[key])
+        for key in sorted(target)
+        if records_differ(now[key], target[key])
+    ]
+    plan = RevertPlan(
+        revision - 1, revision, time=(await history.fetch_times([revision - 1])).get(revision - 1)
+    )
+    leases = await _living_leases(history.client, differences)
+    restorable = {key for key, _, after in differences if after and after.lease in leases}
+    _sort_into_plan(plan, differences, changed, restorable, options)
+    return plan
+
+
+def _detached(record: KeyValue) -> KeyValue:
+    """Copy a record, which would otherwise keep its whole response in memory."""
+    return KeyValue.FromString(record.SerializeToString())
+
+
+def _sort_into_plan(
+    plan: RevertPlan,
+    differences: list[Difference],
+    changed: set[bytes],
+    restorable: set[bytes],
+    options: RevertOptions,
+) -> None:
+    """Add each difference to one list of the plan.  ``restorable`` keys need no lease, or one that exists."""
+    plan.one_per_revision = options.one_per_revision
+    for difference in differences:
+        key, now, target = difference
+        if target is None and options.keep_extra:
+            plan.kept.append(key)
+        elif now is not None and now.lease and not options.include_leased:
+            plan.leased.append(key)
+        elif key in changed or (now is not None and now.mod_revision > plan.unchanged_since):
+            plan.conflicts.append(key)
+        elif target is not None and key not in restorable:
+            plan.expired.append(key)
+        else:
+            plan.writes.append(difference)
+
+
+async def _living_leases(client: AdminClient, differences: list[Difference]) -> set[int]:
+    """Return those leases of the records to restore that still exist, and 0, which stands for no lease."""
+    living = {0}
+    for lease in sorted({after.lease for _, _, after in differences if after and after.lease}):
+        response = await client.call("/etcdserverpb.Lease/LeaseTimeToLive", LeaseTimeToLiveRequest(ID=lease))
+        if response.TTL >= 0:
+            living.add(lease)
+    return living
+
+
+async def _compare_with_dump(history: KeyHistory, current: int, dump: Dump) -> list[Difference]:
+    if not dump.selection.covers_range_of(history.selection):
+        raise DumpError(
+            f"the dump covers only {dump.selection.describe_range()}, not "
+            f"{history.selection.describe_range()}; revert a range within the dump's, or dump more keys"
+        )
+    unseen = {key: record for key, record in dump.records.items() if key in history.selection}
+    differences = []
+    async for record in history.scan(current):
+        if record.key in dump.selection and records_differ(record, target := unseen.pop(record.key, None)):
+            differences.append(Difference(record.key, _detached(record), target))
+    differences += (Difference(key, None, record) for key, record in unseen.items())
+    return sorted(differences, key=lambda difference: difference.key)
+
+
+async def _keys_with_foreign_leases(
+    history: KeyHistory, dump: Dump, cluster_id: int, current: int
+) -> set[bytes]:
+    """Return the keys of a dump whose lease IDs come from another cluster."""
+    leased = {key for key, record in dump.records.items() if record.lease}
+    if not leased or dump.cluster_id != cluster_id or dump.revision > current:
+        return leased
+    # Clusters with the same peer URLs and token share an ID, so compare the histories while that is possible.
+    try:
+        async for record in history.scan(dump.revision):
+            if record.key in leased and record.lease == dump.records[record.key].lease:
+                leased.remove(record.key)
+    except CompactedError:
+        return set()
+    return leased
 
 
 async def apply_revert_plan(
     client: AdminClient, plan: RevertPlan, progress: Callable[[int], object] | None
 ) -> RevertResult:
     """Execute the writes of a revert plan, one batch at a time."""
-    result, handled = RevertResult(list(plan.conflicts), list(plan.expired)), 0
-    for batch in _split_into_txn_batches(plan.writes):
+    result, handled = RevertResult(list(plan.conflicts), list(plan.expired), leased=list(plan.leased)), 0
+    for batch in _split_into_txn_batches(plan):
         await _write_revert_batch(client, batch, result)
         handled += len(batch)
         if progress is not None:
@@ -98,12 +230,12 @@ async def apply_revert_plan(
     return result
 
 
-def _split_into_txn_batches(writes: list[Difference]) -> Iterator[list[Difference]]:
+def _split_into_txn_batches(plan: RevertPlan) -> Iterator[list[Difference]]:
     batch: list[Difference] = []
-    total = 0
-    for write in writes:
+    total, writes_max = 0, 1 if plan.one_per_revision else REVERT_TXN_WRITES_MAX
+    for write in plan.writes:
         size = 2 * len(write.key) + (len(write.after.value) if write.after else 0)
-        if batch and (len(batch) == REVERT_TXN_WRITES_MAX or total + size > REVERT_TXN_BYTES_MAX):
+        if batch and (len(batch) == writes_max or total + size > REVERT_TXN_BYTES_MAX):
             yield batch
             batch, total = [], 0
         batch.append(write)
@@ -131,9 +263,12 @@ async def _write_revert_batch(client: AdminClient, batch: list[Difference], resu
         skipped = result.expired
     except EtcdError as error:
         exceeds_grpc_limit = error.code is Code.RESOURCE_EXHAUSTED and "larger than max" in error.message
-        is_too_large = exceeds_grpc_limit or isinstance(error, TooManyOpsError | RequestTooLargeError)
-        if len(batch) == 1 or not is_too_large:
+        # Other errors concern the whole cluster, or leave it unknown whether the batch was written.
+        if not exceeds_grpc_limit and error.code not in (Code.INVALID_ARGUMENT, Code.PERMISSION_DENIED):
             raise
+        if len(batch) == 1:
+            result.failed.append((batch[0].key, error.message))
+            return
     if len(batch) == 1:
         skipped.append(batch[0].key)
     else:

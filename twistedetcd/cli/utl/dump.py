@@ -1,0 +1,44 @@
+"""``twistedetcdutl dump``: the keys of a snapshot, in the format of ``twistedetcdctl dump``."""
+
+from __future__ import annotations
+
+import sqlite3
+from collections.abc import Iterator
+from contextlib import closing
+
+from google.protobuf.message import DecodeError
+
+from twistedetcd.cli.utl.stores import OpenedDatabase
+from twistedetcd.client.inspection.dump import END_LINE, KeySelection, format_header, format_record
+from twistedetcd.errors import BackendError
+from twistedetcd.mvcc import revision as revisions
+from twistedetcd.pb.kv_pb2 import KeyValue
+from twistedetcd.schema import FINISHED_COMPACTION_KEY, KEY, META, SCHEDULED_COMPACTION_KEY
+
+
+def dump_lines(database: OpenedDatabase, selection: KeySelection) -> Iterator[str]:
+    """Yield the dump of a database's latest state, or raise `BackendError` if it is corrupt."""
+    # Records are stored by revision.  A nameless SQLite database sorts them by key in a temporary file.
+    with closing(database.backend.read()) as view, closing(sqlite3.connect("")) as latest:
+        latest.execute("CREATE TABLE records (key BLOB PRIMARY KEY, line TEXT)")
+        try:
+            # Compaction may have deleted the newest record, a tombstone.
+            markers = (view.get(META, name) for name in (FINISHED_COMPACTION_KEY, SCHEDULED_COMPACTION_KEY))
+            revision = max([1, *(revisions.main_revision_of(marker) for marker in markers if marker)])
+            for revision_key, data in view.range(KEY, b"", None):
+                revision = max(revision, revisions.main_revision_of(revision_key))
+                record = KeyValue.FromString(data)
+                if record.key not in selection:
+                    continue
+                if len(revision_key) > revisions.RECORD_KEY_BYTES:
+                    latest.execute("DELETE FROM records WHERE key = ?", (record.key,))
+                else:
+                    latest.execute("REPLACE INTO records VALUES (?, ?)", (record.key, format_record(record)))
+        except (ValueError, DecodeError) as error:
+            raise BackendError(f"the store is damaged: cannot decode a key-value record: {error}") from error
+        except sqlite3.OperationalError as error:
+            raise OSError(f"cannot sort the keys in $TMPDIR: {error}") from error
+        yield format_header(selection, revision, None)
+        for (line,) in latest.execute("SELECT line FROM records ORDER BY key"):
+            yield line
+        yield END_LINE
