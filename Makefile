@@ -53,8 +53,9 @@ help:
 	@echo "make docs                         build the manual and API reference in build/docs"
 	@echo "make proto                        regenerate *_pb2.py and *_pb2.pyi from twistedetcd/pb/*.proto"
 
+# With etcd's defaults for these two flags, any web page that the developer opens could use the store.
 run: $(VENV)/run.stamp
-	$(BIN)/twistedetcd --enable-console $(ARGS)
+	$(BIN)/twistedetcd --enable-console --cors=http://127.0.0.1:2379 --host-whitelist=127.0.0.1,localhost,::1 $(ARGS)
 
 # trial --jobs hangs when there is no test to run, so a dry run checks the selection first.
 test: check tools

@@ -119,8 +119,10 @@ class ClientPorts(Service):
                 config.client_cert_auth,
                 assembly.client_traffic.traffic_of,
             )
-        origin_policy = OriginPolicy(config.cors, config.host_whitelist)
         self._is_web_console_enabled = config.enable_console and gateway is not None
+        origin_policy = OriginPolicy(
+            config.cors, config.host_whitelist, refuse_other_origins=self._is_web_console_enabled
+        )
         if self._is_web_console_enabled:
             if b"console" in pages:
                 raise MemberError(

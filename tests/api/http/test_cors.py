@@ -10,10 +10,12 @@ from twistedetcd.api.http.routes import site
 class OriginPolicyTests(HTTPCase):
     """A member that allows only some origins and hostnames."""
 
+    refuses = False
+
     def setUp(self) -> None:
         super().setUp()
         self.site.doStop()
-        origin_policy = OriginPolicy(["https://a.example:443"], ["etcd.local", "::1"])
+        origin_policy = OriginPolicy(["https://a.example:443"], ["etcd.local", "::1"], self.refuses)
         self.site = site(self.running.member, self.running.clock, origin_policy=origin_policy)
         self.site.doStart()
 
@@ -37,3 +39,32 @@ class OriginPolicyTests(HTTPCase):
         self.assertIn(allowed, self.response_headers(host, "Origin: https://a.example:443"))
         self.assertNotIn(b"Access-Control", self.response_headers(host, "Origin: https://b.example:443"))
         self.assertNotIn(b"Access-Control", self.response_headers(host))
+
+    def test_origin_matches_with_or_without_its_default_port(self) -> None:
+        headers = self.response_headers("Host: etcd.local", "Origin: https://a.example")
+        self.assertIn(b"Access-Control-Allow-Origin: https://a.example\r\n", headers)
+
+    def test_other_origins_are_refused_only_if_the_policy_says_so(self) -> None:
+        for headers in (
+            ["Origin: https://b.example"],
+            ["Origin: null"],
+            ["Origin: https://a.example:8443"],
+            ["Origin: http://etcd.local:2380"],
+            ["Origin: https://etcd.local:2379", "Sec-Fetch-Site: cross-site"],
+        ):
+            response = self.response_headers("Host: etcd.local:2379", *headers)
+            self.assertIn(b" 403 " if self.refuses else b" 200 ", response, headers)
+
+    def test_own_origin_and_clients_without_an_origin_are_served(self) -> None:
+        for headers in (
+            [],
+            ["Origin: http://etcd.local:2379"],
+            ["Origin: https://proxy.example", "Sec-Fetch-Site: same-origin"],
+        ):
+            self.assertIn(b" 200 ", self.response_headers("Host: etcd.local:2379", *headers), headers)
+
+
+class RefusingOriginPolicyTests(OriginPolicyTests):
+    """The same member with the console on."""
+
+    refuses = True

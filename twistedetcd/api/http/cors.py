@@ -7,14 +7,42 @@ from collections.abc import Iterable, Mapping
 ANY_ORIGIN = "*"
 _CORS_ALLOWED_METHODS = b"POST, GET, OPTIONS, PUT, DELETE"
 _ALLOWED_HEADERS = b"accept, content-type, authorization"
+_DEFAULT_PORT_BY_SCHEME = {b"http": b":80", b"https": b":443"}
+
+
+def _normalized_origin(origin: bytes) -> bytes:
+    """Return an origin as browsers send it: in lower case, and without its scheme's default port."""
+    origin = origin.lower()
+    return origin.removesuffix(_DEFAULT_PORT_BY_SCHEME.get(origin.partition(b"://")[0], b""))
 
 
 class OriginPolicy:
-    """The allowed CORS origins (``scheme://host:port``) and non-TLS hostnames. `ANY_ORIGIN` allows all."""
+    """
+    The allowed CORS origins (``scheme://host:port``) and non-TLS hostnames. `ANY_ORIGIN` allows all.
 
-    def __init__(self, origins: Iterable[str] = (ANY_ORIGIN,), hosts: Iterable[str] = (ANY_ORIGIN,)) -> None:
-        self._allowed_origins = frozenset(origin.encode() for origin in origins)
+    CORS only hides the response from other origins; a browser still sends their simple requests.
+    With ``refuse_other_origins``, those requests are not executed either.
+    """
+
+    def __init__(
+        self,
+        origins: Iterable[str] = (ANY_ORIGIN,),
+        hosts: Iterable[str] = (ANY_ORIGIN,),
+        refuse_other_origins: bool = False,
+    ) -> None:
+        self._allowed_origins = frozenset(_normalized_origin(origin.encode()) for origin in origins)
         self._allowed_hosts = frozenset(host.lower().encode() for host in hosts)
+        self._refuses_other_origins = refuse_other_origins
+
+    def allows_origin(self, origin: bytes | None, host: bytes | None, fetch_site: bytes | None) -> bool:
+        """Return whether to execute a request, given its ``Origin``, ``Host`` and ``Sec-Fetch-Site``."""
+        if origin is None or not self._refuses_other_origins or self.headers(origin):
+            return True
+        # The browser's verdict survives a proxy that rewrites Host, but is sent only to HTTPS and loopback.
+        if fetch_site is not None:
+            return fetch_site == b"same-origin"
+        scheme = origin.partition(b"://")[0]
+        return _normalized_origin(origin) == _normalized_origin(scheme + b"://" + (host or b""))
 
     def headers(self, origin: bytes | None) -> Mapping[bytes, bytes]:
         """Return the CORS headers for an origin; empty if it is not allowed."""
@@ -22,7 +50,7 @@ class OriginPolicy:
             ANY_ORIGIN.encode()
             if ANY_ORIGIN.encode() in self._allowed_origins
             else origin
-            if origin in self._allowed_origins
+            if origin is not None and _normalized_origin(origin) in self._allowed_origins
             else None
         )
         if allowed is None:

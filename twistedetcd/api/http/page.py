@@ -18,6 +18,10 @@ _MISDIRECTED_REQUEST_MESSAGE = (
     b"The Host header names a host that is not allowed. The request was rejected "
     b"to prevent DNS rebinding (CVE-2018-5702).\nIf the hostname is correct, add it to --host-whitelist.\n"
 )
+_FOREIGN_ORIGIN_MESSAGE = (
+    b"The request was rejected because it comes from a web page of another origin.\n"
+    b"If you trust that page, add its origin to --cors.\n"
+)
 
 
 class Page(Resource):
@@ -47,9 +51,14 @@ class Page(Resource):
 
     def _render_body(self, request: Request) -> bytes | int:
         if self.origin_policy is not None:
-            if not request.isSecure() and not self.origin_policy.allows_host(request.getHeader(b"host")):
+            host, origin = request.getHeader(b"host"), request.getHeader(b"origin")
+            if not request.isSecure() and not self.origin_policy.allows_host(host):
                 return error(request, 421, _MISDIRECTED_REQUEST_MESSAGE)
-            for name, value in self.origin_policy.headers(request.getHeader(b"origin")).items():
+            if origin is not None and not self.origin_policy.allows_origin(
+                origin, host, request.getHeader(b"sec-fetch-site")
+            ):
+                return error(request, 403, _FOREIGN_ORIGIN_MESSAGE)
+            for name, value in self.origin_policy.headers(origin).items():
                 request.setHeader(name, value)
             if request.method == b"OPTIONS":
                 return b""
