@@ -1,8 +1,17 @@
 """The web console in Chromium, against three members with users."""
 
+import base64
+import json
 import os
 import shutil
+import subprocess
+import sys
+import threading
+import urllib.error
+import urllib.request
 from contextlib import ExitStack
+from datetime import datetime
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from importlib.util import find_spec
 from pathlib import Path
 
@@ -11,10 +20,24 @@ from twisted.trial.unittest import SkipTest, SynchronousTestCase
 from tests.interop.clusters import Members
 from tests.interop.servers import if_long, wait_until
 from twistedetcd import sync
-from twistedetcd.client.txn import prefix, put
+from twistedetcd.client.txn import delete, prefix, put
 
 MARKUP = "<img src=x onerror=alert(1)>"
 WAIT_MS = 30_000
+DESKTOP = {"width": 1200, "height": 750}
+PHONE = {"width": 375, "height": 750}
+PLANNER_CASES = Path(__file__).resolve().parents[1] / "vectors" / "revert_plans.json"
+PLAN_IN_BROWSER = """async ({ target, now, leases, deleted_since, undo, options }) => {
+  const { makePlan } = await import("./plan.js");
+  const records = (state) => new Map(Object.entries(state).map(
+    ([key, record]) => [btoa(key), { ...record, value: btoa(record.value) || undefined }]));
+  const plan = makePlan({
+    target: records(target), now: records(now), leases: new Set(leases), keys: undo?.keys.map(btoa),
+    unchangedSince: undo?.revision ?? options.unchanged_since, deletedSince: new Set(deleted_since.map(btoa)),
+  }, options.include_leased);
+  return Object.fromEntries(Object.entries(plan).filter(([, writes]) => writes.length)
+    .map(([name, writes]) => [name, writes.map(({ key }) => atob(key))]));
+}"""
 
 
 def expect(locator):
@@ -41,7 +64,7 @@ class BrowserCase(SynchronousTestCase):
             executable_path=chromium, args=["--disable-gpu", "--disable-quic"]
         )
         stack.callback(browser.close)
-        self.page = browser.new_page(viewport={"width": 1200, "height": 750})
+        self.page = browser.new_page(viewport=DESKTOP)
         self.problems = []
         self.page.on("pageerror", lambda error: self.problems.append(error))
         self.page.on("console", self.logged)
@@ -65,6 +88,15 @@ class BrowserCase(SynchronousTestCase):
     def screenshot(self, name):
         if directory := os.environ.get("CONSOLE_SCREENSHOTS"):
             self.page.screenshot(path=Path(directory, f"{name}.png"))
+            self.page.set_viewport_size(PHONE)
+            self.page.screenshot(path=Path(directory, f"{name}-phone.png"))
+            self.page.set_viewport_size(DESKTOP)
+
+    def run_scenarios(self, *scenarios):
+        """Run scenarios that share one browser and cluster."""
+        for scenario in scenarios:
+            scenario()
+            self.assertEqual([], self.problems, scenario.__name__)
 
     def log_in(self, user, password="secret"):
         self.page.get_by_label("User").fill(user)
@@ -117,8 +149,8 @@ class ConsoleTests(BrowserCase):
         return endpoint
 
     def test_console_scenarios_work_without_script_errors_or_policy_violations(self):
-        """The scenarios share one browser and cluster."""
-        for scenario in (
+        self.run_scenarios(
+            self.planner_cases,
             self.login,
             self.browsing,
             self.conflicting_edit,
@@ -127,9 +159,17 @@ class ConsoleTests(BrowserCase):
             self.usage_and_leases,
             self.restricted_user,
             self.leader_change,
-        ):
-            scenario()
-            self.assertEqual([], self.problems, scenario.__name__)
+        )
+
+    def planner_cases(self):
+        """The planner agrees with the table of cases that the Python planner also runs."""
+        self.page.goto(self.url)
+        cases = json.loads(PLANNER_CASES.read_text())["cases"]
+        cases = [case for case in cases if not {"match", "keep_extra"} & case["options"].keys()]
+        self.assertEqual(
+            {case["name"]: case["expected"] for case in cases},
+            {case["name"]: self.page.evaluate(PLAN_IN_BROWSER, case) for case in cases},
+        )
 
     def login(self):
         """A link survives the login, which needs the right password and sets no cookie."""
@@ -197,15 +237,15 @@ class ConsoleTests(BrowserCase):
         self.visit("keys")
         self.expect_text("151 deleted")
         self.screenshot("deleted")
-        self.click("Revert to before")
-        self.expect_text("Revert /jobs/* to revision")
+        self.click("Undo")
+        self.expect_text("Undo revision")
         for text in ("150 to restore", "needs 2 transactions", "1 key skipped: the lease has expired"):
             self.expect_text(text)
         self.screenshot("revert")
         self.client.put("/jobs/001", "newer")
         self.click("Revert 150 keys")
         self.expect_text("Reverted 149 keys")
-        self.expect_text("modified since the preview./jobs/001")
+        self.expect_text("modified by a later write./jobs/001")
         self.click("Close")
         values = [record.value for record in self.client.range(*prefix("/jobs/")).kvs]
         self.assertEqual([b"newer" if n == 1 else b"job %d" % n for n in range(150)], values)
@@ -235,7 +275,7 @@ class ConsoleTests(BrowserCase):
         expect(self.value).to_contain_text("xxxx")
         self.assertTrue(self.page.evaluate("() => document.body.scrollWidth <= innerWidth"))
         self.screenshot("unusual")
-        self.click("Delete")
+        self.page.get_by_role("button", name="Delete", exact=True).click()
         self.dialog.get_by_role("button", name="Delete").click()
         self.expect_text("This key does not exist")
 
@@ -249,11 +289,16 @@ class ConsoleTests(BrowserCase):
         expect(self.page.locator("td a")).to_have_text(["/odd/", "/jobs/", "/app/"])
         expect(self.page.get_by_role("row", name=f"root {self.follower}")).to_contain_text("127.0.0.1")
         self.screenshot("usage")
+        self.page.set_viewport_size(PHONE)
+        for element in self.page.locator("body, .scroll").all():
+            self.assertTrue(element.evaluate("(element) => element.scrollWidth <= element.clientWidth"))
+        self.page.set_viewport_size(DESKTOP)
         with self.client.lease(600) as lease:
             self.client.put("/workers/1", "up", lease.id)
             self.click("Leases", "link")
             self.click(f"{lease.id:x}", "link")
             expect(self.rows).to_have_text([f"{lease.id:x}", "/workers/1"])
+            expect(self.page.locator(".lease")).to_contain_text("/workers/1")
             self.screenshot("leases")
 
     def restricted_user(self):
@@ -288,3 +333,283 @@ class ConsoleTests(BrowserCase):
         self.members.kill(self.follower)
         self.expect_text("Disconnected")
         self.screenshot("disconnected")
+
+
+class SingleMemberCase(BrowserCase):
+    def start_cluster(self):
+        flags = ["--enable-console", "--bcrypt-cost=4", "--cors=https://ops.example"]
+        self.members = Members(self.mktemp(), ["m1"], flags=flags, tls=False)
+        self.stack.callback(self.members.clean_up)
+        self.members.start()
+        self.endpoint = self.members["m1"].endpoint
+        self.client = self.stack.enter_context(sync.connect(self.endpoint))
+        return self.endpoint
+
+    def enable_auth(self):
+        self.client.add_user("root", "secret")
+        self.client.add_role("root")
+        self.client.grant_role("root", "root")
+        self.client.enable_auth()
+        self.client = self.stack.enter_context(sync.connect(self.endpoint, user="root", password="secret"))
+
+    def values(self, under):
+        return {record.key: record.value for record in self.client.range(*prefix(under)).kvs}
+
+    def transact(self, *operations):
+        return self.client.txn([], list(operations)).header.revision
+
+    def history_row(self, revision):
+        return self.page.locator(".change", has=self.page.get_by_text(f"Revision {revision}", exact=True))
+
+
+class InteractionTests(SingleMemberCase):
+    def test_refreshes_and_stray_keys_lose_nothing_and_undo_stays_within_its_revision(self):
+        self.run_scenarios(self.focus_and_selection, self.undo, self.editor, self.expired_token)
+
+    def focus_and_selection(self):
+        """A refresh keeps the focus in its row, and holds back only the text that is selected."""
+        first = self.client.put("/live/a", "old")
+        self.visit("keys?prefix=/live/")
+        expect(self.page.get_by_role("heading", level=1)).to_have_text("Keys")
+        undo = self.history_row(first).get_by_role("button")
+        undo.focus()
+        expect(self.history_row(self.client.put("/live/b", ""))).to_be_visible()
+        expect(undo).to_be_focused()
+        self.visit("keys?prefix=/live/&key=/live/a")
+        self.value.select_text()
+        expect(self.history_row(self.client.put("/live/a", "new"))).to_be_visible()
+        expect(self.page.locator(".held")).to_contain_text("version 2")
+        self.assertEqual("old", self.page.evaluate("() => getSelection().toString()"))
+        self.screenshot("selection")
+        self.page.evaluate("() => getSelection().removeAllRanges()")
+        expect(self.value).to_have_text("new")
+
+    def undo(self):
+        """An undo covers its revision's keys under any prefix, and skips those that changed since."""
+        self.transact(*(put(key, "1") for key in ("/u/a", "/u/b", "/u/c", "/u/d", "/u/other", "/v/a")))
+        mistake = self.transact(
+            put("/u/a", "2"),
+            put("/u/b", "2"),
+            delete("/u/c"),
+            delete("/u/d"),
+            delete("/v/a"),
+            put("/v/new", ""),
+        )
+        self.transact(put("/u/b", "3"), put("/u/d", "3"), put("/u/other", "3"))
+        self.client.delete("/u/d")
+        self.visit("keys?prefix=/u/")
+        self.history_row(mistake).get_by_role("button", name="Undo").click()
+        expect(self.dialog.locator(".plan .name")).to_have_text(["/v/new", "/u/a", "/u/c", "/v/a"])
+        expect(self.dialog).to_contain_text(f"Target: revision {mistake - 1}, ")
+        expect(self.dialog).to_contain_text("modified by a later write./u/b/u/d")
+        self.screenshot("undo")
+        self.click("Revert 4 keys")
+        self.click("Close")
+        self.assertEqual({b"/u/a": b"1", b"/u/b": b"3", b"/u/c": b"1", b"/u/other": b"3"}, self.values("/u/"))
+        self.assertEqual({b"/v/a": b"1"}, self.values("/v/"))
+
+    def editor(self):
+        """The editor keeps a draft and CRLF, and warns about broken JSON and a lease that is gone."""
+        with self.client.lease(600) as lease:
+            self.client.put("/config", '{\r\n"a": 1\r\n}', lease.id)
+            self.visit("keys?key=/config")
+            self.click("Edit")
+            self.dialog.get_by_label("Value").fill('{\n"a": 2,\n}')
+        expect(self.dialog).to_contain_text("not valid JSON")
+        for _ in range(3):
+            self.page.keyboard.press("Escape")
+        self.click("Save")
+        expect(self.dialog).to_contain_text("without a lease, so it will never expire")
+        self.screenshot("editor")
+        self.click("Overwrite")
+        expect(self.dialog).to_have_count(0)
+        self.assertEqual(b'{\r\n"a": 2,\r\n}', self.client.get("/config").value)
+
+    def expired_token(self):
+        """A draft can be saved after the login that a rejected token makes necessary."""
+        self.click("Edit")
+        self.dialog.get_by_label("Value").fill("draft")
+        self.enable_auth()
+        self.page.get_by_label("Password").wait_for()
+        self.screenshot("login-over-draft")
+        self.log_in("root")
+        self.click("Save")
+        expect(self.value).to_have_text("draft")
+
+    @if_long
+    def test_prefix_operations_and_history_controls_work(self):
+        self.run_scenarios(
+            self.prefix_deletion,
+            self.history_controls,
+            self.running_revert,
+            self.cluster_selection,
+            self.dump,
+        )
+
+    def prefix_deletion(self):
+        """The preview can name every deletion, and keys with a lease are deleted only on request."""
+        self.full = self.transact(*(put(f"/p/{n:03}", "v") for n in range(120)))
+        with self.client.lease(600) as lease:
+            self.client.put("/p/lock", "", lease.id)
+            self.visit("keys?prefix=/p/")
+            self.click("Delete prefix")
+            self.dialog.get_by_text("Show 70 more deletions").click()
+            expect(self.dialog.get_by_text("/p/119")).to_be_visible()
+            self.screenshot("delete-prefix")
+            self.click("Delete 120 keys")
+            self.click("Close")
+            self.assertEqual([b"/p/lock"], list(self.values("/p/")))
+            self.click("Delete prefix")
+            self.page.get_by_label("Include keys").check()
+            self.click("Delete 1 key")
+            self.click("Close")
+            self.assertEqual({}, self.values("/p/"))
+
+    def history_controls(self):
+        """The history finds deletions beyond its first page, and jumps to a time."""
+        for _ in range(20):
+            newest = self.client.put("/p/busy", "")
+        expect(self.history_row(newest)).to_be_visible()
+        self.page.get_by_label("Deletions only").check()
+        expect(self.page.locator(".change .badge")).to_have_text(["1 deleted", "120 deleted"])
+        self.screenshot("deletions")
+        self.page.get_by_label("Deletions only").uncheck()
+        self.page.get_by_label("Jump to").fill("2001-01-01T00:00")
+        self.expect_text("does not know the revision at that time")
+        self.page.wait_for_timeout(2000)
+        moment = datetime.now().isoformat(timespec="seconds").removesuffix(":00")
+        self.page.wait_for_timeout(3000)
+        later = self.client.put("/p/busy", "")
+        self.page.get_by_label("Jump to").fill(moment)
+        expect(self.page.locator(".change").first).to_contain_text(f"Revision {newest}")
+        self.click("Newest")
+        expect(self.history_row(later)).to_be_visible()
+
+    def running_revert(self):
+        """A running revert survives Escape and navigation, and continues past a key that is refused."""
+        held, refused = [], base64.b64encode(b"/p/007").decode()
+
+        def intercept(route):
+            if not held:
+                held.append(route)
+            elif refused in route.request.post_data:
+                route.fulfill(status=400, json={"message": "etcdserver: request is too large"})
+            else:
+                route.continue_()
+
+        self.client.put("/p/001", "")
+        self.visit(f"keys?prefix=/p/&rev={self.full}")
+        self.click("Revert prefix")
+        self.page.route("**/v3/kv/txn", intercept)
+        self.click("Revert 121 keys")
+        self.expect_text("Writing transaction 1")
+        for _ in range(3):
+            self.page.keyboard.press("Escape")
+        self.visit("leases")
+        self.screenshot("running")
+        intercept(held[0])
+        expect(self.dialog).to_contain_text("Reverted 120 keys")
+        expect(self.dialog).to_contain_text("1 key could not be written./p/007: Request is too large.")
+        self.screenshot("outcome")
+        self.click("Close")
+        self.page.unroute_all()
+        self.assertEqual(119, len(self.values("/p/")))
+
+    def cluster_selection(self):
+        """A selected member ID stays selected while the charts move, and its table can take the focus."""
+        self.visit("cluster")
+        member_id, chart = self.page.locator("td .mono").first, self.page.locator("polyline").first
+        self.page.locator(".scroll").focus()
+        member_id.select_text()
+        expect(chart).not_to_have_attribute("points", chart.get_attribute("points"))
+        self.assertEqual(member_id.inner_text(), self.page.evaluate("() => getSelection().toString()"))
+        expect(self.page.locator(".scroll")).to_be_focused()
+
+    def dump(self):
+        """The command restores a prefix exactly from the dump that the console downloads."""
+        for key, value in {b"/p/\xff": b"\x00\xfe", "/p/grün": "\ufeffa\r\n\u2028", "/p/empty": ""}.items():
+            self.client.put(key, value)
+        expected = self.values("/p/")
+        self.visit("keys?prefix=/p/")
+        with self.page.expect_download() as download:
+            self.click("Download dump")
+        path = download.value.path()
+        self.screenshot("dump")
+        self.client.delete(*prefix("/p/"))
+        self.client.put("/p/extra", "")
+        command = [Path(sys.executable).with_name("twistedetcdctl"), f"--endpoints={self.endpoint}"]
+        command += ["revert", "/p/", "--prefix", "--to-dump", path, "--yes"]
+        result = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
+        self.assertEqual(0, result.returncode, result.stderr)
+        self.assertEqual(expected, self.values("/p/"))
+
+
+class BasicAuthProxy(BaseHTTPRequestHandler):
+    """Serves a member under any first path segment, behind Basic authentication, and records the tokens."""
+
+    def do_GET(self):
+        if self.headers["Authorization"] != "Basic " + base64.b64encode(b"ops:proxy").decode():
+            return self.respond(401, {"WWW-Authenticate": 'Basic realm="ops"'}, b"")
+        _, name, path = self.path.split("/", 2)
+        self.server.tokens.add((name, self.headers["Grpc-Metadata-Token"]))
+        body = self.rfile.read(int(self.headers["Content-Length"] or 0)) or None
+        headers = {key: value for key, value in self.headers.items() if key != "Host"}
+        request = urllib.request.Request(f"http://{self.server.member}/{path}", body, headers)
+        try:
+            response = urllib.request.urlopen(request, timeout=30)
+        except urllib.error.HTTPError as error:
+            response = error
+        with response:
+            kept = {key: response.headers[key] for key in ("Content-Type", "WWW-Authenticate")}
+            return self.respond(response.status, kept, response.read())
+
+    do_POST = do_GET
+
+    def respond(self, status, headers, body):
+        self.send_response(status)
+        for key, value in headers.items():
+            if value is not None:
+                self.send_header(key, value)
+        self.end_headers()
+        self.wfile.write(body)
+
+    def log_message(self, *_):
+        """Keep the requests out of the test's output."""
+
+
+class ProxyTests(SingleMemberCase):
+    def setUp(self):
+        super().setUp()
+        self.proxy = self.stack.enter_context(ThreadingHTTPServer(("127.0.0.1", 0), BasicAuthProxy))
+        self.proxy.member, self.proxy.tokens = self.endpoint, set()
+        threading.Thread(target=self.proxy.serve_forever, daemon=True).start()
+        self.stack.callback(self.proxy.shutdown)
+        self.proxy_url = f"http://ops:proxy@127.0.0.1:{self.proxy.server_port}"
+
+    @if_long
+    def test_login_works_behind_basic_authentication_and_its_token_stays_under_its_path(self):
+        self.page.goto(f"{self.proxy_url}/prod/console/#/keys")
+        self.expect_text("No keys here")
+        self.enable_auth()
+        self.log_in("root")
+        self.expect_text("Log out root")
+        self.client.change_password("root", "secret")
+        self.expect_text("Your session has expired")
+        self.log_in("root")
+        self.expect_text("No keys here")
+        self.page.goto(f"{self.proxy_url}/test/console/")
+        self.expect_text("This cluster requires authentication")
+        self.assertEqual({None}, {token for name, token in self.proxy.tokens if name == "test"})
+        self.page.goto(f"{self.proxy_url}/prod/console/#/keys")
+        self.expect_text("No keys here")
+
+    @if_long
+    def test_page_of_another_origin_cannot_write(self):
+        self.page.goto(f"{self.proxy_url}/other/version")
+        with self.page.expect_response("**/v3/kv/put") as response:
+            self.page.evaluate(
+                """(url) => fetch(url, { method: "POST", mode: "no-cors", body: '{"key":"eA=="}' })""",
+                f"http://{self.endpoint}/v3/kv/put",
+            )
+        self.assertEqual(403, response.value.status)
+        self.assertIsNone(self.client.get("x"))

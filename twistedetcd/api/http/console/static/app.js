@@ -1,10 +1,10 @@
 // The application shell: routing, login, connection state, theme and keyboard shortcuts.
 
-import { call, revision, state } from "./api.js";
+import { call, revision, session, state } from "./api.js";
 import { clusterView } from "./cluster.js";
 import { keysView } from "./keys.js";
 import { leasesView } from "./leases.js";
-import { currentRoute, field, fill, form, h, link, notice, sleep } from "./ui.js";
+import { closeDialogs, currentRoute, dialog, field, fill, form, h, link, notice, patch, sleep } from "./ui.js";
 import { usageView } from "./usage.js";
 
 // A view fills the page until its signal aborts.  It may return a function that takes new URL parameters.
@@ -13,8 +13,9 @@ const find = (selector) => document.querySelector(selector);
 let current = null;
 let needsLogin = false;
 
-function closeDialogs() {
-  for (const open of document.querySelectorAll("dialog")) open.close();
+function setTitle(title) {
+  fill(find("h1"), title);
+  document.title = `${title} · twistedetcd`;
 }
 
 function route() {
@@ -26,10 +27,10 @@ function route() {
   current?.scope.abort();
   for (const tab of find("header nav").children) {
     tab.ariaCurrent = tab.hash === link(name) ? "page" : null;
-    if (tab.ariaCurrent) document.title = `${tab.textContent} · twistedetcd`;
+    if (tab.ariaCurrent) setTitle(tab.textContent);
   }
   const scope = new AbortController();
-  current = { name, scope, update: VIEWS[name](find("main"), parameters, scope.signal) };
+  current = { name, scope, update: VIEWS[name](find("#view"), parameters, scope.signal) };
 }
 
 function showLogin(reason) {
@@ -37,19 +38,29 @@ function showLogin(reason) {
   current?.scope.abort();
   current = null;
   closeDialogs();
-  sessionStorage.clear();
+  session.set({});
+  setTitle("Log in");
   document.body.classList.add("anonymous");
   const name = h("input", { required: true, autocomplete: "username" });
   const password = h("input", { type: "password", autocomplete: "current-password" });
-  const fields = [h("h1", "Log in"), h("p.muted", reason), field("User", name), field("Password", password)];
-  fill(find("main"), h(".card.login", form(fields, h("button.primary", "Log in"), async () => {
+  const fields = [h("p.muted", reason), field("User", name), field("Password", password)];
+  const loginForm = (onSuccess) => form(fields, h("button.primary", "Log in"), async () => {
     const { token } = await call("auth/authenticate", { name: name.value, password: password.value });
-    sessionStorage.setItem("token", token);
-    sessionStorage.setItem("user", name.value);
+    session.set({ token, user: name.value });
     document.body.classList.remove("anonymous");
     needsLogin = false;
+    onSuccess?.();
     await poll();
-  })));
+  });
+  // A dialog that is still open holds a draft or an outcome, so the login goes on top of it.
+  const isCovering = Boolean(find("dialog"));
+  fill(find("#view"), !isCovering && h(".card.login", h("h2", "Log in"), loginForm()));
+  if (isCovering) {
+    dialog("Log in", ({ close, keepOpenWhile }) => {
+      keepOpenWhile(() => true);
+      return loginForm(close);
+    }, ".login");
+  }
   name.focus();
 }
 
@@ -66,10 +77,11 @@ async function poll() {
     return;
   }
   const { header, members, leader } = state.overview;
-  const user = sessionStorage.getItem("user");
+  const { user } = session.get();
   showProblem(leader ? "" : "This member has no leader. Keys are unavailable until a majority of members is reachable.");
-  fill(find("#connection"), members.find((one) => one.ID === header.member_id)?.name, ` · revision ${revision()}`);
-  Object.assign(find("#logout"), { hidden: !user, textContent: `Log out ${user}` });
+  patch(find("#connection"), members.find((one) => one.ID === header.member_id)?.name, ` · revision ${revision()}`);
+  find("#logout").hidden = !user;
+  patch(find("#logout"), `Log out ${user}`);
   if (!current) route();
 }
 
@@ -79,7 +91,8 @@ function setTheme(theme) {
 }
 
 function onKey(event) {
-  if (event.ctrlKey || event.metaKey || event.altKey || event.target.closest("input, textarea, dialog")) return;
+  if (event.ctrlKey || event.metaKey || event.altKey || event.target.closest("input, textarea") || find("dialog")) return;
+  if (event.key.startsWith("Arrow") && event.target.matches("pre, .scroll, .key")) return; // scrolls that region
   const view = Object.keys(VIEWS)[event.key - 1];
   const step = { ArrowDown: 1, j: 1, ArrowUp: -1, k: -1 }[event.key];
   const rows = [...document.querySelectorAll("a.row")];
@@ -91,7 +104,7 @@ function onKey(event) {
 }
 
 state.onLoginNeeded = () => {
-  const hadToken = sessionStorage.getItem("token");
+  const hadToken = session.get().token;
   if (!needsLogin) showLogin(hadToken ? "Your session has expired." : "This cluster requires authentication.");
 };
 find("#logout").onclick = () => showLogin("You have logged out.");

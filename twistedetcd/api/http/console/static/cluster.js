@@ -103,7 +103,7 @@ function membersTable({ members, leader }) {
 const pendingActions = (overview) => overview.members.flatMap((member) => (member.pending_actions ?? [])
   .map((text) => notice("warn", h("strong", `Pending on ${nameOf(overview, member.ID)}: `), text)));
 
-const tile = ({ title, value, detail, tone }) => h("section.card.tile", { ariaLabel: title },
+const tile = ({ title, value, detail, tone }) => h("section.card.tile", { ariaLabel: title, identity: title },
   h("h2.muted", title), h(tone ? `strong.${tone}` : "strong", value), h(".muted", detail));
 
 export function clusterView(page, _, signal) {
@@ -113,7 +113,7 @@ export function clusterView(page, _, signal) {
     backoff: 0,
     load: async () => ({ at: performance.now(), overview: state.overview, metrics: await metrics(signal) }),
     render(sample) {
-      samples = [...samples.filter((one) => sample.at - one.at <= CHART_MS), sample];
+      samples = [...samples.filter((one) => one !== sample && sample.at - one.at <= CHART_MS), sample];
       return h(".stack",
         pendingActions(sample.overview),
         h(".tiles", TILES.map((describe) => describe(sample)).filter(Boolean).map(tile)),

@@ -1,7 +1,7 @@
 // A line diff of the values of two records.
 
 import { count, fromBase64, toHex, toJSON, toText } from "./format.js";
-import { h } from "./ui.js";
+import { h, scrollable } from "./ui.js";
 
 const LINES_MAX = 200;
 const CELLS_MAX = 1e6;
@@ -31,7 +31,10 @@ function edits(olds, news) {
 export function diff(before, after) {
   const values = [before, after].map((record) => (record ? fromBase64(record.value) : null));
   if (values[0] === values[1]) return h(".muted", "The value is unchanged.");
-  const [olds, news] = [toJSON, toText, toHex].reduce((lines, format) => {
+  // Line endings are marked when they may be what changed.
+  const endings = new Set(values.flatMap((value) => value?.match(/\r?\n/g) ?? []));
+  const toLines = (value) => toText(value)?.replaceAll("\r", endings.size > 1 ? "␍" : "") ?? null;
+  const [olds, news] = [toJSON, toLines, toHex].reduce((lines, format) => {
     if (lines) return lines;
     const texts = values.map((value) => (value === null ? undefined : format(value)));
     return texts.includes(null) || texts[0] === texts[1] ? null : texts.map((text) => text?.split("\n") ?? []);
@@ -44,6 +47,6 @@ export function diff(before, after) {
   const all = edits(...[olds, news].map((lines) => lines.slice(Math.max(0, start - 1), lines.length - end + 1)));
   const isNear = (at) => all.slice(Math.max(0, at - 1), at + 2).some(([kind]) => kind !== "span");
   const shown = all.flatMap((edit, at) => (isNear(at) ? [edit] : isNear(at - 1) ? [["span", "…"]] : []));
-  return h("pre.diff", shown.slice(0, LINES_MAX).map(([kind, line]) => h(kind, line)),
+  return h("pre.diff", scrollable("Changed lines"), shown.slice(0, LINES_MAX).map(([kind, line]) => h(kind, line)),
     shown.length > LINES_MAX && h("span", `… ${count(shown.length - LINES_MAX, "more line")}`));
 }

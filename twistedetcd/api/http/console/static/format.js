@@ -14,15 +14,17 @@ export function fromHex(text) {
   return digits.replace(/../g, (pair) => String.fromCharCode(parseInt(pair, 16)));
 }
 
-/** Decode UTF-8, or return null for data that a text field would not preserve. */
-export function toText(data) {
-  if (/[\x00-\x08\x0b-\x1f\x7f]/.test(data)) return null;
+/** Decode UTF-8, or return null if it is not valid. */
+export function decodeUTF8(data) {
   try {
     return decoder.decode(Uint8Array.from(data, (char) => char.charCodeAt(0)));
   } catch {
     return null;
   }
 }
+
+/** Decode text for display, or return null for binary data. */
+export const toText = (data) => (/[\x00-\x08\x0b\x0c\x0e-\x1f\x7f]|\r(?!\n)/.test(data) ? null : decodeUTF8(data));
 
 /** Indent JSON token by token, since parsing would round large numbers.  Return null for other data. */
 export function toJSON(data) {
@@ -54,7 +56,7 @@ export const number = (value) => int(value).toLocaleString("en", { maximumFracti
 export const count = (value, noun) => `${number(value)} ${noun}${int(value) === 1 ? "" : "s"}`;
 export const hexID = (id) => BigInt(id ?? 0).toString(16);
 export const time = (ms) =>
-  ms ? new Date(int(ms)).toLocaleString([], { dateStyle: "medium", timeStyle: "medium" }) : "time unknown";
+  ms ? new Date(int(ms)).toLocaleString([], { dateStyle: "medium", timeStyle: "long" }) : "time unknown";
 
 export function size(bytes) {
   const power = Math.min(4, Math.floor(Math.log10(Math.max(int(bytes), 1)) / 3));

@@ -1,10 +1,11 @@
 // The keys view: the prefix tree, search and the revision slider.
 
 import { call, revision, state } from "./api.js";
+import { dumpDialog } from "./dump.js";
 import { count, fromBase64, fromText, int, label, time, toText } from "./format.js";
 import { historyCard } from "./history.js";
-import { revertDialog } from "./revert.js";
-import { badge, breadcrumbs, button, empty, fill, h, link, live } from "./ui.js";
+import { deletePrefixDialog, revertDialog } from "./revert.js";
+import { badge, breadcrumbs, button, empty, fill, h, link, live, patch, scrollable } from "./ui.js";
 import { editDialog, valueCard } from "./value.js";
 
 function tree({ prefix = "", rev, search = "", start = "" }, selected, signal) {
@@ -48,6 +49,8 @@ export function keysView(page, initial, signal) {
   const go = (changes) => location.replace(link("keys", { ...parameters, ...changes }));
   const crumbs = h(".grow"), position = h("strong");
   const list = region(".rows", signal), details = region(".stack", signal), moment = region(".moment", signal);
+  const deletePrefix = button("Delete prefix…", () => deletePrefixDialog(parameters.prefix));
+  Object.assign(list, scrollable("Keys"));
   const search = h("input", {
     type: "search", ariaLabel: "Search keys", placeholder: "Search under this prefix  ( / )",
     oninput() {
@@ -72,7 +75,7 @@ export function keysView(page, initial, signal) {
     if (isDragging) return;
     const value = parameters.rev ?? revision();
     Object.assign(slider, { min: state.overview.oldest_revision, max: revision(), value });
-    fill(position, `Revision ${value}`);
+    patch(position, `Revision ${value}`);
   }
 
   function update(changed) {
@@ -80,6 +83,7 @@ export function keysView(page, initial, signal) {
     const { prefix = "", key, rev, start } = parameters;
     if (document.activeElement !== search) search.value = toText(parameters.search ?? "");
     fill(crumbs, breadcrumbs(prefix, (path) => link("keys", { prefix: path, rev })));
+    deletePrefix.hidden = !prefix || Boolean(rev);
     moveSlider();
     moment.show([prefix, key, rev], (scope) => (!rev ? badge("Live", "good") : [
       live(scope, {
@@ -95,7 +99,8 @@ export function keysView(page, initial, signal) {
   }
 
   fill(page, h(".stack",
-    h(".toolbar", crumbs, button("New key", () => editDialog(parameters.prefix ?? ""), ".primary")),
+    h(".toolbar", crumbs, button("Download dump", () => dumpDialog(parameters.prefix ?? "", parameters.rev)), deletePrefix,
+      button("New key", () => editDialog(parameters.prefix ?? ""), ".primary")),
     h(".card.toolbar.timeline", position, slider, moment),
     h(".split", h("section.card", { ariaLabel: "Key tree" }, h(".head", search), list), details)));
   const timer = setInterval(moveSlider, 250);

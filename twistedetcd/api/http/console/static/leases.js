@@ -5,7 +5,7 @@ import { count, fromBase64, hexID, int, label, number } from "./format.js";
 import { bar, card, empty, fill, h, keyLink, link, live } from "./ui.js";
 
 const PAGE = 20;
-const KEYS_MAX = 500;
+const KEYS_MAX = 500, FIRST_KEYS = 2;
 const version = () => Math.floor(Date.now() / 3000);
 const remaining = (lease) => (lease.TTL === "-1" ? "Expired" : `${number(lease.TTL)} of ${number(lease.grantedTTL)} s left`);
 
@@ -21,16 +21,29 @@ function details(lease) {
   ];
 }
 
+/** Return a lease with a line that names its first keys. */
+async function summary(ID, signal) {
+  try {
+    const { keys = [], ...lease } = await call("lease/timetolive", { ID, keys: true }, signal);
+    const names = keys.map((key) => fromBase64(key)).sort().slice(0, FIRST_KEYS).map((key) => label(key, 60)).join(", ");
+    const more = keys.length > FIRST_KEYS ? ` and ${number(keys.length - FIRST_KEYS)} more` : "";
+    return { ...lease, firstKeys: names + more || "No keys" };
+  } catch (error) {
+    if (error.status !== 403) throw error;
+    return { ...(await call("lease/timetolive", { ID }, signal)), firstKeys: "No permission for its keys" };
+  }
+}
+
 export function leasesView(page, { id, start }, signal) {
   const first = int(start) || 0;
   async function load() {
     const ids = ((await call("lease/leases", {}, signal)).leases ?? []).map((lease) => lease.ID).sort();
-    const shown = ids.slice(first, first + PAGE).map((ID) => call("lease/timetolive", { ID }, signal));
+    const shown = ids.slice(first, first + PAGE).map((ID) => summary(ID, signal));
     return { total: ids.length, leases: await Promise.all(shown) };
   }
   const render = ({ total, leases }) => (!total ? empty("No leases", "Keys with a time to live appear here.") : [
-    leases.map((lease) => h("a.row", { href: link("leases", { id: lease.ID, start }), ariaCurrent: lease.ID === id },
-      h("span.mono.name", hexID(lease.ID)), h("span.muted", remaining(lease)))),
+    leases.map((lease) => h("a.row.lease", { href: link("leases", { id: lease.ID, start }), ariaCurrent: lease.ID === id },
+      h("span.mono.name", hexID(lease.ID)), h("span.muted", remaining(lease)), h("span.mono.muted.keys", lease.firstKeys))),
     h(".pager", h("span.muted.grow", count(total, "lease")),
       first && h("a", { href: link("leases", { start: Math.max(0, first - PAGE) }) }, "Previous page"),
       first + PAGE < total && h("a", { href: link("leases", { start: first + PAGE }) }, "Next page")),

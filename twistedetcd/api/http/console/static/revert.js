@@ -1,122 +1,122 @@
-// Reverting a key or a prefix after a preview, by the same rules as `twistedetcdctl revert`.
+// The dialogs that preview and run a revert, an undo or the deletion of a prefix.
 
-import { call, compareAndSwap, rangeOf } from "./api.js";
+import { call, rangeOf } from "./api.js";
 import { diff } from "./diff.js";
-import { count, fromBase64, label, number } from "./format.js";
-import { badge, bar, button, dialog, empty, fill, form, h, notice } from "./ui.js";
+import { count, fromBase64, hexID, label, number, time } from "./format.js";
+import { inBatches, makePlan, writeBatch } from "./plan.js";
+import { readDeletion, readRevert, readUndo } from "./states.js";
+import { badge, bar, button, checkbox, dialog, empty, fill, form, h, notice, scrollable } from "./ui.js";
 
-const KEYS_MAX = 20000, BYTES_MAX = 100e6;
-const BATCH_WRITES_MAX = 128, BATCH_BYTES_MAX = 1e6;
-const LISTED_MAX = 50;
-const sizeOf = (key, record) => 2 * key.length + (record?.value?.length ?? 0);
-
-async function scan(range, revision, signal) {
-  const records = new Map();
-  for (let { key } = range, bytes = 0, limit = 32; ; ) {
-    const page = await call("kv/range", { ...range, key, revision, limit }, signal);
-    for (const record of page.kvs ?? []) {
-      records.set(record.key, record);
-      bytes += sizeOf(record.key, record);
-    }
-    if (page.count > KEYS_MAX || bytes > BYTES_MAX) throw new Error("This prefix is too large for the console. Use twistedetcdctl revert.");
-    if (!page.more) return records;
-    key = btoa(fromBase64(page.kvs.at(-1).key) + "\0");
-    revision ||= page.header.revision;
-    limit = Math.min(2000, Math.ceil((4e6 * records.size) / bytes));
-  }
-}
-
-async function makePlan(range, revision, signal) {
-  const [wanted, current] = await Promise.all([scan(range, revision, signal), scan(range, 0, signal)]);
-  const writes = [], expired = [], isAlive = new Map([[undefined, true]]);
-  for (const key of new Set([...wanted.keys(), ...current.keys()])) {
-    const before = current.get(key), after = wanted.get(key), lease = after?.lease;
-    if (before && after && before.value === after.value && before.lease === lease) continue;
-    if (!isAlive.has(lease)) isAlive.set(lease, (await call("lease/timetolive", { ID: lease }, signal)).TTL !== "-1");
-    (isAlive.get(lease) ? writes : expired).push({ key, before, after });
-  }
-  return { writes, expired };
-}
-
-function inBatches(writes) {
-  const batches = [];
-  let bytes = Infinity;
-  for (const write of writes) {
-    const size = sizeOf(write.key, write.after);
-    if (bytes + size > BATCH_BYTES_MAX || batches.at(-1).length === BATCH_WRITES_MAX) {
-      batches.push([]);
-      bytes = 0;
-    }
-    batches.at(-1).push(write);
-    bytes += size;
-  }
-  return batches;
-}
-
-/** Write a batch atomically.  If it is rejected, halve it until the keys at fault are isolated. */
-async function write(batch, result) {
-  let skipped = result.conflicts;
-  try {
-    if (await compareAndSwap(batch)) return (result.reverted += batch.length);
-  } catch (error) {
-    if (/lease not found/.test(error.message)) skipped = result.expired;
-    else if (batch.length === 1 || !/too many operations|too large|larger than max/i.test(error.message)) throw error;
-  }
-  if (batch.length === 1) return skipped.push(batch[0]);
-  await write(batch.slice(0, batch.length >> 1), result);
-  await write(batch.slice(batch.length >> 1), result);
-}
-
-const listed = (writes, render) => [
-  writes.slice(0, LISTED_MAX).map(render),
-  writes.length > LISTED_MAX && h(".change.muted", `… and ${number(writes.length - LISTED_MAX)} more`),
-];
-const nameOf = ({ key }) => h(".mono.name", label(fromBase64(key)));
-const skipped = (writes, why) => writes.length && notice("warn", `${count(writes.length, "key")} skipped: ${why}`, listed(writes, nameOf));
+const DIFFS_MAX = 50, NAMES_MAX = 5;
+const nameOf = ({ key, reason }) => label(fromBase64(key)) + (reason ? `: ${reason}` : "");
+const nameLine = (write) => h(".mono.name", nameOf(write));
 const kindOf = ({ before, after }) => (!before ? badge("Restore", "good") : after ? badge("Change") : badge("Delete", "bad"));
 
-function preview({ writes, expired }) {
-  const restored = writes.filter((one) => !one.before).length, deleted = writes.filter((one) => !one.after).length;
-  const transactions = inBatches(writes).length;
+/** Render the first `most` writes, and let the user expand the names of the rest. */
+const listed = (writes, most, render, noun) => [
+  writes.slice(0, most).map(render),
+  writes.length > most && h("details", h("summary", `Show ${count(writes.length - most, `more ${noun}`)}`),
+    h("pre.value", scrollable("More keys"), writes.slice(most).map(nameOf).join("\n"))),
+];
+const keysNotice = (tone, writes, text) =>
+  writes.length && notice(tone, `${count(writes.length, "key")} ${text}`, listed(writes, NAMES_MAX, nameLine, "key"));
+
+const skipped = ({ leased, conflicts, expired, failed = [] }) => [
+  keysNotice("bad", failed, "could not be written."),
+  keysNotice("warn", leased, "left alone: attached to a lease, so a running client owns it."),
+  keysNotice("warn", conflicts, "skipped: modified by a later write."),
+  keysNotice("warn", expired, "skipped: the lease has expired."),
+];
+
+function plannedWrite(write) {
+  const { before, after } = write, isDetached = before?.lease && before.lease !== after?.lease;
+  const lease = isDetached && badge(`${after ? "Loses" : "Has"} lease ${hexID(before.lease)}`, "warn");
+  return h(".change", h(".toolbar", kindOf(write), nameLine(write), lease), diff(before, after));
+}
+
+function preview(plan) {
+  const { deletes, puts } = plan, restored = puts.filter((one) => !one.before).length, transactions = inBatches(plan).length;
+  const totals = [[deletes.length, "delete"], [puts.length - restored, "change"], [restored, "restore"]];
   return [
-    writes.length ? [
-      h("p", `${number(restored)} to restore, ${number(writes.length - restored - deleted)} to change, ${number(deleted)} to delete.`),
-      h(".card.plan", listed(writes, (one) => h(".change", h(".toolbar", kindOf(one), nameOf(one)), diff(one.before, one.after)))),
-    ] : empty("Nothing to revert"),
-    transactions > 1 && notice("warn", `This needs ${transactions} transactions, so clients can see a partly reverted state.`),
-    skipped(expired, "the lease has expired."),
+    transactions ? [
+      h("p", h("strong", totals.filter(([total]) => total).map(([total, verb]) => `${number(total)} to ${verb}`).join(", "), ".")),
+      h(".card.plan", scrollable("Plan"), listed(deletes, DIFFS_MAX, plannedWrite, "deletion"), listed(puts, DIFFS_MAX, plannedWrite, "key")),
+    ] : empty("No key would change"),
+    transactions > 1 && notice("warn", `This needs ${transactions} transactions, so clients can see it partly done.`),
+    keysNotice("warn", plan.reattached, "will get its old lease back, although the client may have released it."),
+    skipped(plan),
   ];
 }
 
-export function revertDialog(key, isPrefix, revision) {
-  dialog(`Revert ${key ? label(key, 60) + (isPrefix ? "*" : "") : "all keys"} to revision ${revision}`, (close, signal) => {
-    const body = h("", empty("Comparing…")), progress = h("");
+async function describeTarget(revision, signal) {
+  const { times_ms: [ms] } = await call("inspect/times", { revisions: [revision] }, signal);
+  return `Target: revision ${revision}, ${time(Number(ms))}.`;
+}
+
+/** Preview the plan for the states that read(signal) returns, and run it when confirmed. */
+function planDialog({ title, verb, done, revision, read }) {
+  dialog(title, ({ close, signal, keepOpenWhile }) => {
+    const body = h("", empty("Comparing…"), h(".actions", button("Cancel", close)));
     function finish(...content) {
       fill(body, form(content, h("button", "Close"), close));
       body.querySelector("button").focus();
     }
 
-    async function execute({ writes, expired }) {
-      const result = { reverted: 0, conflicts: [], expired }, batches = inBatches(writes);
+    async function execute(plan) {
+      const result = { ...plan, written: 0, failed: [] }, batches = inBatches(plan), progress = h("");
+      const stopped = new AbortController(), stop = button("Stop", () => stopped.abort(new Error("You stopped it.")));
+      keepOpenWhile(() => true);
+      fill(body, h(".stack", progress, h(".actions", stop)));
       let outcome;
       try {
         for (const [at, batch] of batches.entries()) {
-          fill(progress, bar(at / batches.length));
-          await write(batch, result);
+          stopped.signal.throwIfAborted();
+          fill(progress, h("p", `Writing transaction ${at + 1} of ${batches.length}…`), bar(at / batches.length));
+          await writeBatch(batch, result);
         }
-        outcome = notice("good", `Reverted ${count(result.reverted, "key")} to revision ${revision}.`);
+        const isClean = !skipped(result).some(Boolean);
+        keepOpenWhile(() => !isClean);
+        outcome = notice(isClean ? "good" : "warn", `${done} ${count(result.written, "key")}.`);
       } catch (error) {
-        outcome = notice("bad", `${error.message} Stopped after ${count(result.reverted, "key")}; revert again to resume.`);
+        // A transaction whose response was lost may have been applied.
+        const extent = `${error.isTransient ? "at least " : ""}${count(result.written, "key")}`;
+        outcome = notice("bad", `${error.message} Stopped after ${extent}; run it again to resume.`);
       }
-      finish(outcome, skipped(result.conflicts, "modified since the preview."), skipped(expired, "the lease has expired."));
+      finish(outcome, skipped(result));
     }
 
-    makePlan(rangeOf(key, isPrefix), revision, signal).then((plan) => {
-      if (!plan.writes.length) return finish(preview(plan));
-      const actions = [button("Cancel", close), h("button.primary", `Revert ${count(plan.writes.length, "key")}`)];
-      fill(body, form([preview(plan), progress], actions, () => execute(plan)));
-      actions[0].focus();
-    }).catch((error) => finish(notice("bad", error.message)));
+    function offer(states, target, includeLeased) {
+      const plan = makePlan(states, includeLeased), total = plan.deletes.length + plan.puts.length;
+      const toggle = (includeLeased || plan.leased.length) && checkbox("Include keys that are attached to a lease", {
+        checked: includeLeased,
+        onchange() {
+          offer(states, target, !includeLeased);
+          body.querySelector("input").focus();
+        },
+      });
+      const partial = states.isPartial && notice("warn", "If this revision also changed keys that you may not read, they stay as they are.");
+      const cancel = button(total ? "Cancel" : "Close", close);
+      const confirm = total && h(plan.puts.length ? "button.primary" : "button.danger", `${verb} ${count(total, "key")}`);
+      fill(body, form([target && h("p.muted", target), preview(plan), partial, toggle], [cancel, confirm], () => total && execute(plan)));
+      cancel.focus();
+    }
+
+    Promise.all([read(signal), revision && describeTarget(revision, signal)])
+      .then(([states, target]) => offer(states, target, false))
+      .catch((error) => finish(notice("bad", error.message)));
     return body;
   });
 }
+
+export const revertDialog = (key, isPrefix, revision) => planDialog({
+  title: `Revert ${key ? label(key, 60) + (isPrefix ? "*" : "") : "all keys"} to revision ${revision}`,
+  verb: "Revert", done: "Reverted", revision, read: (signal) => readRevert(rangeOf(key, isPrefix), revision, signal),
+});
+
+export const undoDialog = (revision) => planDialog({
+  title: `Undo revision ${revision}`, verb: "Revert", done: "Reverted", revision: revision - 1, read: (signal) => readUndo(revision, signal),
+});
+
+export const deletePrefixDialog = (prefix) => planDialog({
+  title: `Delete ${label(prefix, 60)}*`, verb: "Delete", done: "Deleted", read: (signal) => readDeletion(rangeOf(prefix, true), signal),
+});

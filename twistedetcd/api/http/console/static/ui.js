@@ -1,9 +1,12 @@
 // Shared components.  Strings only ever become text nodes.
 
 import { escapeBytes, label } from "./format.js";
+import { patchChildren } from "./patch.js";
 
 const nodes = (children) => children.flat(Infinity).filter(Boolean);
 export const fill = (element, ...children) => element.replaceChildren(...nodes(children));
+/** Like fill(), but keep the focus, selection and scroll positions.  False if a selection held a change back. */
+export const patch = (element, ...children) => patchChildren(element, h("", children));
 export const sleep = (ms) => new Promise((resolve) => setTimeout(resolve, ms));
 
 /** Create an element from "tag.class.class", optional properties, and children; falsy children are skipped. */
@@ -35,12 +38,18 @@ export const badge = (text, tone = "plain") => h(`span.badge.${tone}`, text);
 export const notice = (tone, ...text) => h(`.notice.${tone}`, { role: tone === "bad" ? "alert" : "status" }, text);
 export const empty = (title, hint) => h(".empty", h("strong", title), hint && h("span", hint));
 export const card = (title, actions, ...body) => h("section.card", h(".head", h("h2", title), actions), body);
+/** Return the properties that let the keyboard scroll an element. */
+export const scrollable = (name) => ({ tabIndex: 0, role: "group", ariaLabel: name });
+export const checkbox = (text, properties) => h("label.check", h("input", { type: "checkbox", ...properties }), text);
 export const field = (name, input) => h("label.field", h("span", name), input);
 
 /** Create a table.  Columns from `firstNumeric` on are aligned to the right. */
 export function table(heads, rows, firstNumeric = Infinity) {
-  const row = (tag, cells) => h("tr", cells.map((cell, at) => h(at < firstNumeric ? tag : `${tag}.numeric`, cell)));
-  return h(".scroll", h("table", h("thead", row("th", heads)), h("tbody", rows.map((cells) => row("td", cells)))));
+  function row(tag, cells) {
+    const element = h("tr", cells.map((cell, at) => h(at < firstNumeric ? tag : `${tag}.numeric`, cell)));
+    return Object.assign(element, { identity: element.firstChild.textContent });
+  }
+  return h(".scroll", scrollable("Table"), h("table", h("thead", row("th", heads)), h("tbody", rows.map((cells) => row("td", cells)))));
 }
 
 /** Create a stacked bar from fractions of its width. */
@@ -62,39 +71,47 @@ export function breadcrumbs(prefix, hrefOf) {
 /**
  * Return an element that shows render(await load()), and reloads whenever version() changes or on reload().
  *
- * After a load it pauses for `backoff` times as long as that took, so an open tab costs the member little.
+ * redraw() renders the same data again.  After a load it pauses for `backoff` times as long as that took, so an
+ * open tab costs the member little.
  */
 export function live(signal, { load, render, version = () => 0, backoff = 10, denied }) {
   const element = h(".live", h(".empty", "Loading…"));
-  let loaded, shown, due = 0;
+  let loaded, shown, content, due = 0, reloads = 0;
+  const isHeldBack = () => element.classList.contains("held");
+  const draw = () => element.classList.toggle("held", !patch(element, content()));
+  element.redraw = () => {
+    getSelection().removeAllRanges();
+    draw();
+  };
   element.reload = () => {
-    [loaded, due] = [undefined, 0];
-    show(null, () => h(".empty", "Loading…"));
+    [loaded, due, reloads] = [undefined, 0, reloads + 1];
+    [shown, content] = [null, () => h(".empty", "Loading…")];
+    element.redraw();
   };
 
-  function show(identity, content) {
+  function show(identity, build) {
     if (identity === shown) return;
-    const controls = () => [...element.querySelectorAll("a, button, summary")];
-    const focused = controls().indexOf(document.activeElement);
-    fill(element, content());
-    shown = identity;
-    controls()[focused]?.focus({ preventScroll: true });
+    [shown, content] = [identity, build];
+    draw();
   }
 
   async function refresh() {
     loaded = version();
-    const began = performance.now();
+    const began = performance.now(), reloadsBefore = reloads;
     try {
       const data = await load();
+      if (reloads !== reloadsBefore) return;
       show(JSON.stringify({ ...data, header: null }), () => render(data));
-      if (loaded !== undefined) due = performance.now() + backoff * (performance.now() - began - 200);
+      due = performance.now() + backoff * (performance.now() - began - 200);
     } catch (error) {
-      show(error.message, () => (error.status === 403 ? empty("Permission denied", denied) : notice("bad", error.message)));
+      if (reloads !== reloadsBefore) return;
+      show(error.message, () => (error.status === 403 ? empty("Permission denied", denied ?? error.message) : notice("bad", error.message)));
       if (error.isTransient) loaded = undefined;
       due = performance.now() + (error.status === 403 ? 10000 : 1000);
     }
   }
 
+  document.addEventListener("selectionchange", () => isHeldBack() && draw(), { signal });
   (async () => {
     while (!signal.aborted) {
       if (loaded !== version() && performance.now() >= due && !document.hidden) await refresh();
@@ -121,11 +138,34 @@ export function form(content, actions, submit) {
   return h("form", { onsubmit }, content, problem, buttons);
 }
 
-/** Open a modal dialog with content(close, signal); the signal aborts when it closes. */
-export function dialog(title, content) {
+const dialogs = () => [...document.querySelectorAll("dialog")];
+addEventListener("beforeunload", (event) => dialogs().some((one) => one.mustStay()) && event.preventDefault());
+
+/** Close the dialogs that have nothing to lose. */
+export function closeDialogs() {
+  for (const one of dialogs()) if (!one.mustStay()) one.discard();
+}
+
+/**
+ * Open a modal dialog with content({close, signal, keepOpenWhile}); the signal aborts when it closes.
+ *
+ * While the condition given to keepOpenWhile() holds, only close() closes it: not Escape, navigation or a login.
+ */
+export function dialog(title, content, style = "") {
   const closed = new AbortController();
-  const element = h("dialog", { ariaLabel: title, onclose: () => { closed.abort(); element.remove(); } });
-  fill(element, h("h2", title), content(() => element.close(), closed.signal));
+  function close() {
+    closed.abort();
+    element.close();
+    element.remove();
+  }
+  const element = h(`dialog${style}`, {
+    ariaLabel: title, mustStay: () => false, discard: close,
+    oncancel: (event) => element.mustStay() && event.preventDefault(),
+    // Browsers ignore preventDefault() for a second Escape in a row.
+    onclose: () => (!closed.signal.aborted && element.mustStay() ? element.showModal() : close()),
+  });
+  const keepOpenWhile = (condition) => (element.mustStay = condition);
+  fill(element, h("h2", title), content({ close, signal: closed.signal, keepOpenWhile }));
   document.body.append(element);
   element.showModal();
 }

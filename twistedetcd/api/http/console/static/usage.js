@@ -32,7 +32,8 @@ const clients = ({ clients: rows = [], missing_members: missing }) => [
 export function usageView(page, { prefix = "" }, signal) {
   const load = () => call("inspect/usage", { prefix: btoa(prefix), limit: 20 }, signal);
   const chart = live(signal, { load, render: space });
-  fill(page, h(".stack",
+  chart.classList.add("space");
+  fill(page, h(".stack.usage",
     h(".toolbar", breadcrumbs(prefix, (path) => link("usage", { prefix: path }))),
     card("Space by prefix", [h("a", { href: link("keys", { prefix }) }, "Browse keys"), button("Refresh", chart.reload)], chart),
     card("Load by client", h("span.muted", "All members, sampled every second"), live(signal, {

@@ -1,0 +1,44 @@
+// Downloading a prefix in the format of `twistedetcdctl dump`.
+
+import { pages, rangeOf, state } from "./api.js";
+import { count, decodeUTF8, fromBase64, hexID, label } from "./format.js";
+import { button, dialog, fill, h, notice } from "./ui.js";
+
+const BYTES_MAX = 200e6;
+const line = (record) => JSON.stringify(record) + "\n";
+
+function bytesField(name, base64) {
+  const text = decodeUTF8(fromBase64(base64));
+  return text === null ? { [`${name}_base64`]: base64 } : { [name]: text };
+}
+
+const keyLine = ({ key, value, lease }) => line({ ...bytesField("key", key), ...bytesField("value", value), lease: lease && hexID(lease) });
+
+async function download(prefix, wanted, onProgress, signal) {
+  const range = rangeOf(prefix, true), parts = [];
+  let keys = 0, bytes = 0, revision;
+  for await (const page of pages({ ...range, revision: wanted }, signal)) {
+    parts.push(new Blob(page.kvs.map(keyLine)));
+    [keys, bytes, revision] = [keys + page.kvs.length, bytes + parts.at(-1).size, Number(page.revision)];
+    if (bytes > BYTES_MAX) throw new Error("This prefix is too large for the console. Use twistedetcdctl dump.");
+    onProgress(keys);
+  }
+  const header = line({
+    format: "twistedetcd-dump", version: 1, ...bytesField("key", range.key), ...bytesField("range_end", range.range_end),
+    match: null, revision, cluster_id: hexID(state.overview.header.cluster_id),
+  });
+  const name = `${prefix.match(/\w+/g)?.join("-").slice(0, 60) ?? "keys"}-${revision}.jsonl`;
+  const href = URL.createObjectURL(new Blob([header, ...parts, line({ end: true })], { type: "application/jsonl" }));
+  signal.addEventListener("abort", () => URL.revokeObjectURL(href));
+  h("a", { href, download: name }).click();
+  return `Downloading ${count(keys, "key")} at revision ${revision} as ${name}.`;
+}
+
+export function dumpDialog(prefix, revision) {
+  dialog(`Dump ${prefix ? label(prefix, 60) + "*" : "all keys"}`, ({ close, signal }) => {
+    const status = h("", "Reading…");
+    download(prefix, revision, (keys) => fill(status, `Read ${count(keys, "key")}…`), signal)
+      .then((text) => fill(status, notice("good", text)), (error) => fill(status, notice("bad", error.message)));
+    return h(".stack", status, h(".actions", button("Close", close)));
+  });
+}
