@@ -420,6 +420,7 @@ class InteractionTests(SingleMemberCase):
             self.page.keyboard.press("Escape")
         self.click("Save")
         expect(self.dialog).to_contain_text("without a lease, so it will never expire")
+        expect(self.dialog.get_by_text("never expire")).to_be_in_viewport()
         self.screenshot("editor")
         self.click("Overwrite")
         expect(self.dialog).to_have_count(0)
@@ -550,7 +551,7 @@ class BasicAuthProxy(BaseHTTPRequestHandler):
     def do_GET(self):
         if self.headers["Authorization"] != "Basic " + base64.b64encode(b"ops:proxy").decode():
             return self.respond(401, {"WWW-Authenticate": 'Basic realm="ops"'}, b"")
-        _, name, path = self.path.split("/", 2)
+        name, _, path = self.path[1:].partition("/")
         self.server.tokens.add((name, self.headers["Grpc-Metadata-Token"]))
         body = self.rfile.read(int(self.headers["Content-Length"] or 0)) or None
         headers = {key: value for key, value in self.headers.items() if key != "Host"}

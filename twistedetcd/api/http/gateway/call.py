@@ -150,6 +150,9 @@ class JSONCall(NonGRPCCall):
         if self.done:
             return
         status = HTTP_STATUS_BY_GRPC_CODE.get(code, 500)
+        # A 401 makes a browser forget the password of a proxy's Basic authentication.
+        if status == 401 and self.request.metadata(b"no-challenge") == b"true":
+            status = 400
         error = {"code": int(code), "message": message}
         if not self._is_server_streaming:
             if status == 401:

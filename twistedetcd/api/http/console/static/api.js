@@ -24,8 +24,8 @@ async function send(path, options) {
 }
 
 export async function call(path, request = {}, signal) {
-  // Authorization is left to a proxy's own login.  The member prefers this header to it.
-  const { token } = session.get(), headers = token ? { "Grpc-Metadata-Token": token } : {};
+  // Authorization and status 401 are left to a proxy's own login.
+  const { token } = session.get(), headers = { "Grpc-Metadata-No-Challenge": "true", ...(token && { "Grpc-Metadata-Token": token }) };
   const [response, body] = await send(`v3/${path}`, { method: "POST", headers, body: JSON.stringify(request), signal });
   if (response.ok) return JSON.parse(body);
   const message = body.startsWith("{") ? JSON.parse(body).message : body || `HTTP status ${response.status}`;

@@ -81,7 +81,7 @@ async function poll() {
   showProblem(leader ? "" : "This member has no leader. Keys are unavailable until a majority of members is reachable.");
   patch(find("#connection"), members.find((one) => one.ID === header.member_id)?.name, ` · revision ${revision()}`);
   find("#logout").hidden = !user;
-  patch(find("#logout"), `Log out ${user}`);
+  patch(find("#logout"), user && `Log out ${user}`);
   if (!current) route();
 }
 

@@ -27,7 +27,7 @@ export function makePlan({ target, now, leases, keys, unchangedSince = Infinity,
     const isSame = before && after ? before.value === after.value && before.lease === after.lease : before === after;
     if (!isSame) listFor(write).push(write);
   }
-  return { ...plan, reattached: plan.puts.filter(({ before, after }) => after.lease && after.lease !== before?.lease) };
+  return { ...plan, reattached: plan.puts.filter(({ after }) => after.lease) };
 }
 
 /** Split a plan into transactions.  Deletions come first, so a lock's holder is gone before another is restored. */

@@ -15,7 +15,8 @@ const kindOf = ({ before, after }) => (!before ? badge("Restore", "good") : afte
 /** Render the first `most` writes, and let the user expand the names of the rest. */
 const listed = (writes, most, render, noun) => [
   writes.slice(0, most).map(render),
-  writes.length > most && h("details", h("summary", `Show ${count(writes.length - most, `more ${noun}`)}`),
+  writes.length > most && h("details", { ontoggle: ({ target }) => target.scrollIntoView({ block: "nearest" }) },
+    h("summary", `Show ${count(writes.length - most, `more ${noun}`)}`),
     h("pre.value", scrollable("More keys"), writes.slice(most).map(nameOf).join("\n"))),
 ];
 const keysNotice = (tone, writes, text) =>

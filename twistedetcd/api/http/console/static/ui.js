@@ -132,6 +132,7 @@ export function form(content, actions, submit) {
       await submit();
     } catch (error) {
       fill(problem, notice("bad", error.message), error.details);
+      buttons.scrollIntoView({ block: "nearest" });
     }
     buttons.disabled = false;
   }
