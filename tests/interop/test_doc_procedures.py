@@ -72,6 +72,9 @@ class ProcedureTests(SynchronousTestCase):
         """The page's later steps need other hosts."""
         self.check(list(takewhile(lambda step: "10.0.0.1" not in step[0], self.page("backup.md"))))
 
+    def test_inspecting_page_restores_one_prefix_from_a_backup(self) -> None:
+        self.check(self.page("inspecting.md"))
+
     def test_tools_page_aliases_etcd_to_twistedetcd(self) -> None:
         self.check(self.page("tools.md"))
 

@@ -1,8 +1,14 @@
-"""The commands ``history``, ``diff``, ``revert``, ``du`` and ``top``."""
+"""The commands ``history``, ``diff``, ``dump``, ``revert``, ``undo``, ``du`` and ``top``."""
 
 import json
+from pathlib import Path
+
+from twisted.internet.defer import fail
 
 from tests.cli.ctl import STILL_RUNNING, CtlCase, Terminal
+from twistedetcd.cli.ctl import revert
+from twistedetcd.client.inspection import history
+from twistedetcd.errors import RequestTooLargeError
 
 
 class InspectionTests(CtlCase):
@@ -38,10 +44,91 @@ class InspectionTests(CtlCase):
             ("history /a/x", "changes", 2),
             ("diff '' --prefix --from 1 --to 3", "differences", 2),
             ("revert /a/x --to 2", "writes", 1),
+            ("undo 4", "writes", 2),
             ("du --depth 2", "rows", 3),
             ("top", "clients", 1),
         ):
             self.assertEqual(count, len(json.loads(self.run_ok(f"{line} -w json"))[field]), line)
+
+    def test_history_flags_select_changes(self):
+        for flags, revisions in (
+            ("--from 3", [3, 4, 4]),
+            ("--to 3", [2, 3]),
+            ("--from 1s", [4, 4]),
+            ("--from 5000w --to 2", [2]),
+            ("--deletes", [4, 4]),
+            ("--limit 3", [2, 3, 4]),
+        ):
+            changes = json.loads(self.run_line(f"history /a/ --prefix {flags} -w json").output)["changes"]
+            self.assertEqual(revisions, [change["revision"] for change in changes], flags)
+        self.assertIn("next change is at revision 3", self.run_line("history /a/ --prefix --limit 1").errors)
+        self.assertNotIn("lines", self.run_ok("history /a/y --keys-only"))
+
+    def test_history_in_several_batches_is_one_list(self):
+        self.running.pump(2)
+        expected = [self.run_ok(f"history /a/ --prefix -w {form}").split() for form in ("simple", "json")]
+        self.patch(history, "CHANGE_BATCH_SIZE", 1)
+        self.patch(history, "WATCH_UNREAD_BYTES_MAX", 1)
+        self.assertEqual(
+            expected, [self.run_ok(f"history /a/ --prefix -w {form}").split() for form in ("simple", "json")]
+        )
+
+    def test_diff_shows_only_the_changed_part_of_a_long_value(self):
+        for separator in ("\n", ","):
+            value = separator.join(f"option{number}: off" for number in range(200))
+            self.run_ok(f"put k '{value}'")
+            self.running.pump(2)
+            self.run_ok(f"put k '{value.replace('117: off', '117: on')}'")
+            output = self.run_ok("diff k --from 1s")
+            self.assertRegex(output, r"  - .*option117: off.*\n  \+ .*option117: on")
+            self.assertLess(len(output), 400)
+
+    def test_empty_result_for_a_key_that_is_a_prefix_gets_a_hint(self):
+        for line in ("history /a", "diff /a --from 2", "revert /a/ --to 2", "dump /a/"):
+            self.assertIn("--prefix", self.run_line(line).errors, line)
+        self.run_ok("history /b")
+
+    def test_shortened_plan_lists_deletions_first_and_says_how_to_see_the_rest(self):
+        self.patch(revert, "PREVIEW_KEYS_MAX", 1)
+        for key in "vw":
+            self.run_ok(f"put /a/z{key} new")
+        self.assertRegex(
+            self.run_ok("revert /a/ --prefix --to 3"),
+            r"(?s)^deleted /a/zv\n.*1 more deletion; --full.*added /a/x.*revision 3 \(written \S+Z\)",
+        )
+        self.assertIn("deleted /a/zw", self.run_ok("revert /a/ --prefix --to 3 --full"))
+
+    def test_refused_key_is_named_and_does_not_stop_the_others(self):
+        call = self.process.channel.call
+
+        def refuse_x(path, request, seconds=None):
+            is_refused = path.endswith("/Txn") and request.compare[0].key == b"/a/x"
+            return fail(RequestTooLargeError()) if is_refused else call(path, request, seconds)
+
+        self.patch(self.process.channel, "call", refuse_x)
+        result = self.run_line("undo 4 --yes")
+        self.assertEqual(1, result.status)
+        self.assertRegex(result.output, "^failed /a/x: .*too large\nReverted 1 key ")
+
+    def test_printed_command_keeps_the_options_of_the_plan(self):
+        dump = Path(self.mktemp())
+        dump.write_text(self.run_ok("dump /a/ --prefix --rev 3"))
+        for key in ("z", "other"):
+            self.run_ok(f"put /a/{key} new")
+        plan = self.run_ok(
+            f"revert /a/ --prefix --to-dump {dump} --keep-extra --one-per-revision --match '/a/?'"
+        )
+        self.assertIn("spares 1 key", plan)
+        result = self.run_line(plan.splitlines()[-1].removeprefix("  etcdctl "))
+        self.assertRegex(result.output, "spares 1 key.\nReverted 2 keys .* in 2 transactions")
+
+    def test_truncated_dump_or_empty_flag_changes_nothing(self):
+        self.run_ok("put /a/z new")
+        header = self.run_ok("dump /a/ --prefix").splitlines()[0].encode()
+        self.assertIn("truncated", self.run_failing("revert /a/ --prefix --to-dump - --yes", 1, header))
+        for line in ("revert /a/ --prefix --to 2 --match=", "revert /a/ --prefix --to-dump=", "undo ''"):
+            self.run_failing(f"{line} --yes", 128)
+        self.assertEqual("/a/z\nnew\n", self.run_ok("get /a/ --prefix"))
 
     def test_du_command_reports_the_size_of_deleted_keys_as_history_bytes(self):
         self.assertEqual("0     0 B   50 B     /a/", self.run_ok("du").splitlines()[1])

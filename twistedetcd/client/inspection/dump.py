@@ -175,6 +175,8 @@ def _add_record(dump: Dump, fields: dict[str, Any]) -> None:
         raise ValueError("its key is outside the range or pattern in the header")
     if key in dump.records:
         raise ValueError("an earlier line has the same key")
+    if lease is not None and not -(2**63) <= lease < 2**63:
+        raise ValueError('"lease" is out of range')
     dump.records[key] = KeyValue(key=key, value=value, lease=lease)
 
 

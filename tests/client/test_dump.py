@@ -1,0 +1,82 @@
+"""Dumps, and reverts to them."""
+
+from dataclasses import replace
+
+from tests.client.test_inspection import ALL_KEYS, InspectionCase
+from twistedetcd.client.inspection import DumpError, parse_dump
+from twistedetcd.client.txn import prefix
+
+
+class DumpTests(InspectionCase):
+    def dump(self, *keys, **options):
+        pieces = []
+        self.wait(self.client.dump(*keys, write=pieces.append, **options))
+        return b"".join(pieces)
+
+    def plan(self, dump, keys=ALL_KEYS, **options):
+        return self.wait(self.client.plan_revert(*keys, to=dump, **options))
+
+    def test_dump_restores_binary_keys_and_values_after_a_compaction(self):
+        self.wait(self.client.put(b"\0", bytes(range(256))))
+        self.wait(self.client.put("text", "é\u2028\r\n"))
+        state, data = self.state(), self.dump(*ALL_KEYS)
+        self.assertIn('{"key":"text","value":"é\\u2028\\r\\n"}'.encode(), data)
+        self.wait(self.client.delete(*ALL_KEYS))
+        self.wait(self.client.compact(self.write_randomly(20)))
+        self.wait(self.client.revert(self.plan(parse_dump(data))))
+        self.assertEqual(state, self.state())
+
+    def test_dump_saved_by_an_editor_is_accepted(self):
+        self.write_randomly(5)
+        data = self.dump(*ALL_KEYS)
+        for encoding in ("utf-8-sig", "utf-16"):
+            self.assertEqual(
+                parse_dump(data), parse_dump(data.decode().replace("\n", "\r\n\r\n").encode(encoding))
+            )
+
+    def test_every_truncation_is_refused(self):
+        self.write_randomly(3)
+        data = self.dump(*ALL_KEYS)
+        for length in range(len(data) - 1):
+            self.assertRaises(DumpError, parse_dump, data[:length])
+
+    def test_malformed_line_is_named(self):
+        self.wait(self.client.put("a", "1"))
+        header, record, end = self.dump(*prefix("a")).splitlines()
+        for line in (
+            record,
+            b"[]",
+            b"\xff",
+            b'{"key":"ab"}',
+            b'{"key":"b","value":""}',
+            b'{"key":"ab","value":1}',
+            b'{"key":"ab","value_base64":"?"}',
+            b'{"key":"ab","value":"","leas":"1"}',
+            b'{"key":"ab","value":"","lease":"ffffffffffffffff"}',
+        ):
+            error = self.assertRaises(DumpError, parse_dump, b"\n".join([header, record, line, end]))
+            self.assertIn("line 3 ", str(error))
+        self.assertRaises(DumpError, parse_dump, b"\n".join([header, end, record]))
+
+    def test_dump_of_a_narrower_range_is_refused(self):
+        for dumped, reverted in ((("a",), prefix("a")), (prefix("ab"), prefix("a")), (prefix("a"), ALL_KEYS)):
+            self.assertRaises(DumpError, self.plan, parse_dump(self.dump(*dumped)), reverted)
+
+    def test_keys_outside_the_range_or_the_pattern_of_the_dump_are_left_alone(self):
+        for key in ("a/x", "a/y", "b/x"):
+            self.wait(self.client.put(key, "old"))
+        dump = parse_dump(self.dump(*ALL_KEYS, match="*/x"))
+        for key in ("a/x", "a/y", "b/x"):
+            self.wait(self.client.put(key, "new"))
+        self.assertEqual([b"a/x"], [write.key for write in self.plan(dump, prefix("a/")).writes])
+
+    def test_lease_is_attached_only_in_the_cluster_that_was_dumped(self):
+        lease = self.wait(self.client.lease(60))
+        self.wait(self.client.put("a", "1", lease.id))
+        dump = parse_dump(self.dump("a"))
+        self.wait(self.client.delete("a"))
+        self.assertEqual([b"a"], self.plan(dump, ("a",)).reattached)
+        # The last two stand for another cluster that has the same ID.
+        for other in ({"cluster_id": 1}, {"cluster_id": None}, {"revision": 1}, {"revision": 99}):
+            plan = self.plan(replace(dump, **other), ("a",))
+            self.assertEqual(([], [b"a"]), (plan.writes, plan.expired))
