@@ -72,6 +72,7 @@ class ProcedureTests(SynchronousTestCase):
         """The page's later steps need other hosts."""
         self.check(list(takewhile(lambda step: "10.0.0.1" not in step[0], self.page("backup.md"))))
 
+    @if_long
     def test_inspecting_page_restores_one_prefix_from_a_backup(self) -> None:
         self.check(self.page("inspecting.md"))
 
