@@ -52,11 +52,15 @@ class _CommandTimeoutClient(InspectionClient):
         return super().call(path, request, seconds or self._timeout_seconds)
 
 
-async def connect_inspection_client(invocation: Invocation) -> InspectionClient:
-    """Check the output format, and return a client for the cluster."""
+async def connect_inspection_client(invocation: Invocation, response_bytes_max: int = 0) -> InspectionClient:
+    """Check the output format, and return a client.  ``--max-recv-bytes`` overrides the size limit."""
     if invocation.display.output_format not in ("simple", "table", "json"):
         raise invocation.display.unsupported_format_error()
-    return _CommandTimeoutClient(await invocation.channel(), invocation)
+    settings = dict(invocation.global_flag_values)
+    settings["max-recv-bytes"] = settings["max-recv-bytes"] or response_bytes_max
+    return _CommandTimeoutClient(
+        invocation.runtime.connect(settings, await invocation.endpoints()), invocation
+    )
 
 
 def parse_key_range(invocation: Invocation) -> tuple[bytes, bytes | None]:
