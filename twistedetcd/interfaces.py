@@ -1179,6 +1179,13 @@ class DirectoryIdentities(NamedTuple):
     """The identity that the sender remembers for the recipient; empty if they have never met."""
 
 
+class IVersionReporter(Interface):
+    """An `IRaftReceiver` whose etcd version changes with its cluster's. Transports may ignore it."""
+
+    def get_server_version() -> str:
+        """Return the etcd version to state in a handshake now, such as ``3.7.4``."""
+
+
 class IDirectoryChecker(Interface):
     """
     An `IRaftReceiver` that recognizes a member which has lost its data, and with it its votes.

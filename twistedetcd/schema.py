@@ -71,5 +71,3 @@ SNAPSHOT_BUCKETS = (
     META,
 )
 """The buckets of a database snapshot, sorted.  As in etcd, all are present even if empty."""
-
-CURRENT_STORAGE_VERSION = b"3.6.0"

@@ -136,6 +136,7 @@ class JoinTests(SynchronousTestCase):
         check_version_not_older(Version(3, 6), OLDEST_CLUSTER_VERSION)
         error = self.assertRaises(MemberError, check_version_not_older, Version(3, 5, 21), V36)
         self.assertEqual(
-            "invalid downgrade; server version 3.5.21 is lower than determined cluster version 3.6.0",
+            "invalid downgrade; server version 3.5.21 is lower than determined cluster version 3.6.0; "
+            "run `etcdctl downgrade enable 3.5` on the cluster first, or use a later twistedetcd release",
             str(error),
         )

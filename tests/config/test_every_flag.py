@@ -70,6 +70,7 @@ TYPICAL_VALUES = {
     "auto-compaction-mode": "revision",
     "auto-compaction-retention": "8h",
     "auth-token": "jwt,pub-key=a,sign-method=RS256",
+    "advertise-etcd-version": "3.7",
     "fsync-in": "thread",
     "v2-deprecation": "gone",
     "feature-gates": "InitialCorruptCheck=true",

@@ -170,9 +170,12 @@ class InitialMemberTests(BootstrapCase):
 
     def test_member_refuses_to_start_if_cluster_version_is_newer(self) -> None:
         node = self.start_member().process_ready()
-        node.disk.cluster.set_version("3.7.0")
+        node.disk.cluster.set_version("3.8.0")
         node.commit(3).close()
-        self.assertIn("is lower than determined cluster version 3.7.0", self.startup_error())
+        self.assertIn(
+            "is lower than determined cluster version 3.8.0; run `etcdctl downgrade enable 3.7`",
+            self.startup_error(),
+        )
 
 
 class JoinTests(BootstrapCase):

@@ -340,12 +340,6 @@ def reference_version() -> tuple[int, ...]:
     return tuple(map(int, _etcd_version(reference_etcd()).split(".")))
 
 
-def skip_if_reference_is_newer(action: str) -> None:
-    """Skip a test in which twistedetcd would have to take over the data of an etcd newer than 3.6."""
-    if reference_version() >= (3, 7):
-        raise SkipTest(f"twistedetcd implements 3.6, so it cannot {action} etcd {reference_series()}")
-
-
 def reference_tool(name: str) -> str:
     """Return a tool of the reference etcd, such as etcdutl; skip the test if it is missing."""
     program = Path(reference_etcd()).parent / name

@@ -20,7 +20,6 @@ from tests.interop.servers import (
     reference_tool,
     run,
     script,
-    skip_if_reference_is_newer,
     wait_until,
 )
 from twistedetcd.pb.rpc_pb2 import (
@@ -71,7 +70,6 @@ class EtcdImportTests(SynchronousTestCase):
         self.assertEqual(72, server.call(f"{KV}Put", PutRequest(key=b"new")).header.revision)
 
     def test_import_and_export_preserve_the_data_and_import_keeps_the_member_id(self) -> None:
-        skip_if_reference_is_newer("use the data of")
         expected = self.hash(self.etcd)
         members = run(self.etcdctl, f"--endpoints={self.etcd.endpoint}", "member", "list")
         self.etcd.stop()
@@ -98,7 +96,6 @@ class EtcdImportTests(SynchronousTestCase):
         self.compare(restored, expected)
 
     def test_killed_etcds_directory_is_served_in_place_and_converted_back(self) -> None:
-        skip_if_reference_is_newer("use the data of")
 
         def content(server: Server) -> Any:
             found = server.call(f"{KV}Range", RangeRequest(key=b"\0", range_end=b"\0"))
@@ -133,7 +130,6 @@ class EtcdImportTests(SynchronousTestCase):
             self.assertFalse(target.exists())
 
     def test_import_from_a_running_etcd_loses_no_acknowledged_write(self) -> None:
-        skip_if_reference_is_newer("use the data of")
         acknowledged: dict[bytes, int] = {}
         stopped = Event()
         writer = Thread(target=self.write, args=(acknowledged, stopped))
@@ -199,7 +195,6 @@ class EtcdImportTests(SynchronousTestCase):
         return found.header.revision, found.compact_revision
 
     def test_etcd_snapshot_is_restored_with_the_same_data(self) -> None:
-        skip_if_reference_is_newer("use the data of")
         expected, saved = self.hash(self.etcd), str(self.etcd.directory / "saved")
         run(self.etcdctl, f"--endpoints={self.etcd.endpoint}", "snapshot", "save", saved)
         self.etcd.stop()

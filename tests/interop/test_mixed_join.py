@@ -7,7 +7,7 @@ from http.client import HTTPException, HTTPSConnection
 
 from tests.certificates import Authority
 from tests.interop.clusters import ClusterCase
-from tests.interop.servers import reference_etcd, script, skip_if_reference_is_newer, wait_until
+from tests.interop.servers import reference_etcd, script, wait_until
 from twistedetcd.pb.rpc_pb2 import AuthenticateRequest, MoveLeaderRequest
 
 ROUTES = [
@@ -41,7 +41,6 @@ class JoinTests(ClusterCase):
         self.assertIn("can only promote a learner member\n", self.ctl(follower, "member", "promote", voter))
 
     def test_learner_joins_an_etcd_cluster_and_can_follow_and_lead(self):
-        skip_if_reference_is_newer("join a cluster of")
         members = self.create_cluster(["go"], program=[reference_etcd()])
         members.start()
         load = self.write()

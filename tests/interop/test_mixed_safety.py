@@ -193,8 +193,8 @@ class MembershipTests(MixedCase):
     def test_migration_check_reports_what_blocks_taking_over_from_etcd(self):
         members = self.start("go1")
         status, output = members.preflight("go1")
-        self.assertEqual(int(reference_series() == "3.7"), status, output)
-        self.assertIn("downgrade enable 3.6" if reference_series() == "3.7" else "member add", output)
+        self.assertEqual(0, status, output)
+        self.assertIn("member add", output)
         members.root("go1", pb.AuthRoleAddRequest(name="n" * 501))
         members.add("m1", learner=True)
         members.root("go1", pb.AlarmRequest(action="ACTIVATE", alarm="NOSPACE", memberID=1))

@@ -5,6 +5,7 @@ A mixed cluster under random requests, kills, partitions and leader changes.
 """
 
 import contextlib
+import json
 import os
 import time
 from collections import Counter
@@ -19,7 +20,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from tests.certificates import Authority
 from tests.interop.mixed_cluster import PASSWORD, MixedMembers, eventually, send
 from tests.interop.proxy import Proxy
-from tests.interop.servers import if_long, open_channel, reference_series, wait_until
+from tests.interop.servers import if_long, open_channel, reference_series, script, wait_until
 from tests.interop.test_mixed_safety import require_recent_etcd
 from twistedetcd.errors import Code
 from twistedetcd.pb import rpc_pb2 as pb
@@ -208,10 +209,17 @@ class SoakTests(SynchronousTestCase):
         # A short log makes a member that was down need a snapshot.
         catch_up = f"--{'experimental-' if reference_series() == '3.5' else ''}snapshot-catchup-entries=100"
         flags += ("--snapshot-count=100", catch_up, "--bcrypt-cost=4", f"--quota-backend-bytes={QUOTA_BYTES}")
-        self.members = members = MixedMembers(self.mktemp(), names, flags, proxied=self.proxy.before)
+        program = [
+            script("twistedetcd"),
+            *(["--advertise-etcd-version=3.7"] if reference_series() == "3.7" else []),
+        ]
+        self.members = members = MixedMembers(
+            self.mktemp(), names, flags, proxied=self.proxy.before, program=program
+        )
         self.addCleanup(members.clean_up)
         members.start()
         members.wait_for_version()
+        self.assertEqual(f"{reference_series()}.0", json.loads(members.get("m1", "/version"))["etcdcluster"])
         for user, name in (("root", "go1"), ("app", "m1")):
             members.root(name, pb.AuthUserAddRequest(name=user, password=PASSWORD))
             members.root(name, pb.AuthRoleAddRequest(name=user))

@@ -262,13 +262,13 @@ class FromEtcdTests(ConversionCase):
         self.assertRegex(utl(*line, "--quota-backend-bytes=100000"), "^Error: .* NOSPACE")
         self.start()
 
-    def test_data_of_etcd_3_7_is_refused(self):
+    def test_data_of_etcd_3_8_is_refused(self):
         """This holds even if only the WAL has the new version so far."""
-        for extra in ({CLUSTER: {CLUSTER_VERSION: b"3.7.0"}}, {META: {STORAGE_VERSION: b"3.7.0"}}):
+        for extra in ({CLUSTER: {CLUSTER_VERSION: b"3.8.0"}}, {META: {STORAGE_VERSION: b"3.8.0"}}):
             self.write_database(self.db, 7, extra)
             for action in (self.convert_backend, self.import_etcd_data_dir, partial(self.restore, self.db)):
-                self.assert_refused("downgrade enable 3.6", action)
-        self.create([*ENTRIES, v2_entry(8, "PUT", "/0/version", Val="3.7.0")])
+                self.assert_refused("downgrade enable 3.7", action)
+        self.create([*ENTRIES, v2_entry(8, "PUT", "/0/version", Val="3.8.0")])
         self.assert_refused("entry 8")
 
     def test_member_of_a_3_4_cluster_is_not_converted_in_place(self):

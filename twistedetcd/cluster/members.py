@@ -7,13 +7,12 @@ from collections.abc import Callable
 
 from twistedetcd.cluster.member import Member, cluster_id, member_id
 from twistedetcd.cluster.roster import LEARNERS_MAX, MemberRegistry
-from twistedetcd.cluster.version import Version
+from twistedetcd.cluster.version import NEWEST_SERVER_VERSION, Version, is_at_least
 from twistedetcd.errors import BackendError
 from twistedetcd.interfaces import IOverlay
 from twistedetcd.schema import (
     CLUSTER,
     CLUSTER_VERSION,
-    CURRENT_STORAGE_VERSION,
     DOWNGRADE_INFO_KEY,
     MEMBERS,
     MEMBERS_REMOVED,
@@ -73,6 +72,13 @@ class Cluster(MemberRegistry):
                 f"the store is damaged: cannot decode the cluster membership: {error}"
             ) from error
         self.version = (self._write_buffer.get(CLUSTER, CLUSTER_VERSION) or b"").decode()
+        # etcd updates its storage version seconds after the cluster version, so its data may have either.
+        is_outdated = self._write_buffer.get(META, STORAGE_VERSION) not in (
+            None,
+            self._matching_storage_version(),
+        )
+        if is_outdated and is_at_least(self.version, OLDEST_RECORDED_STORAGE_VERSION):
+            self.set_version(self.version)
         self._set_appliers_and_notify(
             (self._write_buffer.get(CLUSTER, REQUIRED_APPLIERS_KEY) or b"").decode()
         )
@@ -96,7 +102,11 @@ class Cluster(MemberRegistry):
         if _is_version_older(version, OLDEST_RECORDED_STORAGE_VERSION):
             self._write_buffer.delete(META, STORAGE_VERSION)
         else:
-            self._write_buffer.put(META, STORAGE_VERSION, CURRENT_STORAGE_VERSION)
+            self._write_buffer.put(META, STORAGE_VERSION, self._matching_storage_version())
+
+    def _matching_storage_version(self) -> bytes:
+        newest = NEWEST_SERVER_VERSION.release
+        return str(newest if is_at_least(self.version, newest) else OLDEST_RECORDED_STORAGE_VERSION).encode()
 
     @property
     def major_minor_version(self) -> str:

@@ -66,6 +66,37 @@ OLDEST_PEER_VERSION = Version(3, 5)
 """The oldest etcd that can share a cluster with this server. Older ones panic at its first entry."""
 OLDEST_TRUSTED_VERSION = Version(3, 5, 26)
 """The first etcd 3.5 that repairs the membership in its database, which may list removed members."""
+NEWEST_SERVER_VERSION = Version(3, 7, 4)
+"""The newest etcd that this server implements."""
+
+
+def advertised_version(configured: str, data_version: str) -> str:
+    """
+    Return the etcd version that a member reports.
+
+    A member follows its cluster up to `NEWEST_SERVER_VERSION` and back down.  It never reports more than it
+    was configured to or the cluster already has, so it cannot cause an upgrade that no operator asked for.
+
+    Args:
+        configured: The lowest version to report.
+        data_version: The version of the member's data; possibly empty or invalid.
+    """
+    return (
+        str(NEWEST_SERVER_VERSION) if is_at_least(data_version, NEWEST_SERVER_VERSION.release) else configured
+    )
+
+
+def is_at_least(text: str, minimum: Version) -> bool:
+    """Return whether a text is a valid version that is not older than ``minimum``."""
+    return _VERSION_PATTERN.fullmatch(text) is not None and Version.parse(text) >= minimum
+
+
+def describe_downgrade_remedy(supported: Version) -> str:
+    """Return what an operator must do with a cluster that is newer than ``supported``."""
+    return (
+        f"run `etcdctl downgrade enable {supported.major}.{supported.minor}` on the cluster first, "
+        "or use a later twistedetcd release"
+    )
 
 
 def decide_cluster_version(
@@ -149,10 +180,13 @@ def check_cluster_joinable(cluster_versions: Sequence[Version | None], server_ve
         for other in known
     ):
         found = ", ".join(sorted(set(map(str, known)))) or "unknown"
+        is_too_new = any(other.release > server_version.release for other in known)
+        remedy = describe_downgrade_remedy(server_version) if is_too_new else "upgrade the cluster first"
+        if not known:
+            remedy = "check that the other members' peer URLs are reachable"
         raise MemberError(
             f"incompatible with current running cluster: its version is {found}, and this member "
-            f"supports {OLDEST_PEER_VERSION} to {server_version.release}; "
-            "upgrade or downgrade the cluster first"
+            f"supports {OLDEST_PEER_VERSION} to {server_version.release}; {remedy}"
         )
 
 
@@ -170,5 +204,5 @@ def check_version_not_older(server_version: Version, current: Version) -> None:
     if server_version.release < current.release:
         raise MemberError(
             f"invalid downgrade; server version {server_version} is lower than determined cluster "
-            f"version {current}"
+            f"version {current}; {describe_downgrade_remedy(server_version)}"
         )

@@ -98,6 +98,7 @@ LOG_LEVEL_TYPE = _make_optional_type(
 LOG_FORMAT_TYPE = _make_optional_type(make_choice_type("json", "console"))
 CLUSTER_STATE_TYPE = make_choice_type("new", "existing", "auto")
 FSYNC_MODE_TYPE = make_choice_type("auto", "reactor", "thread")
+ADVERTISED_VERSION_TYPE = make_choice_type("auto", "3.7")
 OPTIONAL_URLS_TYPE = _make_optional_type(URLS_TYPE, ())
 OPTIONAL_BOOL_TYPE = _make_optional_type(BOOL_TYPE)
 """A boolean type in which the empty string means "not set"."""
@@ -648,6 +649,12 @@ SUPPORTED_FLAGS: Mapping[str, tuple[Flag, ...]] = MappingProxyType(
                 UINT_TYPE,
                 "0",
                 "Defragment at startup if that frees at least this many megabytes; 0 disables it.",
+            ),
+            Flag(
+                "advertise-etcd-version",
+                ADVERTISED_VERSION_TYPE,
+                "auto",
+                "etcd version to report: auto (3.6, or 3.7 in a 3.7 cluster), or 3.7 to upgrade the cluster.",
             ),
             Flag("peer-transport", STRING_TYPE, "auto", "Plugin that carries traffic between members."),
             Flag(

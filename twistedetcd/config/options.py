@@ -147,6 +147,7 @@ class Options(TypedDict, total=False):
     wal: str
     applier: str
     bootstrap_defrag_threshold_megabytes: int
+    advertise_etcd_version: str
     peer_transport: str
     fsync_in: str
     auto_compaction_retention: str

@@ -204,6 +204,7 @@ class Config:
     auto_compaction_retention: str = "0"
     wal: str = "segments"
     applier: str = ""
+    advertise_etcd_version: str = "auto"
     peer_transport: str
     fsync_in: str
     unsafe_no_fsync: bool

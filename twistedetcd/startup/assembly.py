@@ -30,6 +30,7 @@ from twistedetcd.apply.state import build_applier_chain
 from twistedetcd.backup.service import BackupService
 from twistedetcd.cluster.legacytree import encode_membership
 from twistedetcd.cluster.members import Cluster, Member
+from twistedetcd.cluster.version import NEWEST_SERVER_VERSION
 from twistedetcd.config import ETCD_VERSION, Config
 from twistedetcd.config.retention import parse_compaction_retention
 from twistedetcd.errors import MemberError, MemberRemovedError, StoppedError
@@ -387,7 +388,7 @@ class MemberAssembly:
         config = self._config
         return ClusteringOptions(
             identity=state.identity,
-            version=ETCD_VERSION,
+            version=ETCD_VERSION if config.advertise_etcd_version == "auto" else str(NEWEST_SERVER_VERSION),
             request_timeout_seconds=request_timeout_seconds(config),
             election_timeout_seconds=config.election_timeout_ms / 1000,
             strict_reconfiguration=config.strict_reconfig_check,

@@ -23,8 +23,8 @@ from twistedetcd.apply.state import ReplicatedState, StateSettings, load_state
 from twistedetcd.backends.checksummed import ChecksummedBackend
 from twistedetcd.cluster.member import cluster_id
 from twistedetcd.cluster.members import Cluster, Member, member_id
-from twistedetcd.cluster.version import Version, check_version_not_older
-from twistedetcd.config import ETCD_VERSION, Config
+from twistedetcd.cluster.version import NEWEST_SERVER_VERSION, Version, check_version_not_older
+from twistedetcd.config import Config
 from twistedetcd.config.flagtable import DEFAULT_PEER_URL
 from twistedetcd.errors import MemberError, WALSnapshotError
 from twistedetcd.files.data_directory import DataDirectory
@@ -356,7 +356,7 @@ class MemberDisk:
             self.store, self.lessor, self.cluster = state.store, state.lessor, state.cluster
             _report_missing_leases(state.missing_lease_ids)
             if self.cluster.version:
-                check_version_not_older(Version.parse(ETCD_VERSION), Version.parse(self.cluster.version))
+                check_version_not_older(NEWEST_SERVER_VERSION, Version.parse(self.cluster.version))
         except (ValueError, DecodeError) as error:
             raise MemberError(
                 f"the backend in {self._snap_dir} is damaged: {error}; "

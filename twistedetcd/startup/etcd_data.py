@@ -19,13 +19,13 @@ from twistedetcd.apply.request import (
 from twistedetcd.auth.store import NAME_BYTES_MAX, check_name_length
 from twistedetcd.cluster.roster import MemberRegistry
 from twistedetcd.cluster.version import (
+    NEWEST_SERVER_VERSION,
     OLDEST_CLUSTER_VERSION,
     OLDEST_PEER_VERSION,
     OLDEST_TRUSTED_VERSION,
     Version,
     check_version_not_older,
 )
-from twistedetcd.config import ETCD_VERSION
 from twistedetcd.errors import MemberError, NameTooLongError, WALSnapshotError
 from twistedetcd.files.local import LocalFiles, ReadOnlyFiles, adding_path_to_errors
 from twistedetcd.files.space import require_free_space
@@ -189,14 +189,10 @@ def check_database_version(pairs: BucketRecordsReader, path: str) -> None:
 
 
 def _check_version_not_newer(version: str, source: str) -> None:
-    supported = Version.parse(ETCD_VERSION)
     try:
-        check_version_not_older(supported, Version.parse(version))
+        check_version_not_older(NEWEST_SERVER_VERSION, Version.parse(version))
     except (MemberError, ValueError) as error:
-        raise MemberError(
-            f"cannot use {source}: {error}; run "
-            f"`etcdctl downgrade enable {supported.major}.{supported.minor}` on its cluster first"
-        ) from error
+        raise MemberError(f"cannot use {source}: {error}") from error
 
 
 def _is_cluster_version_too_old(image: DBSnapshotReader) -> bool:

@@ -19,12 +19,13 @@ from twisted.python.failure import Failure
 
 from twistedetcd.cluster.member import Member
 from twistedetcd.cluster.version import (
+    NEWEST_SERVER_VERSION,
     OLDEST_PEER_VERSION,
     OLDEST_TRUSTED_VERSION,
     Version,
     check_cluster_joinable,
 )
-from twistedetcd.config import ETCD_VERSION, Config
+from twistedetcd.config import Config
 from twistedetcd.errors import MemberError
 from twistedetcd.interfaces import IFiles
 from twistedetcd.protocols.http1.client import HTTPRequestError, HTTPResponse
@@ -122,7 +123,7 @@ async def _join_existing_cluster(config: Config, get: HTTPGetFunction, clock: IR
 
     others = [member.peer_urls for member in members if member.id != join_info.local_member.id]
     await _run_concurrently([query(urls) for urls in others])
-    check_cluster_joinable(cluster_versions, Version.parse(ETCD_VERSION))
+    check_cluster_joinable(cluster_versions, NEWEST_SERVER_VERSION)
     return join_info
 
 

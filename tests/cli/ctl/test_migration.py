@@ -52,9 +52,9 @@ class MigrationTests(CtlCase):
         self.pretend_etcd("3.5.26")
         self.assertNotIn("upgrade it to 3.5.26", self.run_line("check migration").output)
 
-    def test_migration_check_fails_on_etcd_3_7_and_advises_a_downgrade_to_3_6(self):
+    def test_migration_check_passes_on_etcd_3_7_without_a_downgrade(self):
         self.pretend_etcd("3.7.4")
-        self.assert_verdict(1, "downgrade enable 3.6")
+        self.assert_verdict(0, "member add")
 
     def test_migration_check_advises_on_low_quota_headroom_and_fails_if_nearly_full(self):
         for used, status, text in ((40, 0, "PASS"), (60, 0, "--quota-backend-bytes=134"), (95, 1, "NOSPACE")):
@@ -126,7 +126,10 @@ class MigrationTests(CtlCase):
         )
         learner = MemberMigrationReport(3, "new", True, TWISTEDETCD_NAME)
         for survey, target, expected in (
-            (ClusterMigrationReport([go], "3.7"), TWISTEDETCD_NAME, "ctl downgrade enable 3.6"),
+            (ClusterMigrationReport([go], "3.7"), TWISTEDETCD_NAME, "ctl member add"),
+            (ClusterMigrationReport([go], "3.8"), TWISTEDETCD_NAME, "ctl downgrade enable 3.7"),
+            (ClusterMigrationReport([ours], "3.7"), "3.5", "ctl downgrade enable 3.6"),
+            (ClusterMigrationReport([ours], "3.6", "3.6"), "3.5", "finish or cancel"),
             (ClusterMigrationReport([go], "3.7", "3.6"), TWISTEDETCD_NAME, "wait for"),
             (ClusterMigrationReport([go], "3.6", "3.6"), TWISTEDETCD_NAME, "ctl member add"),
             (ClusterMigrationReport([go, learner], "3.6"), TWISTEDETCD_NAME, "ctl member promote 3"),

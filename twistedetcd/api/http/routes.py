@@ -22,7 +22,6 @@ from twistedetcd.api.http.peer_routes import peer_rpc_endpoints
 from twistedetcd.api.http.probes import ProbeResultCollector, probes, run_health_check
 from twistedetcd.api.metrics import CONTENT_TYPE, Metrics
 from twistedetcd.api.security.identity import Tokens
-from twistedetcd.config import ETCD_VERSION
 from twistedetcd.errors import MemberError
 from twistedetcd.protocols.grpc.counting import CallCounters
 from twistedetcd.protocols.http1.site import IGNORED_BODY_BYTES_MAX as IGNORED_BODY_BYTES_MAX
@@ -39,7 +38,7 @@ class _VersionPage(Page):
     def get(self, request: Request) -> bytes:
         request.setHeader(b"Content-Type", b"application/json")
         versions = {
-            "etcdserver": ETCD_VERSION,
+            "etcdserver": self._member.clustering.versions.server_version,
             "etcdcluster": self._member.cluster.version or "not_decided",
             "storage": self._member.cluster.storage_version,
         }

@@ -12,7 +12,6 @@ from twistedetcd.api.rpc.watch import STREAM_KIND
 from twistedetcd.apply import request as kinds
 from twistedetcd.apply.permissions import ROOT_ONLY_REQUEST_KINDS
 from twistedetcd.cluster.alarms import alarm_name
-from twistedetcd.config import ETCD_VERSION
 from twistedetcd.config.gates import FEATURE_GATES
 from twistedetcd.interfaces import ILeaseObservatory
 from twistedetcd.server.member import EtcdServer
@@ -201,7 +200,8 @@ def _watch_metrics(member: EtcdServer) -> Iterator[Metric]:
 def _version_metrics(member: EtcdServer) -> Iterator[Metric]:
     server_id = f"{member.identity.id:x}"
     yield gauges("etcd_server_id", "The ID of this member.", [({"server_id": server_id}, 1)])
-    yield gauges("etcd_server_version", "etcd version implemented.", [({"server_version": ETCD_VERSION}, 1)])
+    advertised = {"server_version": member.clustering.versions.server_version}
+    yield gauges("etcd_server_version", "etcd version implemented.", [(advertised, 1)])
     info = {"version": __version__, "appliers": member.cluster.appliers}
     yield gauges("twistedetcd_server_info", "Release, and the cluster's applier plugins.", [(info, 1)])
     if member.cluster.version:

@@ -22,6 +22,7 @@ from twistedetcd.apply import request as kinds
 from twistedetcd.apply.users import password_hash_like_etcd
 from twistedetcd.auth.permissions import STABLE_SORT_MAX, grant_may_diverge_from_etcd
 from twistedetcd.auth.store import ROOT, Caller
+from twistedetcd.cluster.version import Version, is_at_least
 from twistedetcd.errors import (
     AuthFailedError,
     AuthNotEnabledError,
@@ -56,7 +57,10 @@ class AuthAPI:
         return {
             "Authenticate": build_unary_method(self._member, pb.AuthenticateRequest, self.authenticate),
             "AuthStatus": self._build_auth_read_rpc(
-                pb.AuthStatusRequest, self._check_caller_is_root, self._build_auth_status_response
+                pb.AuthStatusRequest,
+                self._check_caller_is_root,
+                self._build_auth_status_response,
+                self._is_auth_status_public,
             ),
             "AuthEnable": self._build_auth_change_rpc(pb.AuthEnableRequest, kinds.AUTH_ENABLE),
             "AuthDisable": self._build_auth_change_rpc(pb.AuthDisableRequest, kinds.AUTH_DISABLE),
@@ -215,13 +219,14 @@ class AuthAPI:
         request_class: Any,
         check: Callable[[Caller, Any], None],
         read: Callable[[Any], Message],
+        is_public: Callable[[], bool] = lambda: False,
     ) -> Method:
         """Build a method that performs a linearizable read of users or roles."""
 
         async def read_when_caught_up(call: ServerCall, request: Any) -> bytes:
             member = self._member
             await member.wait_for_read_index()
-            if self._auth_store.enabled:
+            if self._auth_store.enabled and not is_public():
                 check(self._authorizer.identity.caller(call), request)
             header = member.header.field(member.store.revision, member.applied_term)
             return header + read(request).SerializeToString()
@@ -230,6 +235,10 @@ class AuthAPI:
             respond_from_deferred(call, Deferred.fromCoroutine(read_when_caught_up(call, request)))
 
         return build_unary_method(self._member, request_class, handle_auth_read)
+
+    def _is_auth_status_public(self) -> bool:
+        """Return whether AuthStatus needs no credentials, as from etcd 3.7 on."""
+        return is_at_least(self._member.cluster.version, Version(3, 7))
 
     def _check_caller_is_root(self, caller: Caller, request: Any) -> None:
         self._auth_store.check_root_role(caller)

@@ -16,7 +16,6 @@ from twistedetcd.api.rpc.snapshot import SnapshotAPI
 from twistedetcd.api.security.access import Access, check_authenticated
 from twistedetcd.apply import request as kinds
 from twistedetcd.cluster.alarms import alarm_name
-from twistedetcd.config import ETCD_VERSION
 from twistedetcd.errors import EtcdError, MemberError, UnknownActionError, UnsupportedError
 from twistedetcd.interfaces import Work
 from twistedetcd.mvcc.hash import KeyValueHash, hash_non_key_buckets
@@ -54,7 +53,7 @@ class Maintenance:
         member = self._member
         raft = member.node.raft.status()
         response = rpc_pb2.StatusResponse(
-            version=ETCD_VERSION,
+            version=member.clustering.versions.server_version,
             dbSize=member.pending.size_bytes(),
             leader=raft.soft_state.lead,
             raftIndex=raft.hard_state.commit,

@@ -387,7 +387,7 @@ def _target_implementation(target: str) -> str:
 
 
 def _target_cluster_version_max(target: str) -> str:
-    return "3.6" if target == TWISTEDETCD_NAME else target
+    return max(TESTED_PATCH_BY_ETCD_SERIES) if target == TWISTEDETCD_NAME else target
 
 
 def _format_step_with_commands(program: str, text: str, *commands: str) -> str:
@@ -397,16 +397,28 @@ def _format_step_with_commands(program: str, text: str, *commands: str) -> str:
 def _downgrade_instructions(survey: ClusterMigrationReport, target: str, program: str) -> str:
     """Return instructions for the downgrade that must precede the migration; empty if none is needed."""
     highest = _target_cluster_version_max(target)
+    if target == TWISTEDETCD_NAME and survey.downgrade_target:
+        # The operator asked for the lower version, so no member is replaced before all data has it.
+        highest = max(survey.downgrade_target, "3.6")
     stored = [member.storage_version for member in survey.members if survey.downgrade_target]
     if not _unmigrated_members(survey, target) or max([survey.cluster_version, *stored]) <= highest:
         return ""
     if survey.downgrade_target:
-        return f"wait for the cluster and storage versions to reach {highest}, then run this check again."
+        target_version = survey.downgrade_target
+        if max([survey.cluster_version, *stored]) <= target_version:
+            return f"finish or cancel the downgrade to {target_version}, then run this check again."
+        return (
+            f"wait for the cluster and storage versions to reach {target_version}, then run this check again."
+        )
+    # A downgrade lowers the version by one minor release.
+    lower = max(
+        (series for series in TESTED_PATCH_BY_ETCD_SERIES if series < survey.cluster_version), default=highest
+    )
     return _format_step_with_commands(
         program,
         "lower the cluster version, then run this check again:",
-        f"downgrade validate {highest}",
-        f"downgrade enable {highest}",
+        f"downgrade validate {lower}",
+        f"downgrade enable {lower}",
     )
 
 

@@ -22,7 +22,7 @@ from twistedetcd.files.local import LocalFiles, adding_path_to_errors
 from twistedetcd.files.space import require_free_space
 from twistedetcd.files.store_directory import StoreDirectory, StoreLocation
 from twistedetcd.interfaces import IReadTransaction
-from twistedetcd.schema import CURRENT_STORAGE_VERSION, META, STORAGE_VERSION
+from twistedetcd.schema import META, STORAGE_VERSION
 from twistedetcd.server.bootstrap import read_consistent_index
 from twistedetcd.snap.bbolt.writing import prepare_db_snapshot
 from twistedetcd.snap.stores import extra_records_for_etcd
@@ -38,7 +38,8 @@ from twistedetcd.startup.v2_keys import describe_v2_keys
 from twistedetcd.util.work import run_to_completion
 from twistedetcd.wire import decode_metadata
 
-OLDEST_STORAGE_VERSION, NEWEST_STORAGE_VERSION = "3.5", "3.6"
+STORAGE_VERSIONS = ("3.5", "3.6", "3.7")
+OLDEST_STORAGE_VERSION = STORAGE_VERSIONS[0]
 """The storage versions that `set_storage_version` supports."""
 _READ_CHUNK_BYTES = 1 << 20
 
@@ -140,15 +141,14 @@ def set_storage_version(data_dir: str, target: str, force: bool) -> bool:
     Raises:
         MemberError: The version is unsupported, or the database is in use.
     """
-    if target not in (OLDEST_STORAGE_VERSION, NEWEST_STORAGE_VERSION) and not force:
+    if target not in STORAGE_VERSIONS and not force:
         raise MemberError(
             f"cannot create migration plan: version {json.dumps(target + '.0')} is not supported"
         )
     directory, location = require_twistedetcd_store(data_dir, "migrate it with etcdutl")
     with closing(open_backend(location.name, directory.path)) as backend:
         has_version_key = tuple(map(int, target.split("."))) >= (3, 6)
-        mark = CURRENT_STORAGE_VERSION if target == NEWEST_STORAGE_VERSION else f"{target}.0".encode()
-        new_version = mark if has_version_key else None
+        new_version = f"{target}.0".encode() if has_version_key else None
         with closing(backend.read()) as view:
             if view.get(META, STORAGE_VERSION) == new_version:
                 return False

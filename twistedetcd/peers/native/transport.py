@@ -33,6 +33,7 @@ from twistedetcd.interfaces import (
     IPeerObservatory,
     IPeerTransport,
     IRaftReceiver,
+    IVersionReporter,
     PeerStatistics,
 )
 from twistedetcd.peers.directories import check_directories, directory_identities
@@ -315,7 +316,9 @@ class PeerTransport(ConnectionOwner):
     def _build_hello(self, to: int, lane: Lane) -> Hello:
         receiver = self._raft_receiver
         assert receiver is not None, "not started"
-        hello = Hello(receiver.cluster_id, receiver.member_id, to, lane, self._server_version)
+        reporter = IVersionReporter(receiver, None)
+        version = self._server_version if reporter is None else reporter.get_server_version()
+        hello = Hello(receiver.cluster_id, receiver.member_id, to, lane, version)
         return hello._replace(directories=directory_identities(receiver, to))
 
     def check_welcome(self, member: int, connection: PeerConnection, theirs: Hello) -> None:

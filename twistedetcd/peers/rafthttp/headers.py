@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import NamedTuple
 from urllib.parse import quote
 
@@ -55,6 +55,23 @@ class AdvertisedMemberInfo(NamedTuple):
             PEER_URLS_HEADER: ",".join(urls),
             PROTOCOLS_HEADER: f"rafthttp {_NATIVE_PROTOCOL_NAME}" if self.speaks_native else "rafthttp",
         }
+
+
+class CurrentVersionHeaders(Mapping[str, str]):
+    """A member's headers, with the version that it has when they are read."""
+
+    def __init__(self, headers: Headers, get_version: Callable[[], str]) -> None:
+        self._headers = headers
+        self._get_version = get_version
+
+    def __getitem__(self, name: str) -> str:
+        return self._get_version() if name == VERSION_HEADER else self._headers[name]
+
+    def __iter__(self) -> Iterator[str]:
+        return iter(self._headers)
+
+    def __len__(self) -> int:
+        return len(self._headers)
 
 
 def encode_directory_headers(identities: DirectoryIdentities) -> Headers:

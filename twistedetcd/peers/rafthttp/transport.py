@@ -16,13 +16,19 @@ from twistedetcd.interfaces import (
     IPeerObservatory,
     IPeerTransport,
     IRaftReceiver,
+    IVersionReporter,
     PeerStatistics,
 )
 from twistedetcd.peers.limits import PeerConnectionLimits
 from twistedetcd.peers.port import PeerNetwork, PeerPortFactory
 from twistedetcd.peers.rafthttp.client import PeerDialer
 from twistedetcd.peers.rafthttp.codec import StreamType
-from twistedetcd.peers.rafthttp.headers import PEER_URLS_HEADER, AdvertisedMemberInfo, Headers
+from twistedetcd.peers.rafthttp.headers import (
+    PEER_URLS_HEADER,
+    AdvertisedMemberInfo,
+    CurrentVersionHeaders,
+    Headers,
+)
 from twistedetcd.peers.rafthttp.peer import Peer, TransportContext
 from twistedetcd.peers.rafthttp.routes import PeerRequestRouter
 from twistedetcd.peers.rafthttp.server import ServerConnection
@@ -87,6 +93,8 @@ class RaftHTTPTransport:
     def start_on_shared_port(self, port: PeerPortFactory, receiver: IRaftReceiver) -> None:
         """Start on a peer port that is already listening."""
         self._local_headers = self._advertised_member_info.headers(receiver.cluster_id, receiver.member_id)
+        if (reporter := IVersionReporter(receiver, None)) is not None:
+            self._local_headers = CurrentVersionHeaders(self._local_headers, reporter.get_server_version)
         self._transport_context = TransportContext(
             clock=self._clock,
             receiver=receiver,

@@ -93,6 +93,7 @@ class AutoMembership:
             cluster_id=context.peers.cluster_id,
             members=tuple(context.cluster.members),
             initial_members=options.initial_members,
+            cluster_version=context.cluster.version,
         )
         return succeed(encode(status))
 

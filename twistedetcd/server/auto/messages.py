@@ -89,6 +89,7 @@ class Status(NamedTuple):
     cluster_id: int = 0
     members: tuple[Member, ...] = ()
     initial_members: tuple[Member, ...] = ()
+    cluster_version: str = ""
 
 
 class ChangeRequest(NamedTuple):

@@ -17,6 +17,7 @@ from twistedetcd.errors import (
     NeverProposedError,
     TimeoutError,
 )
+from twistedetcd.raft.errors import LogCompactedError
 from twistedetcd.raft.types import NO_MEMBER
 from twistedetcd.server.consensus.raftnode import RaftNode
 from twistedetcd.server.coordination.applier_negotiation import ApplierNegotiation
@@ -29,7 +30,7 @@ from twistedetcd.server.coordination.peers import Peers
 from twistedetcd.server.coordination.publishing import AttributePublisher
 from twistedetcd.server.coordination.tick_advance import ElectionTickAdvancer
 from twistedetcd.server.coordination.transfer import LeadershipTransfer
-from twistedetcd.server.coordination.versions import VersionMonitor
+from twistedetcd.server.coordination.versions import VersionMonitor, has_version_entry
 
 
 class ClusteringOptions(NamedTuple):
@@ -38,7 +39,7 @@ class ClusteringOptions(NamedTuple):
     identity: Member
     """This member as its configuration describes it."""
     version: str
-    """This server's version, as the members of a cluster compare it."""
+    """The lowest etcd version that this member reports."""
     request_timeout_seconds: float
     election_timeout_seconds: float
     strict_reconfiguration: bool
@@ -106,6 +107,8 @@ class Clustering:
             intake.propose_as_leader,
             options.downgrade_check_seconds,
         )
+        self.versions.has_unapplied_version = self._has_unapplied_version
+        peers.get_server_version = lambda: self.versions.server_version
         self._applier_negotiation = ApplierNegotiation(
             clock,
             cluster,
@@ -144,6 +147,13 @@ class Clustering:
         self._attribute_publisher.start()
         if self._should_advance_election_ticks:
             self._election_tick_advancer.start()
+
+    def _has_unapplied_version(self) -> bool:
+        node = self._raft_node
+        try:
+            return has_version_entry(node.raft.entries_after(node.applied_index))
+        except LogCompactedError:
+            return True  # The snapshot that is being installed may hold one.
 
     def _is_peer_connected(self, member: int) -> bool:
         return self.peers.active_since(member) is not None

@@ -17,6 +17,7 @@ from twisted.python.failure import Failure
 from zope.interface import implementer
 
 from twistedetcd.cluster.members import Cluster, Member
+from twistedetcd.config import ETCD_VERSION
 from twistedetcd.errors import (
     BadAnswerError,
     EtcdError,
@@ -37,6 +38,7 @@ from twistedetcd.interfaces import (
     IPeerObservatory,
     IPeerTransport,
     IRaftReceiver,
+    IVersionReporter,
     PeerStatistics,
 )
 from twistedetcd.raft.types import (
@@ -98,7 +100,7 @@ class PeerHooks(NamedTuple):
     validate_proposal: Callable[[Entry], Entry | None]
 
 
-@implementer(IRaftReceiver, IDirectoryChecker)
+@implementer(IRaftReceiver, IDirectoryChecker, IVersionReporter)
 class Peers:
     """
     Connects the raft node and the peer RPC handlers to the transport.
@@ -107,6 +109,7 @@ class Peers:
         identity: The IDs of this member and of its cluster.
 
     Attributes:
+        get_server_version: Returns the etcd version that this member reports.
         rpc_handlers: The peer RPC handlers, by kind.
         snapshot_send_stats: Statistics of outgoing snapshots, by member id.
         blocked_peer_ids: The members with which no raft messages are exchanged.
@@ -160,6 +163,7 @@ class Peers:
         """For members that announced their shutdown: when their connection was established."""
         self._has_announced_shutdown = False
         self._is_stopped = False
+        self.get_server_version: Callable[[], str] = lambda: ETCD_VERSION
         self.rpc_handlers: dict[str, RPCHandler] = {}
         self.blocked_peer_ids: set[int] = set()
         self.may_send_log_or_snapshot: Callable[[Message], bool] = lambda message: True

@@ -7,20 +7,27 @@ The downgrade ends once all are replaced.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
+from contextlib import suppress
 from math import inf
 from typing import Any
 
-from google.protobuf.message import Message
+from google.protobuf.message import DecodeError, Message
 from twisted.internet.defer import Deferred, DeferredList, succeed
 from twisted.internet.interfaces import IDelayedCall, IReactorTime
 from twisted.logger import Logger
 
 from twistedetcd.apply import request as kinds
 from twistedetcd.cluster.members import Cluster
-from twistedetcd.cluster.version import Version, decide_cluster_version, is_downgrade_complete
+from twistedetcd.cluster.version import (
+    Version,
+    advertised_version,
+    decide_cluster_version,
+    is_downgrade_complete,
+)
 from twistedetcd.errors import EtcdError
 from twistedetcd.pb.membership_pb2 import ClusterVersionSetRequest, DowngradeInfoSetRequest
+from twistedetcd.raft.types import Entry
 from twistedetcd.server.coordination.peers import Peers
 from twistedetcd.server.wait import Waiter
 from twistedetcd.util.log_events import log_event
@@ -31,13 +38,25 @@ VERSION_RPC = "version"
 """The peer RPC that returns a member's server version, as text."""
 
 
+def has_version_entry(entries: Iterable[Entry]) -> bool:
+    """Return whether one of the log entries sets the cluster version."""
+    for entry in entries:
+        with suppress(DecodeError, ValueError):  # The apply loop reports an entry that cannot be decoded.
+            if entry.data and not entry.type and kinds.decode(entry.data).kind == kinds.CLUSTER_VERSION_SET:
+                return True
+    return False
+
+
 class VersionMonitor:
     """
     Polls the members' versions from the leader, and proposes the cluster version.
 
     Args:
-        local_version: This server's version.
+        local_version: The lowest version that this server reports.
         downgrade_seconds: Minimum interval between checks for a finished downgrade; 0 disables them.
+
+    Attributes:
+        has_unapplied_version: Returns whether the log holds a cluster version that is not applied yet.
     """
 
     _log = Logger()
@@ -63,8 +82,14 @@ class VersionMonitor:
         self._poll_timer: IDelayedCall | None = None
         self._role_change_count = 0  # incremented on role changes, to ignore stale responses
         self._logged_versions = (cluster.version, cluster.downgrade)
-        peers.rpc_handlers[VERSION_RPC] = lambda body: succeed(local_version.encode())
+        peers.rpc_handlers[VERSION_RPC] = lambda body: succeed(self.server_version.encode())
+        self.has_unapplied_version: Callable[[], bool] = lambda: False
         self._log_enabled_capabilities()
+
+    @property
+    def server_version(self) -> str:
+        """The etcd version that this member reports to peers and clients."""
+        return advertised_version(self._local_version, self._cluster.version or self._cluster.storage_version)
 
     def _log_enabled_capabilities(self) -> None:
         """Log etcd's ``enabled capabilities for version`` line, which some supervisors await at startup."""
@@ -126,12 +151,16 @@ class VersionMonitor:
     ) -> None:
         if generation != self._role_change_count:
             return
-        servers: dict[int, Version | None] = {self._local_id: Version.parse(self._local_version)}
+        servers: dict[int, Version | None] = {self._local_id: Version.parse(self.server_version)}
         servers.update(zip(others, (version for _, version in results), strict=True))
         current = Version.parse(self._cluster.version) if self._cluster.version else None
         target = Version.parse(self._cluster.downgrade) if self._cluster.downgrade else None
         decided = decide_cluster_version(servers, current, target)
         if decided is not None:
+            # After a crash the log can be ahead of the store. A proposal based on the store would undo a
+            # newer version, for good, because this member's own version follows the cluster's.
+            if self.has_unapplied_version():
+                return
             self._try_propose_version_change(
                 kinds.CLUSTER_VERSION_SET, ClusterVersionSetRequest(ver=str(decided))
             )

@@ -17,6 +17,7 @@ from twisted.internet.defer import Deferred, succeed
 
 from twistedetcd.cluster.member import Member, cluster_id
 from twistedetcd.cluster.urls import are_equivalent_urls
+from twistedetcd.cluster.version import NEWEST_SERVER_VERSION, Version, describe_downgrade_remedy, is_at_least
 from twistedetcd.config import Config
 from twistedetcd.errors import MemberRemovedError
 from twistedetcd.files.data_directory import DataDirectory
@@ -49,6 +50,13 @@ DIAL_WAIT_SECONDS = 4.0
 """How long a seed listens before it counts as empty.  A member's failed dial and backoff take three."""
 DIAL_MEMORY_SECONDS = 30.0
 """How long a seed does not count as empty after a member has dialed it."""
+
+
+def _require_supported_version(cluster_version: str) -> None:
+    """Raise `MustWait` if the cluster is newer than this release, before a place in it is requested."""
+    newest = NEWEST_SERVER_VERSION
+    if is_at_least(cluster_version, Version(newest.major, newest.minor + 1)):
+        raise MustWait(f"the cluster has version {cluster_version}; {describe_downgrade_remedy(newest)}")
 
 
 class Enrollment:
@@ -163,6 +171,7 @@ class Enrollment:
         identity = self._record.identity
         local_id = derive_member_id(identity)
         for status in members.values():
+            _require_supported_version(status.cluster_version)
             self._drop_copied_identity((*status.members, *status.initial_members))
         for status in members.values():
             if any(member.id == local_id for member in status.initial_members):
