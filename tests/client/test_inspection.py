@@ -230,3 +230,28 @@ class ClusterTests(InspectionCase):
         self.cluster.advance(5)
         sample = self.wait(self.client.top())
         self.assertEqual((0, ["m3"]), (sum(row.watches for row in sample.clients), sample.missing_members))
+
+
+class PartialRevertTests(InspectionCase):
+    def test_refused_key_raises_its_error_after_the_other_keys_are_written(self):
+        for key in "abc":
+            self.wait(self.client.put(key, "old"))
+        revision = self.wait(self.client.range("a")).header.revision + 1
+        self.wait(self.client.delete(*ALL_KEYS))
+        ann = self.restricted(ALL_KEYS)
+        self.wait(self.client.grant_permission("ann", "write", "b", "d"))
+        plan = self.wait(ann.plan_undo(revision))
+        error = self.assertRaises(PermissionDeniedError, self.wait, ann.revert(plan))
+        self.assertIn("b'a'", error.__notes__[0])
+        self.assertEqual({b"b": b"old", b"c": b"old"}, self.state())
+        result = self.wait(ann.revert(plan, check=False))
+        self.assertEqual([(b"a", PermissionDeniedError.message)], result.failed)
+
+    def test_undo_reports_a_key_that_was_recreated_and_deleted_again_as_a_conflict(self):
+        self.wait(self.client.put("a", "old"))
+        revision = self.wait(self.client.range("a")).header.revision + 1
+        self.wait(self.client.delete("a"))
+        self.wait(self.client.put("a", "new"))
+        self.wait(self.client.delete("a"))
+        plan = self.wait(self.client.plan_undo(revision))
+        self.assertEqual(([], [b"a"]), (plan.writes, plan.conflicts))

@@ -97,6 +97,14 @@ def _atomicity_note(plan: RevertPlan) -> str:
     return "This needs one transaction."
 
 
+def _standard_input_reminder(invocation: Invocation) -> str:
+    return (
+        " this command, with the same dump on standard input"
+        if invocation.flags.get("to-dump") == "-"
+        else ""
+    )
+
+
 def _print_plan(invocation: Invocation, plan: RevertPlan, target: str, command: str) -> None:
     deletions = [write for write in plan.writes if write.after is None]
     puts = [write for write in plan.writes if write.after is not None]
@@ -112,7 +120,7 @@ def _print_plan(invocation: Invocation, plan: RevertPlan, target: str, command: 
         yield from _skipped_key_lines(invocation, plan, plan)
         if plan.writes:
             yield f"Plan to restore {target}: {diff_summary(plan.writes)}. {_atomicity_note(plan)}"
-            yield f"Nothing was written. To confirm, run:\n  {command}"
+            yield f"Nothing was written. To confirm, run{_standard_input_reminder(invocation)}:\n  {command}"
         else:
             yield f"Nothing to revert to {target}."
 
@@ -133,7 +141,10 @@ async def _print_or_execute_plan(
         _print_plan(invocation, plan, target, command)
         return
     if plan.writes:
-        invocation.print_notice(f"{_atomicity_note(plan)} If interrupted, resume with:\n  {command}")
+        reminder = _standard_input_reminder(invocation)
+        invocation.print_notice(
+            f"{_atomicity_note(plan)} If interrupted, resume with{reminder}:\n  {command}"
+        )
     reported_at = client.clock.seconds()
 
     def report_revert_progress(handled: int) -> None:
@@ -144,7 +155,7 @@ async def _print_or_execute_plan(
                 f"{handled} of {len(plan.writes)} keys ({handled / len(plan.writes):.0%})"
             )
 
-    result = await client.revert(plan, report_revert_progress)
+    result = await client.revert(plan, report_revert_progress, check=False)
     reverted, transactions = (
         pluralize(result.reverted, "key"),
         pluralize(result.transactions, "transaction"),
@@ -179,6 +190,8 @@ def _read_target(invocation: Invocation) -> Moment | Dump:
         raise bad_arguments_error("--to and --to-dump cannot be used together")
     if not path:
         raise bad_arguments_error("--to-dump needs a file name, or - for standard input")
+    if path == "-" and (sys.stdin is None or sys.stdin.isatty()):
+        raise bad_arguments_error("--to-dump=- needs a dump on standard input; add < FILE or a pipe")
     return parse_dump(sys.stdin.buffer.read() if path == "-" else Path(path).read_bytes())
 
 

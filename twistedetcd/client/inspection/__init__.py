@@ -191,19 +191,24 @@ class InspectionClient(AdminClient):
         return Deferred.fromCoroutine(build_undo_plan(history, revision, options))
 
     def revert(
-        self, plan: RevertPlan, progress: Callable[[int], object] | None = None
+        self, plan: RevertPlan, progress: Callable[[int], object] | None = None, *, check: bool = True
     ) -> Deferred[RevertResult]:
         """
         Execute a plan from `plan_revert` or `plan_undo`.
 
         Keys that were modified since, whose lease has expired, or that the server refuses do not stop the
-        rest.  Check the result's ``conflicts``, ``expired`` and ``failed``.
+        rest.  Check the result's ``conflicts``, ``expired`` and ``leased``.
 
         Args:
             plan: The writes to make.  More than 128, or more than 1 MB, need several transactions.
             progress: Called in the reactor's thread with the number of planned writes handled so far.
+            check: If false, list the keys that the server refuses in the result's ``failed`` instead.
+
+        Raises:
+            EtcdError: The server refused a key, such as with `RequestTooLargeError`, and the others were
+                written.  Errors that concern the whole cluster stop the revert at once.
         """
-        return Deferred.fromCoroutine(apply_revert_plan(self, plan, progress))
+        return Deferred.fromCoroutine(apply_revert_plan(self, plan, progress, check))
 
     def usage(
         self,

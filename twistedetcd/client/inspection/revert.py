@@ -103,7 +103,12 @@ async def build_revert_plan(history: KeyHistory, to: Moment | Dump, options: Rev
         plan = RevertPlan(target, options.unchanged_since or current, time=time)
     changed = set()
     if plan.unchanged_since != current:  # deleted keys have no mod revision to check
-        since = await history.diff(plan.unchanged_since, current)
+        try:
+            since = await history.diff(plan.unchanged_since, current)
+        except CompactedError as error:
+            raise CompactedError(
+                f"cannot find the keys that changed since the plan was made: {error}; make a new plan"
+            ) from error
         changed = {difference.key for difference in since.differences}
     leases = await _living_leases(history.client, differences)
     restorable = {key for key, _, after in differences if after and after.lease in leases} - set(foreign)
@@ -218,15 +223,23 @@ async def _keys_with_foreign_leases(
 
 
 async def apply_revert_plan(
-    client: AdminClient, plan: RevertPlan, progress: Callable[[int], object] | None
+    client: AdminClient, plan: RevertPlan, progress: Callable[[int], object] | None, check: bool
 ) -> RevertResult:
-    """Execute the writes of a revert plan, one batch at a time."""
+    """Execute the writes of a revert plan, one batch at a time.  With ``check``, then raise any refusal."""
+    first_refusal = None
     result, handled = RevertResult(list(plan.conflicts), list(plan.expired), leased=list(plan.leased)), 0
     for batch in _split_into_txn_batches(plan):
-        await _write_revert_batch(client, batch, result)
+        refusal = await _write_revert_batch(client, batch, result)
+        first_refusal = first_refusal or refusal
         handled += len(batch)
         if progress is not None:
             progress(handled)
+    if check and first_refusal is not None:
+        first_refusal.add_note(
+            f"The revert wrote {result.reverted} of {len(plan.writes)} keys. The server refused "
+            f"{len(result.failed)}, starting with {result.failed[0][0]!r}; pass check=False to list them."
+        )
+        raise first_refusal
     return result
 
 
@@ -244,8 +257,15 @@ def _split_into_txn_batches(plan: RevertPlan) -> Iterator[list[Difference]]:
         yield batch
 
 
-async def _write_revert_batch(client: AdminClient, batch: list[Difference], result: RevertResult) -> None:
-    """Write a batch atomically.  If it is rejected, halve it until the keys at fault are isolated."""
+async def _write_revert_batch(
+    client: AdminClient, batch: list[Difference], result: RevertResult
+) -> EtcdError | None:
+    """
+    Write a batch atomically.  If it is rejected, halve it until the keys at fault are isolated.
+
+    Returns:
+        The error of the first key that was added to ``result.failed``, if any.
+    """
     request = TxnRequest()
     for key, before, after in batch:
         request.compare.add(key=key, target=Compare.MOD, mod_revision=before.mod_revision if before else 0)
@@ -258,7 +278,7 @@ async def _write_revert_batch(client: AdminClient, batch: list[Difference], resu
         if (await client.call("/etcdserverpb.KV/Txn", request)).succeeded:
             result.reverted += len(batch)
             result.transactions += 1
-            return
+            return None
     except LeaseNotFoundError:
         skipped = result.expired
     except EtcdError as error:
@@ -268,9 +288,10 @@ async def _write_revert_batch(client: AdminClient, batch: list[Difference], resu
             raise
         if len(batch) == 1:
             result.failed.append((batch[0].key, error.message))
-            return
+            return error
     if len(batch) == 1:
         skipped.append(batch[0].key)
-    else:
-        await _write_revert_batch(client, batch[: len(batch) // 2], result)
-        await _write_revert_batch(client, batch[len(batch) // 2 :], result)
+        return None
+    first = await _write_revert_batch(client, batch[: len(batch) // 2], result)
+    second = await _write_revert_batch(client, batch[len(batch) // 2 :], result)
+    return first or second
