@@ -5,6 +5,7 @@ from dataclasses import replace
 from tests.client.test_inspection import ALL_KEYS, InspectionCase
 from twistedetcd.client.inspection import DumpError, parse_dump
 from twistedetcd.client.txn import prefix
+from twistedetcd.errors import CompactedError
 
 
 class DumpTests(InspectionCase):
@@ -33,6 +34,27 @@ class DumpTests(InspectionCase):
             self.assertEqual(
                 parse_dump(data), parse_dump(data.decode().replace("\n", "\r\n\r\n").encode(encoding))
             )
+
+    def test_text_that_powershell_decoded_with_a_code_page_is_refused(self):
+        self.wait(self.client.put("a", "Größe ☃"))
+        data = self.dump(*ALL_KEYS)
+        for code_page in ("cp437", "cp850", "cp866", "cp1252"):
+            error = self.assertRaises(DumpError, parse_dump, data.decode(code_page).encode("utf-16"))
+            self.assertIn("PowerShell", str(error))
+        self.assertEqual(parse_dump(data), parse_dump(data.decode().encode("utf-16")))
+
+    def test_error_does_not_pass_control_characters_to_the_terminal(self):
+        header, end = self.dump(*ALL_KEYS).splitlines()
+        line = rb'{"key":"a","value":"","\u001b[2J\u009b":1}'
+        error = self.assertRaises(DumpError, parse_dump, b"\n".join([header, line, end]))
+        self.assertTrue(str(error).isprintable(), ascii(error))
+
+    def test_compaction_between_plan_and_confirmation_asks_for_a_new_plan(self):
+        planned_at = self.write_randomly(3)
+        dump = parse_dump(self.dump(*ALL_KEYS))
+        self.wait(self.client.compact(self.write_randomly(3)))
+        error = self.assertRaises(CompactedError, self.plan, dump, unchanged_since=planned_at)
+        self.assertIn("make a new plan", str(error))
 
     def test_every_truncation_is_refused(self):
         self.write_randomly(3)

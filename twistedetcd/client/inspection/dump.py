@@ -6,6 +6,7 @@ import codecs
 import json
 import re
 from base64 import b64decode, b64encode
+from contextlib import suppress
 from dataclasses import dataclass
 from fnmatch import fnmatchcase
 from typing import Any
@@ -20,6 +21,7 @@ END_LINE = '{"end":true}\n'
 _encode_json = json.JSONEncoder(ensure_ascii=False, separators=(",", ":")).encode
 # JSON allows these in strings, but editors and terminals act on them.
 _UNSAFE_CHARACTERS = re.compile("[\x7f-\x9f\u2028\u2029\ufeff]")
+_WINDOWS_CODE_PAGES = ("cp437", "cp850", "cp852", "cp866", "cp1252")
 
 
 class DumpError(ValueError):
@@ -117,10 +119,7 @@ def parse_dump(data: bytes) -> Dump:
         DumpError: The dump is truncated, or the line that the message names is malformed.
     """
     if data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):  # as Windows PowerShell redirects
-        try:
-            data = data.decode("utf-16").encode()
-        except UnicodeDecodeError as error:
-            raise DumpError(f"the dump is truncated or malformed: {error}") from error
+        data = _utf16_to_utf8(data)
     dump, has_ended = None, False
     for number, line in enumerate(data.removeprefix(codecs.BOM_UTF8).split(b"\n"), 1):
         if not line.strip():
@@ -140,6 +139,27 @@ def parse_dump(data: bytes) -> Dump:
     if dump is None or not has_ended:
         raise DumpError("the dump is truncated: it has no end record; dump the keys again")
     return dump
+
+
+def _utf16_to_utf8(data: bytes) -> bytes:
+    """Convert a dump, unless PowerShell garbled it by decoding the command's output with a code page."""
+    try:
+        text = data.decode("utf-16")
+    except UnicodeDecodeError as error:
+        raise DumpError(f"the dump is truncated or malformed: {error}") from error
+    for code_page in _WINDOWS_CODE_PAGES:
+        # Text that was not garbled is almost never valid UTF-8 in a code page, unless it is ASCII.
+        with suppress(UnicodeError):
+            original = text.encode(code_page).decode()
+            break
+    else:
+        original = text
+    if original != text:
+        raise DumpError(
+            "the dump's non-ASCII text is garbled, as by > in Windows PowerShell; dump the keys again "
+            "from another shell, or save the file as UTF-8 if its text is correct"
+        )
+    return text.encode()
 
 
 def _parse_json_object(line: bytes) -> dict[str, Any]:
@@ -170,7 +190,7 @@ def _parse_header(fields: dict[str, Any]) -> Dump:
 def _add_record(dump: Dump, fields: dict[str, Any]) -> None:
     key, value, lease = _pop_bytes(fields, "key"), _pop_bytes(fields, "value"), _pop_id(fields, "lease")
     if fields:
-        raise ValueError(f'unexpected field "{next(iter(fields))}"')
+        raise ValueError(f"unexpected field {json.dumps(next(iter(fields)))}")
     if key not in dump.selection:
         raise ValueError("its key is outside the range or pattern in the header")
     if key in dump.records:
