@@ -2,13 +2,14 @@
 
 import json
 from pathlib import Path
+from unittest import mock
 
 from twisted.internet.defer import fail
 
 from tests.cli.ctl import STILL_RUNNING, CtlCase, Terminal
 from twistedetcd.cli.ctl import revert
 from twistedetcd.client.inspection import history
-from twistedetcd.errors import RequestTooLargeError
+from twistedetcd.errors import Code, EtcdError, RequestTooLargeError
 
 
 class InspectionTests(CtlCase):
@@ -129,6 +130,33 @@ class InspectionTests(CtlCase):
         for line in ("revert /a/ --prefix --to 2 --match=", "revert /a/ --prefix --to-dump=", "undo ''"):
             self.run_failing(f"{line} --yes", 128)
         self.assertEqual("/a/z\nnew\n", self.run_ok("get /a/ --prefix"))
+
+    def test_plan_from_standard_input_says_that_its_confirmation_needs_the_dump_again(self):
+        dump = self.run_ok("dump /a/ --prefix --rev 3").encode()
+        result = self.run_line("revert /a/ --prefix --to-dump -", dump)
+        self.assertIn("To confirm, run this command, with the same dump on standard input:", result.output)
+
+    def test_dump_is_not_awaited_from_a_terminal(self):
+        with mock.patch("io.TextIOWrapper") as stdin:
+            stdin.return_value.isatty.return_value = True
+            self.assertIn("standard input", self.run_failing("revert /a/ --prefix --to-dump - --yes", 128))
+
+    def test_pages_are_bounded_in_bytes_but_a_single_value_is_not(self):
+        channel, refused = self.process.channel, []
+
+        def refuse_page(path, request, seconds=None):
+            refused.append(request.limit)
+            return fail(EtcdError.told(Code.RESOURCE_EXHAUSTED, "exceeds the limit"))
+
+        self.run_ok("compaction 3")
+        lines = ("history /a/ --prefix --to 3", "dump /a/ --prefix --rev 3")
+        expected = list(map(self.run_ok, lines))
+        bounded = mock.Mock(call=refuse_page)
+        self.patch(self.process, "connect", lambda flags, _: bounded if flags["max-recv-bytes"] else channel)
+        for line, output in zip(lines, expected, strict=True):
+            refused.clear()
+            self.assertEqual(output, self.run_ok(line))
+            self.assertGreater(min(refused), 1)
 
     def test_du_command_reports_the_size_of_deleted_keys_as_history_bytes(self):
         self.assertEqual("0     0 B   50 B     /a/", self.run_ok("du").splitlines()[1])

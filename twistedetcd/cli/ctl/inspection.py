@@ -39,8 +39,6 @@ from twistedetcd.client.inspection import (
 from twistedetcd.client.inspection.history import ChangeFilter, KeyHistory
 
 COLUMN_WIDTH_MAX = 60
-DUMP_RESPONSE_BYTES_MAX = 12 * 1024 * 1024
-"""Where large values follow small ones, a page exceeds this limit and is requested again with fewer keys."""
 
 
 class _HistoryPrinter:
@@ -123,7 +121,7 @@ async def _dump_command(invocation: Invocation) -> None:
     at = None if invocation.flags["rev"] == "0" else _parse_optional_state(invocation, "rev")
     if invocation.display.output_format == "table":
         raise invocation.display.unsupported_format_error()
-    client, lines = await connect_inspection_client(invocation, DUMP_RESPONSE_BYTES_MAX), 0
+    client, lines = await connect_inspection_client(invocation), 0
 
     def write(data: bytes) -> None:
         nonlocal lines

@@ -24,11 +24,12 @@ from twistedetcd.client.inspection import (
     InspectionClient,
     Moment,
 )
-from twistedetcd.client.inspection.history import ChangeFilter, KeyHistory
+from twistedetcd.client.inspection.history import RANGE_PATH, ChangeFilter, KeyHistory
 from twistedetcd.client.txn import prefix
 from twistedetcd.errors import PermissionDeniedError
 from twistedetcd.interfaces import IChannel
 
+PAGE_RESPONSE_BYTES_MAX = 12 * 1024 * 1024
 SHORT_VALUE_CHARACTERS_MAX = 200
 DIFF_CONTEXT_LINES = 2
 DIFF_CONTEXT_CHARACTERS = 40
@@ -41,26 +42,33 @@ REVISION_OR_TIME_HELP = (
 )
 
 
-class _CommandTimeoutClient(InspectionClient):
-    """A client that applies ``--command-timeout`` to each RPC."""
+class _CommandClient(InspectionClient):
+    """
+    A client that applies ``--command-timeout`` to each RPC, and reads pages of keys on their own channel.
 
-    def __init__(self, channel: IChannel, invocation: Invocation) -> None:
+    The API limits a page only in keys.  Where large values follow small ones, ``page_channel`` rejects the
+    response by its size, and the scan repeats it with fewer keys.  A single value is read whatever its size.
+    """
+
+    def __init__(self, channel: IChannel, page_channel: IChannel, invocation: Invocation) -> None:
         super().__init__(channel, invocation.runtime.reactor)
+        self._page_channel = page_channel
         self._timeout_seconds = invocation.global_flag_values["command-timeout"]
 
     def call(self, path: str, request: Any, seconds: float | None = None) -> Deferred[Any]:
+        if path == RANGE_PATH and request.limit > 1:
+            return self._page_channel.call(path, request, seconds or self._timeout_seconds)
         return super().call(path, request, seconds or self._timeout_seconds)
 
 
-async def connect_inspection_client(invocation: Invocation, response_bytes_max: int = 0) -> InspectionClient:
-    """Check the output format, and return a client.  ``--max-recv-bytes`` overrides the size limit."""
+async def connect_inspection_client(invocation: Invocation) -> InspectionClient:
+    """Check the output format, and return a client."""
     if invocation.display.output_format not in ("simple", "table", "json"):
         raise invocation.display.unsupported_format_error()
-    settings = dict(invocation.global_flag_values)
-    settings["max-recv-bytes"] = settings["max-recv-bytes"] or response_bytes_max
-    return _CommandTimeoutClient(
-        invocation.runtime.connect(settings, await invocation.endpoints()), invocation
-    )
+    settings, endpoints = invocation.global_flag_values, await invocation.endpoints()
+    page_settings = {**settings, "max-recv-bytes": settings["max-recv-bytes"] or PAGE_RESPONSE_BYTES_MAX}
+    connect = invocation.runtime.connect
+    return _CommandClient(connect(settings, endpoints), connect(page_settings, endpoints), invocation)
 
 
 def parse_key_range(invocation: Invocation) -> tuple[bytes, bytes | None]:
