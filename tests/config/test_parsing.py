@@ -200,7 +200,7 @@ class ArgumentsTests(ConfigErrorCase):
             "backend-batch-limit=1.5": "must be an integer",
             "backend-batch-interval=5": "must be a duration, such as 100ms, 5s or 1h",
             "pre-vote=maybe": "must be true or false",
-            "initial-cluster-state=old": "must be one of new, existing",
+            "initial-cluster-state=old": "must be one of new, existing, auto",
             "log-level=loud": "must be one of debug, info, warn, error, dpanic, panic, fatal",
             "fsync-in=nowhere": "must be one of auto, reactor, thread",
             "v2-deprecation=not-yet": (
@@ -436,7 +436,8 @@ class EtcdFlagCompatibilityTests(ConfigErrorCase):
     def test_flag_or_gate_without_effect_is_accepted_with_a_warning(self) -> None:
         for argument in (
             "--feature-gates=TxnModeWriteWithSharedBuffer=false",
-            "--feature-gates=FastLeaseKeepAlive=true",
+            "--feature-gates=FastLeaseKeepAlive=false",
+            "--feature-gates=PriorityRequest=true",
             "--experimental-stop-grpc-service-on-defrag",
             "--experimental-txn-mode-write-with-shared-buffer=false",
             "--backend-bbolt-freelist-type=array",
@@ -476,7 +477,7 @@ class EtcdFlagCompatibilityTests(ConfigErrorCase):
     def test_zero_quota_snapshot_count_batch_limit_or_stream_limit_means_the_default(self) -> None:
         self.assertEqual(parsed(), parsed("--quota-backend-bytes=0", "--snapshot-count=0"))
         self.assertEqual(parsed(), parsed("--backend-batch-limit=0", "--max-concurrent-streams=0"))
-        self.assertEqual(parsed(), parsed("--feature-gates=TxnModeWriteWithSharedBuffer=true,AllBeta=0"))
+        self.assertEqual(parsed(), parsed("--feature-gates=TxnModeWriteWithSharedBuffer=true,AllAlpha=0"))
 
     def test_lease_checkpoint_is_enabled_by_gate_or_deprecated_flag(self) -> None:
         self.assertFalse(parsed().lease_checkpoint)

@@ -33,7 +33,9 @@ FEATURE_GATES: Mapping[str, FeatureGate] = MappingProxyType(
         "CompactHashCheck": FeatureGate(
             "Detect corruption by comparing members' hashes from the last compaction"
         ),
-        "FastLeaseKeepAlive": FeatureGate("lease renewals never wait for entries to be applied", False),
+        "FastLeaseKeepAlive": FeatureGate(
+            "lease renewals never wait for entries to be applied", False, True, "BETA"
+        ),
         "InitialCorruptCheck": FeatureGate(
             "Compare this member's data hash with its peers' before serving clients"
         ),
@@ -41,6 +43,7 @@ FEATURE_GATES: Mapping[str, FeatureGate] = MappingProxyType(
         "LeaseCheckpointPersist": FeatureGate(
             "Keep lease checkpoints across restarts; requires LeaseCheckpoint, which already does this"
         ),
+        "PriorityRequest": FeatureGate("overload never refuses or delays a lease revocation", False),
         "SetMemberLocalAddr": FeatureGate(
             "Connect to peers from the address in --initial-advertise-peer-urls"
         ),
