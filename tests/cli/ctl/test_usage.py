@@ -35,7 +35,7 @@ class HelpTests(CtlCase):
             self.assertEqual(command.name, find_command(CTL_TOOL, shlex.split(command.example)).command.name)
             for topic in (command.name, command.name.split()[0]):
                 self.assertIn(f"\n  etcdctl {command.example}\n", self.run_ok(f"{topic} --help"))
-            if command.name in ("completion", "help", "version"):
+            if command.name in ("completion", "help", "options", "version"):
                 self.run_ok(command.example)
                 continue
             stdin = b"\n\n\n" if command.name == "txn" else b"password\npassword\n"
@@ -49,6 +49,11 @@ class HelpTests(CtlCase):
             command_help = self.run_ok(f"{command.name} --help")
             for flag in (*command.flags, *GLOBAL_FLAGS):
                 self.assertRegex(command_help, rf"--{flag.name}\W")
+
+    def test_options_lists_every_global_flag(self) -> None:
+        output = self.run_ok("options")
+        for flag in GLOBAL_FLAGS:
+            self.assertRegex(output, rf"--{flag.name}\W")
 
     def test_unknown_flag_prints_usage_on_stdout_and_error_on_stderr(self) -> None:
         result = self.run_line("lease grant 5 --nope")

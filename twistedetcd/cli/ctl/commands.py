@@ -34,6 +34,7 @@ MODULE_BY_COMMAND: Mapping[str, str] = {
     "completion": "completion",
     "downgrade": "maintenance",
     "help": "completion",
+    "options": "options",
     "history": "inspection",
     "diff": "inspection",
     "revert": "revert",

@@ -15,7 +15,7 @@ from typing import Any, NamedTuple
 from twistedetcd.cli.commands import Command, CommandLineTool
 from twistedetcd.cli.completion import build_builtin_commands
 from twistedetcd.cli.errors import bad_arguments_error
-from twistedetcd.cli.flags import TEXT_TYPE, Flag, FlagValueType
+from twistedetcd.cli.flags import DURATION_TYPE, TEXT_TYPE, Flag, FlagValueType
 from twistedetcd.cli.moments import parse_age_seconds
 from twistedetcd.cli.progress import make_progress_bar
 from twistedetcd.cli.utl import logs
@@ -533,6 +533,13 @@ COMMANDS = (
 UTL_TOOL: CommandLineTool = CommandLineTool(
     "Inspect, restore and convert snapshots and the data of stopped members",
     (
+        Flag(
+            "timeout",
+            DURATION_TYPE,
+            "10s",
+            "Time that defrag, hashkv and migrate wait for a locked database; 0 means no limit",
+            is_newer_than_etcd_3_6=True,
+        ),
         Flag(
             "write-out",
             TEXT_TYPE,

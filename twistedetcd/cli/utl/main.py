@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import sys
 from collections.abc import Sequence
+from functools import partial
 
 from twistedetcd.cli.commands import PROGRAM_PLACEHOLDER, find_command
 from twistedetcd.cli.errors import EXIT_ERROR, EXIT_UNSUPPORTED_OPTION, CommandError
@@ -12,6 +13,7 @@ from twistedetcd.cli.flags import CommandLineError, normalize_long_flags, parse_
 from twistedetcd.cli.usage import format_usage
 from twistedetcd.cli.utl.commands import COMMANDS_WITH_WRITE_OUT, REQUIRED_FLAGS, UTL_TOOL, ParsedCommandLine
 from twistedetcd.cli.utl.printing import OUTPUT_FORMATS
+from twistedetcd.cli.utl.waiting import COMMANDS_THAT_WAIT, retry_while_locked
 from twistedetcd.errors import EtcdError, MemberError
 
 
@@ -55,7 +57,10 @@ def _execute_command(argv: Sequence[str], program: str) -> object:
         raise CommandError(f"required flag(s) {', '.join(missing)} not set")
     if flags["write-out"] not in (OUTPUT_FORMATS if command.name in COMMANDS_WITH_WRITE_OUT else ("simple",)):
         raise CommandError("unsupported output format", EXIT_UNSUPPORTED_OPTION)
-    return command.run(ParsedCommandLine(program, command.name, words, flags, given_flags))
+    arguments = ParsedCommandLine(program, command.name, words, flags, given_flags)
+    if command.name in COMMANDS_THAT_WAIT:
+        return retry_while_locked(partial(command.run, arguments), flags["timeout"], arguments.print_notice)
+    return command.run(arguments)
 
 
 def _print_error_message(reason: str, status: int = EXIT_ERROR) -> int:
