@@ -93,5 +93,6 @@ class RangeStreamTests(APICase):
             RangeRequest(key=b"a", min_mod_revision=3),
         ):
             call = self.begin_stream(request)
-            self.assertEqual(Code.UNIMPLEMENTED, call.status[0])
+            feature = "revision filters" if request.min_mod_revision else "custom sort orders"
+            self.assertEqual((Code.UNIMPLEMENTED, f"RangeStream does not support {feature}"), call.status)
         self.assertEqual(Code.INVALID_ARGUMENT, self.begin_stream(RangeRequest()).status[0])

@@ -153,10 +153,10 @@ def _reject_sorting_and_filters(request: RangeRequest) -> None:
         request.max_create_revision,
     )
     is_ascending = request.sort_target == RangeRequest.KEY and request.sort_order != RangeRequest.DESCEND
-    if any(filters) or not (is_ascending or request.sort_order == RangeRequest.NONE):
-        raise EtcdError.told(
-            Code.UNIMPLEMENTED, "etcdserver: RangeStream does not support sorting or revision filters"
-        )
+    if not (is_ascending or request.sort_order == RangeRequest.NONE):
+        raise EtcdError.told(Code.UNIMPLEMENTED, "RangeStream does not support custom sort orders")
+    if any(filters):
+        raise EtcdError.told(Code.UNIMPLEMENTED, "RangeStream does not support revision filters")
 
 
 def _encode_chunk(response: bytes) -> bytes:
