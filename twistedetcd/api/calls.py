@@ -25,6 +25,7 @@ from twistedetcd.interfaces import Work
 from twistedetcd.protocols.grpc import Method, Receiver, Request
 from twistedetcd.protocols.grpc.calls import Backlog, Client, ServerCall
 from twistedetcd.server.member import EtcdServer
+from twistedetcd.server.request_durations import ReadOutcome
 from twistedetcd.server.wait import Rejectable
 from twistedetcd.util.work import begin
 
@@ -90,7 +91,7 @@ class NonGRPCCall(ServerCall):
     queue: Backlog | None = None
     receiver: Receiver | None = None
     on_cancelled: Callable[[], None] | None = None
-    again: Callable[[], None] | None = None
+    again: Callable[[], object] | None = None
     done = False
 
     def reply(self, message: bytes) -> None:
@@ -231,31 +232,44 @@ def serve_sliced_read(
     read: Callable[[], Work[list[bytes]]],
     requests: Iterable[Message] = (),
     is_inspection: bool = False,
-) -> None:
+) -> ReadOutcome:
     """
     Run a read and send its response, synchronously if it completes in one time slice.
 
     ``read`` is called again if the response is postponed (see ``call.again``), or if it had to wait for
     other reads. ``requests`` is for logging. With ``is_inspection``, the read yields to applications.
+
+    Returns:
+        Whether the read succeeded, for metrics.
     """
     if call.done:
-        return  # cancelled while waiting
+        return False  # cancelled while waiting
+    outcome: ReadOutcome = True
     retry = serve_sliced_read if member.auth.enabled else _retry_unauthenticated_read
     call.again = partial(retry, member, call, read, requests, is_inspection)
     try:
         response = begin(read())
     except EtcdError as error:
         fail_with_etcd_error(call, error)
+        outcome = False
     else:
         if isinstance(response, list):
             call.reply_in_parts(response)
         else:
             restart = read if member.auth.enabled else partial(_restart_unauthenticated_read, member, read)
             reading = member.continue_long_read(response, requests, call, restart, is_inspection)
+            outcome = Deferred()
+            reading.addBoth(_report_read_outcome, outcome)
             call.on_cancelled = partial(_cancel_abandoned_read, reading, call.on_cancelled)
             respond_from_deferred(call, reading, call.reply_in_parts)
     if call.done:
         call.again = None  # a reference cycle would leave every request to the garbage collector
+    return outcome
+
+
+def _report_read_outcome(result: Any, outcome: Deferred[bool]) -> Any:
+    outcome.callback(not isinstance(result, Failure))
+    return result
 
 
 def _retry_unauthenticated_read(

@@ -288,12 +288,13 @@ class InProcessChannel:
         self.calls_in_flight[call] = None
         return call
 
-    def _complete_fast_path_get(self, call: _FastPathCall, key: bytes) -> None:
+    def _complete_fast_path_get(self, call: _FastPathCall, key: bytes) -> bool:
         self.calls_in_flight.pop(call, None)
         if not call.called:
             assert self.member is not None, "the channel must be attached to a member"
             record = self.member.store.get(key)
             call.callback(None if record is None else _parse_key_value_message(record))
+        return True
 
     def open(self, path: str, received: Callable[[Any], None]) -> _ClientStreamCall:
         """Open a streaming RPC that passes each response to ``received``."""

@@ -76,7 +76,11 @@ class ApplyLoop:
         slow_log: SlowRequestLog,
     ) -> None:
         self._slow_request_log = slow_log
+        self._request_durations = durations = slow_log.durations
         self._proposals = proposals
+        proposals.on_failed = lambda failed: durations.record(
+            failed.request.kind, False, [failed.deadline], times.now()
+        )
         self.on_committed: list[Callable[[Sequence[Entry]], None]] = []
         self.on_raft_entry: list[Callable[[Entry], None]] = []
         self.on_batch_applied: Callable[[], None] = lambda: None
@@ -156,6 +160,8 @@ class ApplyLoop:
             self._slow_request_log.slow_deadline_cutoff(since),
             list[tuple[float, Any, object]](),
         )
+        deadlines_by_kind: dict[str, list[float]] = {}  # of the requests that have received their outcome
+        deadlines: list[float] = []
         for entry in entries:
             data = entry.data
             if entry.type or not data:
@@ -180,10 +186,13 @@ class ApplyLoop:
                 if count:
                     since = times.add(kind, since, count)
                 kind, count = request.kind, 0
+                deadlines = deadlines_by_kind.setdefault(kind, [])
             try:
                 response: Any = applier.apply(request, entry)  # not cached: requests can rebind it
             except EtcdError as error:
                 since, count = times.add(kind, since, count, refused=1), 0
+                if waiter is not None:
+                    deadlines.append(deadline)  # as in etcd, a write that was applied counts as a success
                 self._reject_entry(entry, waiter, error)
             except Exception:
                 if waiter is not None:
@@ -202,12 +211,15 @@ class ApplyLoop:
                 # Before the reply, since that may have the batch sealed.
                 self.index, self.term = entry.index, entry.term
                 if waiter is not None:
+                    deadlines.append(deadline)
                     try:
                         waiter.reply(response)
                     except Exception:
                         self._log.failure(_REPLY_FAILED_MESSAGE)
         if count:
-            times.add(kind, since, count)
+            since = times.add(kind, since, count)
+        for kind, deadlines in deadlines_by_kind.items():
+            self._request_durations.record(kind, True, deadlines, since)
         if slow_requests:
             self._slow_request_log.report(times.now(), slow_requests)
         self.on_batch_applied()
@@ -232,8 +244,13 @@ class ApplyLoop:
         if self._multi_turn_entry is not None:
             waiter = self._multi_turn_entry.waiter
             if waiter is not None and self._multi_turn_entry.deadline <= now:
+                self._record_duration(self._multi_turn_entry, succeeded=False)
                 self._multi_turn_entry = self._multi_turn_entry._replace(waiter=None)
                 waiter.fail(error.code, error.message)
+
+    def _record_duration(self, slow: _MultiTurnEntry, succeeded: bool) -> None:
+        if slow.waiter is not None:
+            self._request_durations.record(slow.kind, succeeded, [slow.deadline], self.apply_latency.now())
 
     def _start_multi_turn_entry(self, slow: _MultiTurnEntry, work: Work[bytes]) -> None:
         self._multi_turn_entry = slow
@@ -247,6 +264,7 @@ class ApplyLoop:
         request = _decode_request(slow.entry).message
         self.apply_latency.add(slow.kind, slow.started_at, 1, request=request)
         self._slow_request_log.report(self.apply_latency.now(), [(slow.deadline, request, slow.waiter)])
+        self._record_duration(slow, succeeded=True)
         self.index, self.term = slow.entry.index, slow.entry.term
         if slow.waiter is not None:
             self._notify_waiter(slow.waiter.reply, response)
@@ -257,6 +275,7 @@ class ApplyLoop:
         slow, error = self._multi_turn_entry, failure.value
         if not self._stopped and isinstance(error, EtcdError):
             self.apply_latency.add(slow.kind, slow.started_at, 0, 1, _decode_request(slow.entry).message)
+            self._record_duration(slow, succeeded=True)
             self._reject_entry(slow.entry, slow.waiter, error)
             self._apply_backlog()
             return

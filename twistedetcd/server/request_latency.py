@@ -11,6 +11,7 @@ from google.protobuf.message import Message
 from twisted.logger import Logger
 
 from twistedetcd.apply.txn import ClientRequest, messages
+from twistedetcd.server.request_durations import RequestDurations
 from twistedetcd.util.log_events import client_address, log_event, seconds
 from twistedetcd.util.request_summary import short_request_summary
 from twistedetcd.util.statistics import Histogram, memory_latency_histogram
@@ -101,6 +102,9 @@ class SlowRequestLog:
     Logs requests that took longer than ``threshold_seconds``, one line per batch.
 
     A request's arrival time is its deadline minus ``timeout_seconds``, so a fast one costs only a comparison.
+
+    Attributes:
+        durations: The latency of all requests, slow or not, which is derived from the same deadlines.
     """
 
     _log = Logger()
@@ -108,6 +112,7 @@ class SlowRequestLog:
     def __init__(self, timeout_seconds: float, threshold_seconds: float = SLOW_REQUEST_SECONDS) -> None:
         self._request_timeout_seconds = timeout_seconds
         self.threshold_seconds = threshold_seconds
+        self.durations = RequestDurations(timeout_seconds)
 
     def slow_deadline_cutoff(self, now: float) -> float:
         """Return the threshold for slow requests: one that completes now with an earlier deadline is slow."""

@@ -41,11 +41,11 @@ class _CallProxy:
         return getattr(self._call, name)
 
     @property
-    def again(self) -> Callable[[], None] | None:
+    def again(self) -> Callable[[], object] | None:
         return self._call.again
 
     @again.setter
-    def again(self, retry: Callable[[], None]) -> None:
+    def again(self, retry: Callable[[], object]) -> None:
         self._call.again = retry
 
     @property

@@ -1,7 +1,7 @@
 """
 Always-zero metrics that keep etcd dashboards working.
 
-They cover etcd's gRPC proxy, v2 store, bbolt commit phases and separate index compaction.
+They cover etcd's gRPC proxy, v2 store, bbolt commit phases, separate index compaction and watch send loop.
 """
 
 from __future__ import annotations
@@ -35,6 +35,15 @@ _ALWAYS_EMPTY_HISTOGRAMS = {
     "etcd_debugging_disk_backend_commit_spill_duration_seconds": disk_latency_histogram(),
     "etcd_debugging_snap_save_marshalling_duration_seconds": disk_latency_histogram(),
     "etcd_debugging_mvcc_index_compaction_pause_duration_milliseconds": Histogram(0.5, 2, 14),
+    **{
+        f"etcd_debugging_server_watch_send_loop_{name}_seconds": Histogram(0.001, 2, 14)
+        for name in (
+            "control_stream_duration",
+            "progress_duration",
+            "watch_stream_duration",
+            "watch_stream_duration_per_event",
+        )
+    },
 }
 
 

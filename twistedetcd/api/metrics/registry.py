@@ -8,7 +8,7 @@ from prometheus_client import CollectorRegistry, ProcessCollector
 from prometheus_client.core import Metric
 from prometheus_client.registry import Collector
 
-from twistedetcd.api.metrics import absent, calls, network, process, server, storage
+from twistedetcd.api.metrics import absent, calls, network, process, requests, server, storage
 from twistedetcd.api.metrics.families import counters, gauge, render_registry
 from twistedetcd.protocols.grpc.counting import CallCounters
 from twistedetcd.server.member import EtcdServer
@@ -38,6 +38,7 @@ class MemberCollector(Collector):
     def _collect_metric_families(self) -> Iterator[Metric]:
         member = self._member
         yield from server.collect(member, self._feature_gate_overrides)
+        yield from requests.collect(member.slow_request_log.durations)
         yield from storage.collect(member)
         yield from network.collect(member)
         yield from calls.collect(self._call_counters)

@@ -30,6 +30,7 @@ from twistedetcd.pb.rpc_pb2 import CompactionRequest, DeleteRangeRequest, RangeR
 from twistedetcd.protocols.grpc import Method
 from twistedetcd.protocols.grpc.calls import SMALL_MESSAGE_BYTES_MAX, ServerCall
 from twistedetcd.server.member import EtcdServer
+from twistedetcd.server.request_durations import RANGE, READ_ONLY_TXN, ReadOutcome
 from twistedetcd.server.wait import CallbackWaiter
 from twistedetcd.util.work import SliceBudget
 
@@ -51,6 +52,8 @@ class KV:
         self._store = member.store
         self._header_encoder = member.header
         self._apply_loop = member.apply_loop
+        self._durations = member.slow_request_log.durations
+        self._now = member.clock.seconds
         self._txn_operations_max = txn_operations_max
 
     def methods(self) -> dict[str, Method]:
@@ -98,35 +101,37 @@ class KV:
                 and not self._auth_store.enabled
             ):
                 self._get_single_key(call, raw[2:-2])
+                self._durations.serializable_get_count += 1
                 return
             request = _parse_range_request(raw)
             check_range(request)
             if not request.serializable:
                 self._member.read(self._serve_range, call, request)
             elif self._auth_store.enabled:
-                self._authorizer.admit(
+                self._admit_serializable_read(
+                    RANGE,
                     call,
                     lambda caller: self._authorizer.permissions.check_range(caller, request),
-                    lambda caller: self._serve_authorized_read(
-                        call, partial(self._execute_range_in_slices, request), [request], caller
-                    ),
-                    partial(fail_with_etcd_error, call),
+                    partial(self._execute_range_in_slices, request),
+                    [request],
                 )
             else:
-                serve_sliced_read(
+                began = self._now()
+                outcome = serve_sliced_read(
                     self._member, call, partial(self._execute_range_in_slices, request), [request]
                 )
+                self._durations.record_serializable_read(RANGE, outcome, began, self._now)
         except EtcdError as error:
             fail_with_etcd_error(call, error)
         except DecodeError as error:
             call.fail(Code.INTERNAL, f"grpc: error unmarshalling request: {error}")
 
-    def _get_single_key(self, call: ServerCall, key: bytes) -> None:
+    def _get_single_key(self, call: ServerCall, key: bytes) -> bool:
         if (
             self._auth_store.enabled
             and self._authorize_read(call, lambda caller: self._auth_store.check(caller, READ, key)) is None
         ):
-            return
+            return False
         store = self._store
         record = store.get(key)
         header = self._header_encoder.encode_cached_read_header(store.revision, self._apply_loop.term)
@@ -134,6 +139,27 @@ class KV:
         if len(response) >= SMALL_MESSAGE_BYTES_MAX:
             call.again = partial(self._get_single_key, call, key)
         call.reply(response)
+        return True
+
+    def _admit_serializable_read(
+        self,
+        kind: str,
+        call: ServerCall,
+        check: PermissionCheck,
+        read: Callable[[], Work[list[bytes]]],
+        requests: Iterable[Message],
+    ) -> None:
+        began = self._now()
+
+        def serve(caller: Caller | None) -> None:
+            outcome = self._serve_authorized_read(call, read, requests, caller)
+            self._durations.record_serializable_read(kind, outcome, began, self._now)
+
+        def refuse(error: EtcdError) -> None:
+            fail_with_etcd_error(call, error)
+            self._durations.record_serializable_read(kind, False, began, self._now)
+
+        self._authorizer.admit(call, check, serve, refuse)
 
     def _authorize_read(self, call: ServerCall, check: PermissionCheck) -> Caller | None:
         """Authorize a read and return its user; if permission is denied, fail the call and return `None`."""
@@ -149,22 +175,23 @@ class KV:
         read: Callable[[], Work[list[bytes]]],
         requests: Iterable[Message],
         caller: Caller | None,
-    ) -> None:
+    ) -> ReadOutcome:
         if caller is None:
-            serve_sliced_read(self._member, call, read, requests)
-        else:
-            fail_if_auth_changed, revision = self._authorizer.fail_if_auth_changed, caller.revision
-            serve_sliced_read(self._member, call, lambda: fail_if_auth_changed(read(), revision), requests)
+            return serve_sliced_read(self._member, call, read, requests)
+        fail_if_auth_changed, revision = self._authorizer.fail_if_auth_changed, caller.revision
+        return serve_sliced_read(self._member, call, lambda: fail_if_auth_changed(read(), revision), requests)
 
-    def _serve_range(self, call: ServerCall, request: RangeRequest) -> None:
+    def _serve_range(self, call: ServerCall, request: RangeRequest) -> ReadOutcome:
         caller = None
         if self._auth_store.enabled:
             caller = self._authorize_read(
                 call, lambda caller: self._authorizer.permissions.check_range(caller, request)
             )
             if caller is None:
-                return
-        self._serve_authorized_read(call, partial(self._execute_range_in_slices, request), [request], caller)
+                return False
+        return self._serve_authorized_read(
+            call, partial(self._execute_range_in_slices, request), [request], caller
+        )
 
     def _execute_range_in_slices(self, request: RangeRequest) -> Work[list[bytes]]:
         view = self._store.read()
@@ -195,26 +222,27 @@ class KV:
         if not txn.is_serializable(transaction):
             self._member.read(self._serve_read_only_txn, call, transaction)
         elif self._auth_store.enabled:
-            self._authorizer.admit(
+            self._admit_serializable_read(
+                READ_ONLY_TXN,
                 call,
                 lambda caller: self._authorizer.permissions.check_txn(caller, transaction),
-                lambda caller: self._serve_authorized_read(
-                    call, partial(self._read_txn_in_slices, transaction), txn.requests(transaction), caller
-                ),
-                partial(fail_with_etcd_error, call),
+                partial(self._read_txn_in_slices, transaction),
+                txn.requests(transaction),
             )
         else:
-            self._serve_read_only_txn(call, transaction)
+            began = self._now()
+            outcome = self._serve_read_only_txn(call, transaction)
+            self._durations.record_serializable_read(READ_ONLY_TXN, outcome, began, self._now)
 
-    def _serve_read_only_txn(self, call: ServerCall, transaction: Transaction) -> None:
+    def _serve_read_only_txn(self, call: ServerCall, transaction: Transaction) -> ReadOutcome:
         caller = None
         if self._auth_store.enabled:
             caller = self._authorize_read(
                 call, lambda caller: self._authorizer.permissions.check_txn(caller, transaction)
             )
             if caller is None:
-                return
-        self._serve_authorized_read(
+                return False
+        return self._serve_authorized_read(
             call, partial(self._read_txn_in_slices, transaction), txn.requests(transaction), caller
         )
 

@@ -80,7 +80,7 @@ class ServerCall(Protocol):
     request: Request
     done: bool
     on_cancelled: Callable[[], None] | None
-    again: Callable[[], None] | None
+    again: Callable[[], object] | None
 
     @property
     def connection(self) -> Client:
@@ -175,7 +175,7 @@ class Call(Stream):
     partial: bytearray | None = None
     deadline: float | None = None
     on_cancelled: Callable[[], None] | None = None
-    again: Callable[[], None] | None = None
+    again: Callable[[], object] | None = None
     """
     Executes the call again. If a read handler sets it, a large response that exceeds the connection's buffer
     limit is discarded, and recomputed once the client has caught up.

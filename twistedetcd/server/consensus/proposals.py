@@ -57,6 +57,7 @@ class Proposals:
         applied_term: The term of the last leader whose first entry this member has applied.
         get_rejection_error: If set, returns the error for entry data that must not be proposed. It is called
             just before raft gets the data, because the cluster may have changed while the request was queued.
+        on_failed: Called with each request that was dropped or timed out, if it has a waiter.
     """
 
     _log = Logger()
@@ -67,6 +68,7 @@ class Proposals:
         self.failed_count = 0
         self.applied_term = 0
         self.get_rejection_error: Callable[[bytes], EtcdError | None] | None = None
+        self.on_failed: Callable[[Proposal], None] = lambda proposal: None
         self._last_seen_term = 0
         self._earlier_term_proposals: list[Proposal] = []
         """The pending requests that were proposed in an earlier raft term."""
@@ -207,6 +209,7 @@ class Proposals:
     def _fail_proposal(self, proposal: Proposal, error: EtcdError) -> None:
         if proposal.waiter is not None:
             self.failed_count += 1
+            self.on_failed(proposal)
             proposal.waiter.fail(error.code, error.message)
 
     def _prune_queued_proposals(self) -> None:

@@ -7,21 +7,24 @@ because its index could be stale for them.
 
 from __future__ import annotations
 
-from collections import deque
+from collections import defaultdict, deque
 from collections.abc import Callable, Sequence
 from typing import Any
 
 from twisted.logger import Logger
 
+from twistedetcd.apply.txn import Transaction
 from twistedetcd.errors import Code, EtcdError, LeaderChangedError, MemberError
+from twistedetcd.pb.rpc_pb2 import RangeRequest
 from twistedetcd.raft.types import ReadState
+from twistedetcd.server.request_durations import ReadOutcome, read_kind
 from twistedetcd.server.request_latency import SlowRequestLog
 from twistedetcd.util.statistics import memory_latency_histogram
 
 READ_INDEX_RETRY_SECONDS = 0.5  # delay before a ReadIndex request is repeated
 
-ReadHandler = Callable[[Any, Any], None]
-"""Executes a read, given the call and its request."""
+ReadHandler = Callable[[Any, Any], "ReadOutcome | None"]
+"""Executes a read, given the call and its request.  Only a client's range or transaction has an outcome."""
 
 
 def run_after_read_index(call: Any, callback: Callable[[], None]) -> None:
@@ -61,6 +64,7 @@ class ReadIndex:
         slow_log: SlowRequestLog,
     ) -> None:
         self._slow_request_log = slow_log
+        self._request_durations = slow_log.durations
         # In each list, reads are in the order of their deadlines.
         self.queued_reads: list[Read] = []
         self._reads_in_flight: list[Read] = []
@@ -109,7 +113,7 @@ class ReadIndex:
             self._slow_request_log.report(
                 now, [(deadline, request, call) for _, call, request, deadline in expired]
             )
-        _fail_reads(expired, error)
+        self._fail_reads(expired, error)
 
     def _send_read_index_request(self, now: float) -> None:
         self._index_requested_at = now
@@ -146,9 +150,11 @@ class ReadIndex:
                 self._slow_request_log.report(
                     began, [(deadline, request, call) for _, call, request, deadline in reads]
                 )
-            for done, (execute, call, request, _) in enumerate(reads):
+            deadlines_by_outcome: dict[tuple[ReadOutcome, type], list[float]] = defaultdict(list)
+            for done, (execute, call, request, deadline) in enumerate(reads):
                 try:
-                    execute(call, request)
+                    if (outcome := execute(call, request)) is not None:
+                        deadlines_by_outcome[outcome, type(request)].append(deadline)
                 except MemberError:
                     self._reads_in_flight += reads[done:]  # the stopping member fails them
                     raise
@@ -156,6 +162,8 @@ class ReadIndex:
                     # A failed read (out of memory, for example) must not affect the others.
                     self._log.failure("failed to execute a linearizable read")
                     call.fail(Code.INTERNAL, "internal error")
+            for (outcome, request_type), deadlines in deadlines_by_outcome.items():
+                self._request_durations.record_reads(read_kind(request_type), outcome, deadlines, self._now)
             if reads:
                 self.latency_histogram.add((self._now() - began) / len(reads), len(reads))
 
@@ -163,7 +171,7 @@ class ReadIndex:
         """Fail the reads whose ReadIndex request went to the previous leader."""
         in_flight, self._reads_in_flight = self._reads_in_flight, []
         self._contexts_in_flight.clear()
-        _fail_reads(in_flight, LeaderChangedError())
+        self._fail_reads(in_flight, LeaderChangedError())
 
     def fail_all(self, error: EtcdError) -> None:
         """Fail all pending linearizable reads, because the member is stopping."""
@@ -175,9 +183,11 @@ class ReadIndex:
         self._confirmed_reads.clear()
         self._reads_in_flight, self.queued_reads = [], []
         self._contexts_in_flight.clear()
-        _fail_reads(waiting, error)
+        self._fail_reads(waiting, error)
 
-
-def _fail_reads(reads: Sequence[Read], error: EtcdError) -> None:
-    for _, call, _, _ in reads:
-        call.fail(error.code, error.message)
+    def _fail_reads(self, reads: Sequence[Read], error: EtcdError) -> None:
+        for _, call, request, deadline in reads:
+            # A get's request is its key.  The member's own reads have none of these requests.
+            if isinstance(request, RangeRequest | Transaction) or (isinstance(request, bytes) and request):
+                self._request_durations.record(read_kind(type(request)), False, [deadline], self._now())
+            call.fail(error.code, error.message)

@@ -1,0 +1,22 @@
+"""The request latency histogram of etcd 3.7."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from prometheus_client.core import Metric
+
+from twistedetcd.api.metrics.families import histograms
+from twistedetcd.server.request_durations import RequestDurations
+
+
+def collect(durations: RequestDurations) -> Iterator[Metric]:
+    """Yield the histogram.  etcd's ``type`` label is the request kind in camel case."""
+    yield histograms(
+        "etcd_server_request_duration_seconds",
+        "Time from the arrival of a request to its completion.",
+        [
+            ({"success": str(succeeded).lower(), "type": kind.title().replace("_", "")}, histogram)
+            for (kind, succeeded), histogram in sorted(durations.histograms().items())
+        ],
+    )
