@@ -427,7 +427,6 @@ class EtcdFlagCompatibilityTests(ConfigErrorCase):
         for argument, alternative in {
             "--discovery=https://discovery.example/1": "use discovery-token and discovery-endpoints",
             "--discovery-fallback=proxy": "the only valid value is exit",
-            "--memory-mlock": "MemorySwapMax=0",
         }.items():
             error = str(self.assertRaises(ConfigError, parsed, argument))
             self.assertTrue(error.startswith(f"{argument.partition('=')[0]} is not supported: "), error)
@@ -441,6 +440,7 @@ class EtcdFlagCompatibilityTests(ConfigErrorCase):
             "--experimental-stop-grpc-service-on-defrag",
             "--experimental-txn-mode-write-with-shared-buffer=false",
             "--backend-bbolt-freelist-type=array",
+            "--memory-mlock",
         ):
             self.assertIn(" has no effect: ", parsed(argument).warnings[-1])
 

@@ -764,7 +764,7 @@ _UNSUPPORTED_FLAGS = (
         "memory-mlock",
         BOOL_TYPE,
         "false",
-        unsupported_reason="disable swap for the service instead (systemd: MemorySwapMax=0)",
+        no_effect_reason="memory is not locked; disable swap for the service (systemd: MemorySwapMax=0)",
     ),
     Flag(
         "backend-bbolt-freelist-type",
