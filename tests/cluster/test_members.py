@@ -143,6 +143,13 @@ class ClusterTests(SynchronousTestCase):
             self.assertEqual(stored, self.pending.get(META, STORAGE_VERSION))
             self.assertEqual("3.6.0" if stored else "3.5.0", self.restored().storage_version)
 
+    def test_storage_version_that_etcd_had_not_updated_yet_is_corrected(self) -> None:
+        for version, outdated in (("3.6.0", b"3.7.0"), ("3.7.0", b"3.6.0")):
+            self.cluster.set_version(version)
+            self.assertEqual(version, self.cluster.storage_version)
+            self.pending.put(META, STORAGE_VERSION, outdated)
+            self.assertEqual(version, self.restored().storage_version)
+
     def test_attributes_of_unknown_member_are_ignored(self) -> None:
         self.cluster.set_attributes(7, "seven", ())
         self.assertEqual([], self.cluster.members)

@@ -5,10 +5,12 @@ from itertools import permutations
 from twisted.internet.defer import succeed
 from twisted.internet.protocol import Factory, Protocol
 from twisted.trial.unittest import SynchronousTestCase
+from zope.interface import alsoProvides
 
 from tests.peers.test_port import CLUSTER, MESSAGE, OTHER, OURS, THEIRS, PeerPortCase
 from tests.peers.test_rafthttp_conformance import make_transport
 from twistedetcd.errors import UnsupportedError
+from twistedetcd.interfaces import IVersionReporter
 from twistedetcd.peers.limits import PeerConnectionLimits
 from twistedetcd.peers.port import PEER_PORT_CONNECTIONS_MAX
 from twistedetcd.peers.rafthttp.codec import RaftStreamDecoder, StreamType, encode, encode_keepalive
@@ -106,6 +108,22 @@ class AutoCase(PeerPortCase):
 
     def assert_logged_once(self, text):
         self.assertEqual(1, sum(text in line for line in self.warnings()), self.warnings())
+
+
+class AdvertisedVersionTests(AutoCase):
+    def test_both_protocols_state_the_version_that_the_member_has_now(self):
+        self.transport.stop()
+        self.network.clock.advance(1)
+        alsoProvides(self.receiver, IVersionReporter)
+        versions = ["3.6.14"]
+        self.receiver.get_server_version = lambda: versions[-1]
+        self.transport = self.make(OURS)
+        self.transport.start(self.receiver)
+        for version in ("3.7.4", "3.6.14"):
+            versions.append(version)
+            client = self.connect_and_send(request(STREAM), seconds=3)
+            self.assertIn(f"x-server-version: {version}".encode(), client.received)
+            self.assertIn(version.encode(), self.connect_as_member().received)
 
 
 class BadInputTests(AutoCase):
