@@ -6,6 +6,7 @@ from tests.client.test_inspection import ALL_KEYS, InspectionCase
 from twistedetcd.client.inspection import DumpError, parse_dump
 from twistedetcd.client.txn import prefix
 from twistedetcd.errors import CompactedError
+from twistedetcd.pb.rpc_pb2 import LeaseGrantRequest
 
 
 class DumpTests(InspectionCase):
@@ -102,3 +103,15 @@ class DumpTests(InspectionCase):
         for other in ({"cluster_id": 1}, {"cluster_id": None}, {"revision": 1}, {"revision": 99}):
             plan = self.plan(replace(dump, **other), ("a",))
             self.assertEqual(([], [b"a"]), (plan.writes, plan.expired))
+
+    def test_chosen_lease_id_is_not_attached_once_the_histories_cannot_be_compared(self):
+        """Another cluster with the same cluster ID may use the same lease ID for something else."""
+        self.wait(self.client.call("/etcdserverpb.Lease/LeaseGrant", LeaseGrantRequest(ID=7, TTL=60)))
+        self.wait(self.client.put("chosen", "1", 7))
+        self.wait(self.client.put("generated", "1", self.wait(self.client.lease(60)).id))
+        dump = parse_dump(self.dump(*ALL_KEYS))
+        self.wait(self.client.delete(*ALL_KEYS))
+        self.assertEqual([b"chosen", b"generated"], self.plan(dump).reattached)
+        self.wait(self.client.compact(dump.revision + 1))
+        plan = self.plan(dump)
+        self.assertEqual(([b"generated"], [b"chosen"]), (plan.reattached, plan.expired))

@@ -18,6 +18,8 @@ from twistedetcd.pb.rpc_pb2 import Compare, LeaseTimeToLiveRequest, TxnRequest
 # Within the defaults of --max-txn-ops and --max-request-bytes.
 REVERT_TXN_WRITES_MAX = 128
 REVERT_TXN_BYTES_MAX = 1_000_000
+CHOSEN_LEASE_ID_MAX = 2**32
+"""Programs choose small lease IDs, which recur in other clusters.  Generated IDs contain a timestamp."""
 
 
 class RevertOptions(NamedTuple):
@@ -218,7 +220,7 @@ async def _keys_with_foreign_leases(
             if record.key in leased and record.lease == dump.records[record.key].lease:
                 leased.remove(record.key)
     except CompactedError:
-        return set()
+        return {key for key in leased if abs(dump.records[key].lease) <= CHOSEN_LEASE_ID_MAX}
     return leased
 
 
