@@ -20,6 +20,7 @@ from twisted.trial.unittest import SkipTest, SynchronousTestCase
 from tests.interop.clusters import Members
 from tests.interop.servers import if_long, wait_until
 from twistedetcd import sync
+from twistedetcd.cli.moments import parse_revision_or_time
 from twistedetcd.client.txn import delete, prefix, put
 
 MARKUP = "<img src=x onerror=alert(1)>"
@@ -543,6 +544,19 @@ class InteractionTests(SingleMemberCase):
         result = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
         self.assertEqual(0, result.returncode, result.stderr)
         self.assertEqual(expected, self.values("/p/"))
+
+
+class TimeFormatTests(SingleMemberCase):
+    @if_long
+    def test_commands_accept_the_times_that_the_console_shows(self):
+        script = 'async (ms) => (await import("./format.js")).time(ms)'
+        time = datetime.fromisoformat("2026-03-01T00:05:09Z")
+        for zone in ("UTC", "Asia/Kolkata", "America/St_Johns", "Europe/Berlin"):
+            page = self.page.context.browser.new_page(timezone_id=zone, locale="de-DE")
+            page.goto(self.url)
+            shown = page.evaluate(script, time.timestamp() * 1000)
+            page.close()
+            self.assertEqual(time, parse_revision_or_time(shown, "to"), shown)
 
 
 class BasicAuthProxy(BaseHTTPRequestHandler):

@@ -55,8 +55,15 @@ export const int = (value) => Number(value ?? 0);
 export const number = (value) => int(value).toLocaleString("en", { maximumFractionDigits: 1 });
 export const count = (value, noun) => `${number(value)} ${noun}${int(value) === 1 ? "" : "s"}`;
 export const hexID = (id) => BigInt(id ?? 0).toString(16);
-export const time = (ms) =>
-  ms ? new Date(int(ms)).toLocaleString([], { dateStyle: "medium", timeStyle: "long" }) : "time unknown";
+
+/** Format a local time so that it can be pasted into the commands, such as "2026-03-01 13:05:00 UTC+1". */
+export function time(ms) {
+  if (!ms) return "time unknown";
+  const offset = -new Date(int(ms)).getTimezoneOffset(), minutes = Math.abs(offset) % 60;
+  const local = new Date(int(ms) + offset * 60000).toISOString().slice(0, 19).replace("T", " ");
+  const hours = offset ? (offset < 0 ? "-" : "+") + Math.floor(Math.abs(offset) / 60) : "";
+  return `${local} UTC${hours}${minutes ? `:${minutes}` : ""}`;
+}
 
 export function size(bytes) {
   const power = Math.min(4, Math.floor(Math.log10(Math.max(int(bytes), 1)) / 3));
