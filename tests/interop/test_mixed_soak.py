@@ -36,6 +36,15 @@ QUOTA_BYTES = 16 << 20
 EVERYTHING = {"key": b"\0", "range_end": b"\0"}
 
 
+def clear_keys_only(request):
+    """Make the ranges in a request return values: etcd 3.7 omits leases from keys, unlike the model."""
+    if isinstance(request, pb.RangeRequest):
+        request.keys_only = False
+    elif isinstance(request, pb.TxnRequest):
+        for operation in (*request.success, *request.failure):
+            clear_keys_only(getattr(operation, operation.WhichOneof("request")))
+
+
 class Client:
     """One user's connection to one member. It records its calls and logs in whenever it has to."""
 
@@ -103,6 +112,7 @@ class Workload:
     def _write(self, name):
         random, client = Random(SEED + name), Client(self, name, "app")
         requests = RequestGenerator(random, name)
+        is_etcd_3_7 = name.startswith("go") and reference_series() == "3.7"
         makers = [
             requests.put,
             requests.txn,
@@ -113,7 +123,10 @@ class Workload:
         makers.append(lambda: self._lease_request(random, requests.leases))
         while not self._writes_stopped.wait(PAUSE_SECONDS):
             [make] = random.choices(makers, (4, 5, 2, 1, 1, 2))
-            result = client.call(make())
+            request = make()
+            if is_etcd_3_7:
+                clear_keys_only(request)
+            result = client.call(request)
             requests.revision = self.watched[name]
             if isinstance(result, pb.LeaseGrantResponse):
                 requests.leases = [*requests.leases[-2:], result.ID]
