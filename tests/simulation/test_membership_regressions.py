@@ -22,6 +22,7 @@ from twistedetcd.pb.rpc_pb2 import (
     TxnRequest,
 )
 from twistedetcd.raft.types import Entry, Message, MessageType
+from twistedetcd.server.coordination.directories import PeerDirectories
 from twistedetcd.testing.checks import Unknown
 from twistedetcd.testing.packets import Lane, Packet
 from twistedetcd.testing.simulated_files import SimulatedFiles
@@ -379,7 +380,9 @@ class MemberIdentityTests(MembershipScenario):
         self.assertEqual([], outcome)
         self.heal()
 
-    def test_member_with_a_wiped_disk_stops_and_can_be_replaced(self) -> None:
+    def test_wiped_member_that_peers_do_not_recognize_stops_and_can_be_replaced(self) -> None:
+        """etcd and earlier releases do not check the identity of its directory."""
+        self.patch(PeerDirectories, "check", lambda self, peer, presented: "")
         self.put(b"a")
         wiped = self.followers[0]
         for _ in range(2):

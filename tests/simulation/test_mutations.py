@@ -195,8 +195,8 @@ class MutationTests(SynchronousTestCase):
     def test_detects_revision_decreasing_after_restart(self) -> None:
         restore = Store.restore
 
-        def forgetful(store: Store) -> Work[dict[bytes, int]]:
-            leases = yield from restore(store)
+        def forgetful(store: Store, *arguments) -> Work[dict[bytes, int]]:
+            leases = yield from restore(store, *arguments)
             store.revision = max(1, store.compact_revision, store.revision - 1)
             return leases
 

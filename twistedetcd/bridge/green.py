@@ -23,7 +23,7 @@ NEEDS_REAL_THREADS_MESSAGE = (
     "an embedded member needs real threads, which gevent or eventlet has replaced: "
     "run it in another process, and use connect()"
 )
-_log = Logger()
+_reactor_log = Logger()
 _WAIT_SECONDS_MAX = 0.5
 """Under eventlet, a forked child shares its parent's epoll object, and can remove a socket from it."""
 
@@ -82,7 +82,7 @@ class GreenReactor(SelectReactor):
         try:
             error = handle()
         except Exception as unexpected:
-            _log.failure("unexpected error on a connection of the etcd client")
+            _reactor_log.failure("unexpected error on a connection of the etcd client")
             error = unexpected
         if error:
             self.removeReader(file)
