@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable
+from typing import cast
 
 from twistedetcd.cluster.member import Member, cluster_id, member_id
 from twistedetcd.cluster.roster import LEARNERS_MAX, MemberRegistry
 from twistedetcd.cluster.version import NEWEST_SERVER_VERSION, Version, is_at_least
 from twistedetcd.errors import BackendError
-from twistedetcd.interfaces import IOverlay
+from twistedetcd.interfaces import IOverlay, IReadTransaction
 from twistedetcd.schema import (
     CLUSTER,
     CLUSTER_VERSION,
@@ -50,13 +51,35 @@ class Cluster(MemberRegistry):
         self.on_appliers_changed: list[Callable[[], None]] = []
         """Callbacks invoked when the cluster's applier plugins change."""
 
-    def restore(self) -> None:
+    @classmethod
+    def read(cls, view: IReadTransaction) -> Cluster:
         """
-        Reload the membership and cluster-wide settings from the backend.
+        Return the cluster that a read transaction holds.  The result must not be changed.
 
         Raises:
             BackendError: A stored record is corrupt.
         """
+        cluster = cls(cast(IOverlay, view))
+        cluster._load()
+        return cluster
+
+    def restore(self) -> None:
+        """
+        Reload the membership and cluster-wide settings from the backend, and correct the storage version.
+
+        Raises:
+            BackendError: A stored record is corrupt.
+        """
+        self._load()
+        # etcd updates its storage version seconds after the cluster version, so its data may have either.
+        is_outdated = self._write_buffer.get(META, STORAGE_VERSION) not in (
+            None,
+            self._matching_storage_version(),
+        )
+        if is_outdated and is_at_least(self.version, OLDEST_RECORDED_STORAGE_VERSION):
+            self.set_version(self.version)
+
+    def _load(self) -> None:
         self._members, self._removed_member_ids = {}, set()
         try:
             for _, data in self._write_buffer.range(MEMBERS, b"", None):
@@ -72,13 +95,6 @@ class Cluster(MemberRegistry):
                 f"the store is damaged: cannot decode the cluster membership: {error}"
             ) from error
         self.version = (self._write_buffer.get(CLUSTER, CLUSTER_VERSION) or b"").decode()
-        # etcd updates its storage version seconds after the cluster version, so its data may have either.
-        is_outdated = self._write_buffer.get(META, STORAGE_VERSION) not in (
-            None,
-            self._matching_storage_version(),
-        )
-        if is_outdated and is_at_least(self.version, OLDEST_RECORDED_STORAGE_VERSION):
-            self.set_version(self.version)
         self._set_appliers_and_notify(
             (self._write_buffer.get(CLUSTER, REQUIRED_APPLIERS_KEY) or b"").decode()
         )

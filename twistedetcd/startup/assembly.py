@@ -8,7 +8,6 @@ each is given only objects that exist. Calls in the other direction are subscrip
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from typing import cast
 
 from twisted.internet.defer import Deferred
 from twisted.logger import Logger
@@ -44,7 +43,6 @@ from twistedetcd.interfaces import (
     IBoundedBatches,
     IBoundedWAL,
     ICallLink,
-    IOverlay,
     IReadTransaction,
 )
 from twistedetcd.mvcc.watch import Watches
@@ -683,8 +681,7 @@ def _encode_cluster_membership(cluster: Cluster) -> bytes:
 
 def _raft_snapshot_of_transaction(view: IReadTransaction) -> Snapshot:
     """Return the raft snapshot that describes a read transaction, which may not be the latest."""
-    cluster = Cluster(cast(IOverlay, view))  # only read
-    cluster.restore()
+    cluster = Cluster.read(view)
     return Snapshot(*read_consistent_index(view.get), _encode_cluster_membership(cluster))
 
 

@@ -375,6 +375,11 @@ class RecoverTests(UtlCase):
         self.assertEqual(5, len(lines))
         self.run_expecting_error("recover", status=128)
 
+    def test_recover_reads_a_store_whose_storage_version_differs_from_its_cluster_version(self) -> None:
+        """A snapshot that etcd saves just after a version change has the same mismatch."""
+        self.run_successfully("migrate", f"--data-dir={self.directory}", "--target-version=3.7")
+        self.assertIn(f"{self.directory}: member ", self.run_successfully("recover", self.directory))
+
 
 class KilledMemberTests(UtlCase):
     """A killed member has its latest changes only in its WAL."""

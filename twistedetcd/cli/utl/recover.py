@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from contextlib import closing
-from typing import NamedTuple, cast
+from typing import NamedTuple
 
 from twistedetcd.cli.utl.logs import read_wal
 from twistedetcd.cli.utl.members import open_member_data_dir
@@ -12,7 +12,6 @@ from twistedetcd.cli.utl.stores import require_twistedetcd_store
 from twistedetcd.cluster.members import Cluster, Member
 from twistedetcd.errors import MemberError
 from twistedetcd.files.data_directory import DataDirectory
-from twistedetcd.interfaces import IOverlay
 from twistedetcd.server.bootstrap import read_consistent_index
 from twistedetcd.startup.auto.damage import discard_damage
 from twistedetcd.startup.store_reading import open_backend_for_reading
@@ -41,8 +40,7 @@ def read_surviving_member(data_dir: str) -> SurvivingMember:
     directory, location = require_twistedetcd_store(data_dir)
     with open_backend_for_reading(directory, location) as backend, closing(backend.read()) as view:
         applied, term, _ = read_consistent_index(view.get)
-        cluster = Cluster(cast(IOverlay, view))  # only read
-        cluster.restore()
+        cluster = Cluster.read(view)
     recovered = read_wal(DataDirectory(data_dir).wal, 0)
     member_id, cluster_id = decode_metadata(recovered.metadata)
     member = cluster.member(member_id)
