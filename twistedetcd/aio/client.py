@@ -116,7 +116,7 @@ class Lease(handles.BaseLease):
             await await_reactor_job(ReactorJob(self._reactor_thread, self._lease.revoke))
 
     async def wait_ended(self) -> None:
-        """Wait until the lease is revoked or has expired, or its embedded member fails: see `failure`."""
+        """Wait until the lease is revoked or has expired, or its embedded member fails: see ``failure``."""
         if not self.is_over:
             await await_reactor_job(ReactorJob(self._reactor_thread, lambda: self._lease.ended))
 

@@ -111,7 +111,7 @@ class Lease(handles.BaseLease):
             wait_for_reactor_job(ReactorJob(self._reactor_thread, self._lease.revoke))
 
     def wait_ended(self, timeout: float | None = None) -> None:
-        """Wait until the lease is revoked or has expired, or its embedded member fails: see `failure`."""
+        """Wait until the lease is revoked or has expired, or its embedded member fails: see ``failure``."""
         if not self.is_over:
             wait_for_reactor_job(ReactorJob(self._reactor_thread, lambda: self._lease.ended), timeout)
 
