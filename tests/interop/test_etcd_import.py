@@ -16,6 +16,7 @@ from tests.interop.servers import (
     call,
     open_channel,
     our_server,
+    reference_series,
     reference_server,
     reference_tool,
     run,
@@ -101,6 +102,14 @@ class EtcdImportTests(SynchronousTestCase):
             found = server.call(f"{KV}Range", RangeRequest(key=b"\0", range_end=b"\0"))
             return found.header.cluster_id, found.header.member_id, found.header.revision, list(found.kvs)
 
+        def has_version(server: Server, version: str) -> bool:
+            status = server.call("/etcdserverpb.Maintenance/Status", StatusRequest())
+            return bool(status.storageVersion == f"{version}.0")
+
+        version, lower = "3.6", "3.5"
+        if reference_series() == "3.7":
+            version, lower = "3.7", "3.6"
+            wait_until(lambda: has_version(self.etcd, "3.7"), "etcd to set its version")
         self.etcd.call(f"{KV}Put", PutRequest(key=b"last"))
         expected = content(self.etcd)
         self.etcd.stop(signal.SIGKILL)
@@ -108,14 +117,9 @@ class EtcdImportTests(SynchronousTestCase):
         self.addCleanup(ours.clean_up)
         ours.start(f"--data-dir={self.etcd.data}")
         self.assertEqual(expected, content(ours))
-
-        def has_version(version: str) -> bool:
-            status = ours.call("/etcdserverpb.Maintenance/Status", StatusRequest())
-            return bool(status.storageVersion == version)
-
-        wait_until(lambda: has_version("3.6.0"), "the upgrade")
-        ours.call("/etcdserverpb.Maintenance/Downgrade", DowngradeRequest(action="ENABLE", version="3.5"))
-        wait_until(lambda: has_version("3.5.0"), "the downgrade")
+        wait_until(lambda: has_version(ours, version), f"storage version {version}")
+        ours.call("/etcdserverpb.Maintenance/Downgrade", DowngradeRequest(action="ENABLE", version=lower))
+        wait_until(lambda: has_version(ours, lower), "the downgrade")
         ours.call(f"{KV}Put", PutRequest(key=b"ours"))
         expected = content(ours)
         ours.stop()
