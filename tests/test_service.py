@@ -712,6 +712,10 @@ class LifecycleTests(ServiceCase):
             await etcd.ready
             self.assertEqual(list(revisions), [await etcd.client.put("a", "") for _ in revisions])
             await etcd.stopService()
+        # A stop does not wait for an upload, which would race with the removal of the directory.
+        for thread in threading.enumerate():
+            if thread.name == "twistedetcd detached":
+                thread.join()
         self.assertEqual([], os.listdir())
         self.assertNotIn("socket:1", os.listdir(home))
 
