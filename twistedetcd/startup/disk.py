@@ -364,7 +364,7 @@ class MemberDisk:
             ) from error
 
     def _load_verified_state(self) -> ReplicatedState:
-        """Load the state and verify the store's checksum, in one pass over the revisions."""
+        """Load the state and verify the store's checksum, reading each revision only once."""
         revisions = RecordChecksum()
         try:
             state = run_to_completion(

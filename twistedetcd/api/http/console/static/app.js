@@ -52,7 +52,7 @@ function showLogin(reason) {
     onSuccess?.();
     await poll();
   });
-  // A dialog that is still open holds a draft or an outcome, so the login goes on top of it.
+  // A dialog that is still open holds a draft or an outcome, so the login opens above it.
   const isCovering = Boolean(find("dialog"));
   fill(find("#view"), !isCovering && h(".card.login", h("h2", "Log in"), loginForm()));
   if (isCovering) {
