@@ -14,7 +14,8 @@ from twistedetcd.config.options import Options
 @contextmanager
 def temporary_member(**options: Unpack[Options]) -> Generator[sync.Member, None, None]:
     """Run an empty single-member cluster in a background thread.  ``options`` override the defaults."""
-    with TemporaryDirectory(prefix="twistedetcd-") as directory:
+    # If the block is still open at exit, the directory is removed while the member may write to it.
+    with TemporaryDirectory(prefix="twistedetcd-", ignore_cleanup_errors=True) as directory:
         defaults = Options(
             data_dir=directory,
             listen_client_urls="http://127.0.0.1:0",
