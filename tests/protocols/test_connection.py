@@ -12,12 +12,14 @@ from tests.protocols.portcase import STREAM, WAIT, Case, Transport
 from twistedetcd.errors import Code
 from twistedetcd.protocols import connection, port
 from twistedetcd.protocols.grpc import server
-from twistedetcd.protocols.http2.framing import WINDOW_MAX
+from twistedetcd.protocols.http2.framing import ACK, PING, WINDOW_MAX, frame
 from twistedetcd.protocols.port import (
     CHECK_INTERVAL_SECONDS,
 )
 from twistedetcd.protocols.turn import Turn
 from twistedetcd.testing.clock import SimulatedClock as Clock
+
+PING_FRAME, PING_ACK_FRAME = frame(PING, 0, 0, b"12345678"), frame(PING, ACK, 0, b"12345678")
 
 
 class TurnTests(Case):
@@ -52,6 +54,33 @@ class TurnTests(Case):
         self.assertEqual(1, transport.writes)
         protocol.dataReceived(self.call(7))
         self.assertEqual(2, transport.writes)
+
+    def test_ping_acknowledgement_shares_a_write_with_the_next_response(self) -> None:
+        protocol, transport = self.connect()
+        protocol.dataReceived(PING_FRAME + self.call(1, WAIT))
+        self.end_turn()
+        self.assertEqual(0, transport.writes)
+        self.waiting.pop().reply(b"done")
+        self.end_turn()
+        self.assertEqual(1, transport.writes)
+        self.assertTrue(transport.value().startswith(PING_ACK_FRAME))
+
+    def test_ping_is_acknowledged_at_the_next_timeout_check_if_no_response_comes(self) -> None:
+        protocol, transport = self.connect()
+        protocol.dataReceived(self.call(1, WAIT))
+        for _ in range(2):
+            self.clock.pump([CHECK_INTERVAL_SECONDS] * 10)  # the connection is no longer checked
+            transport.clear()
+            protocol.dataReceived(PING_FRAME)
+            self.clock.pump([0, CHECK_INTERVAL_SECONDS, 0])
+            self.assertEqual(PING_ACK_FRAME, transport.value())
+
+    def test_ping_is_acknowledged_at_once_without_a_pending_call_or_with_other_output(self) -> None:
+        for received in (b"", self.call(1), self.call(1, WAIT) + PING_FRAME, self.call(1, WAIT) + setting()):
+            protocol, transport = self.connect()
+            protocol.dataReceived(PING_FRAME + received)
+            self.end_turn()
+            self.assertTrue(transport.value().startswith(PING_ACK_FRAME))
 
     def test_write_batcher_accepts_and_ignores_the_polls_argument(self) -> None:
         clock = MemoryReactorClock()

@@ -84,11 +84,12 @@ class ClientPortProtocol(Protocol):
             timeout.cancel()
 
     def dataReceived(self, data: bytes) -> None:
-        self._start_detection_timer()
         self._sniffed_bytes += data
         if self._sniffed_bytes.startswith(PREFACE):
             self._delegate_to_protocol(GRPCProtocol(self._port_factory))
-        elif self._sniffed_bytes.startswith(TLS_HANDSHAKE_BYTE) and self.secure is not None:
+            return
+        self._start_detection_timer()
+        if self._sniffed_bytes.startswith(TLS_HANDSHAKE_BYTE) and self.secure is not None:
             self._release_connection_slot()  # the protocol inside TLS counts the connection
             if (tls := self.secure.buildProtocol(self.transport.getPeer())) is None:
                 self.transport.abortConnection()

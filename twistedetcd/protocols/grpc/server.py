@@ -233,11 +233,17 @@ class Connection:
                 call.cancel()
             elif kind is _STREAM_WRITABLE_EVENT:
                 self._notify_receiver_writable(call)
-        if self.http2.out or self.http2.draining:  # a drained connection may have lost its last call
+        self.pending_unary_call_count += served
+        http2 = self.http2
+        # Go clients send a PING after each response. Its acknowledgement waits for the next response, or for
+        # `check_timeouts`, which saves both sides a system call.
+        if not self.has_output and (
+            http2.draining  # the connection may have lost its last call
+            or (http2.out and not (self.pending_unary_call_count and http2.has_only_ping_ack))
+        ):
             self.mark_output_pending()
         self.traffic.received_bytes += len(data)
         self.traffic.peer = self.peer
-        self.pending_unary_call_count += served
         return served
 
     def pause_output(self) -> None:
@@ -255,13 +261,15 @@ class Connection:
         """
         Fail calls past their deadline, and close the connection if the client stalls within a frame.
 
+        This also releases a PING acknowledgement that has waited for a response.
+
         ``reading`` says whether the transport is currently being read.
         """
         for kind, call, _ in self.http2.check_timeouts(now, reading):
             if kind is _STREAM_RESET_EVENT:
                 call.cancel()
-            else:
-                self.mark_output_pending()
+        if self.http2.out:
+            self.mark_output_pending()
         if self._has_call_deadlines:
             for call in list(self.http2.streams.values()):
                 if call.deadline is not None and call.deadline <= now:

@@ -287,6 +287,11 @@ class BaseConnection(FrameSender):
         self.out.append(_PING_ACK_HEADER + payload)
         self._count_control_reply()
 
+    @property
+    def has_only_ping_ack(self) -> bool:
+        """Whether ``out`` holds one PING acknowledgement and nothing else."""
+        return len(self.out) == 1 and self.out[0][:9] == _PING_ACK_HEADER
+
     def _on_goaway(self, flags: int, stream_id: int, payload: bytes, events: list[Event]) -> None:
         if stream_id:
             raise ConnectionFaultError(ErrorCode.PROTOCOL_ERROR, "GOAWAY frame must use stream 0")
