@@ -245,6 +245,13 @@ class MessageTests(SynchronousTestCase):
         entries = wire.decode_message(wire.encode_message(Message(MessageType.APP)) + unusual_fields).entries
         self.assertEqual((Entry(1, 20_000, b"a"), Entry(1, 20_001, b"b")), entries)
 
+    def test_consecutive_and_unnumbered_entries_round_trip_across_varint_boundaries(self) -> None:
+        for first in (0, 1, 126, 2**14 - 2, 2**21 - 2, 2**63 - 2, 2**64 - 4):
+            for indexes in (range(first, first + 4), [first] * 4, [first + 3, 0, 0, first]):
+                entries = tuple(Entry(min(index, 7), index, b"data") for index in indexes)
+                value = Message(MessageType.PROP, entries=entries)
+                self.assertEqual(value, wire.decode_message(wire.encode_message(value)))
+
     def test_message_truncated_among_its_entries_raises_only_value_error(self) -> None:
         value = Message(MessageType.APP, entries=[Entry(1, 20_000 + n, b"abc") for n in range(3)])
         data = wire.encode_message(value)

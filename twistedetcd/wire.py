@@ -153,12 +153,12 @@ def _decode_entries(data: bytes, position: int, entries: list[Entry]) -> int:
     """
     Append a message's consecutive entries to ``entries`` and return the offset after them.
 
-    Most have the previous entry's term and type and the next index, so their prefix can be predicted and
-    compared instead of parsed.
+    Most have the previous entry's term and type, and the next index or, in a proposal, none. Their prefix can
+    thus be predicted and compared instead of parsed.
     """
     append, new, end = entries.append, tuple.__new__, len(data)
-    term = kind = index = 0
-    head = high_bits = b""
+    term = kind = index = step = 0
+    head = b""
     while position < end and data[position] == _MESSAGE_ENTRIES_FIELD_TAG:
         size, position = _read_size_varint(data, position + 1)
         stop = position + size
@@ -166,10 +166,9 @@ def _decode_entries(data: bytes, position: int, entries: list[Entry]) -> int:
             raise ValueError(
                 f"message: field 7 has {size} bytes of entry data, but only {end - position} are left"
             )
-        index += 1
-        low = index & LOW_14_BITS_MASK
-        if low and high_bits:
-            expected_prefix = head + TWO_BYTE_VARINT_PREFIXES[low] + high_bits
+        if head:
+            index += step
+            expected_prefix = head + varint(index) + b"\x22"
             if data.startswith(expected_prefix, position, stop):
                 size, start = _read_size_varint(data, position + len(expected_prefix))
                 if start + size == stop:
@@ -183,7 +182,7 @@ def _decode_entries(data: bytes, position: int, entries: list[Entry]) -> int:
             break  # the last one: no next entry to prepare for
         term, index, _, kind = entry
         head = b"\x08" + varint(kind) + b"\x10" + varint(term) + b"\x18"
-        high_bits = varint(index >> 14) + b"\x22" if index >= TWO_BYTE_VARINT_LIMIT else b""
+        step = 1 if 0 < index < 1 << 63 else 0  # a prediction must fit in 64 bits
     return position
 
 
@@ -271,7 +270,7 @@ def encode_entry_fields(entries: Sequence[Entry]) -> list[bytes]:
     Raises:
         ValueError: A number is negative or has more than 64 bits.
     """
-    return [_encode_delimited_field(b"\x3a", entry) for entry in encode_entries(entries)]
+    return [b"\x3a" + varint(len(entry)) + entry for entry in encode_entries(entries)]
 
 
 def encode_message(message: Message, entry_fields: Sequence[bytes] | None = None) -> bytes:

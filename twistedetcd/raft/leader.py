@@ -72,6 +72,9 @@ def propose(raft: Raft, message: Message) -> None:
     """
     if not message.entries:
         raise InvariantError("the proposal has no entries")
+    if not any(entry.type for entry in message.entries):
+        propose_normal_entries(raft, [entry.data for entry in message.entries])
+        return
     _check_accepts_proposals(raft)
     entries, pending = [], raft.pending_conf_index
     for index, proposed in enumerate(message.entries, raft.log.last_index() + 1):

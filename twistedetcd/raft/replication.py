@@ -77,7 +77,8 @@ def send_append(raft: Raft, to: int, progress: Progress, *, send_if_empty: bool 
     Returns:
         Whether something was sent.
     """
-    if progress.is_paused() or (not send_if_empty and progress.next > raft.log.last_index()):
+    has_entries = progress.next <= raft.log.last_index()
+    if not (has_entries or send_if_empty) or progress.is_paused():
         return False
     previous = progress.next - 1
     try:
@@ -86,7 +87,7 @@ def send_append(raft: Raft, to: int, progress: Progress, *, send_if_empty: bool 
         return _send_snapshot(raft, to, progress)
     entries: Sequence[Entry] = ()
     # With a full window an empty append is still sent: its response reveals lost entries.
-    if progress.state is not ProgressState.REPLICATE or not progress.inflights.is_full():
+    if has_entries and (progress.state is not ProgressState.REPLICATE or not progress.inflights.is_full()):
         try:
             entries = raft.log.entries(progress.next, raft.config.max_bytes_per_message)
         except LogCompactedError:

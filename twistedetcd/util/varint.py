@@ -44,7 +44,12 @@ def varint(number: int) -> bytes:
         )
     if number < 0 or number >> UINT64_BITS:
         raise ValueError(f"cannot encode a varint: not an unsigned 64-bit number: {number}")
-    return TWO_BYTE_VARINT_PREFIXES[number & LOW_14_BITS_MASK] + varint(number >> 14)
+    return (  # such as an ID
+        TWO_BYTE_VARINT_PREFIXES[number & LOW_14_BITS_MASK]
+        + TWO_BYTE_VARINT_PREFIXES[number >> 14 & LOW_14_BITS_MASK]
+        + TWO_BYTE_VARINT_PREFIXES[number >> 28 & LOW_14_BITS_MASK]
+        + varint(number >> 42)
+    )
 
 
 def decode_varint(encoded: bytes) -> int:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import deque
 from typing import Final
 
+from twistedetcd.raft.sizes import entries_payload_size
 from twistedetcd.raft.storage import MemoryStorage
 from twistedetcd.raft.types import NO_LIMIT, ConfState
 
@@ -67,7 +68,7 @@ class LogTrimmer:
         storage, runs = self._memory_storage, self._retained_batch_sizes
         first = runs[-1][0] + 1 if runs else storage.first_index()
         if first <= applied:
-            size = sum([len(entry.data) for entry in storage.entries(first, applied + 1, NO_LIMIT)])
+            size = entries_payload_size(storage.entries(first, applied + 1, NO_LIMIT))
             runs.append((applied, size))
             self._retained_bytes += size
         compact_index = 0
