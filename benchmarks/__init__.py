@@ -1,10 +1,8 @@
 """
-Benchmarks that compare twistedetcd with etcd on the same machine.
+Benchmarks that compare twistedetcd with etcd on the same machine; see ``python -m benchmarks --help``.
 
-``python -m benchmarks --help`` lists the options. `rows` defines the workloads, one per report
-row. `session` starts the servers, `measure` runs and validates a workload, and `report` formats the results.
-`load` drives ``h2load`` and the custom load generators. `raft` is a separate in-process microbenchmark of the
-Raft core. `go_client` runs the `workloads` of etcd's own ``benchmark`` program, and `chart` draws them.
+`workloads` has the measurements, `harness` runs the servers, and `client` calls them. `rows` resolves
+``--rows``, and `report` and `chart` format the saved `results`. The other modules are separate benchmarks.
 
-Every response must be validated, and neither server may get a performance setting that the other does not.
+Every run must be validated, and no server may get a performance setting that the others do not.
 """

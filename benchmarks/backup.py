@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import argparse
+import os
 import shlex
+import subprocess
 import sys
 import time
 from pathlib import Path
@@ -11,13 +13,12 @@ from random import randbytes
 from statistics import median
 from tempfile import TemporaryDirectory
 
-from benchmarks.messages import key
-from benchmarks.processes import BenchError, ChildProcesses, parse_stat
-from benchmarks.programs import our_program
-from benchmarks.servers import Server, start
+from benchmarks.client.messages import PUT, key
+from benchmarks.harness.processes import BenchError, ChildProcesses, parse_stat
+from benchmarks.harness.programs import our_program
+from benchmarks.harness.servers import Server, start
 from twistedetcd.pb.rpc_pb2 import PutRequest
 
-PUT = b"/etcdserverpb.KV/Put"
 BATCH = 50_000
 ROUNDS = 15
 SNAPSHOT_KEYS, SNAPSHOT_VALUE_BYTES = 800_000, 1200
@@ -35,7 +36,6 @@ def put_batch(server: Server, first: int = 0, value_bytes: int = 256) -> tuple[f
     stat = Path(f"/proc/{server.pid}/task/{server.pid}/stat")
     cpu, reactor = server.cpu_seconds(), parse_stat(stat.read_text())
     responses = server.client.call_each(PUT, requests, 500)
-    next(responses)  # all requests are framed by now
     started = time.perf_counter()
     list(responses)
     return time.perf_counter() - started, server.settle() - cpu, parse_stat(stat.read_text()) - reactor
@@ -67,22 +67,22 @@ def restore(children: ChildProcesses, home: Path) -> None:
     server = start(children, our_program(""), home)
     for first in range(0, SNAPSHOT_KEYS, BATCH):
         put_batch(server, first, SNAPSHOT_VALUE_BYTES)
-    children.end(server.pid)
+    server.stop()
     server = start_with_backups(children, home)
     for first in range(0, ENTRIES, BATCH):
         put_batch(server, first)
     revision = server.revision()
-    children.end(server.pid)
+    server.stop()
     [snapshot] = home.glob("backups/**/*.db")
     command = [_BIN / "twistedetcdutl", "backup", "restore", home / "backups", "--data-dir", home / "new"]
-    started = time.perf_counter()
-    [done] = children.finish([children.spawn(list(map(str, command)))])
-    if f"restored revision {revision} " not in done.text:
-        raise BenchError(done.text)
-    size = snapshot.stat().st_size / 1e9
-    print(
-        f"{size:.2f} GB and {ENTRIES:,} entries: {done.at - started:.0f} s, {done.cpu_seconds:.0f} s of CPU"
-    )
+    before = os.times()
+    done = subprocess.run(list(map(str, command)), capture_output=True, text=True, check=False)
+    after = os.times()
+    if f"restored revision {revision} " not in done.stdout + done.stderr:
+        raise BenchError(done.stdout + done.stderr)
+    cpu = after.children_user + after.children_system - before.children_user - before.children_system
+    size, seconds = snapshot.stat().st_size / 1e9, after.elapsed - before.elapsed
+    print(f"{size:.2f} GB and {ENTRIES:,} entries: {seconds:.0f} s, {cpu:.0f} s of CPU")
 
 
 def main() -> None:

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import argparse
-import json
 from collections.abc import Mapping
 from html import escape
 from itertools import cycle
 from math import ceil, floor, log2
-from pathlib import Path
+
+from benchmarks.results import GO_CLIENT, from_command_line
 
 WIDTH, LEFT, RIGHT, TOP, BAR, GAP = 760, 230, 50, 60, 11, 8  # pixels
 COLORS = ("#0072b2", "#e69f00", "#009e73", "#cc79a7")  # distinguishable with color blindness
@@ -59,14 +59,15 @@ def _text(x: float, y: float, text: str, anchor: str = "start", size: int = 12) 
 def main() -> None:
     """Print the chart of the report named on the command line."""
     parser = argparse.ArgumentParser(prog="python -m benchmarks.chart", description=TITLE)
-    parser.add_argument("report", type=Path, help="the --json file of a run with BENCHMARK set")
-    try:
-        rows = json.loads(parser.parse_args().report.read_text()).get("workloads")
-    except (OSError, ValueError) as error:
-        parser.error(f"cannot read the report: {error}")
-    if not rows or any(row["problems"] for row in rows):
+    results = from_command_line(parser)
+    ratios = {
+        row.title: {name: row.ratio(name) or 0.0 for name in results.baselines}
+        for row in results.rows
+        if row.group == GO_CLIENT
+    }
+    if not ratios or not all(all(row.values()) for row in ratios.values()):
         parser.error("the report has no workloads of etcd's benchmark program, or an invalid one")
-    print(chart({row["work"]: row["ratios"] for row in rows}))
+    print(chart(ratios))
 
 
 if __name__ == "__main__":

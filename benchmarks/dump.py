@@ -9,14 +9,9 @@ import sys
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
-from benchmarks.processes import BenchError, ChildProcesses
-from benchmarks.programs import our_program
-from benchmarks.servers import start
-from twistedetcd import sync
-from twistedetcd.client.txn import put
-
-PUTS_PER_TXN = 100
-VALUE = b"v" * 256
+from benchmarks.harness.processes import BenchError, ChildProcesses
+from benchmarks.harness.programs import our_program
+from benchmarks.harness.servers import start
 
 
 def peak_mib(command: list[str], keys: int) -> float:
@@ -35,20 +30,15 @@ def main() -> None:
     parser.add_argument("--keys", type=int, default=1_000_000, help="number of keys")
     keys = parser.parse_args().keys
     with TemporaryDirectory() as directory, ChildProcesses() as children:
-        server = start(
-            children, our_program(str(Path(sys.executable).with_name("twistedetcd")), {}), Path(directory)
-        )
-        with sync.connect(server.url(""), call_seconds=60) as client:
-            for first in range(0, keys, PUTS_PER_TXN):
-                numbers = range(first, min(keys, first + PUTS_PER_TXN))
-                client.txn([], [put(f"/dump/{number:09}", VALUE) for number in numbers])
+        server = start(children, our_program(""), Path(directory))
+        server.load(keys)
         ctl = [str(Path(sys.executable).with_name("twistedetcdctl")), f"--endpoints={server.url('')}"]
         print(
-            f"twistedetcdctl dump: {peak_mib([*ctl, 'dump', '/dump/', '--prefix'], keys):.0f} MiB", flush=True
+            f"twistedetcdctl dump: {peak_mib([*ctl, 'dump', 'bench/', '--prefix'], keys):.0f} MiB", flush=True
         )
         snapshot = str(Path(directory, "snapshot.db"))
         subprocess.run([*ctl, "snapshot", "save", snapshot], check=True, capture_output=True)
-        utl = [str(Path(sys.executable).with_name("twistedetcdutl")), "dump", snapshot, "/dump/", "--prefix"]
+        utl = [str(Path(sys.executable).with_name("twistedetcdutl")), "dump", snapshot, "bench/", "--prefix"]
         print(f"twistedetcdutl dump: {peak_mib(utl, keys):.0f} MiB")
 
 

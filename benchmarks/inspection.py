@@ -15,10 +15,10 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from urllib.request import urlopen
 
-from benchmarks.processes import BenchError, ChildProcesses
-from benchmarks.programs import our_program
-from benchmarks.servers import Server, start
-from benchmarks.turns import FILE_VARIABLE
+from benchmarks.harness.processes import BenchError, ChildProcesses, memory_mib
+from benchmarks.harness.programs import our_program
+from benchmarks.harness.reactor_timer import FILE_VARIABLE
+from benchmarks.harness.servers import Server, start
 from twistedetcd import sync
 from twistedetcd.client.txn import prefix, put
 
@@ -26,11 +26,6 @@ PREFIXES = 10
 PUTS_PER_TXN = 100
 VALUE = bytes(256)
 CLIENTS = 10_000
-
-
-def heap_mib(server: Server) -> float:
-    """Return the server's resident memory without the backend's mapped file."""
-    return int(Path(f"/proc/{server.pid}/status").read_text().split("RssAnon:")[1].split()[0]) / 1024
 
 
 def longest_iteration_ms(server: Server, timings_file: Path) -> float:
@@ -57,12 +52,12 @@ def run(server: Server, client: sync.Client, timings_file: Path, keys: int) -> N
     def measure(name: str, operation: Callable[..., object], *arguments: object) -> None:
         cpu = server.settle()
         longest_iteration_ms(server, timings_file)
-        heap, started = heap_mib(server), time.monotonic()
+        heap, started = memory_mib(server.pid, "RssAnon"), time.monotonic()
         operation(*arguments)
         seconds, turn = time.monotonic() - started, longest_iteration_ms(server, timings_file)
-        cpu = server.cpu_seconds() - cpu
+        cpu, growth = server.cpu_seconds() - cpu, memory_mib(server.pid, "RssAnon") - heap
         print(
-            f"| {name} | {seconds:.2f} | {cpu:.2f} | {turn:.0f} | {heap_mib(server) - heap:+.0f} |",
+            f"| {name} | {seconds:.2f} | {cpu:.2f} | {turn:.0f} | {growth:+.0f} |",
             flush=True,
         )
 
@@ -101,7 +96,8 @@ def main() -> None:
     with TemporaryDirectory() as directory, ChildProcesses() as children:
         timings_file = Path(directory, "turns")
         program = our_program(
-            f"{shlex.quote(sys.executable)} -m benchmarks.turns", {FILE_VARIABLE: str(timings_file)}
+            f"{shlex.quote(sys.executable)} -m benchmarks.harness.reactor_timer",
+            {FILE_VARIABLE: str(timings_file)},
         )
         server = start(children, program, Path(directory))
         with sync.connect(server.url(""), call_seconds=60) as client:

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import argparse
 import os
+import shutil
 import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -20,15 +21,14 @@ from pathlib import Path
 from statistics import median
 from tempfile import TemporaryDirectory
 
-from benchmarks import messages
-from benchmarks.blocking import Client
-from benchmarks.clusters import MEMBERS, Cluster
-from benchmarks.inbox import CallError, ServerFaultError
-from benchmarks.processes import BenchError, ChildProcesses
-from benchmarks.programs import Program, by_version, etcd_program, find_etcds, find_h2load, our_program
-from benchmarks.rows import GRANT, KEEP_ALIVE, PUT, RANGE
-from benchmarks.servers import Server, start
-from twistedetcd.pb.rpc_pb2 import LeaseKeepAliveRequest, RangeRequest
+from benchmarks.client import messages
+from benchmarks.client.blocking import Client
+from benchmarks.client.codec import CallError
+from benchmarks.client.messages import GRANT, KEEP_ALIVE, PUT, RANGE
+from benchmarks.harness.processes import BenchError, ChildProcesses
+from benchmarks.harness.programs import Program, etcd_program, find_etcds, our_program, with_distinct_names
+from benchmarks.harness.servers import SERVER_ERRORS, Server, start, start_cluster
+from twistedetcd.pb.rpc_pb2 import LeaseGrantRequest, LeaseKeepAliveRequest, RangeRequest
 from twistedetcd.protocols.grpc.calls import message_prefix
 
 WRITERS = 8
@@ -56,14 +56,14 @@ def slowed(program: Program, disk: str) -> Program:
     return replace(program, argv=lambda member_config: [*strace, *program.argv(member_config)])
 
 
-def _probe(port: int, end: float, probe: tuple[str, bytes]) -> str:
+def _probe(port: int, end: float, probe: tuple[bytes, bytes]) -> str:
     """Repeat a request until ``end``; return its median and worst latency, and the number of failures."""
     times: list[float] = []
     failed = 0
     with closing(Client(port)) as client:
         while (started := time.monotonic()) < end or not times:
             try:
-                client.call(probe[0].encode(), probe[1])
+                client.call(probe[0], probe[1])
             except CallError:
                 failed += 1
             times.append(1000 * (time.monotonic() - started))
@@ -74,27 +74,24 @@ def _probe(port: int, end: float, probe: tuple[str, bytes]) -> str:
 def _revision(server: Server) -> int:
     """Return the store revision without waiting for the disk."""
     path, request = PROBES["Serializable get"]
-    return messages.revision_of(server.client.call(path.encode(), request))
+    return messages.revision_of(server.client.call(path, request))
 
 
 def measure(program: Program, members: int, warm_up: float, seconds: float) -> list[str]:
     """Return the table cells for one server: puts per second, then the latency of each probe."""
     with TemporaryDirectory(prefix="twistedetcd-bench-") as name, ChildProcesses() as children:
-        if members == 1:
-            server = start(children, program, Path(name))
-        else:
-            server = Cluster(children, program, Path(name)).server(is_leader=True)
-        server.client.call(GRANT.encode(), messages.grant(b"", LEASE))
+        server = (start if members == 1 else start_cluster)(children, program, Path(name))
+        server.client.call(GRANT, LeaseGrantRequest(ID=LEASE, TTL=3600).SerializeToString())
         body, put = Path(name, "body"), messages.put(KEY)
         body.write_bytes(message_prefix(len(put)) + put)
-        load = [find_h2load(), "-D", "1h", "-c", str(WRITERS), "-H", "content-type: application/grpc"]
-        children.spawn([*load, "-H", "te: trailers", "-d", str(body), server.url(PUT)])
+        load = ["h2load", "-D", "1h", "-c", str(WRITERS), "-H", "content-type: application/grpc"]
+        children.spawn([*load, "-H", "te: trailers", "-d", str(body), server.url(PUT.decode())])
         time.sleep(warm_up)
         revision, started = _revision(server), time.monotonic()
         with ThreadPoolExecutor(len(PROBES)) as threads:
             cells = list(threads.map(partial(_probe, server.port, started + seconds), PROBES.values()))
         rate = (_revision(server) - revision) / (time.monotonic() - started)
-        return [f"{rate:,.0f}" + (" (new leader)" if server.problem() else ""), *cells]
+        return [f"{rate:,.0f}" + (" (new leader)" if server.leader_term() is None else ""), *cells]
 
 
 def main() -> None:
@@ -103,17 +100,19 @@ def main() -> None:
     parser.add_argument("--disks", nargs="+", choices=DISKS, default=DISKS, help="fsync delays (all)")
     parser.add_argument("--seconds", type=float, default=4.0, help="duration of each measurement (4)")
     options = parser.parse_args()
-    programs = {"twistedetcd": our_program(""), **by_version(map(etcd_program, find_etcds(os.environ)))}
+    if shutil.which("h2load") is None:
+        raise BenchError("h2load was not found: install the Debian package nghttp2-client.")
+    programs = with_distinct_names([our_program(""), *map(etcd_program, find_etcds(os.environ))])
     print("Latencies are median; worst, in ms.\n")
     print(f"| Members | fsync | Server | Puts/s | {' | '.join(PROBES)} |\n|--:|---|---|--:|--:|--:|--:|")
-    for members, disk, name in product((1, MEMBERS), options.disks, programs):
+    for members, disk, program in product((1, 3), options.disks, programs):
         warm_up = STALL_WARM_UP_SECONDS if disk == "stalls" else WARM_UP_SECONDS
-        cells = measure(slowed(programs[name], disk), members, warm_up, options.seconds)
-        print(f"| {members} | {disk} | {name} | {' | '.join(cells)} |", flush=True)
+        cells = measure(slowed(program, disk), members, warm_up, options.seconds)
+        print(f"| {members} | {disk} | {program.name} | {' | '.join(cells)} |", flush=True)
 
 
 if __name__ == "__main__":
     try:
         main()
-    except (BenchError, OSError, CallError, ServerFaultError) as error:
+    except (BenchError, *SERVER_ERRORS) as error:
         sys.exit(f"The benchmark was aborted: {error}")

@@ -6,15 +6,14 @@ import socket
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from benchmarks import blocking
-from benchmarks.blocking import Client
-from benchmarks.inbox import CallError, ServerFaultError
+from benchmarks.client import blocking
+from benchmarks.client.blocking import Client
+from benchmarks.client.codec import CallError, ServerFaultError
 from twistedetcd.protocols.http2.framing import (
     DATA,
     END_HEADERS,
     END_STREAM,
     HEADERS,
-    WINDOW_MAX,
     WINDOW_UPDATE,
     frame,
 )
@@ -38,19 +37,20 @@ def message(text: bytes) -> bytes:
 class CallTests(SynchronousTestCase):
     """Several calls may be in flight on one connection."""
 
-    def test_responses_arrive_in_server_order_with_their_stream_ids(self) -> None:
+    def test_requests_beyond_the_connection_window_wait_for_a_window_update(self) -> None:
         ours, server = socket.socketpair()
         self.addCleanup(server.close)
-        self.patch(blocking, "_open_socket", lambda host, port, seconds: ours)
+        self.patch(blocking, "_open_socket", lambda port, seconds: ours)
         client = Client(2379)
         self.addCleanup(client.close)
-        self.assertEqual([1, 3], list(client.begin_each(b"/a/b", [b"one", b"two"])))
-        self.assertEqual([5], list(client.begin_each(b"/a/b", [b"three"])))
-        end = encode([(b":status", b"200"), (b"grpc-status", b"0")])
-        server.sendall(b"".join(frame(HEADERS, END_HEADERS | END_STREAM, number, end) for number in (5, 1)))
-        self.assertEqual([5, 1], [response.stream_id for response in client.responses()])
+        responses = client.call_each(b"/a/b", [b"x" * 40_000, b"y" * 40_000])
+        server.sendall(RESPONSE_HEADERS + frame(DATA, 0, 1, message(b"one")) + trailers(b"0"))
+        self.assertEqual(b"one", next(responses))
+        self.assertNotIn(b"yyy", server.recv(1 << 17))
+        server.sendall(frame(WINDOW_UPDATE, 0, 0, (40_000).to_bytes(4, "big")))
         server.shutdown(socket.SHUT_WR)
-        self.assertRaises(ServerFaultError, client.responses)
+        self.assertRaises(ServerFaultError, next, responses)
+        self.assertIn(b"yyy", server.recv(1 << 17))
 
 
 class StreamTests(SynchronousTestCase):
@@ -59,7 +59,7 @@ class StreamTests(SynchronousTestCase):
     def setUp(self) -> None:
         ours, self.server = socket.socketpair()
         self.addCleanup(self.server.close)
-        self.patch(blocking, "_open_socket", lambda host, port, seconds: ours)
+        self.patch(blocking, "_open_socket", lambda port, seconds: ours)
         self.client = Client(2379)
         self.addCleanup(self.client.close)
         self.stream = self.client.stream(b"/a/b", b"request")
@@ -71,22 +71,8 @@ class StreamTests(SynchronousTestCase):
         )
         self.assertEqual([b"one", b"", b"three"], list(self.stream))
 
-    def test_receive_timeout_returns_no_messages_and_can_be_retried(self) -> None:
-        self.assertEqual([], self.stream.receive(0.001))
-        self.server.sendall(RESPONSE_HEADERS + frame(DATA, 0, 1, message(b"late")))
-        self.assertEqual([b"late"], self.stream.receive(5.0))
-        self.assertFalse(self.stream.ended)
-
     def test_error_status_and_closed_connection_raise_errors(self) -> None:
         self.server.sendall(RESPONSE_HEADERS + trailers(b"14", b"no%20leader"))
         self.assertIn("no leader", str(self.assertRaises(CallError, list, self.stream)))
         self.server.shutdown(socket.SHUT_WR)
         self.assertRaises(ServerFaultError, self.stream.receive)
-
-    def test_stream_sends_window_updates_for_consumed_data(self) -> None:
-        self.stream._consumed_bytes = WINDOW_MAX // 4
-        self.server.recv(1 << 16)
-        self.server.sendall(RESPONSE_HEADERS + frame(DATA, 0, 1, message(b"x")))
-        self.assertEqual([b"x"], self.stream.receive())
-        more = (WINDOW_MAX // 4 + 6).to_bytes(4, "big")
-        self.assertIn(frame(WINDOW_UPDATE, 0, 1, more), self.server.recv(1 << 16))

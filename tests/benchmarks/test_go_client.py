@@ -1,22 +1,18 @@
-"""The driver of etcd's benchmark program, its report and chart, and the exit status of invalid runs."""
+"""The driver of etcd's benchmark program, and the chart of its results."""
 
-import io
-import os
-import sys
 from pathlib import Path
+from subprocess import CompletedProcess
 from unittest import mock
 from xml.etree import ElementTree
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from benchmarks import __main__ as command
-from benchmarks import chart, programs, report, rows
-from benchmarks.certificate import Certificate
-from benchmarks.go_client import OURS, Sample, WorkloadResult, find_benchmark, parse_summary, validate
-from benchmarks.measure import Bench, Run
-from benchmarks.processes import BenchError
-from benchmarks.watching import WatchResult
-from benchmarks.workloads import WORKLOADS
+from benchmarks import chart
+from benchmarks.harness import programs
+from benchmarks.harness.certificate import Certificate
+from benchmarks.harness.processes import BenchError
+from benchmarks.workloads import go_client
+from benchmarks.workloads.go_client import WORKLOADS, parse_summary, validate
 
 ERRORS = "\nError distribution:\n  [7]\tetcdserver: request timed out\n"
 SUMMARY = (
@@ -35,24 +31,28 @@ class GoClientTests(SynchronousTestCase):
         found = [len(validate(WORKLOADS[0], 5, *counts)) for counts in ((5, 5), (4, 5), (5, 4))]
         self.assertEqual([0, 1, 1], found)
 
-    def test_benchmark_environment_variable_selects_go_workloads_unless_the_rows_flag_is_given(self):
-        for tool, names, counts in (
-            ("b", "", (18, 0)),
-            ("b", "STM,p1", (1, 1)),
-            ("", "", (0, len(rows.ROWS))),
-        ):
-            options = command.parser().parse_args(["--rows", names])
-            with mock.patch.dict(os.environ, BENCHMARK=tool):
-                command.resolve_options(options)
-            chosen = rows.select_among(WORKLOADS, options.rows), rows.select(options.rows)
-            self.assertEqual(counts, tuple(map(len, chosen)))
-        self.assertRaises(BenchError, find_benchmark, {})
+    def run_on_cluster(self, name, terms):
+        """Run a workload, starting from a follower, and return the command. The leader reports ``terms``."""
+        follower, leader = (mock.Mock(**{"url.return_value": url}) for url in ("follower", "leader"))
+        follower.configure_mock(peers=[leader], **{"leader_term.return_value": None})
+        leader.configure_mock(peers=[follower], **{"cpu_seconds.return_value": 0, "settle.return_value": 1})
+        leader.config.certificate, leader.leader_term.side_effect = None, terms
+        leader.revision.side_effect = [1, 201]
+        [workload] = (workload for workload in WORKLOADS if workload.name == name)
+        with mock.patch("subprocess.run", return_value=CompletedProcess([], 0, SUMMARY)) as run:
+            go_client._measure("benchmark", workload, 200, follower)
+        return run.call_args.args[0]
 
-    def test_reported_ratio_is_the_median_of_per_round_ratios(self):
-        rates = {OURS: (10, 20, 90), "etcd": (5, 40, 30)}
-        samples = {name: [Sample(rate, 1, 2, 3) for rate in each] for name, each in rates.items()}
-        table = report.workload_table([WorkloadResult(WORKLOADS[0], samples)])
-        self.assertRegex(table, r"Put, 1 client +\| 2.00 +\| 20 / 30")
+    def test_only_the_single_client_cluster_workload_is_restricted_to_the_leader(self):
+        command = self.run_on_cluster("cluster-put-1", [2, 2, 2])
+        self.assertIn("--endpoints=leader", command)
+        self.assertNotIn("--target-leader", command)
+        self.assertIn("--endpoints=leader,follower", self.run_on_cluster("cluster-put-1000", [2, 2, 2]))
+
+    def test_election_during_a_run_invalidates_it(self):
+        for after in (None, 4):
+            error = self.assertRaises(BenchError, self.run_on_cluster, "cluster-put-1", [2, 2, after])
+            self.assertIn("leader changed", str(error))
 
     def test_etcd_with_tls_gets_a_separate_http_port_if_supported(self):
         flag, member_config = (
@@ -74,20 +74,3 @@ class GoClientTests(SynchronousTestCase):
         ]
         _, loss, gain = bars
         self.assertEqual((sum(loss), loss[1]), gain)
-
-
-class InvalidRunTests(SynchronousTestCase):
-    def test_benchmark_exits_with_status_1_if_a_watch_result_is_invalid(self):
-        self.patch(sys, "stdout", io.StringIO())
-        for name, value in (("find_h2load", ""), ("first_line", ""), ("find_etcds", []), ("host_info", {})):
-            self.patch(command, name, mock.Mock(return_value=value))
-        for problems in ([], ["ours: generator"]):
-            result = WatchResult(rows.FANOUT, [1.0], [2.0], problems=problems)
-            with mock.patch.object(command.Session, "watching", return_value=[result]):
-                self.assertEqual(len(problems), command.main(["--rows=P10"]))
-
-    def test_backend_comparison_reports_no_rate_for_an_invalid_run(self):
-        server = mock.Mock()
-        bench = Bench(None, "", Path(), server, server, 1, 1.0, 0.0, 10, print)
-        self.patch(Bench, "run", lambda *_: Run(10, 1.0, 1.0, 0.1, 0.1, ("0 of 10 requests succeeded",)))
-        self.assertRaises(BenchError, bench.rate, rows.ROWS[0], server)

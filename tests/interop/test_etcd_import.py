@@ -10,7 +10,7 @@ from typing import Any
 import grpc  # type: ignore[import-untyped]
 from twisted.trial.unittest import SynchronousTestCase
 
-from benchmarks.blocking import Client
+from benchmarks.client.blocking import Client
 from tests.interop.servers import (
     Server,
     call,

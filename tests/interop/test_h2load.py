@@ -1,4 +1,4 @@
-"""The load generator that the benchmark uses: another HTTP/2 implementation, with many streams at once."""
+"""The load generator h2load: another HTTP/2 implementation, with many streams at once."""
 
 from __future__ import annotations
 
@@ -8,7 +8,6 @@ from pathlib import Path
 
 from twisted.trial.unittest import SkipTest, SynchronousTestCase
 
-from benchmarks.load import parse_h2load
 from tests.interop.servers import our_server
 from twistedetcd.pb.rpc_pb2 import PutRequest, RangeRequest
 
@@ -35,7 +34,7 @@ class H2LoadTests(SynchronousTestCase):
         command += ["-H", "content-type: application/grpc", "-H", "te: trailers"]
         command += [f"http://127.0.0.1:{server.port}{PUT}"]
         output = subprocess.run(command, capture_output=True, text=True, check=True).stdout
-        self.assertEqual(REQUESTS, parse_h2load(output).succeeded, output)
+        self.assertIn(f" {REQUESTS} succeeded,", output)
         response = server.call(RANGE, RangeRequest(key=b"k"))
         self.assertEqual(before + REQUESTS, response.header.revision)
         self.assertEqual(REQUESTS, response.kvs[0].version)

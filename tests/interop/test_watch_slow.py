@@ -10,7 +10,7 @@ from pathlib import Path
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from benchmarks.inbox import request_headers
+from benchmarks.client.codec import request_headers
 from tests.interop.requests import KV
 from tests.interop.servers import Server, our_server
 from tests.interop.watch_scripts import WATCH, Stream

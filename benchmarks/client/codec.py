@@ -182,11 +182,9 @@ class ResponseParser:
             raise ServerFaultError(f"unexpected frame of type {kind} with flags {flags}")
 
 
-def request_headers(
-    path: bytes, authority: bytes, token: bytes = b"", scheme: bytes = b"http"
-) -> list[Header]:
-    """Return the request headers that grpc-go sends, in the same order, followed by any auth token."""
-    headers = [
+def request_headers(path: bytes, authority: bytes, scheme: bytes = b"http") -> list[Header]:
+    """Return the request headers that grpc-go sends, in the same order."""
+    return [
         (b":method", b"POST"),
         (b":scheme", scheme),
         (b":path", path),
@@ -195,7 +193,6 @@ def request_headers(
         (b"user-agent", b"grpc-go/1.59.0"),
         (b"te", b"trailers"),
     ]
-    return [*headers, (b"token", token)] if token else headers
 
 
 def request_frames(stream_id: int, block: bytes, message: bytes) -> bytes:

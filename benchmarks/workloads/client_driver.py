@@ -1,7 +1,7 @@
 """
 Measure the throughput of one Python etcd client library.
 
-    python callers.py CLIENT HOST:PORT SECONDS
+    python client_driver.py CLIENT HOST:PORT SECONDS
 
 This file runs as a script in the client's own virtual environment, because third-party clients have
 conflicting dependencies. It prints calls/s as a JSON list: sequential gets, 500 concurrent gets, sequential

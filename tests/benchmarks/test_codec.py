@@ -4,7 +4,13 @@ from __future__ import annotations
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from benchmarks.inbox import Response, ResponseParser, ServerFaultError, request_frames, request_headers
+from benchmarks.client.codec import (
+    Response,
+    ResponseParser,
+    ServerFaultError,
+    request_frames,
+    request_headers,
+)
 from twistedetcd.protocols.http2.framing import (
     ACK,
     DATA,

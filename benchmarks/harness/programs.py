@@ -10,14 +10,14 @@ import socket
 import subprocess
 import sys
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import NamedTuple
 
-from benchmarks.certificate import Certificate
-from benchmarks.processes import BenchError
-from twistedetcd import __version__
+from benchmarks.harness.certificate import Certificate
+from benchmarks.harness.processes import BenchError
 
+OURS = "twistedetcd"
 VERSION_SECONDS_MAX = 10.0
 # Keeps etcd from reaching its default quota in long runs; it does not affect speed.
 _ETCD_ONLY = "--quota-backend-bytes=8589934592"
@@ -64,29 +64,6 @@ def _packaged_etcd() -> str | None:
         if os.access(program, os.X_OK):
             return str(program)
     return None
-
-
-def find_h2load() -> str:
-    """
-    Return the path of ``h2load``.
-
-    Raises:
-        BenchError: It is not installed.
-    """
-    found = shutil.which("h2load")
-    if found is None:
-        raise BenchError("h2load was not found: install the Debian package nghttp2-client.")
-    return found
-
-
-def first_line(command: Sequence[str]) -> str:
-    """
-    Return the first line that a program prints about its version.
-
-    Raises:
-        BenchError: It cannot be run.
-    """
-    return (_output(command).splitlines() or ["unknown"])[0].strip()
 
 
 def _output(command: Sequence[str]) -> str:
@@ -142,14 +119,12 @@ class Program:
     A server implementation to benchmark.
 
     Attributes:
-        name: ``etcd`` or ``ours``.
-        version: Its version.
+        name: Its label in reports, and the name of its data directory.
         argv: Returns the command line that starts a member.
         extra_environment: Additional environment variables.
     """
 
     name: str
-    version: str
     argv: Callable[[MemberConfig], list[str]]
     extra_environment: Mapping[str, str] = field(default_factory=dict)
 
@@ -161,7 +136,7 @@ def etcd_program(program: str) -> Program:
     Raises:
         BenchError: It cannot be run.
     """
-    version = first_line([program, "--version"]).removeprefix("etcd Version: ")
+    version = _output([program, "--version"]).partition("\n")[0].removeprefix("etcd Version: ")
 
     def argv(member_config: MemberConfig) -> list[str]:
         command = [program, *flags(member_config), _ETCD_ONLY]
@@ -173,39 +148,34 @@ def etcd_program(program: str) -> Program:
             command.append(f"{_HTTP_URLS}=https://127.0.0.1:{port}")
         return command
 
-    return Program("etcd", f"{version} ({program})", argv)
+    return Program(f"etcd {version}", argv)
 
 
-def by_version(baselines: Iterable[Program]) -> dict[str, Program]:
-    """Name each baseline by its version, adding the path if that version occurred before."""
+def with_distinct_names(programs: Iterable[Program]) -> list[Program]:
+    """Return the programs, with a number appended to each name that occurred before."""
     named: dict[str, Program] = {}
-    for program in baselines:
-        full = f"etcd {program.version}" if program.version[:1].isdigit() else program.version
-        short = full.partition(" (")[0]
-        named[full if short in named else short] = program
-    return named
+    for number, program in enumerate(programs, 1):
+        name = f"{program.name} ({number})" if program.name in named else program.name
+        named[name] = replace(program, name=name)
+    return list(named.values())
 
 
 def checkout_program(checkout: Path) -> Program:
     """
-    Return a twistedetcd checkout as the baseline program; the report labels it "etcd".
+    Return the `Program` for a source tree of twistedetcd, named after its directory.
 
-    Args:
-        checkout: The source tree, which runs with the dependencies installed here.
+    It runs in its own ``.venv`` if it has one, and otherwise with the dependencies installed here.
 
     Raises:
         BenchError: The directory is not a twistedetcd checkout.
     """
+    checkout = checkout.resolve()
     if not (checkout / "twistedetcd" / "tap.py").is_file():
         raise BenchError(f"{checkout} is not a checkout of twistedetcd.")
-    argv = [sys.executable, "-P", "-c", "from twistedetcd.tap import main; main()"]
-    extra_environment = {"PYTHONPATH": str(checkout.resolve())}
-    return Program(
-        "etcd",
-        f"twistedetcd in {checkout}",
-        lambda member_config: [*argv, *flags(member_config)],
-        extra_environment,
-    )
+    script = checkout / ".venv" / "bin" / "twistedetcd"
+    fallback = [sys.executable, "-P", "-c", "from twistedetcd.tap import main; main()"]
+    argv = [str(script)] if script.exists() else fallback
+    return Program(checkout.name, lambda config: [*argv, *flags(config)], {"PYTHONPATH": str(checkout)})
 
 
 def our_program(command: str, extra_environment: Mapping[str, str] | None = None) -> Program:
@@ -218,12 +188,7 @@ def our_program(command: str, extra_environment: Mapping[str, str] | None = None
             etcd's flags are appended.
         extra_environment: Additional environment variables.
     """
-    return Program(
-        "ours",
-        __version__,
-        lambda member_config: our_command(command, member_config),
-        extra_environment or {},
-    )
+    return Program(OURS, lambda config: our_command(command, config), extra_environment or {})
 
 
 def takes_flags(command: str) -> bool:

@@ -7,7 +7,7 @@ from threading import Thread
 from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
-from benchmarks.turns import TimedPoller
+from benchmarks.harness.reactor_timer import TimedPoller
 
 
 class TimedPollerTests(SynchronousTestCase):

@@ -1,5 +1,5 @@
 """
-``python -m benchmarks.turns FLAGS``: run a member and time its reactor iterations.
+``python -m benchmarks.harness.reactor_timer FLAGS``: run a member and time its reactor iterations.
 
 An iteration is the time between two polls, during which no new I/O is served. Fsyncs are timed separately
 because they depend on the disk. On SIGUSR2 the longest iteration and fsync since the previous signal are

@@ -1,0 +1,37 @@
+"""gRPC method paths and encoded requests. Keys are 18 bytes and values 256 bytes."""
+
+from __future__ import annotations
+
+import random
+
+from twistedetcd.pb import rpc_pb2
+
+PUT, RANGE, TXN, DELETE = (b"/etcdserverpb.KV/" + name for name in (b"Put", b"Range", b"Txn", b"DeleteRange"))
+GRANT, KEEP_ALIVE = (b"/etcdserverpb.Lease/Lease" + name for name in (b"Grant", b"KeepAlive"))
+STATUS, SNAPSHOT = (b"/etcdserverpb.Maintenance/" + name for name in (b"Status", b"Snapshot"))
+VALUE = random.Random(256).randbytes(256)
+FIRST_KEY, RANGE_END = b"bench/", b"bench0"
+"""The range that holds every `key`."""
+
+
+def key(number: int) -> bytes:
+    return b"bench/%012d" % number
+
+
+def put(name: bytes, value: bytes = VALUE) -> bytes:
+    return rpc_pb2.PutRequest(key=name, value=value).SerializeToString()
+
+
+def put_many(numbers: range, value: bytes) -> bytes:
+    """Return a transaction that puts the keys with these numbers."""
+    puts = [{"request_put": {"key": key(number), "value": value}} for number in numbers]
+    return rpc_pb2.TxnRequest(success=puts).SerializeToString()
+
+
+def range_one(name: bytes) -> bytes:
+    return rpc_pb2.RangeRequest(key=name).SerializeToString()
+
+
+def revision_of(response: bytes) -> int:
+    """Return the header revision of a serialized RangeResponse."""
+    return rpc_pb2.RangeResponse.FromString(response).header.revision

@@ -1,0 +1,1 @@
+"""Start, observe and stop the servers under test."""

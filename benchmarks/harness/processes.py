@@ -1,0 +1,95 @@
+"""Child process management, with cleanup and CPU accounting."""
+
+from __future__ import annotations
+
+import os
+import signal
+import subprocess
+import time
+from collections.abc import Mapping, Sequence
+from pathlib import Path
+from typing import IO
+
+SETTLE_SECONDS_MAX = 0.5
+SETTLE_STEP_SECONDS = 0.02
+_TICKS_PER_SECOND = os.sysconf("SC_CLK_TCK")
+
+
+class BenchError(Exception):
+    """The benchmark cannot run; the message is shown to the user."""
+
+
+class ChildProcesses:
+    """A context manager that tracks child processes and kills the remaining ones on exit."""
+
+    def __init__(self) -> None:
+        self._running: dict[int, subprocess.Popen[bytes]] = {}
+
+    def __enter__(self) -> ChildProcesses:
+        return self
+
+    def __exit__(self, *exception: object) -> None:
+        for process in self._running.values():
+            process.kill()
+        for process in self._running.values():
+            process.wait()
+        self._running.clear()
+
+    def spawn(
+        self,
+        command: Sequence[str],
+        stdout: int | IO[bytes] = subprocess.DEVNULL,
+        environment: Mapping[str, str] | None = None,
+    ) -> subprocess.Popen[bytes]:
+        """
+        Start a process with both its output streams redirected to ``stdout``.
+
+        Raises:
+            BenchError: It cannot be started.
+        """
+        try:
+            process = subprocess.Popen(
+                command, stdin=subprocess.DEVNULL, stdout=stdout, stderr=subprocess.STDOUT, env=environment
+            )
+        except OSError as error:
+            raise BenchError(f"{command[0]} cannot be started: {error}.") from error
+        self._running[process.pid] = process
+        return process
+
+    def end(self, pid: int, number: signal.Signals = signal.SIGTERM) -> None:
+        """Send a signal to a child and wait for it to exit."""
+        self._running[pid].send_signal(number)
+        self._running[pid].wait()
+        del self._running[pid]
+
+
+def cpu_seconds(*pids: int) -> float:
+    """Return the total CPU time of running processes, including threads that have exited."""
+    return sum(parse_stat(Path(f"/proc/{pid}/stat").read_text()) for pid in pids)
+
+
+def memory_mib(pid: int, field: str = "VmRSS") -> float:
+    """Return a field of ``/proc/PID/status``; ``RssAnon`` is the resident memory without mapped files."""
+    return int(Path(f"/proc/{pid}/status").read_text().split(f"{field}:")[1].split()[0]) / 1024
+
+
+def parse_stat(text: str) -> float:
+    """Parse CPU seconds from ``/proc/PID/stat``, whose second field may contain spaces and parentheses."""
+    fields = text[text.rindex(")") + 2 :].split()
+    return (int(fields[11]) + int(fields[12])) / _TICKS_PER_SECOND
+
+
+def settle(*pids: int) -> float:
+    """
+    Wait up to `SETTLE_SECONDS_MAX` for processes to become idle.
+
+    Returns:
+        Their total CPU time after the wait.
+    """
+    end = time.monotonic() + SETTLE_SECONDS_MAX
+    used, quiet = cpu_seconds(*pids), 0
+    while quiet < 2 and time.monotonic() < end:
+        time.sleep(SETTLE_STEP_SECONDS)
+        before, used = used, cpu_seconds(*pids)
+        quiet = quiet + 1 if used == before else 0
+    return used

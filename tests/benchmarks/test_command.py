@@ -1,0 +1,125 @@
+"""The benchmark command: options, row selection, saved results and reports."""
+
+import argparse
+import io
+import os
+import sys
+from pathlib import Path
+from unittest import mock
+
+from twisted.trial.unittest import SynchronousTestCase
+
+from benchmarks import __main__ as command
+from benchmarks import report, rows
+from benchmarks.harness.processes import BenchError
+from benchmarks.harness.programs import OURS, Program
+from benchmarks.harness.session import Group
+from benchmarks.results import GO_CLIENT, Result, Results, Row, from_command_line
+from tests.interop.servers import if_long
+
+CHECKOUT = Path(__file__).parents[2]
+RELEASED_ROWS = (
+    "P1 P2 P3 P4 P5 P6 P7 P8 P9 P10 P10C P11 P11T P12G P12K P13 P14 H1 H2 H3 H4 T1 T3 J1 J2 K1 K2 U1 U3 "
+    "X1 X2 X3 X4 L1 L2 L3 L4 L5 E1 B1 B2 W1 W2 F1 F1T S1 C1"
+)
+
+
+def select(names, has_benchmark=False):
+    return [row.name for row in rows.select(rows.groups(1, 1), names, has_benchmark)]
+
+
+def result(name, unit, ours, baseline):
+    samples = {
+        server: [dict.fromkeys(("value", "p50_ms", "p99_ms", "cpu_us"), value) for value in values]
+        for server, values in ((OURS, ours), ("etcd 1", baseline))
+    }
+    return Result(name, name, unit, GO_CLIENT, len(ours), samples)
+
+
+class SelectionTests(SynchronousTestCase):
+    def test_default_is_the_go_client_rows_if_benchmark_is_set_and_otherwise_the_rest(self):
+        self.assertEqual(18, len(select("", True)))
+        self.assertEqual(select("all"), select("", True) + select(""))
+
+    def test_rows_groups_and_aliases_are_selected_in_any_case_and_run_in_order(self):
+        self.assertEqual(["stm", "restart", "list-pods", "keys-only"], select("Kubernetes, b2,STM,"))
+
+    def test_each_released_name_selects_rows_or_names_an_existing_replacement(self):
+        for name in RELEASED_ROWS.split():
+            if name not in rows.ALIASES:
+                name = str(self.assertRaises(BenchError, select, name)).partition("closest one is ")[2][:-1]
+                self.assertTrue(name)
+            self.assertTrue(select(name))
+
+    def test_invalid_option_prints_one_line_and_exits_with_status_1(self):
+        for option in ("--rows=nothing", "--rounds=0", "--kills=-1", "--warm-up=-1", "--json=/no/such/file"):
+            self.patch(sys, "stderr", errors := io.StringIO())
+            self.assertEqual((1, 1), (command.main([option]), errors.getvalue().count("\n")))
+
+    def test_checkouts_are_labeled_by_name_and_join_etcd_only_if_the_variable_is_set(self):
+        self.patch(command, "etcd_program", lambda path: Program("etcd 1", list))
+        options = command.parser().parse_args([f"--against={CHECKOUT / 'tests/..'}"])
+        for variable, etcds in (("", []), (f"{sys.executable},sh", ["etcd 1", "etcd 1 (3)"])):
+            with mock.patch.dict(os.environ, ETCD=variable):
+                *names, checkout = (program.name for program in command.programs(options))
+            self.assertEqual([OURS, *etcds], names)
+            self.assertTrue(checkout.startswith(CHECKOUT.resolve().name))
+
+
+class ReportTests(SynchronousTestCase):
+    def test_ratio_is_that_of_the_two_medians_and_above_1_if_twistedetcd_is_better(self):
+        for unit, ratio in (("requests/s", 0.5), ("ms", 2)):
+            self.assertEqual(ratio, result("a", unit, (10, 20, 90), (5, 40, 45)).ratio("etcd 1"))
+
+    def test_geometric_mean_is_given_with_and_without_the_mixed_workload_unless_a_row_is_invalid(self):
+        measured = [result("a", "requests/s", [200], [100]), result("txn-mixed", "requests/s", [8], [1])]
+        results = Results({}, {}, ["etcd 1"], measured)
+        for text in ("| a | 2.00 | 200 / 100 |", "mean of 2 | 4.00 |", "without `txn-mixed` | 2.00 |"):
+            self.assertIn(text, report.markdown(results))
+        measured[1].problems["etcd 1"] = "lost puts"
+        for text in ("mean of 2 | n/a |", "`txn-mixed` is invalid for etcd 1: lost puts"):
+            self.assertIn(text, report.markdown(results))
+
+
+class RunTests(SynchronousTestCase):
+    def setUp(self):
+        self.path = self.mktemp()
+        self.patch(sys, "stdout", io.StringIO())
+        self.patch(sys, "stderr", io.StringIO())
+
+    def run_with(self, *outcomes):
+        """Run two rounds on three programs, whose measurements have these outcomes; return the status."""
+        row, measure = Row("a", "A", "ms"), mock.Mock(side_effect=outcomes)
+        group = Group("g", [row], lambda session: session.compare([row], session.programs, measure))
+        self.patch(rows, "groups", lambda *sizes: [group])
+        self.patch(command, "host_info", lambda directory: {})
+        self.patch(command, "programs", lambda _: [Program(name, list) for name in (OURS, "etcd 1", "old")])
+        return command.main(["--rows=a", "--rounds=2", f"--json={self.path}"])
+
+    def saved(self, *arguments):
+        return from_command_line(argparse.ArgumentParser(), [self.path, *arguments])
+
+    def test_order_rotates_and_an_interrupted_run_keeps_its_samples(self):
+        self.assertEqual(command.INTERRUPTED, self.run_with([1], [2], [3], [4], KeyboardInterrupt))
+        self.assertEqual([1, 3, 3], list(map(self.saved().rows[0].median, (OURS, "etcd 1", "old"))))
+        self.assertIn("only 1 of 2 rounds for old", report.markdown(self.saved()))
+
+    def test_failure_invalidates_only_that_server_and_sets_the_exit_status(self):
+        self.assertEqual(1, self.run_with([1], BenchError("wrong"), [3], [3], [1]))
+        [row] = self.saved().rows
+        self.assertEqual((None, 3), (row.ratio("etcd 1"), row.ratio("old")))
+
+    def test_baselines_are_selected_from_the_saved_results(self):
+        self.assertEqual(0, self.run_with(*[[1]] * 6))
+        self.assertEqual(["old", "etcd 1"], self.saved("--baselines=old,1").baselines)
+        self.assertRaises(SystemExit, self.saved, "--baselines=2")
+
+    @if_long
+    def test_rows_that_need_no_other_program_are_valid_on_real_members(self):
+        names = "bulk,kubernetes,large,watches,cluster,pipelined,backends"
+        with mock.patch.dict(os.environ, ETCD=""):
+            status = command.main(
+                ["--quick", f"--rows={names}", f"--against={CHECKOUT}", f"--json={self.path}"]
+            )
+        self.assertEqual(0, status, sys.stderr.getvalue())
+        self.assertEqual(select(names), [row.name for row in self.saved().rows])
