@@ -13,7 +13,8 @@ from unittest import mock
 import lmdb
 from twisted.trial.unittest import SynchronousTestCase
 
-from twistedetcd.backends.lmdb import RECORDS_PER_WRITE_CHUNK, LMDBBackend, LMDBFactory
+from twistedetcd.backends.lmdb import LMDBBackend, LMDBFactory
+from twistedetcd.backends.pacing import ITEMS_PER_PART
 from twistedetcd.errors import BackendError
 from twistedetcd.testing.backend import TEST_BUCKET_NAME, BackendKit
 
@@ -250,7 +251,7 @@ class LargeBatchTests(SynchronousTestCase):
     """A batch that is passed to LMDB in several parts."""
 
     def test_large_unordered_batch_applies_every_put_and_delete(self) -> None:
-        count = 2 * RECORDS_PER_WRITE_CHUNK + 5
+        count = 2 * ITEMS_PER_PART + 5
         numbers = [number * 7919 % count for number in range(count)]  # each once, in no order
         directory = self.mktemp()
         os.mkdir(directory)

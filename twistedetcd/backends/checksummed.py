@@ -5,11 +5,16 @@ from __future__ import annotations
 from collections.abc import Mapping
 from contextlib import closing
 from dataclasses import replace
+from operator import itemgetter
+from typing import cast
 
+from twistedetcd.backends.pacing import paced_parts
 from twistedetcd.backends.replaceable import ReplaceableBackend
 from twistedetcd.interfaces import Batch, IBackend, IReadTransaction
-from twistedetcd.record_checksum import Position, RecordChecksum, read_position, verify_store
+from twistedetcd.record_checksum import Pair, Position, RecordChecksum, read_position, verify_store
 from twistedetcd.schema import INSTALLING_SNAPSHOT_INDEX, KEY, META, RECORD_CHECKSUM
+
+_key_of = itemgetter(0)
 
 
 class ChecksummedBackend(ReplaceableBackend):
@@ -63,17 +68,9 @@ def _add_changes(
     checksum: RecordChecksum, view: IReadTransaction, bucket: bytes, values: Mapping[bytes, bytes | None]
 ) -> None:
     """Add the records that a batch writes to a bucket, and subtract those that it overwrites or deletes."""
-    # Most batches only append revisions. Confirming that once saves a lookup and a Python loop per put.
-    if (
-        bucket == KEY
-        and isinstance(values, dict)
-        and values
-        and all(values.values())
-        and next(view.range(KEY, min(values), None), None) is None
-    ):
-        checksum.add(bucket, values.items())
-        return
-    checksum.add(
-        bucket, ((key, old) for key in values if (old := view.get(bucket, key)) is not None), sign=-1
-    )
-    checksum.add(bucket, ((key, value) for key, value in values.items() if value is not None))
+    for part in paced_parts(values.items()):
+        # Most batches only append revisions. Confirming that once per part saves a lookup per record.
+        if bucket != KEY or next(view.range(KEY, min(map(_key_of, part)), None), None) is not None:
+            replaced = ((key, old) for key, _ in part if (old := view.get(bucket, key)) is not None)
+            checksum.add(bucket, replaced, sign=-1)
+        checksum.add(bucket, cast("list[Pair]", [item for item in part if item[1] is not None]))

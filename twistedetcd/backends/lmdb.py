@@ -15,7 +15,6 @@ import sys
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import ExitStack
 from functools import cache
-from itertools import islice
 from typing import Any, ClassVar, NamedTuple
 
 import lmdb
@@ -23,13 +22,13 @@ from twisted.plugin import IPlugin
 from zope.interface import implementer
 
 from twistedetcd.backends.locking import LOCK_FILE, locked
+from twistedetcd.backends.pacing import paced_parts
 from twistedetcd.errors import BackendError
 from twistedetcd.files.store_directory import DATABASE_FILE
 from twistedetcd.interfaces import Batch, IBackend, IBackendFactory, IReadTransaction, PluginOption
 
 DEFAULT_MAP_BYTES = 1 << 40  # address space, not memory: 1 TiB
 MAP_BYTES_MIN = 1 << 20
-RECORDS_PER_WRITE_CHUNK = 10_000  # sorting or freeing more records at once would hold the GIL too long
 _BUCKETS_MAX = 64
 _READERS_MAX = 126
 _READER_TABLE_BYTES = 8192  # size of the reader table; LMDB extends the file if necessary
@@ -271,10 +270,9 @@ class LMDBBackend:
     def _write_bucket(
         transaction: lmdb.Transaction, database: lmdb._Database, values: Mapping[bytes, bytes | None]
     ) -> None:
-        items = iter(values.items())
         with transaction.cursor(database) as cursor:
-            while chunk := list(islice(items, RECORDS_PER_WRITE_CHUNK)):
-                written = [(key, value) for key, value in chunk if value is not None]
+            for chunk in paced_parts(values.items()):
+                written: list[Any] = [item for item in chunk if item[1] is not None]
                 if written:
                     # New revisions sort after existing ones, and append mode fills pages completely.
                     written.sort()

@@ -1,0 +1,29 @@
+"""The pauses of the backend's writer thread."""
+
+from __future__ import annotations
+
+from twisted.internet.task import Clock
+from twisted.trial.unittest import SynchronousTestCase
+
+from twistedetcd.backends import pacing
+from twistedetcd.backends.pacing import ITEMS_PER_PART, WORK_SECONDS_MIN, paced_parts
+
+
+class PacingTests(SynchronousTestCase):
+    def count_pauses(self, items: int, pause_seconds: float) -> int:
+        """Process items, taking a little over `WORK_SECONDS_MIN` per part, and count the pauses."""
+        clock, pauses, seen = Clock(), list[None](), list[int]()
+        self.patch(pacing, "perf_counter", clock.seconds)
+        self.patch(pacing, "sleep", lambda _: pauses.append(clock.advance(pause_seconds)))
+        for part in paced_parts(range(items)):
+            seen += part
+            clock.advance(1.01 * WORK_SECONDS_MIN)
+        self.assertEqual(list(range(items)), seen)
+        return len(pauses)
+
+    def test_writer_pauses_only_between_parts(self) -> None:
+        for items, pauses in ((0, 0), (ITEMS_PER_PART, 0), (ITEMS_PER_PART + 1, 1), (9 * ITEMS_PER_PART, 8)):
+            self.assertEqual(pauses, self.count_pauses(items, 0))
+
+    def test_writer_works_for_as_long_as_its_last_pause_took(self) -> None:
+        self.assertEqual(4, self.count_pauses(200 * ITEMS_PER_PART, 50 * WORK_SECONDS_MIN))

@@ -1,0 +1,38 @@
+"""
+Paces the backend's writer thread, so that a large commit does not delay requests.
+
+The reactor thread releases the GIL for every system call, several times per request.  Python lets a busy
+thread keep it for 5 ms each time, so the writer pauses much sooner of its own accord.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from itertools import islice
+from time import perf_counter, sleep
+from typing import TypeVar
+
+ITEMS_PER_PART = 250
+"""Processing this many small records takes about `WORK_SECONDS_MIN`."""
+WORK_SECONDS_MIN = 0.0001
+_PAUSE_SECONDS = 0.00002  # releasing the GIL is not enough: the waiting thread needs time to wake up
+
+ItemT = TypeVar("ItemT")
+
+
+def paced_parts(items: Iterable[ItemT]) -> Iterator[list[ItemT]]:
+    """
+    Yield ``items`` in short lists, and pause between them for other threads to take the GIL.
+
+    The caller gets to work for as long as the last pause took, so that a saturated reactor cannot starve it.
+    """
+    remaining = iter(items)
+    part = list(islice(remaining, ITEMS_PER_PART))
+    pause_at = perf_counter() + WORK_SECONDS_MIN
+    while part:
+        yield part
+        part = list(islice(remaining, ITEMS_PER_PART))
+        if part and (paused := perf_counter()) >= pause_at:
+            sleep(_PAUSE_SECONDS)
+            resumed = perf_counter()
+            pause_at = resumed + max(WORK_SECONDS_MIN, resumed - paused)
