@@ -758,7 +758,7 @@ class ITransaction(IReadView):
     """An MVCC read transaction that may span many reactor iterations.  The caller must call `end`."""
 
     def scan(
-        key: bytes, end: bytes | None, revision: int = 0, limit: int | None = None
+        key: bytes, end: bytes | None, revision: int = 0, limit: int | None = None, keys_only: bool = False
     ) -> Iterator[tuple[list[bytes], int, int]]:
         """
         Read a range like `IReadView.range`, but incrementally, one chunk per ``next()``.
@@ -770,6 +770,7 @@ class ITransaction(IReadView):
             end: The end of the range, exclusive; ``b""`` for no upper bound; ``None`` for ``key`` only.
             revision: The revision to read at; 0 or negative for the current one.
             limit: Maximum number of records; ``None`` for no limit, or 0 to only count the keys.
+            keys_only: Omit the values from the records, and keep none of them in memory.
 
         Raises:
             CompactedError: ``revision`` is below the compact revision.  Raised before iteration starts.
@@ -817,6 +818,12 @@ class IWriteView(ITransaction):
 
     def delete(key: bytes) -> bool:
         """Delete a key and return whether it existed."""
+
+    def put_many(keys: Sequence[bytes], values: Sequence[bytes]) -> None:
+        """`put` each key with its value and no lease, in order.  Pass no more than one slice of work."""
+
+    def delete_many(keys: Sequence[bytes]) -> int:
+        """`delete` each key in order, and return how many existed.  Pass no more than one slice of work."""
 
 
 class IKV(IReadView):

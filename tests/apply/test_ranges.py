@@ -11,6 +11,7 @@ from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.apply.harness import ApplierHarness
+from twistedetcd.apply import ranges
 from twistedetcd.apply.ranges import execute_range, range_end_to_store_end
 from twistedetcd.apply.responses import range_response
 from twistedetcd.errors import CompactedError, FutureRevisionError
@@ -179,6 +180,29 @@ class FilterTests(RangeCase):
         expected = b"".join(each.key for each in (items[:limit] if more else items)).decode()
         found = self.find(limit=limit, sort_order=order, sort_target=target, revision=revision, **fields)
         self.assertEqual((expected, more, count), found)
+
+
+class KeysOnlySortTests(RangeCase):
+    def test_keys_only_range_is_the_full_range_without_values(self) -> None:
+        self.patch(ranges, "SLICE_BYTES", 40)
+        self.patch(ranges, "RUNS_PER_MERGE_MAX", 3)
+        random = Random(9)
+        for _ in range(200):
+            self.member.put(b"%d" % random.randrange(40), b"%d" % random.randrange(4) * random.randrange(3))
+            fields: dict[str, Any] = {
+                "key": random.choice((b"\0", b"2")),
+                "range_end": random.choice((b"\0", b"\0", b"3", b"")),
+                "sort_target": random.choice((RangeRequest.VALUE, random.choice(list(TARGETS)))),
+                "sort_order": random.choice((NONE, ASCEND, DESCEND)),
+                "limit": random.choice((0, 0, 1, 7)),
+                "revision": random.choice((0, random.randint(1, self.member.store.revision))),
+                "min_mod_revision": random.choice((0, 0, 20)),
+                "count_only": random.random() < 0.1,
+            }
+            expected = self.run_range(RangeRequest(**fields))
+            for item in expected[0]:
+                item.ClearField("value")
+            self.assertEqual(expected, self.run_range(RangeRequest(keys_only=True, **fields)), fields)
 
 
 class SortByCreateRevisionTests(RangeCase):

@@ -9,7 +9,7 @@ from tests.api.calls import APICase
 from tests.apply.harness import ApplierHarness, op_delete, op_put, op_range
 from twistedetcd.apply import txn
 from twistedetcd.errors import EtcdError
-from twistedetcd.mvcc.revision import record
+from twistedetcd.mvcc.revision import record, tombstones
 from twistedetcd.pb.kv_pb2 import KeyValue
 from twistedetcd.pb.rpc_pb2 import CompactionRequest, TxnRequest
 
@@ -67,6 +67,10 @@ class ApplyTests(SynchronousTestCase):
                 self.assertEqual(
                     item.SerializeToString(), record(key, b"\1", b"\2", size or 1, bytes(size), 0)
                 )
+
+    def test_tombstone_encoding_matches_protobuf_at_size_boundaries(self):
+        keys = [b"", *KEYS, bytes(16_383), bytes(16_384)]
+        self.assertEqual([KeyValue(key=key).SerializeToString() for key in keys], tombstones(keys))
 
 
 class ReadTests(APICase):

@@ -20,6 +20,10 @@ def put(index: KeyIndex, key: bytes, main: int, sub: int = 0) -> tuple[bytes, in
     return index.put(key, record_key(main, sub), varint(main))
 
 
+def delete(index: KeyIndex, key: bytes, at: bytes) -> bool:
+    return index.delete([key], [at + TOMBSTONE_MARK]) == [key]
+
+
 def compact(index: KeyIndex, main: int, batch: int = 100) -> list[bytes]:
     """Compact the index and return the removed record keys."""
     return [key for slice_ in index.compact(main, batch) for key in slice_]
@@ -37,14 +41,14 @@ class CurrentRevisionTests(SynchronousTestCase):
         index = KeyIndex()
         self.assertEqual((varint(2), 1), put(index, b"k", 2))
         self.assertEqual((varint(2), 2), put(index, b"k", 3))
-        self.assertTrue(index.delete(b"k", record_key(4, 0)))
+        self.assertTrue(delete(index, b"k", record_key(4, 0)))
         self.assertEqual((varint(300), 1), put(index, b"k", 300))
         self.assertEqual((varint(300), 2), put(index, b"k", 300, 1))
 
     def test_deleting_a_missing_key_returns_false(self) -> None:
-        self.assertTrue(self.index.delete(b"a", record_key(9, 0)))
-        self.assertFalse(self.index.delete(b"a", record_key(10, 0)))
-        self.assertFalse(self.index.delete(b"nothing", record_key(10, 0)))
+        self.assertTrue(delete(self.index, b"a", record_key(9, 0)))
+        self.assertFalse(delete(self.index, b"a", record_key(10, 0)))
+        self.assertFalse(delete(self.index, b"nothing", record_key(10, 0)))
         self.assertIsNone(self.index.get(b"a"))
 
     def test_index_returns_revisions_and_version_or_zero_for_deleted_key(self) -> None:
@@ -54,7 +58,7 @@ class CurrentRevisionTests(SynchronousTestCase):
             put(index, b"k", created + 7)
             expected = {"create_revision": created, "mod_revision": created + 7, "version": 2}
             self.assertEqual(expected, {name: index.number(b"k", name) for name in expected})
-            index.delete(b"k", record_key(created + 8, 0))
+            delete(index, b"k", record_key(created + 8, 0))
             self.assertEqual([0, 0, 0], [index.number(b"k", name) for name in expected])
 
     def test_put_after_a_cached_index_lookup_gives_the_right_create_revision_and_version(self) -> None:
@@ -66,7 +70,7 @@ class CurrentRevisionTests(SynchronousTestCase):
         self.assertEqual((varint(2), 2), put(index, b"k", 4))
         self.assertEqual((varint(2), 3), put(index, b"k", 5))
         self.assertEqual(3, index.number(b"k", "version"))
-        index.delete(b"k", record_key(6, 0))
+        delete(index, b"k", record_key(6, 0))
         self.assertEqual((varint(7), 1), put(index, b"k", 7))
 
     def test_index_listing_count_and_range_match_a_sorted_list_for_all_bounds(self) -> None:
@@ -93,8 +97,8 @@ class CurrentRevisionTests(SynchronousTestCase):
         for main, name in enumerate((b"a", b"b", b"c", b"d"), 2):
             put(index, name, main)
         put(index, b"c", 6)
-        index.delete(b"a", record_key(7, 0))
-        index.delete(b"d", record_key(8, 0))
+        delete(index, b"a", record_key(7, 0))
+        delete(index, b"d", record_key(8, 0))
         self.assertEqual([b"a", b"b", b"c", b"d"], index.keys_including_deleted(b"", b"", 9))
         self.assertEqual([b"b", b"c"], index.keys_including_deleted(b"a\0", b"", 2))
 
@@ -106,9 +110,9 @@ class HistoryTests(SynchronousTestCase):
         self.index = KeyIndex()
         put(self.index, b"k", 1)
         put(self.index, b"k", 2)
-        self.index.delete(b"k", record_key(3, 0))
+        delete(self.index, b"k", record_key(3, 0))
         put(self.index, b"k", 4)
-        self.index.delete(b"k", record_key(5, 0))
+        delete(self.index, b"k", record_key(5, 0))
         self.all = [record_key(1, 0), record_key(2, 0), record_key(3, 0) + b"t"]
         self.all += [record_key(4, 0), record_key(5, 0) + b"t"]
 
@@ -157,7 +161,7 @@ class HistoryTests(SynchronousTestCase):
         work = self.index.compact(6, 2)
         dropped = next(work)
         put(self.index, b"k", 7)
-        self.index.delete(b"k", record_key(8, 0))
+        delete(self.index, b"k", record_key(8, 0))
         dropped += [key for slice_ in work for key in slice_]
         self.assertEqual(self.all, dropped)
         self.assertEqual(record_key(6, 0), self.index.get_at_revision(b"k", 6))
@@ -177,7 +181,7 @@ class HistoryTests(SynchronousTestCase):
         for later in (False, True):
             index = KeyIndex()
             put(index, b"k", 2)
-            index.delete(b"k", record_key(3, 0))
+            delete(index, b"k", record_key(3, 0))
             put(index, b"k", 3, 1)
             if later:
                 put(index, b"k", 4)
@@ -231,7 +235,7 @@ class RecentRevisionTests(SynchronousTestCase):
                 if random.random() < 0.5:
                     created, version = index.put(key, at, varint(main))
                     records.append((at, record(key, created, varint(main), version, b"", 0)))
-                elif index.delete(key, at):
+                elif delete(index, key, at):
                     records.append((at + TOMBSTONE_MARK, b"\x0a\x02" + key))
             start, end = random.choice(names), random.choice([*names, b""])
             for past in range(max(2, main - 60), main + 1):
@@ -245,6 +249,32 @@ class RecentRevisionTests(SynchronousTestCase):
             self.assertIsNotNone(index.count_at_revision(start, end, main))
         self.assertGreater(counts_checked, 10_000)
         self.assertGreater(pages, 1000)
+
+
+class OverwrittenKeyCacheTests(SynchronousTestCase):
+    def test_index_matches_a_model_across_cache_clears_deletes_and_compactions(self) -> None:
+        self.patch(index_module, "OVERWRITTEN_KEYS_CACHED_MAX", 4)
+        random, index = Random(8), KeyIndex()
+        live: dict[bytes, tuple[int, int, int]] = {}  # create revision, mod revision, version
+        states, compacted = {}, 1
+        for main in range(1, 1500):
+            key = b"%d" % random.randrange(6)
+            if random.random() < 0.3:
+                self.assertEqual(live.get(key, (0, 0, 0))[2], index.number(key, "version"))
+            if random.random() < 0.2:
+                self.assertEqual(live.pop(key, None) is not None, delete(index, key, record_key(main, 0)))
+            else:
+                created, _, version = live.get(key, (main, 0, 0))
+                live[key] = created, main, version + 1
+                self.assertEqual((varint(created), version + 1), put(index, key, main))
+            states[main] = [record_key(live[name][1], 0) for name in sorted(live)]
+            if random.random() < 0.1:
+                compacted = random.choice((main, random.randint(compacted, main)))
+                compact(index, compacted)
+            self.assertEqual(states[main], index.range(b"", b""))
+            for past in range(compacted, main + 1):
+                self.assertEqual(states[past], index.range_at_revision(b"", b"", past)[0])
+            self.assertLessEqual(len(index._overwritten_keys), 4)
 
 
 class RestoreTests(SynchronousTestCase):

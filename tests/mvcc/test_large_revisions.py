@@ -66,6 +66,32 @@ class LargeRevisionCase(SynchronousTestCase):
         return [key for _, key, _ in self.receiver.events(watch)]
 
 
+class BulkWriteTests(LargeRevisionCase):
+    def test_bulk_writes_give_the_same_records_and_events_as_single_writes(self) -> None:
+        watch, single, receiver = self.watch(b"", b""), WatchedStack(), Receiver()
+        single_watch = single.watches.watch(b"", b"", receiver, 0)
+        random = Random(4)
+        for _ in range(60):
+            bulk_transaction, transaction = self.store.write(), single.store.write()
+            for _ in range(random.randrange(4)):
+                keys = random.choices(
+                    KEYS, k=random.choice((0, 1, SLICE_SIZE - 1, SLICE_SIZE, SLICE_SIZE + 1))
+                )
+                if random.random() < 0.5:
+                    bulk_transaction.put_many(keys, keys)
+                    for key in keys:
+                        transaction.put(key, key, 0)
+                else:
+                    self.assertEqual(sum(map(transaction.delete, keys)), bulk_transaction.delete_many(keys))
+            self.assertEqual(transaction.end(), bulk_transaction.end())
+            self.stack.settle()
+            single.settle()
+        self.assertEqual(single.stored(), self.stack.stored())
+        self.assertEqual(single.pending.written_bytes, self.stack.pending.written_bytes)
+        self.assertEqual(receiver.events(single_watch), self.receiver.events(watch))
+        self.assertEqual(len(self.stack.stored()), len(self.keys(watch)))
+
+
 class UnaffectedWatchTests(LargeRevisionCase):
     """Watches that a large revision does not affect."""
 

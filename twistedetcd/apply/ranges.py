@@ -10,12 +10,15 @@ from typing import Any, NamedTuple
 
 from twistedetcd.apply.responses import encode_kvs_chunks
 from twistedetcd.interfaces import ITransaction, Work
+from twistedetcd.mvcc.revision import user_key_of, without_value
 from twistedetcd.pb.kv_pb2 import KeyValue
 from twistedetcd.pb.rpc_pb2 import RangeRequest
-from twistedetcd.util.work import SLICE_KEYS, SliceBudget
+from twistedetcd.util.work import SLICE_BYTES, SLICE_KEYS, SliceBudget
 
 KEYS_PER_SORT_SLICE = 4 * SLICE_KEYS
 """Maximum keys sorted in one step; larger ranges are merged from sorted runs of this size."""
+RUNS_PER_MERGE_MAX = 8
+"""Sorted runs merged at once by a keys-only sort by value, which holds one value of each."""
 _UNBOUNDED_RANGE_END = b"\0"
 _INT64_MAX = 2**63 - 1
 
@@ -79,14 +82,16 @@ def execute_range(view: ITransaction, request: RangeRequest, pace: SliceBudget) 
     # Without an order or a filter the limit is applied to the keys, before any sorting.
     plain = request.sort_order == RangeRequest.NONE and not filtered
     scan_limit = 0 if request.count_only else limit + 1 if limit and plain else None
+    keys_only, descending = request.keys_only, request.sort_order == RangeRequest.DESCEND
+    sorts_by_omitted_value = keys_only and request.sort_target == RangeRequest.VALUE
     sort_key = None
-    if request.sort_target != RangeRequest.KEY or request.sort_order == RangeRequest.DESCEND:
+    if (request.sort_target != RangeRequest.KEY or descending) and not sorts_by_omitted_value:
         sort_key = _SORT_KEY_BY_TARGET[request.sort_target]
     records: list[bytes] = []
     sort_keys: list[Any] = []
     count = 0
-    parts = view.scan(request.key, range_end_to_store_end(request.range_end), request.revision, scan_limit)
-    for part, keys, cost in parts:
+    end = range_end_to_store_end(request.range_end)
+    for part, keys, cost in view.scan(request.key, end, request.revision, scan_limit, keys_only):
         if pace.exhausted():
             yield
         pace.spend(cost)
@@ -99,12 +104,13 @@ def execute_range(view: ITransaction, request: RangeRequest, pace: SliceBudget) 
             sort_keys += [sort_key(KeyValue.FromString(record)) for record in part]
         records += part
     more = bool(limit) and not request.count_only and len(records) > limit
+    if sorts_by_omitted_value:
+        records = yield from _sort_by_stored_value(view, request.revision, records, descending, pace)
     if sort_key is not None:
-        descending = request.sort_order == RangeRequest.DESCEND
         records = yield from _sort_and_limit(records, sort_keys, descending, limit or len(records), pace)
     elif more:
         records = records[:limit]
-    kvs = yield from _encode_kvs(records, request.keys_only, pace)
+    kvs = yield from _encode_kvs(records, pace)
     return RangeResult(kvs, more, count)
 
 
@@ -125,7 +131,7 @@ def _find_by_create_revision(view: ITransaction, request: RangeRequest) -> Range
     if found is None:
         return None
     record, candidates, keys = found
-    records = [] if record is None else [strip_kv_value(record) if request.keys_only else record]
+    records = [] if record is None else [without_value(record) if request.keys_only else record]
     return RangeResult(encode_kvs_chunks(records), candidates > 1, keys)
 
 
@@ -153,9 +159,48 @@ def _sort_and_limit(
     return ordered
 
 
-def _encode_kvs(records: list[bytes], keys_only: bool, pace: SliceBudget) -> Work[list[bytes]]:
+def _sort_by_stored_value(
+    view: ITransaction, revision: int, records: list[bytes], descending: bool, pace: SliceBudget
+) -> Work[list[bytes]]:
+    """
+    Return keys-only ``records`` after a stable sort by their values at ``revision``.
+
+    This is an external merge sort: it reads each value once per pass, and holds only a few at a time.
+    """
+
+    def read_value(record: bytes) -> bytes:
+        (stored,), _ = view.range(user_key_of(record), None, revision)
+        pace.spend(1 + len(stored) * SLICE_KEYS // SLICE_BYTES)
+        value: bytes = KeyValue.FromString(stored).value
+        return value
+
+    runs: list[list[bytes]] = []
+    values: dict[bytes, bytes] = {}
+    size = 0
+    for position, record in enumerate(records, 1):
+        if pace.exhausted():
+            yield
+        values[record] = read_value(record)
+        size += len(values[record])
+        if size >= SLICE_BYTES or len(values) == KEYS_PER_SORT_SLICE or position == len(records):
+            runs.append(sorted(values, key=values.__getitem__, reverse=descending))
+            values, size = {}, 0
+    while len(runs) > 1:
+        shorter_runs, runs = runs, []
+        for offset in range(0, len(shorter_runs), RUNS_PER_MERGE_MAX):
+            runs.append([])
+            group = shorter_runs[offset : offset + RUNS_PER_MERGE_MAX]
+            for record in merge(*group, key=read_value, reverse=descending):
+                if pace.exhausted():
+                    yield
+                pace.spend(1)  # `merge` reads no values once a single run is left
+                runs[-1].append(record)
+    return runs[0] if runs else []
+
+
+def _encode_kvs(records: list[bytes], pace: SliceBudget) -> Work[list[bytes]]:
     """Encode records as chunks of a RangeResponse's ``kvs`` field."""
-    if len(records) <= SLICE_KEYS and not keys_only:
+    if len(records) <= SLICE_KEYS:
         return encode_kvs_chunks(records)  # cheap compared with reading the records
     fields = []
     for offset in range(0, len(records), SLICE_KEYS):
@@ -163,7 +208,7 @@ def _encode_kvs(records: list[bytes], keys_only: bool, pace: SliceBudget) -> Wor
             yield
         part = records[offset : offset + SLICE_KEYS]
         pace.spend(len(part))
-        fields += encode_kvs_chunks([strip_kv_value(record) for record in part] if keys_only else part)
+        fields += encode_kvs_chunks(part)
     return fields
 
 
@@ -175,10 +220,3 @@ def _passes_revision_filters(request: RangeRequest, item: KeyValue) -> bool:
         and (not request.min_create_revision or created >= request.min_create_revision)
         and (not request.max_create_revision or created <= request.max_create_revision)
     )
-
-
-def strip_kv_value(record: bytes) -> bytes:
-    """Return an encoded ``KeyValue`` with its value removed, for ``keys_only`` ranges."""
-    item = KeyValue.FromString(record)
-    item.ClearField("value")
-    return item.SerializeToString()

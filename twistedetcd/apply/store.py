@@ -163,12 +163,12 @@ class StoreApplier:
 
     def _apply_put_only_txn(self, puts: Sequence[txn.Operation], succeeded: bool, entry: Entry) -> bytes:
         """Apply a transaction branch that has only puts without options; return the encoded response."""
+        keys = [put.key for _, put in puts]
         if self._lessor.lease_of:
-            for _, put in puts:
-                self._lessor.detach(put.key)
+            for key in keys:
+                self._lessor.detach(key)
         transaction = self._store.write()
-        for _, put in puts:
-            transaction.put(put.key, put.value, 0)
+        transaction.put_many(keys, [put.value for _, put in puts])
         revision = transaction.end()
         header = self._header_encoder.field(revision, entry.term)
         return responses.txn_put_response(header, succeeded, revision, len(puts))
@@ -244,8 +244,8 @@ class StoreApplier:
             if pace.exhausted():
                 yield
             pace.spend(len(keys))
+            transaction.delete_many(keys)
             for key in keys:
-                transaction.delete(key)
                 lessor.detach(key)
             keys = lessor.keys(lease_id, SLICE_KEYS)
         lessor.revoke(lease_id)  # must precede end(), which may seal the backend batch
@@ -339,8 +339,7 @@ class _LeaseAwareTransaction:
                         yield
                     pace.spend(cost)
                     previous += records
-            for key in keys:
-                transaction.delete(key)
+            transaction.delete_many(keys)
             if self._lease_id_by_key:
                 for key in keys:
                     self._lessor.detach(key)

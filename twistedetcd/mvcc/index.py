@@ -5,6 +5,10 @@ The ``live`` B-tree holds the existing keys and serves all current reads.  The `
 key's older revisions in one array, so write cost is independent of history length.  Entries are packed bytes,
 which the garbage collector does not track.
 
+Tree searches are most of the cost of a write.  An overwritten key's entry and history are therefore updated
+in place, and a bounded dictionary finds both for the recently overwritten keys.  A dictionary of all keys
+would need more memory, and would block the reactor while it is resized.
+
 Key counts at recent revisions are derived from the current count and a log of creations and deletions, so a
 paginated list does not recount its range for each page.
 """
@@ -14,9 +18,8 @@ from __future__ import annotations
 import sys
 from bisect import bisect_left
 from collections import deque
-from collections.abc import Iterable, Iterator
-from itertools import islice, takewhile
-from operator import itemgetter
+from collections.abc import Iterable, Iterator, Sequence
+from itertools import islice, repeat, takewhile
 from struct import Struct
 
 from google.protobuf.message import DecodeError
@@ -26,7 +29,6 @@ from twistedetcd.mvcc.revision import (
     FIELDS_AFTER_KEY_PATTERN,
     RECORD_KEY_BYTES,
     REVISION_SEPARATOR_BYTE,
-    TOMBSTONE_MARK,
     main_revision_of,
     parse_record_key,
 )
@@ -37,11 +39,11 @@ from twistedetcd.util.varint import decode_varint, varint
 _INT64_STRUCT = Struct(">q")  # signed, because PyPy packs unsigned values through slow big integers
 _PACKED_SMALL_VERSIONS = tuple(_INT64_STRUCT.pack(version) for version in range(0x80))
 _HISTORY_SLOT_BYTES = RECORD_KEY_BYTES + 1  # a record key, padded where there is no tombstone mark
-_SLOT_RECORD_KEY_SLICE = slice(0, RECORD_KEY_BYTES)
-_pack_history_slot = Struct(
-    f"{RECORD_KEY_BYTES}sx"
-).pack  # truncates an entry to its record key, and adds no mark
-_record_key_of_slot = itemgetter(_SLOT_RECORD_KEY_SLICE)
+# These formats truncate an entry to its record key.
+_pack_history_slot = Struct(f"{RECORD_KEY_BYTES}sx").pack
+_pack_slot_and_tombstone = Struct(f"{RECORD_KEY_BYTES}sx{_HISTORY_SLOT_BYTES}s").pack
+_record_key_of = Struct(f"{RECORD_KEY_BYTES}s").pack
+_RECORD_KEY_AND_VERSION = Struct(f">{RECORD_KEY_BYTES}sq")
 _CREATE_REVISION_OFFSET = RECORD_KEY_BYTES + 8
 _MAIN_REVISION_BYTES_MAX = 9  # a main revision has 63 bits
 _ENCODED_VERSION_ONE = b"\x20\x01*"
@@ -50,16 +52,26 @@ _KEYS_PER_COMPACTION_SLICE = 5000  # keys scanned per compaction slice
 PAGE_REWIND_CHANGES_MAX = 1000
 KEY_COUNT_DELTAS_MAX = 20_000
 """The number of recent key creations and deletions to keep; scanning them takes 1-2 ms."""
+OVERWRITTEN_KEYS_CACHED_MAX = 20_000
+"""The cache of overwritten keys is cleared at this size, which takes about 2 ms and frees 4 MB."""
+
+Entry = bytes | bytearray
+"""A key's record key, followed by its version and create revision unless it was put only once."""
 
 
 class KeyIndex:
     """The revisions of every key.  Callers must not read a revision above the newest one."""
 
     def __init__(self) -> None:
-        self._live_keys: OOBTree[bytes, bytes] = OOBTree()
-        """Maps a key to its record key, followed by version and create revision if it was overwritten."""
+        self._live_keys: OOBTree[bytes, Entry] = OOBTree()
         self._history_by_key: OOBTree[bytes, bytearray] = OOBTree()  # key → slots, ascending
-        self._cached_key_lookup: tuple[bytes, bytes | None] | None = None
+        self._overwritten_keys: dict[bytes, tuple[bytearray, bytearray, bytes]] = {}
+        """
+        Caches a key's entry, history and create revision.
+
+        The arrays are those in the trees, so a key must leave the cache when it leaves either tree.
+        """
+        self._cached_key_lookup: tuple[bytes, Entry | None] | None = None
         """
         The last key and entry that `number` looked up, cached until the next write.
 
@@ -80,40 +92,54 @@ class KeyIndex:
         ``created`` is the put's revision as a varint; it becomes the create revision if the key is new.
         """
         last_lookup, self._cached_key_lookup = self._cached_key_lookup, None
-        before = last_lookup[1] if last_lookup is not None and last_lookup[0] == key else None
-        if before is None:
-            before = self._live_keys.setdefault(key, record_key)  # a new key needs only this one search
-            if before is record_key:
-                self._recent_key_count_deltas.append((record_key, key, 1))
-                return created, 1
-        slots = self._history_by_key.get(key)
-        if slots is None:
-            self._history_by_key[key] = bytearray(_pack_history_slot(before))
-        else:
-            slots += _pack_history_slot(before)
-        if len(before) == RECORD_KEY_BYTES:
-            created, version = varint(main_revision_of(before)), 2
-        else:
-            created, version = (
-                before[_CREATE_REVISION_OFFSET:],
-                _INT64_STRUCT.unpack_from(before, RECORD_KEY_BYTES)[0] + 1,
-            )
-        self._live_keys[key] = record_key + _INT64_STRUCT.pack(version) + created
+        cached = self._overwritten_keys.get(key)
+        if cached is None:
+            before = last_lookup[1] if last_lookup is not None and last_lookup[0] == key else None
+            if before is None:
+                before = self._live_keys.setdefault(key, record_key)  # a new key needs only this one search
+                if before is record_key:
+                    self._recent_key_count_deltas.append((record_key, key, 1))
+                    return created, 1
+            cached = self._cache_overwritten_key(key, before)
+        entry, slots, created = cached
+        slots += _pack_history_slot(entry)
+        version = _INT64_STRUCT.unpack_from(entry, RECORD_KEY_BYTES)[0] + 1
+        _RECORD_KEY_AND_VERSION.pack_into(entry, 0, record_key, version)
         return created, version
 
-    def delete(self, key: bytes, record_key: bytes) -> bool:
-        """
-        Record a key's deletion in the index; return false if the key does not exist.
+    def _cache_overwritten_key(self, key: bytes, entry: Entry) -> tuple[bytearray, bytearray, bytes]:
+        """Give an existing key a mutable entry and a history if it lacks them, and cache them."""
+        if not isinstance(entry, bytearray):
+            if len(entry) == RECORD_KEY_BYTES:
+                entry += _PACKED_SMALL_VERSIONS[1] + varint(main_revision_of(entry))
+            entry = self._live_keys[key] = bytearray(entry)
+        slots = self._history_by_key.get(key)
+        if slots is None:
+            slots = self._history_by_key[key] = bytearray()
+        if len(self._overwritten_keys) >= OVERWRITTEN_KEYS_CACHED_MAX:
+            self._overwritten_keys.clear()
+        cached = self._overwritten_keys[key] = entry, slots, bytes(entry[_CREATE_REVISION_OFFSET:])
+        return cached
 
-        ``record_key`` is the encoded revision of the deletion, without the tombstone suffix.
+    def delete(self, keys: Iterable[bytes], tombstone_keys: Sequence[bytes]) -> list[bytes]:
+        """
+        Index the deletion of those ``keys`` that exist, and return them.
+
+        Each deletion takes the next record key in ``tombstone_keys``, which has the tombstone mark.
         """
         self._cached_key_lookup = None
-        before = self._live_keys.pop(key, None)
-        if before is None:
-            return False
-        self._append_history_slot(key, _pack_history_slot(before) + record_key + TOMBSTONE_MARK)
-        self._recent_key_count_deltas.append((record_key, key, -1))
-        return True
+        live, history, overwritten = self._live_keys, self._history_by_key, self._overwritten_keys
+        deleted: list[bytes] = []
+        for key in keys:
+            entry = live.pop(key, None)
+            if entry is not None:
+                slots = bytearray(_pack_slot_and_tombstone(entry, tombstone_keys[len(deleted)]))
+                if not history.insert(key, slots):
+                    history[key].extend(slots)
+                    overwritten.pop(key, None)  # only a key with a history is cached
+                deleted.append(key)
+        self._recent_key_count_deltas.extend(zip(tombstone_keys, deleted, repeat(-1)))
+        return deleted
 
     def restore(self, records: Iterable[tuple[bytes, bytes]], lease_of: dict[bytes, int]) -> int | None:
         """
@@ -128,6 +154,7 @@ class KeyIndex:
             BackendError: A record is corrupt.
         """
         self._cached_key_lookup = None
+        self._overwritten_keys.clear()
         insert, after_key, versions = (
             self._live_keys.insert,
             FIELDS_AFTER_KEY_PATTERN.match,
@@ -215,8 +242,8 @@ class KeyIndex:
 
     def get(self, key: bytes) -> bytes | None:
         """Return a key's current record key, or ``None`` if the key does not exist."""
-        entry: bytes | None = self._live_keys.get(key)
-        return None if entry is None else entry[:RECORD_KEY_BYTES]
+        entry = self._live_keys.get(key)
+        return None if entry is None else _record_key_of(entry)
 
     def number(self, key: bytes, field: str) -> int:
         """Return a key's ``mod_revision``, ``version`` or ``create_revision``; 0 if it does not exist."""
@@ -228,14 +255,14 @@ class KeyIndex:
         if field == "version" and put_once:
             return 1
         if field == "create_revision" and not put_once:
-            return decode_varint(entry[_CREATE_REVISION_OFFSET:])
+            return decode_varint(bytes(entry[_CREATE_REVISION_OFFSET:]))
         number: int = _INT64_STRUCT.unpack_from(entry, RECORD_KEY_BYTES if field == "version" else 0)[0]
         return number
 
     def range(self, key: bytes, end: bytes, limit: int = 0) -> list[bytes]:
         """Return the record keys for [``key``, ``end``) in key order.  An empty ``end`` is unbounded."""
         entries = self._live_keys.itervalues(key, end or None, False, end != b"")
-        return list(map(_record_key_of_slot, islice(entries, limit) if limit else entries))
+        return list(map(_record_key_of, islice(entries, limit) if limit else entries))
 
     def keys(self, key: bytes, end: bytes, limit: int) -> list[bytes]:
         """Return the first ``limit`` existing keys in [``key``, ``end``)."""
@@ -269,8 +296,8 @@ class KeyIndex:
             candidates = [number for number in created if number <= encoded_max]
         if not candidates:
             return None, 0
-        found: bytes = entries[created.index(max(candidates) if last else min(candidates))]
-        return found[:RECORD_KEY_BYTES], len(candidates)
+        found = entries[created.index(max(candidates) if last else min(candidates))]
+        return _record_key_of(found), len(candidates)
 
     # Historical reads.
 
@@ -279,7 +306,7 @@ class KeyIndex:
         packed_revision = main.to_bytes(8, "big")
         entry = self._live_keys.get(key)
         if entry is not None and entry[:8] <= packed_revision:
-            return bytes(entry[:RECORD_KEY_BYTES])
+            return _record_key_of(entry)
         slots = self._history_by_key.get(key)
         if slots is None:
             return None
@@ -335,7 +362,7 @@ class KeyIndex:
         if any(key <= name and (name < last or not last) for _, name, _ in since):
             return None
         found = [
-            entry[:RECORD_KEY_BYTES] if entry[:8] <= packed_revision else self.get_at_revision(name, main)
+            _record_key_of(entry) if entry[:8] <= packed_revision else self.get_at_revision(name, main)
             for name, entry in items
         ]
         return [record_key for record_key in found if record_key is not None], next_key
@@ -350,11 +377,7 @@ class KeyIndex:
     def record_keys_before(self, key: bytes, before: bytes, limit: int) -> list[bytes]:
         """Return up to ``limit`` of a key's record keys below ``before``, newest first, with tombstones."""
         entry, slots = self._live_keys.get(key), self._history_by_key.get(key)
-        found = (
-            [entry[_SLOT_RECORD_KEY_SLICE]]
-            if entry is not None and entry[_SLOT_RECORD_KEY_SLICE] < before
-            else []
-        )
+        found = [_record_key_of(entry)] if entry is not None and _record_key_of(entry) < before else []
         if slots is not None:
             offsets = range(0, len(slots), _HISTORY_SLOT_BYTES)
             end = bisect_left(
@@ -393,6 +416,7 @@ class KeyIndex:
                     dropped += _unpack_record_keys(slots[:size])
                     if size == len(slots):
                         del self._history_by_key[name]
+                        self._overwritten_keys.pop(name, None)
                     else:
                         del slots[:size]
                     if len(dropped) < batch:

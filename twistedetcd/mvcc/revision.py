@@ -8,12 +8,14 @@ tombstone.  A *record* is an encoded ``mvccpb.KeyValue``; a tombstone contains o
 from __future__ import annotations
 
 import re
+from collections.abc import Iterable
 from struct import Struct
 
 from twistedetcd.pb.kv_pb2 import KeyValue
 from twistedetcd.util.varint import varint
 
 _RECORD_KEY_STRUCT = Struct(">QBQ")
+_TOMBSTONE_KEY_STRUCT = Struct(">QBQc")
 REVISION_SEPARATOR_BYTE = 0x5F
 """The separator between the main and sub revisions in a record key."""
 FIELDS_AFTER_KEY_PATTERN = re.compile(
@@ -30,6 +32,18 @@ def record_key(main: int, sub: int) -> bytes:
     return _RECORD_KEY_STRUCT.pack(main, REVISION_SEPARATOR_BYTE, sub)
 
 
+def record_keys(main: int, subs: range) -> list[bytes]:
+    """Return the `record_key` of each sub revision."""
+    pack = _RECORD_KEY_STRUCT.pack
+    return [pack(main, REVISION_SEPARATOR_BYTE, sub) for sub in subs]
+
+
+def tombstone_keys(main: int, subs: range) -> list[bytes]:
+    """Return the `record_key` of each sub revision, with the tombstone mark."""
+    pack = _TOMBSTONE_KEY_STRUCT.pack
+    return [pack(main, REVISION_SEPARATOR_BYTE, sub, TOMBSTONE_MARK) for sub in subs]
+
+
 def parse_record_key(key: bytes) -> tuple[int, int, bool]:
     """Decode a record key as (main, sub, is tombstone); raise `ValueError` if it is malformed."""
     tombstone = key[RECORD_KEY_BYTES:] == TOMBSTONE_MARK
@@ -41,7 +55,7 @@ def parse_record_key(key: bytes) -> tuple[int, int, bool]:
     return main, sub, tombstone
 
 
-def main_revision_of(key: bytes) -> int:
+def main_revision_of(key: bytes | bytearray) -> int:
     """Return the main revision of a record key."""
     return int.from_bytes(key[:8], "big")
 
@@ -66,6 +80,18 @@ def record(key: bytes, created: bytes, modified: bytes, version: int, value: byt
         (key_prefix, key, b"\x10", created, b"\x18", modified, version_field, value_prefix, value)
     )
     return start + b"\x30" + varint(lease & _UINT64_MASK) if lease else start
+
+
+def tombstones(keys: Iterable[bytes]) -> list[bytes]:
+    """Encode the record of each key's deletion exactly as protobuf would, but faster."""
+    return [b"\n" + varint(len(key)) + key if key else b"" for key in keys]
+
+
+def without_value(record: bytes) -> bytes:
+    """Return a record with its value removed."""
+    item = KeyValue.FromString(record)
+    item.ClearField("value")
+    return item.SerializeToString()
 
 
 def is_record_created_at(record: bytes, key: bytes, main: int) -> bool:

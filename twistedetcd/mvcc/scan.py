@@ -26,6 +26,7 @@ def scan(
     limit: int | None,
     main: int,
     is_current: Callable[[], bool],
+    keys_only: bool,
 ) -> Iterator[ScanChunk]:
     """
     Yield the records in [``key``, ``end``) at revision ``main``.  An empty ``end`` is unbounded.
@@ -70,7 +71,7 @@ def scan(
                 record_keys = record_keys[:remaining]
         if remaining is not None:
             remaining -= len(record_keys)
-        for records in pending.records_in_chunks(record_keys):
+        for records in pending.records_in_chunks(record_keys, keys_only):
             yield records, found, cost
             found, cost = 0, SLICE_KEYS  # large records: each piece costs as much as a slice
         if next_key is None:

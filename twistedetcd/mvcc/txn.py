@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
+from itertools import repeat
 from typing import TYPE_CHECKING
 
 from zope.interface import implementer
@@ -13,7 +14,6 @@ from twistedetcd.mvcc import revision as revisions
 from twistedetcd.mvcc.index import KeyIndex
 from twistedetcd.mvcc.scan import ScanChunk, by_creation, scan
 from twistedetcd.mvcc.write_buffer import WriteBuffer
-from twistedetcd.pb.kv_pb2 import KeyValue
 from twistedetcd.util.varint import varint
 from twistedetcd.util.work import SLICE_KEYS
 
@@ -51,16 +51,27 @@ class ReadTransaction:
         return self.range(key, end, revision, 1)[1]
 
     def scan(
-        self, key: bytes, end: bytes | None, revision: int = 0, limit: int | None = None
+        self,
+        key: bytes,
+        end: bytes | None,
+        revision: int = 0,
+        limit: int | None = None,
+        keys_only: bool = False,
     ) -> Iterator[ScanChunk]:
         main = self._resolve_read_revision(revision)
         if end is None:
-            records, count = self.range(key, None, main)
-            return iter([(records[:limit], count, 1)])
+            return _single_key_scan(self.range(key, None, main)[0], limit, keys_only)
         store = self._store
         store.ranges += 1
         return scan(
-            self._index, self._write_buffer, key, end, limit, main, lambda: store.is_index_at_revision(main)
+            self._index,
+            self._write_buffer,
+            key,
+            end,
+            limit,
+            main,
+            lambda: store.is_index_at_revision(main),
+            keys_only,
         )
 
     def by_creation(
@@ -118,25 +129,42 @@ class WriteTransaction:
         self._write_buffer.put_record(record_key, record)
         self.changes += 1
         if self._changes_for_watches is not None:
-            if len(self._changes_for_watches) == SLICE_KEYS:
-                self._flush_changes_to_watches()
-            self._changes_for_watches.append((revision, key, record))
+            self._add_changes_for_watches([(revision, key, record)])
         return revision
 
-    def delete(self, key: bytes) -> bool:
-        record_key = _encode_record_key(self.begin + 1, self.changes)
-        if not self._index.delete(key, record_key):
-            return False
-        self._write_buffer.put_record(
-            record_key + revisions.TOMBSTONE_MARK, KeyValue(key=key).SerializeToString()
-        )
-        self.changes += 1
-        self._delete_count += 1
+    def put_many(self, keys: Sequence[bytes], values: Sequence[bytes]) -> None:
+        revision, modified, index_put = self.begin + 1, self._mod_revision_varint, self._index.put
+        record_keys = revisions.record_keys(revision, range(self.changes, self.changes + len(keys)))
+        records = []
+        for key, value, record_key in zip(keys, values, record_keys, strict=True):
+            created, version = index_put(key, record_key, modified)
+            records.append(_encode_record(key, created, modified, version, value, 0))
+        self._write_buffer.put_records(record_keys, records)
+        self.changes += len(keys)
         if self._changes_for_watches is not None:
-            if len(self._changes_for_watches) == SLICE_KEYS:
-                self._flush_changes_to_watches()
-            self._changes_for_watches.append((self.begin + 1, key, None))
-        return True
+            self._add_changes_for_watches(list(zip(repeat(revision), keys, records)))
+
+    def delete(self, key: bytes) -> bool:
+        return bool(self.delete_many([key]))
+
+    def delete_many(self, keys: Sequence[bytes]) -> int:
+        revision = self.begin + 1
+        record_keys = revisions.tombstone_keys(revision, range(self.changes, self.changes + len(keys)))
+        deleted = self._index.delete(keys, record_keys)
+        self._write_buffer.put_records(record_keys, revisions.tombstones(deleted))
+        self.changes += len(deleted)
+        self._delete_count += len(deleted)
+        if self._changes_for_watches is not None:
+            self._add_changes_for_watches(list(zip(repeat(revision), deleted, repeat(None))))
+        return len(deleted)
+
+    def _add_changes_for_watches(self, changes: Changes) -> None:
+        buffered = self._changes_for_watches
+        assert buffered is not None
+        # A large revision must keep some changes for `end` to flush.
+        if changes and buffered and len(buffered) + len(changes) > SLICE_KEYS:
+            self._flush_changes_to_watches()
+        buffered += changes
 
     def _flush_changes_to_watches(self) -> None:
         """Pass the buffered key changes on for watch matching, to bound the memory of a large transaction."""
@@ -172,15 +200,19 @@ class WriteTransaction:
         return self.range(key, end, revision, 1)[1]
 
     def scan(
-        self, key: bytes, end: bytes | None, revision: int = 0, limit: int | None = None
+        self,
+        key: bytes,
+        end: bytes | None,
+        revision: int = 0,
+        limit: int | None = None,
+        keys_only: bool = False,
     ) -> Iterator[ScanChunk]:
         main = self._resolve_read_revision(revision)
         if end is None:
-            records, count = self.range(key, None, main)
-            return iter([(records[:limit], count, 1)])
+            return _single_key_scan(self.range(key, None, main)[0], limit, keys_only)
         self._store.ranges += 1
         is_current = main == self.revision
-        return scan(self._index, self._write_buffer, key, end, limit, main, lambda: is_current)
+        return scan(self._index, self._write_buffer, key, end, limit, main, lambda: is_current, keys_only)
 
     def by_creation(
         self, key: bytes, end: bytes, last: bool, created_max: int
@@ -207,3 +239,10 @@ class WriteTransaction:
             self._store.changes += watch_changes or [(revision, b"", None)]
         self._store.end_write_transaction(revision, self.changes - self._delete_count, self._delete_count)
         return revision
+
+
+def _single_key_scan(records: list[bytes], limit: int | None, keys_only: bool) -> Iterator[ScanChunk]:
+    """Return the scan of one key, given its record if it exists."""
+    if keys_only:
+        records = list(map(revisions.without_value, records))
+    return iter([(records[:limit], len(records), 1)])

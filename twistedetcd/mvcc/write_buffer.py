@@ -12,11 +12,13 @@ million changes never blocks the reactor for long.
 from __future__ import annotations
 
 from collections.abc import ItemsView, Iterator, Mapping, Sequence
+from itertools import chain
 
 from zope.interface import implementer
 
 from twistedetcd.errors import BackendError
 from twistedetcd.interfaces import Batch, IBackend, IOverlay, IReadTransaction
+from twistedetcd.mvcc.revision import without_value
 from twistedetcd.schema import KEY
 from twistedetcd.util.work import SLICE_BYTES
 
@@ -28,6 +30,7 @@ BUFFERED_RECORD_REMOVALS_MAX = (
 RECORDS_PER_CHUNK_MAX = 40_000  # resizing, copying or freeing a larger dictionary takes milliseconds
 RECORD_CACHE_BYTES_MAX = 32 * 1024 * 1024  # the record cache is cleared when it exceeds this
 RECORD_BYTES_PER_READ_MAX = 4 * SLICE_BYTES  # maximum size of the records read in one call
+KEYS_ONLY_BYTES_PER_READ_MAX = 1024 * 1024  # the same for records whose values are discarded
 
 BucketWrites = dict[bytes, bytes | None]
 
@@ -96,6 +99,17 @@ class WriteBuffer:
             self._record_chunks.append(self._newest_record_chunk)
             self._newest_record_chunk = {}
 
+    def put_records(self, record_keys: Sequence[bytes], records: Sequence[bytes]) -> None:
+        """Append each of ``records`` like `put_record`.  Surplus record keys are ignored."""
+        self._newest_record_chunk.update(zip(record_keys, records, strict=False))
+        sizes = list(map(len, records))
+        self.operations += len(sizes)
+        self.bytes += sum(sizes) + 18 * len(sizes)
+        self.record_size_upper_bound = max([self.record_size_upper_bound, *sizes])
+        if len(self._newest_record_chunk) >= RECORDS_PER_CHUNK_MAX:
+            self._record_chunks.append(self._newest_record_chunk)
+            self._newest_record_chunk = {}
+
     def remove_record(self, record_key: bytes) -> None:
         """Delete a record from the ``key`` bucket."""
         self._removed_records[record_key] = None
@@ -120,7 +134,7 @@ class WriteBuffer:
 
     # Reading.
 
-    def record(self, record_key: bytes) -> bytes:
+    def record(self, record_key: bytes, cache: bool = True) -> bytes:
         """Return the encoded ``KeyValue`` at a revision key; raise a fatal `BackendError` if missing."""
         record = self._newest_record_chunk.get(record_key) or self._record_cache.get(record_key)
         if record is None:
@@ -133,10 +147,11 @@ class WriteBuffer:
                 raise BackendError(
                     f"the store is damaged: indexed record {record_key.hex()} is missing from the backend"
                 )
-            self._cache_record(record_key, record)
+            if cache:
+                self._cache_record(record_key, record)
         return record
 
-    def records(self, record_keys: list[bytes]) -> list[bytes]:
+    def records(self, record_keys: list[bytes], cache: bool = True) -> list[bytes]:
         """Return the encoded ``KeyValue`` at each revision key; raise `BackendError` if one is missing."""
         found: list[bytes | None] = list(map(self._record_cache.get, record_keys))
         if None not in found:
@@ -145,24 +160,32 @@ class WriteBuffer:
             missing = [key for key, record in zip(record_keys, found, strict=True) if record is None]
             read = self._backend_view.get_many(KEY, missing)
             if len(read) == len(missing):
-                for key, record in zip(missing, read, strict=True):
-                    self._cache_record(key, record)
+                if cache:
+                    for key, record in zip(missing, read, strict=True):
+                        self._cache_record(key, record)
                 if len(missing) == len(record_keys):
                     return read
-        return [record or self.record(key) for key, record in zip(record_keys, found, strict=True)]
+                next_read = iter(read).__next__
+                return [next_read() if record is None else record for record in found]
+        return [record or self.record(key, cache) for key, record in zip(record_keys, found, strict=True)]
 
-    def records_in_chunks(self, record_keys: list[bytes]) -> Iterator[list[bytes]]:
-        """Yield the records for ``record_keys`` in chunks small enough not to stall the reactor."""
+    def records_in_chunks(self, record_keys: list[bytes], keys_only: bool = False) -> Iterator[list[bytes]]:
+        """
+        Yield the records for ``record_keys`` in one or more chunks, none of which stalls the reactor.
+
+        With ``keys_only``, values are removed as they are read, and are not cached.
+        """
         # Most stores have only small records, which can be read at once without summing their sizes.
-        records_per_read = max(1, RECORD_BYTES_PER_READ_MAX // max(1, self.record_size_upper_bound))
-        if len(record_keys) <= records_per_read:
+        bytes_per_read = KEYS_ONLY_BYTES_PER_READ_MAX if keys_only else RECORD_BYTES_PER_READ_MAX
+        records_per_read = max(1, bytes_per_read // max(1, self.record_size_upper_bound))
+        if not record_keys or (len(record_keys) <= records_per_read and not keys_only):
             yield self.records(record_keys)
             return
         piece: list[bytes] = []
         size = 0
         for offset in range(0, len(record_keys), records_per_read):
-            records = self.records(record_keys[offset : offset + records_per_read])
-            piece += records
+            records = self.records(record_keys[offset : offset + records_per_read], cache=not keys_only)
+            piece += map(without_value, records) if keys_only else records
             size += sum(map(len, records))
             if size >= SLICE_BYTES:
                 yield piece
@@ -331,12 +354,10 @@ class _RecordItemsView(ItemsView[bytes, bytes | None]):
 
     def __iter__(self) -> Iterator[tuple[bytes, bytes | None]]:
         parts, removed = self._mapping._record_chunks, self._mapping._removed_records
-        for part in parts:
-            if removed:
-                yield from (item for item in part.items() if item[0] not in removed)
-            else:
-                yield from part.items()
-        yield from removed.items()
+        added: Iterator[tuple[bytes, bytes | None]] = chain.from_iterable(part.items() for part in parts)
+        if not removed:
+            return added
+        return chain((item for item in added if item[0] not in removed), removed.items())
 
 
 class PinnedRecords:

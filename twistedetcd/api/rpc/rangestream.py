@@ -12,7 +12,7 @@ from twistedetcd.api.long_running import LongRunningCall, long_running
 from twistedetcd.api.rpc.checks import check_range
 from twistedetcd.api.security.access import Access
 from twistedetcd.apply import responses
-from twistedetcd.apply.ranges import range_end_to_store_end, strip_kv_value
+from twistedetcd.apply.ranges import range_end_to_store_end
 from twistedetcd.auth.store import Caller
 from twistedetcd.errors import Code, EtcdError
 from twistedetcd.interfaces import Work
@@ -68,10 +68,10 @@ class RangeStreamAPI:
         sent, keys = 0, 0 if request.count_only else FIRST_CHUNK_KEY_COUNT
         while keys:
             limit_keys = min(keys, request.limit - sent) if request.limit > 0 else keys
-            records, next_key = await read(self._read_chunk_records(start, end, revision, limit_keys))
+            records, next_key = await read(
+                self._read_chunk_records(start, end, revision, limit_keys, request.keys_only)
+            )
             sent += len(records)
-            if request.keys_only:
-                records = list(map(strip_kv_value, records))
             kvs = responses.encode_range_kvs(records)
             if next_key is None or sent == request.limit:
                 remaining = 0
@@ -113,13 +113,13 @@ class RangeStreamAPI:
             raise CancelledError
 
     def _read_chunk_records(
-        self, start: bytes, end: bytes | None, revision: int, limit_keys: int
+        self, start: bytes, end: bytes | None, revision: int, limit_keys: int, keys_only: bool
     ) -> Work[tuple[list[bytes], bytes | None]]:
         """Read up to ``limit_keys`` records of a range; return them and the key to continue from, if any."""
         records: list[bytes] = []
         pace, view = SliceBudget(), self._member.store.read()
         try:
-            for part, _, scanned in view.scan(start, end, revision, limit_keys + 1):
+            for part, _, scanned in view.scan(start, end, revision, limit_keys + 1, keys_only):
                 records += part
                 if len(records) > limit_keys:
                     break
