@@ -25,6 +25,10 @@ STEPS ?= 1000
 
 # Commands that tests call, and the Debian package of each.
 TOOLS := nghttp:nghttp2-client h2load:nghttp2-client etcdctl:etcd-client strace:strace chromium:chromium
+# The same for the tests of deploy/, and the directories for the programs that they install privately.
+CONTAINER_TOOLS := buildah:buildah mmdebstrap:mmdebstrap bwrap:bubblewrap ip:iproute2 curl:curl
+KUBERNETES := $(abspath $(VENV))/kubernetes
+PROMETHEUS := $(abspath $(VENV))/prometheus
 APT := DEBIAN_FRONTEND=noninteractive apt-get -qq -y
 
 # The reactors that the protocols are tested on.
@@ -33,7 +37,7 @@ REACTORS := epoll poll select asyncio
 # How long each fuzzer runs.
 SECONDS ?= 60
 
-.PHONY: seaweedfs docs errors flags help run test test-long test-reactors check bench bench-raft fuzz fuzz-raft fuzz-disk simulate proto tools
+.PHONY: deployment-tools seaweedfs docs errors flags help run test test-long test-reactors check bench bench-raft fuzz fuzz-raft fuzz-disk simulate proto tools
 .DELETE_ON_ERROR:
 
 help:
@@ -65,14 +69,27 @@ test: check tools
 	$(BIN)/python -m twisted.trial $(if $(JOBS),--jobs=$(JOBS)) $(T)
 
 test-long: export INTEROP_LONG = 1
-test-long: export PATH := $(PATH):$(abspath $(VENV))/seaweedfs/bin
-test-long: seaweedfs test
+test-long: export PATH := $(KUBERNETES)/bin:$(PATH):$(abspath $(VENV))/seaweedfs/bin:$(PROMETHEUS)/usr/bin
+test-long: seaweedfs deployment-tools test
 
 # The S3 server for the backup tests, which are skipped without it.
 seaweedfs: | $(BIN)/python
 	@command -v weed >/dev/null || { command -v micromamba >/dev/null && \
 	    micromamba create --quiet --yes --prefix $(abspath $(VENV))/seaweedfs --override-channels -c conda-forge seaweedfs; \
 	} || echo 'Skipping the S3 tests: they need weed (SeaweedFS), or micromamba to install it.'
+
+# Best effort, like `tools`. Prometheus is only unpacked, because installing it would start a server.
+deployment-tools: | $(BIN)/python
+	@missing=$$(for tool in $(CONTAINER_TOOLS); do command -v $${tool%%:*} >/dev/null || echo $${tool##*:}; done); \
+	[ -z "$$missing" ] || { [ "$$(id -u)" = 0 ] && apt-get -qq update && $(APT) install --no-install-recommends $$missing; } || \
+	    echo 'Skipping the image tests: they need root, and these Debian packages:' $$missing
+	@[ -x $(KUBERNETES)/bin/kube-apiserver ] || { command -v micromamba >/dev/null && \
+	    micromamba create --quiet --yes --prefix $(KUBERNETES) --override-channels -c conda-forge \
+	        kubernetes-helm kubernetes-client kubernetes-node kubernetes-server; \
+	} || echo 'Could not install helm, kubeadm, kubectl and kube-apiserver with micromamba; tests that lack them are skipped.'
+	@command -v promtool >/dev/null || [ -x $(PROMETHEUS)/usr/bin/promtool ] || ( mkdir -p $(PROMETHEUS) && cd $(PROMETHEUS) && \
+	    { [ "$$(id -u)" != 0 ] || apt-get -qq update; } && apt-get -qq download prometheus && dpkg -x prometheus_*.deb . && rm prometheus_*.deb \
+	) || echo 'Skipping the alert rule tests: they need promtool.'
 
 test-reactors: $(VENV)/dev.stamp
 	@set -e; for reactor in $(REACTORS); do \

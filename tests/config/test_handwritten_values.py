@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import codecs
+from dataclasses import replace
 
 from tests.config.test_parsing import ConfigErrorCase, parsed
 from twistedetcd.config import Config, parse
@@ -196,6 +197,23 @@ class FlagAndEnvironmentTests(ConfigErrorCase):
         config = parsed(environment={"ETCD_NAME": '"m1"'})
         warning = "the value of ETCD_NAME includes literal quotes; Docker does not strip them"
         self.assertEqual(('"m1"', (warning,)), (config.name, config.warnings))
+
+    def test_kubernetes_service_variables_cause_only_warnings(self) -> None:
+        environment = {
+            f"{service}_{suffix}": value
+            for service in ("ETCD", "ETCD_CLIENT", "ETCD_PEER", "ETCD_METRICS", "ETCD_DISCOVERY")
+            for suffix, value in {
+                "PORT": "tcp://10.0.0.1:2379",
+                "PORT_2379_TCP": "tcp://10.0.0.1:2379",
+                "PORT_2379_TCP_ADDR": "10.0.0.1",
+                "SERVICE_HOST": "10.0.0.1",
+                "SERVICE_PORT": "2379",
+                "SERVICE_PORT_CLIENT": "2379",
+            }.items()
+        }
+        config = parsed(environment=environment)
+        self.assertEqual(len(environment), len(config.warnings))
+        self.assertEqual(parsed(), replace(config, warnings=()))
 
     def test_misspelled_flag_or_environment_variable_gets_a_suggestion(self) -> None:
         for flag, suggestion in {

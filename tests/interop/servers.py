@@ -224,13 +224,14 @@ def wait_until(
     description: str,
     log: Path | None = None,
     seconds_max: float = READY_SECONDS_MAX,
+    poll_seconds: float = POLL_SECONDS,
 ) -> None:
     """Poll a condition of another process; on timeout, fail with its log."""
     limit = time.monotonic() + seconds_max
     while not condition():
         if time.monotonic() > limit:
             raise AssertionError(f"waited for {description}: {log.read_text() if log else ''}")
-        time.sleep(POLL_SECONDS)
+        time.sleep(poll_seconds)
 
 
 def our_server(

@@ -4,6 +4,9 @@ from __future__ import annotations
 
 import re
 from pathlib import Path
+from typing import Any
+
+import yaml
 
 DOCS = Path(__file__).parents[2] / "docs"
 
@@ -11,3 +14,9 @@ DOCS = Path(__file__).parents[2] / "docs"
 def programs(page: str) -> list[str]:
     """Return the Python code blocks of a page."""
     return re.findall(r"```python\n(.*?)```", (DOCS / page).read_text(), re.DOTALL)
+
+
+def manifests(page: str) -> list[Any]:
+    """Return the parsed YAML code blocks of a page."""
+    blocks = re.findall(r"```yaml\n(.*?)```", (DOCS / page).read_text(), re.DOTALL)
+    return [yaml.safe_load(block) for block in blocks]

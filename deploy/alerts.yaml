@@ -1,0 +1,128 @@
+# Prometheus alert rules; see docs/deployment.md. They expect one job per cluster, with "etcd" in its name.
+groups:
+  - name: twistedetcd-cluster
+    rules:
+      - alert: TwistedetcdMemberDown
+        expr: up{job=~".*etcd.*"} == 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} is down, or is waiting to join."
+          action: Read the member's log.
+      - alert: TwistedetcdQuorumLost
+        expr: sum by (job) (up{job=~".*etcd.*"}) <= count by (job) (up{job=~".*etcd.*"}) / 2
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: At least half of the members of {{ $labels.job }} are down.
+          action: Start them, or see "Recovering from quorum loss" in the manual.
+      - alert: TwistedetcdNoLeader
+        expr: etcd_server_has_leader == 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} has no leader."
+          action: Check the other members, and the network between them.
+      - alert: TwistedetcdPeerUnreachable
+        # This also finds a voter that is no longer a scrape target, as after scaling down without removing it.
+        expr: >
+          sum by (job, instance) (etcd_network_active_peers) + 1
+          < sum by (job, instance) (etcd_network_known_peers)
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} cannot reach every member."
+          action: Start the missing member, or remove it with `etcdctl member remove`.
+      - alert: TwistedetcdFrequentElections
+        expr: increase(etcd_server_leader_changes_seen_total[15m]) > 4
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has seen more than four leader changes in 15 minutes."
+          action: Check disk latency, CPU limits and the network.
+      - alert: TwistedetcdOverloaded
+        expr: rate(twistedetcd_requests_refused_total[5m]) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} refuses requests at its {{ $labels.limit }} limit."
+          action: Find the busiest client with `twistedetcdctl top`.
+      - alert: TwistedetcdAutomaticActionPending
+        expr: twistedetcd_automatic_action_pending == 1
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has been waiting to take the action {{ $labels.action }}."
+          action: The member's log and the console say why.
+      - alert: TwistedetcdClusterFormed
+        expr: >
+          twistedetcd_automatic_actions_total{action="form_cluster"} > 0
+          and on (job, instance) time() - process_start_time_seconds < 3600
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has formed a new, empty cluster."
+          action: Unless this is a new installation, all seeds have lost their data. Restore a backup.
+
+  - name: twistedetcd-disk
+    rules:
+      - alert: TwistedetcdStorageStalled
+        expr: twistedetcd_storage_stalled == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: Writes to the {{ $labels.resource }} of {{ $labels.instance }} are stalled.
+          action: Check the disk. The member recovers when the disk does.
+      - alert: TwistedetcdSlowFsync
+        expr: histogram_quantile(0.99, rate(etcd_disk_wal_fsync_duration_seconds_bucket[5m])) > 0.25
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: The 99th percentile of WAL fsync latency on {{ $labels.instance }} is over 250 ms.
+          action: Give the member a faster disk, or one of its own.
+      - alert: TwistedetcdSlowCommits
+        expr: histogram_quantile(0.99, rate(etcd_disk_backend_commit_duration_seconds_bucket[5m])) > 1
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: The 99th percentile of backend commit latency on {{ $labels.instance }} is over 1 s.
+          action: Give the member a faster disk, or one of its own.
+      - alert: TwistedetcdQuotaNearlyFull
+        # Unlike etcd's, the quota excludes free pages.
+        expr: etcd_mvcc_db_total_size_in_use_in_bytes / (etcd_server_quota_backend_bytes > 0) > 0.8
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} uses {{ $value | humanizePercentage }} of its quota."
+          action: Compact, delete keys, or raise --quota-backend-bytes before writes fail with NOSPACE.
+      - alert: TwistedetcdAlarm
+        expr: etcd_debugging_server_alarms > 0
+        labels: {severity: critical}
+        annotations:
+          summary: The {{ $labels.alarm_type }} alarm is active in {{ $labels.job }}, so writes fail.
+          action: See "Maintenance" in the manual.
+
+  # Only members with --backup-to export these metrics.
+  - name: twistedetcd-backup
+    rules:
+      - alert: TwistedetcdBackupLagging
+        expr: twistedetcd_backup_archive_lag_seconds > 60
+        for: 10m
+        labels: {severity: critical}
+        annotations:
+          summary: The backup of {{ $labels.instance }} is {{ $value | humanizeDuration }} behind.
+          action: Check the backup target, and that the member has a leader.
+      - alert: TwistedetcdBackupSnapshotOld
+        # Twice the default --backup-interval.
+        expr: time() - twistedetcd_backup_last_snapshot_timestamp_seconds > 2 * 6 * 3600
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has no verified snapshot from the last 12 hours."
+          action: Check the free space in the data directory and in the backup target.
+      - alert: TwistedetcdBackupFailing
+        expr: increase(twistedetcd_backup_failures_total[15m]) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: Backup operations of {{ $labels.instance }} are failing.
+          action: Search the member's log for "backup".

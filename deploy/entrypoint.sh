@@ -1,0 +1,24 @@
+#!/bin/sh
+# Runs a command, as etcd's image does, or the server if the arguments are its own.
+set -eu
+
+case "${1-}" in
+    '' | -* | alias | gateway | grpc-proxy | help) ;;
+    *) exec "$@" ;;
+esac
+
+# A flag and its environment variable conflict, so the defaults are variables, and apply only without flags.
+if [ $# = 0 ]; then
+    export ETCD_DATA_DIR="${ETCD_DATA_DIR:-/var/lib/etcd/data}"
+    if [ -z "${ETCD_LISTEN_CLIENT_URLS-}" ]; then
+        export ETCD_LISTEN_CLIENT_URLS=http://0.0.0.0:2379
+        export ETCD_ADVERTISE_CLIENT_URLS="${ETCD_ADVERTISE_CLIENT_URLS:-http://127.0.0.1:2379}"
+    fi
+fi
+
+# A volume of docs/examples/Dockerfile belongs to an ordinary user, who could not open files that root adds to it.
+if [ "$(id -u)" = 0 ] && [ -d /var/lib/etcd/data ] && [ "$(stat -c %u /var/lib/etcd/data)" != 0 ]; then
+    exec setpriv --reuid="$(stat -c %u /var/lib/etcd/data)" --regid="$(stat -c %g /var/lib/etcd/data)" \
+        --clear-groups twistedetcd "$@"
+fi
+exec twistedetcd "$@"

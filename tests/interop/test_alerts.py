@@ -1,0 +1,97 @@
+"""The rules of deploy/alerts.yaml name metrics that a member exports, and fire when they should."""
+
+from __future__ import annotations
+
+import re
+from http.client import HTTPConnection
+from pathlib import Path
+
+import yaml
+from twisted.trial.unittest import SynchronousTestCase
+
+from tests.interop.containers import DEPLOY, require
+from tests.interop.servers import free_ports, if_long, our_server, run
+from tests.server.harness import MemberHarness
+from twistedetcd.api.metrics import Metrics
+from twistedetcd.pb.rpc_pb2 import NOSPACE, AlarmRequest, MemberAddRequest
+
+RULES_FILE = DEPLOY / "alerts.yaml"
+RULES = [rule for group in yaml.safe_load(RULES_FILE.read_text())["groups"] for rule in group["rules"]]
+FSYNC, COMMIT = "etcd_disk_wal_fsync_duration_seconds", "etcd_disk_backend_commit_duration_seconds"
+SERIES = {
+    "up{}": ("1+0x60", "0+0x60"),
+    "process_start_time_seconds{}": ("-86400+0x60", "0+0x60"),
+    "etcd_server_has_leader{}": ("1+0x60", "0+0x60"),
+    'etcd_network_known_peers{Remote="self"}': ("1+0x60", "1+0x60"),
+    'etcd_network_known_peers{Remote="peer"}': ("1+0x60", "1+0x60"),
+    'etcd_network_known_peers{Remote="removed"}': ("0+0x60", "0+0x60"),
+    'etcd_network_active_peers{Remote="peer"}': ("1+0x60", "0+0x60"),
+    "etcd_server_leader_changes_seen_total{}": ("9+0x60", "0+1x60"),
+    "twistedetcd_requests_refused_total{}": ("9+0x60", "0+1x60"),
+    "twistedetcd_automatic_action_pending{}": ("0+0x60", "1+0x60"),
+    'twistedetcd_automatic_actions_total{action="form_cluster"}': ("1+0x60", "1+0x60"),
+    "twistedetcd_storage_stalled{}": ("0+0x60", "1+0x60"),
+    **{f'{name}_bucket{{le="0.008"}}': ("0+9x60", "0+0x60") for name in (FSYNC, COMMIT)},
+    **{f'{name}_bucket{{le="{le}"}}': ("0+9x60", "0+9x60") for name in (FSYNC, COMMIT) for le in (2, "+Inf")},
+    "etcd_mvcc_db_total_size_in_use_in_bytes{}": ("10+0x60", "90+0x60"),
+    "etcd_server_quota_backend_bytes{}": ("100+0x60", "100+0x60"),
+    "etcd_debugging_server_alarms{}": ("_", "1+0x60"),
+    "twistedetcd_backup_archive_lag_seconds{}": ("5+0x60", "0+60x60"),
+    "twistedetcd_backup_last_snapshot_timestamp_seconds{}": ("0+0x60", "-86400+0x60"),
+    "twistedetcd_backup_failures_total{}": ("9+0x60", "0+1x60"),
+}
+"""An hour of each series, in promtool's notation: from a healthy member, and from one with every problem."""
+
+
+class MetricNameTests(SynchronousTestCase):
+    def scrape_a_process(self) -> bytes:
+        server = our_server(self.mktemp())
+        self.addCleanup(server.clean_up)
+        server.start(f"--backup-to={server.directory / 'backups'}")
+        learner = MemberAddRequest(peerURLs=[f"http://127.0.0.1:{free_ports(1)[0]}"], isLearner=True)
+        server.call("/etcdserverpb.Cluster/MemberAdd", learner)
+        alarm = AlarmRequest(action=AlarmRequest.ACTIVATE, memberID=1, alarm=NOSPACE)
+        server.call("/etcdserverpb.Maintenance/Alarm", alarm)
+        connection = HTTPConnection("127.0.0.1", server.port, timeout=10)
+        self.addCleanup(connection.close)
+        connection.request("GET", "/metrics")
+        return connection.getresponse().read()
+
+    def scrape_a_member_with_rare_events(self) -> bytes:
+        """A metric with labels is exported only once it has a series."""
+        member = MemberHarness().start().member
+        member.overload_rejections.refuse("writes")
+        member.automatic_actions.record("promote", "promoted a learner")
+        return Metrics(member).text()
+
+    def test_every_metric_in_the_rules_is_exported(self) -> None:
+        scrapes = self.scrape_a_process() + self.scrape_a_member_with_rare_events()
+        exported = set(re.findall(r"^\w+", scrapes.decode(), re.MULTILINE))
+        selectors = re.sub(r"\{.*?\}", "", " ".join(rule["expr"] for rule in RULES))
+        named = set(re.findall(r"\b\w+_\w+\b(?!\()", selectors))
+        self.assertEqual({series.partition("{")[0] for series in SERIES} - {"up"}, named)
+        self.assertEqual(set(), named - exported)
+
+
+class RuleTests(SynchronousTestCase):
+    @if_long
+    def test_every_rule_fires_for_a_failing_member_and_none_for_a_healthy_one(self) -> None:
+        require("promtool")
+        run("promtool", "check", "rules", str(RULES_FILE))
+        inputs = [
+            {"series": series.replace("{", f'{{job="{job}",instance="m1",'), "values": values}
+            for series, pair in SERIES.items()
+            for job, values in zip(("etcd-healthy", "etcd-failing"), pair, strict=True)
+        ]
+        firing = [
+            {"labels": f'{{alertname="{rule["alert"]}",job="etcd-failing"}}', "value": 1} for rule in RULES
+        ]
+        query = {
+            "expr": 'count by (alertname, job) (ALERTS{alertstate="firing"})',
+            "eval_time": "45m",
+            "exp_samples": firing,
+        }
+        test = {"interval": "1m", "input_series": inputs, "promql_expr_test": [query]}
+        path = Path(self.mktemp())
+        path.write_text(yaml.safe_dump({"rule_files": [str(RULES_FILE)], "tests": [test]}))
+        self.assertIn("SUCCESS", run("promtool", "test", "rules", str(path)))
