@@ -57,6 +57,7 @@ class BranchPage(NamedTuple):
 
 
 Page: TypeAlias = LeafPage | BranchPage
+_Leaf: TypeAlias = tuple[list[KeyValuePair], int]  # the elements, and the unpadded size of their page
 
 
 class PagePacker:
@@ -73,10 +74,10 @@ class PagePacker:
     def bucket(self, pairs: Iterable[KeyValuePair]) -> Generator[Page, None, bytes]:
         """Yield the pages for a bucket's sorted pairs; return the value to store in its parent bucket."""
         leaves = _group_into_leaves(pairs)
-        first = next(leaves, [])
+        first = elements, size = next(leaves, ([], PAGE_HEADER_BYTES))
         second = next(leaves, None)
-        if second is None and _leaf_page_bytes(first) <= INLINE_BUCKET_BYTES_MAX:
-            return BUCKET_HEADER_STRUCT.pack(0, 0) + encode_leaf_page(0, first)
+        if second is None and size <= INLINE_BUCKET_BYTES_MAX:
+            return BUCKET_HEADER_STRUCT.pack(0, 0) + encode_leaf_page(0, elements)
         leading = [first] if second is None else [first, second]
         root = yield from self._pack_tree(chain(leading, leaves), 0)
         return BUCKET_HEADER_STRUCT.pack(root, 0)
@@ -85,10 +86,9 @@ class PagePacker:
         """Yield the root bucket's pages, given sorted (name, value) pairs; return its root page number."""
         return (yield from self._pack_tree(_group_into_leaves(buckets), BUCKET_FLAG))
 
-    def _pack_tree(self, leaves: Iterable[list[KeyValuePair]], flags: int) -> Generator[Page, None, int]:
+    def _pack_tree(self, leaves: Iterable[_Leaf], flags: int) -> Generator[Page, None, int]:
         levels: list[_BranchLevel] = []
-        for elements in leaves:
-            size = _leaf_page_bytes(elements)
+        for elements, size in leaves:
             number = self._allocate_pages(size)
             yield LeafPage(number, size, elements, flags)
             yield from self._add_page_to_parent(levels, 0, elements[0][0], number)
@@ -161,7 +161,7 @@ class _BranchLevel:
         return [self.children[:-BRANCH_CHILDREN_MIN], self.children[-BRANCH_CHILDREN_MIN:]]
 
 
-def _group_into_leaves(pairs: Iterable[KeyValuePair]) -> Iterator[list[KeyValuePair]]:
+def _group_into_leaves(pairs: Iterable[KeyValuePair]) -> Iterator[_Leaf]:
     """Group records into leaves.  A record larger than a page gets its own leaf."""
     leaf: list[KeyValuePair] = []
     size = PAGE_HEADER_BYTES
@@ -169,16 +169,12 @@ def _group_into_leaves(pairs: Iterable[KeyValuePair]) -> Iterator[list[KeyValueP
         pair_bytes = ELEMENT_HEADER_BYTES + len(pair[0]) + len(pair[1])
         size += pair_bytes
         if size > PAGE_BYTES and leaf:
-            yield leaf
+            yield leaf, size - pair_bytes
             leaf = []
             size = PAGE_HEADER_BYTES + pair_bytes
         leaf.append(pair)
     if leaf:
-        yield leaf
-
-
-def _leaf_page_bytes(elements: list[KeyValuePair]) -> int:
-    return PAGE_HEADER_BYTES + sum(ELEMENT_HEADER_BYTES + len(key) + len(value) for key, value in elements)
+        yield leaf, size
 
 
 def _page_count_for_bytes(size: int) -> int:

@@ -89,8 +89,9 @@ def _generate_pages(view: IReadTransaction, changes: Batch, packer: PagePacker, 
     buckets: list[KeyValuePair] = []
     checksum = RecordChecksum()
     for name in sorted({*SNAPSHOT_BUCKETS, *view.buckets(), *changes}):
-        stored = checksum.add_while_iterating(name, without_checksum(name, view.range(name, b"", None)))
-        pairs = _merge_record_overrides(stored, changes.get(name, {}))
+        pairs = checksum.add_while_iterating(name, without_checksum(name, view.range(name, b"", None)))
+        if name in changes:
+            pairs = _merge_record_overrides(pairs, changes[name])
         buckets.append((name, (yield from packer.bucket(pairs))))
     checksum.verify(view, path)
     yield from packer.root(buckets)
