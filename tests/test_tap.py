@@ -8,6 +8,7 @@ import gc
 import io
 import os
 import signal
+import subprocess
 import sys
 import threading
 import time
@@ -93,6 +94,9 @@ class TapCase(SynchronousTestCase):
         self.patch(os, "environ", {})
         self.patch(reactor, "seconds", reactor.seconds)  # type: ignore[attr-defined]
         self.directory = self.mktemp()
+        self.gc_calls: list[str] = []
+        for name in ("collect", "freeze", "set_threshold"):
+            self.patch(gc, name, lambda *_, name=name: self.gc_calls.append(name))
 
     def options(self, *flags: str) -> Options:
         """Parse valid flags."""
@@ -350,14 +354,16 @@ class ProcessTests(TapCase):
             self.successResultOf(process.stopService())
         self.assertIn("received signal; shutting down signal=terminated", map(formatEvent, events))
 
-    def test_garbage_collector_is_tuned_only_after_the_member_is_ready(self) -> None:
-        done: list[Any] = []
-        for name in ("collect", "freeze", "set_threshold"):
-            self.patch(gc, name, lambda *_, name=name: done.append(name))
-        process, _ = self.process()
-        self.assertEqual([], done)
+    def test_garbage_collector_is_tuned_before_the_start_and_startup_objects_are_frozen(self) -> None:
+        process = makeService(self.options())
+        self.assertEqual(["set_threshold", "freeze"], self.gc_calls)
         process._etcd_service._ready_signal.fire()
-        self.assertEqual(["collect", "freeze", "set_threshold"], done)
+        self.assertEqual(["collect", "freeze"], self.gc_calls[2:])
+
+    def test_commands_and_clients_do_not_import_what_only_a_running_member_needs(self) -> None:
+        for module, unneeded in (("tap", "twistedetcd.server"), ("client.client", "twistedetcd.config")):
+            program = f"import sys, twistedetcd.{module}; print({unneeded!r} in sys.modules)"
+            self.assertEqual(b"False\n", subprocess.check_output([sys.executable, "-c", program]))
 
     def test_console_script_runs_twistd_in_foreground_without_pidfile(self) -> None:
         ran: list[list[str]] = []

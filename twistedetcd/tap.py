@@ -42,8 +42,6 @@ from twistedetcd.cli.watchdog import ReactorWatchdog
 from twistedetcd.config import Config, EarlyExit, parse
 from twistedetcd.errors import ConfigError, MemberError, MemberRemovedError, UsageError
 from twistedetcd.protocols import yielding
-from twistedetcd.server.stalls import stall_threshold_seconds
-from twistedetcd.service import EtcdService
 from twistedetcd.sockets.listening import check_addresses_available
 from twistedetcd.sockets.resolver import run_in_daemon_thread
 from twistedetcd.util.log_buffer import LogBuffer, flush_logs_before_exit
@@ -227,9 +225,7 @@ class StandaloneProcess(MultiService):
         self._is_ready = True
         self._twistd_startup_status.succeed()
         gc.collect()
-        if hasattr(gc, "freeze"):
-            gc.freeze()
-            gc.set_threshold(_GC_ALLOCATION_THRESHOLD, 50, 50)
+        _freeze_existing_objects()
 
     def handle_stop_failure(self, failure: Failure) -> None:
         """Log a child service's failure to stop, and exit with status 1."""
@@ -248,6 +244,9 @@ class MemberProcess(StandaloneProcess):
     """
 
     def __init__(self, config: Config, own_log: bool, twistd: Any = None) -> None:
+        # Imported here, after `makeService` has tuned the garbage collector, and not for --help.
+        from twistedetcd.service import EtcdService
+
         super().__init__(own_log, twistd)
         self._config = config
         self._etcd_service = EtcdService(config, on_fatal=self._on_fatal_error)
@@ -299,6 +298,8 @@ class MemberProcess(StandaloneProcess):
 
     def startService(self) -> None:
         from twisted.internet import reactor
+
+        from twistedetcd.server.stalls import stall_threshold_seconds
 
         if self._config.config_file:
             log_event(_log.info, _CONFIG_FILE_LOADED_MESSAGE, path=self._config.config_file)
@@ -493,6 +494,8 @@ def _flush_and_exit_with_failure() -> None:
 def makeService(options: Options) -> IService:
     """Create the service that ``twistd etcd`` runs, without opening any resources."""
     twistd: Any = options.parent
+    if hasattr(gc, "set_threshold"):  # not on PyPy
+        gc.set_threshold(_GC_ALLOCATION_THRESHOLD, 50, 50)
     path = _twistd_log_path(twistd)
     own_log = path is None
     if options.gateway is not None:
@@ -504,7 +507,14 @@ def makeService(options: Options) -> IService:
             config = replace(config, warnings=(*config.warnings, warning))
         else:
             own_log = path != "-" or bool(twistd["nodaemon"])  # twistd refuses stdout for a daemon
-    return MemberProcess(config, own_log, twistd)
+    process = MemberProcess(config, own_log, twistd)
+    _freeze_existing_objects()  # the modules, which the collection in `mark_ready` then need not traverse
+    return process
+
+
+def _freeze_existing_objects() -> None:
+    if hasattr(gc, "freeze"):  # not on PyPy
+        gc.freeze()
 
 
 def main() -> None:

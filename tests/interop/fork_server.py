@@ -26,6 +26,7 @@ ROOT = Path(__file__).parents[2]
 POLL_SECONDS = 0.005
 MODULES = (
     "twistedetcd.tap",
+    "twistedetcd.service",
     "twistedetcd.backends.lmdb",
     "twistedetcd.backends.memory",
     "twisted.scripts.twistd",

@@ -11,6 +11,7 @@ from twistedetcd.cli.flags import CommandLineError
 from twistedetcd.cli.numbers import quoted
 from twistedetcd.cli.shells import SCRIPT_GENERATOR_BY_SHELL
 from twistedetcd.cli.usage import ETCD_API_VERSION, format_usage
+from twistedetcd.util.etcd_version import ETCD_VERSION
 
 _COMPLETION_SETUP_HELP = """\
 Add the line for your shell to its startup file (for zsh, after compinit):
@@ -21,8 +22,6 @@ Add the line for your shell to its startup file (for zsh, after compinit):
 
 
 def _version_command(invocation: Any) -> str:
-    from twistedetcd.config import ETCD_VERSION
-
     return f"{invocation.program} version: {ETCD_VERSION}\nAPI version: {ETCD_API_VERSION}"
 
 

@@ -14,6 +14,7 @@ from twistedetcd.cli.commands import (
 from twistedetcd.cli.flags import LIST_TYPE, TEXT_TYPE, Flag
 from twistedetcd.cli.numbers import quoted
 from twistedetcd.cli.printing import align_columns
+from twistedetcd.util.etcd_version import ETCD_VERSION
 
 ETCD_API_VERSION = "3.6"
 
@@ -34,8 +35,6 @@ def format_usage(tool: CommandLineTool, found: CommandLookupResult, program: str
     synopsis = " ".join(filter(None, (program, command.name, "[flags]", command.synopsis)))
     sections = {"NAME": [f"{name} - {command.summary}"], "USAGE": [synopsis]}
     if is_root:
-        from twistedetcd.config import ETCD_VERSION
-
         sections["VERSION"] = [ETCD_VERSION]
     if command.run is None:
         sections["API VERSION"] = [ETCD_API_VERSION]

@@ -22,7 +22,7 @@ from twistedetcd.config.flagtable import (
     FlagValue,
 )
 from twistedetcd.config.gates import FEATURE_GATES
-from twistedetcd.config.manual import ETCD_VERSION, format_plugin_list, help_text, version_text
+from twistedetcd.config.manual import format_plugin_list, help_text, version_text
 from twistedetcd.config.options import Options, options_to_arguments
 from twistedetcd.config.peers_option import expand_peers_option
 from twistedetcd.config.settings import (
@@ -34,6 +34,7 @@ from twistedetcd.config.settings import (
 )
 from twistedetcd.config.tokens import SignedTokenOptions, parse_auth_token
 from twistedetcd.errors import ConfigError, UsageError
+from twistedetcd.util.etcd_version import ETCD_VERSION
 
 NANOSECONDS_PER_SECOND = 10**9
 
