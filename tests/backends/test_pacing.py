@@ -10,9 +10,10 @@ from twistedetcd.backends.pacing import ITEMS_PER_PART, WORK_SECONDS_MIN, paced_
 
 
 class PacingTests(SynchronousTestCase):
-    def count_pauses(self, items: int, pause_seconds: float) -> int:
+    def count_pauses(self, items: int, pause_seconds: float, threads: int = 2) -> int:
         """Process items, taking a little over `WORK_SECONDS_MIN` per part, and count the pauses."""
         clock, pauses, seen = Clock(), list[None](), list[int]()
+        self.patch(pacing, "active_count", lambda: threads)
         self.patch(pacing, "perf_counter", clock.seconds)
         self.patch(pacing, "sleep", lambda _: pauses.append(clock.advance(pause_seconds)))
         for part in paced_parts(range(items)):
@@ -24,6 +25,9 @@ class PacingTests(SynchronousTestCase):
     def test_writer_pauses_only_between_parts(self) -> None:
         for items, pauses in ((0, 0), (ITEMS_PER_PART, 0), (ITEMS_PER_PART + 1, 1), (9 * ITEMS_PER_PART, 8)):
             self.assertEqual(pauses, self.count_pauses(items, 0))
+
+    def test_single_threaded_tool_never_pauses(self) -> None:
+        self.assertEqual(0, self.count_pauses(9 * ITEMS_PER_PART, 0, threads=1))
 
     def test_writer_works_for_as_long_as_its_last_pause_took(self) -> None:
         self.assertEqual(4, self.count_pauses(200 * ITEMS_PER_PART, 50 * WORK_SECONDS_MIN))

@@ -142,12 +142,10 @@ def requests_in(kind: str, message: Any) -> Iterator[Any]:
 def _unpack_operations(operations: Sequence[RequestOp], operations_max: int) -> Sequence[Operation]:
     parts: list[Operation] = []
     for operation in operations:
-        kind = operation.WhichOneof("request")
-        if kind == PUT:
-            put = operation.request_put
-            has_options = put.lease or put.prev_kv or put.ignore_value or put.ignore_lease
-            parts.append((PUT, put if has_options else PlainPut(put.key, put.value)))
-        elif kind is None:
+        put = operation.request_put  # empty for other operations; testing its key is cheaper than WhichOneof
+        if (key := put.key) and not (put.lease or put.prev_kv or put.ignore_value or put.ignore_lease):
+            parts.append((PUT, PlainPut(key, put.value)))
+        elif (kind := operation.WhichOneof("request")) is None:
             parts.append((None, None))
         else:
             request = getattr(operation, kind)

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 from itertools import islice
+from threading import active_count
 from time import perf_counter, sleep
 from typing import TypeVar
 
@@ -22,7 +23,7 @@ ItemT = TypeVar("ItemT")
 
 def paced_parts(items: Iterable[ItemT]) -> Iterator[list[ItemT]]:
     """
-    Yield ``items`` in short lists, and pause between them for other threads to take the GIL.
+    Yield ``items`` in short lists, and pause between them for other threads, if any, to take the GIL.
 
     The caller gets to work for as long as the last pause took, so that a saturated reactor cannot starve it.
     """
@@ -32,7 +33,7 @@ def paced_parts(items: Iterable[ItemT]) -> Iterator[list[ItemT]]:
     while part:
         yield part
         part = list(islice(remaining, ITEMS_PER_PART))
-        if part and (paused := perf_counter()) >= pause_at:
+        if part and (paused := perf_counter()) >= pause_at and active_count() > 1:
             sleep(_PAUSE_SECONDS)
             resumed = perf_counter()
             pause_at = resumed + max(WORK_SECONDS_MIN, resumed - paused)
