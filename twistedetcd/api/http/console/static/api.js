@@ -56,7 +56,7 @@ export async function* pages(request, signal) {
     revision ||= header.revision;
     yield { kvs, remaining: Number(count), revision };
     if (!more) return;
-    key = btoa(atob(kvs.at(-1).key) + "\0");
+    key = btoa(`${atob(kvs.at(-1).key)}\0`);
     const bytes = kvs.reduce((sum, record) => sum + record.key.length + (record.value?.length ?? 0), 0);
     limit = Math.min(5000, Math.ceil((4e6 * kvs.length) / bytes));
   }

@@ -5,7 +5,7 @@ import { count, decodeUTF8, fromBase64, hexID, label } from "./format.js";
 import { button, dialog, fill, h, notice } from "./ui.js";
 
 const BYTES_MAX = 200e6;
-const line = (record) => JSON.stringify(record) + "\n";
+const line = (record) => `${JSON.stringify(record)}\n`;
 
 function bytesField(name, base64) {
   const text = decodeUTF8(fromBase64(base64));
@@ -35,7 +35,7 @@ async function download(prefix, wanted, onProgress, signal) {
 }
 
 export function dumpDialog(prefix, revision) {
-  dialog(`Dump ${prefix ? label(prefix, 60) + "*" : "all keys"}`, ({ close, signal }) => {
+  dialog(`Dump ${prefix ? `${label(prefix, 60)}*` : "all keys"}`, ({ close, signal }) => {
     const status = h("", "Reading…");
     download(prefix, revision, (keys) => fill(status, `Read ${count(keys, "key")}…`), signal)
       .then((text) => fill(status, notice("good", text)), (error) => fill(status, notice("bad", error.message)));

@@ -23,8 +23,11 @@ export function decodeUTF8(data) {
   }
 }
 
+// biome-ignore lint/suspicious/noControlCharactersInRegex: they are what marks data as binary
+const BINARY = /[\x00-\x08\x0b\x0c\x0e-\x1f\x7f]|\r(?!\n)/;
+
 /** Decode text for display, or return null for binary data. */
-export const toText = (data) => (/[\x00-\x08\x0b\x0c\x0e-\x1f\x7f]|\r(?!\n)/.test(data) ? null : decodeUTF8(data));
+export const toText = (data) => (BINARY.test(data) ? null : decodeUTF8(data));
 
 /** Indent JSON token by token, since parsing would round large numbers.  Return null for other data. */
 export function toJSON(data) {
@@ -35,19 +38,22 @@ export function toJSON(data) {
     return null;
   }
   let depth = 0;
-  const newline = (change) => "\n" + "  ".repeat(Math.min((depth += change), 40));
+  const newline = (change) => {
+    depth += change;
+    return `\n${"  ".repeat(Math.min(depth, 40))}`;
+  };
   return text.replace(/"[^"\\]*(?:\\.[^"\\]*)*"|\{\}|\[\]|[{}[\],:]|\s+/g, (token) => {
     if (token === "{" || token === "[") return token + newline(1);
     if (token === "}" || token === "]") return newline(-1) + token;
-    return token === "," ? "," + newline(0) : token === ":" ? ": " : token.trim();
+    return token === "," ? `,${newline(0)}` : token === ":" ? ": " : token.trim();
   });
 }
 
 /** Format a key on one line, escaping binary and invisible characters. */
 export function label(data, most = 300) {
-  const escape = (bytes) => escapeBytes(bytes, /[^ -~]/g, "\\x");
-  const text = toText(data)?.replace(/\p{C}/gu, (char) => escape(fromText(char))) ?? escape(data);
-  return text.length > most ? text.slice(0, most) + "…" : text;
+  const toHex = (bytes) => escapeBytes(bytes, /[^ -~]/g, "\\x");
+  const text = toText(data)?.replace(/\p{C}/gu, (char) => toHex(fromText(char))) ?? toHex(data);
+  return text.length > most ? `${text.slice(0, most)}…` : text;
 }
 
 // The gateway sends 64-bit integers as strings, and omits zeros.

@@ -76,7 +76,8 @@ export function historyCard(prefix, key, signal) {
     for (let searched = 0; searched < SEARCH_PAGES_MAX && changes.length < PAGE; searched++) {
       const page = await loadPage(next, SEARCH_PAGE);
       changes.push(...page.changes.filter((change) => change.deletes));
-      if (!(next = page.next)) break;
+      next = page.next;
+      if (!next) break;
     }
     return { changes: changes.slice(0, PAGE), next: changes[PAGE]?.revision ?? next };
   }

@@ -50,7 +50,10 @@ export function inBatches({ deletes, puts }) {
 export async function writeBatch(batch, result) {
   let skipped = result.conflicts, reason;
   try {
-    if (await compareAndSwap(batch)) return (result.written += batch.length);
+    if (await compareAndSwap(batch)) {
+      result.written += batch.length;
+      return;
+    }
   } catch (error) {
     if (/lease not found/.test(error.message)) skipped = result.expired;
     else if (error.status === 413 || CAUSED_BY_ONE_KEY.test(error.message)) [skipped, reason] = [result.failed, error.message];

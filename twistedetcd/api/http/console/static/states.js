@@ -74,7 +74,7 @@ async function changedKeys(change, range, signal) {
   const put = change.puts ? await names({ min_mod_revision: change.revision }) : [], deleted = [];
   if (!change.deletes) return { put, deleted };
   for await (const { kvs } of pages({ ...range, keys_only: true, revision: change.revision - 1 }, signal)) {
-    const survivors = new Set(await names({ key: kvs[0].key, range_end: btoa(fromBase64(kvs.at(-1).key) + "\0") }));
+    const survivors = new Set(await names({ key: kvs[0].key, range_end: btoa(`${fromBase64(kvs.at(-1).key)}\0`) }));
     deleted.push(...kvs.map((record) => record.key).filter((key) => !survivors.has(key)));
     if (deleted.length >= int(change.deletes)) break;
   }

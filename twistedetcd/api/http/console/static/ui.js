@@ -23,7 +23,7 @@ export function h(selector, ...children) {
 export function link(view, parameters = {}) {
   const pairs = Object.entries(parameters).filter(([, value]) => value);
   const query = pairs.map(([name, value]) => `${name}=${escapeBytes(String(value), /[^\w./-]/g, "%")}`).join("&");
-  return `#/${view}${query && "?" + query}`;
+  return `#/${view}${query && `?${query}`}`;
 }
 
 export function currentRoute() {
@@ -62,10 +62,9 @@ export function bar(...fractions) {
 }
 
 export function breadcrumbs(prefix, hrefOf) {
-  let path = "";
-  const parts = prefix.match(/[^][^/]*\/?/g) ?? [];
+  const parts = prefix.match(/.[^/]*\/?/gs) ?? [];
   return h("nav.crumbs", { ariaLabel: "Prefix" }, h("a", { href: hrefOf("") }, "All keys"),
-    parts.map((part) => h("a.mono", { href: hrefOf((path += part)) }, label(part, 40))));
+    parts.map((part, index) => h("a.mono", { href: hrefOf(parts.slice(0, index + 1).join("")) }, label(part, 40))));
 }
 
 /**
