@@ -7,6 +7,7 @@ to, like a service whose directory an operator replaces.
 
 from __future__ import annotations
 
+import shutil
 import subprocess
 import sys
 from itertools import count
@@ -65,6 +66,8 @@ NOT_IN_SYNC = "etcdserver: can only promote a learner member which is in sync wi
 
 def unpack_release(directory: Path, commit: str = FIRST_RELEASE) -> Path:
     """Unpack a release from the git history; skip the test if the clone lacks it."""
+    if not (Path(ROOT) / ".git").exists() or not shutil.which("git"):
+        raise SkipTest("cannot test upgrades without the git history: install git and use a clone")
     archive = subprocess.run(
         ["git", "archive", commit, "twistedetcd", "twisted"], cwd=ROOT, capture_output=True
     )

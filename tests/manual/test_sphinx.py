@@ -19,7 +19,11 @@ class SphinxTests(SynchronousTestCase):
             raise SkipTest("needs the docs extra, which `make docs` installs")
         command = [sys.executable, "-m", "sphinx", "--quiet", "--nitpicky", "--builder=dummy"]
         done = subprocess.run(
-            [*command, DOCS, self.mktemp()], capture_output=True, text=True, timeout=60, check=False
+            [*command, "-c", DOCS / "_tools", DOCS, self.mktemp()],
+            capture_output=True,
+            text=True,
+            timeout=60,
+            check=False,
         )
         self.assertEqual((0, ""), (done.returncode, done.stderr))
 

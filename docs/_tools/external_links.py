@@ -18,7 +18,7 @@ PYTHON = "https://docs.python.org/3/library/"
 TWISTED = "https://docs.twisted.org/en/stable/api/"
 
 
-class Outside(SphinxInventory):
+class ImportingInventory(SphinxInventory):
     """An inventory that resolves standard library and Twisted names by importing them."""
 
     def getLink(self, name: str) -> str | None:
@@ -42,8 +42,8 @@ class Outside(SphinxInventory):
 
 
 class System(model.System):
-    """A pydoctor system that resolves external links with `Outside`."""
+    """A pydoctor system that resolves external links with `ImportingInventory`."""
 
     def __init__(self, options: model.Options | None = None) -> None:
         super().__init__(options)
-        self.intersphinx = Outside(logger=self.msg)
+        self.intersphinx = ImportingInventory(logger=self.msg)

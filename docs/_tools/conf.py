@@ -9,7 +9,7 @@ from sphinx.util.nodes import make_refnode
 
 project = "twistedetcd"
 extensions = ["myst_parser"]
-exclude_patterns = ["examples"]
+exclude_patterns = ["examples", "_tools"]
 myst_heading_anchors = 3
 html_theme = "furo"
 html_title = project

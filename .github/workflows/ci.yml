@@ -1,0 +1,78 @@
+name: CI
+
+on:
+  push:
+    branches: [main]
+  pull_request:
+  schedule:
+    - cron: "17 3 * * 0"
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+# The jobs run as root in Debian containers, so that make can install the packages that the tests need.
+env:
+  PYTHON: python3
+  # The checkout belongs to another user, and the tests read its history.
+  GIT_CONFIG_COUNT: "1"
+  GIT_CONFIG_KEY_0: safe.directory
+  GIT_CONFIG_VALUE_0: "*"
+
+jobs:
+  test:
+    strategy:
+      fail-fast: false
+      matrix:
+        python: ["3.11", "3.12", "3.13", "3.14"]
+    runs-on: ubuntu-latest
+    timeout-minutes: 45
+    container:
+      image: python:${{ matrix.python }}-bookworm
+      options: --init
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          fetch-depth: 0 # the upgrade tests run earlier releases
+      - run: make test
+
+  docs:
+    runs-on: ubuntu-latest
+    timeout-minutes: 20
+    container: python:3.11-bookworm
+    steps:
+      - uses: actions/checkout@v5
+      - run: make docs
+
+  dist:
+    runs-on: ubuntu-latest
+    timeout-minutes: 20
+    container: python:3.11-bookworm
+    steps:
+      - uses: actions/checkout@v5
+      - run: make dist
+      - uses: actions/upload-artifact@v4
+        with:
+          name: dist
+          path: dist/
+
+  test-long:
+    if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
+    strategy:
+      fail-fast: false
+      matrix:
+        etcd: ["3.5.33", "3.6.17", "3.7.4"]
+    runs-on: ubuntu-latest
+    timeout-minutes: 240
+    container:
+      image: python:3.11-bookworm
+      options: --init --privileged # the image tests create namespaces and mounts
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          fetch-depth: 0
+      - uses: mamba-org/setup-micromamba@v2 # make installs SeaweedFS and the Kubernetes tools with it
+        with:
+          init-shell: none
+      - run: make download-etcd RELEASE=${{ matrix.etcd }}
+      - run: make test-long ETCD="$PWD/build/etcd-${{ matrix.etcd }}/etcd"
