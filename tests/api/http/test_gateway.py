@@ -66,9 +66,15 @@ class JSONMappingTests(SynchronousTestCase):
             '{"serializable": 1}', '{"serializable": "true"}',
         ):  # fmt: skip
             self.assertRaises(JSONMappingError, parse_json, text, pb.RangeRequest())
-        deep = b'{"a":' * 20_000 + b"1" + b"}" * 20_000
+        deep = b'{"a":' * 200_000 + b"1" + b"}" * 200_000  # Python 3.14 is limited only by the C stack
         self.assertRaises(JSONMappingError, list, parse_json_documents(deep))
         self.assertRaises(JSONMappingError, list, parse_json_documents(b'{"a": "\xff"}'))
+
+    def test_transactions_nested_beyond_the_recursion_limit_raise_mapping_error(self) -> None:
+        """Which depths the JSON parser itself accepts depends on the Python version."""
+        for depth in range(300, 600, 10):
+            text = '{"success":[{"request_txn":' * depth + "{}" + "}]}" * depth
+            self.assertRaises(JSONMappingError, parse_json, text, pb.TxnRequest())
 
     def test_setting_two_members_of_a_oneof_is_rejected(self) -> None:
         both = '{"success": [{"request_put": {}, "request_range": {}}]}'

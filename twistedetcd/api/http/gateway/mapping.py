@@ -20,6 +20,7 @@ from google.protobuf.message import Message
 from twistedetcd.interfaces import Work
 from twistedetcd.util.descriptors import is_repeated
 
+_TOO_DEEP_MESSAGE = "proto: JSON is nested too deep"
 _INTEGER_BOUNDS_BY_TYPE = {
     FieldDescriptor.TYPE_INT32: ("int32", -(1 << 31), (1 << 31) - 1),
     FieldDescriptor.TYPE_UINT32: ("uint32", 0, (1 << 32) - 1),
@@ -69,7 +70,7 @@ def parse_json_documents(body: bytes) -> Iterator[Any]:
         except json.JSONDecodeError as error:
             raise JSONMappingError(f"proto: syntax error in JSON: {error}") from error
         except RecursionError:
-            raise JSONMappingError("proto: JSON is nested too deep") from None
+            raise JSONMappingError(_TOO_DEEP_MESSAGE) from None
         except (ValueError, InvalidOperation) as error:  # Python limits the digits and exponents of numbers
             raise (
                 error
@@ -106,6 +107,13 @@ def decode(document: Any, message: Message) -> None:
     Raises:
         JSONMappingError: The document is no object, or a value does not fit its field.
     """
+    try:
+        _decode_message(document, message)
+    except RecursionError:  # the JSON parser accepts deeper nesting than this recursion does
+        raise JSONMappingError(_TOO_DEEP_MESSAGE) from None
+
+
+def _decode_message(document: Any, message: Message) -> None:
     if not isinstance(document, _JSONObjectPairs):
         raise JSONMappingError(
             f"proto: syntax error: unexpected token {json.dumps(document, default=str)[:20]}"
@@ -138,13 +146,13 @@ def _set_field_from_json(message: Message, field: _FieldParser, value: Any) -> N
         repeated_field = getattr(message, name)
         for item in value:
             if is_message:
-                decode(item, repeated_field.add())
+                _decode_message(item, repeated_field.add())
             elif (read := field.read(item)) is not None:
                 repeated_field.append(read)
     elif is_message:
         inner = getattr(message, name)
         inner.SetInParent()
-        decode(value, inner)
+        _decode_message(value, inner)
     elif (read := field.read(value)) is not None:
         setattr(message, name, read)
 
