@@ -16,6 +16,7 @@ import subprocess
 import sys
 import time
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from functools import cache
 from importlib import import_module
 from pathlib import Path
@@ -24,6 +25,10 @@ from typing import Any
 
 ROOT = Path(__file__).parents[2]
 POLL_SECONDS = 0.005
+MEASURES_COVERAGE = "COVERAGE_PROCESS_CONFIG" in os.environ and "MEMBERS_PYTHON" not in os.environ
+SAVE_AND_DIE = signal.SIGPROF
+"""Precedes SIGKILL under `make coverage`, because a killed member would leave no data."""
+SAVE_SECONDS_MAX = 5.0
 MODULES = (
     "twistedetcd.tap",
     "twistedetcd.service",
@@ -65,6 +70,10 @@ class Child:
 
     def send_signal(self, number: int) -> None:
         """Send a signal, unless the process has exited."""
+        if MEASURES_COVERAGE and number == signal.SIGKILL:
+            self.send_signal(SAVE_AND_DIE)
+            with suppress(subprocess.TimeoutExpired):  # it is suspended or blocked
+                self.wait(SAVE_SECONDS_MAX)
         if self.poll() is None:
             os.kill(self.pid, number)
 
@@ -134,9 +143,26 @@ def _serve() -> None:
     os._exit(0)
 
 
+def _save_coverage_before_fatal_signals() -> None:
+    """A member ends by sending itself a signal, even after a clean shutdown, and so runs no exit handlers."""
+    from coverage import Coverage
+
+    kill = os.kill
+
+    def save_and_kill(pid: int, number: int) -> None:
+        if pid == os.getpid():
+            Coverage.current().save()
+        kill(pid, number)
+
+    os.kill = save_and_kill
+    signal.signal(SAVE_AND_DIE, lambda *_: save_and_kill(os.getpid(), signal.SIGKILL))
+
+
 def _set_up_child(flags: Sequence[str], log: str, directory: str, environment: Mapping[str, str]) -> None:
     """Set up a forked child as if the console script had been run with these arguments."""
     signal.signal(signal.SIGINT, signal.default_int_handler)
+    if MEASURES_COVERAGE:
+        _save_coverage_before_fatal_signals()
     devnull, output = os.open(os.devnull, os.O_RDONLY), os.open(log, os.O_WRONLY)
     for number, file in enumerate((devnull, output, output)):
         os.dup2(file, number)
