@@ -195,7 +195,8 @@ class StandaloneProcess(MultiService):
         system.increase_descriptor_limit()
         clock: Any = reactor
         self._systemd_notifier.start(clock)
-        signal.signal(signal.SIGINT, signal.SIG_DFL)  # a start that is interrupted has no traceback
+        if os.getpid() != 1:  # PID 1 would never receive the signal; it keeps the handler from `launcher`
+            signal.signal(signal.SIGINT, signal.SIG_DFL)  # a start that is interrupted has no traceback
         try:
             super().startService()
         except BaseException:

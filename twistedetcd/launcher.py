@@ -1,0 +1,18 @@
+"""The entry point of the ``twistedetcd`` command.  It imports nothing slow until it can be stopped."""
+
+from __future__ import annotations
+
+import os
+import signal
+
+
+def main() -> None:
+    """Run `twistedetcd.tap.main`, and exit on SIGTERM or SIGINT during startup even as PID 1."""
+    if os.getpid() == 1:
+        # The kernel discards a signal for which PID 1 has no handler, and the reactor installs its own only
+        # after the store is open.  Until then, exit as abruptly as the signal would end any other process.
+        for number in (signal.SIGTERM, signal.SIGINT):
+            signal.signal(number, lambda *_: os._exit(0))
+    from twistedetcd import tap
+
+    tap.main()
