@@ -10,7 +10,16 @@ x-member: &member
   read_only: true
   restart: unless-stopped
   healthcheck:
-    test: [CMD, etcdctl, endpoint, health]
+    # Unlike `etcdctl endpoint health`, this needs no user once authentication is enabled.
+    test:
+      - CMD
+      - python3
+      - -c
+      - |
+        from http.client import HTTPConnection
+        connection = HTTPConnection("127.0.0.1", 2379)
+        connection.request("GET", "/readyz")
+        exit(connection.getresponse().status != 200)
     interval: 10s
     timeout: 10s
     start_period: 60s

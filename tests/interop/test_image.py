@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import json
+import os
+import signal
 from dataclasses import replace
 from pathlib import Path
 
@@ -139,6 +141,15 @@ class EntryPointTests(ContainerCase):
             self.assertIn("etcd Version: 3.6", output)
         self.execute(sandbox, "/opt/twistedetcd/bin/python", "-c", "import boto3, grpc, opentelemetry.sdk")
 
+    def test_pid_1_exits_on_a_signal_that_arrives_before_the_reactor_runs(self) -> None:
+        volume = self.image_volume("etcd")
+        os.mkfifo(volume / "config")
+        sandbox = Sandbox(self.add_host()[0], mounts={DATA: volume})
+        for number in (signal.SIGTERM, signal.SIGINT):
+            container = self.start(sandbox, ["etcd", "--config-file=config"])
+            with (volume / "config").open("w"):  # returns once the member is blocked in reading it
+                self.assertEqual(0, container.stop(number))
+
     def test_volume_of_the_earlier_example_keeps_its_data_and_its_owner(self) -> None:
         volume = self.volume("etcd", 0o700, EXAMPLE_USER)
         sandbox = Sandbox(self.add_host()[0], mounts={DATA: volume})
@@ -157,7 +168,7 @@ class EntryPointTests(ContainerCase):
             {EXAMPLE_USER}, {(one.stat().st_uid, one.stat().st_gid) for one in volume.rglob("*")}
         )
 
-    def test_compose_file_forms_a_cluster_of_three(self) -> None:
+    def test_compose_file_forms_a_cluster_of_three_whose_health_check_needs_no_user(self) -> None:
         containers = []
         for name, service in yaml.safe_load((DEPLOY / "compose.yaml").read_text())["services"].items():
             host, address = self.add_host()
@@ -168,5 +179,10 @@ class EntryPointTests(ContainerCase):
             containers.append(self.start(sandbox, self.image["Entrypoint"]))
         for container in containers:
             container.wait_for_probe(2379, "/readyz")
-        self.execute(sandbox, *service["healthcheck"]["test"][1:])
         self.assertEqual(3, self.execute(sandbox, "etcdctl", "member", "list").count("started"))
+        for command in ("user add root:password", "user grant-role root root", "auth enable"):
+            self.execute(sandbox, "etcdctl", *command.split())
+        health_check = service["healthcheck"]["test"][1:]
+        self.execute(sandbox, *health_check)
+        container.stop(signal.SIGKILL)
+        self.assertRaises(AssertionError, self.execute, sandbox, *health_check)
