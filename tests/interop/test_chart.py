@@ -60,6 +60,12 @@ class ValueTests(SynchronousTestCase):
             ["replicas=2"],
             ["replicas=6"],
             ["replicaCount=5"],
+            ["replicas=null"],  # as `replicas:` in a file, which removes the default
+            ["tls.clientCertAuth=null"],
+            ["networkPolicy.enabled=null"],
+            ["backup.keep=null"],
+            ["storage.size=500m"],
+            ["image.repository=twistedetcd:0.3.0"],
             ["backup.interval=5min"],
             ["backup.s3=/var/backups"],
             ["backup.s3=s3://bucket", "backup.claim=backups"],
@@ -67,6 +73,21 @@ class ValueTests(SynchronousTestCase):
             error = self.assertRaises(AssertionError, render, *values)
             name = values[0].partition("=")[0].rpartition(".")[2]
             self.assertIn(name, str(error).partition("Error:")[2])
+
+    def test_release_name_must_suit_a_service_and_the_labels_of_its_pods(self) -> None:
+        run("helm", "template", "a" * 52, str(CHART))
+        for name in ("a" * 53, "my.etcd", "1etcd"):
+            error = self.assertRaises(AssertionError, run, "helm", "template", name, str(CHART))
+            self.assertIn("at most 52 letters", str(error))
+
+    def test_annotations_and_node_selectors_become_strings(self) -> None:
+        template = pod_template("podAnnotations.port=2381", "podAnnotations.team=a", "nodeSelector.ssd=true")
+        self.assertEqual({"port": "2381", "team": "a"}, template["metadata"]["annotations"])
+        self.assertEqual({"ssd": "true"}, template["spec"]["nodeSelector"])
+
+    def test_empty_extra_arguments_add_nothing(self) -> None:
+        for value in ("{}", "null"):
+            self.assertEqual(pod_template(), pod_template(f"extraArgs={value}"))
 
     def test_scaling_restarts_no_pod(self) -> None:
         self.assertEqual(pod_template(), pod_template("replicas=5"))

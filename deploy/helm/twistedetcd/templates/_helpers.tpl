@@ -10,8 +10,21 @@ labels:
   app.kubernetes.io/managed-by: {{ .Release.Service }}
 {{- end }}
 
+{{/* A map whose values are all strings, although --set and YAML read 2381 and true as other types. */}}
+{{- define "twistedetcd.strings" -}}
+{{- $strings := dict }}
+{{- range $key, $value := . }}
+  {{- $_ := set $strings $key (ternary $value (toJson $value) (kindIs "string" $value)) }}
+{{- end }}
+{{- toJson $strings }}
+{{- end }}
+
 {{/* Fails on values that contradict each other or the running cluster. */}}
 {{- define "twistedetcd.check" -}}
+{{- /* Kubernetes accepts a StatefulSet with a longer name, but then cannot label its pods. */}}
+{{- if not (regexMatch "^[a-z][-a-z0-9]{0,51}$" .Release.Name) }}
+  {{- fail (printf "the release name %q cannot name a service and its pods; use at most 52 letters, digits and hyphens, and begin with a letter" .Release.Name) }}
+{{- end }}
 {{- if and .Values.backup.s3 .Values.backup.claim }}
   {{- fail "backup.s3 and backup.claim are both set, but a member has one backup target; unset one" }}
 {{- end }}

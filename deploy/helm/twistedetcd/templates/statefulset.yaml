@@ -28,7 +28,7 @@ spec:
       labels:
         {{- include "twistedetcd.selector" . | nindent 8 }}
       {{- with .Values.podAnnotations }}
-      annotations: {{ toJson . }}
+      annotations: {{ include "twistedetcd.strings" . }}
       {{- end }}
     spec:
       # A service named etcd would otherwise set ETCD_PORT and similar variables, which look like flags.
@@ -42,7 +42,7 @@ spec:
         {{- end }}
       {{- end }}
       {{- with .Values.nodeSelector }}
-      nodeSelector: {{ toJson . }}
+      nodeSelector: {{ include "twistedetcd.strings" . }}
       {{- end }}
       {{- with .Values.tolerations }}
       tolerations: {{ toJson . }}
@@ -100,7 +100,7 @@ spec:
             # Keeps other web pages from using a forwarded port.
             - --cors={{ $clientScheme }}://127.0.0.1:2379
             {{- end }}
-            {{- range .Values.extraArgs }}
+            {{- range .Values.extraArgs | default list | compact }}
             - {{ quote . }}
             {{- end }}
           env:
