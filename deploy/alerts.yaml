@@ -55,9 +55,14 @@ groups:
           summary: "{{ $labels.instance }} has been waiting to take the action {{ $labels.action }}."
           action: The member's log and the console say why.
       - alert: TwistedetcdClusterFormed
+        # Fires for an hour. The member has either started within that hour, or was still waiting for the seeds before it.
         expr: >
           twistedetcd_automatic_actions_total{action="form_cluster"} > 0
-          and on (job, instance) time() - process_start_time_seconds < 3600
+          and on (job, instance) (
+            time() - process_start_time_seconds < 3600
+            or up offset 1h unless on (job, instance)
+              max_over_time(twistedetcd_automatic_actions_total{action="form_cluster"}[1d] offset 1h) > 0
+          )
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} has formed a new, empty cluster."

@@ -74,6 +74,30 @@ class MetricNameTests(SynchronousTestCase):
 
 
 class RuleTests(SynchronousTestCase):
+    def check(self, inputs: list[dict[str, str]], queries: list[dict[str, object]]) -> None:
+        test = {"interval": "1m", "input_series": inputs, "promql_expr_test": queries}
+        path = Path(self.mktemp())
+        path.write_text(yaml.safe_dump({"rule_files": [str(RULES_FILE)], "tests": [test]}))
+        self.assertIn("SUCCESS", run("promtool", "test", "rules", str(path)))
+
+    @if_long
+    def test_new_cluster_alerts_for_an_hour_even_if_the_seed_has_waited_longer(self) -> None:
+        require("promtool")
+        series = {  # The seed waits for two hours, and is later unreachable for 20 minutes.
+            "up{": "0x119 1x99 0x19 1x99",
+            "process_start_time_seconds{": "_x120 0x99 _x20 0x99",
+            'twistedetcd_automatic_actions_total{action="form_cluster",': "_x120 1x99 _x20 1x99",
+        }
+        inputs = [
+            {"series": f'{name}job="etcd",instance="m1"}}', "values": one} for name, one in series.items()
+        ]
+        count = 'count(ALERTS{alertname="TwistedetcdClusterFormed"}) or vector(0)'
+        queries = [
+            {"expr": count, "eval_time": time, "exp_samples": [{"labels": "{}", "value": expected}]}
+            for time, expected in (("130m", 1), ("190m", 0), ("295m", 0))
+        ]
+        self.check(inputs, queries)
+
     @if_long
     def test_every_rule_fires_for_a_failing_member_and_none_for_a_healthy_one(self) -> None:
         require("promtool")
@@ -91,7 +115,4 @@ class RuleTests(SynchronousTestCase):
             "eval_time": "45m",
             "exp_samples": firing,
         }
-        test = {"interval": "1m", "input_series": inputs, "promql_expr_test": [query]}
-        path = Path(self.mktemp())
-        path.write_text(yaml.safe_dump({"rule_files": [str(RULES_FILE)], "tests": [test]}))
-        self.assertIn("SUCCESS", run("promtool", "test", "rules", str(path)))
+        self.check(inputs, [query])
