@@ -24,6 +24,7 @@ from twistedetcd.util.varint import (
     SMALL_VARINTS,
     TWO_BYTE_VARINT_LIMIT,
     TWO_BYTE_VARINT_PREFIXES,
+    decode_varint,
     varint,
 )
 
@@ -266,21 +267,20 @@ def _encode_caller_fields(caller: Caller) -> bytes:
     return RequestHeader(username=caller.name, auth_revision=caller.revision).SerializeToString()
 
 
+_match_request_id = re.compile(
+    rb"%b[\x80-\xff]*[\0-\x7f]\x08([\x80-\xff]{0,9}[\0-\x7f])" % re.escape(_HEADER_TAG)
+).match
+
+
+def encoded_request_id(data: bytes) -> bytes:
+    """Return `request_id` as the entry's varint, which is much cheaper; empty if there is none."""
+    found = _match_request_id(data)
+    return b"" if found is None else found[1]
+
+
 def request_id(data: bytes) -> int:
     """Return the request ID of an encoded entry, or 0 if the entry does not start with one."""
-    position = len(_HEADER_TAG)
-    while data[position : position + 1] >= b"\x80":  # the header's length
-        position += 1
-    position += 1
-    if not data.startswith(_HEADER_TAG) or data[position : position + 1] != b"\x08":
-        return 0
-    number = shift = 0
-    for byte in data[position + 1 : position + 11]:
-        number |= (byte & 0x7F) << shift
-        if byte < 0x80:
-            return number
-        shift += 7
-    return 0
+    return decode_varint(encoded_request_id(data))
 
 
 _HEADER_CONTENT_OFFSET = len(_HEADER_TAG) + 1
@@ -304,7 +304,8 @@ def decode(data: bytes) -> Request:
         size, start = put[1], put.end()
         header_end = _HEADER_CONTENT_OFFSET + data[_HEADER_CONTENT_OFFSET - 1]
         if header_end + 1 + len(size) == start and size == varint(len(data) - start):
-            return Request(PUT, parse_put_request(data[start:]))
+            # `Request(...)` would check and name its arguments, at twice the cost.
+            return tuple.__new__(Request, (PUT, parse_put_request(data[start:]), "", 0))
     internal = _parse_raft_request(data)
     if internal.HasField("v2"):
         internal = etcd_entries.convert_v2_request(internal.v2)

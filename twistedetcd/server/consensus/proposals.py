@@ -11,17 +11,18 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Sequence
 from itertools import chain, takewhile
 from math import inf
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from twisted.logger import Logger
 
 from twistedetcd.apply import request as kinds
-from twistedetcd.apply.request import Request, request_id
+from twistedetcd.apply.request import Request, encoded_request_id
 from twistedetcd.errors import EtcdError, LeaderFailedError, NotPrimaryError
 from twistedetcd.raft.errors import ProposalDroppedError
 from twistedetcd.raft.node import RawNode
 from twistedetcd.raft.types import ConfChange, Role
 from twistedetcd.server.wait import Waiter
+from twistedetcd.util.varint import varint
 
 FORWARDED_BATCH_BYTES_MAX = 1024 * 1024
 """Maximum size of the proposals in one message to the leader; a larger proposal is sent by itself."""
@@ -76,7 +77,8 @@ class Proposals:
         self.queued_conf_changes: list[ConfChange] = []
         """The membership changes not yet passed to raft. Read-only."""
         self._proposals_by_object_id: dict[int, Proposal] = {}
-        self._proposals_by_request_id: dict[int, Proposal] = {}
+        self._proposals_by_request_id: dict[bytes, Proposal] = {}
+        """The forwarded requests, by the varint of their request ID."""
         self._required_term_by_proposal: dict[int, int] = {}
         """For queued proposals that only one term's leader may make: that term, by the data's identity."""
 
@@ -142,12 +144,12 @@ class Proposals:
         """Remove and return the request of a committed entry; ``None`` if it is not in flight here."""
         found = self._proposals_by_object_id.pop(id(data), None)
         if found is None and self._proposals_by_request_id:
-            return self._proposals_by_request_id.pop(request_id(data), None)
+            return self._proposals_by_request_id.pop(encoded_request_id(data), None)
         return found
 
     def fail_forwarded_proposal(self, forwarded_id: int, error: EtcdError) -> None:
         """Fail the forwarded request with this request id, which the leader has refused to append."""
-        proposal = self._proposals_by_request_id.pop(forwarded_id, None)
+        proposal = self._proposals_by_request_id.pop(varint(forwarded_id), None)
         if proposal is not None:
             self._fail_proposal(proposal, error)
 
@@ -163,11 +165,8 @@ class Proposals:
             The expired requests that had a waiter.
         """
         self._expire_earlier_term_proposals(now)
-        expired = [
-            table.pop(key)
-            for table in (self._proposals_by_object_id, self._proposals_by_request_id)
-            for key, _ in list(takewhile(lambda item: item[1].deadline <= now, table.items()))
-        ]
+        expired = _pop_expired(self._proposals_by_object_id, now)
+        expired += _pop_expired(self._proposals_by_request_id, now)
         if expired:
             self._prune_queued_proposals()
         for proposal in expired:
@@ -253,7 +252,7 @@ class Proposals:
             for data in batch:
                 proposal = self._proposals_by_object_id.pop(id(data))
                 if proposal.waiter is not None:
-                    self._proposals_by_request_id[request_id(data)] = proposal
+                    self._proposals_by_request_id[encoded_request_id(data)] = proposal
 
     def propose_conf_changes(self) -> None:
         """Pass the queued membership changes to raft, which must know a leader."""
@@ -263,6 +262,12 @@ class Proposals:
                 self._raft.propose_conf_change(change)
             except ProposalDroppedError as error:
                 self._log.debug("raft dropped a membership change: {error}", error=error)
+
+
+def _pop_expired(proposals: dict[Any, Proposal], now: float) -> list[Proposal]:
+    """Remove and return the expired ones of ``proposals``, which are ordered by deadline."""
+    keys = list(takewhile(lambda key: proposals[key].deadline <= now, proposals))
+    return [proposals.pop(key) for key in keys]
 
 
 def _split_proposal_batches(proposals: Sequence[bytes], bytes_max: int) -> Iterator[list[bytes]]:
