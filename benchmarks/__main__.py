@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import argparse
 import os
+import shlex
 import signal
 import sys
 from collections.abc import Sequence
+from math import inf
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
@@ -24,6 +26,7 @@ from benchmarks.harness.programs import (
 )
 from benchmarks.harness.session import FAILURES, Session
 from benchmarks.results import GO_CLIENT, Results
+from benchmarks.workloads.bulk import KEYS_PER_LARGE_VALUE
 from benchmarks.workloads.go_client import find_benchmark
 
 SIZES = {
@@ -86,16 +89,24 @@ def resolve_options(options: argparse.Namespace) -> None:
     for name, (default, quick, _) in SIZES.items():
         if getattr(options, name) is None:
             setattr(options, name, quick if options.quick else default)
-        if getattr(options, name) <= 0:
-            raise BenchError(f"--{name.replace('_', '-')} must be positive.")
+        if not 0 < getattr(options, name) < inf:
+            raise BenchError(f"--{name.replace('_', '-')} must be positive and finite.")
+    if options.keys < KEYS_PER_LARGE_VALUE:
+        raise BenchError(f"--keys must be at least {KEYS_PER_LARGE_VALUE}.")
     if options.warm_up is None:
         options.warm_up = WARM_UP_SHARE * options.seconds
-    if min(options.warm_up, options.requests, options.idle_watches) < 0:
-        raise BenchError("--warm-up, --requests and --idle-watches must not be negative.")
+    if not all(0 <= value < inf for value in (options.warm_up, options.requests, options.idle_watches)):
+        raise BenchError("--warm-up, --requests and --idle-watches must be finite and not negative.")
     if options.directory is not None and not options.directory.is_dir():
         raise BenchError(f"--directory: {options.directory} is not a directory.")
     if options.json is not None and not options.json.parent.is_dir():
         raise BenchError(f"--json: {options.json.parent} is not a directory.")
+    if options.json is not None and options.json.is_dir():
+        raise BenchError(f"--json: {options.json} is a directory; name a file.")
+    try:
+        shlex.split(options.ours)
+    except ValueError as error:
+        raise BenchError(f"--ours is not a valid command line: {error}.") from error
 
 
 def programs(options: argparse.Namespace) -> list[Program]:
@@ -144,6 +155,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
 
 
 if __name__ == "__main__":
-    # Treat SIGTERM like Ctrl-C, so that unwinding the stack kills the child processes.
-    signal.signal(signal.SIGTERM, signal.default_int_handler)
+    # Treat these signals like Ctrl-C, so that unwinding the stack kills the child processes.
+    for number in (signal.SIGTERM, signal.SIGHUP):
+        if signal.getsignal(number) is not signal.SIG_IGN:  # as under nohup
+            signal.signal(number, signal.default_int_handler)
     sys.exit(main())

@@ -19,6 +19,7 @@ from twistedetcd.pb import rpc_pb2
 
 PODS, PAGE, POD_BYTES = 10_000, 500, 1024
 LARGE_VALUE_BYTES = 10_000
+KEYS_PER_LARGE_VALUE = 5  # the row keys-only stores one large value for this many of --keys
 
 
 def _check_count(found: int, expected: int) -> None:
@@ -108,7 +109,7 @@ def groups(keys: int, large_keys: int) -> list[Group]:
     delete = Row("delete", f"Deleting {keys:,} keys", "ms")
     put_after = Row("put-after-delete", "Put right after that deletion", "ms")
     pods = Row("list-pods", f"Listing {PODS:,} pods of 1 KB in pages of {PAGE}", "ms")
-    large_values = keys // 5
+    large_values = keys // KEYS_PER_LARGE_VALUE
     megabytes = large_values * LARGE_VALUE_BYTES // 10**6
     keys_only = Row("keys-only", f"Heap growth in a keys-only range over {megabytes} MB", "MiB")
     memory = Row("large-memory", f"Resident memory with {large_keys:,} keys", "MiB")

@@ -101,8 +101,11 @@ def parse_summary(text: str) -> Summary:
 
     def numbers(pattern: str) -> list[float]:
         found = re.findall(pattern, text)
-        if not found:
-            raise BenchError(f"benchmark printed no complete summary; it ends with: {text.strip()[-200:]}")
+        if len(found) < max(1, text.count("Requests/sec:")):
+            raise BenchError(
+                "benchmark printed no complete summary, which needs 100 successful requests of each kind "
+                f"(see --requests); it ends with: {' '.join(text[-200:].split())}"
+            )
         return [float(number) for number in found]
 
     return Summary(

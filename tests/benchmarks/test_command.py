@@ -52,7 +52,12 @@ class SelectionTests(SynchronousTestCase):
             self.assertTrue(select(name))
 
     def test_invalid_option_prints_one_line_and_exits_with_status_1(self):
-        for option in ("--rows=nothing", "--rounds=0", "--kills=-1", "--warm-up=-1", "--json=/no/such/file"):
+        self.patch(command, "programs", lambda _: self.fail("the option was accepted"))
+        for option in (
+            *("--rows=nothing", "--rounds=0", "--kills=-1", "--keys=4", "--ours='"),
+            *("--seconds=nan", "--seconds=inf", "--warm-up=-1", "--warm-up=inf"),
+            *("--json=/no/such/file", "--json=."),
+        ):
             self.patch(sys, "stderr", errors := io.StringIO())
             self.assertEqual((1, 1), (command.main([option]), errors.getvalue().count("\n")))
 

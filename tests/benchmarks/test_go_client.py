@@ -27,6 +27,11 @@ class GoClientTests(SynchronousTestCase):
         self.assertEqual((400, 3000, 0.5, 3), parse_summary(SUMMARY + SUMMARY.replace("0.002", "0.003")))
         self.assertIn("timed out", str(self.assertRaises(BenchError, parse_summary, ERRORS)))
 
+    def test_percentile_that_only_reads_or_only_writes_report_is_an_error(self):
+        error = self.assertRaises(BenchError, parse_summary, SUMMARY + SUMMARY.partition("  99%")[0])
+        self.assertIn("--requests", str(error))
+        self.assertNotIn("\n", str(error))
+
     def test_every_put_must_succeed_and_add_one_revision(self):
         found = [len(validate(WORKLOADS[0], 5, *counts)) for counts in ((5, 5), (4, 5), (5, 4))]
         self.assertEqual([0, 1, 1], found)
