@@ -8,7 +8,7 @@ from random import Random
 
 from twisted.trial.unittest import SkipTest, SynchronousTestCase
 
-from twistedetcd.backends import berkeleydb
+from twistedetcd.backends import berkeleydb, pacing
 from twistedetcd.backends.checksummed import ChecksummedBackend
 from twistedetcd.backends.lmdb import LMDBBackend
 from twistedetcd.backends.memory import MemoryBackend
@@ -87,6 +87,15 @@ class MemoryTests(SynchronousTestCase):
                     for bucket in (KEY, LEASE, AUTH)
                 }
             )
+            self.restart()
+        self.assert_intact_and_protected()
+
+    def test_checksum_follows_batches_whose_parts_append_overwrite_and_delete(self):
+        self.patch(pacing, "ITEMS_PER_PART", 2)
+        random = Random(2)
+        for first in range(45, 100, 5):  # each batch straddles the last stored key
+            numbers = random.sample(range(first, first + 10), 9)
+            self.backend.write({KEY: {b"%03d" % n: random.choice((None, b"a", b"b")) for n in numbers}})
             self.restart()
         self.assert_intact_and_protected()
 
