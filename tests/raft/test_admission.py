@@ -187,3 +187,17 @@ class ApplyLimitTests(SynchronousTestCase):
         self.assertEqual(1, len(node.ready().committed), "no room for two beside the three")
         node.step(apply.responses[0])
         self.assertEqual(1, len(node.ready().committed))
+
+
+class ForwardedProposalTests(SynchronousTestCase):
+    def test_normal_entries_are_appended_alike_with_and_without_a_membership_change(self) -> None:
+        change = Entry(0, 0, encode_conf_change(ConfChangeV2())[1], EntryType.CONF_CHANGE_V2)
+        for count in (1, 2, 200):
+            entries = [Entry(number % 3, number % 5, b"a" * number) for number in range(count)]
+            appended = []
+            for proposed in (entries, [*entries, change]):
+                leader = single_leader()
+                leader.node.step(Message(MessageType.PROP, 1, 2, entries=proposed))
+                appended.append(list(leader.process_ready().entries[:count]))
+            self.assertEqual([entry.data for entry in entries], [entry.data for entry in appended[0]])
+            self.assertEqual(*appended)
