@@ -76,7 +76,7 @@ class PatchedProcessTests(ServerMixin, SynchronousTestCase):
         self.check(OLD_THREADS, IMPORT, CONNECT, EVENTLET)
 
     @if_long
-    def test_member_that_is_older_than_the_patch_rejects_calls_and_does_not_block_the_exit(self):
+    def test_member_that_is_older_than_the_patch_rejects_calls_and_stops_before_the_exit(self):
         program = f"""
             {OLD_THREADS}
             from twistedetcd import errors
@@ -87,6 +87,7 @@ class PatchedProcessTests(ServerMixin, SynchronousTestCase):
                     raise SystemExit(member.client.put("a", ""))
                 except errors.UnsentError as error:
                     assert "real threads" in str(error)
+            assert member._embedded.has_stopped  # or the exit could crash
         """
         run_python(self, program)
 

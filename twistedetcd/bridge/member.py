@@ -26,6 +26,14 @@ _ADVICE_BY_STARTUP_STEP = {
     "": "contacting its peers; check that their peer URLs are reachable",
 }
 
+_PATCHED_STOP_SECONDS_MAX = 10.0
+"""
+How long closing waits for a member that is older than gevent's or eventlet's patch.
+
+Its thread may block for ever on a patched lock.  But if it is still running when the interpreter exits, and
+is ended while it switches greenlets, the process crashes.
+"""
+
 
 class _StartupTimeoutError(MemberError, CallTimeoutError):
     """The member was not ready in time."""
@@ -153,6 +161,8 @@ class EmbeddedMember:
     def closing(self) -> Iterator[ReactorThread]:
         """Stop the member and provide its thread to be joined.  The first close raises any error."""
         self.thread.stop(self._stop_service)
+        if self.thread.has_lost_real_threads:
+            self.thread.poll_until_finished(_PATCHED_STOP_SECONDS_MAX)
         yield self.thread
         if self.thread.can_be_waited_for and not self._is_closed:
             self._is_closed = True

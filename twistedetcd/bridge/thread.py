@@ -208,6 +208,13 @@ class ReactorThread:
         self.finished.result()
         self._os_thread.join()
 
+    def poll_until_finished(self, seconds_max: float) -> None:
+        """Wait a limited time for the thread to stop, without the locks that a monkey patch replaces."""
+        if not (self.is_in_forked_child or sys.is_finalizing() or is_background_thread()):
+            deadline = time.monotonic() + seconds_max
+            while not self.finished.done() and time.monotonic() < deadline:
+                time.sleep(0.01)
+
     def _run_reactor(self) -> None:
         self.reactor.thread_id = current_thread_id()
         self.reactor.run(installSignalHandlers=False)
