@@ -86,6 +86,7 @@ class Proxy:
             await asyncio.gather(*tasks, return_exceptions=True)
             for connection in self._connections:
                 connection.reset()
+            await self._loop.shutdown_default_executor()
             await asyncio.sleep(0)  # closed transports are released in the next iteration
 
         self._run(end())
@@ -153,8 +154,11 @@ class Proxy:
         self._tasks.add(task)
         connection = ProxiedConnection("", "", writer)
         try:
-            source = owner(writer.get_extra_info("peername")[1], self._process_of())
+            # Finding the owner takes 10 ms or more, and etcd dials a dead member 50 times a second. So
+            # connect first, and search in a thread, or the traffic between the other members would stall.
             upstream = await asyncio.open_connection("127.0.0.1", port)
+            connection = ProxiedConnection("", target, writer, upstream[1])
+            source = await asyncio.to_thread(owner, writer.get_extra_info("peername")[1], self._process_of())
             connection = ProxiedConnection(source, target, writer, upstream[1])
             self._connections.add(connection)
             async with asyncio.TaskGroup() as group:
