@@ -40,7 +40,8 @@ class MinimumVersionTests(ClusterCase):
         run(sys.executable, "-m", "venv", str(environment))
         self.addCleanup(shutil.rmtree, environment)
         python = str(environment / "bin" / "python")
-        run(python, "-m", "pip", "install", "--quiet", "--no-compile", *minimum_versions())
+        # Isolated, because trial's workers have a PYTHONPATH in which pip would find the dependencies.
+        run(python, "-I", "-m", "pip", "install", "--quiet", "--no-compile", *minimum_versions())
         collector = Collector()
         self.addCleanup(lambda: collector.server.stop(None).wait())
         flags = (

@@ -31,6 +31,8 @@ PACKAGES: Mapping[str, tuple[str, ...]] = {
 """What each client is installed from."""
 CACHE = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "twistedetcd-json-clients"
 RESULT_SECONDS_MAX = 90.0
+_CLIENT_ENVIRONMENT = {name: value for name, value in ENVIRONMENT.items() if name != "PYTHONPATH"}
+"""Trial's workers have this project's libraries in PYTHONPATH, which would hide those of a client."""
 
 
 @cache
@@ -67,9 +69,8 @@ def _make(directory: Path, packages: tuple[str, ...]) -> subprocess.Popen[str] |
         return None
     subprocess.run([sys.executable, "-m", "venv", "--clear", "--without-pip", str(directory)], check=True)
     command = [sys.executable, "-m", "pip", f"--python={directory}", "--disable-pip-version-check", "--quiet"]
-    return subprocess.Popen(
-        [*command, "install", "--no-compile", "--retries=1", *packages], stderr=subprocess.PIPE, text=True
-    )
+    command += ["install", "--no-compile", "--retries=1", *packages]
+    return subprocess.Popen(command, stderr=subprocess.PIPE, text=True, env=_CLIENT_ENVIRONMENT)
 
 
 def _set_prefix(directory: Path) -> None:
@@ -106,7 +107,7 @@ class Program:
             text=True,
             # The libraries let these variables override their arguments.
             env={
-                **ENVIRONMENT,
+                **_CLIENT_ENVIRONMENT,
                 **({"SSL_CERT_FILE": ca_file, "REQUESTS_CA_BUNDLE": ca_file} if ca_file else {}),
             },
         )
