@@ -1,5 +1,5 @@
 """
-The twistd plugin, which also applies all process-wide settings.
+The twistd plugin, which also applies the process-wide settings of a standalone member.
 
 ``twistd etcd FLAGS`` passes the raw flags to `twistedetcd.config.parse`.  Garbage collection, logging,
 signals, the exit status and systemd notifications are handled here, because an application that embeds

@@ -134,12 +134,11 @@ class ReactorThread:
     @property
     def can_be_waited_for(self) -> bool:
         """Whether the thread can make progress while the caller waits."""
-        return not (
-            self.is_in_forked_child
-            or sys.is_finalizing()
-            or is_background_thread()
-            or self.has_lost_real_threads
-        )
+        return self._runs_beside_caller and not self.has_lost_real_threads
+
+    @property
+    def _runs_beside_caller(self) -> bool:
+        return not (self.is_in_forked_child or sys.is_finalizing() or is_background_thread())
 
     @property
     def has_lost_real_threads(self) -> bool:
@@ -210,7 +209,7 @@ class ReactorThread:
 
     def poll_until_finished(self, seconds_max: float) -> None:
         """Wait a limited time for the thread to stop, without the locks that a monkey patch replaces."""
-        if not (self.is_in_forked_child or sys.is_finalizing() or is_background_thread()):
+        if self._runs_beside_caller:
             deadline = time.monotonic() + seconds_max
             while not self.finished.done() and time.monotonic() < deadline:
                 time.sleep(0.01)
