@@ -73,8 +73,8 @@ from twistedetcd.schema import LEASE
 from twistedetcd.service import EtcdService
 from twistedetcd.sockets import listener_watch
 from twistedetcd.startup import clientports, disk
-from twistedetcd.startup.backend_selection import open_backend
-from twistedetcd.startup.store_replacement import ReplacementStore
+from twistedetcd.startup.store.replacement import ReplacementStore
+from twistedetcd.startup.store.selection import open_backend
 from twistedetcd.wal.opening import LogOptions
 
 reactor: Any = global_reactor

@@ -24,7 +24,7 @@ from twisted.plugin import getPlugins
 from twisted.python.failure import Failure
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.cli.test_notify import Manager
+from tests.cli.daemon.test_notify import Manager
 from twistedetcd import tap
 from twistedetcd.errors import MemberError, MemberRemovedError
 from twistedetcd.interfaces import IBackendFactory

@@ -42,6 +42,7 @@ from twistedetcd.client.client import EtcdClient
 from twistedetcd.client.waiting import OneShotSignal
 from twistedetcd.config import ETCD_VERSION, Config
 from twistedetcd.errors import MemberError, MemberRemovedError, StoppedError
+from twistedetcd.failures import is_system_error
 from twistedetcd.files.descriptors import DescriptorMonitor
 from twistedetcd.files.local import LocalFiles
 from twistedetcd.interfaces import ICallLink, IHTTPCarrier, IPeerTransport
@@ -61,20 +62,19 @@ from twistedetcd.startup.assembly import MemberAssembly
 from twistedetcd.startup.auto.network import AutoNetwork
 from twistedetcd.startup.auto.opening import open_in_auto_mode, record_damage_for_next_start
 from twistedetcd.startup.auto.waiting import AutoEnvironment
-from twistedetcd.startup.backend_selection import open_backend
 from twistedetcd.startup.clientports import ClientPorts, connections_max
+from twistedetcd.startup.conversion.in_place import convert_from_etcd
 from twistedetcd.startup.disk import is_data_locked_error, is_first_start, log_options
-from twistedetcd.startup.etcd_conversion import convert_from_etcd
 from twistedetcd.startup.freeports import allocate_free_client_ports
 from twistedetcd.startup.host import HostEnvironment
 from twistedetcd.startup.initial_cluster import JoinInfo
 from twistedetcd.startup.joining import first_start_needs_network, prepare_first_start
 from twistedetcd.startup.paths import with_absolute_paths
 from twistedetcd.startup.services import ThreadPoolService, TracingService, run_in_daemon_thread
-from twistedetcd.startup.store_cleanup import remove_inactive_stores
-from twistedetcd.startup.store_replacement import ReplacementStore
+from twistedetcd.startup.store.cleanup import remove_inactive_stores
+from twistedetcd.startup.store.replacement import ReplacementStore
+from twistedetcd.startup.store.selection import open_backend
 from twistedetcd.startup.v3_discovery import discovery_dialer, register
-from twistedetcd.util.failures import is_system_error
 from twistedetcd.util.log_events import log_event
 from twistedetcd.util.monotonic import monotonic_reactor
 

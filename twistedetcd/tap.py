@@ -32,13 +32,14 @@ from twisted.python.failure import Failure
 from twisted.python.logfile import LogFile as TwistdLogFile
 from twisted.python.usage import Options as TwistedOptions
 
-from twistedetcd.cli import aliases, system
+from twistedetcd.cli import aliases
 from twistedetcd.cli import tcp_proxy as gateway
-from twistedetcd.cli.daemon import StartupStatusReporter
-from twistedetcd.cli.logs import BufferedLogObserver, BufferedLogOutput, make_log_observer
-from twistedetcd.cli.notify import SystemdNotifier
+from twistedetcd.cli.daemon import system
+from twistedetcd.cli.daemon.logs import BufferedLogObserver, BufferedLogOutput, make_log_observer
+from twistedetcd.cli.daemon.notify import SystemdNotifier
+from twistedetcd.cli.daemon.startup_report import StartupStatusReporter
+from twistedetcd.cli.daemon.watchdog import ReactorWatchdog
 from twistedetcd.cli.tcp_proxy import GatewayConfig, GatewayService, parse_gateway_flags
-from twistedetcd.cli.watchdog import ReactorWatchdog
 from twistedetcd.config import Config, EarlyExit, parse
 from twistedetcd.errors import ConfigError, MemberError, MemberRemovedError, UsageError
 from twistedetcd.protocols import yielding

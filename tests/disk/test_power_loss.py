@@ -21,9 +21,9 @@ from twistedetcd.files.data_directory import STAGING_DIRECTORY_NAME, STAGING_MAR
 from twistedetcd.mvcc.revision import record_key
 from twistedetcd.raft.types import Entry, HardState
 from twistedetcd.schema import KEY, META
-from twistedetcd.startup.backend_selection import open_backend
-from twistedetcd.startup.etcd_data import read_etcd_data
-from twistedetcd.startup.store_replacement import ReplacementStore, defragment_offline
+from twistedetcd.startup.conversion.etcd_data import read_etcd_data
+from twistedetcd.startup.store.replacement import ReplacementStore, defragment_offline
+from twistedetcd.startup.store.selection import open_backend
 
 
 class PluginFactory:

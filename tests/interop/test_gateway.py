@@ -11,7 +11,7 @@ from pathlib import Path
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.cli.test_notify import Manager
+from tests.cli.daemon.test_notify import Manager
 from tests.interop.servers import ENVIRONMENT, Server, free_ports, script, wait_until
 
 END_SECONDS_MAX = 15.0

@@ -16,7 +16,7 @@ from pathlib import Path
 import yaml
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.cli.test_notify import Manager
+from tests.cli.daemon.test_notify import Manager
 from tests.interop.servers import ENVIRONMENT, READY, Server, our_server, script, wait_until
 from tests.interop.test_doc_procedures import DOCS
 from tests.test_service import config_of

@@ -31,8 +31,12 @@ from twistedetcd.pb.rpc_pb2 import (
     RequestOp,
     TxnRequest,
 )
-from twistedetcd.server import leases as leases_module
-from twistedetcd.server.leases import EXPIRED_LEASES_PER_POLL_MAX, EXPIRY_POLL_SECONDS, REVOKES_IN_FLIGHT_MAX
+from twistedetcd.server.leases import manager as leases_module
+from twistedetcd.server.leases.manager import (
+    EXPIRED_LEASES_PER_POLL_MAX,
+    EXPIRY_POLL_SECONDS,
+    REVOKES_IN_FLIGHT_MAX,
+)
 from twistedetcd.util.work import SLICE_KEYS, run_to_completion
 
 EXPIRY_SLACK_SECONDS = EXPIRY_POLL_SECONDS + 0.02  # one poll and a turn or two
@@ -51,12 +55,12 @@ class RenewalWaiter:
         self.outcome: int | tuple[Code, str] | None = None
 
     def renewed(self, ttl_seconds: int) -> None:
-        """See `twistedetcd.server.leases.RenewalWaiter`."""
+        """See `twistedetcd.server.leases.manager.RenewalWaiter`."""
         assert self.outcome is None, "told twice"
         self.outcome = ttl_seconds
 
     def fail(self, code: Code, message: str) -> None:
-        """See `twistedetcd.server.leases.RenewalWaiter`."""
+        """See `twistedetcd.server.leases.manager.RenewalWaiter`."""
         assert self.outcome is None, "told twice"
         self.outcome = (code, message)
 

@@ -27,8 +27,8 @@ from twistedetcd.schema import KEY
 from twistedetcd.server.alarms import AlarmController
 from twistedetcd.server.bootstrap import ConsistentIndex
 from twistedetcd.server.consensus.intake import RequestIntake
-from twistedetcd.server.lease_changes import UnappliedLeaseChanges
-from twistedetcd.server.leases import Leases
+from twistedetcd.server.leases.changes import UnappliedLeaseChanges
+from twistedetcd.server.leases.manager import Leases
 from twistedetcd.snap.bbolt.reading import DBSnapshotReader
 from twistedetcd.testing.checks import Rule, Unknown
 from twistedetcd.testing.simulation import process

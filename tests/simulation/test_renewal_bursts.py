@@ -3,7 +3,7 @@
 from tests.simulation.members import MembershipScenario
 from twistedetcd.errors import Code, TooManyRequestsError
 from twistedetcd.pb import rpc_pb2 as pb
-from twistedetcd.server.lease_forwarding import RENEW_BATCH_RPC, RENEW_RPC
+from twistedetcd.server.leases.forwarding import RENEW_BATCH_RPC, RENEW_RPC
 from twistedetcd.testing.simulation.renewers import KEEP_ALIVE_METHOD_PATH
 
 LEASES = 30

@@ -19,10 +19,10 @@ from twistedetcd.files import removal
 from twistedetcd.files.store_directory import StoreDirectory
 from twistedetcd.interfaces import IBackend
 from twistedetcd.schema import CONSISTENT_INDEX, META
-from twistedetcd.startup import store_reading
-from twistedetcd.startup.backend_selection import find_active_store, open_backend
-from twistedetcd.startup.store_cleanup import remove_inactive_stores
-from twistedetcd.startup.store_replacement import ReplacementStore, defragment_offline
+from twistedetcd.startup.store import reading as store_reading
+from twistedetcd.startup.store.cleanup import remove_inactive_stores
+from twistedetcd.startup.store.replacement import ReplacementStore, defragment_offline
+from twistedetcd.startup.store.selection import find_active_store, open_backend
 
 FSYNC = os.fsync
 

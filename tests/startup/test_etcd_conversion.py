@@ -58,13 +58,13 @@ from twistedetcd.schema import (
     STORAGE_VERSION,
 )
 from twistedetcd.server.bootstrap import read_consistent_index
-from twistedetcd.startup import etcd_data
-from twistedetcd.startup.backend_selection import open_backend
+from twistedetcd.startup.conversion import etcd_data
+from twistedetcd.startup.conversion.etcd_data import open_bbolt_file, read_etcd_data
+from twistedetcd.startup.conversion.in_place import convert_from_etcd
 from twistedetcd.startup.disk import is_data_locked_error
-from twistedetcd.startup.etcd_conversion import convert_from_etcd
-from twistedetcd.startup.etcd_data import open_bbolt_file, read_etcd_data
-from twistedetcd.startup.store_cleanup import remove_inactive_stores
-from twistedetcd.startup.store_replacement import ReplacementStore, defragment_offline
+from twistedetcd.startup.store.cleanup import remove_inactive_stores
+from twistedetcd.startup.store.replacement import ReplacementStore, defragment_offline
+from twistedetcd.startup.store.selection import open_backend
 from twistedetcd.util.varint import varint
 from twistedetcd.wal.opening import LogOptions
 from twistedetcd.wal.reading import verify

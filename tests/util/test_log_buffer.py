@@ -10,7 +10,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from twistedetcd.api.interceptors import audit
 from twistedetcd.api.metrics.logs import DroppedLogLinesCollector
-from twistedetcd.cli.logs import BufferedLogObserver, BufferedLogOutput
+from twistedetcd.cli.daemon.logs import BufferedLogObserver, BufferedLogOutput
 from twistedetcd.util import log_buffer
 from twistedetcd.util.log_buffer import LogBuffer, dropped_line_counts
 

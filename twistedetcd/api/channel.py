@@ -22,13 +22,13 @@ from twistedetcd.api.inprocess import InProcessUnaryCall
 from twistedetcd.apply.request import PUT
 from twistedetcd.auth.store import ROOT
 from twistedetcd.errors import Code, EtcdError, StoppedError
+from twistedetcd.failures import stopped_error
 from twistedetcd.interfaces import IChannel, IOpenCall
 from twistedetcd.pb.kv_pb2 import KeyValue
 from twistedetcd.pb.rpc_pb2 import PutRequest
 from twistedetcd.pb.services import METHODS
 from twistedetcd.protocols.grpc.calls import Method, Request
 from twistedetcd.server.member import EtcdServer
-from twistedetcd.util.failures import stopped_error
 
 _parse_key_value_message = KeyValue.FromString
 WATCH_PATH = "/etcdserverpb.Watch/Watch"

@@ -15,7 +15,7 @@ from twistedetcd.client.waiting import OneShotSignal
 from twistedetcd.config import Config
 from twistedetcd.config.options import Options
 from twistedetcd.errors import CallTimeoutError, ClientClosedError, MemberError, MemberRemovedError
-from twistedetcd.util.failures import is_system_error
+from twistedetcd.failures import is_system_error
 
 _ADVICE_BY_STARTUP_STEP = {
     "discovery": "waiting for the discovery service; check that it is reachable and that all members started",

@@ -3,7 +3,7 @@ The command-line programs: ``ctl`` (``twistedetcdctl``), ``utl`` (``twistedetcdu
 
 - ``commands``, ``flags``, ``numbers``, ``errors``: command lookup, flag parsing and exit statuses.
 - ``usage``, ``completion``, ``shells``: help and shell completion; ``printing``, ``progress``: output.
-- ``daemon``, ``logs``, ``notify``, ``aliases``, ``tcp_proxy``: parts of the ``twistedetcd`` program.
+- ``daemon``, ``aliases``, ``tcp_proxy``: parts of the ``twistedetcd`` program.
 
 Output and error messages match etcd's tools, because scripts depend on them.  The shared modules avoid
 third-party imports so that the tools start quickly.

@@ -11,7 +11,7 @@ from twistedetcd.cli.flags import CommandLineError
 from twistedetcd.cli.numbers import quoted
 from twistedetcd.cli.shells import SCRIPT_GENERATOR_BY_SHELL
 from twistedetcd.cli.usage import ETCD_API_VERSION, format_usage
-from twistedetcd.util.etcd_version import ETCD_VERSION
+from twistedetcd.conventions.version import ETCD_VERSION
 
 _COMPLETION_SETUP_HELP = """\
 Add the line for your shell to its startup file (for zsh, after compinit):

@@ -6,13 +6,13 @@ The error messages match Go's exactly, because etcd's tools print them.
 
 from __future__ import annotations
 
-from twistedetcd.raft.describe import quoted as quoted_bytes
-from twistedetcd.util.numbers import (
+from twistedetcd.conventions.numbers import (
     NANOSECONDS_BY_UNIT,
     DurationError,
     parse_duration_nanoseconds,
     parse_integer,
 )
+from twistedetcd.raft.describe import quoted as quoted_bytes
 
 INT64_RANGE = range(-(1 << 63), 1 << 63)
 UINT64_RANGE = range(1 << 64)

@@ -14,7 +14,7 @@ from twistedetcd.cli.commands import (
 from twistedetcd.cli.flags import LIST_TYPE, TEXT_TYPE, Flag
 from twistedetcd.cli.numbers import quoted
 from twistedetcd.cli.printing import align_columns
-from twistedetcd.util.etcd_version import ETCD_VERSION
+from twistedetcd.conventions.version import ETCD_VERSION
 
 ETCD_API_VERSION = "3.6"
 

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from urllib.parse import unquote
 
+from twistedetcd.conventions.version import ETCD_VERSION
 from twistedetcd.errors import Code, EtcdError
 from twistedetcd.protocols.grpc.metadata import header_text, is_grpc_content_type
 from twistedetcd.protocols.http2.client import HeaderFields
 from twistedetcd.protocols.http2.hpack import Header
-from twistedetcd.util.etcd_version import ETCD_VERSION
 
 _GRPC_TIMEOUT_VALUE_MAX = 99_999_999  # grpc-timeout allows at most eight digits
 _GRPC_CODE_BY_HTTP_STATUS = {

@@ -13,7 +13,7 @@ from twisted.python import threadable
 from twisted.python.failure import Failure
 
 from twistedetcd.errors import ClientClosedError, StoppedError, WrongThreadError
-from twistedetcd.util.failures import stopped_error
+from twistedetcd.failures import stopped_error
 
 ResultT = TypeVar("ResultT")
 current_thread_id = get_ident

@@ -7,8 +7,8 @@ from contextlib import suppress
 from ipaddress import ip_address
 
 from twistedetcd.config.kinds import normalize_url, parse_url
+from twistedetcd.conventions.peer_urls import is_valid_etcd_peer_url
 from twistedetcd.errors import MemberBadURLsError
-from twistedetcd.util.go_urls import is_valid_etcd_peer_url
 
 
 def parse_peer_urls(raw_urls: Sequence[str]) -> tuple[str, ...]:

@@ -13,7 +13,7 @@ from fractions import Fraction
 from typing import TypeAlias
 from urllib.parse import SplitResult, urlsplit
 
-from twistedetcd.util.numbers import parse_duration_nanoseconds, parse_integer
+from twistedetcd.conventions.numbers import parse_duration_nanoseconds, parse_integer
 
 FlagValue: TypeAlias = str | int | bool | tuple[str, ...]
 """A parsed flag value.  Durations are integer nanoseconds."""

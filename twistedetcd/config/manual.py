@@ -13,7 +13,7 @@ from twistedetcd.config.flagtable import FLAG_BY_NAME, FLAGS_WITHOUT_CONFIG_FIEL
 from twistedetcd.config.gates import FEATURE_GATES
 from twistedetcd.config.plugins import PLUGIN_FLAGS, installed_plugins
 from twistedetcd.config.settings import env_var_name
-from twistedetcd.util.etcd_version import ETCD_VERSION
+from twistedetcd.conventions.version import ETCD_VERSION
 
 
 def version_text() -> str:

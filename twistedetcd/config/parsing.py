@@ -33,8 +33,8 @@ from twistedetcd.config.settings import (
     parse_flag_text,
 )
 from twistedetcd.config.tokens import SignedTokenOptions, parse_auth_token
+from twistedetcd.conventions.version import ETCD_VERSION
 from twistedetcd.errors import ConfigError, UsageError
-from twistedetcd.util.etcd_version import ETCD_VERSION
 
 NANOSECONDS_PER_SECOND = 10**9
 

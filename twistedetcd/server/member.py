@@ -30,7 +30,7 @@ from twistedetcd.server.consensus.raftnode import RaftNode
 from twistedetcd.server.coordination.clustering import Clustering
 from twistedetcd.server.corruption import CorruptionChecker
 from twistedetcd.server.failure_signal import FailureSignal
-from twistedetcd.server.leases import Leases
+from twistedetcd.server.leases.manager import Leases
 from twistedetcd.server.readiness import Readiness
 from twistedetcd.server.refusals import OverloadRejections
 from twistedetcd.server.request_latency import SlowRequestLog

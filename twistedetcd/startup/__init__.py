@@ -1,8 +1,7 @@
 """
 Member startup: cluster bootstrap and discovery, plugin selection, recovery from disk, and wiring.
 
-``disk`` opens the data directory with the plugins from ``wal_selection`` and ``backend_selection``, and
+``disk`` opens the data directory with the plugins from ``wal_selection`` and ``store.selection``, and
 ``assembly`` builds the member. The order in which resources are opened matters, and missing data is an error:
-startup never guesses at it. ``etcd_conversion`` first converts a directory that Go etcd wrote.
-The ``store_*`` modules detect, read, replace and clean up the stores in ``member/snap``.
+startup never guesses at it. ``conversion`` first converts a directory that Go etcd wrote.
 """

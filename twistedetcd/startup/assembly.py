@@ -70,7 +70,7 @@ from twistedetcd.server.coordination.local_role import LocalRole
 from twistedetcd.server.coordination.peers import PeerHooks, Peers
 from twistedetcd.server.corruption import CorruptionChecker
 from twistedetcd.server.failure_signal import FailureSignal
-from twistedetcd.server.leases import LeaseDependencies, Leases
+from twistedetcd.server.leases.manager import LeaseDependencies, Leases
 from twistedetcd.server.member import (
     BackgroundControllers,
     ConsensusComponents,

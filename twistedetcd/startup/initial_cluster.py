@@ -14,8 +14,8 @@ from typing import NamedTuple
 from twistedetcd.cluster.member import Member, cluster_id, member_id
 from twistedetcd.cluster.urls import are_equivalent_urls
 from twistedetcd.config import Config
+from twistedetcd.conventions.peer_urls import is_valid_etcd_peer_url
 from twistedetcd.errors import ConfigError, MemberError
-from twistedetcd.util.go_urls import is_valid_etcd_peer_url
 
 
 class JoinInfo(NamedTuple):

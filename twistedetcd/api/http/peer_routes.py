@@ -23,7 +23,7 @@ from twistedetcd.pb.rpc_pb2 import (
 )
 from twistedetcd.server.coordination.membership import PROMOTE_RPC
 from twistedetcd.server.corruption import ETCD_HASH_KV_RPC
-from twistedetcd.server.lease_forwarding import RENEW_RPC
+from twistedetcd.server.leases.forwarding import RENEW_RPC
 from twistedetcd.server.member import EtcdServer
 
 IN_FLIGHT_REQUESTS_MAX = 1000

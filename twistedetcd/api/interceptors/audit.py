@@ -16,6 +16,7 @@ from zope.interface import implementer
 
 from twistedetcd.api.interceptors.completion import EndingCall, ObservingReceiver, call_observer_safely
 from twistedetcd.api.security.identity import Identity
+from twistedetcd.conventions.request_summary import SUMMARY_ENTRIES_MAX, summarize_requests
 from twistedetcd.errors import Code, EtcdError
 from twistedetcd.interfaces import ICallLink
 from twistedetcd.pb.rpc_pb2 import RangeResponse, TxnRequest, TxnResponse
@@ -24,7 +25,6 @@ from twistedetcd.protocols.grpc import Method, Receiver
 from twistedetcd.protocols.grpc.calls import ServerCall
 from twistedetcd.util.log_buffer import LogBuffer, write_all
 from twistedetcd.util.log_events import client_address, log_event
-from twistedetcd.util.request_summary import SUMMARY_ENTRIES_MAX, summarize_requests
 
 RECORD_WRITE_WAIT_SECONDS = 0.05
 CLOSE_TIMEOUT_SECONDS = 2.0

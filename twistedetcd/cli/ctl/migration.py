@@ -24,10 +24,10 @@ from twistedetcd.cli.errors import EXIT_BAD_ARGUMENTS, CommandError
 from twistedetcd.cli.flags import LIST_TYPE, TEXT_TYPE, Flag
 from twistedetcd.cli.printing import format_size
 from twistedetcd.cluster.version import OLDEST_TRUSTED_VERSION, Version
+from twistedetcd.conventions.peer_urls import is_valid_etcd_peer_url
 from twistedetcd.errors import Code, EtcdError, NameTooLongError, NotSupportedForLearnerError
 from twistedetcd.pb import rpc_pb2 as pb
 from twistedetcd.pb.inspect_pb2 import TimesRequest
-from twistedetcd.util.go_urls import is_valid_etcd_peer_url
 
 TWISTEDETCD_NAME, GO_ETCD_NAME = "twistedetcd", "etcd"
 TESTED_PATCH_BY_ETCD_SERIES = {"3.5": 33, "3.6": 17, "3.7": 4}

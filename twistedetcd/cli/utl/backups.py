@@ -40,7 +40,7 @@ from twistedetcd.files.space import require_free_space
 from twistedetcd.interfaces import IBackend
 from twistedetcd.schema import ALARM, AUTH_ROLES, AUTH_USERS, LEASE
 from twistedetcd.startup.applier_plugins import ApplierPlugins
-from twistedetcd.startup.etcd_data import checksum, copy_bbolt_to_backend, open_bbolt_file
+from twistedetcd.startup.conversion.etcd_data import checksum, copy_bbolt_to_backend, open_bbolt_file
 
 SUGGESTED_REVISION_BUMP = 1_000_000_000
 

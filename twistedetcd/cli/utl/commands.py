@@ -45,8 +45,8 @@ from twistedetcd.config.flagtable import SIGNED_INT_TYPE
 from twistedetcd.config.kinds import BOOL_TYPE, UINT_TYPE
 from twistedetcd.errors import MemberError
 from twistedetcd.files.data_directory import DataDirectory
-from twistedetcd.startup.etcd_data import check_quota_headroom
-from twistedetcd.startup.store_detection import ETCD_STORE_NAME
+from twistedetcd.startup.conversion.etcd_data import check_quota_headroom
+from twistedetcd.startup.store.detection import ETCD_STORE_NAME
 
 
 class ParsedCommandLine(NamedTuple):

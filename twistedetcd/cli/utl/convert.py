@@ -26,15 +26,15 @@ from twistedetcd.schema import META, STORAGE_VERSION
 from twistedetcd.server.bootstrap import read_consistent_index
 from twistedetcd.snap.bbolt.writing import prepare_db_snapshot
 from twistedetcd.snap.stores import extra_records_for_etcd
-from twistedetcd.startup.backend_selection import find_active_store, open_backend
-from twistedetcd.startup.etcd_data import (
+from twistedetcd.startup.conversion.etcd_data import (
     OUTDATED_PEERS_MESSAGE,
     STALE_MEMBERS_MESSAGE,
     check_backend_durable,
     read_etcd_data,
 )
-from twistedetcd.startup.store_replacement import ReplacementStore, defragment_offline
-from twistedetcd.startup.v2_keys import describe_v2_keys
+from twistedetcd.startup.conversion.v2_keys import describe_v2_keys
+from twistedetcd.startup.store.replacement import ReplacementStore, defragment_offline
+from twistedetcd.startup.store.selection import find_active_store, open_backend
 from twistedetcd.util.work import run_to_completion
 from twistedetcd.wire import decode_metadata
 

@@ -10,13 +10,13 @@ from google.protobuf.message import DecodeError
 from twistedetcd.apply.request import decode
 from twistedetcd.apply.txn import requests_in
 from twistedetcd.cli.utl.stores import require_path_exists
+from twistedetcd.conventions.request_summary import short_request_summary
 from twistedetcd.errors import WALCorruptError, WALError, WALSnapshotError
 from twistedetcd.files.data_directory import DataDirectory
 from twistedetcd.files.local import ReadOnlyFiles
 from twistedetcd.interfaces import Recovered
 from twistedetcd.raft.changebytes import decode_conf_change
 from twistedetcd.raft.types import ConfChange, ConfChangeType, Entry
-from twistedetcd.util.request_summary import short_request_summary
 from twistedetcd.wal.reading import committed_snapshots, verify
 from twistedetcd.wire import decode_metadata
 

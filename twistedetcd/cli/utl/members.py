@@ -25,15 +25,15 @@ from twistedetcd.record_checksum import verify_store
 from twistedetcd.schema import META, RECORD_CHECKSUM
 from twistedetcd.server.storage.defragmentation import read_in_batches
 from twistedetcd.snap.files import SnapshotFiles
-from twistedetcd.startup.backend_selection import open_backend
-from twistedetcd.startup.disk import MemberDisk
-from twistedetcd.startup.etcd_data import (
+from twistedetcd.startup.conversion.etcd_data import (
     check_backend_durable,
     check_database_version,
     check_user_and_role_names,
     copy_bbolt_to_backend,
     open_bbolt_file,
 )
+from twistedetcd.startup.disk import MemberDisk
+from twistedetcd.startup.store.selection import open_backend
 from twistedetcd.wal.log import SegmentedWAL
 from twistedetcd.wal.opening import LogOptions
 from twistedetcd.wire import Metadata, encode_metadata

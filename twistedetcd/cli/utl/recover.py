@@ -14,7 +14,7 @@ from twistedetcd.errors import MemberError
 from twistedetcd.files.data_directory import DataDirectory
 from twistedetcd.server.bootstrap import read_consistent_index
 from twistedetcd.startup.auto.damage import discard_damage
-from twistedetcd.startup.store_reading import open_backend_for_reading
+from twistedetcd.startup.store.reading import open_backend_for_reading
 from twistedetcd.wire import decode_metadata
 
 

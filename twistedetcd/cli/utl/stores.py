@@ -17,9 +17,9 @@ from twistedetcd.interfaces import Batch, IBackend, IReadTransaction
 from twistedetcd.schema import SNAPSHOT_BUCKETS
 from twistedetcd.snap.bbolt.reading import DBSnapshotReader
 from twistedetcd.snap.install import partially_installed_index
-from twistedetcd.startup.backend_selection import find_active_store
-from twistedetcd.startup.etcd_data import open_bbolt_file
-from twistedetcd.startup.store_reading import open_backend_for_reading
+from twistedetcd.startup.conversion.etcd_data import open_bbolt_file
+from twistedetcd.startup.store.reading import open_backend_for_reading
+from twistedetcd.startup.store.selection import find_active_store
 
 SHA256_TRAILER_BYTES = 32
 """The size of the SHA-256 appended to a snapshot, whose length is otherwise a multiple of 512."""

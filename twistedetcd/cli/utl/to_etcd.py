@@ -29,17 +29,17 @@ from twistedetcd.cli.utl.convert import (
 from twistedetcd.cli.utl.members import open_member_data_dir, raise_deferred_failure
 from twistedetcd.cluster.legacytree import encode_membership
 from twistedetcd.cluster.members import Cluster, Member
+from twistedetcd.conventions.peer_urls import is_valid_etcd_peer_url
 from twistedetcd.errors import MemberError, MemberRemovedError
 from twistedetcd.files.data_directory import DataDirectory
 from twistedetcd.raft.changebytes import decode_conf_change
 from twistedetcd.raft.types import ConfChange, ConfChangeType, Entry, Snapshot
 from twistedetcd.snap.stores import extra_records_for_etcd
+from twistedetcd.startup.conversion.etcd_data import checksum, open_bbolt_file, verify_copy_checksum
 from twistedetcd.startup.disk import MemberDisk
-from twistedetcd.startup.etcd_data import checksum, open_bbolt_file, verify_copy_checksum
-from twistedetcd.startup.store_cleanup import remove_leftover_twistedetcd_stores
-from twistedetcd.startup.store_replacement import activate_staged_etcd_database
+from twistedetcd.startup.store.cleanup import remove_leftover_twistedetcd_stores
+from twistedetcd.startup.store.replacement import activate_staged_etcd_database
 from twistedetcd.startup.voters import conf_state_from_membership
-from twistedetcd.util.go_urls import is_valid_etcd_peer_url
 from twistedetcd.wal.log import SegmentedWAL
 from twistedetcd.wal.opening import exists
 

@@ -7,8 +7,8 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import NamedTuple
 from urllib.parse import quote
 
+from twistedetcd.conventions.peer_urls import is_valid_etcd_peer_url
 from twistedetcd.interfaces import DirectoryIdentities
-from twistedetcd.util.go_urls import is_valid_etcd_peer_url
 
 CLUSTER_ID_HEADER = "x-etcd-cluster-id"
 SENDER_HEADER = "x-server-from"

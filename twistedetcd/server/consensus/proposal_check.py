@@ -8,11 +8,11 @@ from twisted.logger import Logger
 from twistedetcd.apply import request as kinds
 from twistedetcd.cluster.member import Member
 from twistedetcd.cluster.roster import MemberRegistry, is_learner_promotion
+from twistedetcd.conventions.peer_urls import is_valid_etcd_peer_url
 from twistedetcd.errors import NameTooLongError
 from twistedetcd.raft.changebytes import decode_conf_change
 from twistedetcd.raft.errors import ConfChangeError
 from twistedetcd.raft.types import ConfChange, ConfChangeType, Entry, EntryType
-from twistedetcd.util.go_urls import is_valid_etcd_peer_url
 
 _log = Logger()
 

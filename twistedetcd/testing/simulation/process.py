@@ -9,6 +9,7 @@ from twisted.python.failure import Failure
 
 from twistedetcd.backends.memory import MemoryBackend
 from twistedetcd.errors import MemberError, MemberRemovedError, StoppedError
+from twistedetcd.failures import is_system_error
 from twistedetcd.startup.assembly import MemberAssembly
 from twistedetcd.startup.host import HostEnvironment
 from twistedetcd.startup.initial_cluster import JoinInfo
@@ -17,7 +18,6 @@ from twistedetcd.testing.simulation.applications import WallClockReactor, monoto
 from twistedetcd.testing.simulation.journal import JournalBackend
 from twistedetcd.testing.simulation.threads import SimulatedThreads
 from twistedetcd.testing.simulation.voters import voter_mismatch
-from twistedetcd.util.failures import is_system_error
 from twistedetcd.wal.opening import LogOptions
 
 if TYPE_CHECKING:

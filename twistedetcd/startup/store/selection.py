@@ -16,15 +16,15 @@ from twistedetcd.files.store_directory import (
 )
 from twistedetcd.interfaces import IBackend, IBackendFactory
 from twistedetcd.server.bootstrap import read_consistent_index
-from twistedetcd.startup.store_detection import (
+from twistedetcd.startup.store.detection import (
     check_store_marker_not_missing,
     has_etcd_database,
     has_top_level_lmdb_store,
     read_active_store_marker,
     store_path,
 )
-from twistedetcd.startup.store_reading import open_backend_for_reading
-from twistedetcd.startup.store_replacement import ReplacementStore, defragment_offline
+from twistedetcd.startup.store.reading import open_backend_for_reading
+from twistedetcd.startup.store.replacement import ReplacementStore, defragment_offline
 from twistedetcd.util.log_events import log_event
 
 _log = Logger()

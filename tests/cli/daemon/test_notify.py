@@ -10,7 +10,7 @@ from twisted.logger import capturedLogs, formatEvent
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.unix_sockets import socket_path
-from twistedetcd.cli.notify import SEND_RETRY_DELAY_SECONDS, SystemdNotifier
+from twistedetcd.cli.daemon.notify import SEND_RETRY_DELAY_SECONDS, SystemdNotifier
 
 PID = os.getpid()
 

@@ -24,7 +24,7 @@ from twisted.python.failure import Failure
 from twisted.python.log import textFromEventDict
 from twisted.trial.unittest import SynchronousTestCase
 
-from twistedetcd.cli.logs import as_json_line, make_log_observer
+from twistedetcd.cli.daemon.logs import as_json_line, make_log_observer
 from twistedetcd.interfaces import IBackendFactory
 from twistedetcd.util.log_events import log_event, seconds
 

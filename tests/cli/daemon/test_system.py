@@ -9,11 +9,11 @@ from unittest import mock, skipUnless
 from twisted.logger import capturedLogs
 from twisted.trial.unittest import SynchronousTestCase
 
-from twistedetcd.cli import system
+from twistedetcd.cli.daemon import system
 
 PRINT_PROCESS_NAME_SCRIPT = """
 import sys
-from twistedetcd.cli.system import set_process_name
+from twistedetcd.cli.daemon.system import set_process_name
 set_process_name(sys.argv)
 for name in ("comm", "cmdline", "environ"):
     print(open("/proc/self/" + name).read().replace("\\0", " ").strip())

@@ -48,8 +48,8 @@ from twistedetcd.server.storage.quota import DEFAULT_QUOTA_BYTES
 from twistedetcd.snap.bbolt.reading import DBSnapshotReader
 from twistedetcd.snap.files import SnapshotFiles
 from twistedetcd.snap.install import install
-from twistedetcd.startup.backend_selection import open_backend
-from twistedetcd.startup.v2_keys import is_v2_request, v2_keys
+from twistedetcd.startup.conversion.v2_keys import is_v2_request, v2_keys
+from twistedetcd.startup.store.selection import open_backend
 from twistedetcd.startup.voters import (
     BucketRecordsReader,
     build_membership_batch,

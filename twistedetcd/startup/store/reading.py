@@ -22,7 +22,7 @@ from twistedetcd.files.store_directory import (
     subdirectory_number,
 )
 from twistedetcd.interfaces import IBackend
-from twistedetcd.startup.store_detection import (
+from twistedetcd.startup.store.detection import (
     database_is_lmdb,
     store_path,
 )

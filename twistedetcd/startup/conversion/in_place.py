@@ -21,8 +21,7 @@ from twistedetcd.config import Config
 from twistedetcd.errors import MemberError
 from twistedetcd.files.data_directory import DataDirectory
 from twistedetcd.sockets.security import enforces_peer_sans
-from twistedetcd.startup.backend_selection import find_active_store
-from twistedetcd.startup.etcd_data import (
+from twistedetcd.startup.conversion.etcd_data import (
     OUTDATED_PEERS_MESSAGE,
     STALE_MEMBERS_MESSAGE,
     EtcdData,
@@ -31,10 +30,11 @@ from twistedetcd.startup.etcd_data import (
     open_bbolt_file,
     read_etcd_data,
 )
-from twistedetcd.startup.store_cleanup import remove_leftover_twistedetcd_stores
-from twistedetcd.startup.store_detection import has_etcd_database
-from twistedetcd.startup.store_replacement import activate_staged_store
-from twistedetcd.startup.v2_keys import describe_v2_keys
+from twistedetcd.startup.conversion.v2_keys import describe_v2_keys
+from twistedetcd.startup.store.cleanup import remove_leftover_twistedetcd_stores
+from twistedetcd.startup.store.detection import has_etcd_database
+from twistedetcd.startup.store.replacement import activate_staged_store
+from twistedetcd.startup.store.selection import find_active_store
 from twistedetcd.startup.wal_selection import select_configured_wal
 from twistedetcd.util.log_events import log_event
 from twistedetcd.wal.segments import list_segments, lock_segment

@@ -41,8 +41,8 @@ from twistedetcd.server.consensus.intake import RequestIntake
 from twistedetcd.server.consensus.readindex import run_after_read_index
 from twistedetcd.server.coordination.clustering import Clustering
 from twistedetcd.server.coordination.peers import decode_uint64
-from twistedetcd.server.lease_changes import UnappliedLeaseChanges
-from twistedetcd.server.lease_forwarding import (
+from twistedetcd.server.leases.changes import UnappliedLeaseChanges
+from twistedetcd.server.leases.forwarding import (
     RENEW_BATCH_RPC,
     RENEW_INDIVIDUALLY_TTL,
     RENEW_RPC,

@@ -7,7 +7,7 @@ from twisted.internet.testing import MemoryReactorClock
 from twisted.trial.unittest import SynchronousTestCase
 from zope.interface import implementer
 
-from twistedetcd.cli.watchdog import ReactorWatchdog
+from twistedetcd.cli.daemon.watchdog import ReactorWatchdog
 
 
 @implementer(ITCPTransport)

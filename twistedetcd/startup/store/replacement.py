@@ -26,13 +26,13 @@ from twistedetcd.files.store_directory import (
 )
 from twistedetcd.interfaces import IBackend
 from twistedetcd.server.storage.defragmentation import read_in_batches
-from twistedetcd.startup.store_cleanup import (
+from twistedetcd.startup.store.cleanup import (
     backend_file_paths,
     move_stray_bbolt_aside,
     remove_inactive_stores,
     remove_paths_logging_errors,
 )
-from twistedetcd.startup.store_detection import (
+from twistedetcd.startup.store.detection import (
     ETCD_STORE_NAME,
     database_is_lmdb,
     has_top_level_lmdb_store,

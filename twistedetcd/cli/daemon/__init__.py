@@ -1,0 +1,6 @@
+"""
+What the ``twistedetcd`` program does as the owner of its process; an embedded member uses none of it.
+
+``system`` sets the process name, reactor and limits, and ``logs`` the log outputs. ``startup_report`` and
+``notify`` report to ``twistd`` and systemd. ``watchdog`` disconnects the clients of a blocked reactor.
+"""
