@@ -152,7 +152,7 @@ MOVED_MODULES = {
     "testing.raftsim.watch": "testing.raftsim.member_checks",
     "testing.simulation.chronicle": "testing.simulation.revision_history",
     "testing.simulation.life": "testing.simulation.process",
-    "timers": "util.timers",
+    "timers": "util.call_heap",
     "trees": "util.trees",
     "utl": "cli.utl",
     "utl.carrying": "cli.utl.convert",

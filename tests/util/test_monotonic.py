@@ -23,13 +23,13 @@ from twisted.internet.testing import MemoryReactorClock
 from twisted.trial.unittest import SynchronousTestCase
 from zope.interface.verify import verifyObject
 
+from twistedetcd.util.call_heap import STALE_HEAP_ENTRIES_MAX
 from twistedetcd.util.monotonic import (
     TIMER_OVERDUE_SECONDS,
     WATCHDOG_INTERVAL_SECONDS,
     MonotonicTimers,
     monotonic_reactor,
 )
-from twistedetcd.util.timers import STALE_HEAP_ENTRIES_MAX
 
 HOUR = 3600.0
 reactor: Any = global_reactor

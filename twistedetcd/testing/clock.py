@@ -13,7 +13,7 @@ from typing import Any
 
 from twisted.internet.interfaces import IReactorTime
 
-from twistedetcd.util.timers import TimedCall, Timers
+from twistedetcd.util.call_heap import TimedCall, Timers
 
 ROUNDING_ERROR_SECONDS = 1e-6
 """Upper bound on the rounding error of converting global time to machine time and back."""

@@ -18,7 +18,7 @@ from twistedetcd.raft.types import MessageType
 from twistedetcd.testing.clock import SimulatedClock, soon
 from twistedetcd.testing.packets import Lane, Packet
 from twistedetcd.testing.peers import SimulatedTransport
-from twistedetcd.util.timers import Timers
+from twistedetcd.util.call_heap import Timers
 
 LANE_IN_FLIGHT_PACKETS_MAX = 4096
 """Maximum packets in flight per lane; further packets are dropped."""

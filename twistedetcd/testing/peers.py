@@ -21,7 +21,7 @@ from twistedetcd.wire import decode_message, encode_message
 
 if TYPE_CHECKING:
     from twistedetcd.testing.network import SimulatedNetwork
-    from twistedetcd.util.timers import Timers
+    from twistedetcd.util.call_heap import Timers
 
 PENDING_RPCS_MAX = 1000
 """Maximum peer RPCs in flight; further ones fail immediately."""

@@ -21,7 +21,7 @@ from typing import Any
 from twisted.internet.base import ReactorBase
 from twisted.logger import Logger
 
-from twistedetcd.util.timers import TimedCall, Timers
+from twistedetcd.util.call_heap import TimedCall, Timers
 from twistedetcd.util.twisted_private import get_asyncio_loop
 
 WATCHDOG_INTERVAL_SECONDS = 0.1

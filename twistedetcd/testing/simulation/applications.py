@@ -6,8 +6,8 @@ from collections.abc import Callable
 from typing import Any
 
 from twistedetcd.testing.clock import MachineClock
+from twistedetcd.util.call_heap import TimedCall, Timers
 from twistedetcd.util.monotonic import WATCHDOG_INTERVAL_SECONDS, MonotonicTimers
-from twistedetcd.util.timers import TimedCall, Timers
 
 
 class WallClockReactor(Timers):

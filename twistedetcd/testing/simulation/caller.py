@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
     from twistedetcd.testing.simulation.machine import Machine
     from twistedetcd.testing.simulation.world import World
-    from twistedetcd.util.timers import TimedCall
+    from twistedetcd.util.call_heap import TimedCall
 
 CallOutcome = Message | Refused | Unknown
 NONCANONICAL_ENCODING_PROBABILITY = 0.2

@@ -16,7 +16,7 @@ from twistedetcd.testing.simulation.requests import WORKLOAD_KEY_RANGES, WORKLOA
 if TYPE_CHECKING:
     from twistedetcd.testing.simulation.calls import ClientCall
     from twistedetcd.testing.simulation.machine import Machine
-    from twistedetcd.util.timers import TimedCall
+    from twistedetcd.util.call_heap import TimedCall
 
 WATCH_METHOD_PATH = "/etcdserverpb.Watch/Watch"
 WATCH_CREATE_TIMEOUT_SECONDS = 3.0
