@@ -14,7 +14,7 @@ from twisted.trial.unittest import TestCase
 
 import twistedetcd
 from tests import manual
-from tests.test_service import config_of
+from tests.service.support import config_of
 from twistedetcd.testing.server import temporary_member
 
 GUIDE = Path(twistedetcd.__file__).parents[1] / "docs" / "client.md"

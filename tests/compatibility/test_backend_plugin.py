@@ -10,7 +10,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 import twisted.plugins
 from tests.compatibility import copying
-from tests.test_service import ServiceCase, config_of, put
+from tests.service.support import ServiceCase, config_of, put
 from twistedetcd.service import EtcdService
 from twistedetcd.testing.backend import BackendKit
 

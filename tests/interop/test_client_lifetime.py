@@ -20,7 +20,7 @@ from twisted.internet.task import deferLater
 from twisted.trial.unittest import SynchronousTestCase, TestCase
 
 from tests.interop.servers import ENVIRONMENT, wait_until
-from tests.test_service import config_of
+from tests.service.support import config_of
 from twistedetcd import TLSOptions, aio, connect, errors, prefix, sync, txn
 from twistedetcd.pb.rpc_pb2 import LeaseRevokeRequest
 from twistedetcd.testing.server import ServerMixin, temporary_member

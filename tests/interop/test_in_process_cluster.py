@@ -12,7 +12,7 @@ from twisted.internet.task import deferLater
 from twisted.trial.unittest import TestCase
 
 from tests.interop.servers import free_ports
-from tests.test_service import our_threads
+from tests.service.support import our_threads
 from twistedetcd.apply import request as kinds
 from twistedetcd.cluster.members import member_id
 from twistedetcd.config import parse

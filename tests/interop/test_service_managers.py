@@ -19,7 +19,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from tests.cli.daemon.test_notify import Manager
 from tests.interop.servers import ENVIRONMENT, READY, Server, our_server, script, wait_until
 from tests.interop.test_doc_procedures import DOCS
-from tests.test_service import config_of
+from tests.service.support import config_of
 from twistedetcd.startup.assembly import request_timeout_seconds
 
 FLAGS = (

@@ -10,7 +10,7 @@ from twisted.internet.testing import MemoryReactorClock
 from twisted.trial.unittest import SynchronousTestCase, TestCase
 
 from tests.manual import programs
-from tests.test_service import config_of
+from tests.service.support import config_of
 from twistedetcd.backends.lmdb import LMDBFactory
 from twistedetcd.errors import Code, EtcdError
 from twistedetcd.service import EtcdService

@@ -12,7 +12,7 @@ from twisted.trial.unittest import SynchronousTestCase, TestCase
 from twisted.web.client import Agent, readBody
 
 from tests.manual import programs
-from tests.test_service import config_of
+from tests.service.support import config_of
 from twistedetcd.client.channel import connect
 from twistedetcd.errors import StoppedError
 from twistedetcd.testing.cluster import SimulatedCluster

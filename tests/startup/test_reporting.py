@@ -2,7 +2,7 @@
 
 from twisted.logger import capturedLogs, formatEvent
 
-from tests.test_service import ServiceCase
+from tests.service.support import ServiceCase
 from twistedetcd.api.metrics import Metrics
 
 READY_LINES = ("published local member", "enabled capabilities for version", "ready to serve client requests")

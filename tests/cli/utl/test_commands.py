@@ -13,7 +13,7 @@ from unittest import mock
 from twisted.internet.defer import inlineCallbacks
 from twisted.trial.unittest import SkipTest
 
-from tests.test_service import ServiceCase, config_of, propose, put
+from tests.service.support import ServiceCase, config_of, propose, put
 from twistedetcd.backends import berkeleydb
 from twistedetcd.cli.commands import find_command
 from twistedetcd.cli.errors import CommandError

@@ -1,0 +1,1 @@
+"""Tests of `EtcdService`, which runs a member on real files."""
