@@ -34,6 +34,53 @@ if TYPE_CHECKING:
     from twistedetcd.wal.opening import LogOptions
     from twistedetcd.wire import SnapshotRecord
 
+__all__ = [
+    "IKV",
+    "IWAL",
+    "Batch",
+    "DirectoryIdentities",
+    "IApplier",
+    "IApplierFactory",
+    "IBackend",
+    "IBackendFactory",
+    "IBoundedBatches",
+    "IBoundedWAL",
+    "ICallLink",
+    "IChannel",
+    "IDirectoryChecker",
+    "IEtcdClient",
+    "IFile",
+    "IFiles",
+    "IHTTPCarrier",
+    "IImage",
+    "IImageSink",
+    "ILeaseObservatory",
+    "ILessor",
+    "ILogObservatory",
+    "IOpenCall",
+    "IOverlay",
+    "IPeerObservatory",
+    "IPeerTransport",
+    "IPeerTransportFactory",
+    "IRaftReceiver",
+    "IReadTransaction",
+    "IReadView",
+    "ISnapshotter",
+    "IStoreObservatory",
+    "ITransaction",
+    "IVersionReporter",
+    "IWALFactory",
+    "IWatch",
+    "IWatchReceiver",
+    "IWatchable",
+    "IWriteView",
+    "PeerStatistics",
+    "PluginOption",
+    "Recovered",
+    "RunInThread",
+    "Work",
+]
+
 Batch: TypeAlias = Mapping[bytes, Mapping[bytes, bytes | None]]
 """The writes of one backend transaction, as ``{bucket: {key: value}}``; a ``None`` value deletes the key.
 

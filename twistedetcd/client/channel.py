@@ -49,6 +49,8 @@ from twistedetcd.protocols.http2.hpack import Header
 from twistedetcd.protocols.tls import TLSOptions
 from twistedetcd.util.monotonic import monotonic_reactor, seconds_since_boot
 
+__all__ = ["ChannelDependencies", "NetworkChannel", "RpcAttemptFunction", "connect", "validate_rpc"]
+
 CALL_TIMEOUT_SECONDS = 10.0
 """Default RPC timeout.  It exceeds a member's default of 7 s, so the member's own error arrives first."""
 INITIAL_BACKOFF_SECONDS = 0.025

@@ -55,6 +55,8 @@ from twistedetcd.pb.rpc_pb2 import (
 )
 from twistedetcd.protocols.tls import TLSOptions
 
+__all__ = ["ConnectOptions", "EtcdClient", "connect"]
+
 KV_SERVICE = "/etcdserverpb.KV/"
 RANGE_PATH, PUT_PATH = KV_SERVICE + "Range", KV_SERVICE + "Put"
 LEASE_GRANT_PATH = "/etcdserverpb.Lease/LeaseGrant"

@@ -22,6 +22,24 @@ from twistedetcd.pb.rpc_pb2 import (
     WatchCreateRequest,
 )
 
+__all__ = [
+    "Compare",
+    "EventKind",
+    "Key",
+    "SortField",
+    "as_bytes",
+    "as_number",
+    "as_positive_number",
+    "check_parts",
+    "delete",
+    "get",
+    "prefix",
+    "put",
+    "range_of",
+    "read_request",
+    "watch_filters",
+]
+
 UNBOUNDED_RANGE_END = b"\0"
 """The range end that means "no upper bound" in etcd's API."""
 EventKind = Literal["put", "delete"]

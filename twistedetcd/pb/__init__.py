@@ -24,3 +24,5 @@ The classes use a private descriptor pool (see ``pool.py``).  Names and field nu
 add a field, edit the ``.proto`` file, never a generated one.  ``pool.py`` and ``generate.py`` must support
 protobuf 5, 6 and 7.
 """
+
+__all__: list[str] = []

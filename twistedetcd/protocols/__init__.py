@@ -8,3 +8,5 @@ HTTP/1.1, HTTP/2, gRPC and TLS for any Twisted application; see ``docs/grpc.md``
 
 This package must not import Raft or etcd-specific code.
 """
+
+__all__: list[str] = []

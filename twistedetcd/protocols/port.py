@@ -36,6 +36,14 @@ from twistedetcd.protocols.timeouts import CHECK_INTERVAL_SECONDS, TimeoutSchedu
 from twistedetcd.protocols.turn import Turn
 from twistedetcd.util.log_events import format_address, log_event
 
+__all__ = [
+    "PROTOCOL_DETECTION_SECONDS",
+    "UNREAD_RESPONSE_BYTES_MAX",
+    "ClientPortFactory",
+    "ClientPortProtocol",
+    "OptionalTLSFactory",
+]
+
 PROTOCOL_DETECTION_SECONDS = (
     10.0  # timeout for a TLS handshake, and for the rest of an incomplete HTTP/2 preface
 )

@@ -15,6 +15,8 @@ from twisted.logger import Logger
 
 from twistedetcd.protocols.yielding import CPUYieldFunction, never_yield
 
+__all__ = ["Flushable", "Turn"]
+
 
 class Flushable(Protocol):
     """A connection that buffers output."""

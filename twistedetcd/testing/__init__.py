@@ -12,3 +12,5 @@ Test support for twistedetcd, its plugins and the applications that use it.
 
 The conformance suites and everything described in ``docs/testing.md`` are public API and stay compatible.
 """
+
+__all__: list[str] = []

@@ -43,6 +43,8 @@ if TYPE_CHECKING:
 else:
     _TestCaseBase = object  # keeps trial from collecting the suite itself
 
+__all__ = ["INTERNAL_REQUEST_KINDS", "ApplierKit", "RecordingApplier", "requests_of_all_kinds"]
+
 INTERNAL_REQUEST_KINDS = frozenset(
     {
         kinds.ALARM,

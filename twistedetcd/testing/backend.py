@@ -32,6 +32,8 @@ if TYPE_CHECKING:
 else:
     _TestCaseBase = object  # keeps trial from collecting the mixin as a test case
 
+__all__ = ["KEY_BYTES_MAX", "TEST_BUCKET_NAME", "BackendKit", "KeyValuePairs"]
+
 KeyValuePairs = list[tuple[bytes, bytes]]
 TEST_BUCKET_NAME = b"key"
 KEY_BYTES_MAX = 500

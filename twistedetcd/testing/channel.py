@@ -48,6 +48,20 @@ if TYPE_CHECKING:
 else:
     _TestCaseBase = object  # keeps trial from collecting the suite itself
 
+__all__ = [
+    "BACKPRESSURE_FLOOD_BYTES",
+    "CLOCK_STEP_SECONDS",
+    "FLOOD_CHUNK_BYTES",
+    "LARGE_MESSAGE_BYTES",
+    "PUT_PATH",
+    "RANGE_PATH",
+    "RPC_TIMEOUT_SECONDS",
+    "WAIT_TIMEOUT_SECONDS",
+    "WATCH_PATH",
+    "ChannelKit",
+    "Served",
+]
+
 RANGE_PATH, PUT_PATH, WATCH_PATH = (
     "/etcdserverpb.KV/Range",
     "/etcdserverpb.KV/Put",

@@ -15,6 +15,8 @@ from twisted.internet.interfaces import IReactorTime
 
 from twistedetcd.util.call_heap import TimedCall, Timers
 
+__all__ = ["MachineClock", "SimulatedClock", "soon"]
+
 ROUNDING_ERROR_SECONDS = 1e-6
 """Upper bound on the rounding error of converting global time to machine time and back."""
 

@@ -40,6 +40,8 @@ from twistedetcd.testing.simulation.machine import Machine
 from twistedetcd.testing.simulation.process import MemberProcess
 from twistedetcd.testing.simulation.world import World
 
+__all__ = ["CLIENT_SIDE_NAME", "ClusterMixin", "SimulatedCluster"]
+
 ResultT = TypeVar("ResultT")
 CLIENT_SIDE_NAME = "application"
 """The name that stands for the clients in a side passed to `SimulatedCluster.partition`."""

@@ -27,6 +27,8 @@ if TYPE_CHECKING:
 else:
     _TestCaseBase = object  # keeps trial from collecting the suite itself
 
+__all__ = ["FilesKit"]
+
 _LARGE_WRITE_PAYLOAD = bytes(range(256)) * 1000  # larger than a sector, a page and a pipe buffer
 
 

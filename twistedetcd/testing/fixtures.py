@@ -15,6 +15,8 @@ if TYPE_CHECKING:
     from twistedetcd.sync import Member
     from twistedetcd.testing.cluster import SimulatedCluster
 
+__all__ = ["etcd_cluster", "etcd_server"]
+
 
 @pytest.fixture
 def etcd_cluster() -> Iterator[Any]:

@@ -20,6 +20,8 @@ from twistedetcd.testing.packets import Lane, Packet
 from twistedetcd.testing.peers import SimulatedTransport
 from twistedetcd.util.call_heap import Timers
 
+__all__ = ["HeldPacketQueue", "LinkFaults", "MemberNetworkCallbacks", "SimulatedNetwork"]
+
 LANE_IN_FLIGHT_PACKETS_MAX = 4096
 """Maximum packets in flight per lane; further packets are dropped."""
 

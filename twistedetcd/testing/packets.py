@@ -9,6 +9,8 @@ from twistedetcd.interfaces import DirectoryIdentities
 from twistedetcd.raft.types import Message
 from twistedetcd.wire import decode_message
 
+__all__ = ["Lane", "Packet"]
+
 
 class Lane(IntEnum):
     """An ordered packet queue between two members; packets in different lanes may overtake each other."""

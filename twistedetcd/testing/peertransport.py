@@ -37,6 +37,18 @@ if TYPE_CHECKING:
 else:
     _TestCaseBase = object  # keeps trial from collecting the suite itself
 
+__all__ = [
+    "CLUSTER_ID",
+    "FLOOD_MESSAGE_BYTES",
+    "FLOOD_MESSAGE_COUNT",
+    "ONE",
+    "STEP_SECONDS",
+    "THREE",
+    "TWO",
+    "WAIT_TIMEOUT_SECONDS",
+    "PeerTransportKit",
+]
+
 ONE, TWO, THREE = 0x1111, 0xFFFF_FFFF_FFFF_2222, 0x3333
 CLUSTER_ID = 0xFFFF_0000_FFFF_0001
 STEP_SECONDS = 0.05

@@ -6,6 +6,8 @@ from twistedetcd.raft.describe import message_type_name
 from twistedetcd.raft.roles import MESSAGE_HANDLERS_BY_ROLE, MessageHandler
 from twistedetcd.raft.types import MessageType, Role
 
+__all__ = ["table", "unheard"]
+
 _RAFT_ROLE_COLUMNS = (Role.FOLLOWER, Role.PRE_CANDIDATE, Role.CANDIDATE, Role.LEADER)
 
 

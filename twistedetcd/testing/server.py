@@ -10,6 +10,8 @@ from typing import ClassVar, Unpack
 from twistedetcd import sync
 from twistedetcd.config.options import Options
 
+__all__ = ["ServerMixin", "temporary_member"]
+
 
 @contextmanager
 def temporary_member(**options: Unpack[Options]) -> Generator[sync.Member, None, None]:

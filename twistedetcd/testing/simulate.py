@@ -17,6 +17,8 @@ from twistedetcd.testing.simulation.backups.scenario import run_with_backups
 from twistedetcd.testing.simulation.nemesis import FAULT_KINDS, parse_fault_kinds
 from twistedetcd.testing.simulation.run import DEFAULT_DURATION_SECONDS, SimulationResult, run
 
+__all__ = ["main"]
+
 DEFAULT_TRANSCRIPT_LINES = 200
 """Default number of transcript lines to print."""
 CLUSTER_MEMBERS_MAX = 9

@@ -28,6 +28,8 @@ if TYPE_CHECKING:
 else:
     _TestCaseBase = object  # keeps trial from collecting the suite itself
 
+__all__ = ["JOINT_CONF_STATE", "SnapshotterKit"]
+
 JOINT_CONF_STATE = ConfState((1, 2**64 - 1), (3,), (4, 5), (6,), True)
 
 

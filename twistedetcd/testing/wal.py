@@ -36,6 +36,8 @@ if TYPE_CHECKING:
 else:
     _TestCaseBase = object  # keeps trial from collecting the suite itself
 
+__all__ = ["SAMPLE_CONF_STATE", "WALKit", "entry"]
+
 SAMPLE_CONF_STATE = ConfState(voters=(1, 2, 3), learners=(4,))
 _WAL_METADATA = b"\x08\x01\x10\x02"
 _WAL_OPTIONS = LogOptions(run_in_worker=execute, segment_bytes=1 << 16)

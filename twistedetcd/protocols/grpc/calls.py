@@ -19,6 +19,18 @@ from twistedetcd.protocols.http2.hpack import Header, encode
 if TYPE_CHECKING:
     from twistedetcd.protocols.grpc.server import Connection
 
+__all__ = [
+    "Backlog",
+    "Call",
+    "Client",
+    "Method",
+    "Receiver",
+    "Refusal",
+    "Request",
+    "ServerCall",
+    "message_prefix",
+]
+
 SENT_MESSAGE_BYTES_MAX = 2**31 - 1  # grpc-go's and etcd's limit for responses
 SMALL_MESSAGE_BYTES_MAX = 2048  # smaller responses bypass backpressure
 UNREAD_LIMIT_ERROR_MESSAGE = "grpc: too many bytes of responses unread on this connection"

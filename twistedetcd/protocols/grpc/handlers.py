@@ -19,6 +19,8 @@ from twistedetcd.protocols.grpc.calls import ServerCall
 from twistedetcd.protocols.grpc.server import Call, Code, Method
 from twistedetcd.protocols.http2.hpack import Header
 
+__all__ = ["RequestDeserializer", "ResponseSerializer", "StatusError", "serialized", "streaming", "unary"]
+
 REQUESTS_QUEUED_MAX = 16  # unconsumed requests at which the client is paused
 RESPONSE_BYTES_QUEUED_MAX = 65536  # unsent bytes above which the handler is paused
 

@@ -11,6 +11,8 @@ from enum import Enum
 
 from twistedetcd.protocols.http2.framing import ConnectionFaultError, ErrorCode
 
+__all__ = ["PING_STRIKES_MAX", "ConnectionLifetime", "KeepaliveAction", "KeepalivePolicy", "PingStrikes"]
+
 PING_STRIKES_MAX = 2  # early pings tolerated before the connection is closed
 IDLE_PING_INTERVAL_SECONDS_MIN = 7200.0  # minimum client ping interval without active calls
 PING_INTERVAL_SECONDS_MIN = 1.0  # lower bound on the policy's ping interval

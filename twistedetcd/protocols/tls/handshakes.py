@@ -20,6 +20,8 @@ from twistedetcd.protocols.tls.verification import VerifyingConnection, describe
 from twistedetcd.protocols.writing import flush_tcp_buffer
 from twistedetcd.util.log_events import format_address
 
+__all__ = ["SecureFactory", "UnbufferedTLSTransport"]
+
 
 class SecureFactory(TLSMemoryBIOFactory):
     """

@@ -29,6 +29,8 @@ from twistedetcd.testing.checks.history import Change, Operation, Refused, Unkno
 from twistedetcd.testing.checks.rules import Rule, Violation
 from twistedetcd.testing.checks.timeline import CommitTimeline
 
+__all__ = ["LeaseRenewal", "LeaseTerms", "check_leases"]
+
 
 class LeaseTerms(NamedTuple):
     """

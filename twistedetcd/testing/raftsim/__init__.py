@@ -13,3 +13,5 @@ Import order, top first: __main__; simulation; actions; scenes, changes; cluster
 member; application, member_checks; message_checks, leader_checks; world; network, disk, history; profile;
 transcript; rules.
 """
+
+__all__: list[str] = []

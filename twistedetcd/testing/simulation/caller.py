@@ -21,6 +21,8 @@ if TYPE_CHECKING:
     from twistedetcd.testing.simulation.world import World
     from twistedetcd.util.call_heap import TimedCall
 
+__all__ = ["CallOutcome", "Caller", "Record"]
+
 CallOutcome = Message | Refused | Unknown
 NONCANONICAL_ENCODING_PROBABILITY = 0.2
 """The share of requests that are sent in a non-canonical encoding."""

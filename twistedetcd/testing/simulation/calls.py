@@ -20,6 +20,8 @@ if TYPE_CHECKING:
     from twistedetcd.testing.simulation.process import MemberProcess
     from twistedetcd.testing.simulation.world import World
 
+__all__ = ["ClientCall", "Header", "NetworkConditions", "OneWayRPCChannel", "ServerSideCall"]
+
 Header = tuple[bytes, bytes]
 CONNECTION_REFUSED = "connection refused"
 """The error of a call that never reached the member."""

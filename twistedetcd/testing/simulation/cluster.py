@@ -13,6 +13,8 @@ from twistedetcd.testing.simulation.process import MemberProcess
 from twistedetcd.testing.simulation.revision_history import RevisionHistory
 from twistedetcd.testing.simulation.world import World
 
+__all__ = ["Cluster", "build_member_config", "founding_configs", "joining_config"]
+
 RESTART_CHECK_INTERVAL_SECONDS = 0.5
 """Interval between attempts to restart stopped members."""
 

@@ -14,6 +14,8 @@ from twistedetcd.testing.simulation.transcript import Transcript
 if TYPE_CHECKING:
     from twistedetcd.testing.simulation.process import MemberProcess
 
+__all__ = ["World"]
+
 RECORDED_PROBLEMS_MAX = 20
 """Maximum number of problems recorded per run."""
 

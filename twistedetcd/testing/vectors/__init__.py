@@ -16,3 +16,5 @@ a command, write a function and register it in the table in ``commands.py``.
 Import order, top first: __main__; replay; commands, changes, quorums; driving, delivery, nodes, proposing;
 environment; rendering; syntax.
 """
+
+__all__: list[str] = []
