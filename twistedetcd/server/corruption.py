@@ -14,7 +14,7 @@ from typing import Any
 
 from google.protobuf.message import DecodeError
 from twisted.internet.defer import Deferred, DeferredList
-from twisted.internet.interfaces import IDelayedCall, IReactorTime
+from twisted.internet.interfaces import IReactorTime
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
@@ -26,6 +26,7 @@ from twistedetcd.server.consensus.intake import RequestIntake
 from twistedetcd.server.coordination.peers import Peers, decode_uint64
 from twistedetcd.server.scheduler import StoreHasher
 from twistedetcd.util.log_events import log_event
+from twistedetcd.util.timer import Timer
 
 RPC_TIMEOUT_SECONDS = 60.0  # hashing a gigabyte takes several seconds
 HASH_KV_RPC = "hash-kv"
@@ -200,26 +201,23 @@ class _PeriodicCorruptionCheck:
         interval_seconds: float,
         work: Callable[[], Coroutine[Any, Any, object]],
     ) -> None:
-        self._clock = clock
         self._interval_seconds = interval_seconds
         self._run_check = work
-        self._next_check_timer: IDelayedCall | None = None
+        self._next_check_timer = Timer(clock)
         self._is_enabled = self._is_check_in_progress = False
 
     def start(self) -> None:
         self._is_enabled = True
-        if self._next_check_timer is None and not self._is_check_in_progress:
-            self._next_check_timer = self._clock.callLater(self._interval_seconds, self._start_check)
+        if not self._next_check_timer.is_pending and not self._is_check_in_progress:
+            self._next_check_timer.start(self._interval_seconds, self._start_check)
 
     def stop(self) -> None:
         """Cancel future runs; a run in progress completes."""
         self._is_enabled = False
-        if self._next_check_timer is not None:
-            self._next_check_timer.cancel()
-            self._next_check_timer = None
+        self._next_check_timer.stop()
 
     def _start_check(self) -> None:
-        self._next_check_timer, self._is_check_in_progress = None, True
+        self._is_check_in_progress = True
         Deferred.fromCoroutine(self._run_check()).addErrback(self._on_check_failed).addCallback(
             self._on_check_finished
         )

@@ -5,9 +5,11 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from twisted.internet.defer import Deferred
-from twisted.internet.interfaces import IDelayedCall, IReactorTime
+from twisted.internet.interfaces import IReactorTime
 from twisted.logger import Logger
 from twisted.python.failure import Failure
+
+from twistedetcd.util.timer import Timer
 
 NOT_READY_WARNING_DELAY_SECONDS = 10.0
 """Delay before the first warning. It doubles, because receiving a large snapshot can take minutes."""
@@ -27,19 +29,16 @@ class Readiness:
     _log = Logger()
 
     def __init__(self, clock: IReactorTime, not_ready_reason: Callable[[], str]) -> None:
-        self._clock = clock
         self._get_not_ready_reason = not_ready_reason
         self._warning_delay_seconds = NOT_READY_WARNING_DELAY_SECONDS
-        self._not_ready_warning_timer: IDelayedCall | None = None
+        self._not_ready_warning_timer = Timer(clock)
         self._ready_deferred: Deferred[None] = Deferred()
         self.is_ready_or_failed = False
 
     def wait(self) -> Deferred[None]:
         """Return a Deferred that fires once clients can be served, and log warnings until then."""
         if not self.is_ready_or_failed:
-            self._not_ready_warning_timer = self._clock.callLater(
-                self._warning_delay_seconds, self._warn_not_ready
-            )
+            self._not_ready_warning_timer.start(self._warning_delay_seconds, self._warn_not_ready)
         return self._ready_deferred
 
     def check(self) -> None:
@@ -55,13 +54,9 @@ class Readiness:
 
     def _mark_wait_finished(self) -> None:
         self.is_ready_or_failed = True
-        if self._not_ready_warning_timer is not None:
-            self._not_ready_warning_timer.cancel()
-            self._not_ready_warning_timer = None
+        self._not_ready_warning_timer.stop()
 
     def _warn_not_ready(self) -> None:
         self._log.warn("member is not ready to serve clients: {reason}", reason=self._get_not_ready_reason())
         self._warning_delay_seconds *= 2
-        self._not_ready_warning_timer = self._clock.callLater(
-            self._warning_delay_seconds, self._warn_not_ready
-        )
+        self._not_ready_warning_timer.start(self._warning_delay_seconds, self._warn_not_ready)

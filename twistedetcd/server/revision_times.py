@@ -16,13 +16,14 @@ from struct import Struct
 from typing import Any, NamedTuple
 
 from twisted.internet.defer import Deferred, succeed
-from twisted.internet.interfaces import IDelayedCall, IReactorTime
+from twisted.internet.interfaces import IReactorTime
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from twistedetcd.errors import BadAnswerError, EtcdError, NotLeaderError
 from twistedetcd.server.consensus.raftnode import RaftNode
 from twistedetcd.server.coordination.peers import Peers, decode_uint64
+from twistedetcd.util.timer import Timer
 
 SAMPLE_INTERVAL_SECONDS = 0.5
 SAMPLE_RPC_TIMEOUT_SECONDS_MAX = 1.0
@@ -217,7 +218,7 @@ class RevisionSampler:
         self._raft_node = node
         self._peers = peers
         self._election_timeout_seconds = election_seconds
-        self._sample_timer: IDelayedCall | None = None
+        self._sample_timer = Timer(clock)
         self._last_timer_fired_ms = times.now_ms()
         self._trust_own_leadership_after = clock.seconds()
         peers.rpc_handlers[CURRENT_REVISION_RPC] = self._handle_revision_rpc
@@ -226,13 +227,12 @@ class RevisionSampler:
     def start(self) -> None:
         """Start sampling the leader's revision periodically."""
         self._last_timer_fired_ms = self.revision_times.now_ms()
-        self._sample_timer = self._clock.callLater(SAMPLE_INTERVAL_SECONDS, self._on_sample_timer)
+        self._sample_timer.start(SAMPLE_INTERVAL_SECONDS, self._on_sample_timer)
 
     def stop(self) -> None:
         """Stop sampling the leader's revision."""
-        if self._sample_timer is not None:
-            self._sample_timer.cancel()
-            self._sample_timer = None
+        if self._sample_timer.is_pending:
+            self._sample_timer.stop()
             self.revision_times.close()
 
     def _on_sample_timer(self) -> None:
@@ -286,7 +286,7 @@ class RevisionSampler:
 
     def sample(self) -> None:
         """Record the leader's current revision and the time; record nothing if no leader responds."""
-        if self._raft_node.raft.lead and self._sample_timer is not None:
+        if self._raft_node.raft.lead and self._sample_timer.is_pending:
             response = self._peers.ask(
                 self._raft_node.raft.lead, CURRENT_REVISION_RPC, b"", SAMPLE_RPC_TIMEOUT_SECONDS_MAX
             )
@@ -295,7 +295,7 @@ class RevisionSampler:
 
     def _on_sample_response(self, response: bytes, requested_ms: int) -> None:
         if (
-            self._sample_timer is not None
+            self._sample_timer.is_pending
             and self.revision_times.now_ms() - requested_ms <= SAMPLE_RPC_TIMEOUT_SECONDS_MAX * 1000
         ):
             self.revision_times.observe(decode_uint64(response))

@@ -17,7 +17,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from twisted.internet.defer import Deferred, fail, succeed
-from twisted.internet.interfaces import IDelayedCall, IReactorTime
+from twisted.internet.interfaces import IReactorTime
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
@@ -25,6 +25,7 @@ from twistedetcd.errors import EtcdError, StoppedError
 from twistedetcd.interfaces import IKV, Work
 from twistedetcd.util.log_events import log_event, seconds
 from twistedetcd.util.statistics import Histogram
+from twistedetcd.util.timer import Timer
 
 RUNNING_READS_MAX = 8  # running reads of applications
 RUNNING_INSPECTIONS_MAX = 4  # running inspections
@@ -132,7 +133,6 @@ class Scheduler:
     """Steps generators in turn, pausing between steps.  ``running_max`` limits each group of `run`."""
 
     def __init__(self, clock: IReactorTime, pause_seconds: float = 0.0, running_max: int = 4) -> None:
-        self._clock = clock
         self._pause_seconds = pause_seconds
         self._internal_task_queue = _TaskQueue(running_max, running_max)
         self._read_queues = _TaskQueue(RUNNING_READS_MAX, READS_PER_CONNECTION_MAX), _TaskQueue(1, 1)
@@ -144,7 +144,7 @@ class Scheduler:
         self._unfinished_tasks: dict[_ScheduledTask, None] = {}
         self._paused_tasks: set[_ScheduledTask] = set()
         self._turns_since_inspection = 0
-        self._next_slice_timer: IDelayedCall | None = None
+        self._next_slice_timer = Timer(clock)
         self.stopped = False
 
     def run(self, work: Work[Any], group: Hashable = None) -> Deferred[Any]:
@@ -204,10 +204,10 @@ class Scheduler:
         self._paused_tasks.difference_update(queue.start_waiting_tasks(connection))
 
     def _arm_slice_timer(self) -> None:
-        if self._next_slice_timer is None and any(
+        if not self._next_slice_timer.is_pending and any(
             queue.running_by_connection for queue in self._all_task_queues
         ):
-            self._next_slice_timer = self._clock.callLater(self._pause_seconds, self._run_next_slice)
+            self._next_slice_timer.start(self._pause_seconds, self._run_next_slice)
 
     def _choose_next_queue(self) -> _TaskQueue:
         busy = [queue for queue in self._all_task_queues if queue.running_by_connection]
@@ -219,7 +219,6 @@ class Scheduler:
         return queue
 
     def _run_next_slice(self) -> None:
-        self._next_slice_timer = None
         queue = self._choose_next_queue()
         task = queue.next_running_task()
         try:
@@ -258,12 +257,7 @@ class Scheduler:
         task.work.close()
         self._start_waiting_tasks(task.queue, task.connection)
         if not any(queue.running_by_connection for queue in self._all_task_queues):
-            self._cancel_slice_timer()
-
-    def _cancel_slice_timer(self) -> None:
-        if self._next_slice_timer is not None:
-            self._next_slice_timer.cancel()
-            self._next_slice_timer = None
+            self._next_slice_timer.stop()
 
     def stop(self) -> None:
         """Abort unfinished work and reject new work."""
@@ -272,7 +266,7 @@ class Scheduler:
 
     def abort(self, error: EtcdError) -> None:
         """Abort unfinished work, failing its Deferreds with ``error``."""
-        self._cancel_slice_timer()
+        self._next_slice_timer.stop()
         tasks = list(self._unfinished_tasks)
         for task in tasks:
             self._remove_task(task)

@@ -5,9 +5,10 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from twisted.internet.interfaces import IDelayedCall, IReactorTime
+from twisted.internet.interfaces import IReactorTime
 
 from twistedetcd.errors import EtcdError, NoLeaderError
+from twistedetcd.util.timer import Timer
 
 LEADERLESS_CHECKS_MAX = 3  # consecutive checks without a leader before require-leader streams are closed
 
@@ -19,22 +20,21 @@ class StreamRegistry:
     """Tracks open streams, and closes them at shutdown or when a required leader is missing."""
 
     def __init__(self, clock: IReactorTime, has_leader: Callable[[], bool], check_seconds: float) -> None:
-        self._clock = clock
         self.has_leader = has_leader
         self._leader_check_interval_seconds = check_seconds
         self._streams: dict[StreamCloser, str] = {}
         self._streams_requiring_leader: dict[StreamCloser, None] = {}
         self._leaderless_check_count = 0
-        self._leader_check_timer: IDelayedCall | None = None
+        self._leader_check_timer = Timer(clock)
 
     def add(self, end: StreamCloser, kind: str, needs_leader: bool) -> None:
         """Register a stream by its close function; with ``needs_leader``, a lost leader closes it."""
         self._streams[end] = kind
         if needs_leader:
             self._streams_requiring_leader[end] = None
-            if self._leader_check_timer is None:
+            if not self._leader_check_timer.is_pending:
                 self._leaderless_check_count = 0
-                self._leader_check_timer = self._clock.callLater(
+                self._leader_check_timer.repeat(
                     self._leader_check_interval_seconds, self._close_streams_if_leaderless
                 )
 
@@ -42,18 +42,14 @@ class StreamRegistry:
         """Unregister a stream, if it is registered."""
         self._streams.pop(end, None)
         self._streams_requiring_leader.pop(end, None)
-        if not self._streams_requiring_leader and self._leader_check_timer is not None:
-            self._leader_check_timer.cancel()
-            self._leader_check_timer = None
+        if not self._streams_requiring_leader:
+            self._leader_check_timer.stop()
 
     def count(self, kind: str) -> int:
         """Return the number of open streams of a kind."""
         return list(self._streams.values()).count(kind)
 
     def _close_streams_if_leaderless(self) -> None:
-        self._leader_check_timer = self._clock.callLater(
-            self._leader_check_interval_seconds, self._close_streams_if_leaderless
-        )
         self._leaderless_check_count = 0 if self.has_leader() else self._leaderless_check_count + 1
         if self._leaderless_check_count >= LEADERLESS_CHECKS_MAX:
             for end in list(self._streams_requiring_leader):

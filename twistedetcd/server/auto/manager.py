@@ -5,7 +5,6 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from twisted.internet.defer import CancelledError, Deferred, succeed
-from twisted.internet.interfaces import IDelayedCall
 
 from twistedetcd.cluster.member import Member
 from twistedetcd.errors import Code, EtcdError, StoppedError
@@ -26,6 +25,7 @@ from twistedetcd.server.auto.messages import (
 )
 from twistedetcd.server.auto.promotion import NOT_IN_AUTO_MODE, PromotionHandler, PromotionRequester
 from twistedetcd.server.auto.seeds import Seeds
+from twistedetcd.util.timer import Timer
 
 AUTO_CHANGE_RPC = "auto-change"
 """The peer RPC that forwards a `ChangeRequest` to the leader."""
@@ -59,22 +59,20 @@ class AutoMembership:
         )
         PromotionHandler(context, options.seeds)
         self.promotion = PromotionRequester(context, options.identity)
-        self._timer: IDelayedCall | None = None
+        self._poll_timer = Timer(context.clock)
         self._changes_in_flight: list[Deferred[bytes]] = []
         context.peers.rpc_handlers[AUTO_CHANGE_RPC] = self._handle_change_rpc
 
     def start(self) -> None:
         """Run the periodic checks now and every second."""
-        self._timer = self._context.clock.callLater(POLL_SECONDS, self.start)
+        self._poll_timer.start(POLL_SECONDS, self.start)
         self._admission.observe_peers()
         self._context.refresh_waits()
         self.promotion.poll()
 
     def stop(self) -> None:
         """Cancel the timer, and the requests that this member is handling as the leader."""
-        if self._timer is not None:
-            self._timer.cancel()
-            self._timer = None
+        self._poll_timer.stop()
         for change in list(self._changes_in_flight):
             change.cancel()
 

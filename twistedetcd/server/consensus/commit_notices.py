@@ -4,9 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 
-from twisted.internet.interfaces import IDelayedCall, IReactorTime
+from twisted.internet.interfaces import IReactorTime
 
 from twistedetcd.raft.types import Message, MessageType
+from twistedetcd.util.timer import Timer
 
 COMMIT_NOTICE_DELAY_SECONDS = 0.001
 """How long a leader waits for an append that can carry the commit index."""
@@ -21,17 +22,16 @@ class CommitNotices:
     """Holds commit-only messages until the next append, or for `COMMIT_NOTICE_DELAY_SECONDS` at most."""
 
     def __init__(self, clock: IReactorTime, send: Callable[[Sequence[Message]], None]) -> None:
-        self._clock = clock
         self._send_messages = send
         self._delayed_notice_by_member: dict[int, Message] = {}  # by member
-        self._flush_timer: IDelayedCall | None = None
+        self._flush_timer = Timer(clock)
 
     def delay(self, messages: Sequence[Message]) -> None:
         """Queue commit-only messages, keeping the latest for each member."""
         for message in messages:
             self._delayed_notice_by_member[message.to] = message
-        if self._flush_timer is None:
-            self._flush_timer = self._clock.callLater(COMMIT_NOTICE_DELAY_SECONDS, self._send_delayed_notices)
+        if not self._flush_timer.is_pending:
+            self._flush_timer.start(COMMIT_NOTICE_DELAY_SECONDS, self._send_delayed_notices)
 
     def prepend_delayed_notices(self, messages: Sequence[Message]) -> Sequence[Message]:
         """Prepend the delayed commit updates to ``messages``, except where an append supersedes them."""
@@ -45,11 +45,8 @@ class CommitNotices:
         return [*delayed.values(), *messages]
 
     def _send_delayed_notices(self) -> None:
-        self._flush_timer = None
         self._send_messages(self.prepend_delayed_notices(()))
 
     def stop(self) -> None:
         """Cancel the timer that sends delayed commit index updates."""
-        if self._flush_timer is not None:
-            self._flush_timer.cancel()
-            self._flush_timer = None
+        self._flush_timer.stop()

@@ -17,7 +17,7 @@ from functools import partial
 from typing import Any, NamedTuple
 
 from twisted.internet.defer import Deferred
-from twisted.internet.interfaces import IDelayedCall, IReactorTime
+from twisted.internet.interfaces import IReactorTime
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
@@ -53,6 +53,7 @@ from twistedetcd.server.leases.forwarding import (
 )
 from twistedetcd.server.scheduler import Scheduler
 from twistedetcd.server.wait import Waiter
+from twistedetcd.util.timer import Timer
 from twistedetcd.util.work import begin
 
 EXPIRY_POLL_SECONDS = 0.5  # interval between checks for expired leases
@@ -110,7 +111,7 @@ class Leases:
         self._unapplied_lease_changes = UnappliedLeaseChanges(member.raft, member.apply_loop)
         self._ttl_extension_seconds = extend_seconds
         self._revoke_retry_seconds = retry_seconds
-        self._expiry_poll_timer: IDelayedCall | None = None
+        self._expiry_poll_timer = Timer(clock)
         self._lease_ids_to_revoke: deque[int] = deque()
         """Expired leases whose revoke is not yet proposed; at most `EXPIRED_LEASES_PER_POLL_MAX`."""
         self._revokes_in_flight = 0
@@ -130,8 +131,8 @@ class Leases:
         work = begin(self.lessor.promote(self._now(), self._ttl_extension_seconds))
         if work is not None:
             self._dependencies.scheduler.run(work).addErrback(self._on_lessor_promotion_failed)
-        if self._expiry_poll_timer is None:
-            self._expiry_poll_timer = self._clock.callLater(EXPIRY_POLL_SECONDS, self._poll_expired_leases)
+        if not self._expiry_poll_timer.is_pending:
+            self._expiry_poll_timer.start(EXPIRY_POLL_SECONDS, self._poll_expired_leases)
 
     def become_follower(self) -> None:
         """Stop expiring leases, because this member is not the leader."""
@@ -150,9 +151,7 @@ class Leases:
 
     def _stop_expiry_polling(self) -> None:
         self._lease_ids_to_revoke.clear()
-        if self._expiry_poll_timer is not None:
-            self._expiry_poll_timer.cancel()
-            self._expiry_poll_timer = None
+        self._expiry_poll_timer.stop()
 
     def _fail_waiting_renewals(self, error: EtcdError) -> None:
         awaiting, self._renewals_awaiting_revoke = self._renewals_awaiting_revoke, {}
@@ -339,14 +338,13 @@ class Leases:
     # Expiry.
 
     def _poll_expired_leases(self) -> None:
-        self._expiry_poll_timer = None
         seconds = EXPIRY_POLL_SECONDS
         now = self._now()
         if not self._lease_ids_to_revoke:
             due, complete = self.lessor.due(now, EXPIRED_LEASES_PER_POLL_MAX, self._revoke_retry_seconds)
             self._lease_ids_to_revoke.extend(due)
             seconds = EXPIRY_POLL_SECONDS if complete else 0.0
-        self._expiry_poll_timer = self._clock.callLater(seconds, self._poll_expired_leases)
+        self._expiry_poll_timer.start(seconds, self._poll_expired_leases)
         self._revoke_expired_if_leader()
         self._checkpoint_remaining_ttls(now)
 

@@ -12,7 +12,7 @@ from collections.abc import Callable
 from typing import NamedTuple
 
 from google.protobuf.message import Message
-from twisted.internet.interfaces import IDelayedCall, IReactorTime
+from twisted.internet.interfaces import IReactorTime
 from twisted.logger import Logger
 
 from twistedetcd.apply import request as kinds
@@ -20,6 +20,7 @@ from twistedetcd.errors import Code, CompactedError, EtcdError
 from twistedetcd.pb.rpc_pb2 import CompactionRequest
 from twistedetcd.server.wait import Waiter
 from twistedetcd.util.log_events import log_event
+from twistedetcd.util.timer import Timer
 
 REVISION_POLL_SECONDS = 300.0
 COMPACTION_INTERVAL_SECONDS_MAX = 3600.0
@@ -51,7 +52,7 @@ class AutoCompaction:
         self._retention = retention
         self._get_current_revision = revision
         self._propose_request = propose
-        self._revision_poll_timer: IDelayedCall | None = None
+        self._revision_poll_timer = Timer(clock)
         self._last_compacted_revision = 0
         """The last revision that was compacted."""
         interval = min(retention.seconds, COMPACTION_INTERVAL_SECONDS_MAX)
@@ -70,13 +71,11 @@ class AutoCompaction:
 
     def stop(self) -> None:
         """Cancel the auto-compaction timer."""
-        if self._revision_poll_timer is not None:
-            self._revision_poll_timer.cancel()
-            self._revision_poll_timer = None
+        self._revision_poll_timer.stop()
 
     def _sample_revision(self) -> None:
         self._sampled_revisions.append(self._get_current_revision())
-        self._revision_poll_timer = self._clock.callLater(self._revision_poll_seconds, self._compact_if_due)
+        self._revision_poll_timer.start(self._revision_poll_seconds, self._compact_if_due)
 
     def _compact_if_due(self) -> None:
         if self._retention.seconds:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from math import inf
 
 from twisted.internet.defer import Deferred, succeed
-from twisted.internet.interfaces import IDelayedCall, IReactorTime
+from twisted.internet.interfaces import IReactorTime
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
@@ -13,6 +13,7 @@ from twistedetcd.errors import StoppedError
 from twistedetcd.mvcc.write_buffer import WriteBuffer
 from twistedetcd.server.member import StorageComponents
 from twistedetcd.util.log_events import log_event
+from twistedetcd.util.timer import Timer
 
 COMPACTION_POLL_SECONDS = 1.0
 DEFRAGMENT_DATABASE_BYTES_MIN = 32 * 1024 * 1024
@@ -36,7 +37,7 @@ class AutoDefragmentation:
         self._free_percent_threshold = percent
         self._write_buffer = pending
         self._storage_components = storage
-        self._poll_timer: IDelayedCall | None = None
+        self._poll_timer = Timer(clock)
         self._defragmentation: Deferred[None] = succeed(None)
         self._last_handled_compaction_at: float | None = None
         """The end time of the last compaction that needs no further attention."""
@@ -45,17 +46,13 @@ class AutoDefragmentation:
 
     def start(self) -> None:
         """Start watching for finished compactions."""
-        # Not a LoopingCall, whose constructor installs the global reactor.
-        self._poll_timer = self._clock.callLater(COMPACTION_POLL_SECONDS, self._poll_for_compaction)
+        self._poll_timer.repeat(COMPACTION_POLL_SECONDS, self._poll_for_compaction)
 
     def stop(self) -> None:
         """Stop checking whether the database needs defragmentation."""
-        if self._poll_timer is not None:
-            self._poll_timer.cancel()
-            self._poll_timer = None
+        self._poll_timer.stop()
 
     def _poll_for_compaction(self) -> None:
-        self.start()
         if (
             not self._defragmentation.called
             or self._storage_components.compactions.last_finished_at == self._last_handled_compaction_at

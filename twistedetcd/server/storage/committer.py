@@ -12,12 +12,13 @@ from dataclasses import dataclass
 from typing import NamedTuple
 
 from twisted.internet.defer import Deferred, fail, succeed
-from twisted.internet.interfaces import IDelayedCall, IReactorTime
+from twisted.internet.interfaces import IReactorTime
 from twisted.python.failure import Failure
 
 from twistedetcd.interfaces import IBackend, RunInThread
 from twistedetcd.mvcc.write_buffer import BucketWrites, WriteBuffer
 from twistedetcd.util.statistics import disk_latency_histogram
+from twistedetcd.util.timer import Timer
 
 LARGE_BATCH_OPERATIONS_MIN = 20_000  # batch size above which WAL fsyncs are worth moving to a thread
 
@@ -69,7 +70,7 @@ class Committer:
         self._on_fatal_error = failed
         self._batch_interval_seconds, self._batch_operations_max = limits
         self._backend_activity = activity
-        self._batch_interval_timer: IDelayedCall | None = None
+        self._batch_interval_timer = Timer(clock)
         self._abort_reason: Failure | None = None
         self._is_committing = False
         self._are_commits_paused = False
@@ -93,15 +94,7 @@ class Committer:
 
     def start(self) -> None:
         """Start the periodic commit timer."""
-        self._batch_interval_timer = self._clock.callLater(
-            self._batch_interval_seconds, self._on_batch_interval
-        )
-
-    def _on_batch_interval(self) -> None:
-        self._batch_interval_timer = self._clock.callLater(
-            self._batch_interval_seconds, self._on_batch_interval
-        )
-        self._start_batch_commit()
+        self._batch_interval_timer.repeat(self._batch_interval_seconds, self._start_batch_commit)
 
     def commit_if_batch_full(self) -> None:
         """Commit the open batch if it is full. Call at the end of a reactor turn."""
@@ -194,7 +187,7 @@ class Committer:
         """
         if self._abort_reason is None:
             self._abort_reason = failure
-            self._cancel_batch_timer()
+            self._batch_interval_timer.stop()
             waiting, self._next_commit_waiters = self._next_commit_waiters, []
             for done in waiting:
                 done.errback(failure)
@@ -206,7 +199,7 @@ class Committer:
         Raises:
             BackendError: The final commit failed.
         """
-        self._cancel_batch_timer()
+        self._batch_interval_timer.stop()
         if self._abort_reason is None:
             return self.flush()
         if not self._is_committing:
@@ -214,11 +207,6 @@ class Committer:
         idle: Deferred[None] = Deferred()
         self._current_commit_waiters.append(idle)
         return idle.addErrback(lambda _: None)  # the caller of `abort` has reported the failure
-
-    def _cancel_batch_timer(self) -> None:
-        if self._batch_interval_timer is not None:
-            self._batch_interval_timer.cancel()
-            self._batch_interval_timer = None
 
 
 class BackendWriters(NamedTuple):

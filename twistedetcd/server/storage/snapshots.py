@@ -17,7 +17,7 @@ from collections.abc import Callable
 from typing import Final, NamedTuple
 
 from twisted.internet.defer import Deferred, DeferredLock
-from twisted.internet.interfaces import IDelayedCall, IReactorTime
+from twisted.internet.interfaces import IReactorTime
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
@@ -25,6 +25,7 @@ from twistedetcd.interfaces import IWAL, ISnapshotter, RunInThread
 from twistedetcd.raft.types import Snapshot
 from twistedetcd.util.log_events import log_event
 from twistedetcd.util.statistics import disk_latency_histogram
+from twistedetcd.util.timer import Timer
 
 PURGE_INTERVAL_SECONDS: Final = 30.0
 WAL_BYTES_PER_SNAPSHOT: Final = 64 * 1024 * 1024
@@ -109,7 +110,7 @@ class RaftSnapshotManager:
             _NEVER_SNAPSHOT_THRESHOLD if policy.entries_per_snapshot is None else WAL_BYTES_PER_SNAPSHOT
         )
         self._snapshot_and_purge_lock = DeferredLock()
-        self._purge_timer: IDelayedCall | None = None
+        self._purge_timer = Timer(clock)
         self._is_stopped = False
         self.save_duration_histogram = disk_latency_histogram()
 
@@ -120,9 +121,7 @@ class RaftSnapshotManager:
     def stop(self) -> Deferred[None]:
         """Stop taking snapshots and purging; fires once the current operation has finished."""
         self._is_stopped = True
-        if self._purge_timer is not None:
-            self._purge_timer.cancel()
-            self._purge_timer = None
+        self._purge_timer.stop()
         return self._snapshot_and_purge_lock.run(lambda: None)
 
     def snapshot_if_due(self) -> None:
@@ -163,7 +162,6 @@ class RaftSnapshotManager:
             self._on_fatal_error(failure)
 
     def _start_file_purge(self) -> None:
-        self._purge_timer = None
         self._snapshot_and_purge_lock.run(
             lambda: Deferred.fromCoroutine(self._purge_wal_and_snapshots()).addBoth(self._on_purge_finished)
         )
@@ -187,4 +185,4 @@ class RaftSnapshotManager:
             # Leftover files are harmless, and a broken disk will fail a later write.
             self._log.warn("failed to purge old WAL segments or snapshots: {error}", error=result.value)
         if not self._is_stopped:
-            self._purge_timer = self._clock.callLater(PURGE_INTERVAL_SECONDS, self._start_file_purge)
+            self._purge_timer.start(PURGE_INTERVAL_SECONDS, self._start_file_purge)
