@@ -10,7 +10,6 @@ from typing import NamedTuple
 
 from twisted.application.service import Service
 from twisted.internet.defer import Deferred, succeed
-from twisted.internet.interfaces import IDelayedCall
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
@@ -29,6 +28,7 @@ from twistedetcd.raft.storage import MemoryStorage
 from twistedetcd.raft.types import NO_LIMIT, Entry
 from twistedetcd.server.member import EtcdServer
 from twistedetcd.util.log_events import log_event
+from twistedetcd.util.timer import Timer
 from twistedetcd.wal.history import read_committed_entries
 
 POLL_SECONDS = 0.5
@@ -100,7 +100,7 @@ class BackupService(Service):
         )
         self._snapshot_scheduler.on_snapshot_taken = self._archive_now
         self._recorder.on_full = self._archive_job.start
-        self._poll_timer: IDelayedCall | None = None
+        self._poll_timer = Timer(member.clock)
         self._is_timeline_open = False
         self._gap_start_time: float | None = None
         self._next_idle_archive_time = self._incident_time = -inf
@@ -181,8 +181,7 @@ class BackupService(Service):
         if not self.running:
             return succeed(None)
         super().stopService()
-        if self._poll_timer is not None:
-            self._poll_timer.cancel()
+        self._poll_timer.stop()
         self._confirmation_job.cancel()
         self._snapshot_scheduler.stop()
         self._archive_job.next_attempt_time = -inf
@@ -203,7 +202,7 @@ class BackupService(Service):
         return snapshot is None or snapshot.last_index < self._recorder.last_dropped_index
 
     def _poll(self) -> None:
-        self._poll_timer = self._member.clock.callLater(POLL_SECONDS, self._poll)
+        self._poll_timer.start(POLL_SECONDS, self._poll)
         self._confirmation_job.start()
         self._start_due_jobs()
         self._report_incidents()

@@ -6,10 +6,11 @@ import os
 import resource
 from collections.abc import Callable
 
-from twisted.internet.interfaces import IDelayedCall, IReactorTime
+from twisted.internet.interfaces import IReactorTime
 from twisted.logger import Logger
 
 from twistedetcd.util.log_events import log_event
+from twistedetcd.util.timer import Timer
 
 CHECK_INTERVAL_SECONDS = 600.0
 DESCRIPTOR_WARNING_FRACTION = 0.8
@@ -41,14 +42,13 @@ class DescriptorMonitor:
         used: Callable[[], int | None] = open_descriptor_count,
         limit: Callable[[], int] = descriptor_soft_limit,
     ) -> None:
-        self._clock = clock
         self._count_open_descriptors = used
         self._get_descriptor_limit = limit
-        self._usage_check_timer: IDelayedCall | None = None
+        self._usage_check_timer = Timer(clock)
 
     def start(self) -> None:
         """Check file descriptor usage now and at every interval."""
-        self._usage_check_timer = self._clock.callLater(CHECK_INTERVAL_SECONDS, self.start)
+        self._usage_check_timer.start(CHECK_INTERVAL_SECONDS, self.start)
         used, limit = self._count_open_descriptors(), self._get_descriptor_limit()
         if (
             used is not None
@@ -59,6 +59,4 @@ class DescriptorMonitor:
 
     def stop(self) -> None:
         """Stop the periodic check."""
-        if self._usage_check_timer is not None:
-            self._usage_check_timer.cancel()
-            self._usage_check_timer = None
+        self._usage_check_timer.stop()

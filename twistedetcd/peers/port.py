@@ -9,7 +9,6 @@ from typing import Any, Protocol
 from twisted.internet.defer import Deferred, succeed
 from twisted.internet.interfaces import (
     IAddress,
-    IDelayedCall,
     IListeningPort,
     IProtocol,
     IProtocolFactory,
@@ -24,6 +23,7 @@ from twisted.python.failure import Failure
 from twistedetcd.peers.limits import HANDSHAKE_TIMEOUT_SECONDS
 from twistedetcd.protocols.log_limit import LogLimiter
 from twistedetcd.util.log_events import format_host_port, log_event
+from twistedetcd.util.timer import Timer
 
 PEER_PORT_CONNECTIONS_MAX = 256
 """Maximum open connections on the peer port; a further one evicts the oldest that is not from a member."""
@@ -64,7 +64,7 @@ class PeerPortProtocol(TwistedProtocol):
         self._factory = factory
         self._inner_protocol: IProtocol | None = None
         self._protocol_detection_buffer = b""
-        self._first_bytes_timer: IDelayedCall | None = None
+        self._first_bytes_timer = Timer(factory.clock)
 
     @property
     def is_from_member(self) -> bool:
@@ -73,9 +73,7 @@ class PeerPortProtocol(TwistedProtocol):
 
     def connectionMade(self) -> None:
         self._factory.connections[self] = None
-        self._first_bytes_timer = self._factory.clock.callLater(
-            HANDSHAKE_TIMEOUT_SECONDS, self._on_first_bytes_timeout
-        )
+        self._first_bytes_timer.start(HANDSHAKE_TIMEOUT_SECONDS, self._on_first_bytes_timeout)
 
     def dataReceived(self, data: bytes) -> None:
         factory = self._factory
@@ -96,7 +94,7 @@ class PeerPortProtocol(TwistedProtocol):
             self.transport.abortConnection()
             return
         assert inner is not None, "a protocol is built for every address"
-        self._cancel_first_bytes_timer()
+        self._first_bytes_timer.stop()
         self._inner_protocol = inner
         self.dataReceived = inner.dataReceived  # type: ignore[method-assign]
         inner.makeConnection(self.transport)
@@ -106,13 +104,9 @@ class PeerPortProtocol(TwistedProtocol):
         self.log_rejection(f"no data received within {HANDSHAKE_TIMEOUT_SECONDS:g} s of connecting")
         self.transport.abortConnection()
 
-    def _cancel_first_bytes_timer(self) -> None:
-        if self._first_bytes_timer is not None and self._first_bytes_timer.active():
-            self._first_bytes_timer.cancel()
-
     def connectionLost(self, reason: Failure = connectionDone) -> None:
         self._factory.remove_connection(self)
-        self._cancel_first_bytes_timer()
+        self._first_bytes_timer.stop()
         if self._inner_protocol is not None:
             self._inner_protocol.connectionLost(reason)
 

@@ -4,10 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
 
-from twisted.internet.interfaces import IDelayedCall, IListeningPort, IReactorTime
+from twisted.internet.interfaces import IListeningPort, IReactorTime
 from twisted.python.failure import Failure
 
 from twistedetcd.errors import MemberError
+from twistedetcd.util.timer import Timer
 from twistedetcd.util.twisted_private import was_port_stopped
 
 POLL_INTERVAL_SECONDS = 0.5
@@ -31,22 +32,17 @@ class ClosedListenerMonitor:
     ) -> None:
         self._listener_getters_by_kind = listeners
         self._on_listener_closed = failed
-        self._clock = clock
-        self._poll_timer: IDelayedCall | None = None
+        self._poll_timer = Timer(clock)
 
     def start(self) -> None:
         """Start checking the listeners."""
-        # Not a LoopingCall, whose constructor installs the global reactor.
-        self._poll_timer = self._clock.callLater(POLL_INTERVAL_SECONDS, self._check_for_closed_listeners)
+        self._poll_timer.repeat(POLL_INTERVAL_SECONDS, self._check_for_closed_listeners)
 
     def stop(self) -> None:
         """Stop checking the listeners."""
-        if self._poll_timer is not None:
-            self._poll_timer.cancel()
-            self._poll_timer = None
+        self._poll_timer.stop()
 
     def _check_for_closed_listeners(self) -> None:
-        self.start()
         for kind, ports in self._listener_getters_by_kind.items():
             if not all(getattr(port, "connected", True) or was_port_stopped(port) for port in ports()):
                 self.stop()

@@ -20,6 +20,7 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from twistedetcd.interfaces import RunInThread
+from twistedetcd.util.timer import Timer
 
 QUEUED_SPANS_MAX = 4096
 """Capacity of the export queue; further spans are dropped."""
@@ -67,12 +68,11 @@ class SpanQueue(SpanProcessor):
         self._run_in_thread = run_in_thread
         self._queued_spans: list[ReadableSpan] = []
         self._last_warning_time = -inf
-        # Not a LoopingCall, whose constructor installs the global reactor.
-        self._export_timer = clock.callLater(EXPORT_INTERVAL_SECONDS, self._on_export_timer)
+        self._export_timer = Timer(clock)
+        self._export_timer.repeat(EXPORT_INTERVAL_SECONDS, self._on_export_timer)
         self._export_lock = DeferredLock()
 
     def _on_export_timer(self) -> None:
-        self._export_timer = self._clock.callLater(EXPORT_INTERVAL_SECONDS, self._on_export_timer)
         if not self._export_lock.locked:
             self._export_under_lock()
 
@@ -85,7 +85,7 @@ class SpanQueue(SpanProcessor):
 
     def finish(self) -> Deferred[None]:
         """Flush the queue and stop, within `FLUSH_TIMEOUT_SECONDS`."""
-        self._export_timer.cancel()
+        self._export_timer.stop()
         return (
             self._export_under_lock()
             .addTimeout(FLUSH_TIMEOUT_SECONDS, self._clock)
@@ -95,8 +95,7 @@ class SpanQueue(SpanProcessor):
     def close(self) -> None:
         """Discard the queued spans and stop exporting."""
         self._queued_spans.clear()
-        if self._export_timer.active():
-            self._export_timer.cancel()
+        self._export_timer.stop()
 
     def _export_under_lock(self) -> Deferred[None]:
         return self._export_lock.run(self._export_queued_spans)

@@ -11,7 +11,6 @@ from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple
 
 from google.protobuf.message import DecodeError
-from twisted.internet.interfaces import IDelayedCall
 from zope.interface import implementer
 
 from twistedetcd.api.calls import NULL_RECEIVER, check_call_metadata, fail_with_etcd_error
@@ -44,6 +43,7 @@ from twistedetcd.protocols.grpc.counting import (
     get_unattributed_counters,
 )
 from twistedetcd.server.member import EtcdServer
+from twistedetcd.util.timer import Timer
 
 UNREAD_RESPONSE_BYTES_MAX = 256 * 1024
 """Unread bytes per stream above which event delivery pauses."""
@@ -164,7 +164,7 @@ class WatchStream:
         seconds = api.options.progress_seconds
         self._progress_interval_seconds = seconds + seconds / 10 * api.options.jitter()
         self._stream_start_time = self._member.clock.seconds()
-        self._progress_timer: IDelayedCall | None = None
+        self._progress_timer = Timer(self._member.clock)
         self._member.streams.add(self.end, STREAM_KIND, needs_leader)
 
     # Requests of the client.
@@ -311,15 +311,12 @@ class WatchStream:
 
     def _arm_progress_timer(self) -> None:
         """Schedule the next progress notification, at a multiple of the interval from the stream's start."""
-        if self._progress_timer is None:
-            clock = self._member.clock
-            elapsed = (clock.seconds() - self._stream_start_time) % self._progress_interval_seconds
-            self._progress_timer = clock.callLater(
-                self._progress_interval_seconds - elapsed, self._send_progress_notifications
-            )
+        if not self._progress_timer.is_pending:
+            interval = self._progress_interval_seconds
+            elapsed = (self._member.clock.seconds() - self._stream_start_time) % interval
+            self._progress_timer.start(interval - elapsed, self._send_progress_notifications)
 
     def _send_progress_notifications(self) -> None:
-        self._progress_timer = None
         for state in list(self._progress_notify_watches.values()):
             if state.is_idle and self.ready and self._is_watch_caught_up(state):
                 self._send_control_response(self._watch_api.header(self._watch_registry.revision) + state.id)
@@ -392,9 +389,7 @@ class WatchStream:
 
     def _cancel_watches_and_timer(self) -> None:
         self._member.streams.remove(self.end)
-        if self._progress_timer is not None:
-            self._progress_timer.cancel()
-            self._progress_timer = None
+        self._progress_timer.stop()
         by_id, self._watches_by_id = self._watches_by_id, {}
         self._traffic_counters.watches -= len(by_id)
         self._progress_notify_watches = {}

@@ -14,7 +14,6 @@ from collections.abc import Callable
 from math import inf
 
 from twisted.internet.defer import Deferred, succeed
-from twisted.internet.interfaces import IDelayedCall
 from twisted.logger import Logger
 
 from twistedetcd.api.security.jwtkeys import JWTKeys, read_jwt_keys
@@ -26,6 +25,7 @@ from twistedetcd.pb.raft_internal_pb2 import InternalAuthenticateRequest
 from twistedetcd.pb.rpc_pb2 import AuthenticateResponse
 from twistedetcd.server.member import EtcdServer
 from twistedetcd.server.wait import DeferredWaiter
+from twistedetcd.util.timer import Timer
 
 TOKEN_PREFIX_LENGTH = 16  # random letters of each simple token
 EXPIRY_SWEEP_INTERVAL_SECONDS = 1.0
@@ -56,22 +56,20 @@ class SimpleTokens:
         """Tokens used since the last expiry sweep."""
         self._expiry_time_by_token: dict[str, float] = {}
         """Expiry time by token, earliest first."""
-        self._expiry_sweep_timer: IDelayedCall | None = None
+        self._expiry_sweep_timer = Timer(member.clock)
         self._auth_store.on_changed.append(self._on_auth_changed)
         self._on_auth_changed()
 
     def _on_auth_changed(self) -> None:
         self._callers_by_token.clear()
-        if self._auth_store.enabled and self._expiry_sweep_timer is None:
+        if self._auth_store.enabled and not self._expiry_sweep_timer.is_pending:
             self._remove_expired_tokens()
         elif not self._auth_store.enabled:
             self.stop()
 
     def stop(self) -> None:
         """Cancel the timer that removes expired tokens."""
-        if self._expiry_sweep_timer is not None:
-            self._expiry_sweep_timer.cancel()
-            self._expiry_sweep_timer = None
+        self._expiry_sweep_timer.stop()
 
     def caller(self, token: str) -> Caller | None:
         """Return a token's user, if any, and refresh its TTL."""
@@ -94,7 +92,7 @@ class SimpleTokens:
             self._auth_store.sessions,
             self._expiry_time_by_token,
         )
-        self._expiry_sweep_timer = clock.callLater(EXPIRY_SWEEP_INTERVAL_SECONDS, self._remove_expired_tokens)
+        self._expiry_sweep_timer.start(EXPIRY_SWEEP_INTERVAL_SECONDS, self._remove_expired_tokens)
         now = clock.seconds()
         for token in self._recently_used_tokens.union(sessions.take_new_tokens()):
             expiry_times.pop(token, None)

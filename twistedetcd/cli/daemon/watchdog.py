@@ -15,8 +15,10 @@ from threading import Event, Thread
 from typing import Any
 
 from twisted.application.service import Service
-from twisted.internet.interfaces import IDelayedCall, ITCPTransport
+from twisted.internet.interfaces import ITCPTransport
 from twisted.logger import Logger
+
+from twistedetcd.util.timer import Timer
 
 HEARTBEAT_CHECK_SECONDS = 1.0
 
@@ -34,7 +36,7 @@ class ReactorWatchdog(Service):
         self._reactor = reactor
         self._missed_heartbeats_max = round(limit_seconds / HEARTBEAT_CHECK_SECONDS)
         self._missed_heartbeat_count = 0
-        self._heartbeat_timer: IDelayedCall | None = None
+        self._heartbeat_timer = Timer(reactor)
         self._stop_event = Event()
 
     def startService(self) -> None:
@@ -53,15 +55,11 @@ class ReactorWatchdog(Service):
     def stopService(self) -> None:
         super().stopService()
         self._stop_event.set()
-        if self._heartbeat_timer is not None:
-            self._heartbeat_timer.cancel()
-            self._heartbeat_timer = None
+        self._heartbeat_timer.stop()
 
     def _record_reactor_heartbeat(self) -> None:
         self._missed_heartbeat_count = 0
-        self._heartbeat_timer = self._reactor.callLater(
-            HEARTBEAT_CHECK_SECONDS / 2, self._record_reactor_heartbeat
-        )
+        self._heartbeat_timer.start(HEARTBEAT_CHECK_SECONDS / 2, self._record_reactor_heartbeat)
 
     def _monitor_heartbeat_until_stopped(self, stopped: Event) -> None:
         while not stopped.wait(HEARTBEAT_CHECK_SECONDS):

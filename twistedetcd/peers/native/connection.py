@@ -26,6 +26,7 @@ from twistedetcd.peers.outbox import Outbox
 from twistedetcd.protocols.tcp import disable_nagle
 from twistedetcd.protocols.tls.verification import describe_tls_failure
 from twistedetcd.protocols.writing import can_write_now, write_now
+from twistedetcd.util.timer import Timer
 
 INVALID_FRAME_CODE, TRUNCATED_FRAME_CODE = "frames", "broken"
 """`CloseReason` reason codes for an invalid frame, and for a connection closed in the middle of a frame."""
@@ -123,6 +124,7 @@ class PeerConnection(TwistedProtocol):
         self.owner = owner
         self.remote_hello: Hello | None = None
         self._clock = clock
+        self._handshake_or_keepalive_timer = Timer(clock)
         self._connection_limits = limits
         self._local_hello = local_hello
         self._frame_parser = FrameParser()
@@ -165,9 +167,7 @@ class PeerConnection(TwistedProtocol):
         # `UnbufferedTLSTransport` and its wrappers offer an unbuffered write.
         self._write_directly_to_socket = getattr(self.transport, "write_now", self.transport.write)
         self._last_activity_at = self._clock.seconds()
-        self._handshake_or_keepalive_timer = self._clock.callLater(
-            HANDSHAKE_TIMEOUT_SECONDS, self._on_handshake_timeout
-        )
+        self._handshake_or_keepalive_timer.start(HANDSHAKE_TIMEOUT_SECONDS, self._on_handshake_timeout)
         self.transport.registerProducer(self, True)
         if self._local_hello is not None:
             # The newline makes an HTTP server reply at once instead of waiting for the rest of a line.
@@ -207,8 +207,7 @@ class PeerConnection(TwistedProtocol):
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:
         self._is_closing = True
-        if self._handshake_or_keepalive_timer.active():
-            self._handshake_or_keepalive_timer.cancel()
+        self._handshake_or_keepalive_timer.stop()
         self._send_queue.take_all()
         self._is_connection_lost = True
         self.owner.lost(
@@ -256,10 +255,7 @@ class PeerConnection(TwistedProtocol):
             self.disconnect(refused, flush=True)
             return
         self._frame_parser.bytes_max = self._connection_limits.frame_bytes_max
-        self._handshake_or_keepalive_timer.cancel()
-        self._handshake_or_keepalive_timer = self._clock.callLater(
-            PING_INTERVAL_SECONDS, self._check_keepalive
-        )
+        self._handshake_or_keepalive_timer.start(PING_INTERVAL_SECONDS, self._check_keepalive)
         self.owner.opened(self)
 
     def _parse_hello(self, body: bytes) -> Hello:
@@ -288,9 +284,7 @@ class PeerConnection(TwistedProtocol):
                 CloseReason("silence", f"no data received for {self._connection_limits.silence_seconds:g} s")
             )
             return
-        self._handshake_or_keepalive_timer = self._clock.callLater(
-            PING_INTERVAL_SECONDS, self._check_keepalive
-        )
+        self._handshake_or_keepalive_timer.start(PING_INTERVAL_SECONDS, self._check_keepalive)
         if self._local_hello is not None:
             self.send([frame(FrameKind.PING, _PING_TIMESTAMP_STRUCT.pack(now))])
 

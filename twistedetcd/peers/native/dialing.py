@@ -6,7 +6,7 @@ from collections.abc import Callable, Sequence
 from typing import Any, Protocol
 
 from twisted.internet.defer import Deferred, maybeDeferred, succeed
-from twisted.internet.interfaces import IDelayedCall, IReactorTime, IStreamClientEndpoint
+from twisted.internet.interfaces import IReactorTime, IStreamClientEndpoint
 from twisted.internet.protocol import Factory
 from twisted.python.failure import Failure
 
@@ -19,6 +19,7 @@ from twistedetcd.peers.limits import (
 from twistedetcd.peers.native.connection import CloseReason, ConnectionOwner, PeerConnection
 from twistedetcd.peers.native.frames import FrameKind, Hello
 from twistedetcd.peers.outbox import Outbox
+from twistedetcd.util.timer import Timer
 
 
 class ReconnectingConnectionOwner(Protocol):
@@ -90,7 +91,7 @@ class ReconnectingConnection(ConnectionOwner):
         self._connection_owner = owner
         self._current_connection: PeerConnection | None = None
         self._pending_dial: Deferred[Any] | None = None
-        self._redial_timer: IDelayedCall | None = None
+        self._redial_timer = Timer(clock)
         self._dial_failure_count = 0
         self._is_stopped = False
         self._was_established = False
@@ -106,9 +107,7 @@ class ReconnectingConnection(ConnectionOwner):
         """Dial immediately, unless already connected or connecting."""
         if self._is_stopped or self._pending_dial is not None or self._current_connection is not None:
             return
-        if self._redial_timer is not None:
-            self._redial_timer.cancel()
-            self._redial_timer = None
+        self._redial_timer.stop()
         self.url = url = self._peer_urls[self._dial_failure_count % len(self._peer_urls)]
         connection = PeerConnection(self, self._clock, self._connection_limits, self._build_hello())
         factory = Factory.forProtocol(lambda: connection)
@@ -123,9 +122,7 @@ class ReconnectingConnection(ConnectionOwner):
         """Stop reconnecting and close the connection; the Deferred fires once it is closed."""
         self._is_stopped = True
         self._frames_awaiting_connection.take_all()
-        if self._redial_timer is not None:
-            self._redial_timer.cancel()
-            self._redial_timer = None
+        self._redial_timer.stop()
         if self._pending_dial is not None:
             self._pending_dial.cancel()
         if self._current_connection is None:
@@ -171,14 +168,8 @@ class ReconnectingConnection(ConnectionOwner):
             RECONNECT_DELAY_SECONDS_MAX, RECONNECT_DELAY_SECONDS * 2 ** min(self._dial_failure_count, 10)
         )
         self._dial_failure_count += 1
-        self._redial_timer = self._clock.callLater(
-            delay * (0.5 + 0.5 * self._random_fraction()), self._redial
-        )
+        self._redial_timer.start(delay * (0.5 + 0.5 * self._random_fraction()), self.dial)
         self._connection_owner.on_outbound_disconnected(self, reason, was_open, dropped)
-
-    def _redial(self) -> None:
-        self._redial_timer = None
-        self.dial()
 
     # Called by the connection: see `ConnectionOwner`.
 

@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterator
 from typing import Any
 
 from twisted.internet.defer import Deferred, maybeDeferred, succeed
-from twisted.internet.interfaces import IDelayedCall, IReactorTime, IStreamClientEndpoint
+from twisted.internet.interfaces import IReactorTime, IStreamClientEndpoint
 from twisted.internet.protocol import Factory
 from twisted.logger import Logger
 from twisted.python.failure import Failure
@@ -31,6 +31,7 @@ from twistedetcd.peers.native.frames import FrameError, FrameKind, Hello, frame
 from twistedetcd.protocols.log_limit import LogLimiter
 from twistedetcd.raft.types import Message
 from twistedetcd.util.checksum import crc32c
+from twistedetcd.util.timer import Timer
 from twistedetcd.wire import decode_message, encode_message
 
 _SNAPSHOT_TRAILER_STRUCT = struct.Struct(">QI")
@@ -71,7 +72,7 @@ class OutgoingSnapshot(ConnectionOwner):
         self._on_transfer_finished: Callable[[OutgoingSnapshot, bool, str], None] | None = on_done
         self._unsent_chunks: Iterator[bytes] = iter(())
         self._sent_bytes = self._running_crc = 0
-        self._send_or_ack_timer: IDelayedCall | None = None
+        self._send_or_ack_timer = Timer(clock)
         self._connection = connection = PeerConnection(self, clock, limits, local_hello)
         self._protocol_factory = Factory.forProtocol(lambda: connection)
         self._protocol_factory.noisy = False
@@ -108,12 +109,11 @@ class OutgoingSnapshot(ConnectionOwner):
         self._schedule_next_chunk()
 
     def _schedule_next_chunk(self) -> None:
-        if self._send_or_ack_timer is None and self._on_transfer_finished is not None:
-            self._send_or_ack_timer = self._clock.callLater(0, self._send_next_chunk)
+        if not self._send_or_ack_timer.is_pending and self._on_transfer_finished is not None:
+            self._send_or_ack_timer.start(0, self._send_next_chunk)
 
     def _send_next_chunk(self) -> None:
         """Send the next frame of snapshot data, unless the connection is applying backpressure."""
-        self._send_or_ack_timer = None
         if self._connection.is_blocked:
             return
         deadline, parts, size = self._clock.seconds() + SNAPSHOT_CHUNK_FILL_SECONDS_MAX, list[bytes](), 0
@@ -142,14 +142,11 @@ class OutgoingSnapshot(ConnectionOwner):
                     )
                 ]
             )
-            self._send_or_ack_timer = self._clock.callLater(
-                SNAPSHOT_ACK_TIMEOUT_SECONDS, self._on_ack_timeout
-            )
+            self._send_or_ack_timer.start(SNAPSHOT_ACK_TIMEOUT_SECONDS, self._on_ack_timeout)
         else:
             self._schedule_next_chunk()
 
     def _on_ack_timeout(self) -> None:
-        self._send_or_ack_timer = None
         self.end_transfer(
             False, f"peer did not acknowledge the snapshot within {SNAPSHOT_ACK_TIMEOUT_SECONDS:g} s"
         )
@@ -170,9 +167,7 @@ class OutgoingSnapshot(ConnectionOwner):
         on_done, self._on_transfer_finished = self._on_transfer_finished, None
         if on_done is None:
             return
-        if self._send_or_ack_timer is not None:
-            self._send_or_ack_timer.cancel()
-            self._send_or_ack_timer = None
+        self._send_or_ack_timer.stop()
         if self._pending_dial is not None:
             self._pending_dial.cancel()
         elif not self._connection.is_closing:

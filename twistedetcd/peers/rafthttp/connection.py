@@ -19,6 +19,7 @@ from twistedetcd.peers.rafthttp.headers import Headers
 from twistedetcd.protocols.tcp import disable_nagle
 from twistedetcd.protocols.tls.verification import describe_tls_failure
 from twistedetcd.protocols.writing import can_write_now, write_now
+from twistedetcd.util.timer import Timer
 
 KEEPALIVE_CHECK_INTERVAL_SECONDS = 1.0
 """The interval of keepalives and of timeout checks."""
@@ -50,6 +51,7 @@ class HTTPConnection(Protocol):
         self.keepalive_record = b""
         self.on_send_queue_drained: Callable[[], None] = lambda: None
         self._clock = clock
+        self._keepalive_timer = Timer(clock)
         self._h11_connection = h11.Connection(role)
         self._send_queue = Outbox()
         self._close_reason: str | None = None
@@ -113,9 +115,6 @@ class HTTPConnection(Protocol):
         self.close(reason)
 
     def _check_timeout_and_keepalive(self) -> None:
-        self._keepalive_timer = self._clock.callLater(
-            KEEPALIVE_CHECK_INTERVAL_SECONDS, self._check_timeout_and_keepalive
-        )
         now = self._clock.seconds()
         if now >= self._close_deadline:
             self._close_reason = self._close_reason or PEER_TIMEOUT_MESSAGE
@@ -128,9 +127,7 @@ class HTTPConnection(Protocol):
     def connectionMade(self) -> None:
         disable_nagle(self.transport)
         self.transport.registerProducer(self, True)
-        self._keepalive_timer = self._clock.callLater(
-            KEEPALIVE_CHECK_INTERVAL_SECONDS, self._check_timeout_and_keepalive
-        )
+        self._keepalive_timer.repeat(KEEPALIVE_CHECK_INTERVAL_SECONDS, self._check_timeout_and_keepalive)
 
     def dataReceived(self, data: bytes) -> None:
         if not self.open:
@@ -156,7 +153,7 @@ class HTTPConnection(Protocol):
             self._close_reason = (
                 describe_tls_failure(reason) if reason.check(TLSError) else reason.getErrorMessage()
             )
-        self._keepalive_timer.cancel()
+        self._keepalive_timer.stop()
         self._send_queue.take_all()
         self.closed.callback(self._close_reason)
 

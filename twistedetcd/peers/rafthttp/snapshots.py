@@ -26,6 +26,7 @@ from twistedetcd.peers.rafthttp.codec import RaftStreamDecoder, StreamType, enco
 from twistedetcd.peers.rafthttp.headers import RequestRejectedError
 from twistedetcd.peers.rafthttp.server import ServerConnection
 from twistedetcd.raft.types import Message, MessageType
+from twistedetcd.util.timer import Timer
 
 SNAPSHOT_PATH = "/raft/snapshot"
 _STORAGE_ERRORS = (EtcdError, MemberError, OSError)
@@ -37,6 +38,7 @@ class SnapshotUpload:
 
     def __init__(self, clock: IReactorTime, connection: ClientConnection, image: IImage) -> None:
         self._clock = clock
+        self._next_chunk_timer = Timer(clock)
         self._connection = connection
         self._unsent_chunks = self._read_chunks(image)
 
@@ -46,14 +48,13 @@ class SnapshotUpload:
         request = Request("POST", SNAPSHOT_PATH, None, {"content-type": "application/octet-stream"})
         response = connection.request(request)
         connection.send_body(encode(StreamType.MESSAGE, message))
-        self._next_chunk_timer = self._clock.callLater(0, self._send_chunk)
+        self._next_chunk_timer.start(0, self._send_chunk)
         connection.on_send_queue_drained = self._schedule_next_chunk
         try:
             return await response
         finally:
             connection.close("snapshot transfer ended")
-            if self._next_chunk_timer.active():
-                self._next_chunk_timer.cancel()
+            self._next_chunk_timer.stop()
 
     def _read_chunks(self, image: IImage) -> Iterator[bytes]:
         chunk, deadline = bytearray(), self._clock.seconds() + SNAPSHOT_CHUNK_FILL_SECONDS_MAX
@@ -65,8 +66,8 @@ class SnapshotUpload:
         yield bytes(chunk)
 
     def _schedule_next_chunk(self) -> None:
-        if not self._next_chunk_timer.active():
-            self._next_chunk_timer = self._clock.callLater(0, self._send_chunk)
+        if not self._next_chunk_timer.is_pending:
+            self._next_chunk_timer.start(0, self._send_chunk)
 
     def _send_chunk(self) -> None:
         connection = self._connection

@@ -12,7 +12,7 @@ from io import BytesIO
 from typing import Any, NamedTuple, Protocol
 from urllib.parse import unquote_to_bytes
 
-from twisted.internet.interfaces import IDelayedCall, IHalfCloseableProtocol, IReactorTime
+from twisted.internet.interfaces import IHalfCloseableProtocol, IReactorTime
 from twisted.internet.protocol import connectionDone
 from twisted.protocols.policies import ProtocolWrapper
 from twisted.python.failure import Failure
@@ -32,6 +32,7 @@ from twistedetcd.protocols.http1.header_cache import (
 )
 from twistedetcd.protocols.http1.websocket import is_websocket_upgrade
 from twistedetcd.protocols.writing import can_write_now, write_now
+from twistedetcd.util.timer import Timer
 
 IGNORED_BODY_BYTES_MAX = 64 * 1024  # for requests whose body is ignored; a larger one closes the connection
 SITE_BUFFERED_BODY_BYTES_MAX = 256 * 1024 * 1024
@@ -84,7 +85,6 @@ class Request(SiteRequest):
     received = False
     is_streaming = False
     _body_receiver: BodyReceiver | None = None
-    _body_slice_timer: IDelayedCall | None = None
     _is_paused_by_application = False  # by the application
     _is_transport_paused = False  # the pause state last applied to the transport
     _is_rejected_as_oversized = False
@@ -95,6 +95,7 @@ class Request(SiteRequest):
     def __init__(self, *arguments: Any, **keywords: Any) -> None:
         super().__init__(*arguments, **keywords)
         self._undelivered_body = bytearray()  # not yet delivered to the receiver
+        self._body_slice_timer = Timer(self.channel.site.clock)
 
     def gotLength(self, length: int | None) -> None:
         self.content = BytesIO()
@@ -149,7 +150,7 @@ class Request(SiteRequest):
             self._reject_oversized_body()
         elif self._body_receiver is not None:
             self._undelivered_body += data
-            if self._body_slice_timer is None:
+            if not self._body_slice_timer.is_pending:
                 self._deliver_body_slice(self._body_receiver)
             else:
                 self._set_buffered_body_bytes(self._buffered_body_bytes + len(data))
@@ -161,7 +162,6 @@ class Request(SiteRequest):
 
     def _deliver_body_slice(self, receiver: BodyReceiver) -> None:
         """Deliver one slice of the body and schedule the next, so that other connections are not starved."""
-        self._body_slice_timer = None
         chunk = bytes(self._undelivered_body[:BODY_SLICE_BYTES])
         del self._undelivered_body[:BODY_SLICE_BYTES]
         try:
@@ -170,9 +170,7 @@ class Request(SiteRequest):
                 return
             self._set_buffered_body_bytes(held + len(self._undelivered_body))
             if self._undelivered_body:
-                self._body_slice_timer = self.channel.site.clock.callLater(
-                    0, self._deliver_body_slice, receiver
-                )
+                self._body_slice_timer.start(0, self._deliver_body_slice, receiver)
             elif self.received:
                 receiver.half_closed()
         except BaseException:
@@ -185,7 +183,7 @@ class Request(SiteRequest):
             return
         self.received = True
         if self._body_receiver is not None:
-            if self._body_slice_timer is None:
+            if not self._body_slice_timer.is_pending:
                 self._body_receiver.half_closed()
             return
         self._set_buffered_body_bytes(0)
@@ -204,9 +202,7 @@ class Request(SiteRequest):
         """Discard the buffered body."""
         self._set_buffered_body_bytes(0)
         self._undelivered_body.clear()
-        if self._body_slice_timer is not None:
-            self._body_slice_timer.cancel()
-            self._body_slice_timer = None
+        self._body_slice_timer.stop()
 
     def _set_buffered_body_bytes(self, length: int) -> None:
         """Record how many body bytes are buffered."""
@@ -227,7 +223,7 @@ class Request(SiteRequest):
     @property
     def paused(self) -> bool:
         """Whether reading the body is paused."""
-        return self._is_paused_by_application or self._body_slice_timer is not None
+        return self._is_paused_by_application or self._body_slice_timer.is_pending
 
     def _pause_or_resume_reading(self) -> None:
         if self.paused != self._is_transport_paused and not self.finished and self.channel is not None:
@@ -284,9 +280,9 @@ class Channel(HTTPChannel):
     _request_header_block = b""  # the current request's headers, if they arrived in one read
     _fast_path_request: CachedHeadersRequest | None = None
     _pipelined_input = b""
-    _pipelined_input_timer: IDelayedCall | None = None
 
     def connectionMade(self) -> None:
+        self._pipelined_input_timer = Timer(self.site.clock)
         self._uses_tls = self.isSecure()
         self._unwrapped_transport = self.transport
         # Bypass wrappers that forward writes unchanged, but not others such as TLS.
@@ -364,12 +360,15 @@ class Channel(HTTPChannel):
         self._schedule_pipelined_input()
 
     def _schedule_pipelined_input(self) -> None:
-        if self._pipelined_input and self._pipelined_input_timer is None and not self._must_buffer_input():
-            self._pipelined_input_timer = self.site.clock.callLater(0, self._parse_pipelined_input)
+        if (
+            self._pipelined_input
+            and not self._pipelined_input_timer.is_pending
+            and not self._must_buffer_input()
+        ):
+            self._pipelined_input_timer.start(0, self._parse_pipelined_input)
         self.pause_or_resume_reading()
 
     def _parse_pipelined_input(self) -> None:
-        self._pipelined_input_timer = None
         if self._must_buffer_input() or self.transport.disconnecting:
             return
         # Input that the parser holds is not counted, so it gets a bounded part.
@@ -397,9 +396,7 @@ class Channel(HTTPChannel):
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:
         self._pipelined_input = b""
-        if self._pipelined_input_timer is not None:
-            self._pipelined_input_timer.cancel()
-            self._pipelined_input_timer = None
+        self._pipelined_input_timer.stop()
         cached_request, self._fast_path_request = self._fast_path_request, None
         if cached_request is not None:
             cached_request.connection_lost(reason)
