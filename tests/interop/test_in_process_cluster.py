@@ -106,7 +106,7 @@ class MembersTests(TestCase):
             for number in range(first, min(first + PUTS_IN_FLIGHT, numbers.stop)):
                 request = PutRequest(key=b"%08d" % number, value=b"v" * 20)
                 waiting.append(PendingRequest())
-                member.propose(kinds.PUT, request.SerializeToString(), request, waiting[-1])
+                member.intake.propose(kinds.PUT, request.SerializeToString(), request, waiting[-1])
             for one in waiting:
                 yield one.done
 
@@ -122,7 +122,7 @@ class MembersTests(TestCase):
             yield deferLater(reactor, 0.02)
         results = []
         for member in members:
-            results.append((yield member.hash(0)))
+            results.append((yield member.store_hasher.hash(0)))
         return results
 
     def installs(self) -> list[str]:
@@ -149,7 +149,7 @@ class MembersTests(TestCase):
         request = DeleteRangeRequest(key=b"0", range_end=b"9")
         waiting = PendingRequest()
         member = self.services["m1"].member
-        member.propose(kinds.DELETE_RANGE, request.SerializeToString(), request, waiting)
+        member.intake.propose(kinds.DELETE_RANGE, request.SerializeToString(), request, waiting)
         waiting.done.addErrback(lambda failure: failure.trap(RuntimeError))  # the request may time out
         revision = member.store.revision + 1
         while any(etcd.member.store.revision < revision for etcd in self.services.values()):

@@ -307,13 +307,13 @@ class MemberHarness:
     def propose(self, kind: str, request: Any, client: Client | None = None) -> Client:
         """Submit a write request of any kind."""
         client = Client() if client is None else client
-        self.member.propose(kind, request.SerializeToString(), request, client)
+        self.member.intake.propose(kind, request.SerializeToString(), request, client)
         return client
 
     def get(self, key: bytes) -> Client:
         """A linearizable read; its outcome is the values found."""
         client = Client()
-        self.member.read(self._get, client, key)
+        self.member.intake.read(self._get, client, key)
         return client
 
     def _get(self, client: Client, key: bytes) -> None:

@@ -146,7 +146,7 @@ class FailureTests(SynchronousTestCase):
         with self.assertRaises(StoppedError):
             self.running.get(b"late")
         with self.assertRaises(StoppedError):
-            self.running.member.hash(0)
+            self.running.member.store_hasher.hash(0)
         batches = len(self.running.backend.batches)
         self.running.pump(1)
         self.successResultOf(self.running.member.stop())
@@ -218,8 +218,8 @@ class FailureTests(SynchronousTestCase):
             raise BackendError("no record")
 
         first, second = Client(), Client()
-        self.running.member.read(raise_error, first, None)
-        self.running.member.read(raise_error, second, None)
+        self.running.member.intake.read(raise_error, first, None)
+        self.running.member.intake.read(raise_error, second, None)
         self.running.end_turn()
         self.assertEqual([STOPPED, STOPPED], [first.outcome, second.outcome])
         self.assert_stopped(BackendError)
@@ -230,8 +230,8 @@ class FailureTests(SynchronousTestCase):
             raise MemoryError
 
         first, second = Client(), Client()
-        self.running.member.read(raise_memory_error, first, None)
-        self.running.member.read(lambda call, request: call.reply(b"1"), second, None)
+        self.running.member.intake.read(raise_memory_error, first, None)
+        self.running.member.intake.read(lambda call, request: call.reply(b"1"), second, None)
         self.running.end_turn()
         self.assertEqual((Code.INTERNAL, "internal error"), first.outcome)
         self.assertEqual(b"1", second.outcome)

@@ -44,7 +44,7 @@ class SlowRequestLogTests(SynchronousTestCase):
         put = RequestOp(request_put=PutRequest(key=b"t", value=b"value"))
         transaction = unpack_txn(TxnRequest(compare=[compare], success=[put]))
         self.wal.holding = True
-        self.running.member.propose(TXN, TxnRequest().SerializeToString(), transaction, Client())
+        self.running.member.intake.propose(TXN, TxnRequest().SerializeToString(), transaction, Client())
         [line] = self.logged_lines(0.5)
         self.assertIn("request_count=3", line)
         self.assertIn('{"key": "c"}, {"key": "t"}', line)
@@ -60,7 +60,7 @@ class SlowRequestLogTests(SynchronousTestCase):
         reads = self.running.node.read_index_tracker
         self.patch(self.running.node.raft, "immediate_read_index", lambda: None)
         self.patch(reads, "_request_read_index", lambda context: None)
-        self.running.member.read(lambda call, request: None, Client(), RangeRequest(key=b"r"))
+        self.running.member.intake.read(lambda call, request: None, Client(), RangeRequest(key=b"r"))
         self.wal.holding = True
         with capturedLogs() as events:
             self.running.put(b"p")

@@ -189,7 +189,7 @@ class StopTests(SynchronousTestCase):
         running.put(b"late")
         running.end_turn()
         waiting, reading = running.put(b"never"), running.get(b"k")
-        hashing = running.member.hash(0)
+        hashing = running.member.store_hasher.hash(0)
         stopped = running.member.stop()
         self.assertEqual((Code.UNAVAILABLE, "etcdserver: server stopped"), waiting.outcome)
         self.assertEqual((Code.UNAVAILABLE, "etcdserver: server stopped"), reading.outcome)

@@ -87,7 +87,7 @@ class DeferredClient:
 def propose(etcd: EtcdService, kind: str, request: Any) -> Deferred[bytes]:
     """Propose a request through raft, and return its response."""
     waiting = DeferredClient()
-    etcd.member.propose(kind, request.SerializeToString(), request, waiting)
+    etcd.member.intake.propose(kind, request.SerializeToString(), request, waiting)
     return waiting.response
 
 

@@ -55,11 +55,11 @@ class DefragmentationTests(ServiceCase):
             yield both
             self.assertLess(etcd.member.pending.size_bytes(), before // 4)
             yield put(etcd, b"after")
-            hashed = yield etcd.member.hash(0)
+            hashed = yield etcd.member.store_hasher.hash(0)
             yield etcd.stopService()
             self.assertEqual(["backend", "db", "db-lock"], self.store_files())
             etcd = yield self.started()
-            again = yield etcd.member.hash(0)
+            again = yield etcd.member.store_hasher.hash(0)
             self.assertEqual(hashed, again)
         self.assertEqual(3, etcd.member.store.count(b"a", b"z"))
 

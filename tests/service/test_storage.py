@@ -63,7 +63,7 @@ class StorageTests(ServiceCase):
         for number in range(5):
             yield put(etcd, b"a", b"%d" % number)
         request, waiting = CompactionRequest(revision=5), DeferredClient()
-        etcd.member.propose("compaction", request.SerializeToString(), request, waiting)
+        etcd.member.intake.propose("compaction", request.SerializeToString(), request, waiting)
         yield waiting.response
         yield etcd.stopService()
         etcd = yield self.started()

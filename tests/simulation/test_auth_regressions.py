@@ -137,12 +137,12 @@ class ApplyTimePermissionTests(AuthScenario):
         """Put a key as the user, and change its permissions before the request is applied."""
         self.log_in("u")
         member = self.assembly(self.leader).member
-        propose = member.propose
+        propose = member.intake.propose
         held: list[Any] = []
-        self.patch(member, "propose", lambda *request: held.append(request))
+        self.patch(member.intake, "propose", lambda *request: held.append(request))
         outcome = self.send_request(pb.PutRequest(key=b"u/late"), self.leader)
         self.wait_until(lambda: bool(held))
-        self.patch(member, "propose", propose)
+        self.patch(member.intake, "propose", propose)
         self.log_in("root")
         change()
         propose(*held[0])

@@ -180,7 +180,7 @@ class MachineTests(ClusterScenario):
             self.machine.kill()
             self.wait_until_serving()
             assert self.machine.process is not None and self.machine.process.assembly is not None
-            ids.add(self.machine.process.assembly.member.new_request_id() // 1_000_000)
+            ids.add(self.machine.process.assembly.member.intake.new_request_id() // 1_000_000)
         self.assertEqual(2, len(ids))
 
 

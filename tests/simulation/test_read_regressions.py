@@ -191,7 +191,7 @@ class SlowDiskTests(MembershipScenario):
 
         def put(key: bytes) -> Client:
             client, request = Client(), PutRequest(key=key)
-            member.propose(kinds.PUT, request.SerializeToString(), request, client)
+            member.intake.propose(kinds.PUT, request.SerializeToString(), request, client)
             return client
 
         for machine in others:
@@ -199,7 +199,7 @@ class SlowDiskTests(MembershipScenario):
         soon = put(b"soon")
         self.run_for(4.0)
         late, read = put(b"late"), Client()
-        member.read(lambda call, request: call.reply(b""), read, None)
+        member.intake.read(lambda call, request: call.reply(b""), read, None)
         self.run_for(8.0)
         self.assertIn("etcdserver: request timed out", str(soon.outcome))
         self.assertEqual((Code.DEADLINE_EXCEEDED, "context deadline exceeded"), late.outcome)

@@ -267,7 +267,7 @@ class InProcessChannel:
         call = _FastPathCall()
         call.channel = self
         try:
-            member.read(self._complete_fast_path_get, call, key)
+            member.intake.read(self._complete_fast_path_get, call, key)
         except EtcdError as error:
             self.deliver_call_result(call, Failure(error))
         self.calls_in_flight[call] = None
@@ -282,7 +282,7 @@ class InProcessChannel:
         call = _FastPathCall()
         call.channel = self
         try:
-            member.propose(PUT, request.SerializeToString(), request, call)
+            member.intake.propose(PUT, request.SerializeToString(), request, call)
         except EtcdError as error:
             self.deliver_call_result(call, Failure(error))
         self.calls_in_flight[call] = None

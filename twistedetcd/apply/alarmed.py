@@ -29,12 +29,12 @@ class CorruptAlarmApplier:
     )
 
     def __init__(self, next_applier: IApplier) -> None:
-        self._delegate_to_next_applier = next_applier.apply
+        self._next_applier = next_applier
 
     def apply(self, request: Request, context: Any) -> Any:
         if request.kind in self.rejected_request_kinds:
             raise CorruptError
-        return self._delegate_to_next_applier(request, context)
+        return self._next_applier.apply(request, context)
 
 
 @implementer(IApplier)
@@ -47,9 +47,9 @@ class NoSpaceApplier:
     """
 
     def __init__(self, next_applier: IApplier) -> None:
-        self._delegate_to_next_applier = next_applier.apply
+        self._next_applier = next_applier
 
     def apply(self, request: Request, context: Any) -> Any:
         if quota_cost_bytes(request.kind, request.message):
             raise NoSpaceError
-        return self._delegate_to_next_applier(request, context)
+        return self._next_applier.apply(request, context)

@@ -25,11 +25,11 @@ class AuthApplier:
     """
 
     def __init__(self, next_applier: IApplier, permissions: Permissions) -> None:
-        self._delegate_to_next_applier = next_applier.apply
-        self._check_permissions = permissions.check
+        self._next_applier = next_applier
+        self._permissions = permissions
 
     def apply(self, request: Request, context: Any) -> Any:
-        self._check_permissions(
+        self._permissions.check(
             request.kind, Caller(request.username, request.auth_revision), request.message
         )
-        return self._delegate_to_next_applier(request, context)
+        return self._next_applier.apply(request, context)

@@ -46,7 +46,6 @@ class Permissions:
 
     def __init__(self, auth: AuthStore, lessor: ILessor) -> None:
         self._auth_store = auth
-        self._check_key_access = auth.check
         self._lessor = lessor
         self._checks_by_request_kind: dict[str, Callable[[Caller, Any], None]] = {
             kinds.PUT: self.check_put,
@@ -72,26 +71,26 @@ class Permissions:
 
     def check_range(self, caller: Caller, request: RangeRequest) -> None:
         """Require read permission on the requested key range."""
-        self._check_key_access(caller, READ, request.key, request.range_end)
+        self._auth_store.check(caller, READ, request.key, request.range_end)
 
     def check_put(self, caller: Caller, request: Put) -> None:
         """Require write permission on the key and its lease's keys, and read permission for ``prev_kv``."""
-        self._check_key_access(caller, WRITE, request.key)
+        self._auth_store.check(caller, WRITE, request.key)
         if request.lease:
             self.check_lease_key_access(caller, request.lease, WRITE)
         if request.prev_kv:
-            self._check_key_access(caller, READ, request.key)
+            self._auth_store.check(caller, READ, request.key)
 
     def check_delete_range(self, caller: Caller, request: DeleteRangeRequest) -> None:
         """Require write permission on the key range, and read permission for ``prev_kv``."""
-        self._check_key_access(caller, WRITE, request.key, request.range_end)
+        self._auth_store.check(caller, WRITE, request.key, request.range_end)
         if request.prev_kv:
-            self._check_key_access(caller, READ, request.key, request.range_end)
+            self._auth_store.check(caller, READ, request.key, request.range_end)
 
     def check_txn(self, caller: Caller, transaction: Transaction) -> None:
         """Check permissions for all compares and both branches, including nested transactions."""
         for compare in transaction.compares:
-            self._check_key_access(caller, READ, compare.key, compare.range_end)
+            self._auth_store.check(caller, READ, compare.key, compare.range_end)
         self._check_txn_operations(caller, transaction.success)
         self._check_txn_operations(caller, transaction.failure)
 

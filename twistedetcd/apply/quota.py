@@ -22,10 +22,10 @@ class QuotaApplier:
     """
 
     def __init__(self, next_applier: IApplier, spend: Callable[[int], None]) -> None:
-        self._delegate_to_next_applier = next_applier.apply
+        self._next_applier = next_applier
         self._spend_quota = spend
 
     def apply(self, request: Request, context: Any) -> Any:
-        response = self._delegate_to_next_applier(request, context)
+        response = self._next_applier.apply(request, context)
         self._spend_quota(quota_cost_bytes(request.kind, request.message))
         return response

@@ -72,7 +72,8 @@ class BackupService(Service):
         self, member: EtcdServer, log: MemoryStorage, config: Config, environment: BackupEnvironment
     ) -> None:
         self._member, self._config, self._environment = member, config, environment
-        self._monotonic_clock = now = member.clock.seconds
+        self._clock = member.clock
+        now = member.clock.seconds
         directory = DataDirectory(config.data_dir, config.wal_dir)
         if isinstance(environment.target, DirectoryTarget):
             environment.target.member_directories = (config.data_dir, config.wal_dir or config.data_dir)
@@ -131,7 +132,7 @@ class BackupService(Service):
 
     def status(self) -> BackupStatus:
         """Return the figures for metrics and the console."""
-        now, snapshot = self._monotonic_clock(), self._timeline_writer.snapshot
+        now, snapshot = self._clock.seconds(), self._timeline_writer.snapshot
         confirmed_at = self._recorder.time_spans.confirmed_at
         if confirmed_at is None:
             complete_until = self._recorder.unconfirmed_since
@@ -206,7 +207,7 @@ class BackupService(Service):
         self._confirmation_job.start()
         self._start_due_jobs()
         self._report_incidents()
-        now, lag = self._monotonic_clock(), self.status().lag_seconds
+        now, lag = self._clock.seconds(), self.status().lag_seconds
         if now - self._last_warning_time < LAG_WARNING_SECONDS:
             return
         if lag >= LAG_WARNING_SECONDS:
@@ -222,7 +223,7 @@ class BackupService(Service):
         return self._recorder.time_spans.is_up_to_date(self._recorder.time_spans.read_clocks())
 
     def _start_due_jobs(self) -> None:
-        now, recorder = self._monotonic_clock(), self._recorder
+        now, recorder = self._clock.seconds(), self._recorder
         since = recorder.oldest_unarchived_time
         has_old_entries = since is not None and now - since >= ARCHIVE_INTERVAL_SECONDS
         has_old_spans = recorder.time_spans.has_spans and now >= self._next_idle_archive_time
@@ -260,7 +261,7 @@ class BackupService(Service):
         if writer.previous_run_end_ms:  # A restart must not reset the lag of a member that is cut off.
             self._last_success_time = writer.previous_run_end_ms / 1000
             age = max(0.0, self._environment.wall_clock() - self._last_success_time)
-            recorder.unconfirmed_since = min(recorder.unconfirmed_since, self._monotonic_clock() - age)
+            recorder.unconfirmed_since = min(recorder.unconfirmed_since, self._clock.seconds() - age)
         self._snapshot_scheduler.schedule_after_existing_snapshot()
         if self.running:
             self._start_due_jobs()
@@ -269,9 +270,9 @@ class BackupService(Service):
         if not self._is_timeline_open:
             await self._open_timeline()
         await self._upload_queued_segments()
-        is_check_due = self._monotonic_clock() >= self._next_chain_check_time
+        is_check_due = self._clock.seconds() >= self._next_chain_check_time
         if self.running and is_check_due and not self._has_archive_gap:
-            self._next_chain_check_time = self._monotonic_clock() + CHAIN_CHECK_INTERVAL_SECONDS
+            self._next_chain_check_time = self._clock.seconds() + CHAIN_CHECK_INTERVAL_SECONDS
             await self._environment.run_in_thread(self._timeline_writer.check_chain)
             await self._upload_queued_segments()  # The member may have begun to stop meanwhile.
 
@@ -287,7 +288,7 @@ class BackupService(Service):
     def _report_incidents(self) -> None:
         while self._timeline_writer.incidents:
             self._last_incident = self._timeline_writer.incidents.popleft()
-            self._incident_time = self._monotonic_clock()
+            self._incident_time = self._clock.seconds()
             self._report_last_incident()
 
     def _report_last_incident(self) -> None:
@@ -303,4 +304,4 @@ class BackupService(Service):
 
     def _count_failure(self) -> None:
         self._failure_count += 1
-        self._last_warning_time = self._monotonic_clock()
+        self._last_warning_time = self._clock.seconds()

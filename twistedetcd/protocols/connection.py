@@ -44,7 +44,7 @@ class GRPCProtocol(Protocol):
 
     def __init__(self, factory: ClientPortFactory) -> None:
         self._turn_scheduler = factory.turn
-        self._get_current_seconds = factory.clock.seconds
+        self._clock = factory.clock
         self._port_factory = factory
         self.grpc = web.Connection(
             factory.methods,
@@ -58,7 +58,7 @@ class GRPCProtocol(Protocol):
         )
         self._call_counters = factory.counters
         self._keepalive_tracker = ConnectionLifetime(
-            factory.keepalive, self._get_current_seconds(), factory.connections_made
+            factory.keepalive, self._clock.seconds(), factory.connections_made
         )
         self._drain_started_at: float | None = None
         self._is_write_blocked = False
@@ -100,7 +100,7 @@ class GRPCProtocol(Protocol):
             self._port_factory.wake(self)
         self._turn_scheduler.receiving()
         self._call_counters.received_bytes += len(data)
-        now = self._keepalive_tracker.last_activity_at = self._get_current_seconds()
+        now = self._keepalive_tracker.last_activity_at = self._clock.seconds()
         try:
             calls = self.grpc.receive(data, now)
         except Exception:
@@ -249,9 +249,7 @@ class GRPCProtocol(Protocol):
 
     def resumeProducing(self) -> None:
         self._is_write_blocked = False
-        self._keepalive_tracker.last_activity_at = (
-            self._get_current_seconds()
-        )  # the client took what was sent
+        self._keepalive_tracker.last_activity_at = self._clock.seconds()  # the client took what was sent
         self.grpc.transport_buffered_bytes = 0
         waiting, self._queued_output_chunks, self._queued_output_bytes = self._queued_output_chunks, [], 0
         if waiting:
@@ -288,7 +286,7 @@ class GRPCProtocol(Protocol):
     def drain(self) -> None:
         """Send GOAWAY, and close the connection when the calls in flight have finished."""
         if self._drain_started_at is None:
-            self._drain_started_at = self._get_current_seconds()
+            self._drain_started_at = self._clock.seconds()
             self.grpc.drain()
 
 

@@ -54,8 +54,8 @@ class CorruptionChecker:
     ) -> None:
         self._clock = clock
         self._local_id = peers.member_id
-        self._compute_store_hash = hashes.hash
-        self._wait_for_read_index = intake.wait_for_read_index
+        self._store_hasher = hashes
+        self._intake = intake
         self._peers = peers
         self._get_peer_ids = others
         self._raise_corrupt_alarm = alarm
@@ -135,7 +135,7 @@ class CorruptionChecker:
 
     async def _collect_peer_hashes(self, revision: int) -> tuple[KeyValueHash, Mapping[int, KeyValueHash]]:
         """Return this member's hash and the peers' hashes that have the same compact revision."""
-        local_hash: KeyValueHash = await self._compute_store_hash(revision)
+        local_hash: KeyValueHash = await self._store_hasher.hash(revision)
         connected = self._peers.connected()
         members = [member for member in self._get_peer_ids() if member in connected]
         body = local_hash.revision.to_bytes(8, "big")
@@ -158,8 +158,8 @@ class CorruptionChecker:
         return Deferred.fromCoroutine(self._build_hash_response(kind, decode_uint64(body)))
 
     async def _build_hash_response(self, kind: str, revision: int) -> bytes:
-        await self._wait_for_read_index(for_learners=True)
-        found = await self._compute_store_hash(revision)
+        await self._intake.wait_for_read_index(for_learners=True)
+        found = await self._store_hasher.hash(revision)
         return HashKVResponse(
             hash=found.hash if kind == ETCD_HASH_KV_RPC else found.hash_of_older_releases,
             compact_revision=found.compact_revision,

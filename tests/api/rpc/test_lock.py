@@ -277,7 +277,7 @@ class MalformedCallTests(QueueCase):
         self.assertEqual((Code.INVALID_ARGUMENT, "etcdserver: invalid client api version"), call.status)
 
     def test_unexpected_exception_in_lock_is_logged_and_hidden_from_the_client(self) -> None:
-        self.patch(self.member, "propose", lambda *arguments: 1 / 0)
+        self.patch(self.member.intake, "propose", lambda *arguments: 1 / 0)
         call = self.start(LOCK, LockRequest(name=b"n"))
         self.assertEqual((Code.INTERNAL, "internal error"), call.status)
         self.assertEqual(1, len(self.flushLoggedErrors(ZeroDivisionError)))

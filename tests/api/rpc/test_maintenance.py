@@ -130,7 +130,7 @@ class MaintenanceTests(APICase):
         """Neither clients' hashes nor the member's own are refused."""
         self.make_hashing_slow()
         calls = [self.begin(HASH_KV, rpc_pb2.HashKVRequest()) for _ in range(100)]
-        own = [self.member.hash(0) for _ in range(100)]
+        own = [self.member.store_hasher.hash(0) for _ in range(100)]
         self.assertLessEqual(
             self.member.store.reading, RUNNING_INSPECTIONS_MAX + 1 + PAUSED_READS_MAX + RUNNING_HASHES_MAX
         )

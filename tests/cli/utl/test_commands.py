@@ -48,7 +48,7 @@ class UtlCase(ServiceCase):
         yield propose(etcd, "put", PutRequest(key=b"leased", lease=7))
         yield propose(etcd, "compaction", CompactionRequest(revision=12))
         yield etcd.member.compactions.when_idle()
-        self.hash: KeyValueHash = yield etcd.member.hash(0)
+        self.hash: KeyValueHash = yield etcd.member.store_hasher.hash(0)
         yield etcd.stopService()
         self.snapshot_path = f"{self.directory}.snapshot"
         self.assertEqual(
@@ -237,7 +237,7 @@ class SnapshotRestoreTests(UtlCase):
             self.run_expecting_error("snapshot", "restore", self.snapshot_path, f"--data-dir={directory}"),
         )
         etcd = yield self.start_member(directory)
-        kv_hash = yield etcd.member.hash(0)
+        kv_hash = yield etcd.member.store_hasher.hash(0)
         self.assertEqual(self.hash, kv_hash)
         self.assertEqual([etcd.member.identity], etcd.member.cluster.members)
         self.assertEqual({b"leased"}, set(etcd.member.leases.lessor.keys(7, 9)))
@@ -298,7 +298,7 @@ class ConversionTests(UtlCase):
         for old, new in (("lmdb", "berkeleydb"), ("berkeleydb", "lmdb")):
             self.run_successfully("convert", data_dir, f"--from={old}", f"--to={new}")
             etcd = yield self.started(f"--backend={new}")
-            kv_hash = yield etcd.member.hash(0)
+            kv_hash = yield etcd.member.store_hasher.hash(0)
             self.assertEqual(self.hash, kv_hash)
             error = self.run_expecting_error("defrag", data_dir, "--timeout=1ns")
             self.assertIn("is in use by another member", error)

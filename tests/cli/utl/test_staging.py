@@ -33,7 +33,7 @@ class StagingTests(UtlCase):
     @inlineCallbacks
     def assert_serves(self, root, wal="wal"):
         etcd = yield self.start_member(str(root / "data"), f"--wal-dir={root / wal}")
-        self.assertEqual(self.hash, (yield etcd.member.hash(0)))
+        self.assertEqual(self.hash, (yield etcd.member.store_hasher.hash(0)))
         yield etcd.stopService()
 
     def test_restore_keeps_the_inode_and_mode_of_existing_directories(self):

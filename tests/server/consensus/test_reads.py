@@ -202,9 +202,9 @@ class MemberReadTests(SynchronousTestCase):
         def read(call: Any, request: Any) -> None:
             completed.append(len(completed))
             if len(completed) < 9:
-                running.member.read(read, call, request)
+                running.member.intake.read(read, call, request)
 
-        running.member.read(read, None, None)
+        running.member.intake.read(read, None, None)
         for turn in range(3):
             running.one_turn()
             self.assertEqual(turn + 1, len(completed))

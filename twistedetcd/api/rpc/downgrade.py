@@ -56,7 +56,7 @@ class DowngradeAPI:
     def _propose_downgrade_or_reply(self, call: ServerCall, proposal: DowngradeInfoSetRequest | None) -> None:
         member = self._member
         if proposal is not None:
-            member.propose(kinds.DOWNGRADE_INFO_SET, proposal.SerializeToString(), proposal, call)
+            member.intake.propose(kinds.DOWNGRADE_INFO_SET, proposal.SerializeToString(), proposal, call)
             return
         header = member.header.field(member.store.revision, member.applied_term)
         call.reply(header + DowngradeResponse(version=member.cluster.major_minor_version).SerializeToString())

@@ -48,12 +48,12 @@ class KV:
         self._member = member
         self._authorizer = access
         self._auth_store = access.auth
-        self._propose_request = member.propose
+        self._intake = member.intake
         self._store = member.store
         self._header_encoder = member.header
         self._apply_loop = member.apply_loop
         self._durations = member.slow_request_log.durations
-        self._now = member.clock.seconds
+        self._clock = member.clock
         self._txn_operations_max = txn_operations_max
 
     def methods(self) -> dict[str, Method]:
@@ -79,7 +79,7 @@ class KV:
             if self._auth_store.enabled:
                 self._authorizer.propose(kinds.PUT, raw, request, call)
             else:
-                self._propose_request(kinds.PUT, raw, request, call)
+                self._intake.propose(kinds.PUT, raw, request, call)
         except EtcdError as error:
             fail_with_etcd_error(call, error)
         except DecodeError as error:
@@ -91,7 +91,7 @@ class KV:
                 check_call_metadata(self._member, call.request.terms)
             # Most ranges are a linearizable get of one key: nothing but field 1, up to 127 bytes long.
             if len(raw) > 2 and raw[0] == _RANGE_KEY_TAG and raw[1] == len(raw) - 2 < 0x80:
-                self._member.read(self._get_single_key, call, raw[2:])
+                self._intake.read(self._get_single_key, call, raw[2:])
                 return
             if (
                 len(raw) > 4
@@ -106,7 +106,7 @@ class KV:
             request = _parse_range_request(raw)
             check_range(request)
             if not request.serializable:
-                self._member.read(self._serve_range, call, request)
+                self._intake.read(self._serve_range, call, request)
             elif self._auth_store.enabled:
                 self._admit_serializable_read(
                     RANGE,
@@ -116,11 +116,11 @@ class KV:
                     [request],
                 )
             else:
-                began = self._now()
+                began = self._clock.seconds()
                 outcome = serve_sliced_read(
                     self._member, call, partial(self._execute_range_in_slices, request), [request]
                 )
-                self._durations.record_serializable_read(RANGE, outcome, began, self._now)
+                self._durations.record_serializable_read(RANGE, outcome, began, self._clock.seconds)
         except EtcdError as error:
             fail_with_etcd_error(call, error)
         except DecodeError as error:
@@ -149,15 +149,15 @@ class KV:
         read: Callable[[], Work[list[bytes]]],
         requests: Iterable[Message],
     ) -> None:
-        began = self._now()
+        began = self._clock.seconds()
 
         def serve(caller: Caller | None) -> None:
             outcome = self._serve_authorized_read(call, read, requests, caller)
-            self._durations.record_serializable_read(kind, outcome, began, self._now)
+            self._durations.record_serializable_read(kind, outcome, began, self._clock.seconds)
 
         def refuse(error: EtcdError) -> None:
             fail_with_etcd_error(call, error)
-            self._durations.record_serializable_read(kind, False, began, self._now)
+            self._durations.record_serializable_read(kind, False, began, self._clock.seconds)
 
         self._authorizer.admit(call, check, serve, refuse)
 
@@ -220,7 +220,7 @@ class KV:
 
     def _start_read_only_txn(self, call: ServerCall, transaction: Transaction) -> None:
         if not txn.is_serializable(transaction):
-            self._member.read(self._serve_read_only_txn, call, transaction)
+            self._intake.read(self._serve_read_only_txn, call, transaction)
         elif self._auth_store.enabled:
             self._admit_serializable_read(
                 READ_ONLY_TXN,
@@ -230,9 +230,9 @@ class KV:
                 txn.requests(transaction),
             )
         else:
-            began = self._now()
+            began = self._clock.seconds()
             outcome = self._serve_read_only_txn(call, transaction)
-            self._durations.record_serializable_read(READ_ONLY_TXN, outcome, began, self._now)
+            self._durations.record_serializable_read(READ_ONLY_TXN, outcome, began, self._clock.seconds)
 
     def _serve_read_only_txn(self, call: ServerCall, transaction: Transaction) -> ReadOutcome:
         caller = None

@@ -66,7 +66,7 @@ class LeaseAPI:
     def grant(self, call: ServerCall, raw: bytes, request: Any) -> None:
         """LeaseGrant; if the client gives no id, one is chosen before the request is replicated."""
         if not request.ID:
-            request.ID = self._member.new_request_id()
+            request.ID = self._member.intake.new_request_id()
             raw = request.SerializeToString()
         self._authorizer.propose(kinds.LEASE_GRANT, raw, request, call)
 
@@ -102,7 +102,7 @@ class LeaseAPI:
         except DecodeError as error:
             raise BadAnswerError from error
         if self._authorizer.auth.enabled and parsed.keys:
-            await self._member.wait_for_read_index()
+            await self._member.intake.wait_for_read_index()
             self._authorizer.check(
                 call, lambda caller: self._authorizer.permissions.check_keys(caller, parsed.keys, READ)
             )

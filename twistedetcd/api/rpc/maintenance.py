@@ -138,7 +138,7 @@ class Maintenance:
 
         def propose(_: None) -> Deferred[bytes]:
             reply = DeferredWaiter()
-            self._member.propose(kinds.ALARM, raw, request, reply)
+            self._member.intake.propose(kinds.ALARM, raw, request, reply)
             return reply.done
 
         return supported.addCallback(propose)

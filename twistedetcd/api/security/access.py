@@ -41,7 +41,6 @@ class Access:
         self._member = member
         self._go_etcd_members = member.clustering.go_etcd_guard
         self.identity = identity
-        self._identify_caller = identity.caller
         self.auth = member.auth
         self.permissions = Permissions(member.auth, member.leases.lessor)
 
@@ -51,7 +50,7 @@ class Access:
 
         The member must already have applied all committed entries.
         """
-        caller = self._identify_caller(call)
+        caller = self.identity.caller(call)
         check(caller)
         return caller
 
@@ -83,7 +82,7 @@ class Access:
         """
         try:
             self._member.require_leader()
-            self._member.read(self._retry_permission_check, pending, None, for_learners=True)
+            self._member.intake.read(self._retry_permission_check, pending, None, for_learners=True)
         except EtcdError as error:
             pending.refused(error)
 
@@ -129,14 +128,14 @@ class Access:
         Raises:
             EtcdError: The caller is refused, or the member cannot catch up.
         """
-        caught_up = self._member.wait_for_read_index()
+        caught_up = self._member.intake.wait_for_read_index()
         return caught_up.addCallback(lambda _: self.check(call, check) if self.auth.enabled else None)
 
     def propose(
         self, kind: str, raw: bytes, message: Any, call: ServerCall, waiter: Waiter | None = None
     ) -> None:
         """
-        Propose a request on behalf of its caller; see `EtcdServer.propose`.
+        Propose a request on behalf of its caller; see `RequestIntake.propose`.
 
         Permissions are checked here, so that a denied request costs no Raft entry, and again on apply, in
         case they changed. ``waiter`` (default: ``call``) receives the outcome.
@@ -148,7 +147,7 @@ class Access:
         propose = (
             self._propose_with_go_members
             if self._go_etcd_members.may_have_go_etcd and kind == TXN
-            else self._member.propose
+            else self._member.intake.propose
         )
         if not self.auth.enabled:
             propose(kind, raw, message, waiter)
@@ -173,7 +172,7 @@ class Access:
         if etcd_hazards.has_range_that_may_fail(transaction, self.auth.enabled):
             # This member applies the original, so that the response has the shape of the request.
             message, raw = TxnRequest.FromString(raw), etcd_hazards.wrap_ranges_in_txns(raw)
-        self._member.propose(kind, raw, message, waiter, caller)
+        self._member.intake.propose(kind, raw, message, waiter, caller)
 
     def _check_proposal_permissions(self, kind: str, caller: Caller, message: Any) -> None:
         if caller is ANONYMOUS:  # also for requests that need no permission, such as a lease grant

@@ -30,7 +30,6 @@ class Identity:
     def __init__(self, auth: AuthStore, tokens: Tokens, certificates: bool = False) -> None:
         self._auth_store = auth
         self.tokens = tokens
-        self._resolve_token = tokens.caller
         self._uses_client_cert_auth = certificates
 
     def caller(self, call: ServerCall) -> Caller:
@@ -39,7 +38,7 @@ class Identity:
         if metadata is not None and metadata.user is not None:
             return Caller(metadata.user, self._auth_store.revision)
         if metadata is not None and metadata.token is not None:
-            caller = self._resolve_token(metadata.token)
+            caller = self.tokens.caller(metadata.token)
             if caller is None:
                 raise InvalidAuthTokenError
             return caller

@@ -111,7 +111,7 @@ class SimpleTokens:
         prefix = "".join([letters[self._randrange(len(letters))] for _ in range(TOKEN_PREFIX_LENGTH)])
         request = InternalAuthenticateRequest(name=name, simple_token=prefix)
         reply = DeferredWaiter()
-        self._member.propose(kinds.AUTHENTICATE, request.SerializeToString(), request, reply)
+        self._member.intake.propose(kinds.AUTHENTICATE, request.SerializeToString(), request, reply)
         return reply.done.addCallback(
             lambda response: Deferred.fromCoroutine(self._use_compatible_token_format(response))
         )

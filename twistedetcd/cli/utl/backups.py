@@ -68,7 +68,7 @@ class BackupArchive:
     """
 
     def __init__(self, source: BackupSource, progress: ProgressCallback) -> None:
-        self._source, self._print_notice = source, source.print_notice
+        self._source = source
         self._report_progress = progress
 
     def verify(self, report: Callable[[str], None], age_seconds_max: float | None = None) -> None:
@@ -172,7 +172,7 @@ class BackupArchive:
         ):
             replay = Replay(coverage.timeline, start, plan.goal, _load_applier_plugins)
             self._replay_log_segments(replay, backend)
-            self._print_notice(f"writing {output}")
+            self._source.print_notice(f"writing {output}")
             with closing(backend.read()) as view:
                 write_bbolt_file(view, path, self._report_progress)
             os.rename(path, output)
@@ -219,7 +219,7 @@ class BackupArchive:
     ) -> SnapshotFile:
         """Copy the first intact snapshot of ``candidates`` to ``path``, and return it."""
         start, *others = candidates
-        self._print_notice(f"loading snapshot {timeline.directory}{start.name}")
+        self._source.print_notice(f"loading snapshot {timeline.directory}{start.name}")
         try:
             with adding_path_to_errors(path), create_private_file(path) as file:
                 for chunk in timeline.read_snapshot(start, check):  # The archive does not list sizes.
@@ -252,7 +252,7 @@ class BackupArchive:
 
     def _replay_log_segments(self, replay: Replay, backend: IBackend) -> None:
         self._report_progress(1)  # of loading the snapshot
-        self._print_notice(f"replaying entries after revision {replay.revision}")
+        self._source.print_notice(f"replaying entries after revision {replay.revision}")
         replay.run(backend, self._report_progress)
         self._report_progress(1)
 
@@ -261,7 +261,7 @@ class BackupArchive:
     ) -> None:
         time_ms = plan.time_ms or (replay.time_ms if coverage.is_entry_dated(replay.index) else 0)
         time = f" as of {format_time(time_ms)}" if time_ms else ""
-        self._print_notice(f"restored revision {replay.revision}{time} to {path}")
+        self._source.print_notice(f"restored revision {replay.revision}{time} to {path}")
 
 
 def _describe_other_snapshots(timeline: Timeline, unusable: SnapshotFile) -> str:

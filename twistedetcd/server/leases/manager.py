@@ -100,14 +100,12 @@ class Leases:
         retry_seconds: float,
     ) -> None:
         self._clock = clock
-        self._now = clock.seconds
         self.lessor = lessor
         self._dependencies = member
         peers = member.clustering.peers
         peers.rpc_handlers[RENEW_RPC] = self.handle_renewal
         peers.rpc_handlers[RENEW_BATCH_RPC] = self._handle_renewal_batch
         self._renewal_forwarder = RenewalForwarder(clock.seconds, peers, member.raft, lessor, retry_seconds)
-        self.abandon_renewal = self._renewal_forwarder.abandon_renewal
         self._unapplied_lease_changes = UnappliedLeaseChanges(member.raft, member.apply_loop)
         self._ttl_extension_seconds = extend_seconds
         self._revoke_retry_seconds = retry_seconds
@@ -128,7 +126,7 @@ class Leases:
 
     def start_as_leader(self) -> None:
         """Start expiring leases; called once a new leader has applied all earlier entries."""
-        work = begin(self.lessor.promote(self._now(), self._ttl_extension_seconds))
+        work = begin(self.lessor.promote(self._clock.seconds(), self._ttl_extension_seconds))
         if work is not None:
             self._dependencies.scheduler.run(work).addErrback(self._on_lessor_promotion_failed)
         if not self._expiry_poll_timer.is_pending:
@@ -166,7 +164,7 @@ class Leases:
     def after_apply(self) -> None:
         """Start the TTL of new leases, and resume requests that waited for entries to be applied."""
         if self.lessor.granted:
-            self.lessor.count_granted(self._now())
+            self.lessor.count_granted(self._clock.seconds())
         if self._renewals_awaiting_revoke:
             for lease_id in [
                 lease_id for lease_id in self._renewals_awaiting_revoke if lease_id not in self.lessor
@@ -231,7 +229,7 @@ class Leases:
         """Renew a lease on the single-member fast path; return its TTL, or ``None`` if `renew` is needed."""
         member = self._dependencies
         if self.lessor.primary and member.clustering.role.is_sole_voter and not member.apply_loop.is_blocked:
-            return self.lessor.renew(lease_id, self._now())
+            return self.lessor.renew(lease_id, self._clock.seconds())
         return None
 
     def renew(self, lease_id: int, renewal: RenewalWaiter) -> None:
@@ -248,6 +246,10 @@ class Leases:
             )
         else:
             self._renewal_forwarder.forward(lease_id, renewal)
+
+    def abandon_renewal(self, lease_id: int, renewal: RenewalWaiter) -> None:
+        """Forget a forwarded renewal whose client has gone."""
+        self._renewal_forwarder.abandon_renewal(lease_id, renewal)
 
     def _on_renewal_unconfirmed(self, lease_id: int, renewal: RenewalWaiter, error: EtcdError) -> None:
         """Handle a renewal for which leadership was not confirmed: a deposed leader passes it on."""
@@ -273,7 +275,7 @@ class Leases:
     def _renew_batch(self, lease_ids: Sequence[int]) -> bytes:
         if not self._is_leader:
             raise NotPrimaryError
-        now = self._now()
+        now = self._clock.seconds()
         ttls = [
             None if lease_id in self._unapplied_lease_changes else self.lessor.renew(lease_id, now)
             for lease_id in lease_ids
@@ -298,7 +300,7 @@ class Leases:
             _fail_renewal(renewal, error)
 
     def _renew_locally(self, lease_id: int, renewal: RenewalWaiter) -> None:
-        lessor, now = self.lessor, self._now()
+        lessor, now = self.lessor, self._clock.seconds()
         if not self._is_leader:
             _fail_renewal(renewal, NotPrimaryError())
             return
@@ -330,7 +332,7 @@ class Leases:
         if not self.lessor.primary:
             raise LeaderChangedError
         try:
-            left, ttl = self.lessor.time_to_live(lease_id, self._now())
+            left, ttl = self.lessor.time_to_live(lease_id, self._clock.seconds())
         except LeaseNotFoundError:
             return None
         return int(left), ttl
@@ -339,7 +341,7 @@ class Leases:
 
     def _poll_expired_leases(self) -> None:
         seconds = EXPIRY_POLL_SECONDS
-        now = self._now()
+        now = self._clock.seconds()
         if not self._lease_ids_to_revoke:
             due, complete = self.lessor.due(now, EXPIRED_LEASES_PER_POLL_MAX, self._revoke_retry_seconds)
             self._lease_ids_to_revoke.extend(due)
@@ -372,7 +374,7 @@ class Leases:
         while self._lease_ids_to_revoke and self._revokes_in_flight < REVOKES_IN_FLIGHT_MAX:
             lease_id = self._lease_ids_to_revoke.popleft()
             # A client may have revoked it already, and granted another one with the same id.
-            if lease_id not in self.lessor or not self.lessor.ended(lease_id, self._now()):
+            if lease_id not in self.lessor or not self.lessor.ended(lease_id, self._clock.seconds()):
                 continue
             if lease_id in self._unapplied_lease_changes:
                 continue  # likewise, but not applied yet; if that entry fails, the lease is due again
