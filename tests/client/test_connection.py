@@ -479,6 +479,29 @@ class KeepaliveTests(ConnectionCase):
         self.clock.advance(PING_TIMEOUT_SECONDS)
         self.assertIn("ping timed out", self.connection.retire_reason)
 
+    def send_two_liveness_pings(self) -> None:
+        """Reconnect with a ping timeout of 30 s, and let one call time out after 15 s and one after 30 s."""
+        self.connection.connectionLost()
+        policy = KeepalivePolicy(interval_seconds=1000.0, timeout_seconds=30.0)
+        self.connection = Connection(self.clock, "10.0.0.1:2379", self.scheme, policy, BYTES_MAX)
+        self.connection.makeConnection(StringTransport())
+        self.connection.dataReceived(self.greeting)
+        for _ in range(2):
+            call = self.connection.call(RANGE, RangeRequest(), 15.0)
+            self.clock.advance(15.0)
+            self.failureResultOf(call, UnansweredError)
+
+    def test_second_liveness_ping_does_not_extend_the_timeout_of_the_first(self) -> None:
+        self.send_two_liveness_pings()
+        self.clock.advance(15.0)
+        self.assertIn("ping timed out", self.connection.retire_reason)
+
+    def test_response_cancels_the_timeout_of_every_liveness_ping(self) -> None:
+        self.send_two_liveness_pings()
+        self.connection.dataReceived(frame(PING, ACK, 0, b"anybody?"))
+        self.clock.advance(30.0)
+        self.assertEqual("", self.connection.retire_reason)
+
     def test_rounding_of_the_keepalive_deadline_causes_no_busy_loop(self) -> None:
         for start_seconds in (0.1, 0.7, 1.1, 49.19, 1e6 + 0.3):
             self.clock.advance(start_seconds)

@@ -34,6 +34,7 @@ from twistedetcd.protocols.http2.hpack import Header, encode
 from twistedetcd.protocols.http2.keepalive import ConnectionLifetime, KeepaliveAction, KeepalivePolicy
 from twistedetcd.protocols.tcp import disable_nagle
 from twistedetcd.protocols.tls.verification import describe_tls_failure
+from twistedetcd.util.timer import Timer
 
 MESSAGE_BYTES_MAX = 2**31 - 1
 """Default maximum size of a response message, the same as in etcd's clients."""
@@ -201,8 +202,6 @@ class Connection(Protocol):
     """
 
     transport: Any
-    _liveness_timeout_timer: IDelayedCall | None = None
-    """The timer that closes the connection unless the server responds to a liveness ping."""
 
     def __init__(
         self,
@@ -225,7 +224,9 @@ class Connection(Protocol):
         self._keepalive_tracker = ConnectionLifetime(keepalive, clock.seconds())
         self._ping_timeout_seconds = keepalive.timeout_seconds
         self._next_liveness_probe_at = clock.seconds()
-        self._keepalive_timer: IDelayedCall | None = None
+        self._keepalive_timer = Timer(clock)
+        self._liveness_timeout_timer = Timer(clock)
+        """Closes the connection unless the server responds to a liveness ping."""
         self._is_write_paused = self._is_closed = False
 
     # Calls.
@@ -238,7 +239,7 @@ class Connection(Protocol):
     @property
     def is_unresponsive(self) -> bool:
         """Whether an RPC timed out and nothing has arrived since, so other connections are preferable."""
-        return self._liveness_timeout_timer is not None
+        return self._liveness_timeout_timer.is_pending
 
     def call(
         self, path: str, request: Message, seconds: float | None = None, metadata: Sequence[Header] = ()
@@ -358,7 +359,7 @@ class Connection(Protocol):
         if self._is_closed:
             return
         now = self._keepalive_tracker.last_activity_at = self._clock.seconds()
-        self._cancel_liveness_timeout()
+        self._liveness_timeout_timer.stop()
         for kind, stream, argument in self._http2_connection.receive(data, now):
             if kind is EventKind.TERMINATED:
                 self._abort_connection(f"HTTP/2 protocol error: {argument.reason}")
@@ -429,7 +430,7 @@ class Connection(Protocol):
         if verdict is KeepaliveAction.PING:
             self._http2_connection.ping()
             self._flush_frames()
-        self._keepalive_timer = self._clock.callLater(
+        self._keepalive_timer.start(
             max(self._keepalive_tracker.next_deadline - now, KEEPALIVE_CHECK_SECONDS_MIN),
             self._check_keepalive,
         )
@@ -439,16 +440,12 @@ class Connection(Protocol):
         now = self._clock.seconds()
         if now >= self._next_liveness_probe_at and not self._is_closed:
             self._next_liveness_probe_at = now + PING_INTERVAL_SECONDS_MIN
-            self._liveness_timeout_timer = self._clock.callLater(
-                self._ping_timeout_seconds, self._abort_connection, "ping timed out"
-            )
+            if not self._liveness_timeout_timer.is_pending:  # a further ping must not extend the deadline
+                self._liveness_timeout_timer.start(
+                    self._ping_timeout_seconds, self._abort_connection, "ping timed out"
+                )
             self._http2_connection.ping()
             self._flush_frames()
-
-    def _cancel_liveness_timeout(self) -> None:
-        timer, self._liveness_timeout_timer = self._liveness_timeout_timer, None
-        if timer is not None and timer.active():
-            timer.cancel()
 
     def _abort_connection(self, reason: str) -> None:
         if not self._is_closed:
@@ -469,9 +466,8 @@ class Connection(Protocol):
         if self._is_closed:
             return
         self._is_closed = True
-        self._cancel_liveness_timeout()
-        if self._keepalive_timer is not None and self._keepalive_timer.active():
-            self._keepalive_timer.cancel()
+        self._liveness_timeout_timer.stop()
+        self._keepalive_timer.stop()
         for stream in list(self._http2_connection.streams.values()):
             stream.request.stream_lost(self.retire_reason)
         self._http2_connection.streams.clear()

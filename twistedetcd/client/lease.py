@@ -7,7 +7,7 @@ from types import TracebackType
 from typing import Any, TypeVar
 
 from twisted.internet.defer import CancelledError, Deferred, succeed
-from twisted.internet.interfaces import IDelayedCall, IReactorTime
+from twisted.internet.interfaces import IReactorTime
 from twisted.python.failure import Failure
 
 from twistedetcd.client.retry import is_transient_error
@@ -16,6 +16,7 @@ from twistedetcd.errors import EtcdError, LeaseNotFoundError, SessionExpiredErro
 from twistedetcd.failures import stopped_error
 from twistedetcd.interfaces import IChannel, IOpenCall
 from twistedetcd.pb.rpc_pb2 import LeaseKeepAliveRequest, LeaseKeepAliveResponse, LeaseRevokeRequest
+from twistedetcd.util.timer import Timer
 
 KEEPALIVE_TIMEOUT_SECONDS_MIN = 1.0
 """Minimum time to wait for a keepalive response before retrying."""
@@ -70,7 +71,7 @@ class Lease:
         self._keepalive_sent_at: float | None = None
         """The send time of the keepalive request in flight, if there is one."""
         self._keepalive_call: IOpenCall | None = None
-        self._renew_timer: IDelayedCall | None = None
+        self._renew_timer = Timer(clock)
         self._keepalive_retry_at = 0.0
         self._tasks_to_cancel_on_loss: list[Deferred[Any]] = []
         self.is_revoking = False
@@ -108,10 +109,8 @@ class Lease:
         remaining = self._expires_at - now
         delay = min(max(KEEPALIVE_TIMEOUT_SECONDS_MIN, remaining / 4), self.ttl_seconds / 3, remaining)
         is_busy = now - self._keepalive_retry_at > CLIENT_STALL_THRESHOLD_SECONDS
-        self._renew_timer, self._keepalive_retry_at = (
-            self._clock.callLater(delay, self._send_keepalive),
-            now + delay,
-        )
+        self._renew_timer.start(delay, self._send_keepalive)
+        self._keepalive_retry_at = now + delay
         if self._keepalive_sent_at is not None and self._keepalive_call is not None:
             if is_busy:
                 return  # the response may be waiting to be read
@@ -134,8 +133,8 @@ class Lease:
             self.stop()
         else:
             self._expires_at = sent_at + response.TTL
-            if self._renew_timer is not None:
-                self._renew_timer.reset(max(0.0, sent_at + self.ttl_seconds / 3 - self._clock.seconds()))
+            delay = max(0.0, sent_at + self.ttl_seconds / 3 - self._clock.seconds())
+            self._renew_timer.start(delay, self._send_keepalive)
 
     def _on_keepalive_stream_closed(self, _: object, call: IOpenCall) -> None:
         """Drop the closed keepalive stream so that the next renewal opens a new one."""
@@ -148,8 +147,7 @@ class Lease:
         if self._is_keepalive_stopped:
             return
         self._is_keepalive_stopped = True
-        if self._renew_timer is not None and self._renew_timer.active():
-            self._renew_timer.cancel()
+        self._renew_timer.stop()
         call, self._keepalive_call = self._keepalive_call, None
         if call is not None:
             call.ended.cancel()

@@ -13,7 +13,7 @@ from inspect import isawaitable
 from typing import Any
 
 from twisted.internet.defer import Deferred
-from twisted.internet.interfaces import IDelayedCall, IReactorTime
+from twisted.internet.interfaces import IReactorTime
 from twisted.python.failure import Failure
 
 from twistedetcd.client.waiting import (
@@ -27,6 +27,7 @@ from twistedetcd.errors import Code, CompactedError, EtcdError
 from twistedetcd.interfaces import IChannel, IOpenCall
 from twistedetcd.pb.kv_pb2 import Event
 from twistedetcd.pb.rpc_pb2 import WatchCreateRequest, WatchRequest, WatchResponse
+from twistedetcd.util.timer import Timer
 
 WATCH_PATH = "/etcdserverpb.Watch/Watch"
 BUFFERED_EVENTS_MAX = 10_000
@@ -152,7 +153,7 @@ class WatchStream:
         self._event_waiter: Deferred[Event | None] | None = None
         self._watch_ended_signal = OneShotSignal()
         self._watch_call: IOpenCall | None = None
-        self._stream_reopen_timer: IDelayedCall | None = None
+        self._stream_reopen_timer = Timer(clock)
         self._reopen_backoff_seconds = INITIAL_BACKOFF_SECONDS
         self._terminal_failure: Failure | None = None
         self._has_ended = False
@@ -176,7 +177,6 @@ class WatchStream:
     # The watch stream.
 
     def _open_stream(self) -> None:
-        self._stream_reopen_timer = None
         request = WatchCreateRequest()
         request.CopyFrom(self._watch_create_request)
         request.start_revision = self._last_received_revision + 1
@@ -245,9 +245,7 @@ class WatchStream:
         elif self._channel.closed:
             self._end_with_failure(Failure(closed_channel_error(self._channel)))
         else:
-            self._stream_reopen_timer = self._clock.callLater(
-                self._reopen_backoff_seconds, self._reopen_stream
-            )
+            self._stream_reopen_timer.start(self._reopen_backoff_seconds, self._reopen_stream)
             self._reopen_backoff_seconds = min(2 * self._reopen_backoff_seconds, BACKOFF_SECONDS_MAX)
 
     def _reopen_stream(self) -> None:
@@ -302,7 +300,9 @@ class WatchStream:
         """Account for delivered events, and reopen a suspended stream once half the buffer has drained."""
         while self._buffered_responses and self._buffered_responses[0][0] <= self.revision:
             self._buffered_bytes -= self._buffered_responses.popleft()[1]
-        is_suspended = self._watch_call is None and self._stream_reopen_timer is None and not self._has_ended
+        is_suspended = (
+            self._watch_call is None and not self._stream_reopen_timer.is_pending and not self._has_ended
+        )
         if (
             is_suspended
             and len(self._buffered_events) <= BUFFERED_EVENTS_MAX // 2
@@ -330,9 +330,7 @@ class WatchStream:
 
     def _mark_ended(self) -> None:
         self._has_ended = True
-        if self._stream_reopen_timer is not None:
-            self._stream_reopen_timer.cancel()
-            self._stream_reopen_timer = None
+        self._stream_reopen_timer.stop()
         self._close_stream()
         self.begun.fire()
         self._watch_ended_signal.fire()

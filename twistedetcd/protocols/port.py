@@ -12,7 +12,6 @@ from typing import Any
 from twisted.internet.error import ConnectionDone
 from twisted.internet.interfaces import (
     IAddress,
-    IDelayedCall,
     IHalfCloseableProtocol,
     IHandshakeListener,
     IProtocol,
@@ -35,6 +34,7 @@ from twistedetcd.protocols.tcp import enable_tcp_keepalive
 from twistedetcd.protocols.timeouts import CHECK_INTERVAL_SECONDS, TimeoutScheduler
 from twistedetcd.protocols.turn import Turn
 from twistedetcd.util.log_events import format_address, log_event
+from twistedetcd.util.timer import Timer
 
 __all__ = [
     "PROTOCOL_DETECTION_SECONDS",
@@ -67,7 +67,7 @@ class ClientPortProtocol(Protocol):
         self._sniffed_bytes = b""
         self._holds_connection_slot = True
         self._inner_protocol: IProtocol | None = None
-        self._protocol_detection_timer: IDelayedCall | None = None
+        self._protocol_detection_timer = Timer(factory.clock)
 
     def connectionMade(self) -> None:
         self._port_factory.open_connections += 1
@@ -78,18 +78,11 @@ class ClientPortProtocol(Protocol):
 
     def handshakeCompleted(self) -> None:
         """Cancel the timeout after the TLS handshake: pools and proxies connect long before any request."""
-        self._cancel_detection_timer()
+        self._protocol_detection_timer.stop()
 
     def _start_detection_timer(self) -> None:
-        if self._protocol_detection_timer is None:
-            self._protocol_detection_timer = self._port_factory.clock.callLater(
-                PROTOCOL_DETECTION_SECONDS, self.transport.abortConnection
-            )
-
-    def _cancel_detection_timer(self) -> None:
-        timeout, self._protocol_detection_timer = self._protocol_detection_timer, None
-        if timeout is not None and timeout.active():
-            timeout.cancel()
+        if not self._protocol_detection_timer.is_pending:
+            self._protocol_detection_timer.start(PROTOCOL_DETECTION_SECONDS, self.transport.abortConnection)
 
     def dataReceived(self, data: bytes) -> None:
         self._sniffed_bytes += data
@@ -125,7 +118,7 @@ class ClientPortProtocol(Protocol):
 
     def _stop_protocol_detection(self) -> None:
         self._port_factory.sniffing_connections.pop(self, None)
-        self._cancel_detection_timer()
+        self._protocol_detection_timer.stop()
 
     def _release_connection_slot(self) -> None:
         if self._holds_connection_slot:
@@ -209,7 +202,7 @@ class ClientPortFactory(Factory):
         self._is_at_connection_limit = False
         self.connections: dict[GRPCProtocol, None] = {}
         self.sniffing_connections: dict[ClientPortProtocol, None] = {}
-        self._timeout_check_timer: IDelayedCall | None = None
+        self._timeout_check_timer = Timer(clock)
         self._timeout_scheduler = TimeoutScheduler(clock.seconds())
         self._log_limiter = LogLimiter(clock)
         self._connection_unread_bytes_max = QUEUED_RESPONSE_BYTES_MAX  # of each connection
@@ -224,10 +217,8 @@ class ClientPortFactory(Factory):
     def doStart(self) -> None:
         super().doStart()
         self._is_listening = True
-        if self._timeout_check_timer is None:
-            self._timeout_check_timer = self.clock.callLater(
-                CHECK_INTERVAL_SECONDS, self._check_connection_timeouts
-            )
+        if not self._timeout_check_timer.is_pending:
+            self._timeout_check_timer.repeat(CHECK_INTERVAL_SECONDS, self._check_connection_timeouts)
         if self.http is not None:
             self.http.doStart()
 
@@ -267,14 +258,10 @@ class ClientPortFactory(Factory):
 
     def _stop_timeout_checks_if_unused(self) -> None:
         """Stop timeout checks if the port is closed and no connections remain."""
-        if not self._is_listening and not self.connections and self._timeout_check_timer is not None:
-            self._timeout_check_timer.cancel()
-            self._timeout_check_timer = None
+        if not self._is_listening and not self.connections:
+            self._timeout_check_timer.stop()
 
     def _check_connection_timeouts(self) -> None:
-        self._timeout_check_timer = self.clock.callLater(
-            CHECK_INTERVAL_SECONDS, self._check_connection_timeouts
-        )
         now = self.clock.seconds()
         self._timeout_scheduler.begin_check_round(now)
         awake = list(self._timeout_scheduler.connections_to_check)  # the others have nothing unread
