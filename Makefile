@@ -65,7 +65,7 @@ help:
 	@echo "make fuzz-raft [SEEDS=2000 STEPS=1000]  simulate Raft clusters with fault injection"
 	@echo "make fuzz-disk [SEEDS=500]        test crash recovery on a simulated disk"
 	@echo "make simulate [SEEDS=1-100 MEMBERS='3 5' SECONDS=60]  simulate full clusters with fault injection"
-	@echo "make flags                        regenerate docs/flags.md"
+	@echo "make flags                        regenerate docs/flags.md and twistedetcd/config/options.py"
 	@echo "make errors                       regenerate docs/errors.md"
 	@echo "make metrics                      regenerate docs/metrics.md"
 	@echo "make json-routes                  regenerate docs/json-routes.md"
@@ -177,6 +177,7 @@ simulate: $(VENV)/dev.stamp
 
 flags: $(VENV)/dev.stamp
 	$(BIN)/python -c 'from twistedetcd.config.manual import flags_markdown; print(flags_markdown(), end="")' > docs/flags.md
+	$(BIN)/python -m twistedetcd.config.generate
 
 errors: $(VENV)/dev.stamp
 	$(BIN)/python -m docs._tools.errors_page > docs/errors.md

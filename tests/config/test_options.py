@@ -7,6 +7,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from twistedetcd.config import Config, parse
 from twistedetcd.config.flagtable import SUPPORTED_FLAGS
+from twistedetcd.config.generate import OPTIONS_PATH, options_source
 from twistedetcd.config.options import Options
 from twistedetcd.errors import ConfigError
 
@@ -15,6 +16,9 @@ class OptionTests(SynchronousTestCase):
     def test_options_declares_exactly_the_supported_flags(self):
         names = {flag.name.replace("-", "_") for flags in SUPPORTED_FLAGS.values() for flag in flags}
         self.assertEqual(names | {"address", "peers"}, set(Options.__annotations__))
+
+    def test_options_module_matches_the_flag_table(self):
+        self.assertEqual(options_source(), OPTIONS_PATH.read_text(encoding="utf-8"), "run `make flags`")
 
     def test_keyword_options_are_parsed_and_validated_like_flags(self):
         flags = "--data-dir=d --pre-vote=false --max-wals=3 --host-whitelist=a,b --corrupt-check-time=90s"

@@ -1,9 +1,9 @@
 """
 The table of server flags: all of etcd 3.6's, plus twistedetcd's own.
 
-Each `Flag` in ``SUPPORTED_FLAGS`` sets a field of `Config`; new flags go there.  Flags in
-``_UNSUPPORTED_FLAGS`` are for compatibility: a non-default value is rejected or causes a warning, so that no
-flag is silently ignored.
+Each `Flag` in ``SUPPORTED_FLAGS`` sets a field of `Config`; new flags go there, followed by ``make flags``.
+Flags in ``_UNSUPPORTED_FLAGS`` are for compatibility: a non-default value is rejected or causes a warning, so
+that no flag is silently ignored.
 Changing a default affects every deployment that does not set the flag.
 """
 
@@ -21,6 +21,7 @@ from twistedetcd.config.kinds import (
     INT_TYPE,
     LIST_TYPE,
     MILLISECONDS_TYPE,
+    PATH_TYPE,
     STRING_TYPE,
     UINT32_TYPE,
     UINT_TYPE,
@@ -122,10 +123,10 @@ SUPPORTED_FLAGS: Mapping[str, tuple[Flag, ...]] = MappingProxyType(
     {
         "Member": (
             Flag("name", STRING_TYPE, "default", "Name of this member, unique in the cluster."),
-            Flag("data-dir", STRING_TYPE, "", "Directory for this member's data; NAME.etcd if empty."),
+            Flag("data-dir", PATH_TYPE, "", "Directory for this member's data; NAME.etcd if empty."),
             Flag(
                 "wal-dir",
-                STRING_TYPE,
+                PATH_TYPE,
                 "",
                 "Directory for the write-ahead log (WAL); inside --data-dir if empty.",
             ),
@@ -346,13 +347,11 @@ SUPPORTED_FLAGS: Mapping[str, tuple[Flag, ...]] = MappingProxyType(
                 "false",
                 "Do not verify the discovery service's TLS certificate.",
             ),
-            Flag(
-                "discovery-cert", STRING_TYPE, "", "Client certificate (PEM file) for the discovery service."
-            ),
-            Flag("discovery-key", STRING_TYPE, "", "Private key (PEM file) for --discovery-cert."),
+            Flag("discovery-cert", PATH_TYPE, "", "Client certificate (PEM file) for the discovery service."),
+            Flag("discovery-key", PATH_TYPE, "", "Private key (PEM file) for --discovery-cert."),
             Flag(
                 "discovery-cacert",
-                STRING_TYPE,
+                PATH_TYPE,
                 "",
                 "CA bundle (PEM file) for verifying the discovery service.",
             ),
@@ -393,32 +392,30 @@ SUPPORTED_FLAGS: Mapping[str, tuple[Flag, ...]] = MappingProxyType(
             ),
         ),
         "Security": (
-            Flag("cert-file", STRING_TYPE, "", "TLS certificate (PEM file) presented to clients."),
-            Flag("key-file", STRING_TYPE, "", "Private key (PEM file) for --cert-file."),
+            Flag("cert-file", PATH_TYPE, "", "TLS certificate (PEM file) presented to clients."),
+            Flag("key-file", PATH_TYPE, "", "Private key (PEM file) for --cert-file."),
             Flag(
                 "client-cert-file",
-                STRING_TYPE,
+                PATH_TYPE,
                 "",
                 "Certificate that etcd presents to its own client port. Accepted for compatibility: "
                 "twistedetcd makes no such connections.",
             ),
-            Flag("client-key-file", STRING_TYPE, "", "Private key (PEM file) for --client-cert-file."),
+            Flag("client-key-file", PATH_TYPE, "", "Private key (PEM file) for --client-cert-file."),
             Flag(
                 "client-cert-auth",
                 BOOL_TYPE,
                 "false",
                 "Require clients to present a certificate signed by --trusted-ca-file (mutual TLS).",
             ),
-            Flag("client-crl-file", STRING_TYPE, "", "Revocation list (CRL file) for client certificates."),
+            Flag("client-crl-file", PATH_TYPE, "", "Revocation list (CRL file) for client certificates."),
             Flag(
                 "client-cert-allowed-hostname",
                 LIST_TYPE,
                 "",
                 "Accept only client certificates that are valid for one of these hostnames.",
             ),
-            Flag(
-                "trusted-ca-file", STRING_TYPE, "", "CA bundle (PEM file) for verifying client certificates."
-            ),
+            Flag("trusted-ca-file", PATH_TYPE, "", "CA bundle (PEM file) for verifying client certificates."),
             Flag(
                 "cors",
                 LIST_TYPE,
@@ -431,16 +428,16 @@ SUPPORTED_FLAGS: Mapping[str, tuple[Flag, ...]] = MappingProxyType(
             Flag(
                 "auto-tls", BOOL_TYPE, "false", "Generate a self-signed certificate for client connections."
             ),
-            Flag("peer-cert-file", STRING_TYPE, "", "TLS certificate (PEM file) presented to other members."),
-            Flag("peer-key-file", STRING_TYPE, "", "Private key (PEM file) for --peer-cert-file."),
+            Flag("peer-cert-file", PATH_TYPE, "", "TLS certificate (PEM file) presented to other members."),
+            Flag("peer-key-file", PATH_TYPE, "", "Private key (PEM file) for --peer-cert-file."),
             Flag(
                 "peer-client-cert-file",
-                STRING_TYPE,
+                PATH_TYPE,
                 "",
                 "Certificate (PEM file) for outgoing peer connections; --peer-cert-file if empty.",
             ),
             Flag(
-                "peer-client-key-file", STRING_TYPE, "", "Private key (PEM file) for --peer-client-cert-file."
+                "peer-client-key-file", PATH_TYPE, "", "Private key (PEM file) for --peer-client-cert-file."
             ),
             Flag(
                 "peer-client-cert-auth",
@@ -448,7 +445,7 @@ SUPPORTED_FLAGS: Mapping[str, tuple[Flag, ...]] = MappingProxyType(
                 "false",
                 "Require peers to present a certificate signed by --peer-trusted-ca-file (mutual TLS).",
             ),
-            Flag("peer-crl-file", STRING_TYPE, "", "Revocation list (CRL file) for peer certificates."),
+            Flag("peer-crl-file", PATH_TYPE, "", "Revocation list (CRL file) for peer certificates."),
             Flag(
                 "peer-cert-allowed-cn",
                 LIST_TYPE,
@@ -463,7 +460,7 @@ SUPPORTED_FLAGS: Mapping[str, tuple[Flag, ...]] = MappingProxyType(
             ),
             Flag(
                 "peer-trusted-ca-file",
-                STRING_TYPE,
+                PATH_TYPE,
                 "",
                 "CA bundle (PEM file) for verifying peer certificates.",
             ),
@@ -512,7 +509,7 @@ SUPPORTED_FLAGS: Mapping[str, tuple[Flag, ...]] = MappingProxyType(
                 "0",
                 "Per-user rate limit on this member; 0 disables it.",
             ),
-            Flag("audit-log", STRING_TYPE, "", "File that records each RPC's user, method, keys and result."),
+            Flag("audit-log", PATH_TYPE, "", "File that records each RPC's user, method, keys and result."),
         ),
         "Profiling and monitoring": (
             Flag(
@@ -694,7 +691,7 @@ SUPPORTED_FLAGS: Mapping[str, tuple[Flag, ...]] = MappingProxyType(
             ),
         ),
         "Backup": (
-            Flag("backup-to", STRING_TYPE, "", "Directory or s3://bucket/prefix for continuous backups."),
+            Flag("backup-to", PATH_TYPE, "", "Directory or s3://bucket/prefix for continuous backups."),
             Flag(
                 "backup-interval", DURATION_TYPE, "6h", "Time between the snapshots of a continuous backup."
             ),

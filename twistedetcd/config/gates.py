@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from types import MappingProxyType
 from typing import NamedTuple
 
-from twistedetcd.config.kinds import FlagValue, ValueType, parse_lenient_bool
+from twistedetcd.config.kinds import LIST_ANNOTATION, FlagValue, ValueType, parse_lenient_bool
 
 
 class FeatureGate(NamedTuple):
@@ -85,4 +85,4 @@ def _parse_feature_gates(text: str) -> FlagValue:
     )
 
 
-FEATURE_GATES_TYPE = ValueType("NAME=BOOL,...", _parse_feature_gates)
+FEATURE_GATES_TYPE = ValueType("NAME=BOOL,...", _parse_feature_gates, annotation=LIST_ANNOTATION)

@@ -22,6 +22,9 @@ INT64_MAX = 2**63 - 1
 UINT64_MAX = 2**64 - 1
 UINT32_MAX = 2**32 - 1
 
+LIST_ANNOTATION = "str | Iterable[str]"
+"""The type of a keyword argument whose flag takes comma-separated values."""
+
 _DECIMAL_NUMBER_PATTERN = re.compile(r"[+-]?([0-9]{1,20})(\.[0-9]{1,20})?([eE]\+?([0-9]{1,2}))?", re.ASCII)
 _URL_SCHEMES = ("http", "https", "unix", "unixs")
 _TRUE_SPELLINGS = frozenset({"1", "t", "true", "y", "yes", "on"})
@@ -41,6 +44,7 @@ class ValueType:
         is_text: Whether the value is a free-form string, in which surrounding whitespace is kept.
         is_list: Whether the configuration file may give the value as a YAML list.
         is_signed: Whether negative numbers are allowed.
+        annotation: The type of the flag's keyword argument, as source text for ``options.py``.
     """
 
     placeholder: str
@@ -50,6 +54,7 @@ class ValueType:
     is_text: bool = False
     is_list: bool = False
     is_signed: bool = False
+    annotation: str = "str"
 
 
 def parse_lenient_bool(text: str) -> bool:
@@ -90,7 +95,7 @@ def make_integer_type(minimum: int, maximum: int, config_field_suffix: str = "")
             raise ValueError(f"must be between {minimum} and {maximum}")
         return number
 
-    return ValueType("N", parse, config_field_suffix=config_field_suffix)
+    return ValueType("N", parse, config_field_suffix=config_field_suffix, annotation="int")
 
 
 def parse_duration(text: str) -> int:
@@ -167,12 +172,15 @@ def make_choice_type(*words: str) -> ValueType:
 
 
 STRING_TYPE = ValueType("TEXT", str, is_text=True)
-BOOL_TYPE = ValueType("true|false", parse_lenient_bool, is_switch=True)
+PATH_TYPE = ValueType("TEXT", str, is_text=True, annotation="str | PathLike[str]")
+BOOL_TYPE = ValueType("true|false", parse_lenient_bool, is_switch=True, annotation="bool")
 INT_TYPE = make_integer_type(-INT64_MAX - 1, INT64_MAX)
 UINT_TYPE = make_integer_type(0, UINT64_MAX)
 UINT32_TYPE = make_integer_type(0, UINT32_MAX)
 MILLISECONDS_TYPE = make_integer_type(0, UINT64_MAX, config_field_suffix="_ms")
-DURATION_TYPE = ValueType("DURATION", parse_duration, config_field_suffix="_seconds")
-LIST_TYPE = ValueType("A,B", _parse_list, is_list=True)
-URLS_TYPE = ValueType("URL,URL", parse_urls, is_list=True)
+DURATION_TYPE = ValueType(
+    "DURATION", parse_duration, config_field_suffix="_seconds", annotation="str | timedelta"
+)
+LIST_TYPE = ValueType("A,B", _parse_list, is_list=True, annotation=LIST_ANNOTATION)
+URLS_TYPE = ValueType("URL,URL", parse_urls, is_list=True, annotation=LIST_ANNOTATION)
 IGNORED_FLAG_TYPE = ValueType("TEXT", str, is_switch=True, is_text=True)

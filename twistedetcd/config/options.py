@@ -1,32 +1,11 @@
-"""The flags as Python keyword arguments.  A test keeps `Options` in step with the flag table."""
+"""The flags as Python keyword arguments.  Generated from the flag table by ``make flags``; do not edit."""
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable
 from datetime import timedelta
-from os import PathLike, fsdecode
+from os import PathLike
 from typing import TypedDict
-
-
-def options_to_arguments(options: Mapping[str, object]) -> list[str]:
-    """Return the command-line arguments for keyword options, omitting those that are ``None``."""
-    return [
-        f"--{name.replace('_', '-')}={_format_flag_value(value)}"
-        for name, value in options.items()
-        if value is not None
-    ]
-
-
-def _format_flag_value(value: object) -> str:
-    if isinstance(value, str | bytes | PathLike):
-        return fsdecode(value)
-    if isinstance(value, timedelta):
-        return f"{value.total_seconds():f}s"
-    if isinstance(value, Iterable) and not isinstance(value, Mapping):  # a mapping would lose its values
-        return ",".join(map(_format_flag_value, value))
-    if isinstance(value, int | float):
-        return str(value).lower()
-    raise TypeError(f"an option must be a string, number, boolean, path, timedelta or list, not {value!r}")
 
 
 class Options(TypedDict, total=False):
@@ -137,11 +116,8 @@ class Options(TypedDict, total=False):
     quota_backend_bytes: int
     quota_auto_disarm: bool
     slow_disk_leader_transfer: bool
-    corrupt_check_time: str | timedelta
     auto_defrag_threshold: int
-    backup_to: str | PathLike[str]
-    backup_interval: str | timedelta
-    backup_keep: int
+    corrupt_check_time: str | timedelta
     compact_hash_check_time: str | timedelta
     backend: str
     wal: str
@@ -154,6 +130,9 @@ class Options(TypedDict, total=False):
     auto_compaction_mode: str
     compaction_batch_limit: int
     compaction_sleep_interval: str | timedelta
+    backup_to: str | PathLike[str]
+    backup_interval: str | timedelta
+    backup_keep: int
     feature_gates: str | Iterable[str]
     force_new_cluster: bool
     unsafe_no_fsync: bool

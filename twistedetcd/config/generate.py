@@ -1,0 +1,47 @@
+"""
+Generates ``options.py`` from the flag table.  ``make flags`` runs this module.
+
+Type checkers read source files only, so `Options` cannot be built at run time.
+"""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from twistedetcd.config.flagtable import SUPPORTED_FLAGS
+
+OPTIONS_PATH = Path(__file__).with_name("options.py")
+
+_OPTIONS_HEADER = '''\
+"""The flags as Python keyword arguments.  Generated from the flag table by ``make flags``; do not edit."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from datetime import timedelta
+from os import PathLike
+from typing import TypedDict
+
+
+class Options(TypedDict, total=False):
+    """The names and types of the options, for type checkers.  ``docs/flags.md`` describes them."""
+
+    address: str
+    """This member's peer address, as ``HOST:PORT``; it needs ``peers``.  Neither is a flag."""
+    peers: str | Iterable[str]
+    """The peer addresses of the seeds of a self-managing cluster, the same on every member."""
+'''
+
+
+def options_source() -> str:
+    """Return the source of ``options.py``."""
+    return _OPTIONS_HEADER + "".join(
+        f"    {flag.name.replace('-', '_')}: {flag.kind.annotation}\n"
+        for flags in SUPPORTED_FLAGS.values()
+        for flag in flags
+    )
+
+
+if __name__ == "__main__":
+    # Not printed for the shell to redirect: that would empty a module which this package imports.
+    OPTIONS_PATH.write_text(options_source(), encoding="utf-8")
