@@ -256,7 +256,7 @@ class CorrectedHashTests(MixedClusterScenario):
         self.run_for(1)
         leader, etcd = self.assembly(self.leader).member, self.clustering(self.followers[0]).peers
         hash_requests = [
-            leader.hash(0),
+            leader.store_hasher.hash(0),
             *(etcd.answer(0, kind, bytes(8)) for kind in (ETCD_HASH_KV_RPC, HASH_KV_RPC)),
         ]
         self.run_for(1)
