@@ -3,20 +3,23 @@
 import subprocess
 import sys
 from importlib import import_module
-from importlib.util import find_spec
-from pathlib import Path
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from twistedetcd._moved import MOVED_MODULES, RENAMES_BY_MODULE
+from tests.compatibility.surface import PUBLIC_MODULES, exists, recorded_lines
+from twistedetcd._moved import current_module_name
+from twistedetcd._moved.tables import MOVED_MODULES, RENAMES_BY_MODULE
 
 
 class MovedTests(SynchronousTestCase):
-    def test_every_released_module_can_still_be_found(self):
-        names = [
-            name for path in Path(__file__).parent.glob("modules-*.txt") for name in path.read_text().split()
-        ]
-        self.assertEqual([], [name for name in names if find_spec(name) is None])
+    def test_public_modules_and_aliases_that_a_release_shipped_still_resolve(self):
+        """Other internal modules may move without an alias."""
+        names = {line.removeprefix("twistedetcd.") for line in recorded_lines() if " " not in line}
+        aliases = {name for name in names if current_module_name(name) != name}
+        self.assertLessEqual({"logs", "ctl.keys", "protocols.handlers"}, aliases)
+        self.assertEqual(
+            [], [one for one in [*aliases, *PUBLIC_MODULES.split()] if not exists(f"twistedetcd.{one}")]
+        )
 
     def test_old_module_and_attribute_names_resolve_to_the_same_objects_as_the_new_ones(self):
         """The target keeps its own name."""

@@ -39,7 +39,7 @@ from twistedetcd.pb.rpc_pb2 import (
     StatusRequest,
 )
 
-FIRST_RELEASE, SECOND_RELEASE, THIRD_RELEASE = "afc3bad", "aa6e551", "fc8cc14"
+FIRST_RELEASE, SECOND_RELEASE, THIRD_RELEASE, FOURTH_RELEASE = "afc3bad", "aa6e551", "fc8cc14", "b5affc40"
 NO_SPACE = NoSpaceError.message
 AUTH = "/etcdserverpb.Auth/"
 ALARM = "/etcdserverpb.Maintenance/Alarm"
@@ -354,3 +354,9 @@ class ThirdReleaseTests(SecureUpgradeMixin, UpgradeCase):
         load.stop()
         self.disable_authentication()
         self.stop_load_and_verify(load)
+
+
+class FourthReleaseTests(ThirdReleaseTests):
+    """The same upgrades and rollbacks from 0.3.0."""
+
+    release = FOURTH_RELEASE

@@ -1,17 +1,4 @@
-"""
-The alias table: modules and names of earlier releases that have moved stay importable as before.
-
-An alias is the same object as its target, so ``isinstance`` and monkeypatching work through either name.
-"""
-
-from __future__ import annotations
-
-import sys
-from collections.abc import Sequence
-from importlib import import_module
-from importlib.machinery import ModuleSpec, PathFinder, SourceFileLoader
-from importlib.util import find_spec
-from types import CodeType, ModuleType
+"""The old and current names of modules, of their contents, and of the members of classes."""
 
 MOVED_MODULES = {
     "aliases": "cli.aliases",
@@ -171,15 +158,55 @@ RENAMES_BY_MODULE = {
     "api.long_running": {"LastingCall": "LongRunningCall"},
     "apply.request": {"CARRIED_OUT": "SUPPORTED_KINDS"},
     "auth.permissions": {"Rights": "KeyPermissions"},
-    "config": {"Answered": "EarlyExit"},
+    "client.channel": {
+        "Ask": "RpcAttemptFunction",
+        "DIAL_SECONDS": "DIAL_TIMEOUT_SECONDS",
+        "check_method": "validate_rpc",
+    },
+    "client.client": {"KV": "KV_SERVICE", "PUT": "PUT_PATH", "RANGE": "RANGE_PATH"},
+    "config": {"Answered": "EarlyExit", "variable": "env_var_name"},
     "config.parsing": {"Answered": "EarlyExit"},
     "mvcc.watch_index": {"Group": "WatchGroup", "Interests": "WatchIndex"},
     "peers.native.rpc": {"Questions": "PeerRPC"},
     "peers.outbox": {"Waiting": "Outbox"},
+    "protocols.connection": {
+        "CALLS_MAX": "CALLS_IN_FLIGHT_MAX",
+        "QUEUED_BYTES_MAX": "QUEUED_OUTPUT_BYTES_MAX",
+    },
+    "protocols.grpc": {"PARTIAL_BYTES_MAX": "PARTIAL_BODY_BYTES_MAX", "POSTPONED_MAX": "POSTPONED_READS_MAX"},
+    "protocols.grpc.handlers": {"Parse": "RequestDeserializer", "Serialize": "ResponseSerializer"},
+    "protocols.grpc.server": {
+        "PARTIAL_BYTES_MAX": "PARTIAL_BODY_BYTES_MAX",
+        "POSTPONED_MAX": "POSTPONED_READS_MAX",
+    },
     "protocols.http1.client": {"Pages": "HTTPClient"},
     "protocols.http1.header_cache": {"Repeats": "HeaderCache"},
+    "protocols.http2.floods": {
+        "FAULTS": "STREAM_ERROR_LIMIT",
+        "REFUSALS": "REFUSED_STREAM_LIMIT",
+        "RESETS": "STREAM_RESET_LIMIT",
+        "SETTINGS_FRAMES": "SETTINGS_FRAME_LIMIT",
+        "TINY_UPDATES": "TINY_UPDATE_LIMIT",
+        "WINDOW_UPDATES_FREE": "WINDOW_UPDATE_ALLOWANCE",
+    },
+    "protocols.http2.framing": {
+        "UNFINISHED_SECONDS_MAX": "INCOMPLETE_INPUT_SECONDS_MAX",
+        "WAITING_BYTES_MAX": "QUEUED_RESPONSE_BYTES_MAX",
+    },
+    "protocols.http2.keepalive": {
+        "Lifetime": "ConnectionLifetime",
+        "STRIKES_MAX": "PING_STRIKES_MAX",
+        "Verdict": "KeepaliveAction",
+    },
     "protocols.log_limit": {"Complaints": "LogLimiter"},
+    "protocols.port": {
+        "SNIFF_SECONDS": "PROTOCOL_DETECTION_SECONDS",
+        "UNREAD_BYTES_MAX": "UNREAD_RESPONSE_BYTES_MAX",
+    },
     "protocols.timeouts": {"Rounds": "TimeoutScheduler"},
+    "protocols.tls": {"VERSIONS": "TLS_VERSIONS_BY_NAME", "refusal": "describe_tls_failure"},
+    "protocols.tls.contexts": {"VERSIONS": "TLS_VERSIONS_BY_NAME", "refusal": "describe_tls_failure"},
+    "protocols.tls.handshakes": {"PromptTLS": "UnbufferedTLSTransport"},
     "protocols.yielding": {"GivingWay": "CPUYielder", "keep_on": "never_yield"},
     "server.alarms": {"Alarming": "AlarmController"},
     "server.apply_loop": {"Applying": "ApplyLoop"},
@@ -196,12 +223,38 @@ RENAMES_BY_MODULE = {
     "startup.applier_plugins": {"Links": "ApplierPlugins"},
     "startup.initial_cluster": {"Entrance": "JoinInfo", "found": "compute_bootstrap_join_info"},
     "startup.wal_selection": {"Log": "SelectedWAL"},
-    "testing.backend": {"BUCKET": "TEST_BUCKET_NAME"},
-    "testing.network": {"Faults": "LinkFaults", "Hold": "HeldPacketQueue"},
-    "testing.simulation.calls": {"Road": "NetworkConditions"},
+    "testing.applier": {"MEMBERS_OWN": "INTERNAL_REQUEST_KINDS"},
+    "testing.backend": {"BUCKET": "TEST_BUCKET_NAME", "Pairs": "KeyValuePairs"},
+    "testing.channel": {
+        "FLOOD_BYTES": "BACKPRESSURE_FLOOD_BYTES",
+        "LARGE_BYTES": "LARGE_MESSAGE_BYTES",
+        "PATIENCE_SECONDS": "WAIT_TIMEOUT_SECONDS",
+        "PIECE_BYTES": "FLOOD_CHUNK_BYTES",
+        "PUT": "PUT_PATH",
+        "RANGE": "RANGE_PATH",
+        "STEP_SECONDS": "CLOCK_STEP_SECONDS",
+        "TIMEOUT_SECONDS": "RPC_TIMEOUT_SECONDS",
+        "WATCH": "WATCH_PATH",
+    },
+    "testing.checks.leases": {"Renewal": "LeaseRenewal"},
+    "testing.cluster": {"APPLICATION": "CLIENT_SIDE_NAME"},
+    "testing.network": {"End": "MemberNetworkCallbacks", "Faults": "LinkFaults", "Hold": "HeldPacketQueue"},
+    "testing.peertransport": {
+        "CLUSTER": "CLUSTER_ID",
+        "FLOOD": "FLOOD_MESSAGE_COUNT",
+        "FLOOD_BYTES": "FLOOD_MESSAGE_BYTES",
+        "PATIENCE_SECONDS": "WAIT_TIMEOUT_SECONDS",
+    },
+    "testing.simulation.caller": {"Outcome": "CallOutcome"},
+    "testing.simulation.calls": {
+        "Line": "OneWayRPCChannel",
+        "MemberCall": "ServerSideCall",
+        "Road": "NetworkConditions",
+    },
     "testing.simulation.machine": {"Pace": "DiskLatency"},
     "testing.simulation.process": {"Life": "MemberProcess"},
     "testing.simulation.revision_history": {"Chronicle": "RevisionHistory"},
+    "testing.snapshotter": {"JOINT": "JOINT_CONF_STATE"},
     "testing.wal": {"VOTERS": "SAMPLE_CONF_STATE"},
     "util.log_events": {"tell": "log_event"},
     "util.monotonic": {"SteadyTimers": "MonotonicTimers"},
@@ -209,47 +262,70 @@ RENAMES_BY_MODULE = {
 }
 """For each current module, its old names and their replacements."""
 
-_PACKAGE_PREFIX = "twistedetcd."
-
-
-def current_module_name(module: str) -> str:
-    """Return a module's current name; both names are relative to ``twistedetcd``."""
-    package, _, last = module.rpartition(".")
-    return MOVED_MODULES.get(module) or (f"{current_module_name(package)}.{last}" if package else module)
-
-
-class MovedModuleFinder:
-    """The import hook that keeps the old paths of moved modules and names importable."""
-
-    def find_spec(
-        self, name: str, path: Sequence[str] | None, target: ModuleType | None = None
-    ) -> ModuleSpec | None:
-        """Return the spec of a moved module or of one with renamed contents, else ``None``."""
-        if not name.startswith(_PACKAGE_PREFIX):
-            return None
-        relative = name.removeprefix(_PACKAGE_PREFIX)
-        current = _PACKAGE_PREFIX + current_module_name(relative)
-        if current != name:
-            spec = find_spec(current)
-            return spec and ModuleSpec(
-                name, _MovedModuleLoader(current, str(spec.origin)), origin=spec.origin
-            )
-        spec = PathFinder.find_spec(name, path) if relative in RENAMES_BY_MODULE else None
-        if spec is not None and isinstance(spec.loader, SourceFileLoader):
-            spec.loader = _OldNameAliasLoader(name, spec.loader.path)
-        return spec
-
-
-class _MovedModuleLoader(SourceFileLoader):
-    def exec_module(self, module: ModuleType) -> None:
-        sys.modules[module.__name__] = import_module(self.name)
-
-    def get_code(self, fullname: str) -> CodeType | None:
-        return super().get_code(self.name)  # for ``python -m`` with the old name
-
-
-class _OldNameAliasLoader(SourceFileLoader):
-    def exec_module(self, module: ModuleType) -> None:
-        super().exec_module(module)
-        for old, new in RENAMES_BY_MODULE[self.name.removeprefix(_PACKAGE_PREFIX)].items():
-            setattr(module, old, getattr(module, new))
+MEMBER_RENAMES_BY_MODULE = {
+    "client.channel": {"NetworkChannel": {"end_clock": "release_clock_callback", "login": "authenticator"}},
+    "peers.native.transport": {
+        "PeerTransport": {"ready": "on_send_queue_drained", "round_trip": "on_round_trip_measured"}
+    },
+    "protocols.grpc.calls": {
+        "Call": {
+            "answered": "has_sent_headers",
+            "begun": "has_body_started",
+            "due": "expected_body_bytes",
+            "paced": "uses_backpressure",
+            "remote_closed": "is_remote_closed",
+            "unconsumed": "consumed_since_window_update",
+            "varied": "per_call_header_value",
+        }
+    },
+    "protocols.grpc.server": {
+        "Connection": {
+            "busy": "has_pending_io",
+            "expire": "check_timeouts",
+            "forget": "remove_call",
+            "has_room": "can_send_large_response",
+            "held_bytes": "transport_buffered_bytes",
+            "hold": "pause_output",
+            "in_progress": "pending_unary_call_count",
+            "lost": "connection_lost",
+            "overloaded": "is_overloaded",
+            "postpone": "postpone_read",
+            "postponed": "postponed_read_calls",
+            "release": "resume_output",
+            "streaming": "streaming_call_count",
+            "taken": "take_output",
+            "touch": "mark_output_pending",
+            "unread_bytes": "unread_response_bytes",
+        }
+    },
+    "protocols.http2.keepalive": {
+        "ConnectionLifetime": {"due_at": "next_deadline", "heard_at": "last_activity_at"},
+        "KeepaliveAction": {"KEEP": "KEEP_OPEN"},
+    },
+    "protocols.port": {"ClientPortFactory": {"undecided": "sniffing_connections"}},
+    "protocols.tls.contexts": {"ClientTLS": {"files": "context_cache"}},
+    "testing.network": {
+        "SimulatedNetwork": {
+            "carry": "send_bypassing_holds",
+            "holds": "packet_holds",
+            "look": "packet_trace_hook",
+            "lookup_seconds": "dns_delay_seconds",
+        }
+    },
+    "testing.packets": {"Packet": {"part": "chunk_number"}},
+    "testing.simulation.calls": {
+        "ClientCall": {
+            "arrived": "deliver_message",
+            "give_up": "cancel",
+            "life": "process",
+            "over": "has_ended",
+        },
+        "OneWayRPCChannel": {"broken": "is_broken", "carry": "transmit_with_delay"},
+        "ServerSideCall": {"hung_up": "member_exited", "life": "process"},
+    },
+    "util.call_heap": {
+        "TimedCall": {"over": "error_type_once_inactive"},
+        "Timers": {"forget": "record_stale_heap_entry", "next_time": "next_deadline"},
+    },
+}
+"""For each class of a current module, the old names of its attributes and methods, and their replacements."""

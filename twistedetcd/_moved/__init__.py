@@ -1,0 +1,76 @@
+"""
+Keeps the modules, names and parameters of earlier releases working after they have moved.
+
+An import hook adds the aliases when it loads a module, so the module's source does not mention them.
+
+- ``tables`` lists what was only renamed.  An alias of a module, class or function is the same object.
+- ``adapters`` restores what needs code: changed parameters, and removed classes and methods.
+- ``members`` implements the aliases of attributes, methods and parameters.
+"""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Sequence
+from importlib import import_module
+from importlib.machinery import ModuleSpec, PathFinder, SourceFileLoader
+from importlib.util import find_spec
+from types import CodeType, ModuleType
+
+from twistedetcd._moved.adapters import ADAPTERS_BY_MODULE
+from twistedetcd._moved.members import alias_members
+from twistedetcd._moved.tables import MEMBER_RENAMES_BY_MODULE, MOVED_MODULES, RENAMES_BY_MODULE
+
+_PACKAGE_PREFIX = "twistedetcd."
+_MODULES_WITH_ALIASES = {*RENAMES_BY_MODULE, *MEMBER_RENAMES_BY_MODULE, *ADAPTERS_BY_MODULE}
+
+
+def current_module_name(module: str) -> str:
+    """Return a module's current name; both names are relative to ``twistedetcd``."""
+    package, _, last = module.rpartition(".")
+    return MOVED_MODULES.get(module) or (f"{current_module_name(package)}.{last}" if package else module)
+
+
+class MovedModuleFinder:
+    """The import hook that keeps the old paths of moved modules and names importable."""
+
+    def find_spec(
+        self, name: str, path: Sequence[str] | None, target: ModuleType | None = None
+    ) -> ModuleSpec | None:
+        """Return the spec of a moved module or of one with renamed contents, else ``None``."""
+        if not name.startswith(_PACKAGE_PREFIX):
+            return None
+        relative = name.removeprefix(_PACKAGE_PREFIX)
+        current = _PACKAGE_PREFIX + current_module_name(relative)
+        if current != name:
+            spec = find_spec(current)
+            return spec and ModuleSpec(
+                name, _MovedModuleLoader(current, str(spec.origin)), origin=spec.origin
+            )
+        spec = PathFinder.find_spec(name, path) if relative in _MODULES_WITH_ALIASES else None
+        if spec is not None and isinstance(spec.loader, SourceFileLoader):
+            spec.loader = _OldNameAliasLoader(name, spec.loader.path)
+        return spec
+
+
+class _MovedModuleLoader(SourceFileLoader):
+    def exec_module(self, module: ModuleType) -> None:
+        sys.modules[module.__name__] = import_module(self.name)
+
+    def get_code(self, fullname: str) -> CodeType | None:
+        return super().get_code(self.name)  # for ``python -m`` with the old name
+
+
+class _OldNameAliasLoader(SourceFileLoader):
+    def exec_module(self, module: ModuleType) -> None:
+        super().exec_module(module)
+        relative = self.name.removeprefix(_PACKAGE_PREFIX)
+        current_names = set(vars(module))
+        for old, new in RENAMES_BY_MODULE.get(relative, {}).items():
+            setattr(module, old, getattr(module, new))
+        for class_name, renames in MEMBER_RENAMES_BY_MODULE.get(relative, {}).items():
+            alias_members(getattr(module, class_name), renames)
+        if relative in ADAPTERS_BY_MODULE:
+            ADAPTERS_BY_MODULE[relative](module)
+        if hasattr(module, "__all__"):  # so that ``import *`` still provides the old names
+            module.__all__.extend(sorted(vars(module).keys() - current_names))
