@@ -8,6 +8,8 @@ All implementations of an interface must pass the same tests.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from math import inf
 from typing import TYPE_CHECKING, Any, NamedTuple, TypeAlias, TypeVar
 
 from zope.interface import Attribute, Interface
@@ -26,12 +28,10 @@ if TYPE_CHECKING:
     from twistedetcd.client.watch import Watch
     from twistedetcd.config import Config
     from twistedetcd.mvcc import events, watch_index
-    from twistedetcd.mvcc.hash import KeyValueHash
     from twistedetcd.pb.kv_pb2 import KeyValue
     from twistedetcd.pb.rpc_pb2 import Compare, RangeResponse, RequestOp, TxnResponse
     from twistedetcd.protocols.grpc.calls import Method
     from twistedetcd.raft.types import ConfState, Entry, HardState, Message, Snapshot
-    from twistedetcd.wal.opening import LogOptions
     from twistedetcd.wire import SnapshotRecord
 
 __all__ = [
@@ -74,6 +74,8 @@ __all__ = [
     "IWatchReceiver",
     "IWatchable",
     "IWriteView",
+    "KeyValueHash",
+    "LogOptions",
     "PeerStatistics",
     "PluginOption",
     "Recovered",
@@ -456,6 +458,28 @@ class IBoundedWAL(IWAL):
         Args:
             applied_index: The last index committed to the backend.  Most entries up to it may be omitted.
         """
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class LogOptions:
+    """WAL settings, which may change between restarts."""
+
+    run_in_worker: RunInThread
+    """Runs segment preallocation and deletion in a worker thread."""
+    run_sync: RunInThread | None = None
+    """Runs each write and fsync in a thread; ``None`` uses the calling thread."""
+    disk_busy: Callable[[], bool] = lambda: True
+    """Returns whether other writes would delay an fsync.  If not, ``run_sync`` is bypassed."""
+    busy_until: float = -inf
+    """The time, on the ``seconds`` clock, until which the disk is assumed to be slow."""
+    segment_bytes: int = 16_000_000
+    """The rotation size: a quarter of etcd's, because startup reads and rewrites the last segment."""
+    applied_bytes: int = 16 * 1024 * 1024
+    """Bytes of already applied entries that replay keeps in memory for lagging followers."""
+    unsafe_no_sync: bool = False
+    """Skip fsync while running.  A power failure may then lose saved entries."""
+    seconds: Callable[[], float] = lambda: 0.0
+    """The clock that measures disk latency; called in the writing thread."""
 
 
 class IWALFactory(Interface):
@@ -871,6 +895,19 @@ class IWriteView(ITransaction):
 
     def delete_many(keys: Sequence[bytes]) -> int:
         """`delete` each key in order, and return how many existed.  Pass no more than one slice of work."""
+
+
+class KeyValueHash(NamedTuple):
+    """A hash, and the revisions that it covers."""
+
+    hash: int
+    compact_revision: int
+    revision: int
+
+    @property
+    def hash_of_older_releases(self) -> int:
+        """The hash that releases up to 0.2.0 compute for the same records."""
+        return self.hash
 
 
 class IKV(IReadView):

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from twisted.trial.unittest import SynchronousTestCase
 
+from twistedetcd.auth.caller import NAME_BYTES_MAX, Caller
 from twistedetcd.auth.permissions import Access
-from twistedetcd.auth.store import ANONYMOUS, NAME_BYTES_MAX, AuthStore, Caller
+from twistedetcd.auth.store import ANONYMOUS, AuthStore
 from twistedetcd.backends.memory import MemoryBackend
 from twistedetcd.errors import (
     AuthOldRevisionError,

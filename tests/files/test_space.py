@@ -9,15 +9,14 @@ from twisted.trial.unittest import SynchronousTestCase
 from twistedetcd.errors import MemberError
 from twistedetcd.files.local import LocalFiles
 from twistedetcd.files.space import WAL_RESERVE_BYTES, require_free_space
-from twistedetcd.interfaces import IFiles
+from twistedetcd.interfaces import IFiles, LogOptions
 from twistedetcd.testing.simulated_files import SimulatedFiles
-from twistedetcd.wal.segments import SEGMENT_BYTES
 
 
 class FreeSpaceTests(SynchronousTestCase):
     def test_free_space_check_reserves_two_wal_segments_beyond_the_requested_size(self):
         """The error names the directory, the need, the free space and the remedy."""
-        self.assertEqual(WAL_RESERVE_BYTES, 2 * SEGMENT_BYTES)
+        self.assertEqual(WAL_RESERVE_BYTES, 2 * LogOptions(run_in_worker=None).segment_bytes)
         files = SimulatedFiles(Random(1), WAL_RESERVE_BYTES + 100)
         require_free_space(files, "/data", 100, "copy")
         error = self.assertRaises(MemberError, require_free_space, files, "/data", 101, "copy")

@@ -41,7 +41,7 @@ def _adapt_keepalive(module: Any) -> None:
 
 def _adapt_turn(module: Any) -> None:
     class Reader(Protocol):
-        """The former type of the connections that `Turn` is given.  It no longer polls them."""
+        """The former type of the connections that ``Turn`` is given.  It no longer polls them."""
 
         def look(self) -> None:
             """Read what has arrived, without waiting."""

@@ -15,7 +15,7 @@ from typing import Any, NamedTuple
 from google.protobuf.message import DecodeError, Message
 
 from twistedetcd.apply import etcd_entries, irregular
-from twistedetcd.auth.store import Caller, check_name_length
+from twistedetcd.auth.caller import Caller, check_name_length
 from twistedetcd.pb import etcdserver_pb2
 from twistedetcd.pb.raft_internal_pb2 import InternalRaftRequest, RequestHeader
 from twistedetcd.pb.rpc_pb2 import PutRequest, TxnRequest

@@ -1,5 +1,6 @@
 """
-Replicated auth state: users and roles (``store``), key ranges (``permissions``) and tokens (``sessions``).
+Replicated auth state: users and roles (``store``), key ranges (``permissions``), tokens (``sessions``) and
+the identity of a request (``caller``).
 
 Callers are authenticated earlier, in `twistedetcd.api.security.identity`.  A permission check depends only on
 the entries applied before it, so every member reaches the same result.  The order of checks matters, because

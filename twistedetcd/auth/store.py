@@ -3,17 +3,17 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from typing import NamedTuple
 
 from google.protobuf.message import DecodeError
 
+from twistedetcd.auth.caller import Caller as Caller
+from twistedetcd.auth.caller import check_name_length
 from twistedetcd.auth.permissions import Access, KeyPermissions, merge_permissions
 from twistedetcd.auth.sessions import TokenSessions
 from twistedetcd.errors import (
     AuthOldRevisionError,
     BackendError,
     InvalidAuthManagementError,
-    NameTooLongError,
     PermissionDeniedError,
     PermissionNotGrantedError,
     RoleAlreadyExistError,
@@ -34,22 +34,7 @@ from twistedetcd.util.intervals import Intervals
 ROOT = "root"
 """The name of the superuser role, and of the user that must exist before authentication is enabled."""
 INITIAL_AUTH_REVISION = 1  # before the first change
-NAME_BYTES_MAX = 500
-"""Maximum length of a user or role name: the key length that `twistedetcd.interfaces.IBackend` guarantees."""
 _UNBOUNDED_RANGE_END = b"\0"
-
-
-class Caller(NamedTuple):
-    """
-    The authenticated identity of a request.
-
-    Attributes:
-        name: The user name; empty for an anonymous request.
-        revision: The auth revision at which the user was authenticated; 0 for an anonymous request.
-    """
-
-    name: str
-    revision: int
 
 
 ANONYMOUS = Caller("", 0)
@@ -172,7 +157,7 @@ class AuthStore:
         Raises:
             UserEmptyError: The name is empty.
             UserAlreadyExistError: The name is taken.
-            NameTooLongError: The name exceeds `NAME_BYTES_MAX`.
+            NameTooLongError: The name exceeds `twistedetcd.auth.caller.NAME_BYTES_MAX`.
         """
         if not name:
             raise UserEmptyError
@@ -276,7 +261,7 @@ class AuthStore:
         Raises:
             RoleEmptyError: The name is empty.
             RoleAlreadyExistError: The name is taken.
-            NameTooLongError: The name exceeds `NAME_BYTES_MAX`.
+            NameTooLongError: The name exceeds `twistedetcd.auth.caller.NAME_BYTES_MAX`.
         """
         if not name:
             raise RoleEmptyError
@@ -437,12 +422,6 @@ class AuthStore:
     def has_role(self, name: str, role: str) -> bool:
         """Return whether the user exists and has the role."""
         return name in self._users_by_name and role in self._users_by_name[name].roles
-
-
-def check_name_length(name: str) -> None:
-    """Raise `NameTooLongError` if a user or role name exceeds `NAME_BYTES_MAX`."""
-    if len(name.encode()) > NAME_BYTES_MAX:
-        raise NameTooLongError
 
 
 def _copy_user_with_roles(user: User, roles: list[str]) -> User:

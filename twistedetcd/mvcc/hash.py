@@ -10,8 +10,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from functools import partial
 from itertools import islice
-from typing import NamedTuple
 
+from twistedetcd.interfaces import KeyValueHash as KeyValueHash
 from twistedetcd.interfaces import Work
 from twistedetcd.mvcc import revision as revisions
 from twistedetcd.mvcc.index import KeyIndex
@@ -20,19 +20,6 @@ from twistedetcd.pb.kv_pb2 import KeyValue
 from twistedetcd.schema import AUTH_REVISION, FIRST_AUTH_REVISION, KEY, META, SNAPSHOT_BUCKETS
 from twistedetcd.util.checksum import crc32c
 from twistedetcd.util.work import SLICE_BYTES, SLICE_KEYS
-
-
-class KeyValueHash(NamedTuple):
-    """A hash, and the revisions that it covers."""
-
-    hash: int
-    compact_revision: int
-    revision: int
-
-    @property
-    def hash_of_older_releases(self) -> int:
-        """The hash that releases up to 0.2.0 compute for the same records."""
-        return self.hash
 
 
 class _HashWithOlderReleaseVariant(KeyValueHash):

@@ -3,21 +3,19 @@
 from __future__ import annotations
 
 import os.path
-from collections.abc import Callable, Sequence
-from dataclasses import dataclass
-from math import inf
+from collections.abc import Sequence
 from typing import NamedTuple
 
 from twisted.logger import Logger
 
 from twistedetcd.errors import WALError
 from twistedetcd.files.directories import make_directory
-from twistedetcd.interfaces import IFile, IFiles, Recovered, RunInThread
+from twistedetcd.interfaces import IFile, IFiles, Recovered
+from twistedetcd.interfaces import LogOptions as LogOptions
 from twistedetcd.wal.reading import WALReader
 from twistedetcd.wal.record import SNAPSHOT, encode_segment_header
 from twistedetcd.wal.scanner import READ_WINDOW_BYTES
 from twistedetcd.wal.segments import (
-    SEGMENT_BYTES,
     SegmentName,
     list_segments,
     lock_segment,
@@ -28,28 +26,6 @@ from twistedetcd.wal.segments import (
 from twistedetcd.wire import SnapshotRecord, encode_snapshot_record
 
 _log = Logger()
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class LogOptions:
-    """WAL settings, which may change between restarts."""
-
-    run_in_worker: RunInThread
-    """Runs segment preallocation and deletion in a worker thread."""
-    run_sync: RunInThread | None = None
-    """Runs each write and fsync in a thread; ``None`` uses the calling thread."""
-    disk_busy: Callable[[], bool] = lambda: True
-    """Returns whether other writes would delay an fsync.  If not, ``run_sync`` is bypassed."""
-    busy_until: float = -inf
-    """The time, on the ``seconds`` clock, until which the disk is assumed to be slow."""
-    segment_bytes: int = SEGMENT_BYTES
-    """The size at which a segment is rotated."""
-    applied_bytes: int = 16 * 1024 * 1024
-    """Bytes of already applied entries that replay keeps in memory for lagging followers."""
-    unsafe_no_sync: bool = False
-    """Skip fsync while running.  A power failure may then lose saved entries."""
-    seconds: Callable[[], float] = lambda: 0.0
-    """The clock that measures disk latency; called in the writing thread."""
 
 
 class Segment(NamedTuple):

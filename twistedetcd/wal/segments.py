@@ -20,9 +20,6 @@ from twisted.python.failure import Failure
 from twistedetcd.errors import WALClosedError, WALError, WALSnapshotError
 from twistedetcd.interfaces import IFile, IFiles, RunInThread
 
-SEGMENT_BYTES: Final = 16_000_000
-"""The rotation size: a quarter of etcd's, because startup reads and rewrites the last segment."""
-
 PREALLOCATION_STEP_BYTES: Final = 1 << 20
 """Bytes preallocated per fsync, which bounds the delay to fsyncs of the active segment."""
 _ZERO_FILL_CHUNK = bytes(1 << 20)

@@ -14,8 +14,8 @@ from urllib.error import HTTPError
 
 from prometheus_client.parser import text_string_to_metric_families
 
+from twistedetcd.auth.caller import check_name_length
 from twistedetcd.auth.permissions import STABLE_SORT_MAX, may_sort_differently_in_go
-from twistedetcd.auth.store import check_name_length
 from twistedetcd.cli.addresses import normalize_endpoint
 from twistedetcd.cli.commands import Command
 from twistedetcd.cli.ctl.endpoints import call_rpc_on_endpoint, http_get

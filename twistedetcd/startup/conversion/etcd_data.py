@@ -16,7 +16,7 @@ from twistedetcd.apply.request import (
     check_auth_name_limits,
     decode,
 )
-from twistedetcd.auth.store import NAME_BYTES_MAX, check_name_length
+from twistedetcd.auth.caller import NAME_BYTES_MAX, check_name_length
 from twistedetcd.cluster.roster import MemberRegistry
 from twistedetcd.cluster.version import (
     NEWEST_SERVER_VERSION,
