@@ -157,6 +157,21 @@ class SaveTests(WALTestCase):
         self.crash()
         self.assertEqual(HardState(1, 3, 0), self.read().hard_state)
 
+    def test_vote_in_an_already_saved_term_is_durable_after_save(self) -> None:
+        wal = self.create()
+        self.save(wal, state=HardState(term=2))
+        self.save(wal, state=HardState(term=2, vote=3))
+        self.crash()
+        self.assertEqual(HardState(term=2, vote=3), self.read().hard_state)
+
+    def test_replay_makes_a_wal_directory_durable_that_was_never_synced(self) -> None:
+        wal = self.create(dataclasses.replace(OPTIONS, unsafe_no_sync=True))
+        self.save(wal, entry(1))
+        wal.close()
+        self.read()
+        self.crash()
+        self.assertEqual([entry(1)], self.read().entries)
+
     def test_gap_in_entry_indexes_is_corruption(self) -> None:
         wal = self.create()
         self.save(wal, entry(1), entry(3))
@@ -403,6 +418,48 @@ class SnapshotTests(WALTestCase):
         self.save(wal, entry(501, size=5000), state=HardState(2, 0, 501))
         wal.close()
         self.assertTrue(self.segments()[1].endswith("01f6.wal"), self.segments())
+
+    def test_leader_snapshot_is_found_after_a_rotation_with_or_without_a_restart(self) -> None:
+        for restart in (False, True):
+            self.use_disk(SimulatedFiles(Random(1)))
+            wal = self.create()
+            self.successResultOf(wal.save_snapshot(100, 1, VOTERS, HardState(term=1, commit=100)))
+            if restart:
+                wal.close()
+                wal, _ = self.reopen(100, 1)
+            self.successResultOf(wal.cut())
+            wal.close()
+            _, recovered = self.reopen(100, 1)
+            self.assertEqual(100, recovered.snapshots[-1].index)
+
+    def test_replay_that_starts_at_a_later_segment_has_the_hard_state(self) -> None:
+        state = HardState(term=1, vote=3, commit=2)
+        wal = self.create()
+        self.save(wal, entry(1), entry(2), state=state)
+        self.successResultOf(wal.cut_for_snapshot())
+        self.successResultOf(wal.save_snapshot(2, 1, VOTERS))
+        wal.close()
+        _, recovered = self.reopen(2, 1)
+        self.assertEqual(state, recovered.hard_state)
+
+    def test_replay_skips_consecutive_entries_up_to_the_snapshot(self) -> None:
+        """The decoder's fast path for consecutive entries starts at index 16,384."""
+        entries = [entry(index) for index in range(20_001, 20_011)]
+        wal = self.create()
+        self.save(wal, *entries, state=HardState(term=1, commit=20_010))
+        self.successResultOf(wal.save_snapshot(20_005, 1, VOTERS))
+        wal.close()
+        _, recovered = self.reopen(20_005, 1)
+        self.assertEqual(entries[5:], recovered.entries)
+
+    def test_entries_overwritten_from_the_snapshot_index_do_not_reappear(self) -> None:
+        wal = self.create()
+        self.save(wal, *(entry(index) for index in range(1, 6)), state=HardState(term=1))
+        self.save(wal, entry(3, term=2), state=HardState(term=2, commit=3))
+        self.successResultOf(wal.save_snapshot(3, 2, VOTERS))
+        wal.close()
+        _, recovered = self.reopen(3, 2)
+        self.assertEqual([], recovered.entries)
 
     def test_unusable_snapshot_error_states_the_reason(self) -> None:
         wal = self.create()

@@ -41,6 +41,7 @@ def on_entries_applied(raft: Raft, entries: Sequence[Entry]) -> None:
 
 
 def _advance_applied_index(raft: Raft, index: int, acknowledged_through: int = 0) -> None:
+    # A snapshot can overtake entries that are still being applied; their acknowledgement then comes late.
     raft.log.applied_to(max(index, raft.log.applied), acknowledged_through)
     should_auto_leave = raft.tracker.configuration.auto_leave and raft.role is Role.LEADER
     if should_auto_leave and raft.log.applied >= raft.pending_conf_index:

@@ -93,6 +93,8 @@ def on_vote_request(raft: Raft, message: Message) -> None:
     Membership is not checked, and learners vote too: a member that has not yet learned of its promotion must
     not block an election.
     """
+    # One vote per term keeps a term from having two leaders; it is repeated in case the response was lost.  A
+    # term whose leader is known has been decided, so its other candidates are rejected.
     vote_available = raft.vote == message.sender or (raft.vote == NO_MEMBER and raft.lead == NO_MEMBER)
     can_vote = vote_available or (message.type is MessageType.PRE_VOTE and message.term > raft.term)
     granted = can_vote and raft.log.is_up_to_date(message.log_term, message.index)
@@ -101,8 +103,12 @@ def on_vote_request(raft: Raft, message: Message) -> None:
     if not granted:
         raft.send(Message(response_type, to=message.sender, term=raft.term, reject=True))
         return
+    # The request's term, because a pre-vote does not raise this member's: the pre-candidate would discard a
+    # grant with an older term.
     raft.send(Message(response_type, to=message.sender, term=message.term))
     if message.type is MessageType.VOTE:
+        # Give the candidate time to win, instead of deposing it with another election.  A pre-vote promises
+        # nothing, so it changes neither the timer nor the vote.
         raft.election_elapsed = 0
         raft.vote = message.sender
 

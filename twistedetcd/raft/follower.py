@@ -29,6 +29,8 @@ def handle_leader_message(raft: Raft, message: Message) -> None:
 
 def _handle_append(raft: Raft, message: Message) -> None:
     log = raft.log
+    # The entry at that index may be compacted, and so could not be compared.  Committed entries match the log
+    # of every later leader, which can therefore continue from the commit index.
     if message.index < log.committed:
         raft.queue_append_response(message.sender, log.committed)
         return
@@ -47,7 +49,11 @@ def _handle_append(raft: Raft, message: Message) -> None:
             log_term=message.log_term,
             sender=message.sender,
         )
-    # The hint skips what cannot match: everything here with a term above the leader's at that place.
+    # The hint skips what cannot match: every entry with a term above the leader's at the rejected index.
+    # Below, a probe at index 5 with term 2 gets the hint 2, which saves two round trips.
+    #   index     1 2 3 4 5 6
+    #   leader    1 1 2 2 2 4
+    #   follower  1 1 3 3 3
     hint, hint_term = log.find_conflict_by_term(min(message.index, log.last_index()), message.log_term)
     raft.send(
         Message(
@@ -75,6 +81,8 @@ def _handle_snapshot(raft: Raft, message: Message) -> None:
             index=snapshot.index,
             term=snapshot.term,
         )
+    # If the log was kept, only its committed part is known to match.  Acknowledging the rest would let the
+    # leader count another leader's entries towards a quorum for its own.
     index = raft.log.last_index() if restored else raft.log.committed
     raft.queue_append_response(message.sender, index)
 
@@ -145,6 +153,8 @@ def on_timeout_now(raft: Raft, message: Message) -> None:
 def forget_leader(raft: Raft, message: Message) -> None:
     """Forget the current leader, keeping the term, vote and election timer."""
     if raft.config.lease_based_reads:
+        # The leader serves reads on the promise that this member refuses votes for an election timeout.
+        # Forgetting the leader would break that promise, and allow stale reads.
         if raft.trace:
             raft.trace("ERROR", "ignoring MsgForgetLeader due to ReadOnlyLeaseBased")
     elif raft.lead != NO_MEMBER:

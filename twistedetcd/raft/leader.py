@@ -100,6 +100,8 @@ def _check_accepts_proposals(raft: Raft) -> None:
     if raft.id not in raft.tracker.members:
         raise ProposalDroppedError  # Removed; it leads only until another member is elected.
     if raft.lead_transferee != NO_MEMBER:
+        # The log must stop growing.  A target that lacks the last entry can lose the election, after its new
+        # term has already deposed this leader.
         if raft.trace:
             text = "{id:x} [term {term}] transfer leadership to {to:x} is in progress; dropping proposal"
             raft.trace("DEBUG", text, id=raft.id, term=raft.term, to=raft.lead_transferee)
@@ -116,6 +118,8 @@ def _conf_change_rejection_reason(raft: Raft, change: ConfChangeV2, pending: int
     """Return why a configuration change must be replaced by a no-op entry, or an empty string."""
     joint = bool(raft.tracker.configuration.voters_outgoing)
     leaving, applied = not change.changes, raft.log.applied
+    # One change at a time.  Majorities overlap only between configurations that differ by one voter: with
+    # both {1,2,3} + 4 and + 5 in flight, {1,2} and {3,4,5} could each elect a leader.
     if pending > applied:
         return f"possible unapplied conf change at index {pending} (applied to {applied})"
     if joint and not leaving:
@@ -148,6 +152,9 @@ def on_append_response(raft: Raft, message: Message, progress: Progress) -> None
         return
     index, sender = message.index, message.sender
     probing = progress.state is ProgressState.PROBE
+    # A response that only repeats `match` still ends a probe.  A follower that was reported unreachable while
+    # it had the whole log can acknowledge nothing higher, so it would be probed after every heartbeat until
+    # the next write.
     if not progress.maybe_advance_match(index) and not (probing and progress.match == index):
         return
     if probing:
@@ -155,13 +162,17 @@ def on_append_response(raft: Raft, message: Message, progress: Progress) -> None
     elif progress.state is ProgressState.REPLICATE:
         progress.inflights.free_through_index(index)
     elif progress.match + 1 >= raft.log.first_index():
-        # With or without the snapshot, the member's log now reaches this one.
+        # With or without the snapshot, the member's log now reaches this one.  `pending_snapshot` is not the
+        # bound: a member that caught up to a lower index can continue from the log as well.
         if raft.trace:
             text = (
                 "{id:x} recovered from needing snapshot, resumed sending replication messages to {sender:x} "
                 "[{progress}]"
             )
             raft.trace("DEBUG", text, id=raft.id, sender=sender, progress=str(progress))
+        # PROBE is only passed through, as in etcd; the second transition is the one that matters.  This
+        # response has shown where the logs match.  Left in PROBE, the member would get one append at a time,
+        # starting after `pending_snapshot`, which it may never have received.
         progress.become_probe()
         progress.become_replicate()
     if index > raft.log.committed and maybe_commit(raft):
@@ -170,6 +181,7 @@ def on_append_response(raft: Raft, message: Message, progress: Progress) -> None
         send_append(raft, sender, progress)
     if sender == raft.id:
         return
+    # One response can free the window for many appends; sending only one would leave it mostly unused.
     while send_append(raft, sender, progress, send_if_empty=False):
         pass
     if sender == raft.lead_transferee and progress.match == raft.log.last_index():
@@ -193,7 +205,12 @@ def _on_append_rejected(raft: Raft, message: Message, progress: Progress) -> Non
         )
     probe = message.reject_hint
     if message.log_term > 0:
-        # Skip what cannot match on this side too: at most one probe for each term of this log.
+        # Skip what cannot match on this side too, so that a long divergent tail costs one round trip per
+        # term, not per entry.  Below, the hint is index 5 with term 2.  The follower's earlier terms are at
+        # most 2, so no entry of term 4 can match, and the next probe is at index 2.
+        #   index     1 2 3 4 5 6
+        #   leader    1 1 4 4 4 4
+        #   follower  1 1 2 2 2
         probe, _ = raft.log.find_conflict_by_term(message.reject_hint, message.log_term)
     if not progress.maybe_decrease_next(message.index, probe):
         return
@@ -208,7 +225,10 @@ def _on_append_rejected(raft: Raft, message: Message, progress: Progress) -> Non
 def on_heartbeat_response(raft: Raft, message: Message, progress: Progress) -> None:
     """Handle a heartbeat response: resume replication to the member and count the reads it confirms."""
     progress.recent_active = True
+    # If the probe or a whole window of appends was lost, no append response will end the pause, and the
+    # follower would never catch up.
     progress.append_flow_paused = False
+    # A follower in PROBE that lacks nothing gets an empty append, whose response returns it to REPLICATE.
     if progress.match < raft.log.last_index() or progress.state is ProgressState.PROBE:
         send_append(raft, message.sender, progress)
     respond_to_confirmed_reads(raft, message)
@@ -219,6 +239,7 @@ def on_snapshot_status(raft: Raft, message: Message, progress: Progress) -> None
     if progress.state is not ProgressState.SNAPSHOT:
         return
     if message.reject:
+        # Before `become_probe`, which would otherwise resume after a snapshot that the follower lacks.
         progress.pending_snapshot = 0
     progress.become_probe()
     if raft.trace:
@@ -232,6 +253,7 @@ def on_snapshot_status(raft: Raft, message: Message, progress: Progress) -> None
             sender=message.sender,
             progress=str(progress),
         )
+    # Wait for a response.  After a failure, every proposal would otherwise start another snapshot transfer.
     progress.append_flow_paused = True
 
 
@@ -257,6 +279,7 @@ def check_quorum(raft: Raft, message: Message) -> None:
     own_progress = raft.tracker.members.get(raft.id)
     if own_progress is not None:
         own_progress.recent_active = True
+    # A leader that can send but not receive commits nothing, yet its heartbeats prevent an election.
     if not raft.tracker.is_quorum_active():
         if raft.trace:
             text = "{id:x} stepped down to follower since quorum is not active"
@@ -279,6 +302,7 @@ def transfer_leadership(raft: Raft, message: Message, progress: Progress) -> Non
         return
     if raft.lead_transferee != NO_MEMBER:
         if raft.lead_transferee == target:
+            # Retries must not restart the timeout, or an unreachable target would block writes indefinitely.
             if raft.trace:
                 text = (
                     "{id:x} [term {term}] transfer leadership to {to:x} is in progress, "
@@ -298,6 +322,7 @@ def transfer_leadership(raft: Raft, message: Message, progress: Progress) -> Non
     if raft.trace:
         text = "{id:x} [term {term}] starts to transfer leadership to {to:x}"
         raft.trace("INFO", text, id=raft.id, term=raft.term, to=target)
+    # The transfer is aborted when this timer expires, so give it a whole election timeout.
     raft.election_elapsed = 0
     raft.lead_transferee = target
     if progress.match == raft.log.last_index():

@@ -195,6 +195,11 @@ class RaftLog:
             self.append(entries[position:])
             break
         last = index + len(entries)
+        # Not past this message: the rest of the log may be another leader's.  Below, an append that ends at
+        # index 2 carries commit index 4, and the follower must not apply its entries of term 2.
+        #   index     1 2 3 4
+        #   leader    1 1 3 3
+        #   follower  1 1 2 2
         self.commit_to(min(commit, last))
         return last
 
@@ -242,6 +247,13 @@ class RaftLog:
 
     def maybe_commit(self, index: int, term: int) -> bool:
         """Commit up to ``index`` if its entry has ``term``; older terms commit indirectly (paper, 5.4.2)."""
+        # A majority does not protect an entry of an older term.  Below, member 1 leads term 4 and has copied
+        # entry 2 to a majority.  Member 3 can still win term 5, since its last term is higher than member
+        # 2's, and overwrite that entry.  Once entry 3 is on a majority, it cannot.
+        #   index     1 2 3
+        #   member 1  1 2 4
+        #   member 2  1 2
+        #   member 3  1 3
         if index <= self.committed or self.term_or_zero(index) != term:
             return False
         self.commit_to(index)
@@ -273,6 +285,7 @@ class RaftLog:
             raise InvariantError(f"entries[{low},{high}) were compacted before they were applied") from error
 
     def _max_appliable_index(self, allow_unstable: bool) -> int:
+        # Entries that follow a pending snapshot wait for it: they apply to its state, not to the old one.
         if self._is_applying_paused or self.unstable.snapshot is not None:
             return 0
         return self.committed if allow_unstable else min(self.committed, self.unstable.offset - 1)

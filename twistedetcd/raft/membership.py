@@ -37,6 +37,7 @@ def restore_snapshot(raft: Raft, snapshot: Snapshot) -> bool:
     Raises:
         ConfChangeError: The snapshot's configuration is invalid.
     """
+    # A delayed snapshot would lower the commit index and discard committed entries.
     if snapshot.index <= raft.log.committed:
         return False
     if raft.role is not Role.FOLLOWER:
@@ -54,6 +55,8 @@ def restore_snapshot(raft: Raft, snapshot: Snapshot) -> bool:
             )
             raft.trace("WARN", text, id=raft.id, configuration=describe(state))
         return False
+    # The log already contains the snapshot.  Restoring it would discard the later entries, which this member
+    # may have acknowledged and the leader counted towards a quorum.
     if raft.log.has_term_at_index(snapshot.index, snapshot.term):
         _trace_snapshot(raft, snapshot, "fast-forwarded commit to snapshot")
         raft.log.commit_to(snapshot.index)
@@ -80,12 +83,14 @@ def _switch_configuration(raft: Raft, configuration: ConfState, members: dict[in
         if raft.config.step_down_on_removal:
             raft.become_follower(raft.term, NO_MEMBER)
         return configuration
+    # A smaller quorum may already hold more entries, and no further response may arrive to commit them.
     if maybe_commit(raft):
         broadcast_append(raft)
     else:
         for member, progress in members.items():
             if member != raft.id:
                 send_append(raft, member, progress, send_if_empty=False)
+    # A target that is no longer a voter cannot campaign; do not drop proposals until the transfer times out.
     if raft.lead_transferee not in raft.tracker.voters():
         raft.lead_transferee = NO_MEMBER
     return configuration

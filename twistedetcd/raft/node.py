@@ -342,8 +342,11 @@ class RawNode:
             raft.messages += [build_storage_apply_message(raft, committed)] if committed else []
         else:
             self._queue_post_persist_responses(snapshot, committed)
+        # The commit index alone needs no fsync: after a crash it is learned again from a quorum.
+        reported = self._last_reported_hard_state
         must_sync = bool(entries) or (
-            new_hard_state is not None and new_hard_state[:2] != self._last_reported_hard_state[:2]
+            new_hard_state is not None
+            and (new_hard_state.term != reported.term or new_hard_state.vote != reported.vote)
         )
         ready: Ready = tuple.__new__(  # naming and checking the parts would cost as much as finding them
             Ready,
@@ -420,6 +423,7 @@ class RawNode:
         """
         raft = self._raft
         raft.messages = [message for message in raft.messages if message.type is MessageType.SNAP]
+        # This member's own vote and acknowledgements stay too: nothing would send them again.
         raft.messages_after_append = [
             message for message in raft.messages_after_append if message.to == raft.id
         ]

@@ -150,12 +150,15 @@ class Progress:
     def maybe_decrease_next(self, rejected: int, hint: int) -> bool:
         """Lower ``next`` after a rejected append; return ``False`` if the rejection is stale."""
         if self.state is ProgressState.REPLICATE:
+            # The member has since acknowledged this index, so the rejection was delayed or duplicated.
             if rejected <= self.match:
                 return False
             self.next = self.match + 1
         else:
+            # Only the latest probe counts; the rejections of earlier appends would each resend entries.
             if rejected != self.next - 1:
                 return False
+            # Never at or below `match`, even if a delayed hint says so: those entries are known to be there.
             self.next = max(min(rejected, hint + 1), self.match + 1)
             self.append_flow_paused = False
         self.sent_commit_index = min(self.sent_commit_index, self.next - 1)

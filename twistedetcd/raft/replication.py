@@ -105,6 +105,7 @@ def send_append(raft: Raft, to: int, progress: Progress, *, send_if_empty: bool 
 
 
 def _send_snapshot(raft: Raft, to: int, progress: Progress) -> bool:
+    # A snapshot is as large as the database; do not build one for a member that is probably down.
     if not progress.recent_active:
         if raft.trace:
             raft.trace("DEBUG", "ignore sending snapshot to {to:x} since it is not recently active", to=to)

@@ -90,6 +90,8 @@ def step(raft: Raft, message: Message) -> None:
 def _handle_higher_term(raft: Raft, message: Message) -> bool:
     """Adopt a message's higher term, except for pre-votes; return whether to handle the message."""
     if message.type in _VOTE_REQUEST_TYPES:
+        # While the leader is active, a candidate is a member that was partitioned or removed.  Adopting its
+        # term would depose a working leader each time that it campaigns (dissertation, 4.2.3).
         in_leader_lease = (
             raft.config.check_quorum
             and raft.lead != NO_MEMBER
@@ -124,9 +126,12 @@ def _handle_lower_term(raft: Raft, message: Message) -> bool:
     """Drop a message of an earlier term; notify a stale leader or pre-candidate if required."""
     notifies_stale_leader = raft.config.check_quorum or raft.config.pre_vote
     if notifies_stale_leader and message.type in (MessageType.HEARTBEAT, MessageType.APP):
-        # This member may have a higher term that its peers have not seen: report it to the leader.
+        # Report the higher term to the leader.  With these options this member's own campaigns do not spread
+        # it, so the member would ignore the leader, and be ignored, for as long as that leader lasts.
         raft.send(Message(MessageType.APP_RESP, to=message.sender))
     elif message.type is MessageType.PRE_VOTE:
+        # The rejection tells the sender this term.  Otherwise no leader is elected when the only member whose
+        # log is recent enough to win has the lower term.
         election.trace_vote(raft, message, "rejected {type} from")
         raft.send(Message(MessageType.PRE_VOTE_RESP, to=message.sender, term=raft.term, reject=True))
     elif message.type is MessageType.STORAGE_APPEND_RESP:
@@ -140,6 +145,8 @@ def _handle_lower_term(raft: Raft, message: Message) -> bool:
                 term=raft.term,
                 news=message.term,
             )
+        # A snapshot is committed state, valid in any term, and is acknowledged only once.  If it stayed
+        # pending, this member could neither apply entries nor campaign.
         acknowledged.on_snapshot_saved(raft, message)
     elif raft.trace:
         raft.trace(

@@ -45,6 +45,7 @@ def append_and_commit(raft: Raft, datas: Sequence[bytes], saved: HardState) -> R
     entries = [new(Entry, (term, index, data, 0)) for index, data in enumerate(datas, previous_commit + 1)]
     last = previous_commit + len(entries)
     unstable.entries, unstable.offset_in_progress = entries[:], last + 1
+    # Committed before it is saved, which is safe only because the driver saves a Ready before applying it.
     log.committed = log.applying = last
     own_progress = members[raft.id]
     own_progress.match, own_progress.next = last, last + 1

@@ -29,6 +29,8 @@ _VOTE_MESSAGE_TYPES = frozenset(
     {MessageType.VOTE, MessageType.VOTE_RESP, MessageType.PRE_VOTE, MessageType.PRE_VOTE_RESP}
 )
 _MESSAGE_TYPES_WITHOUT_TERM = frozenset({MessageType.PROP, MessageType.READ_INDEX})
+# Their receiver counts them towards a quorum.  If a crash lost the entry or vote behind one, a committed
+# write could disappear, or a term have two leaders.
 _TYPES_SENT_AFTER_PERSIST = frozenset(
     {MessageType.APP_RESP, MessageType.VOTE_RESP, MessageType.PRE_VOTE_RESP}
 )
@@ -117,6 +119,7 @@ class Raft:
     def can_campaign(self) -> bool:
         """Return whether this member may campaign: it is a voter and has no pending snapshot."""
         own_progress = self.tracker.members.get(self.id)
+        # Until a snapshot is saved and applied, the log and configuration that it brings are only in memory.
         return own_progress is not None and not own_progress.is_learner and self.log.unstable.snapshot is None
 
     def has_committed_in_term(self) -> bool:
@@ -184,6 +187,7 @@ class Raft:
 
     def reset(self, term: int) -> None:
         """Reset timers, progress and pending reads for a new role; a new term also clears the vote."""
+        # A change of role within a term keeps the vote, or this member could vote twice in that term.
         if self.term != term:
             self.term, self.vote = term, NO_MEMBER
         self.lead = self.lead_transferee = NO_MEMBER
@@ -197,6 +201,7 @@ class Raft:
             window = self.empty_inflight_window.empty_copy()
             self.tracker.members[member] = Progress(match, last + 1, window, is_learner=progress.is_learner)
         self.pending_conf_index = self.uncommitted_bytes = 0
+        # Pending reads are dropped, and their callers retry: the confirmations so far were for the old role.
         self.read_index_queue = ReadIndexQueue()
         self.deferred_reads = []
 

@@ -60,6 +60,7 @@ class Unstable:
                 self._trace("INFO", "truncate the unstable entries before index {index}", index=first)
             self.entries = self.slice(self.offset, first)
             self.entries += entries
+            # The write in flight holds the replaced entries, so the next Ready must include the new ones.
             self.offset_in_progress = min(self.offset_in_progress, first)
 
     def restore(self, snapshot: Snapshot) -> None:

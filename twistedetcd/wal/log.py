@@ -67,7 +67,8 @@ class SegmentedWAL:
         self._fsync_latency_tracker = LatencyTracker(
             BUSY_DISK_FSYNC_THRESHOLD_SECONDS, DISK_BUSY_PERIOD_SECONDS, options.busy_until
         )
-        # Slow fsyncs minus quick ones, from 0 to RECENT_SYNCS.  Unlike an average, it ignores outliers.
+        # Slow fsyncs minus quick ones, from 0 to NET_SLOW_FSYNC_COUNT_MAX.  Unlike an average, it ignores
+        # outliers.
         self._net_slow_fsync_count = 0
         self._threaded_fsync_until = -inf
         self._is_disk_busy = options.disk_busy
@@ -161,6 +162,7 @@ class SegmentedWAL:
         self._encoded_metadata = recovered.metadata
         self._hard_state = recovered.hard_state
         self._append_offset, self._running_crc = tail
+        # A leader's snapshot may lie beyond the last entry; see `save_snapshot`.
         indices = [snapshot.index for snapshot in recovered.snapshots]
         self._last_index = max(indices + [entry.index for entry in recovered.entries[-1:]])
         return recovered
@@ -177,18 +179,22 @@ class SegmentedWAL:
     def save(self, state: HardState | None, entries: Sequence[Entry]) -> Deferred[None]:
         if self._is_closed:
             return fail(self._make_closed_error())
-        state_changed = False
+        term_or_vote_changed = False
         if state is not None and state != self._hard_state:
-            state_changed = state[:2] != self._hard_state[:2]
+            # A vote can change within a term.  If a crash lost it, the member could vote a second time.
+            term_or_vote_changed = state.term != self._hard_state.term or state.vote != self._hard_state.vote
             self._hard_state, self._is_hard_state_dirty = state, True
-        if not entries and not state_changed:
+        if not entries and not term_or_vote_changed:
             return succeed(None)
         frames = b""
         if entries:
             self._last_index = entries[-1].index
             frames, self._running_crc = encode_records(self._running_crc, ENTRY, encode_entries(entries))
             self.entry_bytes += len(frames)
-        return self._write_frames(frames + self._take_hard_state_frame() if state_changed else frames)
+        if term_or_vote_changed:
+            # After the entries, so that a torn write cannot leave a commit index beyond the end of the log.
+            frames += self._take_hard_state_frame()
+        return self._write_frames(frames)
 
     def save_snapshot(
         self, index: int, term: int, conf_state: ConfState, state: HardState | None = None
@@ -196,6 +202,8 @@ class SegmentedWAL:
         if self._is_closed:
             return fail(self._make_closed_error())
         data = encode_snapshot_record(SnapshotRecord(index, term, conf_state))
+        # Name the next segment after this index.  With a lower name, replay from this snapshot would start
+        # there and miss this record, and the member could not restart.
         self._last_index = max(self._last_index, index)
         frames, self._running_crc = encode_records(self._running_crc, SNAPSHOT, (data,))
         if state is not None and state != self._hard_state:
@@ -366,6 +374,7 @@ class SegmentedWAL:
         return self._segment_preallocator.take().addCallback(self._start_new_segment)
 
     def _start_new_segment(self, file: IFile) -> Deferred[None]:
+        # Replay may start at this segment, and older ones are purged, so it repeats the hard state.
         state = [(STATE, encode_hard_state(self._hard_state))] if any(self._hard_state) else []
         header, crc = encode_segment_header(self._running_crc, self._encoded_metadata, state)
         name = SegmentName(self._locked_segments[-1].name.sequence + 1, self._last_index + 1)
@@ -380,6 +389,8 @@ class SegmentedWAL:
             self._file_system.rename(file.name, path)
             file.name = path
             if self._is_fsync_enabled:
+                # Otherwise a power failure can restore the temporary name, and the next start deletes that
+                # file with the acknowledged entries in it.
                 self._file_system.sync_directory(self._directory)
             return timing
 

@@ -163,6 +163,7 @@ def recover(
         # Older segments were synced at rotation, but may just have been copied here.
         segment.file.sync()
     files.sync_directory(directory)
+    # The directory exists, but its own name may not be durable yet; this syncs its parent.
     make_directory(files, directory)
     return recovered, tail
 
@@ -170,6 +171,7 @@ def recover(
 def _truncate_torn_tail(files: IFiles, directory: str, file: IFile, path: str, offset: int) -> str:
     """Back up a segment durably, truncate it at ``offset`` without fsync, and return the backup's path."""
     copy_path = f"{path}.broken"
+    # The backup is durable before the truncation: if this was damage after all, it is the only copy.
     files.remove(copy_path)
     copy = files.open(copy_path, create=True)
     try:

@@ -20,9 +20,8 @@ from twistedetcd.wire import (
 )
 
 _VALID_ENTRY_TYPES = frozenset(map(int, EntryType))
-_PLAUSIBLE_TERM_INCREASE_MAX = (
-    1 << 32
-)  # exceeds any real number of elections; detects a vote misread as a term
+# Exceeds any real number of elections; detects a vote misread as a term.
+_PLAUSIBLE_TERM_INCREASE_MAX = 1 << 32
 
 
 class WALReader:
@@ -117,6 +116,8 @@ class WALReader:
     def _replay_record(self, kind: int, data: bytes) -> None:
         if kind == ENTRY:
             entry, is_consecutive = self._entry_decoder.decode(data)
+            # Entries up to the snapshot must be skipped, and the first one after it must record its term, so
+            # those take the general path.
             if is_consecutive and entry.index > self._snapshot_index + 1:
                 self._append_entry(entry)
             else:
@@ -145,7 +146,12 @@ class WALReader:
         if entry.type not in _VALID_ENTRY_TYPES:
             raise ValueError(f"entry {index} has the unknown type {entry.type}")
         if index <= self._snapshot_index:
-            if self.entries:  # A new leader has overwritten everything after the snapshot.
+            # Skipped, but it still overwrites everything after it.  Below, with a snapshot at index 3, the
+            # old leader's entries 4 and 5 would otherwise reappear after the snapshot.
+            #   index          1 2 3 4 5
+            #   written first  1 1 1 1 1
+            #   written later      2
+            if self.entries:
                 self._drop_overwritten_entries(entry)
                 self._last_index = self._snapshot_index
                 del self._term_start_indexes[1:]
@@ -191,6 +197,7 @@ class WALReader:
     def _trim_applied_entries(self) -> None:
         """Drop the oldest applied entries, but keep their membership changes."""
         entries, count = self.entries, 0
+        # The last entry stays even if it is applied: it tells where the log ends, and in which term.
         while self._buffered_entry_bytes > self.applied_bytes and entries[count].index < min(
             self.applied_index + 1, self._last_index
         ):
@@ -247,8 +254,8 @@ def verify(
     """
     Replay the WAL from a snapshot without locking or modifying it, ignoring a torn tail.
 
-    Entries up to ``applied_index`` may be omitted.  Those that ``is_entry_needed`` selects are then
-    returned among its ``changes``.
+    Entries up to ``applied_index`` may be omitted.  Those that ``keep`` selects are then returned among the
+    result's ``changes``.
 
     Raises:
         WALCorruptError: A previously durable record is unreadable.

@@ -31,9 +31,8 @@ READ_WINDOW_BYTES: Final = 1 << 20
 _LENGTH_FIELD_BYTES = 8
 _RECORD_LENGTH_MASK = (1 << 56) - 1
 _CRC_MAX = (1 << 32) - 1
-_HEADER_START_PATTERN = re.compile(
-    rb"\x08[\x01-\x05]\x10"
-)  # a known record type, then the tag of the checksum
+# A known record type, then the tag of the checksum.
+_HEADER_START_PATTERN = re.compile(rb"\x08[\x01-\x05]\x10")
 _HEADER_BYTES_MAX = 24
 
 
@@ -302,6 +301,8 @@ class RecordScanner:
         self._mark_tail_torn(reason)
 
     def _mark_tail_torn(self, reason: str) -> None:
+        # A segment is synced before the next one is used, so damage in an older one is not a torn write.
+        # Truncating there would drop acknowledged entries.
         if not self._is_last_segment:
             raise self._build_framing_error(reason)
         self.has_torn_tail = True

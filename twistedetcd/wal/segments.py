@@ -90,6 +90,7 @@ def remove_segments(files: IFiles, directory: str, names: Iterable[SegmentName])
                 file.lock()
                 files.remove(path)
             except BlockingIOError:
+                # Deleting later segments would leave a gap, which no reader of this one could cross.
                 break
             finally:
                 file.close()
