@@ -1,24 +1,19 @@
 """
 `EtcdService` runs one member as a Twisted service.
 
-It supplies the reactor, threads, sockets and files, on which `twistedetcd.startup.assembly` builds the
-member.  Nothing is opened before `EtcdService.startService`, because twistd forks first.
+It decides when the member is opened, started and stopped; `twistedetcd.startup.open_member` does the
+wiring.  Nothing is opened before `EtcdService.startService`, because twistd forks first.
 """
 
 from __future__ import annotations
 
-import os
 import random
-import time
 from collections.abc import Callable, Mapping, Sequence
 from datetime import UTC, datetime
 from enum import Enum, auto
-from functools import partial
-from socket import socket
 from types import MappingProxyType
 from typing import Any
 
-from prometheus_client.registry import Collector
 from twisted.application.service import MultiService, Service
 from twisted.internet.defer import Deferred, DeferredList, succeed
 from twisted.internet.interfaces import IListeningPort, IResolver
@@ -29,59 +24,39 @@ from twisted.web.resource import IResource, Resource
 
 from twistedetcd import __version__
 from twistedetcd.api.channel import InProcessChannel
-from twistedetcd.api.http.routes import peer_site
-from twistedetcd.api.interceptors.audit import AuditFile
-from twistedetcd.api.metrics.backup import BackupMetricsCollector
-from twistedetcd.api.metrics.durations import CallLatencyInterceptor
 from twistedetcd.api.security.identity import Identity
 from twistedetcd.auth.store import ROOT
-from twistedetcd.backup.environment import BackupEnvironment
-from twistedetcd.backup.service import BackupService
-from twistedetcd.backup.targets import open_target
 from twistedetcd.client.client import EtcdClient
 from twistedetcd.client.waiting import OneShotSignal
 from twistedetcd.config import ETCD_VERSION, Config
 from twistedetcd.errors import MemberError, MemberRemovedError, StoppedError
 from twistedetcd.failures import is_system_error
-from twistedetcd.files.descriptors import DescriptorMonitor
 from twistedetcd.files.local import LocalFiles
-from twistedetcd.interfaces import ICallLink, IHTTPCarrier, IPeerTransport
+from twistedetcd.interfaces import ICallLink, IPeerTransport
 from twistedetcd.peers.choice import ClockConvertingTransport, open_transport
-from twistedetcd.peers.tcp import ETCD_COMPATIBLE_TRANSPORTS, TCPNetwork
-from twistedetcd.protocols import yielding
+from twistedetcd.peers.tcp import TCPNetwork
 from twistedetcd.protocols.grpc.calls import Method
 from twistedetcd.protocols.http1.client import HTTPClient, HTTPResponse
-from twistedetcd.server.auto.manager import AutoMembership
 from twistedetcd.server.automation import AutomaticActions
 from twistedetcd.server.member import EtcdServer
 from twistedetcd.sockets.discovery import discover, system_resolver
-from twistedetcd.sockets.listener_watch import ClosedListenerMonitor
 from twistedetcd.sockets.security import ensure_auto_tls_certificates
 from twistedetcd.startup.advertising import default_route_address, with_advertise_address
-from twistedetcd.startup.assembly import MemberAssembly
 from twistedetcd.startup.auto.network import AutoNetwork
 from twistedetcd.startup.auto.opening import open_in_auto_mode, record_damage_for_next_start
 from twistedetcd.startup.auto.waiting import AutoEnvironment
-from twistedetcd.startup.clientports import ClientPorts, connections_max
-from twistedetcd.startup.conversion.in_place import convert_from_etcd
-from twistedetcd.startup.disk import is_data_locked_error, is_first_start, log_options
-from twistedetcd.startup.freeports import allocate_free_client_ports
-from twistedetcd.startup.host import HostEnvironment
+from twistedetcd.startup.disk import is_data_locked_error, is_first_start
 from twistedetcd.startup.initial_cluster import JoinInfo
 from twistedetcd.startup.joining import first_start_needs_network, prepare_first_start
+from twistedetcd.startup.open_member import MemberOwner, OpenMember, Resources
 from twistedetcd.startup.paths import with_absolute_paths
-from twistedetcd.startup.services import ThreadPoolService, TracingService, run_in_daemon_thread
-from twistedetcd.startup.store.cleanup import remove_inactive_stores
-from twistedetcd.startup.store.replacement import ReplacementStore
-from twistedetcd.startup.store.selection import open_backend
 from twistedetcd.startup.v3_discovery import discovery_dialer, register
 from twistedetcd.util.log_events import log_event
 from twistedetcd.util.monotonic import monotonic_reactor
 
+__all__ = ["EtcdService"]
+
 DATA_LOCK_POLL_SECONDS = 0.1  # interval between attempts to lock the data directory
-MEGABYTE = 1 << 20
-_CPU_COUNT = len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
-PASSWORD_HASH_THREADS = max(1, _CPU_COUNT - 1)  # bcrypt threads; one CPU is left to the reactor
 
 
 class _ServiceState(Enum):
@@ -158,19 +133,14 @@ class EtcdService(MultiService):
                 raise ValueError(f"a key of pages must be one path segment, such as b'notes', not {name!r}")
         self._custom_http_endpoints = pages
         self._extra_client_endpoints = endpoints
-        self._member: EtcdServer | None = None
+        self._opened: OpenMember | None = None
         self._lifecycle_state = _ServiceState.STOPPED
         self._startup_deferred: Deferred[None] | None = None
         self._stop_waiters: list[Deferred[None]] = []
-        self._child_services = MultiService()
-        """Listeners, thread pools and tracing.  They outlive any children that the application adds."""
-        self._cleanup_callbacks: list[Callable[[], object]] = []
+        self._resources = Resources()
+        """Files, listeners and thread pools.  They outlive any children that the application adds."""
         self._clients_by_user: dict[str, EtcdClient] = {}
-        self._client_listeners: ClientPorts | None = None
-        self._backup_service: BackupService | None = None
-        self._auto_membership: AutoMembership | None = None
         self._promotion: Deferred[None] | None = None
-        self._port_reservation_sockets: list[socket] = []
         self._ready_signal = OneShotSignal()
         self._fatal_error: BaseException | None = None
         self.keeps_relative_paths = False
@@ -189,8 +159,8 @@ class EtcdService(MultiService):
     @property
     def member(self) -> EtcdServer:
         """The running member."""
-        assert self._member is not None, "the service is not running"
-        return self._member
+        assert self._opened is not None, "the service is not running"
+        return self._opened.assembly.member
 
     @property
     def client(self) -> EtcdClient:
@@ -204,12 +174,12 @@ class EtcdService(MultiService):
         Raises:
             StoppedError: The member is not running.
         """
-        if self._member is None:
+        if self._opened is None:
             raise StoppedError("the member is not running; start the service and wait for its ready Deferred")
         if user not in self._clients_by_user:
-            channel = InProcessChannel(
-                self._grpc_methods, self._reactor, user, self._member_without_interceptors
-            )
+            assembly = self._opened.assembly
+            member_without_interceptors = None if assembly.has_interceptors else assembly.member
+            channel = InProcessChannel(assembly.methods, self._reactor, user, member_without_interceptors)
             if self._fatal_error is not None:
                 channel.close(self._fatal_error)
             self._clients_by_user[user] = EtcdClient(channel, self._reactor)
@@ -223,7 +193,7 @@ class EtcdService(MultiService):
     @property
     def client_ports(self) -> list[IListeningPort]:
         """The listening client ports."""
-        return [] if self._client_listeners is None else list(self._client_listeners.listening_ports)
+        return [] if self._opened is None else list(self._opened.client_ports.listening_ports)
 
     def startService(self) -> None:
         """
@@ -292,9 +262,9 @@ class EtcdService(MultiService):
         member_ready.chainDeferred(quorum)
         await quorum
         await self._listen_for_clients()
-        if self._auto_membership is not None:
+        if self._opened is not None and (auto_membership := self._opened.assembly.auto_membership):
             # A learner refuses nearly every call.
-            self._promotion = self._auto_membership.promotion.when_promoted()
+            self._promotion = auto_membership.promotion.when_promoted()
             if not self._promotion.called:
                 self.on_waiting("promotion")
             try:
@@ -357,7 +327,7 @@ class EtcdService(MultiService):
         if failure is None:
             ready.fire()
             return
-        if self._member is None:
+        if self._opened is None:
             self._release_monotonic_reactor()
         if not failure.check(StoppedError):
             self._handle_fatal_error(failure)
@@ -398,106 +368,19 @@ class EtcdService(MultiService):
             raise
 
     def _open_member(self, joined: JoinInfo | None) -> Deferred[None]:
-        target = open_target(self._config.backup_to) if self._config.backup_to else None
-        convert_from_etcd(self._config)
-        self._child_services.startService()  # each child now starts when it is added
-        self._config, self._port_reservation_sockets = allocate_free_client_ports(self._config)
-        self._cleanup_callbacks += [one.close for one in self._port_reservation_sockets]
-        config, clock = self._config, self._reactor
-        connection_limit = connections_max()
-        worker = self._add_thread_pool("worker", 2)  # all of its jobs access files
-        sync = self._add_thread_pool("syncer", 1).run
-        timing_interceptors = [CallLatencyInterceptor(clock.seconds)] if config.metrics == "extensive" else []
-        interceptors: list[ICallLink] = [*timing_interceptors]
-        if config.enable_distributed_tracing:
-            tracing = TracingService(clock, config)
-            tracing.setServiceParent(self._child_services)
-            interceptors.insert(0, tracing.interceptor)
-        files = LocalFiles()
-        transport = self._open_peer_transport()
-        if self._is_auto_mode and not IHTTPCarrier.providedBy(transport):
-            raise MemberError(
-                "--initial-cluster-state=auto needs a peer transport that serves HTTP, such as auto"
-            )
-        host = HostEnvironment(
-            clock=clock,
-            wall_clock=time.time,
-            files=files,
-            open_backend=partial(
-                open_backend,
-                config.backend,
-                free_bytes_max=config.bootstrap_defrag_threshold_megabytes * MEGABYTE,
-            ),
-            build_wal_options=lambda directory, busy: log_options(
-                config, files, clock, worker.run, sync, lambda: worker.in_flight > 0 or busy(), directory
-            ),
-            create_replacement_store=partial(ReplacementStore, config.backend),
-            run_in_backend_writer=self._add_thread_pool("writer", 1).run,
-            run_in_worker=worker.run,
-            randrange=random.SystemRandom().randrange,
-            jitter=random.random,
-            transport=transport,
-            join_info=joined,
-            send_auto_request=AutoNetwork(config, clock).send if self._is_auto_mode else None,
+        owner = MemberOwner(
+            reactor=self._reactor,
+            open_transport=self._open_peer_transport,
+            call_interceptors=self._call_interceptors,
+            grpc_methods=self._custom_grpc_methods,
+            http_endpoints=self._custom_http_endpoints,
             automatic_actions=self._automatic_actions,
             on_failure=self._handle_fatal_error,
-            run_in_password_thread=self._add_thread_pool("hasher", PASSWORD_HASH_THREADS).run,
-            audit=self._open_audit_log(),
-            backups=None
-            if target is None
-            else BackupEnvironment(target=target, run_in_thread=partial(run_in_daemon_thread, clock)),
-            call_interceptors=[
-                *(partial(_return_given_interceptor, one) for one in interceptors),
-                *self._call_interceptors,
-            ],
-            yield_cpu=yielding.CPUYielder(),
         )
-        assembly = MemberAssembly(config, host, self._cleanup_callbacks)
-        remove_inactive_stores(assembly.disk.directory.store)
-        self._member = member = assembly.member
-        self._grpc_methods, self._auto_membership = assembly.methods, assembly.auto_membership
-        self._member_without_interceptors = None if assembly.has_interceptors else member
-        descriptors = DescriptorMonitor(clock)
-        descriptors.start()
-        self._cleanup_callbacks.append(descriptors.stop)
-        if IHTTPCarrier.providedBy(transport):
-            tokens = assembly.tokens if config.peer_transport in ETCD_COMPATIBLE_TRANSPORTS else None
-            transport.http = peer_site(member, clock, tokens, assembly.auto_membership)
-        collectors: list[Collector] = [*timing_interceptors]
-        self._backup_service = assembly.backups
-        if self._backup_service is not None:
-            collectors.append(BackupMetricsCollector(self._backup_service))
-        self._client_listeners = ports = ClientPorts(
-            clock,
-            config,
-            assembly,
-            connection_limit,
-            collectors,
-            self._custom_grpc_methods,
-            self._custom_http_endpoints,
-        )
-        self._client_listeners.setServiceParent(self._child_services)
-        listeners = {
-            "client": lambda: ports.listening_ports,
-            "metrics": lambda: ports.metrics,
-            "peer": lambda: getattr(transport, "listening_ports", ()),
-        }
-        listener_watch = ClosedListenerMonitor(clock, listeners, member.failed)
-        listener_watch.start()
-        self._cleanup_callbacks.append(listener_watch.stop)
+        self._opened = opened = OpenMember(self._config, owner, joined, self._resources)
+        self._config = opened.config
         self.on_waiting("quorum")
-        return assembly.start()
-
-    def _open_audit_log(self) -> AuditFile | None:
-        if not self._config.audit_log:
-            return None
-        path = self._config.audit_log
-        try:
-            log = AuditFile(path)
-        except OSError as error:
-            raise MemberError(f"--audit-log: cannot open {path}: {error.strerror}") from error
-        self._cleanup_callbacks.append(log.close)
-        return log
+        return opened.assembly.start()
 
     def _open_peer_transport(self) -> IPeerTransport:
         if self._peer_transport_factory is None:
@@ -506,11 +389,6 @@ class EtcdService(MultiService):
         if self._reactor is self._unwrapped_reactor:
             return transport
         return ClockConvertingTransport(transport, self._unwrapped_reactor.seconds, self._reactor.seconds)
-
-    def _add_thread_pool(self, name: str, threads: int) -> ThreadPoolService:
-        pool = ThreadPoolService(self._reactor, name, threads)
-        pool.setServiceParent(self._child_services)
-        return pool
 
     def _log_lifecycle_event(self, message: str, **details: str) -> None:
         """Log a lifecycle event with the fields that identify the member."""
@@ -528,9 +406,8 @@ class EtcdService(MultiService):
         )
 
     async def _listen_for_clients(self) -> None:
-        assert self._client_listeners is not None, "the member is open"
-        self._client_listeners.listen(self._port_reservation_sockets)
-        await self._client_listeners.listen_on_endpoints(self._extra_client_endpoints)
+        assert self._opened is not None, "the member is open"
+        await self._opened.listen_for_clients(self._extra_client_endpoints)
 
     def _handle_fatal_error(self, failure: Failure) -> None:
         if self._promotion is not None:
@@ -564,21 +441,18 @@ class EtcdService(MultiService):
 
     async def _stop(self) -> None:
         self._log_lifecycle_event("closing etcd server")
-        if self._member is not None:
-            self._member.clustering.peers.announce_shutdown()
+        if self._opened is not None:
+            self.member.clustering.peers.announce_shutdown()
         application_children = super().stopService()
         if (starting := self._startup_deferred) is not None:
             starting.cancel()
             await starting
         await application_children
-        if self._member is not None and self._client_listeners is not None:
+        if (opened := self._opened) is not None:
             try:
                 await self._close_clients()
-                await self._client_listeners.disownServiceParent()
-                await self._member.stop()
+                await opened.stop()
             finally:
-                if self._backup_service is not None:
-                    await self._backup_service.stopService()
                 await self._close_resources()
                 if self._ready_signal.has_fired:
                     self._ready_signal = OneShotSignal()
@@ -608,19 +482,8 @@ class EtcdService(MultiService):
         return DeferredList([client.close() for client in clients.values()])
 
     def _close_resources(self) -> Any:
-        """Close resources in reverse order of opening, then stop the child services."""
+        """Close the in-process clients, and whatever the member has opened."""
         self._close_clients()
-        self._member = self._backup_service = self._auto_membership = None
-        while self._cleanup_callbacks:
-            try:
-                self._cleanup_callbacks.pop()()
-            except (OSError, MemberError) as error:
-                self._log.warn("failed to close a resource during shutdown: {reason}", reason=str(error))
-            except Exception:
-                self._log.failure("failed to close a resource during shutdown")
-        children, self._child_services = self._child_services, MultiService()
-        return children.stopService()
-
-
-def _return_given_interceptor(interceptor: ICallLink, member: EtcdServer, identity: Identity) -> ICallLink:
-    return interceptor
+        self._opened = None
+        resources, self._resources = self._resources, Resources()
+        return resources.close()

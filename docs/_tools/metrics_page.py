@@ -79,7 +79,7 @@ def scrape() -> str:
     member.overload_rejections.counts["limit"] += 1
     member.slow_request_log.durations.record("put", True, [0.0], 0.0)
     member.clustering.membership.promotion_failures["reason"] += 1
-    member.clustering.peers.snapshot_send_stats[PEER_ID] = SnapshotStats()
+    member.snapshot_sender.stats[PEER_ID] = SnapshotStats()
     member.snapshot_transfer.snapshot_receive_stats[PEER_ID] = SnapshotStats()
     member.clustering.peers.statistics = lambda: {PEER_ID: PeerStatistics(True, 1, 1, 1, [(inf, 1)], 1, 1, 1)}
     running.wal.write_seconds = running.wal.sync_seconds = disk_latency_histogram()

@@ -235,7 +235,7 @@ class CrashScenario:
             in_thread=random.random() < 0.5,
             life=self._starts,
         )
-        identity = member.member.clustering.peers.directory_identities(0).sender
+        identity = member.member.clustering.receiver.directory_identities(0).sender
         assert self._identity in ("", identity), "the directory's identity changed after its first use"
         self._identity = identity
         return member

@@ -20,7 +20,7 @@ from tests.cli.daemon.test_notify import Manager
 from tests.interop.servers import ENVIRONMENT, READY, Server, our_server, script, wait_until
 from tests.interop.test_doc_procedures import DOCS
 from tests.service.support import config_of
-from twistedetcd.startup.assembly import request_timeout_seconds
+from twistedetcd.startup.coordination import request_timeout_seconds
 
 FLAGS = (
     "name",

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import replace
 from random import Random
+from types import SimpleNamespace
 from typing import Any
 from unittest.mock import patch
 
@@ -24,9 +25,12 @@ from twistedetcd.mvcc.hash import KeyValueHash
 from twistedetcd.pb import rpc_pb2
 from twistedetcd.peers.choice import NullPeerTransport
 from twistedetcd.raft.node import RawNode
+from twistedetcd.raft.storage import MemoryStorage
 from twistedetcd.raft.types import Entry, HardState
 from twistedetcd.server.consensus.intake import AdmissionConditions, RequestIntake
+from twistedetcd.server.consensus.log_trimmer import LogTrimmer
 from twistedetcd.server.consensus.proposals import Proposals
+from twistedetcd.server.consensus.raftnode import RaftLog
 from twistedetcd.server.consensus.readindex import ReadIndex
 from twistedetcd.server.request_latency import SlowRequestLog
 from twistedetcd.startup import disk
@@ -53,6 +57,16 @@ CONFIG = parse(
 )
 
 
+def unguarded_proposals(raft: RawNode) -> Proposals:
+    """Return the proposals of a cluster without Go etcd members."""
+    return Proposals(raft, SimpleNamespace(may_have_go_etcd=False), lambda failed: None)
+
+
+def raft_log(raft: RawNode, storage: MemoryStorage, wal: IWAL) -> RaftLog:
+    """Return the log of a bare `RaftNode`."""
+    return RaftLog(storage, wal, LogTrimmer(raft, storage, 5000))
+
+
 def idle_intake(raft: RawNode) -> RequestIntake:
     """Return an intake without limits, for tests of a bare `RaftNode`."""
     conditions = AdmissionConditions(
@@ -61,10 +75,11 @@ def idle_intake(raft: RawNode) -> RequestIntake:
         overload_rejections=None,
         is_learner=bool,
         is_overloaded=bool,
+        is_leader_lost=bool,
         deadline=float,
     )
     reads = ReadIndex(0, raft.read_index, float, SlowRequestLog(TIMEOUT_SECONDS))
-    return RequestIntake(Proposals(raft), reads, RequestEncoder(0), conditions, lambda: None)
+    return RequestIntake(unguarded_proposals(raft), reads, RequestEncoder(0), conditions, lambda: None)
 
 
 @implementer(IWAL)

@@ -80,10 +80,11 @@ class ListenerTests(ServiceCase):
         response = yield Agent(reactor, pool=pool).request(b"GET", b"http://127.0.0.1:%d/health" % port)
         body = yield readBody(response)
         self.assertEqual(b'{"health":"true","reason":""}', body)
+        listeners = etcd._opened.client_ports
         began = reactor.seconds()
         yield etcd.stopService()
         self.assertLess(reactor.seconds() - began, 1.0)
-        self.assertEqual({}, etcd._client_listeners.sites[0].protocols)
+        self.assertEqual({}, listeners.sites[0].protocols)
         yield pool.closeCachedConnections()
         yield deferLater(reactor, 0.01)
 
@@ -153,16 +154,17 @@ class ListenerTests(ServiceCase):
         etcd = EtcdService(config, reactor)
         self.services.append(etcd)
         etcd.startService()
-        while etcd._client_listeners is None:
+        while etcd._opened is None:
             yield deferLater(reactor, 0.01)
-        plain, secure = (port.getHost().port for port in etcd._client_listeners.metrics)
+        listeners = etcd._opened.client_ports
+        plain, secure = (port.getHost().port for port in listeners.metrics)
         response = yield Agent(reactor).request(b"GET", b"http://127.0.0.1:%d/health" % plain)
         body = yield readBody(response)
         self.assertEqual(
             (503, b'{"health":"false","reason":"RAFT NO LEADER"}'), (response.code, body.strip())
         )
         self.assertEqual((False, []), (etcd.ready.called, etcd.client_ports))
-        self.assertEqual([], list(etcd._client_listeners.metrics_factory.methods))
+        self.assertEqual([], list(listeners.metrics_factory.methods))
         client = HalfCloser(b"GET /metrics HTTP/1.1\r\n\r\n")
         yield connectProtocol(TCP4ClientEndpoint(reactor, "127.0.0.1", secure), client)
         received = yield client.closed
@@ -170,7 +172,7 @@ class ListenerTests(ServiceCase):
         ready = etcd.ready
         yield etcd.stopService()
         yield self.assertFailure(ready, StoppedError)
-        self.assertEqual([], etcd._client_listeners.metrics)
+        self.assertEqual([], listeners.metrics)
 
     @inlineCallbacks
     def test_stop_closes_connections_that_are_still_in_the_tls_handshake(self) -> Any:
@@ -181,11 +183,12 @@ class ListenerTests(ServiceCase):
         client = HalfCloser(b"")
         port = etcd.client_ports[0].getHost().port
         yield connectProtocol(TCP4ClientEndpoint(reactor, "127.0.0.1", port), client)
-        while not etcd._client_listeners.factory.sniffing_connections:
+        listeners = etcd._opened.client_ports
+        while not listeners.factory.sniffing_connections:
             yield deferLater(reactor, 0)
         yield etcd.stopService()
         yield client.closed
-        self.assertEqual({}, etcd._client_listeners.factory.sniffing_connections)
+        self.assertEqual({}, listeners.factory.sniffing_connections)
 
     @inlineCallbacks
     def test_stop_does_not_wait_for_an_idle_tls_client_to_close(self) -> Any:
@@ -225,7 +228,7 @@ class ListenerTests(ServiceCase):
                 clientports.resource, "getrlimit", lambda _, files_max=files_max: (files_max, files_max)
             )
             etcd = yield self.started()
-            self.assertEqual(connections_max, etcd._client_listeners.factory.connections_max)
+            self.assertEqual(connections_max, etcd._opened.client_ports.factory.connections_max)
             yield etcd.stopService()
 
     @inlineCallbacks

@@ -19,8 +19,8 @@ from twistedetcd.pb.rpc_pb2 import (
 )
 from twistedetcd.raft.types import Entry, Message, MessageType
 from twistedetcd.server.coordination.capabilities import CAPABILITIES_RPC
-from twistedetcd.server.coordination.peers import IS_ETCD_RPC_KIND, Peers
 from twistedetcd.server.corruption import ETCD_HASH_KV_RPC, HASH_KV_RPC
+from twistedetcd.server.messaging.receiver import IS_ETCD_RPC_KIND, PeerReceiver
 from twistedetcd.testing.checks import Unknown
 
 UNSAFE_TXN = txn(delete(b"a"), put(b"k"))
@@ -36,13 +36,13 @@ class EtcdMemberTests(MembershipScenario):
 
     def test_member_last_seen_running_etcd_blocks_unsafe_txns_until_it_returns_as_twistedetcd(self):
         swapped, other = self.followers
-        original = Peers.answer
+        original = PeerReceiver.answer
 
         def answer(peers, sender, kind, body):
             is_etcd = peers.member_id == swapped.member_id and kind == CAPABILITIES_RPC
             return succeed(b"etcd") if is_etcd else original(peers, sender, kind, body)
 
-        patch = self.patch(Peers, "answer", answer)
+        patch = self.patch(PeerReceiver, "answer", answer)
         self.restart(swapped)
         self.crash_and_hold(swapped)
         self.run_for(2)
@@ -74,13 +74,13 @@ class MixedClusterScenario(MembershipScenario):
 
     def setUp(self):
         self.claims = {}
-        original = Peers.answer
+        original = PeerReceiver.answer
 
         def answer(peers, sender, kind, body):
             claim = self.claims.get((sender, peers.member_id)) if kind == CAPABILITIES_RPC else None
             return original(peers, sender, kind, body) if claim is None else succeed(claim)
 
-        self.patch(Peers, "answer", answer)
+        self.patch(PeerReceiver, "answer", answer)
         super().setUp()
 
     def clustering(self, machine):
@@ -91,15 +91,15 @@ class MixedClusterScenario(MembershipScenario):
         for observer in observers:
             self.claims[observer.member_id, etcd.member_id] = b"etcd"
             self.successResultOf(
-                self.clustering(observer).peers.answer(etcd.member_id, IS_ETCD_RPC_KIND, b"")
+                self.clustering(observer).receiver.answer(etcd.member_id, IS_ETCD_RPC_KIND, b"")
             )
 
     def forward_from_etcd(self, etcd, **request):
         """Forward a request in etcd's encoding to the leader; return whether it was committed."""
         before = self.commit_index(self.leader)
         entry = Entry(0, 0, InternalRaftRequest(ID=7, **request).SerializeToString())
-        peers = self.clustering(self.leader).peers
-        peers.receive(Message(MessageType.PROP, self.leader.member_id, etcd.member_id, entries=(entry,)))
+        receiver = self.clustering(self.leader).receiver
+        receiver.receive(Message(MessageType.PROP, self.leader.member_id, etcd.member_id, entries=(entry,)))
         self.run_for(0.5)
         return self.commit_index(self.leader) > before
 
@@ -257,7 +257,7 @@ class CorrectedHashTests(MixedClusterScenario):
         leader, etcd = self.assembly(self.leader).member, self.clustering(self.followers[0]).peers
         hash_requests = [
             leader.store_hasher.hash(0),
-            *(etcd.answer(0, kind, bytes(8)) for kind in (ETCD_HASH_KV_RPC, HASH_KV_RPC)),
+            *(etcd.rpc.answer(kind, bytes(8)) for kind in (ETCD_HASH_KV_RPC, HASH_KV_RPC)),
         ]
         self.run_for(1)
         own, *responses = map(self.successResultOf, hash_requests)
@@ -265,7 +265,7 @@ class CorrectedHashTests(MixedClusterScenario):
         self.assertEqual(
             [own.hash, own.hash_of_older_releases], [HashKVResponse.FromString(one).hash for one in responses]
         )
-        etcd.rpc_handlers[HASH_KV_RPC] = etcd.rpc_handlers[ETCD_HASH_KV_RPC]
+        etcd.rpc.handlers[HASH_KV_RPC] = etcd.rpc.handlers[ETCD_HASH_KV_RPC]
         checked = Deferred.fromCoroutine(leader.corruption_checker.check())
         self.run_for(1)
         self.assertEqual((True, []), (self.successResultOf(checked), list(leader.alarms.active())))

@@ -374,7 +374,7 @@ class MemberIdentityTests(MembershipScenario):
         term, last = self.node(leader).raft.term, status.last_index
         for stranger in (0x55, 0x66):
             message = Message(MessageType.APP_RESP, leader.member_id, stranger, term, 0, last)
-            self.assembly(leader).member.clustering.peers.receive(message)
+            self.assembly(leader).member.clustering.receiver.receive(message)
         self.run_for(0.05)
         self.assertEqual(status.hard_state.commit, self.commit_index(leader))
         self.assertEqual([], outcome)

@@ -16,7 +16,7 @@ class RenewalBurstTests(MembershipScenario):
             self.send_request(pb.LeaseGrantRequest(ID=lease, TTL=100 + lease), self.leader)
         self.run_for(1.0)
         self.follower = self.followers[0]
-        self.handlers = self.assembly(self.leader).member.clustering.peers.rpc_handlers
+        self.handlers = self.assembly(self.leader).member.clustering.peers.rpc.handlers
 
     def burst(self, leases):
         """Send renewals on a new stream; the returned list gets the responses, then the status."""

@@ -75,7 +75,7 @@ class SlowLeaderTests(SlowLeaderScenario):
 
     def test_member_that_does_not_report_its_latency_is_not_chosen(self):
         for follower in self.followers:
-            del self.member(follower).clustering.peers.rpc_handlers[DISK_REPORT_RPC]
+            del self.member(follower).clustering.peers.rpc.handlers[DISK_REPORT_RPC]
         self.set_fsync_seconds(0.3, self.leader)
         self.assertFalse(self.does_leadership_move())
 
@@ -92,7 +92,7 @@ class SlowLeaderTests(SlowLeaderScenario):
         self.transfer_then_slow_the_new_leader()
         self.assertFalse(self.does_leadership_move(15))
         peers = self.member(self.leader).clustering.peers
-        overview = self.successResultOf(peers.ask(peers.member_id, "overview", b"", 1.0))
+        overview = self.successResultOf(peers.rpc.ask(peers.member_id, "overview", b"", 1.0))
         [pending] = inspect_pb2.MemberOverview.FromString(overview).pending_actions
         self.assertIn("again in 1 min", pending)
         self.assertTrue(self.does_leadership_move())

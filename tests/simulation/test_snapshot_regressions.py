@@ -20,7 +20,7 @@ from twistedetcd.pb.rpc_pb2 import (
 from twistedetcd.raft.types import Message, MessageType, Snapshot
 from twistedetcd.schema import INSTALLING_SNAPSHOT_INDEX, META
 from twistedetcd.server.bootstrap import read_consistent_index
-from twistedetcd.server.consensus import log_trimmer, raftnode
+from twistedetcd.server.consensus import log_trimmer
 from twistedetcd.snap.install import install
 from twistedetcd.testing import images
 from twistedetcd.testing.packets import Packet
@@ -33,8 +33,7 @@ class SnapshotScenario(MembershipScenario):
     """One member falls behind, and gets a snapshot."""
 
     def setUp(self) -> None:
-        for module in (log_trimmer, raftnode):
-            self.patch(module, "TRIM_INTERVAL_ENTRIES", 10)
+        self.patch(log_trimmer, "TRIM_INTERVAL_ENTRIES", 10)
         self.patch(images, "SNAPSHOT_SAVE_TIMEOUT_SECONDS", 2.0)
         super().setUp()
         self.images: list[str] = []
@@ -57,7 +56,7 @@ class SnapshotScenario(MembershipScenario):
         """Isolate the last follower until the leader has compacted the entries that it needs."""
         away = self.followers[-1]
         self.wait_until(
-            lambda: not self.assembly(self.leader).member.clustering.peers.is_sending_snapshot, 60.0
+            lambda: not self.assembly(self.leader).member.snapshot_sender.is_sending_snapshot, 60.0
         )
         self.isolate(away)
         self.write_keys(count, prefix=prefix)
@@ -157,7 +156,7 @@ class SnapshotInstallTests(SnapshotScenario):
         self.assembly(self.leader).member.snapshot_transfer.create_db_snapshot().addCallback(made.extend)
         self.run_for(1.0)
         snapshot, image = made
-        sink = member.clustering.peers.receive_snapshot(
+        sink = member.clustering.receiver.receive_snapshot(
             Message(
                 MessageType.SNAP,
                 away.member_id,
@@ -218,7 +217,7 @@ class SnapshotInstallTests(SnapshotScenario):
         term = self.node(self.leader).raft.term
         ours, theirs = self.followers[0].member_id, self.leader.member_id
         message = Message(MessageType.SNAP, ours, theirs, term, snapshot=snapshot)
-        sink = member.clustering.peers.receive_snapshot(message)
+        sink = member.clustering.receiver.receive_snapshot(message)
         for chunk in image.chunks():
             sink.write(chunk)
         image.close()

@@ -31,7 +31,7 @@ class UpgradeScenario(MembershipScenario):
     def downgrade_to_first_release(self, machine: Machine) -> None:
         """Make a member act as the first release, which stops if it has to apply a downgrade."""
         member = self.assembly(machine).member
-        del member.clustering.peers.rpc_handlers[CAPABILITIES_RPC]
+        del member.clustering.peers.rpc.handlers[CAPABILITIES_RPC]
         chain: Any = member.apply_loop._applier
         del chain._store_applier._handlers_by_kind[kinds.DOWNGRADE_INFO_SET]
 

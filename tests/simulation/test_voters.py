@@ -101,7 +101,7 @@ class PowerLossTests(SnapshotScenario):
         learner = self.join(self.add(learner=True))
         away = next(one for one in self.followers if one is not learner)
         self.wait_until(
-            lambda: not self.assembly(self.leader).member.clustering.peers.is_sending_snapshot, 60.0
+            lambda: not self.assembly(self.leader).member.snapshot_sender.is_sending_snapshot, 60.0
         )
         self.isolate(away)
         self.promote(learner.member_id)

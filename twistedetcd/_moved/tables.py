@@ -107,7 +107,7 @@ MOVED_MODULES = {
     "server.leadership": "server.consensus.leadership",
     "server.log_trimmer": "server.consensus.log_trimmer",
     "server.membership": "server.coordination.membership",
-    "server.peers": "server.coordination.peers",
+    "server.peers": "server.messaging.peers",
     "server.proposal_check": "server.consensus.proposal_check",
     "server.proposals": "server.consensus.proposals",
     "server.publishing": "server.coordination.publishing",

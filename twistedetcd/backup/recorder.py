@@ -69,7 +69,7 @@ class EntryRecorder:
         if recovered:
             self._record_entries(recovered)
         member.apply_loop.on_committed.append(self._record_entries)
-        member.after_apply.archive = self._on_entries_applied
+        member.apply_loop.on_batch_applied.append(self._on_entries_applied)
 
     @property
     def oldest_unarchived_time(self) -> float | None:

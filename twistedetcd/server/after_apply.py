@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Protocol
 
@@ -30,9 +29,6 @@ class PostApplySteps:
     The steps that follow a batch of entries. Clients come first, then housekeeping.
 
     `publish_changes` runs, then the raft node records its applied index, then `run_maintenance` runs.
-
-    Attributes:
-        archive: Set while continuous backups record the applied entries.
     """
 
     output: ClientOutput
@@ -42,7 +38,6 @@ class PostApplySteps:
     versions: VersionMonitor
     leases: Leases
     snapshots: RaftSnapshotManager
-    archive: Callable[[], None] | None = None
 
     def publish_changes(self) -> None:
         """Make the changes of a batch known. The apply loop calls this, also if a slow entry stops it."""
@@ -52,8 +47,6 @@ class PostApplySteps:
         # Only then, because the callbacks of a member that becomes ready run application code.
         self.readiness.check()
         self.committer.commit_if_batch_full()
-        if self.archive is not None:
-            self.archive()
 
     def run_maintenance(self) -> None:
         """Act on the new state. The raft node calls this before it advances, which may begin an fsync."""

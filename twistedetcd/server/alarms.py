@@ -77,7 +77,7 @@ class AlarmController:
         """Alarm requests already made, with the earliest time at which each may be repeated."""
         alarms.on_changed.append(self._log_alarm_changes)
         quota.on_quota_exceeded.append(self._on_quota_exceeded)
-        clustering.peers.rpc_handlers[QUOTA_HEADROOM_RPC] = self._handle_headroom_rpc
+        clustering.peers.rpc.handlers[QUOTA_HEADROOM_RPC] = self._handle_headroom_rpc
 
     def _handle_headroom_rpc(self, body: bytes) -> Deferred[bytes]:
         if not self._quota.has_headroom:

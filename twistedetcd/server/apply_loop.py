@@ -76,14 +76,11 @@ class ApplyLoop:
         slow_log: SlowRequestLog,
     ) -> None:
         self._slow_request_log = slow_log
-        self._request_durations = durations = slow_log.durations
+        self._request_durations = slow_log.durations
         self._proposals = proposals
-        proposals.on_failed = lambda failed: durations.record(
-            failed.request.kind, False, [failed.deadline], times.now()
-        )
         self.on_committed: list[Callable[[Sequence[Entry]], None]] = []
         self.on_raft_entry: list[Callable[[Entry], None]] = []
-        self.on_batch_applied: Callable[[], None] = lambda: None
+        self.on_batch_applied: list[Callable[[], None]] = []
         self.on_backlog_applied: list[Callable[[int, int], None]] = []
         self._on_fatal_error = failed
         self._applier = applier
@@ -222,7 +219,8 @@ class ApplyLoop:
             self._request_durations.record(kind, True, deadlines, since)
         if slow_requests:
             self._slow_request_log.report(times.now(), slow_requests)
-        self.on_batch_applied()
+        for batch_applied in self.on_batch_applied:
+            batch_applied()
 
     def _reject_entry(self, entry: Entry, waiter: Waiter | None, error: EtcdError) -> None:
         """Advance past a rejected entry, which changes nothing on any member."""

@@ -23,7 +23,8 @@ from twistedetcd.errors import BadAnswerError, EtcdError, MemberError
 from twistedetcd.mvcc.hash import KeyValueHash
 from twistedetcd.pb.rpc_pb2 import HashKVResponse
 from twistedetcd.server.consensus.intake import RequestIntake
-from twistedetcd.server.coordination.peers import Peers, decode_uint64
+from twistedetcd.server.messaging.peers import Peers
+from twistedetcd.server.messaging.rpc import decode_uint64
 from twistedetcd.server.scheduler import StoreHasher
 from twistedetcd.util.log_events import log_event
 from twistedetcd.util.timer import Timer
@@ -63,7 +64,7 @@ class CorruptionChecker:
         self._last_checked_revision = 0
         self._periodic_checks: list[_PeriodicCorruptionCheck] = []
         for kind in (HASH_KV_RPC, ETCD_HASH_KV_RPC):
-            peers.rpc_handlers[kind] = partial(self._handle_hash_rpc, kind)
+            peers.rpc.handlers[kind] = partial(self._handle_hash_rpc, kind)
 
     def add_periodic_check(
         self, interval_seconds: float, check: Callable[[], Coroutine[Any, Any, object]]
@@ -139,7 +140,7 @@ class CorruptionChecker:
         connected = self._peers.connected()
         members = [member for member in self._get_peer_ids() if member in connected]
         body = local_hash.revision.to_bytes(8, "big")
-        queries = [self._peers.ask(member, HASH_KV_RPC, body, RPC_TIMEOUT_SECONDS) for member in members]
+        queries = [self._peers.rpc.ask(member, HASH_KV_RPC, body, RPC_TIMEOUT_SECONDS) for member in members]
         responses = await DeferredList(
             [
                 response.addCallback(_parse_hash_response).addErrback(_ignore_peer_hash_failure)

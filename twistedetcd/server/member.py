@@ -7,7 +7,7 @@ from typing import NamedTuple, Protocol, TypeVar
 
 from google.protobuf.message import Message
 from twisted.internet.defer import Deferred, fail
-from twisted.internet.interfaces import IDelayedCall, IReactorTime
+from twisted.internet.interfaces import IReactorTime
 from twisted.python.failure import Failure
 
 from twistedetcd.apply.responses import Header
@@ -31,6 +31,7 @@ from twistedetcd.server.coordination.clustering import Clustering
 from twistedetcd.server.corruption import CorruptionChecker
 from twistedetcd.server.failure_signal import FailureSignal
 from twistedetcd.server.leases.manager import Leases
+from twistedetcd.server.messaging.snapshot_sender import SnapshotSender
 from twistedetcd.server.readiness import Readiness
 from twistedetcd.server.refusals import OverloadRejections
 from twistedetcd.server.request_latency import SlowRequestLog
@@ -44,6 +45,7 @@ from twistedetcd.server.storage.snapshot_transfer import SnapshotTransfer
 from twistedetcd.server.storage.snapshots import RaftSnapshotManager
 from twistedetcd.server.streams import StreamRegistry
 from twistedetcd.server.watching import WatchDriver
+from twistedetcd.util.timer import Timer
 
 DEADLINE_SWEEP_SECONDS = 0.1
 """Interval at which the deadlines of requests in flight are checked."""
@@ -86,6 +88,7 @@ class ConsensusComponents(NamedTuple):
     node: RaftNode
     apply_loop: ApplyLoop
     snapshots: RaftSnapshotManager
+    snapshot_sender: SnapshotSender
     clustering: Clustering
     slow_request_log: SlowRequestLog
     output: ClientOutput
@@ -152,6 +155,7 @@ class EtcdServer:
         self._slow_read_scheduler = storage.slow_read_scheduler
         self.intake, self.node, self.apply_loop = consensus.intake, consensus.node, consensus.apply_loop
         self.snapshots, self.clustering = consensus.snapshots, consensus.clustering
+        self.snapshot_sender = consensus.snapshot_sender
         self.slow_request_log = consensus.slow_request_log
         self.leases, self.alarm_controller = controllers.leases, controllers.alarm_controller
         self.corruption_checker, self.streams = controllers.corruption_checker, controllers.streams
@@ -163,20 +167,12 @@ class EtcdServer:
         self.revision_sampler = controllers.revision_sampler
         self.revision_times = self.revision_sampler.revision_times
         self._background_controllers = controllers
-        # Bound methods instead of wrappers, because every request passes through one of them.
-        self.propose, self.read = self.intake.propose, self.intake.read
-        self.wait_for_read_index, self.new_request_id = (
-            self.intake.wait_for_read_index,
-            self.intake.new_request_id,
-        )
-        self.hash = self.store_hasher.hash
-        self.call_leader = self.clustering.peers.call_leader
-        self._deadline_sweep_timer: IDelayedCall | None = None
+        self._deadline_sweep_timer = Timer(clock)
         self._readiness = Readiness(clock, self._not_ready_reason)
         self.node.on_leader_change.append(lambda lead: self._readiness.check())
         self.node.on_become_leader.append(self.corruption_checker.start_as_leader)
         self.node.on_become_follower += [self.leases.become_follower, self.corruption_checker.stop]
-        self.after_apply = PostApplySteps(
+        after_apply = PostApplySteps(
             output=consensus.output,
             watches=self.watches,
             readiness=self._readiness,
@@ -185,8 +181,8 @@ class EtcdServer:
             leases=self.leases,
             snapshots=self.snapshots,
         )
-        self.apply_loop.on_batch_applied = self.after_apply.publish_changes
-        self.node.after_apply = self.after_apply.run_maintenance
+        self.apply_loop.on_batch_applied.append(after_apply.publish_changes)
+        self.node.on_applied.append(after_apply.run_maintenance)
         self.apply_loop.on_raft_entry.append(self._apply_raft_entry)
         self.apply_loop.on_backlog_applied.append(self.node.applied_to)
         self.committer.on_committed.append(self._on_backend_commit)
@@ -206,6 +202,7 @@ class EtcdServer:
             Exception: The failure that stopped the member before it was ready.
         """
         self._resume_interrupted_compaction()
+        self._deadline_sweep_timer.repeat(DEADLINE_SWEEP_SECONDS, self._expire_overdue_requests)
         self._expire_overdue_requests()
         self.committer.start()
         self.snapshots.start()
@@ -261,9 +258,7 @@ class EtcdServer:
         self.intake.close(error)
         self.snapshots.stop()
         self.node.stop()
-        if self._deadline_sweep_timer is not None:
-            self._deadline_sweep_timer.cancel()
-            self._deadline_sweep_timer = None
+        self._deadline_sweep_timer.stop()
         for task in self._background_controllers.periodic_tasks:
             task.stop()
         self.streams.close_all(error)
@@ -384,9 +379,6 @@ class EtcdServer:
             self.compactions.add(unfinished, self.store.resume_compaction(unfinished))
 
     def _expire_overdue_requests(self) -> None:
-        self._deadline_sweep_timer = self.clock.callLater(
-            DEADLINE_SWEEP_SECONDS, self._expire_overdue_requests
-        )
         now = self.clock.seconds()
         self.leases.expire_overdue_requests(now)
         self.intake.expire(now, self.clustering.error_for_missed_deadline, self.slow_request_log)

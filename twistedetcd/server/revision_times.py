@@ -22,7 +22,8 @@ from twisted.python.failure import Failure
 
 from twistedetcd.errors import BadAnswerError, EtcdError, NotLeaderError
 from twistedetcd.server.consensus.raftnode import RaftNode
-from twistedetcd.server.coordination.peers import Peers, decode_uint64
+from twistedetcd.server.messaging.peers import Peers
+from twistedetcd.server.messaging.rpc import decode_uint64
 from twistedetcd.util.timer import Timer
 
 SAMPLE_INTERVAL_SECONDS = 0.5
@@ -221,8 +222,8 @@ class RevisionSampler:
         self._sample_timer = Timer(clock)
         self._last_timer_fired_ms = times.now_ms()
         self._trust_own_leadership_after = clock.seconds()
-        peers.rpc_handlers[CURRENT_REVISION_RPC] = self._handle_revision_rpc
-        peers.rpc_handlers[SAMPLES_RPC] = self._handle_samples_rpc
+        peers.rpc.handlers[CURRENT_REVISION_RPC] = self._handle_revision_rpc
+        peers.rpc.handlers[SAMPLES_RPC] = self._handle_samples_rpc
 
     def start(self) -> None:
         """Start sampling the leader's revision periodically."""
@@ -275,7 +276,7 @@ class RevisionSampler:
         if not self._raft_node.raft.lead:
             raise NotLeaderError
         request = max(0, revision).to_bytes(8, "big")
-        response = await self._peers.ask(
+        response = await self._peers.rpc.ask(
             self._raft_node.raft.lead, SAMPLES_RPC, request, SAMPLE_RPC_TIMEOUT_SECONDS_MAX
         )
         if len(response) % SAMPLE_STRUCT.size != 8:
@@ -287,7 +288,7 @@ class RevisionSampler:
     def sample(self) -> None:
         """Record the leader's current revision and the time; record nothing if no leader responds."""
         if self._raft_node.raft.lead and self._sample_timer.is_pending:
-            response = self._peers.ask(
+            response = self._peers.rpc.ask(
                 self._raft_node.raft.lead, CURRENT_REVISION_RPC, b"", SAMPLE_RPC_TIMEOUT_SECONDS_MAX
             )
             sampled = response.addCallback(self._on_sample_response, self.revision_times.now_ms())

@@ -27,7 +27,7 @@ from twistedetcd.interfaces import ILogObservatory
 from twistedetcd.server.automation import AutomaticActions
 from twistedetcd.server.consensus.raftnode import RaftNode
 from twistedetcd.server.coordination.clustering import Clustering
-from twistedetcd.server.coordination.peers import RPC_TIMEOUT_SECONDS
+from twistedetcd.server.messaging.rpc import RPC_TIMEOUT_SECONDS
 from twistedetcd.server.stalls import StallMonitor
 
 SAMPLE_SECONDS = 1.0
@@ -89,8 +89,8 @@ class SlowDiskMonitor:
         self._cooldown_ends_at = -inf
         self._has_asked_for_cooldown = self._is_transferring = False
         node.on_tick.append(self._on_tick)
-        clustering.peers.rpc_handlers[DISK_REPORT_RPC] = self._handle_report_rpc
-        clustering.peers.rpc_handlers[TRANSFER_NOTICE_RPC] = self._handle_notice_rpc
+        clustering.peers.rpc.handlers[DISK_REPORT_RPC] = self._handle_report_rpc
+        clustering.peers.rpc.handlers[TRANSFER_NOTICE_RPC] = self._handle_notice_rpc
 
     @property
     def _cooldown_seconds(self) -> float:
@@ -163,10 +163,10 @@ class SlowDiskMonitor:
         peers = self._clustering.peers
         for member in self._clustering.peer_ids():
             if member != to:
-                notice = peers.ask(member, TRANSFER_NOTICE_RPC, b"", RPC_TIMEOUT_SECONDS)
+                notice = peers.rpc.ask(member, TRANSFER_NOTICE_RPC, b"", RPC_TIMEOUT_SECONDS)
                 notice.addErrback(lambda failure: failure.trap(EtcdError))  # It can learn from a report.
         try:
-            await peers.ask(to, TRANSFER_NOTICE_RPC, b"", RPC_TIMEOUT_SECONDS)
+            await peers.rpc.ask(to, TRANSFER_NOTICE_RPC, b"", RPC_TIMEOUT_SECONDS)
             await self._clustering.move_leader(to)
         except EtcdError as error:
             self._actions.clear_pending(TRANSFER_ACTION)
@@ -180,7 +180,7 @@ class SlowDiskMonitor:
         """Return the reports of the connected members that give one, and adopt the longest cooldown."""
         peers = self._clustering.peers
         members = sorted(peers.connected() - {peers.member_id})
-        requests = [peers.ask(member, DISK_REPORT_RPC, b"", RPC_TIMEOUT_SECONDS) for member in members]
+        requests = [peers.rpc.ask(member, DISK_REPORT_RPC, b"", RPC_TIMEOUT_SECONDS) for member in members]
         results: list[tuple[bool, Any]] = await DeferredList(requests, consumeErrors=True)
         reports = {}
         for member, (responded, result) in zip(members, results, strict=True):

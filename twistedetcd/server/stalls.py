@@ -23,7 +23,7 @@ from twistedetcd.mvcc.write_buffer import WriteBuffer
 from twistedetcd.server.apply_loop import ApplyLoop
 from twistedetcd.server.consensus.raftnode import RaftNode
 from twistedetcd.server.coordination.clustering import Clustering
-from twistedetcd.server.coordination.peers import RPC_TIMEOUT_SECONDS, decode_uint64
+from twistedetcd.server.messaging.rpc import RPC_TIMEOUT_SECONDS, decode_uint64
 from twistedetcd.server.storage.committer import Committer
 
 STALL_THRESHOLD_SECONDS_MIN = 5.0
@@ -96,7 +96,7 @@ class StallMonitor:
         self.stalled_resources: tuple[str, ...] = ()
         self.leader_transfer_count = 0
         member.node.on_tick.append(self._check_for_stalls)
-        member.clustering.peers.rpc_handlers[STORAGE_DELAY_RPC] = self._handle_storage_delay_rpc
+        member.clustering.peers.rpc.handlers[STORAGE_DELAY_RPC] = self._handle_storage_delay_rpc
 
     @property
     def wal_delay_seconds(self) -> float:
@@ -206,7 +206,9 @@ class StallMonitor:
         A transfer restarts every lease's TTL, so equally slow members must not pass leadership around.
         """
         try:
-            response = await self._clustering.peers.ask(voter, STORAGE_DELAY_RPC, b"", RPC_TIMEOUT_SECONDS)
+            response = await self._clustering.peers.rpc.ask(
+                voter, STORAGE_DELAY_RPC, b"", RPC_TIMEOUT_SECONDS
+            )
             return decode_uint64(response) / 1000 < self._stall_threshold_seconds / 2
         except EtcdError as error:
             return error.code is Code.UNIMPLEMENTED  # etcd or an earlier release, which will not pass it back

@@ -69,7 +69,7 @@ class _PluginApplier:
 
     def __init__(self, name: str, applier: IApplier) -> None:
         self._name = name
-        self._apply_with_plugin = applier.apply
+        self._plugin = applier
 
     def apply(self, request: Request, context: Entry) -> Any:
         message = request.message
@@ -78,7 +78,7 @@ class _PluginApplier:
         elif isinstance(message, PlainPut):
             request = request._replace(message=message.message())
         try:
-            result = self._apply_with_plugin(request, context)
+            result = self._plugin.apply(request, context)
         except (EtcdError, BackendError, MemberError):
             raise
         except Exception as error:

@@ -29,14 +29,12 @@ from twistedetcd.apply.state import build_applier_chain
 from twistedetcd.backup.service import BackupService
 from twistedetcd.cluster.legacytree import encode_membership
 from twistedetcd.cluster.members import Cluster, Member
-from twistedetcd.cluster.version import NEWEST_SERVER_VERSION
-from twistedetcd.config import ETCD_VERSION, Config
+from twistedetcd.config import Config
 from twistedetcd.config.retention import parse_compaction_retention
-from twistedetcd.errors import MemberError, MemberRemovedError, StoppedError
+from twistedetcd.errors import MemberError, StoppedError
 from twistedetcd.files.data_directory import DataDirectory
 from twistedetcd.files.identity import bind_identity, write_identity
 from twistedetcd.files.journal import RotatingRecordFile
-from twistedetcd.files.small import read_file, replace_file
 from twistedetcd.files.space import free_space_reserve_bytes, require_free_space
 from twistedetcd.interfaces import (
     IWAL,
@@ -50,7 +48,7 @@ from twistedetcd.peers.choice import NullPeerTransport
 from twistedetcd.protocols.grpc import Method
 from twistedetcd.protocols.turn import Turn
 from twistedetcd.raft.node import RawNode
-from twistedetcd.raft.types import Message, Snapshot
+from twistedetcd.raft.types import Snapshot
 from twistedetcd.server.alarms import AlarmController
 from twistedetcd.server.apply_loop import ApplyLoop
 from twistedetcd.server.auto.leader import LeaderContext
@@ -58,16 +56,13 @@ from twistedetcd.server.auto.manager import AutoMembership, AutoOptions
 from twistedetcd.server.auto.seeds import Seeds
 from twistedetcd.server.bootstrap import read_consistent_index
 from twistedetcd.server.consensus.intake import AdmissionConditions, RequestIntake
-from twistedetcd.server.consensus.proposal_check import validate_forwarded_proposal
+from twistedetcd.server.consensus.log_trimmer import LogTrimmer
 from twistedetcd.server.consensus.proposals import Proposals
 from twistedetcd.server.consensus.raftnode import RaftLog, RaftNode
 from twistedetcd.server.consensus.readindex import ReadIndex
-from twistedetcd.server.coordination.capabilities import SavedCapabilities
 from twistedetcd.server.coordination.clocks import ClockDriftMonitor
-from twistedetcd.server.coordination.clustering import Clustering, ClusteringOptions
 from twistedetcd.server.coordination.directories import PeerDirectories
 from twistedetcd.server.coordination.local_role import LocalRole
-from twistedetcd.server.coordination.peers import PeerHooks, Peers
 from twistedetcd.server.corruption import CorruptionChecker
 from twistedetcd.server.failure_signal import FailureSignal
 from twistedetcd.server.leases.manager import LeaseDependencies, Leases
@@ -100,13 +95,17 @@ from twistedetcd.server.storage.snapshots import RaftSnapshotManager, SnapshotPo
 from twistedetcd.server.streams import StreamRegistry
 from twistedetcd.server.watching import WatchDriver
 from twistedetcd.startup.applier_plugins import ApplierPlugins
+from twistedetcd.startup.coordination import (
+    CoordinationAssembly,
+    LocalMember,
+    RaftNodePeers,
+    request_timeout_seconds,
+)
 from twistedetcd.startup.disk import MemberDisk
 from twistedetcd.startup.host import HostEnvironment
 
 INITIAL_REQUEST_ID_BOUND = 1 << 47  # bound on the first request id, leaving half of the range for counting up
 GRPC_OVERHEAD_BYTES = 512 * 1024  # how much larger than an entry a gRPC request may be
-FORWARDED_ENTRY_BYTES_MAX = 15 * 1024 * 1024
-"""Maximum size of a forwarded proposal: what fits a peer frame. The sender enforces --max-request-bytes."""
 
 
 class MemberAssembly:
@@ -155,28 +154,43 @@ class MemberAssembly:
         state = self._build_member_state()
         quota, compactions = self._build_backend_quota(), self._build_compaction_queue()
         raft, self.raft_log = self.disk.raft(host.randrange, self._formed_with)
-        role = LocalRole(raft, state.cluster)
-        proposals = Proposals(raft)
+        coordination = CoordinationAssembly(config, host, self.disk, raft, self._refused_request_counts)
+        role = coordination.role
         slow_log = SlowRequestLog(
             request_timeout_seconds(config), config.warning_unary_request_duration_seconds
         )
+        proposals = coordination.build_proposals(slow_log)
         apply_loop = self._build_apply_loop(
             proposals, self._build_applier_chain(state, quota, compactions), slow_log
         )
         committer = self._build_backend_committer(apply_loop, role, activity)
         storage = self._build_storage_components(committer, apply_loop, quota, compactions)
-        intake = self._build_request_intake(
-            raft, proposals, self._build_admission_conditions(quota, role, apply_loop), slow_log
+        conditions = self._build_admission_conditions(quota, coordination, apply_loop)
+        intake = self._build_request_intake(raft, proposals, conditions, slow_log)
+        trimmer = LogTrimmer(raft, self.raft_log, config.snapshot_catchup_entries)
+        outgoing = coordination.build_senders(apply_loop, trimmer, storage.snapshot_transfer, self.turn)
+        node = self._build_raft_node(raft, intake, apply_loop, trimmer, outgoing)
+        clustering = coordination.build_clustering(
+            node,
+            outgoing,
+            LocalMember(
+                identity=state.identity,
+                appliers=self._applier_plugins.required_appliers_spec,
+                directories=self._build_peer_directories(),
+                turn=self.turn,
+                failure_signal=self._failure_signal,
+            ),
         )
-        peers = self._build_peers(raft, storage.snapshot_transfer)
-        node = self._build_raft_node(
-            raft, intake, apply_loop, _RaftNodePeerAdapter(peers, storage.snapshot_transfer, apply_loop)
+        consensus = ConsensusComponents(
+            intake=intake,
+            node=node,
+            apply_loop=apply_loop,
+            snapshots=self._build_snapshot_manager(node, role, storage),
+            snapshot_sender=outgoing.snapshot_sender,
+            clustering=clustering,
+            slow_request_log=slow_log,
+            output=self.turn,
         )
-        clustering = Clustering(
-            host.clock, state.cluster, node, peers, role, self._build_clustering_options(state)
-        )
-        snapshots = self._build_snapshot_manager(node, role, storage)
-        consensus = ConsensusComponents(intake, node, apply_loop, snapshots, clustering, slow_log, self.turn)
         self.auto_membership = self._build_auto_membership(consensus)
         controllers = self._build_background_controllers(state, storage, consensus)
         self.member: EtcdServer = EtcdServer(host.clock, state, storage, consensus, controllers)
@@ -291,14 +305,19 @@ class MemberAssembly:
         )
 
     def _build_raft_node(
-        self, raft: RawNode, intake: RequestIntake, apply_loop: ApplyLoop, peers: _RaftNodePeerAdapter
+        self,
+        raft: RawNode,
+        intake: RequestIntake,
+        apply_loop: ApplyLoop,
+        trimmer: LogTrimmer,
+        peers: RaftNodePeers,
     ) -> RaftNode:
         config, disk = self._config, self.disk
         applied = disk.consistent_index.index, disk.consistent_index.term
         node = RaftNode(
             clock=self._host_environment.clock,
             raft=raft,
-            log=RaftLog(self.raft_log, disk.wal, config.snapshot_catchup_entries, applied),
+            log=RaftLog(self.raft_log, disk.wal, trimmer, applied),
             tick_seconds=config.tick_seconds,
             apply=apply_loop.apply,
             failed=self._failure_signal,
@@ -309,16 +328,17 @@ class MemberAssembly:
         return node
 
     def _build_admission_conditions(
-        self, quota: Quota, role: LocalRole, apply_loop: ApplyLoop
+        self, quota: Quota, coordination: CoordinationAssembly, apply_loop: ApplyLoop
     ) -> AdmissionConditions:
         now, timeout_seconds = self._host_environment.clock.seconds, request_timeout_seconds(self._config)
-        pending = self.disk.pending
+        pending, role = self.disk.pending, coordination.role
         return AdmissionConditions(
             quota=quota,
             auth=self.disk.state.auth,
             overload_rejections=self._refused_request_counts,
             is_learner=lambda: role.is_learner,
             is_overloaded=lambda: pending.is_full or apply_loop.is_backlog_full,
+            is_leader_lost=coordination.leader_connection.is_lost,
             deadline=lambda: now() + timeout_seconds,
         )
 
@@ -347,29 +367,6 @@ class MemberAssembly:
         quota.on_quota_nearly_full.append(chain.rebuild)
         return chain
 
-    def _build_peers(self, raft: RawNode, snapshot_transfer: SnapshotTransfer) -> Peers:
-        cluster, bytes_max = self.disk.cluster, max(FORWARDED_ENTRY_BYTES_MAX, self._config.max_request_bytes)
-        hooks = PeerHooks(
-            schedule_flush=self.turn.wake,
-            flush_now=self.turn.hurry,
-            get_leader_id=lambda: raft.lead,
-            on_member_removed=lambda: self._failure_signal(Failure(MemberRemovedError())),
-            validate_proposal=lambda entry: (
-                validate_forwarded_proposal(entry, cluster) if len(entry.data) <= bytes_max else None
-            ),
-        )
-        return Peers(
-            clock=self._host_environment.clock,
-            transport=self._host_environment.transport,
-            identity=self.disk.identity,
-            cluster=cluster,
-            snapshot_transfer=snapshot_transfer,
-            hooks=hooks,
-            request_timeout_seconds=request_timeout_seconds(self._config),
-            refusals=self._refused_request_counts,
-            directories=self._build_peer_directories(),
-        )
-
     def _build_peer_directories(self) -> PeerDirectories:
         disk, record = self.disk, self._identity_record
         return PeerDirectories(
@@ -380,20 +377,6 @@ class MemberAssembly:
             lambda peers: self._host_environment.run_in_backend_writer(
                 lambda: write_identity(disk.directory, record._replace(peers=peers))
             ),
-        )
-
-    def _build_clustering_options(self, state: MemberState) -> ClusteringOptions:
-        config = self._config
-        return ClusteringOptions(
-            identity=state.identity,
-            version=ETCD_VERSION if config.advertise_etcd_version == "auto" else str(NEWEST_SERVER_VERSION),
-            request_timeout_seconds=request_timeout_seconds(config),
-            election_timeout_seconds=config.election_timeout_ms / 1000,
-            strict_reconfiguration=config.strict_reconfig_check,
-            advance_initial_ticks=config.initial_election_tick_advance,
-            appliers=self._applier_plugins.required_appliers_spec,
-            downgrade_check_seconds=config.downgrade_check_time_seconds,
-            saved_capabilities=self._load_saved_capabilities(),
         )
 
     def _build_snapshot_manager(
@@ -552,14 +535,6 @@ class MemberAssembly:
             backups=self.backups,
         )
 
-    def _load_saved_capabilities(self) -> SavedCapabilities:
-        host, path = self._host_environment, DataDirectory(self._config.data_dir).capabilities_path
-        # The writer is a single thread, which keeps successive saves in order.
-        return SavedCapabilities(
-            read_file(host.files, path),
-            lambda content: host.run_in_backend_writer(lambda: replace_file(host.files, path, content)),
-        )
-
     def _load_revision_times(self) -> RevisionTimes:
         host, path = self._host_environment, DataDirectory(self._config.data_dir).revision_times_path
         journal = RotatingRecordFile(host.files, path, JOURNAL_RECORD_STRUCT.size, INDEXED_REVISIONS_MAX)
@@ -647,27 +622,6 @@ class MemberAssembly:
         failure.raiseException()
 
 
-class _RaftNodePeerAdapter:
-    """The raft node's interface for sending messages to peers and installing the snapshots they send."""
-
-    def __init__(self, peers: Peers, snapshot_transfer: SnapshotTransfer, apply_loop: ApplyLoop) -> None:
-        self._peers, self._snapshot_transfer, self._apply_loop = peers, snapshot_transfer, apply_loop
-
-    def send(self, messages: Sequence[Message]) -> None:
-        self._peers.send(messages)
-
-    @property
-    def is_sending_snapshot(self) -> bool:
-        return self._peers.is_sending_snapshot
-
-    def save_snapshot(self, snapshot: Snapshot) -> Deferred[None]:
-        return self._snapshot_transfer.save_raft_snapshot(snapshot)
-
-    def install(self, snapshot: Snapshot) -> Deferred[None]:
-        self._apply_loop.pause()
-        return self._snapshot_transfer.install(snapshot)
-
-
 def _make_wal_bytes_getter(wal: IWAL) -> Callable[[], int]:
     """Return a getter for the WAL's count of entry bytes, which is 0 if the WAL has no counter."""
     bounded = IBoundedWAL(wal, None)
@@ -683,8 +637,3 @@ def _raft_snapshot_of_transaction(view: IReadTransaction) -> Snapshot:
     """Return the raft snapshot that describes a read transaction, which may not be the latest."""
     cluster = Cluster.read(view)
     return Snapshot(*read_consistent_index(view.get), _encode_cluster_membership(cluster))
-
-
-def request_timeout_seconds(config: Config) -> float:
-    """Return the server-side request timeout: five seconds plus two election timeouts."""
-    return 5.0 + 2 * config.election_timeout_ms / 1000

@@ -35,7 +35,8 @@ from twistedetcd.protocols.writing import close_underlying_socket
 from twistedetcd.sockets.listening import listen, wrap_in_tls
 from twistedetcd.sockets.reuse import ignore_stale_poll_events
 from twistedetcd.sockets.security import client_tls_options
-from twistedetcd.startup.assembly import GRPC_OVERHEAD_BYTES, MemberAssembly, request_timeout_seconds
+from twistedetcd.startup.assembly import GRPC_OVERHEAD_BYTES, MemberAssembly
+from twistedetcd.startup.coordination import request_timeout_seconds
 from twistedetcd.util.log_events import format_host_port, log_event
 
 RESERVED_FILE_DESCRIPTORS = 150  # file descriptors reserved for the WAL, the backend and peers

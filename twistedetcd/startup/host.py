@@ -1,4 +1,4 @@
-"""The machine that a member runs on: real in `twistedetcd.service`, simulated in `twistedetcd.testing`."""
+"""The machine that a member runs on: real in ``open_member``, simulated in `twistedetcd.testing`."""
 
 from __future__ import annotations
 

@@ -70,7 +70,7 @@ class HealthWatchTests(APICase):
 
     def test_health_watch_reports_not_serving_when_the_member_is_removed(self) -> None:
         _, call = self.watch()
-        self.member.clustering.peers.removed()
+        self.member.clustering.receiver.removed()
         self.assertEqual([SERVING, NOT_SERVING], self.statuses(call))
         self.assertEqual(STOPPED, call.status)
 

@@ -9,13 +9,13 @@ from twisted.internet.task import Clock
 from twisted.python.failure import Failure
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.server.harness import HeldWAL, idle_intake
+from tests.server.harness import HeldWAL, idle_intake, raft_log
 from twistedetcd.raft.config import Config
 from twistedetcd.raft.node import RawNode
 from twistedetcd.raft.storage import MemoryStorage
 from twistedetcd.raft.types import ConfState, Entry, Message, MessageType, Role, Snapshot
 from twistedetcd.server.consensus.commit_notices import COMMIT_NOTICE_DELAY_SECONDS
-from twistedetcd.server.consensus.raftnode import RaftLog, RaftNode
+from twistedetcd.server.consensus.raftnode import RaftNode
 
 ONE, TWO, THREE = 1, 2, 3
 
@@ -37,7 +37,7 @@ class CommitNoticeTests(SynchronousTestCase):
         self.node = RaftNode(
             self.clock,
             self.raft,
-            RaftLog(storage, self.wal, 5000),
+            raft_log(self.raft, storage, self.wal),
             0.1,
             self.apply,
             self.failures.append,
@@ -65,7 +65,7 @@ class CommitNoticeTests(SynchronousTestCase):
         return entries[-1].index
 
     def send(self, messages: Sequence[Message]) -> None:
-        """See `twistedetcd.server.consensus.raftnode.Peers`."""
+        """See `twistedetcd.server.consensus.raftnode.PeerSender`."""
         self.events += [(message.to, len(message.entries), message.commit) for message in messages]
 
     def receive(self, kind: MessageType, index: int = 0, sender: int = TWO) -> None:

@@ -9,7 +9,7 @@ from twisted.internet.defer import Deferred, succeed
 from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.server.harness import HeldWAL, idle_intake
+from tests.server.harness import HeldWAL, idle_intake, raft_log
 from twistedetcd.raft.changebytes import decode_conf_change, encode_conf_change
 from twistedetcd.raft.config import Config
 from twistedetcd.raft.node import RawNode
@@ -23,7 +23,7 @@ from twistedetcd.raft.types import (
     MessageType,
     Snapshot,
 )
-from twistedetcd.server.consensus.raftnode import RaftLog, RaftNode
+from twistedetcd.server.consensus.raftnode import RaftNode
 
 ONE, TWO, THREE, FOUR = 1, 2, 3, 4
 
@@ -44,7 +44,7 @@ class HeldSnapshotTests(SynchronousTestCase):
         self.node = RaftNode(
             self.clock,
             self.raft,
-            RaftLog(storage, self.wal, 5000),
+            raft_log(self.raft, storage, self.wal),
             0.1,
             self.apply,
             self.fail,

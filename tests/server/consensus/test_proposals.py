@@ -7,13 +7,12 @@ from typing import Any
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.server.harness import Client
+from tests.server.harness import Client, unguarded_proposals
 from twistedetcd.apply.request import PUT, RequestEncoder
 from twistedetcd.errors import NotPrimaryError, TimeoutError
 from twistedetcd.raft.errors import ProposalDroppedError
 from twistedetcd.raft.types import ConfChange, Role
 from twistedetcd.server.consensus import proposals as module
-from twistedetcd.server.consensus.proposals import Proposals
 
 
 class FakeRaft:
@@ -44,7 +43,7 @@ class ProposalsTests(SynchronousTestCase):
 
     def setUp(self) -> None:
         self.raft: Any = FakeRaft()
-        self.proposals = Proposals(self.raft)
+        self.proposals = unguarded_proposals(self.raft)
 
     def add(self, *datas, as_leader=False, deadline=5.0):
         client = Client()

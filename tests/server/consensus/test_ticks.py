@@ -7,11 +7,11 @@ from types import SimpleNamespace
 from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.server.harness import HeldWAL, idle_intake
+from tests.server.harness import HeldWAL, idle_intake, raft_log
 from twistedetcd.raft.config import Config
 from twistedetcd.raft.node import RawNode
 from twistedetcd.raft.storage import MemoryStorage
-from twistedetcd.server.consensus.raftnode import RaftLog, RaftNode
+from twistedetcd.server.consensus.raftnode import RaftNode
 
 TICK_SECONDS = 0.125
 
@@ -26,7 +26,7 @@ class TickTests(SynchronousTestCase):
         self.node = RaftNode(
             self.clock,
             raft,
-            RaftLog(storage, HeldWAL(), 5000),
+            raft_log(raft, storage, HeldWAL()),
             TICK_SECONDS,
             lambda _: 0,
             self.fail,

@@ -28,7 +28,8 @@ class FakePeers:
     """Responds to capability RPCs with a canned reply for each member."""
 
     def __init__(self) -> None:
-        self.rpc_handlers: dict[str, Any] = {}
+        self.rpc = self
+        self.handlers: dict[str, Any] = {}
         self.replies: dict[int, Any] = {}
 
     def active_since(self, member):
@@ -58,7 +59,7 @@ class CapabilitiesTests(SynchronousTestCase):
     def restart(self):
         saved = SavedCapabilities(self.saved[-1], lambda content: succeed(self.saved.append(content)))
         self.capabilities = Capabilities(self.clock, self.cluster, 1, self.peers, saved)
-        self.all_capabilities = self.successResultOf(self.peers.rpc_handlers[CAPABILITIES_RPC](b""))
+        self.all_capabilities = self.successResultOf(self.peers.rpc.handlers[CAPABILITIES_RPC](b""))
 
     def rejection_message(self, silently_misapplied: bool = False) -> str:
         checked = self.capabilities.check(KIND, silently_misapplied)
@@ -150,6 +151,6 @@ class CapabilitiesTests(SynchronousTestCase):
         cluster.add(Member(1, ("http://1:2380",)))
         self.assertIsNone(
             self.successResultOf(
-                Capabilities(self.clock, cluster, 1, self.peers, SavedCapabilities()).check(KIND)
+                Capabilities(self.clock, cluster, 1, self.peers, SavedCapabilities(b"", succeed)).check(KIND)
             )
         )

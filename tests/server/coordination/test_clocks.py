@@ -25,7 +25,8 @@ class FakePeers:
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
-        self.rpc_handlers: dict[str, Callable[[bytes], Deferred[bytes]]] = {}
+        self.rpc = self
+        self.handlers: dict[str, Callable[[bytes], Deferred[bytes]]] = {}
         self.other: FakePeers | None = None
         self.latency_seconds = 0.0
         self.error: Exception | None = None
@@ -35,7 +36,7 @@ class FakePeers:
             return fail(self.error)
         assert self.other is not None
         done: Deferred[bytes] = Deferred()
-        handler = self.other.rpc_handlers[kind]
+        handler = self.other.handlers[kind]
         delay = self.latency_seconds
         self._clock.callLater(delay, lambda: handler(body).addCallback(self._send_response, done))
         return done
@@ -95,4 +96,4 @@ class ClocksTests(SynchronousTestCase):
             self.clock.advance(0)
         self.clocks.stop()
         self.assertEqual(["5s"], [event["clock_drift"] for event in events])
-        self.assertEqual(8, len(self.successResultOf(self.peers.other.rpc_handlers[WALL_CLOCK_RPC](b""))))
+        self.assertEqual(8, len(self.successResultOf(self.peers.other.handlers[WALL_CLOCK_RPC](b""))))

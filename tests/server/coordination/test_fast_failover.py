@@ -11,6 +11,7 @@ from twistedetcd.server.coordination.fast_failover import (
     CAMPAIGN_STAGGER_TICKS,
     LEADER_SILENCE_TICKS,
     FastFailover,
+    LeaderConnection,
 )
 
 
@@ -24,7 +25,8 @@ class Follower:
         self.connected = True
         self.campaigns = 0
         self.raft: Any = self
-        self.failover = FastFailover(self, lambda member: self.connected, lambda: voters)
+        self.leader = LeaderConnection(self, lambda member: self.connected, lambda: voters)
+        self.failover = FastFailover(self, self.leader)
         self.tick()
 
     def forget_leader(self) -> None:
@@ -76,15 +78,15 @@ class FastFailoverTests(SynchronousTestCase):
         follower = Follower(1)
         follower.lead, follower.connected = 5, False
         self.assertEqual(5, follower.tick(20).lead)
-        self.assertFalse(follower.failover.is_leader_disconnected)
+        self.assertFalse(follower.leader.is_lost())
 
     def test_early_failover_starts_if_a_new_leader_disconnects_right_after_its_election(self) -> None:
         follower = Follower(1)
-        self.assertFalse(follower.failover.is_leader_disconnected)
+        self.assertFalse(follower.leader.is_lost())
         follower.lead, follower.connected, follower.ticks_since_leader_contact = 3, False, 0
-        self.assertTrue(follower.failover.is_leader_disconnected)
+        self.assertTrue(follower.leader.is_lost())
         self.assertEqual(NO_MEMBER, follower.tick(LEADER_SILENCE_TICKS).lead)
-        self.assertFalse(follower.failover.is_leader_disconnected)
+        self.assertFalse(follower.leader.is_lost())
 
     def test_follower_does_not_campaign_once_a_new_leader_is_known(self) -> None:
         for connected in (False, True):

@@ -7,12 +7,12 @@ from typing import Any
 from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.server.harness import HeldWAL, idle_intake
+from tests.server.harness import HeldWAL, idle_intake, raft_log
 from twistedetcd.raft.config import Config
 from twistedetcd.raft.node import RawNode
 from twistedetcd.raft.storage import MemoryStorage
 from twistedetcd.raft.types import ConfState, Role, Snapshot
-from twistedetcd.server.consensus.raftnode import RaftLog, RaftNode
+from twistedetcd.server.consensus.raftnode import RaftNode
 from twistedetcd.server.coordination.tick_advance import (
     PEER_POLL_INTERVAL_SECONDS,
     PEER_WAIT_TIMEOUT_SECONDS,
@@ -71,7 +71,7 @@ class ElectionTests(SynchronousTestCase):
     is_sending_snapshot = False
 
     def send(self, messages: object) -> None:
-        """See `twistedetcd.server.consensus.raftnode.Peers`."""
+        """See `twistedetcd.server.consensus.raftnode.PeerSender`."""
 
     def ticks_until_campaign(self, *, advanced: bool) -> int:
         """Return the number of ticks until a member of three campaigns."""
@@ -82,7 +82,7 @@ class ElectionTests(SynchronousTestCase):
         node = RaftNode(
             clock,
             raft,
-            RaftLog(storage, HeldWAL(), 5000),
+            raft_log(raft, storage, HeldWAL()),
             TICK_SECONDS,
             lambda _: 0,
             self.fail,

@@ -21,7 +21,8 @@ class FakePeers:
     """Responds to version RPCs with a canned reply for each member."""
 
     def __init__(self) -> None:
-        self.rpc_handlers: dict[str, Any] = {}
+        self.rpc = self
+        self.handlers: dict[str, Any] = {}
         self.replies: dict[int, Any] = {}
 
     def ask(self, member: int, kind: str, body: bytes, timeout_seconds: float) -> Deferred[bytes]:
@@ -39,7 +40,7 @@ class VersionsTests(SynchronousTestCase):
             self.cluster.add(Member(number, (f"http://{number}:2380",)))
         self.proposed: list[str] = []
         peers: Any = self.peers
-        self.versions = VersionMonitor(self.clock, self.cluster, 1, "3.6.14", peers, self.propose)
+        self.versions = VersionMonitor(self.clock, self.cluster, 1, "3.6.14", peers, self.propose, bool)
 
     def propose(self, kind: str, request: Any, waiter: Any) -> None:
         self.proposed.append(
@@ -50,7 +51,7 @@ class VersionsTests(SynchronousTestCase):
         self.peers.replies = {2: b"3.6.2", 3: b"3.5.9"}
         self.versions.start_as_leader()
         self.assertEqual(["3.5.0"], self.proposed)
-        self.assertEqual(b"3.6.14", self.successResultOf(self.peers.rpc_handlers["version"](b"")))
+        self.assertEqual(b"3.6.14", self.successResultOf(self.peers.rpc.handlers["version"](b"")))
 
     def test_cluster_version_rises_only_when_all_members_report_a_newer_one(self) -> None:
         self.cluster.set_version("3.5.0")
@@ -90,7 +91,9 @@ class VersionsTests(SynchronousTestCase):
         for seconds, polls in ((0.0, 99), (3 * VERSION_POLL_SECONDS, 3)):
             self.versions.stop()
             self.peers.replies = {2: b"3.6.2", 3: b"3.5.2"}
-            self.versions = VersionMonitor(self.clock, self.cluster, 1, "3.5.9", peers, self.propose, seconds)
+            self.versions = VersionMonitor(
+                self.clock, self.cluster, 1, "3.5.9", peers, self.propose, bool, seconds
+            )
             self.versions.start_as_leader()
             self.peers.replies = {2: b"3.5.2", 3: b"3.5.2"}
             for _ in range(polls - 1):
@@ -112,7 +115,7 @@ class VersionsTests(SynchronousTestCase):
     def test_known_cluster_version_is_logged_at_startup(self):
         self.cluster.set_version("3.6.0")
         with capturedLogs() as events:
-            VersionMonitor(self.clock, self.cluster, 1, "3.6.0", self.versions._peers, lambda *_: None)
+            VersionMonitor(self.clock, self.cluster, 1, "3.6.0", self.versions._peers, lambda *_: None, bool)
         self.assertEqual(
             ["enabled capabilities for version cluster_version=3.6"], [*map(formatEvent, events)]
         )

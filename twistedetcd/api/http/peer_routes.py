@@ -81,7 +81,7 @@ class _PeerRPCPage(Page):
         raise NotImplementedError
 
     def _call_peer_rpc(self, kind: str, body: bytes) -> Deferred[bytes]:
-        return self._member.clustering.peers.answer(0, kind, body)  # etcd does not identify the sender
+        return self._member.clustering.peers.rpc.answer(kind, body)
 
 
 class _LeaseRenewPage(_PeerRPCPage):

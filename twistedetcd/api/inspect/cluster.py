@@ -30,8 +30,8 @@ class ClusterInspectionAPI:
         self._client_traffic = clients
         self._in_flight_call_count = 0
         self._peer_transport = member.clustering.peers
-        self._peer_transport.rpc_handlers[MEMBER_OVERVIEW_RPC] = self._encode_local_overview
-        self._peer_transport.rpc_handlers[TOP_CLIENTS_RPC] = self._sample_local_top_clients
+        self._peer_transport.rpc.handlers[MEMBER_OVERVIEW_RPC] = self._encode_local_overview
+        self._peer_transport.rpc.handlers[TOP_CLIENTS_RPC] = self._sample_local_top_clients
 
     def methods(self) -> dict[str, Method]:
         def handle_cluster_rpc(call: ServerCall, raw: bytes, request: Any) -> None:
@@ -52,7 +52,7 @@ class ClusterInspectionAPI:
         if self._in_flight_call_count >= IN_FLIGHT_CALLS_MAX:
             raise self._member.overload_rejections.refuse("cluster_inspections")
         members = sorted(self._member.cluster.members, key=lambda member: member.name)
-        requests = [self._peer_transport.ask(member.id, kind, b"", seconds) for member in members]
+        requests = [self._peer_transport.rpc.ask(member.id, kind, b"", seconds) for member in members]
         self._in_flight_call_count += 1
         results = await DeferredList(requests, consumeErrors=True)
         self._in_flight_call_count -= 1

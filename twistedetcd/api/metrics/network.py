@@ -30,7 +30,7 @@ def collect(member: EtcdServer) -> Iterator[Metric]:
         ],
     )
     yield from _peer_traffic_metrics(member, local_id)
-    yield from _snapshot_transfer_metrics("send", "To", member.clustering.peers.snapshot_send_stats)
+    yield from _snapshot_transfer_metrics("send", "To", member.snapshot_sender.stats)
     yield from _snapshot_transfer_metrics("receive", "From", member.snapshot_transfer.snapshot_receive_stats)
     received = merge_histograms(member.snapshot_transfer.snapshot_receive_stats.values())
     yield histogram("etcd_snap_db_save_total_duration_seconds", "Snapshot receive time.", received)

@@ -51,7 +51,7 @@ class LeaseAPI:
         self._member = member
         self._authorizer = access
         self._lease_manager = member.leases
-        member.clustering.peers.rpc_handlers[TIME_TO_LIVE_RPC] = self._serve_forwarded_time_to_live
+        member.clustering.peers.rpc.handlers[TIME_TO_LIVE_RPC] = self._serve_forwarded_time_to_live
 
     def methods(self) -> dict[str, Method]:
         member = self._member
@@ -96,7 +96,7 @@ class LeaseAPI:
             respond_from_deferred(call, Deferred.fromCoroutine(self._time_to_live_from_leader(call, raw)))
 
     async def _time_to_live_from_leader(self, call: ServerCall, raw: bytes) -> bytes:
-        response = await self._member.call_leader(TIME_TO_LIVE_RPC, raw)
+        response = await self._member.clustering.peers.rpc.call_leader(TIME_TO_LIVE_RPC, raw)
         try:
             parsed = LeaseTimeToLiveResponse.FromString(response)
         except DecodeError as error:

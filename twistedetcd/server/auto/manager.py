@@ -61,7 +61,7 @@ class AutoMembership:
         self.promotion = PromotionRequester(context, options.identity)
         self._poll_timer = Timer(context.clock)
         self._changes_in_flight: list[Deferred[bytes]] = []
-        context.peers.rpc_handlers[AUTO_CHANGE_RPC] = self._handle_change_rpc
+        context.peers.rpc.handlers[AUTO_CHANGE_RPC] = self._handle_change_rpc
 
     def start(self) -> None:
         """Run the periodic checks now and every second."""
@@ -97,7 +97,7 @@ class AutoMembership:
 
     async def _forward_to_leader(self, body: bytes) -> bytes:
         try:
-            return await self._context.peers.call_leader(AUTO_CHANGE_RPC, body, at_most_once=True)
+            return await self._context.peers.rpc.call_leader(AUTO_CHANGE_RPC, body, at_most_once=True)
         except EtcdError as error:
             if error.code is Code.UNIMPLEMENTED:
                 return encode(ChangeResponse(reason=f"{NOT_IN_AUTO_MODE}, or it is Go etcd"))

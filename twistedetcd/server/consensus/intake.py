@@ -38,6 +38,8 @@ class AdmissionConditions:
     is_learner: Callable[[], bool]
     is_overloaded: Callable[[], bool]
     """Whether the backend or the apply loop is too far behind."""
+    is_leader_lost: Callable[[], bool]
+    """Whether proposals should wait for the next leader."""
     deadline: Callable[[], float]
     """Returns the deadline of a request that arrives now."""
 
@@ -56,7 +58,6 @@ class RequestIntake:
     Attributes:
         error_after_close: The error that all requests get once the member is stopping; ``None`` before.
         is_log_full: Set while further entries would only fill memory, whether they are this member's or not.
-        is_leader_lost: Returns whether proposals should wait for the next leader.
     """
 
     def __init__(
@@ -69,12 +70,10 @@ class RequestIntake:
     ) -> None:
         self.proposals = proposals
         self.read_index_tracker = read_index_tracker
-        self.new_request_id = encoder.allocate_id
         self.schedule_raft_flush = schedule_raft_flush
         self.error_after_close: EtcdError | None = None
         self.is_log_full = False
-        self.is_leader_lost: Callable[[], bool] = lambda: False
-        self._encode_request = encoder.encode
+        self._encoder = encoder
         self._admission_conditions = conditions
         self._quota = conditions.quota
         self._queued_proposals_max = QUEUED_PROPOSALS_MAX
@@ -85,6 +84,10 @@ class RequestIntake:
         """The deadline shared by the requests of one reactor turn, to avoid a clock read for each."""
         self._has_learner_reads = False
         """Whether a learner has admitted a read of its own, so that every read must be checked."""
+
+    def new_request_id(self) -> int:
+        """Return an ID that no other request has."""
+        return self._encoder.allocate_id()
 
     def propose(
         self,
@@ -109,7 +112,7 @@ class RequestIntake:
         """
         if self.error_after_close is not None:
             raise self.error_after_close
-        data = self._encode_request(kind, raw, caller)
+        data = self._encoder.encode(kind, raw, caller)
         if len(data) > self._quota.entry_bytes_max:
             self._quota.check(kind, message, len(data))
         queued = self.proposals.queued
@@ -148,7 +151,7 @@ class RequestIntake:
         auth = self._admission_conditions.auth
         caller = Caller(ROOT, auth.revision) if auth.enabled else None
         request = Request(kind, message) if caller is None else Request(kind, message, *caller)
-        return self._encode_request(kind, message.SerializeToString(), caller), request
+        return self._encoder.encode(kind, message.SerializeToString(), caller), request
 
     def queue_forwarded_proposals(self, entries: Sequence[Entry]) -> None:
         """
@@ -177,7 +180,7 @@ class RequestIntake:
         """Pass the queued proposals to raft, which must know a leader."""
         proposals, conditions = self.proposals, self._admission_conditions
         self._stalled_sweep_count = 0
-        if proposals.queued and not self.is_leader_lost():
+        if proposals.queued and not conditions.is_leader_lost():
             if not (self.is_log_full or conditions.is_overloaded()):
                 proposals.propose()
             elif self._may_have_overload_exempt:

@@ -5,9 +5,10 @@ from __future__ import annotations
 from collections import deque
 from typing import Final
 
+from twistedetcd.raft.node import RawNode
 from twistedetcd.raft.sizes import entries_payload_size
 from twistedetcd.raft.storage import MemoryStorage
-from twistedetcd.raft.types import NO_LIMIT, ConfState
+from twistedetcd.raft.types import NO_LIMIT
 
 CATCH_UP_BYTES_MAX: Final = 256 * 1024 * 1024
 """Maximum size of the applied entries kept in memory."""
@@ -22,7 +23,12 @@ TRIM_INTERVAL_ENTRIES: Final = 100
 class LogTrimmer:
     """Limits the applied entries kept in memory to ``entries_max`` and ``bytes_max``."""
 
-    def __init__(self, storage: MemoryStorage, entries_max: int, bytes_max: int = CATCH_UP_BYTES_MAX) -> None:
+    def __init__(
+        self, raft: RawNode, storage: MemoryStorage, entries_max: int, bytes_max: int = CATCH_UP_BYTES_MAX
+    ) -> None:
+        self._raft = raft
+        self.interval_entries = min(TRIM_INTERVAL_ENTRIES, max(1, entries_max))
+        """How many entries may be applied between two calls of `compact`."""
         self._memory_storage = storage
         self._retained_entries_max = entries_max
         self._retained_bytes_max = bytes_max
@@ -30,16 +36,15 @@ class LogTrimmer:
         self._retained_batch_sizes: deque[tuple[int, int]] = deque()
         self._retained_bytes = 0
 
-    def compact(self, applied: int, conf_state: ConfState, snapshot_in_flight: bool = False) -> None:
+    def compact(self, applied: int, snapshot_in_flight: bool = False) -> None:
         """
         Drop the applied entries that exceed the limits; a single-member cluster keeps none.
 
         Args:
             applied: The last applied index; must not decrease.
-            conf_state: The configuration at that index.
             snapshot_in_flight: Raises the entry limit, but not the byte limit.
         """
-        storage = self._memory_storage
+        storage, conf_state = self._memory_storage, self._raft.status().configuration
         if applied > storage.snapshot().index:
             storage.create_snapshot(applied, conf_state)  # for followers that need dropped entries
         if sum(map(len, conf_state[:4])) == 1:
@@ -50,13 +55,16 @@ class LogTrimmer:
         if compact_index >= storage.first_index():
             storage.compact(compact_index)
 
-    def drop(self, applied: int, conf_state: ConfState) -> None:
-        """Drop all entries up to ``applied``, whatever the limits."""
+    def drop(self, applied: int) -> int:
+        """Drop the applied entries, so that followers get a snapshot instead; return the last one's index."""
+        status = self._raft.status()
+        applied = min(applied, status.applied)
         if applied >= self._memory_storage.first_index():
             if applied > self._memory_storage.snapshot().index:
-                self._memory_storage.create_snapshot(applied, conf_state)
+                self._memory_storage.create_snapshot(applied, status.configuration)
             self._memory_storage.compact(applied)
             self.reset()
+        return applied
 
     def reset(self) -> None:
         """Clear the size accounting after a snapshot has replaced the log."""

@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Sequence
 from itertools import chain, takewhile
 from math import inf
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, Protocol
 
 from twisted.logger import Logger
 
@@ -45,31 +45,41 @@ class Proposal(NamedTuple):
     deadline: float
 
 
+class ProposalGuard(Protocol):
+    """Decides which requests would harm a Go etcd member."""
+
+    @property
+    def may_have_go_etcd(self) -> bool:
+        """Whether proposals must be checked."""
+
+    def proposal_rejection_error(self, data: bytes) -> EtcdError | None:
+        """Return the error for entry data that must not be proposed."""
+
+
 class Proposals:
     """
     The requests in flight, oldest first.
 
     Args:
         raft: Receives the proposals.
+        guard: Asked just before raft gets a proposal, because the cluster may have changed while it waited.
+        on_failed: Called with each request that was dropped or timed out, if it has a waiter.
 
     Attributes:
         queued: The entry data not yet passed to raft, in order of arrival. Read-only.
         failed_count: How many requests were dropped or timed out.
         applied_term: The term of the last leader whose first entry this member has applied.
-        get_rejection_error: If set, returns the error for entry data that must not be proposed. It is called
-            just before raft gets the data, because the cluster may have changed while the request was queued.
-        on_failed: Called with each request that was dropped or timed out, if it has a waiter.
     """
 
     _log = Logger()
 
-    def __init__(self, raft: RawNode) -> None:
+    def __init__(self, raft: RawNode, guard: ProposalGuard, on_failed: Callable[[Proposal], None]) -> None:
         self._raft = raft
         self.queued: list[bytes] = []
         self.failed_count = 0
         self.applied_term = 0
-        self.get_rejection_error: Callable[[bytes], EtcdError | None] | None = None
-        self.on_failed: Callable[[Proposal], None] = lambda proposal: None
+        self._guard = guard
+        self._on_failed = on_failed
         self._last_seen_term = 0
         self._earlier_term_proposals: list[Proposal] = []
         """The pending requests that were proposed in an earlier raft term."""
@@ -117,8 +127,8 @@ class Proposals:
             self._on_new_term()
         if self._required_term_by_proposal:
             self._drop_stale_leader_proposals()
-        if self.get_rejection_error is not None:
-            self._drop_rejected_proposals(self.get_rejection_error)
+        if self._guard.may_have_go_etcd:
+            self._drop_rejected_proposals()
         proposed, held = self.queued, list[bytes]()
         if only_exempt:
             proposed = []
@@ -208,7 +218,7 @@ class Proposals:
     def _fail_proposal(self, proposal: Proposal, error: EtcdError) -> None:
         if proposal.waiter is not None:
             self.failed_count += 1
-            self.on_failed(proposal)
+            self._on_failed(proposal)
             proposal.waiter.fail(error.code, error.message)
 
     def _prune_queued_proposals(self) -> None:
@@ -230,7 +240,7 @@ class Proposals:
         for proposal in dropped:
             self._fail_proposal(proposal, NotPrimaryError())
 
-    def _drop_rejected_proposals(self, screen: Callable[[bytes], EtcdError | None]) -> None:
+    def _drop_rejected_proposals(self) -> None:
         checked = 0
         # A waiter that is failed here may queue another request at once.
         while checked < len(self.queued):
@@ -238,7 +248,7 @@ class Proposals:
             dropped = [
                 (self._proposals_by_object_id.pop(id(data)), error)
                 for data in unchecked
-                if (error := screen(data))
+                if (error := self._guard.proposal_rejection_error(data))
             ]
             if dropped:
                 self._prune_queued_proposals()

@@ -16,7 +16,7 @@ from operator import attrgetter
 from typing import NamedTuple, Protocol
 
 from twisted.internet.defer import Deferred, fail, succeed
-from twisted.internet.interfaces import IDelayedCall, IReactorTime
+from twisted.internet.interfaces import IReactorTime
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
@@ -39,7 +39,8 @@ from twistedetcd.raft.types import (
 from twistedetcd.server.consensus.commit_notices import CommitNotices, are_commit_only_messages
 from twistedetcd.server.consensus.intake import RequestIntake
 from twistedetcd.server.consensus.leadership import LeaderChangeRecorder
-from twistedetcd.server.consensus.log_trimmer import TRIM_INTERVAL_ENTRIES, LogTrimmer
+from twistedetcd.server.consensus.log_trimmer import LogTrimmer
+from twistedetcd.util.timer import Timer
 
 _get_entry_type = attrgetter("type")
 
@@ -72,13 +73,13 @@ class RaftLog(NamedTuple):
     Attributes:
         memory_storage: The entries that raft reads.
         wal: Their durable copy.
-        catch_up_entries: Number of applied entries kept in memory for slow followers.
+        trimmer: Drops the entries that no follower needs.
         applied_index_and_term: Index and term of the last entry that the backend has applied.
     """
 
     memory_storage: MemoryStorage
     wal: IWAL
-    catch_up_entries: int
+    trimmer: LogTrimmer
     applied_index_and_term: tuple[int, int] = (0, 0)
 
 
@@ -144,7 +145,7 @@ class RaftNode:
         self._apply_loop = apply
         self._on_fatal_error = failed
         self._peer_sender = peers
-        self._tick_timer: IDelayedCall | None = None
+        self._tick_timer = Timer(clock)
         self._next_tick_at = 0.0
         self._ready_loop_state = _IDLE
         self.wal_save_elapsed_ticks = 0
@@ -153,9 +154,8 @@ class RaftNode:
         """Whether a heartbeat arrived in this tick while the log is full."""
         self._is_stopped = False
         self._stop_waiters: list[Deferred[None]] = []
-        self._log_trimmer = LogTrimmer(log.memory_storage, log.catch_up_entries)
+        self._log_trimmer = log.trimmer
         self._next_log_trim_index = 0
-        self._trim_interval_entries = min(TRIM_INTERVAL_ENTRIES, max(1, log.catch_up_entries))
         self._pending_snapshot_record: _PendingWALSnapshotRecord | None = None
         """A snapshot that is to be recorded in the WAL, or is being recorded."""
         self._unsent_messages: Sequence[Message] = ()
@@ -180,7 +180,7 @@ class RaftNode:
         """Called when this member has become the leader."""
         self.on_become_follower: list[Callable[[], None]] = []
         """Called when this member changes to any role but leader."""
-        self.after_apply: Callable[[], None] = lambda: None
+        self.on_applied: list[Callable[[], None]] = []
         """Called after entries are applied and before raft advances, so that responses go out first."""
 
     @property
@@ -214,9 +214,7 @@ class RaftNode:
     def stop(self) -> Deferred[None]:
         """Stop driving raft; fires once any WAL save in flight has completed."""
         self._is_stopped = True
-        if self._tick_timer is not None:
-            self._tick_timer.cancel()
-            self._tick_timer = None
+        self._tick_timer.stop()
         self._commit_notices.stop()
         record, self._pending_snapshot_record = self._pending_snapshot_record, None
         if record is not None:
@@ -228,7 +226,7 @@ class RaftNode:
 
     def _arm_tick_timer(self, seconds: float) -> None:
         self._next_tick_at = self._clock.seconds() + seconds
-        self._tick_timer = self._clock.callLater(seconds, self._tick)
+        self._tick_timer.start(seconds, self._tick)
 
     def _tick(self) -> None:
         # A late tick does not delay those after it.  After a long pause, missed ticks are not made up for.
@@ -391,20 +389,9 @@ class RaftNode:
         """Report to raft that messages to a member were lost."""
         self._raft.report_unreachable(member)
 
-    def report_snapshot(self, member: int, *, delivered: bool) -> None:
-        """Report to raft whether a snapshot reached a member."""
-        self._raft.report_snapshot(member, delivered=delivered)
-
     def transfer_leader(self, to: int) -> None:
         """Ask raft to transfer leadership to a member."""
         self._raft.transfer_leader(to)
-
-    def drop_applied_entries(self) -> int:
-        """Drop the applied entries, so that followers get a snapshot instead; return the last one's index."""
-        status = self._raft.status()
-        applied = min(self.applied_index, status.applied)
-        self._log_trimmer.drop(applied, status.configuration)
-        return applied
 
     def record_snapshot(self, snapshot: Snapshot) -> Deferred[None]:
         """
@@ -604,11 +591,9 @@ class RaftNode:
         if committed:
             self.read_index_tracker.applied_to(self.applied_index)
         if self.applied_index > self._next_log_trim_index:
-            self._next_log_trim_index = self.applied_index + self._trim_interval_entries
+            self._next_log_trim_index = self.applied_index + self._log_trimmer.interval_entries
             snapshot_in_flight = self._peer_sender.is_sending_snapshot
-            self._log_trimmer.compact(
-                self.applied_index, self._raft.status().configuration, snapshot_in_flight
-            )
+            self._log_trimmer.compact(self.applied_index, snapshot_in_flight)
         if ready.soft_state is not None:
             for changed in (
                 self.on_become_leader if ready.soft_state.role == Role.LEADER else self.on_become_follower
@@ -621,12 +606,14 @@ class RaftNode:
         if applied_index >= committed[0].index:
             self.applied_index = applied_index
             self.applied_term = committed[applied_index - committed[0].index].term
-        self.after_apply()
+        for callback in self.on_applied:
+            callback()
 
     def applied_to(self, index: int, term: int) -> None:
         """Record that postponed entries have been applied up to ``index``."""
         self.applied_index, self.applied_term = index, term
-        self.after_apply()
+        for callback in self.on_applied:
+            callback()
         self.read_index_tracker.applied_to(index)
         if self._ready_loop_state is _AWAITING_APPLY and index >= self._last_index_sent_to_apply:
             self._ready_loop_state = _PROCESSING

@@ -12,7 +12,7 @@ from typing import Any
 
 from google.protobuf.message import Message
 from twisted.internet.defer import Deferred, DeferredList, succeed
-from twisted.internet.interfaces import IDelayedCall, IReactorTime
+from twisted.internet.interfaces import IReactorTime
 from twisted.logger import Logger
 
 from twistedetcd.apply import request as kinds
@@ -20,8 +20,9 @@ from twistedetcd.cluster.members import Cluster, Member
 from twistedetcd.errors import EtcdError
 from twistedetcd.pb.raft_internal_pb2 import AppliersSetRequest
 from twistedetcd.server.coordination.capabilities import has_member_ever_started
-from twistedetcd.server.coordination.peers import Peers
+from twistedetcd.server.messaging.peers import Peers
 from twistedetcd.server.wait import Waiter
+from twistedetcd.util.timer import Timer
 
 APPLIER_POLL_INTERVAL_SECONDS = 2.0
 RPC_TIMEOUT_SECONDS = 1.0
@@ -44,17 +45,16 @@ class ApplierNegotiation:
         propose: Callable[[str, Message, Waiter | None], None],
         may_be_etcd: Callable[[Member], bool],
     ) -> None:
-        self._clock = clock
         self._cluster = cluster
         self._local_id = local_id
         self._configured_appliers = wanted
         self._peers = peers
         self._propose_request = propose
         self._may_be_go_etcd = may_be_etcd
-        self._poll_timer: IDelayedCall | None = None
+        self._poll_timer = Timer(clock)
         self._role_change_count = 0  # incremented on role changes, to ignore stale responses
         self._last_logged_mismatch = ""
-        peers.rpc_handlers[APPLIERS_RPC] = lambda body: succeed(wanted.encode())
+        peers.rpc.handlers[APPLIERS_RPC] = lambda body: succeed(wanted.encode())
 
     def start_as_leader(self) -> None:
         """Start polling the members; called on becoming leader."""
@@ -64,21 +64,18 @@ class ApplierNegotiation:
     def stop(self) -> None:
         """Stop polling the members and ignore outstanding responses."""
         self._role_change_count += 1
-        if self._poll_timer is not None:
-            self._poll_timer.cancel()
-            self._poll_timer = None
+        self._poll_timer.stop()
 
     def _poll_member_appliers(self) -> None:
-        self._poll_timer = None
         if self._configured_appliers == self._cluster.appliers:
             return
-        self._poll_timer = self._clock.callLater(APPLIER_POLL_INTERVAL_SECONDS, self._poll_member_appliers)
+        self._poll_timer.start(APPLIER_POLL_INTERVAL_SECONDS, self._poll_member_appliers)
         others = [member for member in self._cluster.members if member.id != self._local_id]
         queries = [self._query_member_appliers(member.id) for member in others]
         DeferredList(queries).addCallback(self._handle_applier_responses, others, self._role_change_count)
 
     def _query_member_appliers(self, member_id: int) -> Deferred[str | None]:
-        response = self._peers.ask(member_id, APPLIERS_RPC, b"", RPC_TIMEOUT_SECONDS)
+        response = self._peers.rpc.ask(member_id, APPLIERS_RPC, b"", RPC_TIMEOUT_SECONDS)
         return response.addCallbacks(
             lambda text: text.decode(), lambda failure: failure.trap(EtcdError) and None
         )

@@ -19,16 +19,17 @@ from collections.abc import Callable
 from typing import NamedTuple
 
 from twisted.internet.defer import Deferred, DeferredList, succeed
-from twisted.internet.interfaces import IDelayedCall, IReactorTime
+from twisted.internet.interfaces import IReactorTime
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from twistedetcd.apply import request as kinds
 from twistedetcd.cluster.members import Cluster, Member
 from twistedetcd.errors import Code, EtcdError, NotCapableError
-from twistedetcd.server.coordination.peers import Peers
+from twistedetcd.server.messaging.peers import Peers
+from twistedetcd.server.messaging.rpc import RPC_TIMEOUT_SECONDS
+from twistedetcd.util.timer import Timer
 
-RPC_TIMEOUT_SECONDS = 1.0
 CAPABILITY_POLL_SECONDS = 2.0
 """Interval at which members of an unknown or older release are asked again."""
 CAPABILITIES_RPC = "capabilities"
@@ -56,9 +57,9 @@ _EARLIER_RELEASE_MESSAGE = (
 class SavedCapabilities(NamedTuple):
     """Local storage for the peers' reported capabilities: one line each, starting with the id in hex."""
 
-    content: bytes = b""
+    content: bytes
     """The capability replies that were saved before this member started."""
-    save: Callable[[bytes], Deferred[None]] = lambda content: succeed(None)
+    save: Callable[[bytes], Deferred[None]]
     """Replaces the saved content."""
 
 
@@ -79,16 +80,15 @@ class Capabilities:
     def __init__(
         self, clock: IReactorTime, cluster: Cluster, local_id: int, peers: Peers, saved: SavedCapabilities
     ) -> None:
-        self._clock = clock
         self._cluster = cluster
         self._local_id = local_id
         self._peers = peers
-        self._write_capabilities_file = saved.save
+        self._saved = saved
         self._peer_capabilities: dict[int, frozenset[str]] = {}
         self._replying_connection_start: dict[int, float | None] = {}
         """For each member, the start time of the connection on which it last reported capabilities."""
         self._queries_in_flight: set[tuple[int, float | None]] = set()
-        self._poll_timer: IDelayedCall | None = None
+        self._poll_timer = Timer(clock)
         self.on_capabilities_received: list[Callable[[int], None]] = []
         """Called with a member's id after its reply is recorded."""
         try:
@@ -97,7 +97,7 @@ class Capabilities:
         except ValueError as error:
             self._log.warn("ignoring the damaged capabilities file: {error}", error=str(error))
         encoded = " ".join(sorted(_LOCAL_CAPABILITIES)).encode()
-        peers.rpc_handlers[CAPABILITIES_RPC] = lambda body: succeed(encoded)
+        peers.rpc.handlers[CAPABILITIES_RPC] = lambda body: succeed(encoded)
 
     def poll_stale_capabilities(self) -> None:
         """Poll the capabilities of members whose release is unknown or older, until all are up to date."""
@@ -105,15 +105,13 @@ class Capabilities:
         if outdated := [
             member for member in self._cluster.members if not self._has_current_capabilities(member)
         ]:
-            self._poll_timer = self._clock.callLater(CAPABILITY_POLL_SECONDS, self.poll_stale_capabilities)
+            self._poll_timer.start(CAPABILITY_POLL_SECONDS, self.poll_stale_capabilities)
             for member in outdated:
                 self._query_capabilities(member.id)
 
     def stop(self) -> None:
         """Stop polling the other members for their capabilities."""
-        if self._poll_timer is not None and self._poll_timer.active():
-            self._poll_timer.cancel()
-        self._poll_timer = None
+        self._poll_timer.stop()
 
     def check(self, kind: str, silently_misapplied: bool = False) -> Deferred[None]:
         """
@@ -206,7 +204,7 @@ class Capabilities:
         return connected or (has_member_ever_started(member) and not self._has_current_capabilities(member))
 
     def _query_capabilities(self, member: int) -> Deferred[None]:
-        reply = self._peers.ask(member, CAPABILITIES_RPC, b"", RPC_TIMEOUT_SECONDS)
+        reply = self._peers.rpc.ask(member, CAPABILITIES_RPC, b"", RPC_TIMEOUT_SECONDS)
         names = reply.addCallbacks(lambda words: frozenset(words.decode().split()), _capabilities_from_error)
         return names.addCallback(self._record_peer_capabilities, member)
 
@@ -228,7 +226,7 @@ class Capabilities:
             for member_id, known in self._peer_capabilities.items()
             if not self._cluster.is_removed(member_id)
         ]
-        self._write_capabilities_file("".join(lines).encode()).addErrback(self._on_capabilities_save_failed)
+        self._saved.save("".join(lines).encode()).addErrback(self._on_capabilities_save_failed)
 
     def _on_capabilities_save_failed(self, failure: Failure) -> None:
         failure.trap(OSError)

@@ -6,13 +6,15 @@ from collections.abc import Callable, Iterable
 from typing import Any
 
 from twisted.internet.defer import Deferred, succeed
-from twisted.internet.interfaces import IDelayedCall, IReactorTime
+from twisted.internet.interfaces import IReactorTime
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from twistedetcd.errors import EtcdError
-from twistedetcd.server.coordination.peers import Peers, decode_uint64
+from twistedetcd.server.messaging.peers import Peers
+from twistedetcd.server.messaging.rpc import decode_uint64
 from twistedetcd.util.log_events import log_event, seconds
+from twistedetcd.util.timer import Timer
 
 DRIFT_CHECK_INTERVAL_SECONDS = 30.0
 RPC_TIMEOUT_SECONDS = 1.0
@@ -38,23 +40,21 @@ class ClockDriftMonitor:
         self._wall_clock = wall
         self._peers = peers
         self._get_peer_ids = others
-        self._drift_check_timer: IDelayedCall | None = None
-        peers.rpc_handlers[WALL_CLOCK_RPC] = lambda body: succeed(round(wall() * 1e9).to_bytes(8, "big"))
+        self._drift_check_timer = Timer(clock)
+        peers.rpc.handlers[WALL_CLOCK_RPC] = lambda body: succeed(round(wall() * 1e9).to_bytes(8, "big"))
 
     def start(self) -> None:
         """Probe the peers' clocks now and at every interval."""
-        self._drift_check_timer = self._clock.callLater(DRIFT_CHECK_INTERVAL_SECONDS, self.start)
+        self._drift_check_timer.start(DRIFT_CHECK_INTERVAL_SECONDS, self.start)
         for member in self._get_peer_ids():
-            probe: Deferred[Any] = self._peers.ask(member, WALL_CLOCK_RPC, b"", RPC_TIMEOUT_SECONDS)
+            probe: Deferred[Any] = self._peers.rpc.ask(member, WALL_CLOCK_RPC, b"", RPC_TIMEOUT_SECONDS)
             probe.addCallback(self._check_peer_drift, member, self._clock.seconds()).addErrback(
                 self._on_time_query_failed
             )
 
     def stop(self) -> None:
         """Stop probing the peers' clocks."""
-        if self._drift_check_timer is not None:
-            self._drift_check_timer.cancel()
-            self._drift_check_timer = None
+        self._drift_check_timer.stop()
 
     def _check_peer_drift(self, response: bytes, member: int, sent_at: float) -> None:
         round_trip = self._clock.seconds() - sent_at

@@ -1,4 +1,4 @@
-"""Wiring and lifecycle of the components that coordinate a member with its cluster."""
+"""The lifecycle of the components that coordinate a member with its cluster."""
 
 from __future__ import annotations
 
@@ -6,9 +6,9 @@ from math import inf
 from typing import NamedTuple
 
 from twisted.internet.defer import Deferred
-from twisted.internet.interfaces import IDelayedCall, IReactorTime
+from twisted.internet.interfaces import IReactorTime
 
-from twistedetcd.cluster.members import Cluster, Member
+from twistedetcd.cluster.members import Cluster
 from twistedetcd.cluster.reconfig import quorum
 from twistedetcd.errors import (
     ConnectionLostError,
@@ -17,149 +17,88 @@ from twistedetcd.errors import (
     NeverProposedError,
     TimeoutError,
 )
-from twistedetcd.raft.errors import LogCompactedError
 from twistedetcd.raft.types import NO_MEMBER
 from twistedetcd.server.consensus.raftnode import RaftNode
 from twistedetcd.server.coordination.applier_negotiation import ApplierNegotiation
-from twistedetcd.server.coordination.capabilities import Capabilities, SavedCapabilities
+from twistedetcd.server.coordination.capabilities import Capabilities
 from twistedetcd.server.coordination.etcd_members import GoEtcdGuard
-from twistedetcd.server.coordination.fast_failover import FastFailover
 from twistedetcd.server.coordination.local_role import LocalRole
 from twistedetcd.server.coordination.membership import Membership
-from twistedetcd.server.coordination.peers import Peers
 from twistedetcd.server.coordination.publishing import AttributePublisher
 from twistedetcd.server.coordination.tick_advance import ElectionTickAdvancer
 from twistedetcd.server.coordination.transfer import LeadershipTransfer
-from twistedetcd.server.coordination.versions import VersionMonitor, has_version_entry
+from twistedetcd.server.coordination.versions import VersionMonitor
+from twistedetcd.server.messaging.peers import Peers
+from twistedetcd.server.messaging.receiver import PeerReceiver
+from twistedetcd.util.timer import Timer
 
 
-class ClusteringOptions(NamedTuple):
-    """The settings for coordination between members."""
+class Timeouts(NamedTuple):
+    """A member's timeouts, in seconds."""
 
-    identity: Member
-    """This member as its configuration describes it."""
-    version: str
-    """The lowest etcd version that this member reports."""
-    request_timeout_seconds: float
-    election_timeout_seconds: float
-    strict_reconfiguration: bool
-    """Whether to reject membership changes that risk losing quorum (``--strict-reconfig-check``)."""
-    advance_initial_ticks: bool
-    """Whether to shorten the first election timeout (``--initial-election-tick-advance``)."""
-    appliers: str
-    """The applier plugins that all members must have."""
-    downgrade_check_seconds: float
-    """Interval between checks for a finished downgrade (``--downgrade-check-time``)."""
-    saved_capabilities: SavedCapabilities
-    """Keeps the other members' capabilities across restarts."""
+    request_seconds: float
+    election_seconds: float
+
+
+class CoordinationComponents(NamedTuple):
+    """The components of `Clustering`, which `twistedetcd.startup.coordination` builds."""
+
+    role: LocalRole
+    peers: Peers
+    receiver: PeerReceiver
+    capabilities: Capabilities
+    go_etcd_guard: GoEtcdGuard
+    membership: Membership
+    versions: VersionMonitor
+    applier_negotiation: ApplierNegotiation
+    attribute_publisher: AttributePublisher
+    leadership_transfer: LeadershipTransfer
+    election_tick_advancer: ElectionTickAdvancer | None
+    """``None`` with ``--initial-election-tick-advance=false``."""
 
 
 class Clustering:
-    """
-    Coordination with the other members: membership, leadership, versions and capabilities.
-    """
+    """Coordination with the other members: membership, leadership, versions and capabilities."""
 
     def __init__(
         self,
         clock: IReactorTime,
         cluster: Cluster,
         node: RaftNode,
-        peers: Peers,
-        role: LocalRole,
-        options: ClusteringOptions,
+        components: CoordinationComponents,
+        timeouts: Timeouts,
     ) -> None:
-        identity, intake = options.identity, node.intake
         self._clock = clock
-        self._local_id = identity.id
+        self._local_id = node.raft.id
         self._cluster = cluster
-        self._request_timeout_seconds = options.request_timeout_seconds
-        self._election_timeout_seconds = options.election_timeout_seconds
-        self._leader_known_since = -2 * options.election_timeout_seconds
+        self._raft_node = node
+        self._request_timeout_seconds, self._election_timeout_seconds = timeouts
+        self._leader_known_since = -2 * timeouts.election_seconds
         """When this member last learned of a new leader."""
         self._leaderless_since = -inf
         """When this member last lost its leader."""
-        self._stop_after_removal_timer: IDelayedCall | None = None
-        self._raft_node = node
-        self.role = role
-        self.peers = peers
-        self.membership = Membership(
-            clock,
-            cluster,
-            node,
-            peers,
-            options.strict_reconfiguration,
-            options.request_timeout_seconds,
-            self.members_changed,
-        )
-        self.capabilities = Capabilities(clock, cluster, identity.id, self.peers, options.saved_capabilities)
-        cluster.on_attributes_published.append(self.capabilities.poll_stale_capabilities)
-        self.go_etcd_guard = GoEtcdGuard(cluster, node, peers, self.capabilities)
-        self.membership.check_promotion = self.go_etcd_guard.check_promotion
-        self._leadership_transfer = LeadershipTransfer(
-            clock, cluster, identity.id, self.peers.available_since, intake.schedule_raft_flush
-        )
-        self.versions = VersionMonitor(
-            clock,
-            cluster,
-            identity.id,
-            options.version,
-            self.peers,
-            intake.propose_as_leader,
-            options.downgrade_check_seconds,
-        )
-        self.versions.has_unapplied_version = self._has_unapplied_version
-        peers.get_server_version = lambda: self.versions.server_version
-        self._applier_negotiation = ApplierNegotiation(
-            clock,
-            cluster,
-            identity.id,
-            options.appliers,
-            self.peers,
-            intake.propose_as_leader,
-            self.go_etcd_guard.may_be_etcd,
-        )
-        self._attribute_publisher = AttributePublisher(clock, identity, cluster, intake.propose_internal)
-        self._should_advance_election_ticks = options.advance_initial_ticks
-        self._election_tick_advancer = ElectionTickAdvancer(
-            clock,
-            self._count_connected_peers,
-            lambda: self._get_leader_id != NO_MEMBER,
-            node.advance_election_ticks,
-        )
-        if node.raft.config.pre_vote:
-            failover = FastFailover(node, self._is_peer_connected, lambda: role.configuration.voters)
-            node.on_tick.append(failover.tick)
-            intake.is_leader_lost = lambda: failover.is_leader_disconnected
+        self._stop_after_removal_timer = Timer(clock)
+        self.role = components.role
+        self.peers = components.peers
+        self.receiver = components.receiver
+        self.capabilities = components.capabilities
+        self.go_etcd_guard = components.go_etcd_guard
+        self.membership = components.membership
+        self.versions = components.versions
+        self._applier_negotiation = components.applier_negotiation
+        self._attribute_publisher = components.attribute_publisher
+        self._leadership_transfer = components.leadership_transfer
+        self._election_tick_advancer = components.election_tick_advancer
         node.on_leader_change.append(self._on_leader_change)
-        node.on_become_leader.append(self.versions.start_as_leader)
-        node.on_become_leader.append(self._applier_negotiation.start_as_leader)
-        node.on_become_follower.append(self.versions.stop)
-        node.on_become_follower.append(self._applier_negotiation.stop)
-
-    @property
-    def _get_leader_id(self) -> int:
-        return self._raft_node.raft.lead
+        self.membership.on_changed.append(self.members_changed)
 
     def start(self) -> None:
         """Connect to the peers and propose this member's name and client URLs, before raft starts."""
-        self.peers.start(self._raft_node)
+        self.peers.start(self.receiver)
         self.members_changed()
         self._attribute_publisher.start()
-        if self._should_advance_election_ticks:
+        if self._election_tick_advancer is not None:
             self._election_tick_advancer.start()
-
-    def _has_unapplied_version(self) -> bool:
-        node = self._raft_node
-        try:
-            return has_version_entry(node.raft.entries_after(node.applied_index))
-        except LogCompactedError:
-            return True  # The snapshot that is being installed may hold one.
-
-    def _is_peer_connected(self, member: int) -> bool:
-        return self.peers.active_since(member) is not None
-
-    def _count_connected_peers(self) -> int:
-        return len(self.peers.connected()) - 1
 
     def transfer_before_stop(self) -> Deferred[None]:
         """Transfer leadership before shutdown; fires on success or after an election timeout."""
@@ -167,16 +106,15 @@ class Clustering:
 
     def cancel_pending_operations(self) -> None:
         """Cancel the timers and fail pending transfers and membership changes, for shutdown."""
-        self._election_tick_advancer.stop()
+        if self._election_tick_advancer is not None:
+            self._election_tick_advancer.stop()
         self._attribute_publisher.stop()
         self.capabilities.stop()
         self.versions.stop()
         self._applier_negotiation.stop()
         self._leadership_transfer.stop()
         self.membership.fail_all()
-        if self._stop_after_removal_timer is not None:
-            self._stop_after_removal_timer.cancel()
-            self._stop_after_removal_timer = None
+        self._stop_after_removal_timer.stop()
 
     def stop(self) -> Deferred[None]:
         """Close the connections to other members; fires once none is left."""
@@ -206,7 +144,7 @@ class Clustering:
 
     def error_for_missed_deadline(self, deadline: float) -> EtcdError:
         """Return the error for a request that missed its ``deadline`` (upstream's ``parseProposeCtxErr``)."""
-        began, lead = deadline - self._request_timeout_seconds, self._get_leader_id
+        began, lead = deadline - self._request_timeout_seconds, self._raft_node.raft.lead
         if self._leader_known_since - 2 * self._election_timeout_seconds < began < self._leader_known_since:
             return LeaderFailedError()
         if lead == NO_MEMBER and self._leaderless_since <= began:
@@ -245,12 +183,6 @@ class Clustering:
         self.peers.members_changed()
         self.capabilities.poll_stale_capabilities()
         self.go_etcd_guard.update()
-        if self._cluster.is_removed(self._local_id) and self._stop_after_removal_timer is None:
+        if self._cluster.is_removed(self._local_id) and not self._stop_after_removal_timer.is_pending:
             # Stay up until the other members have learned that the removal is committed.
-            self._stop_after_removal_timer = self._clock.callLater(
-                self._election_timeout_seconds, self._stop_after_removal
-            )
-
-    def _stop_after_removal(self) -> None:
-        self._stop_after_removal_timer = None
-        self.peers.removed()
+            self._stop_after_removal_timer.start(self._election_timeout_seconds, self.receiver.removed)

@@ -10,25 +10,27 @@ Protection of the Go etcd members of a mixed cluster.
 4. etcd cannot run applier plugins, so it gets no raft messages while the cluster has any.
 5. Release 0.1.0 stops at entries that only etcd writes. Beside it, they are dropped and etcd not promoted.
 6. A learner may need more space than etcd. If it has no headroom, it raises no alarm and is not promoted.
+
+``etcd_replication`` applies rules 2 to 4 to the outgoing messages.
 """
 
 from __future__ import annotations
 
-from google.protobuf.message import DecodeError
 from twisted.internet.defer import Deferred, succeed
 from twisted.logger import Logger
 
 from twistedetcd.apply import request as kinds
 from twistedetcd.apply.etcd_entries import is_bare_v2_request
-from twistedetcd.apply.etcd_hazards import EtcdHazard, etcd_hazard_of_entry
+from twistedetcd.apply.etcd_hazards import etcd_hazard_of_entry
 from twistedetcd.cluster.members import Cluster, Member
 from twistedetcd.cluster.reconfig import quorum
 from twistedetcd.errors import Code, EtcdError, LearnerNotReadyError, NotCapableError
 from twistedetcd.raft.changebytes import decode_conf_change
-from twistedetcd.raft.types import ConfChangeType, Entry, Message, MessageType
-from twistedetcd.server.consensus.raftnode import RaftNode
+from twistedetcd.raft.types import ConfChangeType, Entry
+from twistedetcd.server.consensus.proposals import Proposals
 from twistedetcd.server.coordination.capabilities import Capabilities, has_member_ever_started
-from twistedetcd.server.coordination.peers import RPC_TIMEOUT_SECONDS, Peers, decode_uint64
+from twistedetcd.server.messaging.peers import Peers
+from twistedetcd.server.messaging.rpc import RPC_TIMEOUT_SECONDS, decode_uint64
 
 PROPOSAL_REJECTED_RPC = "proposal-rejected"
 """The peer RPC that reports a dropped proposal to its origin: its id in eight bytes, then the reason."""
@@ -38,30 +40,30 @@ QUOTA_HEADROOM_RPC = "check-headroom"
 
 class GoEtcdGuard:
     """
-    Tracks which members are, or may be, Go etcd.
+    Tracks which members are, or may be, Go etcd, and rejects the proposals that would harm them.
 
     Attributes:
         may_have_go_etcd: Whether any member may be Go etcd. Cached, because every transaction checks it.
+        etcd_peer_ids: The members that are known to be Go etcd.
+        blocked_peer_ids: Those of them with which no raft messages are exchanged.
     """
 
     _log = Logger()
 
-    def __init__(self, cluster: Cluster, node: RaftNode, peers: Peers, capabilities: Capabilities) -> None:
+    def __init__(self, cluster: Cluster, peers: Peers, capabilities: Capabilities) -> None:
         self._cluster = cluster
-        self._raft_node = node
         self._peers = peers
         self._capabilities = capabilities
-        self._last_withheld_index_by_member: dict[int, int] = {}
-        """For each member found to be etcd since this start: the last entry that it must not be sent."""
         self._logged_warnings: set[str] = set()
         """The problems already logged. They recur with every heartbeat or retry."""
         self.may_have_go_etcd = False
-        capabilities.on_capabilities_received.append(self._on_capabilities_reply)
-        peers.may_send_log_or_snapshot = self._may_send_log_or_snapshot
-        peers.may_send_message = self._may_send_message
-        peers.on_go_etcd_detected = capabilities.record_etcd_member
-        peers.rpc_handlers[PROPOSAL_REJECTED_RPC] = self._handle_rejection_rpc
-        node.on_tick.append(self._refresh_peer_capabilities)
+        self.etcd_peer_ids: set[int] = set()
+        self.blocked_peer_ids: set[int] = set()
+        capabilities.on_capabilities_received.append(lambda member: self.update())
+
+    def record_etcd_member(self, member: int) -> None:
+        """Record that the transport has identified a member as Go etcd."""
+        self._capabilities.record_etcd_member(member)
 
     def may_be_etcd(self, member: Member) -> bool:
         """
@@ -96,7 +98,7 @@ class GoEtcdGuard:
             raise error
         if self._has_go_etcd_voter() and not self._capabilities.is_etcd(learner.id):
             try:
-                await self._peers.ask(learner.id, QUOTA_HEADROOM_RPC, b"", RPC_TIMEOUT_SECONDS)
+                await self._peers.rpc.ask(learner.id, QUOTA_HEADROOM_RPC, b"", RPC_TIMEOUT_SECONDS)
             except EtcdError as failed:
                 if failed.code is Code.FAILED_PRECONDITION:
                     raise
@@ -123,45 +125,42 @@ class GoEtcdGuard:
         """Recompute whether any member may run Go etcd, and which members must get no raft messages."""
         members, appliers = self._cluster.members, self._cluster.appliers
         self.may_have_go_etcd = any(map(self.may_be_etcd, members))
-        self._raft_node.intake.proposals.get_rejection_error = (
-            self._proposal_rejection_error if self.may_have_go_etcd else None
-        )
-        self._peers.may_accept_proposal = self._may_accept_proposal if self.may_have_go_etcd else None
-        self._peers.etcd_peer_ids = {member.id for member in members if self._capabilities.is_etcd(member.id)}
-        excluded = self._peers.etcd_peer_ids if appliers else set()
-        for member_id in sorted(excluded - self._peers.blocked_peer_ids):
+        self.etcd_peer_ids = {member.id for member in members if self._capabilities.is_etcd(member.id)}
+        excluded = self.etcd_peer_ids if appliers else set()
+        for member_id in sorted(excluded - self.blocked_peer_ids):
             self._log.error(
                 "not replicating to member {member}: Go etcd cannot run the applier plugins {appliers!r}; "
                 "remove that member, or run twistedetcd in its place",
                 member=f"{member_id:x}",
                 appliers=appliers,
             )
-        self._peers.blocked_peer_ids = excluded
+        self.blocked_peer_ids = excluded
 
-    def _may_accept_proposal(self, sender: int, entry: Entry) -> bool:
+    def may_accept_proposal(self, sender: int, entry: Entry) -> bool:
+        """Return whether a proposal that ``sender`` forwarded may be appended."""
         if not entry.type:
-            return self._proposal_rejection_error(entry.data) is None
+            return self.proposal_rejection_error(entry.data) is None
         # Only etcd knows its --max-learners. Above that, it rejects a change that the other members apply.
-        etcd = self._peers.etcd_peer_ids
+        etcd = self.etcd_peer_ids
         if etcd and sender not in etcd and self._cluster.learners:
             changes = decode_conf_change(entry).as_v2().changes
             if any(change.type == ConfChangeType.ADD_LEARNER_NODE for change in changes):
-                self._warn_once("dropping the addition of a second learner, which Go etcd may reject")
+                self.warn_once("dropping the addition of a second learner, which Go etcd may reject")
                 return False
         return True
 
-    def _proposal_rejection_error(self, data: bytes) -> EtcdError | None:
+    def proposal_rejection_error(self, data: bytes) -> EtcdError | None:
         """Return the error for a proposal that must not be appended, and report it to its origin."""
         earlier = self._error_if_any_older_release() if kinds.is_encoded_by_go_etcd(data) else None
         if earlier is not None and (
             is_bare_v2_request(data) or kinds.decode(data).kind not in kinds.SUPPORTED_KINDS
         ):
-            self._warn_once(f"dropping requests from an etcd member: {earlier.message}")
+            self.warn_once(f"dropping requests from an etcd member: {earlier.message}")
             return earlier
         hazard = etcd_hazard_of_entry(data)
         error = None if hazard is None else self._error_if_any_go_etcd(hazard.value)
         if error is not None:
-            self._warn_once(f"dropping transactions before they are appended: {error.message}")
+            self.warn_once(f"dropping transactions before they are appended: {error.message}")
             self._notify_proposer_of_rejection(kinds.request_id(data), error)
         return error
 
@@ -171,66 +170,27 @@ class GoEtcdGuard:
         body = request_id.to_bytes(8, "big") + error.message.encode()
         for member in self._cluster.members:
             if member.id & 0xFFFF == request_id >> 48:
-                reported = self._peers.ask(member.id, PROPOSAL_REJECTED_RPC, body, RPC_TIMEOUT_SECONDS)
+                reported = self._peers.rpc.ask(member.id, PROPOSAL_REJECTED_RPC, body, RPC_TIMEOUT_SECONDS)
                 reported.addErrback(lambda failure: failure.trap(EtcdError))
 
-    def _handle_rejection_rpc(self, body: bytes) -> Deferred[bytes]:
-        error = NotCapableError(body[8:].decode(errors="replace"))
-        self._raft_node.intake.proposals.fail_forwarded_proposal(decode_uint64(body[:8]), error)
-        return succeed(b"")
-
-    def _may_send_message(self, message: Message) -> bool:
-        if message.to in self._peers.blocked_peer_ids:
-            return False
-        harmful = (
-            next(filter(_is_unsafe_for_go_etcd, message.entries), None)
-            if message.type is MessageType.APP
-            else None
-        )
-        if harmful is None:
-            return True
-        if harmful.index <= self._raft_node.applied_index:
-            self._raft_node.drop_applied_entries()
-        else:
-            self._warn_once(
-                f"not sending entry {harmful.index} to member {message.to:x}, because it could harm Go etcd; "
-                "the member gets a snapshot once the others have committed the entry. Without a quorum, "
-                "start the stopped members, or run twistedetcd in place of this one"
-            )
-        return False
-
-    def _warn_once(self, problem: str) -> None:
+    def warn_once(self, problem: str) -> None:
+        """Log a problem, unless it has been logged before."""
         if problem not in self._logged_warnings:
             self._logged_warnings.add(problem)
             self._log.warn("{problem}", problem=problem)
 
-    def _may_send_log_or_snapshot(self, message: Message) -> bool:
-        self._capabilities.refresh(message.to)  # the transport answers for etcd synchronously
-        if message.to in self._peers.blocked_peer_ids:
-            return False
-        return not message.entries or message.index >= self._last_withheld_index_by_member.get(message.to, 0)
-
-    def _refresh_peer_capabilities(self) -> None:
+    def refresh_peer_capabilities(self) -> None:
+        """Ask the peers that have reconnected what they run now; called at every tick."""
         for member in sorted(self._peers.connected() - {self._peers.member_id}):
             self._capabilities.refresh(member)
         self.update()
 
-    def _on_capabilities_reply(self, member: int) -> None:
-        if not self._capabilities.is_etcd(member):
-            self._last_withheld_index_by_member.pop(member, None)
-        elif member not in self._last_withheld_index_by_member:
-            self._last_withheld_index_by_member[member] = self._raft_node.drop_applied_entries()
-        self.update()
 
-
-def _is_unsafe_for_go_etcd(entry: Entry) -> bool:
-    """Return whether etcd must get an entry's effect in a snapshot, which would not save a lost key."""
-    if entry.type or not entry.data:
-        return False
-    try:
-        return etcd_hazard_of_entry(entry.data) not in (None, EtcdHazard.LOST_KEY)
-    except (DecodeError, ValueError):
-        return False  # only etcd logs what this server cannot decode
+def handle_rejection_rpc(proposals: Proposals, body: bytes) -> Deferred[bytes]:
+    """Fail the forwarded proposal that a `PROPOSAL_REJECTED_RPC` names."""
+    error = NotCapableError(body[8:].decode(errors="replace"))
+    proposals.fail_forwarded_proposal(decode_uint64(body[:8]), error)
+    return succeed(b"")
 
 
 def _member_name(member: Member) -> str:

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 
+from twistedetcd.raft.node import RawNode
 from twistedetcd.raft.types import NO_MEMBER, Role
 from twistedetcd.server.consensus.raftnode import RaftNode
 
@@ -19,42 +20,51 @@ CAMPAIGN_STAGGER_TICKS = 2
 """How long each follower has to win before the next one campaigns."""
 
 
-class FastFailover:
-    """Starts an election early when this follower's leader has disconnected."""
+class LeaderConnection:
+    """Knows whether this follower's leader has disconnected."""
 
     def __init__(
-        self, node: RaftNode, connected: Callable[[int], bool], voters: Callable[[], Sequence[int]]
+        self, raft: RawNode, connected: Callable[[int], bool], voters: Callable[[], Sequence[int]]
     ) -> None:
-        self._raft_node = node
+        self._raft = raft
         self._is_peer_connected = connected
-        self._get_voter_ids = voters
+        self.get_voter_ids = voters
         self._ever_connected_peer_ids: set[int] = set()
         """Members seen connected at least once; the transport may not track the others."""
-        self._ticks_until_campaign = 0
-        """Ticks until this member campaigns; 0 if no campaign is scheduled."""
 
-    @property
-    def is_leader_disconnected(self) -> bool:
-        """Whether this member is a follower whose leader has disconnected."""
-        raft = self._raft_node.raft
+    def observe(self) -> None:
+        """Note the voters that are connected now. Until this is called, no leader counts as lost."""
+        self._ever_connected_peer_ids.update(filter(self._is_peer_connected, self.get_voter_ids()))
+
+    def is_lost(self) -> bool:
+        """Return whether this member is a follower whose leader has disconnected."""
+        raft = self._raft
         return (
             raft.role is Role.FOLLOWER
             and raft.lead in self._ever_connected_peer_ids
             and not self._is_peer_connected(raft.lead)
         )
 
+
+class FastFailover:
+    """Starts an election early when this follower's leader has disconnected."""
+
+    def __init__(self, node: RaftNode, leader: LeaderConnection) -> None:
+        self._raft_node = node
+        self._leader = leader
+        self._ticks_until_campaign = 0
+        """Ticks until this member campaigns; 0 if no campaign is scheduled."""
+
     def tick(self) -> None:
         """Check the connection to the leader and campaign if due; called after each raft tick."""
         raft = self._raft_node.raft
-        self._ever_connected_peer_ids.update(
-            voter for voter in self._get_voter_ids() if self._is_peer_connected(voter)
-        )
+        self._leader.observe()
         if raft.role is Role.FOLLOWER and raft.lead == NO_MEMBER:
             self._count_down_to_campaign()
             return
         self._ticks_until_campaign = 0
-        if self.is_leader_disconnected and raft.ticks_since_leader_contact >= LEADER_SILENCE_TICKS:
-            candidates = sorted(voter for voter in self._get_voter_ids() if voter != raft.lead)
+        if self._leader.is_lost() and raft.ticks_since_leader_contact >= LEADER_SILENCE_TICKS:
+            candidates = sorted(voter for voter in self._leader.get_voter_ids() if voter != raft.lead)
             self._ticks_until_campaign = (
                 1 + CAMPAIGN_STAGGER_TICKS * candidates.index(raft.id) if raft.id in candidates else 0
             )

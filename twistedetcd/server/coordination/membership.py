@@ -35,7 +35,8 @@ from twistedetcd.errors import (
 )
 from twistedetcd.raft.types import NO_MEMBER, ConfChange, ConfChangeType, Role
 from twistedetcd.server.consensus.raftnode import RaftNode
-from twistedetcd.server.coordination.peers import Peers, decode_uint64
+from twistedetcd.server.messaging.peers import Peers
+from twistedetcd.server.messaging.rpc import decode_uint64
 from twistedetcd.util.log_events import log_event
 
 PENDING_CONF_CHANGES_MAX = 100  # membership changes in flight
@@ -65,12 +66,12 @@ class Membership:
 
     Args:
         strict: ``--strict-reconfig-check``.
-        changed: Called after a change is applied.
+        check_promotion: Awaited with a learner before its promotion; may raise `EtcdError`.
 
     Attributes:
         promotion_count: Number of learners promoted while this member was the leader.
         promotion_failures: Number of rejected promotions, by reason.
-        check_promotion: If set, is awaited with a learner before its promotion, and may raise `EtcdError`.
+        on_changed: Called after a change is applied.
     """
 
     _log = Logger()
@@ -83,28 +84,27 @@ class Membership:
         peers: Peers,
         strict: bool,
         timeout_seconds: float,
-        changed: Callable[[], None],
+        check_promotion: Callable[[Member], Awaitable[None]],
     ) -> None:
         self._clock = clock
         self._cluster = cluster
         self._local_id = node.raft.id
         self._peers = peers
-        self._new_request_id = node.intake.new_request_id
-        self._schedule_raft_flush = node.intake.schedule_raft_flush
+        self._intake = node.intake
         self._is_strict_reconfig_enabled = strict
         self._change_timeout_seconds = timeout_seconds
-        self._on_members_changed = changed
+        self._check_promotion = check_promotion
         self._raft_node = node
         self._conf_change_waiters: dict[int, tuple[float, Deferred[None]]] = {}
         self.promotion_count = 0
         self.promotion_failures: Counter[str] = Counter()
-        self.check_promotion: Callable[[Member], Awaitable[None]] | None = None
-        peers.rpc_handlers[PROMOTE_RPC] = lambda body: Deferred.fromCoroutine(self._handle_promote_rpc(body))
+        self.on_changed: list[Callable[[], None]] = []
+        peers.rpc.handlers[PROMOTE_RPC] = lambda body: Deferred.fromCoroutine(self._handle_promote_rpc(body))
 
     def add(self, peer_urls: Sequence[str], learner: bool) -> tuple[Member, Deferred[None]]:
         """Propose adding a member; return the new member and a Deferred for the outcome."""
         urls = tuple(sorted(peer_urls))
-        target_id = member_id(urls, "", self._new_request_id())
+        target_id = member_id(urls, "", self._intake.new_request_id())
         member = Member(target_id, urls, learner)
         if self._is_strict_reconfig_enabled:
             self._raise_if_change_rejected(
@@ -150,7 +150,7 @@ class Membership:
         return Deferred.fromCoroutine(self._forward_promotion_to_leader(target_id.to_bytes(8, "big"), token))
 
     async def _forward_promotion_to_leader(self, body: bytes, token: str | None) -> list[Member]:
-        ask = self._peers.call_leader
+        ask = self._peers.rpc.call_leader
         if token and len(token) <= AUTH_TOKEN_LENGTH_MAX:
             try:
                 return _decode_members(
@@ -164,8 +164,7 @@ class Membership:
     async def _handle_promote_rpc(self, body: bytes) -> bytes:
         try:
             target_id = decode_uint64(body)
-            if self.check_promotion is not None:
-                await self.check_promotion(self._get_promotable_learner(target_id))
+            await self._check_promotion(self._get_promotable_learner(target_id))
             member = self._get_promotable_learner(target_id)  # the cluster may have changed during the check
         except EtcdError as error:
             self.promotion_failures[error.message] += 1
@@ -218,12 +217,12 @@ class Membership:
         if len(context) > CONF_CHANGE_CONTEXT_BYTES_MAX:
             return fail(RequestTooLargeError())
         if len(self._conf_change_waiters) >= PENDING_CONF_CHANGES_MAX:
-            return fail(self._peers.overload_rejections.refuse("membership_changes"))
-        change = ConfChange(self._new_request_id(), kind, target_id, context)
+            return fail(self._peers.rpc.overload_rejections.refuse("membership_changes"))
+        change = ConfChange(self._intake.new_request_id(), kind, target_id, context)
         done: Deferred[None] = Deferred()
         self._conf_change_waiters[change.id] = self._clock.seconds() + self._change_timeout_seconds, done
-        self._raft_node.intake.proposals.add_conf_change(change)
-        self._schedule_raft_flush()
+        self._intake.proposals.add_conf_change(change)
+        self._intake.schedule_raft_flush()
         return done
 
     def expire(self, now: float, error_for_deadline: Callable[[float], EtcdError]) -> None:
@@ -254,7 +253,8 @@ class Membership:
         )
         if rejection is None:
             self._log_membership_change(change, before)
-            self._on_members_changed()
+            for changed in self.on_changed:
+                changed()
         waiting = self._conf_change_waiters.pop(change.id, None)
         if waiting is not None:
             done, result = waiting[1], rejection

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from twisted.internet.interfaces import IDelayedCall, IReactorTime
+from twisted.internet.interfaces import IReactorTime
 from twisted.logger import Logger
 
 from twistedetcd.apply import request as kinds
@@ -14,6 +14,7 @@ from twistedetcd.errors import Code
 from twistedetcd.pb.membership_pb2 import ClusterMemberAttrSetRequest
 from twistedetcd.server.wait import Waiter
 from twistedetcd.util.log_events import log_event
+from twistedetcd.util.timer import Timer
 
 PUBLISH_RETRY_SECONDS = 1.0
 """Initial delay before proposing again. It doubles, because installing a snapshot can take minutes."""
@@ -31,11 +32,10 @@ class AttributePublisher:
         cluster: Cluster,
         propose: Callable[[str, Any, Waiter | None], None],
     ) -> None:
-        self._clock = clock
         self._local_member = identity
         self._cluster = cluster
         self._propose_request = propose
-        self._retry_timer: IDelayedCall | None = None
+        self._retry_timer = Timer(clock)
         self._retry_delay_seconds = PUBLISH_RETRY_SECONDS
         self._is_stopped = self._has_logged_publication = False
 
@@ -47,10 +47,9 @@ class AttributePublisher:
 
     def start(self) -> None:
         """Propose the member's attributes, retrying with backoff until they are applied."""
-        self._retry_timer = None
         if self.is_published:
             return
-        self._retry_timer = self._clock.callLater(self._retry_delay_seconds, self.start)
+        self._retry_timer.start(self._retry_delay_seconds, self.start)
         self._retry_delay_seconds *= 2
         attributes = ClusterMemberAttrSetRequest(member_ID=self._local_member.id)
         attributes.member_attributes.name = self._local_member.name
@@ -60,15 +59,13 @@ class AttributePublisher:
     def on_leader_changed(self) -> None:
         """Reset the backoff, because a proposal sent to the previous leader may be lost."""
         self._retry_delay_seconds = PUBLISH_RETRY_SECONDS
-        if self._retry_timer is not None:
-            self._retry_timer.reset(PUBLISH_RETRY_SECONDS)
+        if self._retry_timer.is_pending:
+            self._retry_timer.start(PUBLISH_RETRY_SECONDS, self.start)
 
     def stop(self) -> None:
         """Stop retrying the proposal that publishes the member's attributes."""
         self._is_stopped = True
-        if self._retry_timer is not None:
-            self._retry_timer.cancel()
-            self._retry_timer = None
+        self._retry_timer.stop()
 
     def reply(self, message: bytes) -> None:
         """

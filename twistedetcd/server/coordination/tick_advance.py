@@ -9,7 +9,9 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from twisted.internet.interfaces import IDelayedCall, IReactorTime
+from twisted.internet.interfaces import IReactorTime
+
+from twistedetcd.util.timer import Timer
 
 PEER_POLL_INTERVAL_SECONDS = 0.05
 """Interval between checks for connected peers."""
@@ -32,26 +34,21 @@ class ElectionTickAdvancer:
         self._has_leader = has_leader
         self._advance_election_ticks = advance_ticks
         self._peer_wait_deadline = 0.0
-        self._peer_poll_timer: IDelayedCall | None = None
+        self._peer_poll_timer = Timer(clock)
 
     def start(self) -> None:
         """Start polling for connected peers."""
         self._peer_wait_deadline = self._clock.seconds() + PEER_WAIT_TIMEOUT_SECONDS
-        self._peer_poll_timer = self._clock.callLater(PEER_POLL_INTERVAL_SECONDS, self._poll_connected_peers)
+        self._peer_poll_timer.start(PEER_POLL_INTERVAL_SECONDS, self._poll_connected_peers)
 
     def stop(self) -> None:
         """Stop polling for connected peers."""
-        if self._peer_poll_timer is not None:
-            self._peer_poll_timer.cancel()
-            self._peer_poll_timer = None
+        self._peer_poll_timer.stop()
 
     def _poll_connected_peers(self) -> None:
-        self._peer_poll_timer = None
         if self._has_leader() or self._clock.seconds() > self._peer_wait_deadline:
             return
         if self._count_connected_peers() > 1:
             self._advance_election_ticks()
         else:
-            self._peer_poll_timer = self._clock.callLater(
-                PEER_POLL_INTERVAL_SECONDS, self._poll_connected_peers
-            )
+            self._peer_poll_timer.start(PEER_POLL_INTERVAL_SECONDS, self._poll_connected_peers)

@@ -14,7 +14,7 @@ from typing import Any
 
 from google.protobuf.message import DecodeError, Message
 from twisted.internet.defer import Deferred, DeferredList, succeed
-from twisted.internet.interfaces import IDelayedCall, IReactorTime
+from twisted.internet.interfaces import IReactorTime
 from twisted.logger import Logger
 
 from twistedetcd.apply import request as kinds
@@ -27,13 +27,16 @@ from twistedetcd.cluster.version import (
 )
 from twistedetcd.errors import EtcdError
 from twistedetcd.pb.membership_pb2 import ClusterVersionSetRequest, DowngradeInfoSetRequest
+from twistedetcd.raft.errors import LogCompactedError
 from twistedetcd.raft.types import Entry
-from twistedetcd.server.coordination.peers import Peers
+from twistedetcd.server.consensus.raftnode import RaftNode
+from twistedetcd.server.messaging.peers import Peers
+from twistedetcd.server.messaging.rpc import RPC_TIMEOUT_SECONDS
 from twistedetcd.server.wait import Waiter
 from twistedetcd.util.log_events import log_event
+from twistedetcd.util.timer import Timer
 
 VERSION_POLL_SECONDS = 4.0
-RPC_TIMEOUT_SECONDS = 1.0
 VERSION_RPC = "version"
 """The peer RPC that returns a member's server version, as text."""
 
@@ -47,16 +50,22 @@ def has_version_entry(entries: Iterable[Entry]) -> bool:
     return False
 
 
+def has_unapplied_version(node: RaftNode) -> bool:
+    """Return whether a member's log may hold a cluster version that it has not applied."""
+    try:
+        return has_version_entry(node.raft.entries_after(node.applied_index))
+    except LogCompactedError:
+        return True  # The snapshot that is being installed may hold one.
+
+
 class VersionMonitor:
     """
     Polls the members' versions from the leader, and proposes the cluster version.
 
     Args:
         local_version: The lowest version that this server reports.
-        downgrade_seconds: Minimum interval between checks for a finished downgrade; 0 disables them.
-
-    Attributes:
         has_unapplied_version: Returns whether the log holds a cluster version that is not applied yet.
+        downgrade_seconds: Minimum interval between checks for a finished downgrade; 0 disables them.
     """
 
     _log = Logger()
@@ -69,6 +78,7 @@ class VersionMonitor:
         local_version: str,
         peers: Peers,
         propose: Callable[[str, Message, Waiter | None], None],
+        has_unapplied_version: Callable[[], bool],
         downgrade_seconds: float = 5.0,
     ) -> None:
         self._clock = clock
@@ -79,11 +89,11 @@ class VersionMonitor:
         self._propose = propose
         self._downgrade_check_interval_seconds = downgrade_seconds
         self._next_downgrade_check_at = 0.0 if downgrade_seconds else inf
-        self._poll_timer: IDelayedCall | None = None
+        self._poll_timer = Timer(clock)
         self._role_change_count = 0  # incremented on role changes, to ignore stale responses
         self._logged_versions = (cluster.version, cluster.downgrade)
-        peers.rpc_handlers[VERSION_RPC] = lambda body: succeed(self.server_version.encode())
-        self.has_unapplied_version: Callable[[], bool] = lambda: False
+        peers.rpc.handlers[VERSION_RPC] = lambda body: succeed(self.server_version.encode())
+        self._has_unapplied_version = has_unapplied_version
         self._log_enabled_capabilities()
 
     @property
@@ -121,24 +131,22 @@ class VersionMonitor:
     def start_as_leader(self) -> None:
         """Start polling the members' versions; called on becoming leader."""
         self._role_change_count += 1
-        if self._poll_timer is None:
+        if not self._poll_timer.is_pending:
             self._poll_member_versions()
 
     def stop(self) -> None:
         """Stop polling the members' versions and ignore outstanding responses."""
         self._role_change_count += 1
-        if self._poll_timer is not None:
-            self._poll_timer.cancel()
-            self._poll_timer = None
+        self._poll_timer.stop()
 
     def _poll_member_versions(self) -> None:
-        self._poll_timer = self._clock.callLater(VERSION_POLL_SECONDS, self._poll_member_versions)
+        self._poll_timer.start(VERSION_POLL_SECONDS, self._poll_member_versions)
         others = [member.id for member in self._cluster.members if member.id != self._local_id]
         queries = [self._query_member_version(member_id) for member_id in others]
         DeferredList(queries).addCallback(self._handle_version_responses, others, self._role_change_count)
 
     def _query_member_version(self, member_id: int) -> Deferred[Version | None]:
-        response = self._peers.ask(member_id, VERSION_RPC, b"", RPC_TIMEOUT_SECONDS)
+        response = self._peers.rpc.ask(member_id, VERSION_RPC, b"", RPC_TIMEOUT_SECONDS)
         return response.addCallback(lambda text: Version.parse(text.decode())).addErrback(
             self._on_version_query_failed
         )
@@ -159,7 +167,7 @@ class VersionMonitor:
         if decided is not None:
             # After a crash the log can be ahead of the store. A proposal based on the store would undo a
             # newer version, for good, because this member's own version follows the cluster's.
-            if self.has_unapplied_version():
+            if self._has_unapplied_version():
                 return
             self._try_propose_version_change(
                 kinds.CLUSTER_VERSION_SET, ClusterVersionSetRequest(ver=str(decided))

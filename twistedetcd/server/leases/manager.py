@@ -40,7 +40,6 @@ from twistedetcd.server.apply_loop import ApplyLoop
 from twistedetcd.server.consensus.intake import RequestIntake
 from twistedetcd.server.consensus.readindex import run_after_read_index
 from twistedetcd.server.coordination.clustering import Clustering
-from twistedetcd.server.coordination.peers import decode_uint64
 from twistedetcd.server.leases.changes import UnappliedLeaseChanges
 from twistedetcd.server.leases.forwarding import (
     RENEW_BATCH_RPC,
@@ -51,6 +50,7 @@ from twistedetcd.server.leases.forwarding import (
     decode_int64s,
     encode_int64s,
 )
+from twistedetcd.server.messaging.rpc import decode_uint64
 from twistedetcd.server.scheduler import Scheduler
 from twistedetcd.server.wait import Waiter
 from twistedetcd.util.timer import Timer
@@ -103,8 +103,8 @@ class Leases:
         self.lessor = lessor
         self._dependencies = member
         peers = member.clustering.peers
-        peers.rpc_handlers[RENEW_RPC] = self.handle_renewal
-        peers.rpc_handlers[RENEW_BATCH_RPC] = self._handle_renewal_batch
+        peers.rpc.handlers[RENEW_RPC] = self.handle_renewal
+        peers.rpc.handlers[RENEW_BATCH_RPC] = self._handle_renewal_batch
         self._renewal_forwarder = RenewalForwarder(clock.seconds, peers, member.raft, lessor, retry_seconds)
         self._unapplied_lease_changes = UnappliedLeaseChanges(member.raft, member.apply_loop)
         self._ttl_extension_seconds = extend_seconds

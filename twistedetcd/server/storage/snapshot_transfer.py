@@ -122,7 +122,6 @@ class SnapshotTransfer:
         self._scheduler = Scheduler(clock)
         self._replicated_state_hooks = replica
         self._clock = clock
-        self._now = clock.seconds
         self.on_snapshot_loaded: list[Callable[[Callable[[], tuple[int, int]]], None]] = []
         self.on_damage_found: list[Callable[[Failure], None]] = []
         self._require_disk_space = require_space
@@ -197,11 +196,11 @@ class SnapshotTransfer:
         self._incoming_snapshot_count += 1
         stats = self.snapshot_receive_stats.setdefault(message.sender, SnapshotStats())
         stats.begin()
-        began = self._now()
+        began = self._clock.seconds()
 
         def transfer_ended(succeeded: bool) -> None:
             self._incoming_snapshot_count -= 1
-            stats.end(self._now() - began, succeeded)
+            stats.end(self._clock.seconds() - began, succeeded)
 
         return SnapshotSink(
             receiving, self._run_in_worker_thread, lambda: arrived(message), transfer_ended, check_space

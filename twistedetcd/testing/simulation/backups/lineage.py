@@ -42,7 +42,6 @@ class Lineage:
         member = process.assembly.member
         if self._parent is not None:
             self._shared_index, self._shared_revision = member.applied_index, member.store.revision
-        publish_changes = member.apply_loop.on_batch_applied
 
         def record_commits(entries: Sequence[Entry]) -> None:
             if not process.has_exited:
@@ -50,12 +49,11 @@ class Lineage:
                     self._commits_by_index.setdefault(entry.index, (entry, self._clock.seconds()))
 
         def record_state() -> None:
-            publish_changes()
             if member.applied_index not in self._non_key_states_by_index and not member.apply_loop.is_blocked:
                 self._non_key_states_by_index[member.applied_index] = read_non_key_state(member.pending)
 
         member.apply_loop.on_committed.append(record_commits)
-        member.apply_loop.on_batch_applied = record_state
+        member.apply_loop.on_batch_applied.append(record_state)
 
     def _commit(self, index: int) -> tuple[Entry, float] | None:
         """Return an entry, and when any member first knew that it was committed."""

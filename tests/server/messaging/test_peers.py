@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from types import SimpleNamespace
 from typing import Any
 
 from twisted.internet.defer import Deferred, fail, succeed
@@ -38,13 +39,15 @@ from twistedetcd.raft.types import (
     MessageType,
     Snapshot,
 )
-from twistedetcd.server.coordination import peers as module
 from twistedetcd.server.coordination.directories import PeerDirectories
-from twistedetcd.server.coordination.peers import (
-    SHUTDOWN_NOTICE_RPC,
+from twistedetcd.server.messaging import rpc, snapshot_sender
+from twistedetcd.server.messaging.peers import SHUTDOWN_NOTICE_RPC, Peers
+from twistedetcd.server.messaging.receiver import PeerReceiver, ReceiverHooks
+from twistedetcd.server.messaging.sender import MessageSender
+from twistedetcd.server.messaging.snapshot_sender import (
     SNAPSHOT_BACKOFF_SECONDS_MAX,
     SNAPSHOT_CATCH_UP_SECONDS,
-    Peers,
+    SnapshotSender,
 )
 from twistedetcd.server.refusals import OverloadRejections
 
@@ -93,7 +96,9 @@ class SpyTransport:
 
 
 class SpyRaftNode:
-    """Records what `Peers` passes to the raft node."""
+    """Stands in for the raft node and its state machine, and records what they are given."""
+
+    id, lead = SELF, 0
 
     def __init__(self) -> None:
         self.stepped: list[Message] = []
@@ -151,28 +156,33 @@ class PeersCase(SynchronousTestCase):
         self.cluster = Cluster(WriteBuffer(MemoryBackend()))
         for number in (SELF, ONE, TWO):
             self.change(ConfChangeType.ADD_NODE, Member(number, (f"http://{number}:2380",)))
-        self.lead = 0
         self.woken: list[None] = []
         self.removed: list[None] = []
-        hooks = module.PeerHooks(
-            schedule_flush=lambda: self.woken.append(None),
+        hooks = ReceiverHooks(
             flush_now=lambda: self.woken.append(None),
-            get_leader_id=lambda: self.lead,
+            get_server_version=str,
             on_member_removed=lambda: self.removed.append(None),
             validate_proposal=lambda entry: None if entry.data == b"bad" else entry,
         )
-        self.peers = Peers(
-            self.clock,
-            self.transport,
-            (SELF, CLUSTER),
-            self.cluster,
-            self.snapshot_transfer,
-            hooks,
-            TIMEOUT_SECONDS,
-            refusals=OverloadRejections(self.clock.seconds),
-            directories=PeerDirectories(SELF, "0" * 32, {}, self.cluster, lambda peers: succeed(None)),
+        guard = SimpleNamespace(may_have_go_etcd=False, blocked_peer_ids=set(), may_send=lambda message: True)
+        rejections = OverloadRejections(self.clock.seconds)
+        dispatcher = rpc.RPCDispatcher(self.clock, self.transport, self.node, TIMEOUT_SECONDS, rejections)
+        self.peers = Peers(self.transport, (SELF, CLUSTER), self.cluster, dispatcher)
+        self.snapshots = SnapshotSender(
+            self.clock, self.transport, self.peers, self.node, self.snapshot_transfer, hooks.flush_now
         )
-        self.peers.start(self.node)
+        self.sender = MessageSender(self.transport, self.cluster, self.peers, guard, self.snapshots)
+        self.receiver = PeerReceiver(
+            cluster=self.cluster,
+            peers=self.peers,
+            node=self.node,
+            guard=guard,
+            directories=PeerDirectories(SELF, "0" * 32, {}, self.cluster, lambda peers: succeed(None)),
+            snapshot_transfer=self.snapshot_transfer,
+            snapshot_sender=self.snapshots,
+            hooks=hooks,
+        )
+        self.peers.start(self.receiver)
 
     def change(self, kind: ConfChangeType, member: Member) -> None:
         context = b"" if kind == ConfChangeType.REMOVE_NODE else member.to_conf_change_context()
@@ -183,8 +193,8 @@ class RaftMessageTests(PeersCase):
     """Sending and receiving raft messages."""
 
     def test_peer_manager_registers_itself_to_receive_raft_messages_from_the_transport(self) -> None:
-        verifyObject(IRaftReceiver, self.peers)
-        self.assertIs(self.peers, self.transport.receiver)
+        verifyObject(IRaftReceiver, self.receiver)
+        self.assertIs(self.receiver, self.transport.receiver)
 
     def test_transport_peer_urls_follow_membership_changes(self) -> None:
         self.assertEqual({ONE: ("http://2:2380",), TWO: ("http://3:2380",)}, self.transport.peer_urls)
@@ -206,64 +216,64 @@ class RaftMessageTests(PeersCase):
         self.change(ConfChangeType.REMOVE_NODE, Member(TWO, ()))
         self.peers.members_changed()
         messages = [Message(MessageType.HEARTBEAT_RESP, to=to, sender=SELF, term=1) for to in (ONE, 9, TWO)]
-        self.peers.send(messages)
+        self.sender.send(messages)
         self.assertEqual([ONE, 9], [message.to for message in self.transport.sent])
 
     def test_received_messages_reach_raft_with_one_flush_per_batch(self) -> None:
         message = Message(MessageType.HEARTBEAT, to=SELF, sender=ONE, term=1)
-        self.peers.receive(message)
+        self.receiver.receive(message)
         self.assertEqual(([message], 0), (self.node.stepped, len(self.woken)))
-        self.peers.received()
-        self.peers.received()
+        self.receiver.received()
+        self.receiver.received()
         self.assertEqual(1, len(self.woken), "once, when all that came was told")
-        self.peers.unreachable(ONE)
+        self.receiver.unreachable(ONE)
         self.assertEqual([ONE], self.node.lost)
 
     def test_message_addressed_to_another_member_is_dropped(self) -> None:
-        self.peers.receive(Message(MessageType.HEARTBEAT, to=9, sender=ONE, term=1))
+        self.receiver.receive(Message(MessageType.HEARTBEAT, to=9, sender=ONE, term=1))
         self.assertEqual([], self.node.stepped)
 
     def test_snapshot_without_data_and_local_thread_messages_are_dropped(self) -> None:
         snapshot = Message(MessageType.SNAP, to=SELF, sender=ONE, term=2, snapshot=Snapshot(5, 1))
-        self.peers.receive(snapshot)
+        self.receiver.receive(snapshot)
         for thread in (APPEND_THREAD, APPLY_THREAD):
-            self.peers.receive(Message(MessageType.STORAGE_APPLY_RESP, to=SELF, sender=thread, index=99))
+            self.receiver.receive(Message(MessageType.STORAGE_APPLY_RESP, to=SELF, sender=thread, index=99))
         self.assertEqual([], self.node.stepped)
 
     def test_invalid_entries_are_filtered_from_forwarded_proposals(self) -> None:
         good, bad = Entry(0, 0, b"good"), Entry(0, 0, b"bad")
         for entries, accepted in (((bad,), []), ((good, bad, good), [(good, good)])):
             self.node.stepped.clear()
-            self.peers.receive(Message(MessageType.PROP, to=SELF, sender=ONE, entries=entries))
+            self.receiver.receive(Message(MessageType.PROP, to=SELF, sender=ONE, entries=entries))
             self.assertEqual(accepted, [message.entries for message in self.node.stepped])
 
     def test_message_forwarded_for_a_removed_member_is_dropped_silently(self) -> None:
         """An error would make the forwarding follower believe that it was removed."""
         self.change(ConfChangeType.REMOVE_NODE, Member(TWO, ()))
         for kind in (MessageType.PROP, MessageType.READ_INDEX, MessageType.TRANSFER_LEADER):
-            self.peers.receive(Message(kind, to=SELF, sender=TWO, entries=(Entry(0, 0, b"good"),)))
+            self.receiver.receive(Message(kind, to=SELF, sender=TWO, entries=(Entry(0, 0, b"good"),)))
         self.assertEqual([], self.node.stepped)
 
     def test_messages_from_a_removed_member_raise_member_removed(self) -> None:
         """A member that gets this error from a peer stops."""
         self.change(ConfChangeType.REMOVE_NODE, Member(TWO, ()))
         message = Message(MessageType.VOTE, to=SELF, sender=TWO, term=9)
-        self.assertRaises(MemberRemovedError, self.peers.receive, message)
+        self.assertRaises(MemberRemovedError, self.receiver.receive, message)
         snapshot = message._replace(type=MessageType.SNAP, snapshot=Snapshot(5, 1))
-        self.assertRaises(MemberRemovedError, self.peers.receive_snapshot, snapshot)
+        self.assertRaises(MemberRemovedError, self.receiver.receive_snapshot, snapshot)
         self.assertEqual([], self.node.stepped)
-        self.peers.removed()
+        self.receiver.removed()
         self.assertEqual(1, len(self.removed))
 
     def test_stopped_member_ignores_messages_and_rejects_snapshots(self) -> None:
         self.successResultOf(self.peers.stop())
         self.assertTrue(self.transport.stopped)
-        self.peers.receive(Message(MessageType.HEARTBEAT, to=SELF, sender=ONE, term=1))
-        self.peers.unreachable(ONE)
-        self.peers.removed()
+        self.receiver.receive(Message(MessageType.HEARTBEAT, to=SELF, sender=ONE, term=1))
+        self.receiver.unreachable(ONE)
+        self.receiver.removed()
         self.assertEqual(([], [], []), (self.node.stepped, self.node.lost, self.removed))
         snapshot = Message(MessageType.SNAP, to=SELF, sender=ONE, term=1, snapshot=Snapshot(5, 1))
-        self.assertRaises(StoppedError, self.peers.receive_snapshot, snapshot)
+        self.assertRaises(StoppedError, self.receiver.receive_snapshot, snapshot)
 
 
 class SnapshotTests(PeersCase):
@@ -273,35 +283,35 @@ class SnapshotTests(PeersCase):
 
     def test_snapshot_message_is_sent_with_a_fresh_database_snapshot(self) -> None:
         heartbeat = Message(MessageType.HEARTBEAT, to=TWO, sender=SELF, term=2)
-        self.peers.send([self.message, heartbeat])
+        self.sender.send([self.message, heartbeat])
         self.assertEqual(([heartbeat], []), (self.transport.sent, self.transport.snapshots))
         image = FakeImage()
         self.snapshot_transfer.images[0].callback((Snapshot(8, 2), image))
         self.assertEqual([(self.message._replace(snapshot=Snapshot(8, 2)), image)], self.transport.snapshots)
-        self.assertTrue(self.peers.is_sending_snapshot)
-        self.peers.snapshot_sent(ONE, True)
+        self.assertTrue(self.snapshots.is_sending_snapshot)
+        self.receiver.snapshot_sent(ONE, True)
         self.assertEqual([(ONE, True)], self.node.snapshots)
 
     def test_log_is_retained_for_catch_up_after_sending_a_snapshot(self) -> None:
-        self.assertFalse(self.peers.is_sending_snapshot)
-        self.peers.send([self.message])
-        self.assertTrue(self.peers.is_sending_snapshot)
+        self.assertFalse(self.snapshots.is_sending_snapshot)
+        self.sender.send([self.message])
+        self.assertTrue(self.snapshots.is_sending_snapshot)
         self.snapshot_transfer.images[0].callback((Snapshot(8, 2), FakeImage()))
         self.clock.advance(1000.0)
-        self.assertTrue(self.peers.is_sending_snapshot)
-        self.peers.snapshot_sent(ONE, True)
+        self.assertTrue(self.snapshots.is_sending_snapshot)
+        self.receiver.snapshot_sent(ONE, True)
         self.clock.advance(SNAPSHOT_CATCH_UP_SECONDS - 1.0)
-        self.assertTrue(self.peers.is_sending_snapshot)
+        self.assertTrue(self.snapshots.is_sending_snapshot)
         self.clock.advance(1.0)
-        self.assertFalse(self.peers.is_sending_snapshot)
+        self.assertFalse(self.snapshots.is_sending_snapshot)
 
     def test_failure_to_create_a_snapshot_is_reported_as_undelivered(self) -> None:
-        self.peers.send([self.message])
+        self.sender.send([self.message])
         self.snapshot_transfer.images[0].errback(BackendError("no"))
         self.assertEqual([(ONE, False)], self.node.snapshots)
 
     def test_snapshot_for_a_member_removed_meanwhile_is_closed_unsent(self) -> None:
-        self.peers.send([self.message])
+        self.sender.send([self.message])
         self.change(ConfChangeType.REMOVE_NODE, Member(ONE, ()))
         self.peers.members_changed()
         image = FakeImage()
@@ -310,13 +320,13 @@ class SnapshotTests(PeersCase):
         self.assertEqual([(ONE, False)], self.node.snapshots)
 
     def test_snapshot_beyond_the_concurrency_limit_is_reported_as_undelivered(self) -> None:
-        self.patch(module, "OUTGOING_SNAPSHOTS_MAX", 2)
-        self.peers.send([self.message] * 3)
+        self.patch(snapshot_sender, "OUTGOING_SNAPSHOTS_MAX", 2)
+        self.sender.send([self.message] * 3)
         self.assertEqual(2, len(self.snapshot_transfer.images))
         for waiting in self.snapshot_transfer.images:
             waiting.callback((Snapshot(8, 2), FakeImage()))
-        self.peers.snapshot_sent(ONE, True)
-        self.peers.send([self.message])
+        self.receiver.snapshot_sent(ONE, True)
+        self.sender.send([self.message])
         self.assertEqual(3, len(self.snapshot_transfer.images))
         self.clock.advance(0)
         self.assertEqual([(ONE, True), (ONE, False)], self.node.snapshots)
@@ -326,30 +336,30 @@ class SnapshotTests(PeersCase):
         for _ in range(6):
             begun, sent = self.clock.seconds(), len(self.snapshot_transfer.images)
             while len(self.snapshot_transfer.images) == sent:
-                self.peers.send([self.message])
+                self.sender.send([self.message])
                 self.clock.advance(0.125)
             pauses.append(self.clock.seconds() - begun)
             self.snapshot_transfer.images[-1].callback((Snapshot(8, 2), FakeImage()))
-            self.peers.snapshot_sent(ONE, False)
+            self.receiver.snapshot_sent(ONE, False)
         self.assertEqual([0.125, 0.625, 1.125, 2.125, 4.125, 5.125], pauses)
         self.clock.advance(SNAPSHOT_BACKOFF_SECONDS_MAX)
-        self.peers.send([self.message])
+        self.sender.send([self.message])
         self.snapshot_transfer.images[-1].callback((Snapshot(8, 2), FakeImage()))
-        self.peers.snapshot_sent(ONE, True)
-        self.peers.send([self.message])
+        self.receiver.snapshot_sent(ONE, True)
+        self.sender.send([self.message])
         self.assertEqual(8, len(self.snapshot_transfer.images))
 
     def test_snapshot_refused_at_the_concurrency_limit_does_not_let_the_next_one_through(self) -> None:
-        self.patch(module, "OUTGOING_SNAPSHOTS_MAX", 1)
+        self.patch(snapshot_sender, "OUTGOING_SNAPSHOTS_MAX", 1)
         for _ in range(3):
-            self.peers.send([self.message])
+            self.sender.send([self.message])
             self.clock.advance(0)
         self.assertEqual(1, len(self.snapshot_transfer.images))
         self.assertEqual([(ONE, False)] * 2, self.node.snapshots)
 
     def test_received_snapshot_reaches_raft_only_once_durable(self) -> None:
         message = self.message._replace(to=SELF, sender=ONE)
-        self.assertIs(self.peers.receive_snapshot(message), self.snapshot_transfer.sinks[0])
+        self.assertIs(self.receiver.receive_snapshot(message), self.snapshot_transfer.sinks[0])
         self.assertEqual([], self.node.stepped)
         self.snapshot_transfer.sinks[0][1](message)
         self.assertEqual([message], self.node.stepped)
@@ -359,24 +369,24 @@ class PeerRPCTests(PeersCase):
     """Peer RPCs between members, and to the leader."""
 
     def test_peer_rpc_returns_its_handlers_response_or_an_error(self) -> None:
-        self.peers.rpc_handlers["echo"] = succeed
-        self.assertEqual(b"a", self.successResultOf(self.peers.answer(ONE, "echo", b"a")))
-        self.assertEqual(b"b", self.successResultOf(self.peers.ask(SELF, "echo", b"b", 1.0)))
+        self.peers.rpc.handlers["echo"] = succeed
+        self.assertEqual(b"a", self.successResultOf(self.receiver.answer(ONE, "echo", b"a")))
+        self.assertEqual(b"b", self.successResultOf(self.peers.rpc.ask(SELF, "echo", b"b", 1.0)))
 
         def refusing(body: bytes) -> Deferred[bytes]:
             raise LeaseNotFoundError
 
-        self.peers.rpc_handlers["no"] = refusing
-        self.failureResultOf(self.peers.answer(ONE, "no", b""), LeaseNotFoundError)
-        self.failureResultOf(self.peers.answer(ONE, "what", b""), UnsupportedError)
+        self.peers.rpc.handlers["no"] = refusing
+        self.failureResultOf(self.receiver.answer(ONE, "no", b""), LeaseNotFoundError)
+        self.failureResultOf(self.receiver.answer(ONE, "what", b""), UnsupportedError)
         self.peers.stop()
-        self.failureResultOf(self.peers.answer(ONE, "echo", b""), StoppedError)
+        self.failureResultOf(self.receiver.answer(ONE, "echo", b""), StoppedError)
 
     def test_leader_rpc_waits_until_a_leader_is_known(self) -> None:
-        response = self.peers.call_leader("lease", b"7")
+        response = self.peers.rpc.call_leader("lease", b"7")
         self.clock.pump([0.1] * 5)
         self.assertEqual([], self.transport.rpcs)
-        self.lead = TWO
+        self.node.lead = TWO
         self.clock.advance(0.1)
         [(member, kind, body, _, rpc)] = self.transport.rpcs
         self.assertEqual((TWO, "lease", b"7"), (member, kind, body))
@@ -393,18 +403,18 @@ class PeerRPCTests(PeersCase):
     def test_leaving_peer_counts_as_disconnected_until_it_reconnects(self) -> None:
         since = {ONE: 1.0, TWO: 2.0}
         self.patch(self.transport, "active_since", since.get)
-        self.assertEqual(b"", self.successResultOf(self.peers.answer(ONE, SHUTDOWN_NOTICE_RPC, b"")))
+        self.assertEqual(b"", self.successResultOf(self.receiver.answer(ONE, SHUTDOWN_NOTICE_RPC, b"")))
         self.assertEqual(({SELF, TWO}, 1.0), (self.peers.connected(), self.peers.active_since(ONE)))
         since[ONE] = 3.0
         self.assertEqual({SELF, ONE, TWO}, self.peers.connected())
 
     def test_leader_rpc_is_retried_only_after_transient_errors(self) -> None:
-        self.lead = ONE
-        response = self.peers.call_leader("lease", b"7")
+        self.node.lead = ONE
+        response = self.peers.rpc.call_leader("lease", b"7")
         for number, error in enumerate((NoLeaderError(), NotPrimaryError(), TimeoutError(), StoppedError())):
             self.transport.rpcs[number][-1].errback(error)
             self.assertNoResult(response)
-            self.lead = TWO
+            self.node.lead = TWO
             self.clock.advance(0.1)
         self.assertEqual([ONE, TWO, TWO, TWO, TWO], [rpc[0] for rpc in self.transport.rpcs])
         self.transport.rpcs[-1][-1].errback(LeaseNotFoundError())
@@ -412,8 +422,8 @@ class PeerRPCTests(PeersCase):
 
     def test_transient_rpc_errors_are_recognized_by_their_message(self) -> None:
         """Only an error's code and message cross the network."""
-        self.lead = ONE
-        response = self.peers.call_leader("lease", b"7")
+        self.node.lead = ONE
+        response = self.peers.rpc.call_leader("lease", b"7")
         self.transport.rpcs[0][-1].errback(EtcdError(NoLeaderError.message))
         self.clock.advance(0.1)
         self.assertEqual(2, len(self.transport.rpcs))
@@ -421,42 +431,42 @@ class PeerRPCTests(PeersCase):
         self.successResultOf(response)
 
     def test_at_most_once_rpc_is_not_retried_after_a_timeout(self) -> None:
-        self.lead = ONE
-        response = self.peers.call_leader("promote", b"7", at_most_once=True)
+        self.node.lead = ONE
+        response = self.peers.rpc.call_leader("promote", b"7", at_most_once=True)
         self.assertEqual(TIMEOUT_SECONDS, self.transport.rpcs[0][3])
         self.transport.rpcs[0][-1].errback(TimeoutError())
         self.failureResultOf(response, TimeoutError)
 
     def test_leader_rpc_fails_at_the_request_timeout_without_a_leader(self) -> None:
-        response = self.peers.call_leader("lease", b"7")
+        response = self.peers.rpc.call_leader("lease", b"7")
         self.clock.pump([0.1] * 80)
         self.failureResultOf(response, NoLeaderError)
 
     def test_leader_rpc_reports_no_leader_rather_than_an_earlier_timeout(self) -> None:
-        self.lead = ONE
-        response = self.peers.call_leader("lease", b"7")
+        self.node.lead = ONE
+        response = self.peers.rpc.call_leader("lease", b"7")
         self.transport.rpcs[0][-1].errback(TimeoutError())
-        self.lead = 0
+        self.node.lead = 0
         self.clock.pump([0.1] * 80)
         self.failureResultOf(response, NoLeaderError)
 
     def test_decode_uint64_rejects_rpc_payloads_that_are_not_eight_bytes(self) -> None:
-        self.assertEqual(258, module.decode_uint64(b"\0\0\0\0\0\0\1\2"))
+        self.assertEqual(258, rpc.decode_uint64(b"\0\0\0\0\0\0\1\2"))
         for data in (b"", b"\1", bytes(7), bytes(9), bytes(1 << 20)):
-            self.assertRaises(BadAnswerError, module.decode_uint64, data)
+            self.assertRaises(BadAnswerError, rpc.decode_uint64, data)
 
     def test_leader_rpcs_beyond_the_limit_fail_with_too_many_requests(self) -> None:
-        self.patch(module, "LEADER_RPCS_IN_FLIGHT_MAX", 2)
-        waiting = [self.peers.call_leader("lease", b"7") for _ in range(2)]
-        self.failureResultOf(self.peers.call_leader("lease", b"7"), TooManyRequestsError)
-        self.assertEqual({"leader_queries": 1}, self.peers.overload_rejections.counts)
+        self.patch(rpc, "LEADER_RPCS_IN_FLIGHT_MAX", 2)
+        waiting = [self.peers.rpc.call_leader("lease", b"7") for _ in range(2)]
+        self.failureResultOf(self.peers.rpc.call_leader("lease", b"7"), TooManyRequestsError)
+        self.assertEqual({"leader_queries": 1}, self.peers.rpc.overload_rejections.counts)
         self.peers.stop()
         self.clock.advance(0.1)
         for response in waiting:
             self.failureResultOf(response, StoppedError)
 
     def test_leader_handles_its_own_rpc_without_the_transport(self) -> None:
-        self.lead = SELF
-        self.peers.rpc_handlers["lease"] = lambda body: fail(LeaseNotFoundError())
-        self.failureResultOf(self.peers.call_leader("lease", b"7"), LeaseNotFoundError)
+        self.node.lead = SELF
+        self.peers.rpc.handlers["lease"] = lambda body: fail(LeaseNotFoundError())
+        self.failureResultOf(self.peers.rpc.call_leader("lease", b"7"), LeaseNotFoundError)
         self.assertEqual([], self.transport.rpcs)

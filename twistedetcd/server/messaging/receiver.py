@@ -1,0 +1,208 @@
+"""Takes what the transport receives: raft messages, snapshots, peer RPCs and reports about peers."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from collections.abc import Set as AbstractSet
+from typing import NamedTuple, Protocol
+
+from twisted.internet.defer import Deferred, fail, succeed
+from twisted.logger import Logger
+from zope.interface import implementer
+
+from twistedetcd.cluster.members import Cluster
+from twistedetcd.errors import (
+    MemberRemovedError,
+    StoppedError,
+    TooManyRequestsError,
+    UnsupportedError,
+)
+from twistedetcd.interfaces import (
+    DirectoryIdentities,
+    IDirectoryChecker,
+    IImageSink,
+    IRaftReceiver,
+    IVersionReporter,
+)
+from twistedetcd.raft.types import (
+    APPEND_THREAD,
+    APPLY_THREAD,
+    Entry,
+    Message,
+    MessageType,
+)
+from twistedetcd.server.consensus.raftnode import RaftNode
+from twistedetcd.server.coordination.directories import PeerDirectories
+from twistedetcd.server.messaging.peers import SHUTDOWN_NOTICE_RPC, Peers
+from twistedetcd.server.messaging.snapshot_sender import SnapshotSender
+from twistedetcd.server.storage.snapshot_transfer import SnapshotTransfer
+
+FORWARDED_MESSAGE_TYPES = frozenset({MessageType.PROP, MessageType.READ_INDEX, MessageType.TRANSFER_LEADER})
+"""Message types that a follower forwards to the leader with the original sender's id."""
+
+IS_ETCD_RPC_KIND = "is-etcd"
+"""The peer RPC that the transport makes on behalf of a Go etcd member, before it delivers its messages."""
+
+
+class InputGuard(Protocol):
+    """Decides what may be accepted from peers in a cluster with Go etcd members."""
+
+    @property
+    def may_have_go_etcd(self) -> bool:
+        """Whether proposals must be checked."""
+
+    @property
+    def blocked_peer_ids(self) -> AbstractSet[int]:
+        """The members with which no raft messages are exchanged."""
+
+    def may_accept_proposal(self, sender: int, entry: Entry) -> bool:
+        """Return whether a proposal that ``sender`` forwarded may be appended."""
+
+    def record_etcd_member(self, member: int) -> None:
+        """Record that the transport has identified a member as Go etcd."""
+
+
+class ReceiverHooks(NamedTuple):
+    """
+    What `PeerReceiver` needs from the rest of its member.
+
+    Attributes:
+        flush_now: Schedules a raft flush, or flushes immediately, because a peer is waiting.
+        get_server_version: Returns the etcd version that this member reports.
+        on_member_removed: Called when a peer reports that this member was removed.
+        validate_proposal: Returns a forwarded proposal as it may enter the log, or ``None`` to drop it.
+    """
+
+    flush_now: Callable[[], None]
+    get_server_version: Callable[[], str]
+    on_member_removed: Callable[[], None]
+    validate_proposal: Callable[[Entry], Entry | None]
+
+
+@implementer(IRaftReceiver, IDirectoryChecker, IVersionReporter)
+class PeerReceiver:
+    """Checks the transport's input, and passes it to the component that handles it."""
+
+    _log = Logger()
+
+    def __init__(
+        self,
+        *,
+        cluster: Cluster,
+        peers: Peers,
+        node: RaftNode,
+        guard: InputGuard,
+        directories: PeerDirectories,
+        snapshot_transfer: SnapshotTransfer,
+        snapshot_sender: SnapshotSender,
+        hooks: ReceiverHooks,
+    ) -> None:
+        self.member_id, self.cluster_id = peers.member_id, peers.cluster_id
+        self._cluster = cluster
+        self._peers = peers
+        self._raft_node = node
+        self._guard = guard
+        self._directories = directories
+        self._snapshot_transfer = snapshot_transfer
+        self._snapshot_sender = snapshot_sender
+        self._hooks = hooks
+        self._has_unflushed_raft_messages = False
+
+    def get_server_version(self) -> str:
+        """Return the etcd version that this member reports."""
+        return self._hooks.get_server_version()
+
+    def admit(self, sender: int) -> None:
+        """Raise `MemberRemovedError` if the sending peer was removed from the cluster."""
+        if self._cluster.is_removed(sender):
+            raise MemberRemovedError
+
+    def directory_identities(self, peer: int) -> DirectoryIdentities:
+        """Return the data directory identities to send to a peer."""
+        return self._directories.identities_for(peer)
+
+    def check_directories(self, peer: int, presented: DirectoryIdentities) -> str:
+        """Return why a peer with these data directory identities must be refused, or an empty string."""
+        return self._directories.check(peer, presented)
+
+    def receive(self, message: Message) -> None:
+        """Validate a peer's Raft message and pass it to the Raft node; log and drop an invalid one."""
+        if self._cluster.is_removed(message.sender):
+            if message.type in FORWARDED_MESSAGE_TYPES:
+                return  # an error would make the forwarding member believe that it was removed
+            raise MemberRemovedError
+        if message.to != self.member_id:
+            self._log.warn(
+                "dropped a raft message addressed to another member, {to}; check the peer URLs",
+                to=f"{message.to:x}",
+            )
+            return
+        # Raft reserves these sender ids for local use, and a snapshot must come with its data.
+        if message.sender in (APPEND_THREAD, APPLY_THREAD) or message.type is MessageType.SNAP:
+            self._log.warn("dropped an invalid {kind} message from a peer", kind=message.type.name)
+            return
+        if message.type is MessageType.PROP:
+            entries = tuple(filter(None, map(self._hooks.validate_proposal, message.entries)))
+            if self._guard.may_have_go_etcd:
+                entries = tuple(
+                    entry for entry in entries if self._guard.may_accept_proposal(message.sender, entry)
+                )
+            if not entries:
+                return
+            message = message._replace(entries=entries)
+        self._step_raft_node(message)
+
+    def received(self) -> None:
+        """Process the Raft work that results from a batch of received messages."""
+        if self._has_unflushed_raft_messages:
+            self._has_unflushed_raft_messages = False
+            self._hooks.flush_now()
+
+    def _step_raft_node(self, message: Message) -> None:
+        if not self._peers.is_stopped and message.sender not in self._guard.blocked_peer_ids:
+            self._raft_node.step(message)
+            self._has_unflushed_raft_messages = True
+
+    def _on_snapshot_received(self, message: Message) -> None:
+        self._step_raft_node(message)
+        self.received()
+
+    def receive_snapshot(self, message: Message) -> IImageSink:
+        """Return a sink for an incoming database snapshot; Raft gets ``message`` once it is stored."""
+        if self._cluster.is_removed(message.sender):
+            raise MemberRemovedError
+        if self._peers.is_stopped:
+            raise StoppedError
+        if message.to != self.member_id or message.snapshot is None:
+            raise UnsupportedError(f"the Raft message is not a snapshot for member {self.member_id:x}")
+        try:
+            return self._snapshot_transfer.sink(message, self._on_snapshot_received)
+        except TooManyRequestsError:
+            raise self._peers.rpc.overload_rejections.refuse("incoming_snapshots") from None
+
+    def unreachable(self, member: int) -> None:
+        """Report to Raft that messages to a peer were lost."""
+        if not self._peers.is_stopped:
+            self._raft_node.report_unreachable(member)
+
+    def snapshot_sent(self, member: int, delivered: bool) -> None:
+        """Record whether a database snapshot reached a peer, and report the outcome to Raft."""
+        self._snapshot_sender.finish(member, delivered)
+
+    def removed(self) -> None:
+        """Stop this member, because a peer reported that it was removed from the cluster."""
+        if not self._peers.is_stopped:
+            self._hooks.on_member_removed()
+
+    def answer(self, sender: int, kind: str, body: bytes) -> Deferred[bytes]:
+        """Handle a peer RPC and return a Deferred of the response body."""
+        if self._peers.is_stopped:
+            return fail(StoppedError())
+        # These two are about their sender, which the other handlers do not need to know.
+        if kind == SHUTDOWN_NOTICE_RPC:
+            self._peers.record_shutdown(sender)
+        elif kind == IS_ETCD_RPC_KIND:
+            self._guard.record_etcd_member(sender)
+        else:
+            return self._peers.rpc.answer(kind, body)
+        return succeed(b"")

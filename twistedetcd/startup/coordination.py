@@ -1,0 +1,252 @@
+"""
+The part of `twistedetcd.startup.assembly` that connects a member to its peers.
+
+The guards come first, so that every component that proposes or sends is constructed with its guard.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from functools import partial
+from typing import NamedTuple
+
+from twisted.internet.defer import Deferred
+from twisted.python.failure import Failure
+
+from twistedetcd.cluster.members import Member
+from twistedetcd.cluster.version import NEWEST_SERVER_VERSION
+from twistedetcd.config import ETCD_VERSION, Config
+from twistedetcd.errors import MemberRemovedError
+from twistedetcd.files.data_directory import DataDirectory
+from twistedetcd.files.small import read_file, replace_file
+from twistedetcd.protocols.turn import Turn
+from twistedetcd.raft.node import RawNode
+from twistedetcd.raft.types import NO_MEMBER, Message, Snapshot
+from twistedetcd.server.apply_loop import ApplyLoop
+from twistedetcd.server.consensus.log_trimmer import LogTrimmer
+from twistedetcd.server.consensus.proposal_check import validate_forwarded_proposal
+from twistedetcd.server.consensus.proposals import Proposal, Proposals
+from twistedetcd.server.consensus.raftnode import RaftNode
+from twistedetcd.server.coordination.applier_negotiation import ApplierNegotiation
+from twistedetcd.server.coordination.capabilities import Capabilities, SavedCapabilities
+from twistedetcd.server.coordination.clustering import Clustering, CoordinationComponents, Timeouts
+from twistedetcd.server.coordination.directories import PeerDirectories
+from twistedetcd.server.coordination.etcd_members import (
+    PROPOSAL_REJECTED_RPC,
+    GoEtcdGuard,
+    handle_rejection_rpc,
+)
+from twistedetcd.server.coordination.etcd_replication import GoEtcdReplicationGuard
+from twistedetcd.server.coordination.fast_failover import FastFailover, LeaderConnection
+from twistedetcd.server.coordination.local_role import LocalRole
+from twistedetcd.server.coordination.membership import Membership
+from twistedetcd.server.coordination.publishing import AttributePublisher
+from twistedetcd.server.coordination.tick_advance import ElectionTickAdvancer
+from twistedetcd.server.coordination.transfer import LeadershipTransfer
+from twistedetcd.server.coordination.versions import VersionMonitor, has_unapplied_version
+from twistedetcd.server.failure_signal import FailureSignal
+from twistedetcd.server.messaging.peers import Peers
+from twistedetcd.server.messaging.receiver import PeerReceiver, ReceiverHooks
+from twistedetcd.server.messaging.rpc import RPCDispatcher
+from twistedetcd.server.messaging.sender import MessageSender
+from twistedetcd.server.messaging.snapshot_sender import SnapshotSender
+from twistedetcd.server.refusals import OverloadRejections
+from twistedetcd.server.request_latency import SlowRequestLog
+from twistedetcd.server.storage.snapshot_transfer import SnapshotTransfer
+from twistedetcd.startup.disk import MemberDisk
+from twistedetcd.startup.host import HostEnvironment
+
+FORWARDED_ENTRY_BYTES_MAX = 15 * 1024 * 1024
+"""Maximum size of a forwarded proposal: what fits a peer frame. The sender enforces --max-request-bytes."""
+
+
+class LocalMember(NamedTuple):
+    """What coordination needs from the rest of its member."""
+
+    identity: Member
+    """This member as its configuration describes it."""
+    appliers: str
+    """The applier plugins that all members must have."""
+    directories: PeerDirectories
+    turn: Turn
+    failure_signal: FailureSignal
+
+
+@dataclass(frozen=True, slots=True)
+class RaftNodePeers:
+    """The raft node's interface for sending messages to peers and installing the snapshots they send."""
+
+    message_sender: MessageSender
+    snapshot_sender: SnapshotSender
+    snapshot_transfer: SnapshotTransfer
+    apply_loop: ApplyLoop
+
+    def send(self, messages: Sequence[Message]) -> None:
+        """Send raft's messages, snapshots included."""
+        self.message_sender.send(messages)
+
+    @property
+    def is_sending_snapshot(self) -> bool:
+        """Whether a follower is receiving or has just received a snapshot."""
+        return self.snapshot_sender.is_sending_snapshot
+
+    def save_snapshot(self, snapshot: Snapshot) -> Deferred[None]:
+        """Save a received snapshot; fires once it is durable."""
+        return self.snapshot_transfer.save_raft_snapshot(snapshot)
+
+    def install(self, snapshot: Snapshot) -> Deferred[None]:
+        """Replace the store with a received snapshot, and apply no entry until then."""
+        self.apply_loop.pause()
+        return self.snapshot_transfer.install(snapshot)
+
+
+class CoordinationAssembly:
+    """Builds the components that face the peers, each once the parts of the member that it needs exist."""
+
+    def __init__(
+        self,
+        config: Config,
+        host: HostEnvironment,
+        disk: MemberDisk,
+        raft: RawNode,
+        overload_rejections: OverloadRejections,
+    ) -> None:
+        self._config = config
+        self._host_environment = host
+        self._cluster = cluster = disk.cluster
+        self._raft = raft
+        self._timeouts = Timeouts(request_timeout_seconds(config), config.election_timeout_ms / 1000)
+        self.role = role = LocalRole(raft, cluster)
+        rpc = RPCDispatcher(
+            host.clock, host.transport, raft, self._timeouts.request_seconds, overload_rejections
+        )
+        self._peers = peers = Peers(host.transport, disk.identity, cluster, rpc)
+        self._capabilities = Capabilities(
+            host.clock, cluster, raft.id, peers, self._load_saved_capabilities()
+        )
+        cluster.on_attributes_published.append(self._capabilities.poll_stale_capabilities)
+        self._go_etcd_guard = GoEtcdGuard(cluster, peers, self._capabilities)
+        self.leader_connection = LeaderConnection(
+            raft, lambda member: peers.active_since(member) is not None, lambda: role.configuration.voters
+        )
+
+    def build_proposals(self, slow_log: SlowRequestLog) -> Proposals:
+        """Build the registry of the write requests in flight."""
+        clock = self._host_environment.clock
+
+        def record_failure(failed: Proposal) -> None:
+            slow_log.durations.record(failed.request.kind, False, [failed.deadline], clock.seconds())
+
+        proposals = Proposals(self._raft, self._go_etcd_guard, record_failure)
+        self._peers.rpc.handlers[PROPOSAL_REJECTED_RPC] = partial(handle_rejection_rpc, proposals)
+        return proposals
+
+    def build_senders(
+        self, apply_loop: ApplyLoop, trimmer: LogTrimmer, snapshot_transfer: SnapshotTransfer, turn: Turn
+    ) -> RaftNodePeers:
+        """Build what the raft node sends through."""
+        host = self._host_environment
+        guard = GoEtcdReplicationGuard(self._go_etcd_guard, self._capabilities, apply_loop, trimmer)
+        snapshots = SnapshotSender(
+            host.clock, host.transport, self._peers, self._raft, snapshot_transfer, turn.wake
+        )
+        messages = MessageSender(host.transport, self._cluster, self._peers, guard, snapshots)
+        return RaftNodePeers(messages, snapshots, snapshot_transfer, apply_loop)
+
+    def build_clustering(self, node: RaftNode, outgoing: RaftNodePeers, local: LocalMember) -> Clustering:
+        """Build the components that act on the raft node, and subscribe them to it."""
+        clock, cluster, peers, intake = self._host_environment.clock, self._cluster, self._peers, node.intake
+        guard = self._go_etcd_guard
+        versions = self._build_version_monitor(node)
+        appliers = ApplierNegotiation(
+            clock, cluster, node.raft.id, local.appliers, peers, intake.propose_as_leader, guard.may_be_etcd
+        )
+        node.on_become_leader += [versions.start_as_leader, appliers.start_as_leader]
+        node.on_become_follower += [versions.stop, appliers.stop]
+        node.on_tick.append(guard.refresh_peer_capabilities)
+        if node.raft.config.pre_vote:
+            node.on_tick.append(FastFailover(node, self.leader_connection).tick)
+        components = CoordinationComponents(
+            role=self.role,
+            peers=peers,
+            receiver=self._build_receiver(node, outgoing, local, versions),
+            capabilities=self._capabilities,
+            go_etcd_guard=guard,
+            membership=Membership(
+                clock,
+                cluster,
+                node,
+                peers,
+                self._config.strict_reconfig_check,
+                self._timeouts.request_seconds,
+                guard.check_promotion,
+            ),
+            versions=versions,
+            applier_negotiation=appliers,
+            attribute_publisher=AttributePublisher(clock, local.identity, cluster, intake.propose_internal),
+            leadership_transfer=LeadershipTransfer(
+                clock, cluster, node.raft.id, peers.available_since, intake.schedule_raft_flush
+            ),
+            election_tick_advancer=self._build_election_tick_advancer(node),
+        )
+        return Clustering(clock, cluster, node, components, self._timeouts)
+
+    def _build_version_monitor(self, node: RaftNode) -> VersionMonitor:
+        config = self._config
+        return VersionMonitor(
+            self._host_environment.clock,
+            self._cluster,
+            node.raft.id,
+            ETCD_VERSION if config.advertise_etcd_version == "auto" else str(NEWEST_SERVER_VERSION),
+            self._peers,
+            node.intake.propose_as_leader,
+            partial(has_unapplied_version, node),
+            config.downgrade_check_time_seconds,
+        )
+
+    def _build_receiver(
+        self, node: RaftNode, outgoing: RaftNodePeers, local: LocalMember, versions: VersionMonitor
+    ) -> PeerReceiver:
+        cluster, bytes_max = self._cluster, max(FORWARDED_ENTRY_BYTES_MAX, self._config.max_request_bytes)
+        hooks = ReceiverHooks(
+            flush_now=local.turn.hurry,
+            get_server_version=lambda: versions.server_version,
+            on_member_removed=lambda: local.failure_signal(Failure(MemberRemovedError())),
+            validate_proposal=lambda entry: (
+                validate_forwarded_proposal(entry, cluster) if len(entry.data) <= bytes_max else None
+            ),
+        )
+        return PeerReceiver(
+            cluster=cluster,
+            peers=self._peers,
+            node=node,
+            guard=self._go_etcd_guard,
+            directories=local.directories,
+            snapshot_transfer=outgoing.snapshot_transfer,
+            snapshot_sender=outgoing.snapshot_sender,
+            hooks=hooks,
+        )
+
+    def _build_election_tick_advancer(self, node: RaftNode) -> ElectionTickAdvancer | None:
+        if not self._config.initial_election_tick_advance:
+            return None
+        return ElectionTickAdvancer(
+            self._host_environment.clock,
+            lambda: len(self._peers.connected()) - 1,
+            lambda: node.raft.lead != NO_MEMBER,
+            node.advance_election_ticks,
+        )
+
+    def _load_saved_capabilities(self) -> SavedCapabilities:
+        host, path = self._host_environment, DataDirectory(self._config.data_dir).capabilities_path
+        # The writer is a single thread, which keeps successive saves in order.
+        return SavedCapabilities(
+            read_file(host.files, path),
+            lambda content: host.run_in_backend_writer(lambda: replace_file(host.files, path, content)),
+        )
+
+
+def request_timeout_seconds(config: Config) -> float:
+    """Return the server-side request timeout: five seconds plus two election timeouts."""
+    return 5.0 + 2 * config.election_timeout_ms / 1000

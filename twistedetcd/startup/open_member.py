@@ -1,0 +1,263 @@
+"""Opens a member on the real machine: its threads, files and sockets, and the assembly that uses them."""
+
+from __future__ import annotations
+
+import os
+import random
+import time
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass
+from functools import partial
+from typing import Any
+
+from prometheus_client.registry import Collector
+from twisted.application.service import MultiService
+from twisted.logger import Logger
+from twisted.python.failure import Failure
+from twisted.web.resource import IResource, Resource
+
+from twistedetcd.api.http.routes import peer_site
+from twistedetcd.api.interceptors.audit import AuditFile
+from twistedetcd.api.metrics.backup import BackupMetricsCollector
+from twistedetcd.api.metrics.durations import CallLatencyInterceptor
+from twistedetcd.api.security.identity import Identity
+from twistedetcd.backup.environment import BackupEnvironment
+from twistedetcd.backup.targets import open_target
+from twistedetcd.config import Config
+from twistedetcd.errors import MemberError
+from twistedetcd.files.descriptors import DescriptorMonitor
+from twistedetcd.files.local import LocalFiles
+from twistedetcd.interfaces import ICallLink, IHTTPCarrier, IPeerTransport
+from twistedetcd.peers.tcp import ETCD_COMPATIBLE_TRANSPORTS
+from twistedetcd.protocols import yielding
+from twistedetcd.protocols.grpc.calls import Method
+from twistedetcd.server.automation import AutomaticActions
+from twistedetcd.server.member import EtcdServer, PeriodicTask
+from twistedetcd.sockets.listener_watch import ClosedListenerMonitor
+from twistedetcd.startup.assembly import MemberAssembly
+from twistedetcd.startup.auto.network import AutoNetwork
+from twistedetcd.startup.clientports import ClientPorts, connections_max
+from twistedetcd.startup.conversion.in_place import convert_from_etcd
+from twistedetcd.startup.disk import log_options
+from twistedetcd.startup.freeports import allocate_free_client_ports
+from twistedetcd.startup.host import HostEnvironment
+from twistedetcd.startup.initial_cluster import JoinInfo
+from twistedetcd.startup.services import ThreadPoolService, TracingService, run_in_daemon_thread
+from twistedetcd.startup.store.cleanup import remove_inactive_stores
+from twistedetcd.startup.store.replacement import ReplacementStore
+from twistedetcd.startup.store.selection import open_backend
+
+MEGABYTE = 1 << 20
+_CPU_COUNT = len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
+PASSWORD_HASH_THREADS = max(1, _CPU_COUNT - 1)  # bcrypt threads; one CPU is left to the reactor
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class MemberOwner:
+    """What the service that runs a member supplies; see `twistedetcd.service.EtcdService`."""
+
+    reactor: Any
+    """A reactor with monotonic timers."""
+    open_transport: Callable[[], IPeerTransport]
+    call_interceptors: Sequence[Callable[[EtcdServer, Identity], ICallLink]]
+    grpc_methods: Mapping[bytes, Method]
+    http_endpoints: Mapping[bytes, IResource | Resource]
+    automatic_actions: AutomaticActions
+    on_failure: Callable[[Failure], None]
+
+
+class Resources:
+    """
+    What a member has opened so far, even if opening it then failed.
+
+    Attributes:
+        closers: Cleanup functions, in the order of opening.
+        services: Listeners, thread pools and tracing.
+    """
+
+    _log = Logger()
+
+    def __init__(self) -> None:
+        self.closers: list[Callable[[], object]] = []
+        self.services = MultiService()
+
+    def close(self) -> Any:
+        """Close resources in reverse order of opening, then stop the services; return a Deferred of that."""
+        while self.closers:
+            try:
+                self.closers.pop()()
+            except (OSError, MemberError) as error:
+                self._log.warn("failed to close a resource during shutdown: {reason}", reason=str(error))
+            except Exception:
+                self._log.failure("failed to close a resource during shutdown")
+        return self.services.stopService()
+
+
+class OpenMember:
+    """
+    A member that is wired to the real machine, and not started yet.
+
+    Args:
+        resources: Receives all that is opened. Close it after `stop`, or if the constructor raises.
+
+    Attributes:
+        config: The configuration, with the client ports that were allocated for port 0.
+        assembly: The member's components.
+        client_ports: The client and metrics listeners.
+
+    Raises:
+        MemberError: The member cannot start.
+        OSError: Disk I/O failed.
+    """
+
+    def __init__(
+        self, config: Config, owner: MemberOwner, join_info: JoinInfo | None, resources: Resources
+    ) -> None:
+        self._owner = owner
+        self._resources = resources
+        backups = _open_backup_environment(config, owner.reactor)
+        convert_from_etcd(config)
+        resources.services.startService()  # each child now starts when it is added
+        self.config, self._port_reservation_sockets = allocate_free_client_ports(config)
+        resources.closers += [one.close for one in self._port_reservation_sockets]
+        connection_limit = connections_max()
+        is_timed = config.metrics == "extensive"
+        timing_interceptors = [CallLatencyInterceptor(owner.reactor.seconds)] if is_timed else []
+        host = self._build_host_environment(join_info, backups, timing_interceptors)
+        self.assembly = MemberAssembly(self.config, host, resources.closers)
+        remove_inactive_stores(self.assembly.disk.directory.store)
+        self._run_until_closed(DescriptorMonitor(owner.reactor))
+        self._serve_peer_routes(host.transport)
+        self.client_ports = self._build_client_ports(connection_limit, timing_interceptors)
+        listeners = {
+            "client": lambda: self.client_ports.listening_ports,
+            "metrics": lambda: self.client_ports.metrics,
+            "peer": lambda: getattr(host.transport, "listening_ports", ()),
+        }
+        self._run_until_closed(ClosedListenerMonitor(owner.reactor, listeners, self.assembly.member.failed))
+
+    async def listen_for_clients(self, endpoints: Sequence[str]) -> None:
+        """Listen on the client URLs, and on the additional Twisted ``endpoints``."""
+        self.client_ports.listen(self._port_reservation_sockets)
+        await self.client_ports.listen_on_endpoints(endpoints)
+
+    async def stop(self) -> None:
+        """Let the calls in flight finish, then stop the member, and last its backups."""
+        try:
+            await self.client_ports.disownServiceParent()
+            await self.assembly.member.stop()
+        finally:
+            if self.assembly.backups is not None:
+                await self.assembly.backups.stopService()
+
+    def _build_host_environment(
+        self, join_info: JoinInfo | None, backups: BackupEnvironment | None, timing: Sequence[ICallLink]
+    ) -> HostEnvironment:
+        config, owner, clock = self.config, self._owner, self._owner.reactor
+        is_auto_mode = config.initial_cluster_state == "auto"
+        worker = self._add_thread_pool("worker", 2)  # all of its jobs access files
+        syncer = self._add_thread_pool("syncer", 1)
+        interceptors = [*self._start_tracing(), *timing]
+        files = LocalFiles()
+        transport = owner.open_transport()
+        if is_auto_mode and not IHTTPCarrier.providedBy(transport):
+            raise MemberError(
+                "--initial-cluster-state=auto needs a peer transport that serves HTTP, such as auto"
+            )
+        return HostEnvironment(
+            clock=clock,
+            wall_clock=time.time,
+            files=files,
+            open_backend=partial(
+                open_backend,
+                config.backend,
+                free_bytes_max=config.bootstrap_defrag_threshold_megabytes * MEGABYTE,
+            ),
+            build_wal_options=lambda directory, busy: log_options(
+                config,
+                files,
+                clock,
+                worker.run,
+                syncer.run,
+                lambda: worker.in_flight > 0 or busy(),
+                directory,
+            ),
+            create_replacement_store=partial(ReplacementStore, config.backend),
+            run_in_backend_writer=self._add_thread_pool("writer", 1).run,
+            run_in_worker=worker.run,
+            randrange=random.SystemRandom().randrange,
+            jitter=random.random,
+            transport=transport,
+            join_info=join_info,
+            send_auto_request=AutoNetwork(config, clock).send if is_auto_mode else None,
+            automatic_actions=owner.automatic_actions,
+            on_failure=owner.on_failure,
+            run_in_password_thread=self._add_thread_pool("hasher", PASSWORD_HASH_THREADS).run,
+            audit=self._open_audit_log(),
+            backups=backups,
+            call_interceptors=[
+                *(partial(_return_given_interceptor, one) for one in interceptors),
+                *owner.call_interceptors,
+            ],
+            yield_cpu=yielding.CPUYielder(),
+        )
+
+    def _start_tracing(self) -> list[ICallLink]:
+        if not self.config.enable_distributed_tracing:
+            return []
+        tracing = TracingService(self._owner.reactor, self.config)
+        tracing.setServiceParent(self._resources.services)
+        return [tracing.interceptor]
+
+    def _serve_peer_routes(self, transport: IPeerTransport) -> None:
+        if IHTTPCarrier.providedBy(transport):
+            assembly = self.assembly
+            tokens = assembly.tokens if self.config.peer_transport in ETCD_COMPATIBLE_TRANSPORTS else None
+            transport.http = peer_site(assembly.member, self._owner.reactor, tokens, assembly.auto_membership)
+
+    def _build_client_ports(self, connection_limit: int | None, timing: Sequence[Collector]) -> ClientPorts:
+        owner, collectors = self._owner, [*timing]
+        if self.assembly.backups is not None:
+            collectors.append(BackupMetricsCollector(self.assembly.backups))
+        ports = ClientPorts(
+            owner.reactor,
+            self.config,
+            self.assembly,
+            connection_limit,
+            collectors,
+            owner.grpc_methods,
+            owner.http_endpoints,
+        )
+        ports.setServiceParent(self._resources.services)
+        return ports
+
+    def _run_until_closed(self, task: PeriodicTask) -> None:
+        task.start()
+        self._resources.closers.append(task.stop)
+
+    def _open_audit_log(self) -> AuditFile | None:
+        if not self.config.audit_log:
+            return None
+        path = self.config.audit_log
+        try:
+            log = AuditFile(path)
+        except OSError as error:
+            raise MemberError(f"--audit-log: cannot open {path}: {error.strerror}") from error
+        self._resources.closers.append(log.close)
+        return log
+
+    def _add_thread_pool(self, name: str, threads: int) -> ThreadPoolService:
+        pool = ThreadPoolService(self._owner.reactor, name, threads)
+        pool.setServiceParent(self._resources.services)
+        return pool
+
+
+def _open_backup_environment(config: Config, reactor: Any) -> BackupEnvironment | None:
+    if not config.backup_to:
+        return None
+    target = open_target(config.backup_to)
+    return BackupEnvironment(target=target, run_in_thread=partial(run_in_daemon_thread, reactor))
+
+
+def _return_given_interceptor(interceptor: ICallLink, member: EtcdServer, identity: Identity) -> ICallLink:
+    return interceptor
