@@ -22,10 +22,10 @@ class SliceBudgetTests(SynchronousTestCase):
         return clock.seconds() - began
 
     def test_slice_lasts_as_long_as_the_other_work_since_the_previous_one(self):
-        self.assertAlmostEqual(0.02, self.slice_after(0.02), delta=2 * STEP_SECONDS)
+        self.assertAlmostEqual(0.02, self.slice_after(0.02), places=3)
 
     def test_slice_on_an_idle_reactor_is_short(self):
-        self.assertAlmostEqual(SLICE_SECONDS_MIN, self.slice_after(0), delta=2 * STEP_SECONDS)
+        self.assertAlmostEqual(SLICE_SECONDS_MIN, self.slice_after(0), places=3)
 
     def test_slice_after_a_long_pause_is_limited(self):
-        self.assertAlmostEqual(SLICE_SECONDS_MAX, self.slice_after(10), delta=2 * STEP_SECONDS)
+        self.assertAlmostEqual(SLICE_SECONDS_MAX, self.slice_after(10), places=3)
