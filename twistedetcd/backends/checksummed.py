@@ -9,6 +9,7 @@ from operator import itemgetter
 from typing import cast
 
 from twistedetcd.backends.pacing import paced_parts
+from twistedetcd.backends.prefetch import prefetching
 from twistedetcd.backends.replaceable import ReplaceableBackend
 from twistedetcd.interfaces import Batch, IBackend, IReadTransaction
 from twistedetcd.record_checksum import Pair, Position, RecordChecksum, read_position, verify_store
@@ -71,6 +72,7 @@ def _add_changes(
     for part in paced_parts(values.items()):
         # Most batches only append revisions. Confirming that once per part saves a lookup per record.
         if bucket != KEY or next(view.range(KEY, min(map(_key_of, part)), None), None) is not None:
-            replaced = ((key, old) for key, _ in part if (old := view.get(bucket, key)) is not None)
+            keys = prefetching(view, bucket, map(_key_of, part))
+            replaced = ((key, old) for key in keys if (old := view.get(bucket, key)) is not None)
             checksum.add(bucket, replaced, sign=-1)
         checksum.add(bucket, cast("list[Pair]", [item for item in part if item[1] is not None]))

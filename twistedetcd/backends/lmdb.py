@@ -12,7 +12,7 @@ import mmap
 import os
 import struct
 import sys
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import ExitStack
 from functools import cache
 from typing import Any, ClassVar, NamedTuple
@@ -21,8 +21,10 @@ import lmdb
 from twisted.plugin import IPlugin
 from zope.interface import implementer
 
+from twistedetcd.backends.lmdb_prefetch import END_OF_KEYS, KeyList, KeyRange, Prefetcher, TreeWalk
 from twistedetcd.backends.locking import LOCK_FILE, locked
 from twistedetcd.backends.pacing import paced_parts
+from twistedetcd.backends.prefetch import IPrefetchingReadTransaction
 from twistedetcd.errors import BackendError
 from twistedetcd.files.store_directory import DATABASE_FILE
 from twistedetcd.interfaces import Batch, IBackend, IBackendFactory, IReadTransaction, PluginOption
@@ -33,6 +35,9 @@ _BUCKETS_MAX = 64
 _READERS_MAX = 126
 _READER_TABLE_BYTES = 8192  # size of the reader table; LMDB extends the file if necessary
 _LOW_DISK_THRESHOLD_BYTES = 64 * 1024 * 1024  # the maximum batch size
+_PREFETCH_STEP_BYTES = 128 * 1024  # a range prefetches each time that it has read this much
+_RECORD_OVERHEAD_BYTES = 32  # approximately a key and its header
+_PREFETCH_KEYS_MIN = 16
 LMDB_FILE_NAME = "db.lmdb"
 """The name of a new data file.  An LMDB file named `DATABASE_FILE` takes precedence."""
 _LMDB_MAGIC = (0xBEEFC0DE).to_bytes(4, sys.byteorder)
@@ -47,7 +52,7 @@ def is_lmdb_file(path: str) -> bool:
         return file.read(_LMDB_MAGIC_OFFSET + len(_LMDB_MAGIC))[_LMDB_MAGIC_OFFSET:] == _LMDB_MAGIC
 
 
-@implementer(IReadTransaction)
+@implementer(IReadTransaction, IPrefetchingReadTransaction)
 class LMDBView:
     """An LMDB read transaction: a consistent view of the database as of when it was opened or renewed."""
 
@@ -92,13 +97,42 @@ class LMDBView:
             with self._read_transaction.cursor(database) as cursor:
                 if not (cursor.set_range(start) if start else cursor.first()):
                     return
-                if end is None:
-                    yield from cursor
-                    return
-                for key, value in cursor:
-                    if key >= end:
+                walk, size = None, 0
+                for pair in cursor:
+                    if end is not None and pair[0] >= end:
                         return
-                    yield key, value
+                    yield pair
+                    size += len(pair[1]) + _RECORD_OVERHEAD_BYTES
+                    if size >= _PREFETCH_STEP_BYTES:
+                        walk, size = self._prefetch_range(walk, bucket, pair[0], end or END_OF_KEYS), 0
+        except lmdb.Error as error:
+            raise self._backend.translate_read_error(error) from error
+
+    def _prefetch_range(
+        self, walk: TreeWalk | None, bucket: bytes, key: bytes, end: bytes
+    ) -> TreeWalk | None:
+        """Prefetch for a scan that has reached ``key``, and return the walk to pass next time."""
+        if not self._backend.prefetcher.is_cold():
+            return None
+        walk = walk or self._walk_tree(bucket, KeyRange(key, end))
+        walk.advance(key)
+        return walk
+
+    def prefetching(self, bucket: bytes, keys: Iterable[bytes]) -> Iterable[bytes]:
+        listed = list(keys)
+        if len(listed) < _PREFETCH_KEYS_MIN or not self._backend.prefetcher.is_cold():
+            return listed
+        return self._prefetch_keys(bucket, sorted(listed))
+
+    def _prefetch_keys(self, bucket: bytes, keys: list[bytes]) -> Iterator[bytes]:
+        walk = self._walk_tree(bucket, KeyList(keys))
+        for key in keys:
+            walk.advance(key)
+            yield key
+
+    def _walk_tree(self, bucket: bytes, wanted: KeyRange | KeyList) -> TreeWalk:
+        try:
+            return self._backend.prefetcher.walk(self._read_transaction.get(bucket), wanted)
         except lmdb.Error as error:
             raise self._backend.translate_read_error(error) from error
 
@@ -156,7 +190,8 @@ class LMDBBackend:
         with ExitStack() as locks:
             if not file_name and default == LMDB_FILE_NAME:  # the lock that earlier releases take
                 locks.callback(os.close, locked(os.path.join(directory, LOCK_FILE), path, shared=read_only))
-            locks.callback(os.close, locked(path, path, shared=read_only))  # the lock that etcd takes
+            descriptor = locked(path, path, shared=read_only)  # the lock that etcd takes
+            locks.callback(os.close, descriptor)
             if not read_only:
                 _preallocate_lock_file(f"{path}-lock")
             self._file_locks = locks.pop_all()
@@ -186,6 +221,7 @@ class LMDBBackend:
             self._file_locks.close()
             raise BackendError(f"cannot open {path}: {error}") from error
         try:
+            self.prefetcher = Prefetcher(descriptor, self.environment.stat()["psize"])
             self._pad_truncated_file(path, read_only)
             if not read_only:
                 self.environment.sync(True)  # a killed process may have left its last commit un-synced
