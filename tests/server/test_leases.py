@@ -154,6 +154,19 @@ class ExpiryTests(LeaseCase):
         self.running.wal.release_all()
         self.assertEqual((0, False), (renewal.outcome, self.has_key(b"k")))
 
+    def test_renewal_of_an_expired_lease_responds_although_its_id_is_granted_again_at_once(self) -> None:
+        self.grant(1, 5)
+        self.patch(leases_module, "REVOKES_IN_FLIGHT_MAX", 0)  # no revoke is proposed
+        self.running.pump(5.0 + EXPIRY_SLACK_SECONDS)
+        renewal = self.renew(1)
+        self.running.propose(kinds.LEASE_GRANT, LeaseGrantRequest(ID=1, TTL=600))  # fails: the ID is in use
+        self.running.end_turn()
+        self.assertIsNone(renewal.outcome)
+        self.running.propose(kinds.LEASE_REVOKE, LeaseRevokeRequest(ID=1))
+        self.running.propose(kinds.LEASE_GRANT, LeaseGrantRequest(ID=1, TTL=600))
+        self.running.end_turn()
+        self.assertEqual((0, [1]), (renewal.outcome, self.lease_ids()))
+
     def test_number_of_leases_expired_per_poll_is_limited(self) -> None:
         for lease_id in range(1, 3 * EXPIRED_LEASES_PER_POLL_MAX + 1):
             self.running.propose(kinds.LEASE_GRANT, LeaseGrantRequest(ID=lease_id, TTL=5))

@@ -163,16 +163,19 @@ class Leases:
 
     def after_apply(self) -> None:
         """Start the TTL of new leases, and resume requests that waited for entries to be applied."""
+        revoked = self._take_renewals_of_revoked_leases() if self._renewals_awaiting_revoke else ()
         if self.lessor.granted:
             self.lessor.count_granted(self._clock.seconds())
-        if self._renewals_awaiting_revoke:
-            for lease_id in [
-                lease_id for lease_id in self._renewals_awaiting_revoke if lease_id not in self.lessor
-            ]:
-                for renewal in self._renewals_awaiting_revoke.pop(lease_id):
-                    renewal.renewed(0)
+        for renewal in revoked:
+            renewal.renewed(0)
         while self._requests_awaiting_apply and not self._dependencies.apply_loop.is_blocked:
             self._requests_awaiting_apply.popleft()[1]()
+
+    def _take_renewals_of_revoked_leases(self) -> list[RenewalWaiter]:
+        # One batch may revoke a lease and grant its ID again, so a new grant proves the revocation too.
+        awaiting, granted = self._renewals_awaiting_revoke, set(self.lessor.granted)
+        revoked = [lease_id for lease_id in awaiting if lease_id in granted or lease_id not in self.lessor]
+        return [renewal for lease_id in revoked for renewal in awaiting.pop(lease_id)]
 
     def expire_overdue_requests(self, now: float) -> None:
         """Time out the requests that have waited too long for the apply loop or the leader."""
