@@ -49,6 +49,8 @@ class LostDataTests(MembershipScenario):
         self.patch(PeerDirectories, "check", lambda self, peer, presented: "")
         _, _, lagging = self.lose_one_of_two_copies(lambda data: data.files.remove_directory(data.path))
         self.assertEqual([], self.keys(lagging))
+        self.assertIn("ready while behind", self.world.problems[0])
+        self.world.problems.clear()
 
     def test_identities_survive_a_power_failure(self):
         self.run_for(1)

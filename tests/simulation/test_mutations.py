@@ -27,6 +27,7 @@ from twistedetcd.schema import KEY
 from twistedetcd.server.alarms import AlarmController
 from twistedetcd.server.bootstrap import ConsistentIndex
 from twistedetcd.server.consensus.intake import RequestIntake
+from twistedetcd.server.coordination.publishing import AttributePublisher
 from twistedetcd.server.leases.changes import UnappliedLeaseChanges
 from twistedetcd.server.leases.manager import Leases
 from twistedetcd.snap.bbolt.reading import DBSnapshotReader
@@ -83,6 +84,7 @@ CAUGHT: Mapping[str, Caught] = {
         (Rule.LEASE_ENDS, Rule.LEASE_KEPT), ("clock",), (2, 3, 6, 7)
     ),
     "detects_removed_member_that_still_votes": Caught((VOTERS_DIFFER,), ("members",), (5, 6, 7)),
+    "detects_member_that_is_ready_while_behind": Caught(("ready while behind",), ("crash",), (1, 2, 3, 4)),
     "detects_partly_applied_transaction": Caught((Rule.KEPT,), (), (1, 2, 3)),
     "detects_truncated_put_accepted_by_a_misread_length": Caught(("malformed request",), (), (1, 2, 3)),
     "detects_permission_cached_after_a_change": Caught(("was denied this",), (), (4, 5, 7)),
@@ -105,6 +107,10 @@ class MutationTests(SynchronousTestCase):
                     return
             found.append((seed, [each.rule for each in outcome.violations], outcome.problems))
         self.fail(f"none of the seeds found it: {found}")
+
+    def test_detects_member_that_is_ready_while_behind(self) -> None:
+        self.patch(AttributePublisher, "is_caught_up", True)
+        self.assert_caught()
 
     def test_detects_permission_cached_after_a_change(self) -> None:
         self.patch(

@@ -152,17 +152,18 @@ class ReadTests(MembershipScenario):
         if isinstance(read[0], RangeResponse):
             self.assertEqual(b"new", read[0].kvs[0].value)
 
-    def test_read_on_a_restarted_follower_waits_for_missed_writes(self) -> None:
+    def test_restarted_follower_refuses_reads_until_it_has_the_missed_writes(self) -> None:
         self.put_value(b"old")
         away = self.followers[0]
         self.crash_and_hold(away)
         self.put_value(b"new")
         hold = self.world.network.hold(lambda packet: packet.to == away.member_id and IS_APPEND(packet))
+        away.start()
+        self.run_for(2.0)
+        self.assertFalse(away.is_serving)
+        hold.end()
         self.resume_members(away)
         read = self.start_read(away)
-        self.run_for(2.0)
-        self.assertEqual([], read)
-        hold.end()
         self.run_for(1.0)
         self.assertEqual(b"new", read[0].kvs[0].value)
 

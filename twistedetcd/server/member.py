@@ -367,7 +367,7 @@ class EtcdServer:
         self._slow_read_scheduler.abort(LeaderChangedError())
         self.compactions.abort()
         index, term = activate()
-        self.clustering.members_changed()
+        self.clustering.on_snapshot_installed()
         self.watches.reset()
         self._readiness.check()
         self.apply_loop.resume(index, term)
@@ -408,11 +408,11 @@ class EtcdServer:
         raft = self.node.raft
         if not raft.lead:
             return "it has no leader; a majority of the members must be running and able to reach each other"
-        # An applied entry of the current term proves that this member is up to date.
         if self.applied_term != raft.term:
             return (
-                f"it has applied entry {self.applied_index} of term {self.applied_term}, and none of its "
-                f"leader's term {raft.term}; if this persists, its WAL does not match the other members'"
+                f"it is catching up: it has applied entry {self.applied_index} of term {self.applied_term}, "
+                f"and none of its leader's term {raft.term}; if this persists and no snapshot is being "
+                "received or installed, its WAL does not match the other members'"
             )
         return self.clustering.not_ready_reason()
 

@@ -140,7 +140,7 @@ class Clustering:
         else:
             self._leaderless_since = self._clock.seconds()
         self._leadership_transfer.on_leader_changed(lead)
-        self._attribute_publisher.on_leader_changed()
+        self._attribute_publisher.on_leader_changed(lead)
 
     def error_for_missed_deadline(self, deadline: float) -> EtcdError:
         """Return the error for a request that missed its ``deadline`` (upstream's ``parseProposeCtxErr``)."""
@@ -168,6 +168,11 @@ class Clustering:
 
     def not_ready_reason(self) -> str:
         """Return why the cluster state prevents serving clients, or an empty string."""
+        if not self._attribute_publisher.is_caught_up:
+            return (
+                f"it is catching up with leader {self._raft_node.raft.lead:x}: it has applied entry "
+                f"{self._raft_node.applied_index}, and not yet the entry that it proposed after starting"
+            )
         if not self._attribute_publisher.is_published:
             return "its name and client URLs have not been published to the cluster yet"
         if not self._cluster.version:
@@ -176,6 +181,11 @@ class Clustering:
                 "restore this member from the same snapshot"
             )
         return ""
+
+    def on_snapshot_installed(self) -> None:
+        """Adopt the snapshot's members. It may cover the entry that a starting member is waiting for."""
+        self.members_changed()
+        self._attribute_publisher.retry_now()
 
     def members_changed(self) -> None:
         """Update this member's role and its peers after a change of membership."""

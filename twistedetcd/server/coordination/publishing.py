@@ -12,16 +12,24 @@ from twistedetcd.apply import request as kinds
 from twistedetcd.cluster.members import Cluster, Member
 from twistedetcd.errors import Code
 from twistedetcd.pb.membership_pb2 import ClusterMemberAttrSetRequest
+from twistedetcd.raft.types import NO_MEMBER
 from twistedetcd.server.wait import Waiter
 from twistedetcd.util.log_events import log_event
 from twistedetcd.util.timer import Timer
 
 PUBLISH_RETRY_SECONDS = 1.0
 """Initial delay before proposing again. It doubles, because installing a snapshot can take minutes."""
+PUBLISH_RETRY_SECONDS_MAX = 4.0
+"""Below the shortest request timeout, so that a proposal is in flight when the member has caught up."""
 
 
 class AttributePublisher:
-    """Proposes this member's name and client URLs until they are applied."""
+    """
+    Proposes this member's name and client URLs until it has applied its own proposal.
+
+    As in etcd, that happens at every start: the entry follows every write that was acknowledged earlier. A
+    leader's first entry proves the same, so a leader proposes only attributes that have changed.
+    """
 
     _log = Logger()
 
@@ -37,6 +45,8 @@ class AttributePublisher:
         self._propose_request = propose
         self._retry_timer = Timer(clock)
         self._retry_delay_seconds = PUBLISH_RETRY_SECONDS
+        self._leader_id = NO_MEMBER
+        self._is_proposal_awaiting_leader = self._has_applied_own_proposal = False
         self._is_stopped = self._has_logged_publication = False
 
     @property
@@ -45,22 +55,48 @@ class AttributePublisher:
         known = self._cluster.member(self._local_member.id)
         return known is not None and known[3:] == self._local_member[3:]
 
+    @property
+    def is_caught_up(self) -> bool:
+        """Whether this member has every earlier write, provided that it has applied an entry of this term."""
+        return self._has_applied_own_proposal or self._leader_id == self._local_member.id
+
     def start(self) -> None:
-        """Propose the member's attributes, retrying with backoff until they are applied."""
-        if self.is_published:
+        """Queue changed attributes before the election, so that they share the leader's first fsync."""
+        if not self.is_published:
+            self._is_proposal_awaiting_leader = True
+            self._propose_attributes()
+
+    def on_leader_changed(self, leader_id: int) -> None:
+        """Propose again without backoff, because a proposal sent to the previous leader may be lost."""
+        self._leader_id = leader_id
+        if self._is_proposal_awaiting_leader and leader_id != NO_MEMBER and not self._is_stopped:
+            self._is_proposal_awaiting_leader = False
+            self._retry_timer.start(PUBLISH_RETRY_SECONDS, self._propose_until_applied)
+        else:
+            self.retry_now()
+
+    def retry_now(self) -> None:
+        """Propose again unless that is unnecessary, and reset the backoff."""
+        self._retry_delay_seconds = PUBLISH_RETRY_SECONDS
+        self._propose_until_applied()
+
+    def _propose_until_applied(self) -> None:
+        if self._is_finished or self._leader_id == NO_MEMBER:
+            self._retry_timer.stop()
             return
-        self._retry_timer.start(self._retry_delay_seconds, self.start)
-        self._retry_delay_seconds *= 2
+        self._retry_timer.start(self._retry_delay_seconds, self._propose_until_applied)
+        self._retry_delay_seconds = min(2 * self._retry_delay_seconds, PUBLISH_RETRY_SECONDS_MAX)
+        self._propose_attributes()
+
+    @property
+    def _is_finished(self) -> bool:
+        return self._is_stopped or self._has_logged_publication or (self.is_published and self.is_caught_up)
+
+    def _propose_attributes(self) -> None:
         attributes = ClusterMemberAttrSetRequest(member_ID=self._local_member.id)
         attributes.member_attributes.name = self._local_member.name
         attributes.member_attributes.client_urls.extend(self._local_member.client_urls)
         self._propose_request(kinds.CLUSTER_MEMBER_ATTR_SET, attributes, self)
-
-    def on_leader_changed(self) -> None:
-        """Reset the backoff, because a proposal sent to the previous leader may be lost."""
-        self._retry_delay_seconds = PUBLISH_RETRY_SECONDS
-        if self._retry_timer.is_pending:
-            self._retry_timer.start(PUBLISH_RETRY_SECONDS, self.start)
 
     def stop(self) -> None:
         """Stop retrying the proposal that publishes the member's attributes."""
@@ -69,10 +105,11 @@ class AttributePublisher:
 
     def reply(self, message: bytes) -> None:
         """
-        Log, once, that this member's name and client URLs were published to the cluster.
+        Record that this member has applied its own proposal.
 
         For a removed member, the proposal succeeds without effect.
         """
+        self._has_applied_own_proposal = True
         self.log_attributes_published()
 
     def log_attributes_published(self) -> None:
@@ -89,5 +126,6 @@ class AttributePublisher:
 
     def fail(self, code: Code, message: str) -> None:
         """Log a failed attempt to publish the member's attributes."""
-        if not self._is_stopped and not self.is_published:
+        self._is_proposal_awaiting_leader = False
+        if not self._is_finished:
             self._log.warn("failed to publish this member's name and client URLs: {reason}", reason=message)

@@ -139,6 +139,8 @@ class MemberProcess:
         member = self.assembly.member
         if mismatch := voter_mismatch(member, member.clustering.role.configuration):
             self.machine.world.problem(self.machine.name, mismatch)
+        for callback in self.machine.world.on_ready:
+            callback(self)
 
     def _check_voters_match_membership(self, *_: object) -> None:
         """Check Raft's configuration whenever it may have changed. Startup replays it step by step."""

@@ -1,7 +1,8 @@
 """
 Record the key changes that members apply, and check that they agree.
 
-A revision that differs between members or across a restart is reported immediately.
+A revision that differs between members or across a restart is reported immediately. So is a member that
+begins to serve clients without the revisions that were applied before it started.
 """
 
 from __future__ import annotations
@@ -29,6 +30,8 @@ class RevisionHistory:
     def __init__(self, world: World) -> None:
         self._simulation_environment = world
         self._changes_by_revision: dict[int, Change] = {}
+        self._revision_at_start: dict[MemberProcess, int] = {}
+        world.on_ready.append(self._check_caught_up)
 
     @property
     def revision(self) -> int:
@@ -53,6 +56,15 @@ class RevisionHistory:
     def follow(self, process: MemberProcess) -> None:
         """Record the changes of a member that is about to start."""
         ChangeListener(self, process)
+        starting = {other: at for other, at in self._revision_at_start.items() if not other.has_exited}
+        self._revision_at_start = {**starting, process: self.revision}
+
+    def _check_caught_up(self, process: MemberProcess) -> None:
+        assert process.assembly is not None, "a serving member must be initialized"
+        revision, required = process.assembly.member.store.revision, self._revision_at_start.pop(process, 0)
+        if revision < required:
+            text = f"ready while behind: at revision {revision}, but {required} was applied before it started"
+            self._simulation_environment.problem(process.machine.name, text)
 
     def record_events(self, member_name: str, events: Sequence[bytes]) -> None:
         """Record a member's watch events and report any revision that differs from earlier reports."""

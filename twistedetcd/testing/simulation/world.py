@@ -35,6 +35,7 @@ class World:
         transcript: The event log, if enabled.
         problems: Descriptions of failures that clients cannot observe.
         on_assembled: Callbacks for each member process that has loaded its data and is about to start.
+        on_ready: Callbacks for each member process that begins to serve clients.
         create_backup_environment: Returns the resources of a process's backups, if members make any.
     """
 
@@ -45,6 +46,7 @@ class World:
         self.transcript = Transcript(self.clock) if transcript else None
         self.problems: list[str] = []
         self.on_assembled: list[Callable[[MemberProcess], None]] = []
+        self.on_ready: list[Callable[[MemberProcess], None]] = []
         self.create_backup_environment: Callable[[MemberProcess], BackupEnvironment | None] = lambda _: None
 
     def random(self, purpose: str) -> Random:
