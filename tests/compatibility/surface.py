@@ -43,6 +43,12 @@ RETURNED_CLASSES = """
     client.lock.Lock client.mirror.Mirror client.stm.Transaction client.watch.Watch
 """
 """Classes that programs get from ``EtcdClient`` without importing them."""
+INDIRECT_NAMES = """
+    config.options.Options startup.initial_cluster.JoinInfo startup.founding.Entrance
+    cluster.founding.Entrance testing.simulation.machine.Machine.crash
+    testing.simulation.machine.Machine.member_id
+"""
+"""Public through other names: the keyword options, the type of ``joined``, and what scenarios use."""
 MANUAL = ("README.md", "docs/**/*.md", "examples/**/*.py")
 NEVER_EXISTED = {"twistedetcd.apply.request.Context"}
 """Named in a docstring of the first release by mistake."""
@@ -170,17 +176,20 @@ def recorded_lines():
     ]
 
 
+def docstring_text(module):
+    return " ".join(
+        str(node.value.value)
+        for node in ast.walk(syntax_tree(module.__name__))
+        if isinstance(node, ast.Expr) and isinstance(node.value, ast.Constant)
+    )
+
+
 def module_members(module, manual_words):
     """Return a module's exports, definitions and aliases.  A constant counts if it is documented."""
     if module.__name__.endswith("_pb2"):
         return {*module.DESCRIPTOR.message_types_by_name, *module.DESCRIPTOR.enum_types_by_name}
     tree = syntax_tree(module.__name__)
-    docstrings = [
-        node.value.value
-        for node in ast.walk(tree)
-        if isinstance(node, ast.Expr) and isinstance(node.value, ast.Constant)
-    ]
-    documented = manual_words | set(re.findall(r"\w+", " ".join(map(str, docstrings))))
+    documented = manual_words | set(re.findall(r"\w+", docstring_text(module)))
     imported = {
         alias.asname or alias.name
         for node in ast.walk(tree)
@@ -238,7 +247,7 @@ def record():
     manual = "\n".join(path.read_text() for pattern in MANUAL for path in Path().glob(pattern))
     words = set(re.findall(r"\w+", manual))
     offered = [*import_module("twistedetcd").__dict__.get("__all__", ()), *RETURNED_CLASSES.split()]
-    offered += f"{PUBLIC_MODULES} {FORMER_PUBLIC_MODULES}".split()
+    offered += f"{PUBLIC_MODULES} {FORMER_PUBLIC_MODULES} {INDIRECT_NAMES}".split()
     offered += [f"pb.{one.name}" for one in iter_modules(["twistedetcd/pb"]) if one.name.endswith("_pb2")]
     # An earlier release lacks some of today's public modules.
     names = set(filter(exists, (f"twistedetcd.{one}" for one in offered)))
@@ -252,7 +261,10 @@ def record():
         # Mentioning an internal module promises its path, not its contents.
         is_internal_module = name not in names and inspect.ismodule(resolve(name))
         lines |= {name} if is_internal_module else set(describe(name, words))
-    return lines
+    # A reference in a public module's docstrings likewise promises only the name.
+    docstrings = " ".join(map(docstring_text, filter(inspect.ismodule, map(resolve, names))))
+    referenced = set(filter(exists, re.findall(r"twistedetcd(?:\.\w+)+", docstrings)))
+    return lines | {f"{name} {ANY_PARAMETERS}" for name in referenced - {line.split()[0] for line in lines}}
 
 
 def main(arguments=None):

@@ -85,6 +85,12 @@ class AdapterTests(SynchronousTestCase):
         packet = Packet(1, 2, Lane.STREAM, 0, part=3)
         self.assertEqual((3, 3, 4), (packet.part, packet.chunk_number, packet._replace(part=4).part))
 
+    def test_argument_for_joined_takes_its_old_field_name(self):
+        for module in ("cluster.founding", "startup.founding"):
+            joined = import_module(f"twistedetcd.{module}").Entrance(ourselves="a", members=(), cluster_id=1)
+            self.assertEqual(("a", "a"), (joined.ourselves, joined.local_member))
+            self.assertEqual(("b", (), 1), joined._replace(ourselves="b"))
+
     def test_early_pings_reported_under_the_old_name_are_counted(self):
         strikes = PingStrikes(5)
         for _ in range(3):

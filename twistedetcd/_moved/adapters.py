@@ -20,6 +20,18 @@ def _accept_former_arguments(
     cls.__init__ = accept_former_parameters(cls.__init__, former_names, convert)
 
 
+def _accept_former_field(named_tuple: Any, old: str, new: str) -> None:
+    replace = named_tuple._replace
+
+    def replace_fields(self: Any, /, **fields: Any) -> Any:
+        if old in fields:
+            fields[new] = fields.pop(old)
+        return replace(self, **fields)
+
+    named_tuple.__new__ = staticmethod(accept_former_parameters(named_tuple.__new__, {new: old}))
+    named_tuple._replace = replace_fields
+
+
 def _adapt_channel(module: Any) -> None:
     _accept_former_arguments(
         module.NetworkChannel,
@@ -71,19 +83,6 @@ def _adapt_clock(module: Any) -> None:
     )
 
 
-def _adapt_packets(module: Any) -> None:
-    packet = module.Packet
-    replace = packet._replace
-
-    def replace_fields(self: Any, /, **fields: Any) -> Any:
-        if "part" in fields:
-            fields["chunk_number"] = fields.pop("part")
-        return replace(self, **fields)
-
-    packet.__new__ = staticmethod(accept_former_parameters(packet.__new__, {"chunk_number": "part"}))
-    packet._replace = replace_fields
-
-
 def _adapt_simulated_calls(module: Any) -> None:
     class NoCertificate:
         """A connection whose client presents no certificate."""
@@ -105,7 +104,10 @@ ADAPTERS_BY_MODULE: dict[str, Callable[[Any], None]] = {
     "config": _adapt_config,
     "protocols.http2.keepalive": _adapt_keepalive,
     "protocols.turn": _adapt_turn,
+    "startup.initial_cluster": lambda module: _accept_former_field(
+        module.JoinInfo, "ourselves", "local_member"
+    ),
     "testing.clock": _adapt_clock,
-    "testing.packets": _adapt_packets,
+    "testing.packets": lambda module: _accept_former_field(module.Packet, "part", "chunk_number"),
     "testing.simulation.calls": _adapt_simulated_calls,
 }

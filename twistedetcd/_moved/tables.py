@@ -33,9 +33,11 @@ MOVED_MODULES = {
     "api.visitors": "api.http.cors",
     "api.watch": "api.rpc.watch",
     "api.watchbytes": "api.rpc.watchbytes",
+    "assembly": "startup.assembly",
     "auth.rights": "auth.permissions",
     "cli.utl.staging": "files.data_directory",
     "client.http2": "protocols.http2.client",
+    "cluster.founding": "startup.initial_cluster",
     "commands": "cli",
     "commands.flags": "cli.flags",
     "commands.numbers": "cli.numbers",
@@ -46,6 +48,7 @@ MOVED_MODULES = {
     "ctl.errors": "cli.errors",
     "ctl.shells": "cli.shells",
     "ctl.usage": "cli.usage",
+    "discovery": "sockets.discovery",
     "files.simulated": "testing.simulated_files",
     "gateway": "cli.tcp_proxy",
     "intervals": "util.intervals",
@@ -304,6 +307,7 @@ MEMBER_RENAMES_BY_MODULE = {
     },
     "protocols.port": {"ClientPortFactory": {"undecided": "sniffing_connections"}},
     "protocols.tls.contexts": {"ClientTLS": {"files": "context_cache"}},
+    "startup.initial_cluster": {"JoinInfo": {"ourselves": "local_member"}},
     "testing.network": {
         "SimulatedNetwork": {
             "carry": "send_bypassing_holds",
