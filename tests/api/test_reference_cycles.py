@@ -7,8 +7,12 @@ from unittest import skipIf
 
 from tests.api.calls import APICase
 from tests.apply.harness import op_put, op_range
+from tests.garbage import stop_collector, take_cycles
+from tests.interop.test_freed_on_close import CALLS as ALL_CALLS
 from tests.protocols.client import START, reset
+from twistedetcd.api.channel import InProcessChannel
 from twistedetcd.pb import rpc_pb2 as pb
+from twistedetcd.pb.services import METHODS
 from twistedetcd.protocols.grpc.calls import message_prefix
 from twistedetcd.protocols.grpc.server import Connection
 from twistedetcd.protocols.http2.framing import DATA, END_HEADERS, END_STREAM, HEADERS, frame
@@ -43,3 +47,57 @@ class ReferenceCycleTests(APICase):
                 connection.receive(frame(DATA, 0, 1, message_prefix(len(raw)) + raw) + ending, 0)
                 self.running.end_turn()
                 self.assertIsNone(call(), path)
+
+
+class InProcessCallTests(APICase):
+    def setUp(self):
+        super().setUp()
+        self.channel = InProcessChannel(self.methods, self.running.clock, member=self.member)
+        for number in range(30):
+            self.put(b"a%d" % number, bytes(20_000))
+        for lease in (1, 2):
+            self.channel.call("/etcdserverpb.Lease/LeaseGrant", pb.LeaseGrantRequest(ID=lease, TTL=6000))
+        self.channel.put(b"held/2", b"", 2)
+        self.running.end_turn()
+        stop_collector(self)
+
+    def assert_freed(self, seconds, timeout=None, is_paused=False):
+        """Start each call, and cancel it if it has not ended after ``seconds``."""
+        cycles = {}
+        for name, (path, request) in ALL_CALLS.items():
+            self.run_call(path, request, seconds, timeout, is_paused)
+            self.running.clock.pump([0.1] * 3)
+            for cycle in take_cycles():
+                cycles.setdefault(cycle, []).append(name)
+        if cycles:
+            self.fail("\n".join(f"{names}: {cycle}" for cycle, names in cycles.items()))
+
+    def run_call(self, path, request, seconds, timeout, is_paused):
+        if METHODS[path].server_streaming:
+            stream = self.channel.open(path, lambda response: None)
+            if is_paused:
+                stream.pause()
+            stream.send(request, METHODS[path].client_streaming)
+            ended = stream.ended
+        else:
+            ended = self.channel.call(path, request, timeout)
+        ended.addErrback(lambda failure: None)
+        self.running.clock.pump([0.5] * round(2 * seconds))
+        ended.cancel()
+
+    def test_calls_that_complete_or_fail_are_freed(self):
+        self.assert_freed(1)
+
+    def test_calls_that_are_cancelled_at_once_are_freed(self):
+        self.assert_freed(0)
+
+    def test_streams_that_are_cancelled_while_paused_are_freed(self):
+        self.assert_freed(1, is_paused=True)
+
+    def test_calls_that_their_client_times_out_are_freed(self):
+        self.running.wal.holding = True
+        self.assert_freed(1, timeout=0.1)
+
+    def test_calls_that_the_member_times_out_are_freed(self):
+        self.running.wal.holding = True
+        self.assert_freed(8)

@@ -7,7 +7,7 @@ from typing import Any
 from twisted.trial.unittest import SynchronousTestCase
 from zope.interface.verify import verifyObject
 
-from tests.server.coordination.test_peers import FakeImage
+from tests.server.messaging.test_peers import FakeImage
 from twistedetcd.config import Config, parse
 from twistedetcd.errors import ConfigError, TimeoutError
 from twistedetcd.interfaces import IHTTPCarrier, IPeerObservatory, IPeerTransport, IPeerTransportFactory

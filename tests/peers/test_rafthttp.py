@@ -17,7 +17,7 @@ from twistedetcd.peers.rafthttp.codec import RaftStreamDecoder, StreamType, enco
 from twistedetcd.peers.rafthttp.connection import STALLED_CONNECTION_TIMEOUT_SECONDS
 from twistedetcd.peers.rafthttp.transport import NON_MEMBER_SENDERS_MAX
 from twistedetcd.raft.types import ConfState, Entry, Message, MessageType, Snapshot
-from twistedetcd.server.coordination.peers import IS_ETCD_RPC_KIND
+from twistedetcd.server.messaging.receiver import IS_ETCD_RPC_KIND
 from twistedetcd.testing.receiver import FakeDBSnapshot, RecordingReceiver
 from twistedetcd.wire import encode_entry, encode_message
 

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import gc
 import threading
 import time
+import weakref
 from collections.abc import Callable
 from typing import Any
 
@@ -202,6 +204,14 @@ class MonotonicTimersTests(TimersCase):
         self.reactor.iterate()
         self.assertEqual(1, len(self.flushLoggedErrors(ZeroDivisionError)))
         self.assertEqual(["a"], [text for text, _ in self.fired])
+
+    def test_cancelled_call_releases_its_function_and_arguments_at_once(self) -> None:
+        argument = {"held"}
+        held = weakref.ref(argument)
+        self.timers.callLater(60, argument.add, argument, also=argument).cancel()
+        del argument
+        gc.collect()  # for PyPy
+        self.assertIsNone(held())
 
     def test_reset_and_cancelled_calls_do_not_accumulate_in_the_heap(self) -> None:
         long_running = self.timers.callLater(60, self.record, "a")

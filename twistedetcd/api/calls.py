@@ -27,6 +27,7 @@ from twistedetcd.protocols.grpc.calls import Backlog, Client, ServerCall
 from twistedetcd.server.member import EtcdServer
 from twistedetcd.server.request_durations import ReadOutcome
 from twistedetcd.server.wait import Rejectable
+from twistedetcd.util.tracebacks import drop_traceback
 from twistedetcd.util.work import begin
 
 _log = Logger()
@@ -91,8 +92,23 @@ class NonGRPCCall(ServerCall):
     queue: Backlog | None = None
     receiver: Receiver | None = None
     on_cancelled: Callable[[], None] | None = None
-    again: Callable[[], object] | None = None
     done = False
+
+    @property
+    def again(self) -> Callable[[], object] | None:
+        """Always ``None``: these calls are never postponed, and the function would refer to the call."""
+        return None
+
+    @again.setter
+    def again(self, retry: Callable[[], object] | None) -> None:
+        return
+
+    def open_stream(self, stream: Callable[[ServerCall], Receiver]) -> Receiver:
+        """Start a streaming handler and return its receiver, which is kept until the call ends."""
+        receiver = stream(self)
+        if not self.done:
+            self.receiver = receiver
+        return receiver
 
     def reply(self, message: bytes) -> None:
         self.send(message)
@@ -118,13 +134,14 @@ class NonGRPCCall(ServerCall):
         """End the call without a response, because the client has gone, and notify its handler once."""
         if not self.done:
             self.done = True
-            self._notify_handler_of_cancellation()
+            if (notify := self._release_handler()) is not None:
+                notify()
 
-    def _notify_handler_of_cancellation(self) -> None:
-        if self.receiver is not None:
-            self.receiver.cancelled()
-        elif self.on_cancelled is not None:
-            self.on_cancelled()
+    def _release_handler(self) -> Callable[[], None] | None:
+        """Drop the references to the handler, which refers to this call; return its cancellation callback."""
+        notify = self.on_cancelled if self.receiver is None else self.receiver.cancelled
+        self.receiver = self.on_cancelled = None
+        return notify
 
 
 def fail_with_etcd_error(call: Rejectable, error: EtcdError) -> None:
@@ -262,9 +279,15 @@ def serve_sliced_read(
             reading.addBoth(_report_read_outcome, outcome)
             call.on_cancelled = partial(_cancel_abandoned_read, reading, call.on_cancelled)
             respond_from_deferred(call, reading, call.reply_in_parts)
+            reading.addCallback(_drop_retry_if_done, call)
     if call.done:
         call.again = None  # a reference cycle would leave every request to the garbage collector
     return outcome
+
+
+def _drop_retry_if_done(_: object, call: ServerCall) -> None:
+    if call.done:
+        call.again = None
 
 
 def _report_read_outcome(result: Any, outcome: Deferred[bool]) -> Any:
@@ -313,5 +336,7 @@ def respond_from_deferred(
             fail_with_etcd_error(call, error)
         elif not (isinstance(error, CancelledError) and call.done):  # else its client has gone
             _fail_with_internal_error(call, failure)
+            return  # log observers may keep the failure
+        drop_traceback(failure)
 
     result.addCallback(reply or call.reply).addErrback(fail_call)

@@ -107,6 +107,7 @@ class _ServerStreamCall(NonGRPCCall):
         """End the call once the queued responses are delivered."""
         if not self.done:
             self.done = True
+            self._release_handler()
             if self.queue is not None and self.queue.messages:
                 self._on_queue_drained = partial(self.ended.callback, outcome)
             else:
@@ -145,7 +146,7 @@ class _ClientStreamCall:
         self._grpc_method = method
         self.ended = server_call.ended
         if method.stream is not None:
-            server_call.receiver = method.stream(server_call)
+            server_call.open_stream(method.stream)
 
     def send(self, request: Message, lasts: bool = False) -> None:
         server_call: Any = self._server_side_call

@@ -20,6 +20,7 @@ from twistedetcd.errors import Code, EtcdError
 from twistedetcd.protocols.grpc import Method, Receiver
 from twistedetcd.protocols.grpc.calls import ServerCall
 from twistedetcd.server.member import EtcdServer
+from twistedetcd.util.tracebacks import drop_traceback, drop_traceback_if_cancelled
 
 LongRunningHandler = Callable[["LongRunningCall", Any], Coroutine["Deferred[Any]", Any, "bytes | None"]]
 
@@ -32,7 +33,6 @@ class LongRunningCall:
     errors are sent as UNKNOWN, as in etcd's Lock and Election services.
 
     Attributes:
-        on_abandoned: Called when the call ends without a response.
         on_writable: Called when the send queue has drained.
     """
 
@@ -53,9 +53,28 @@ class LongRunningCall:
         self._rpc_handler = serve
         self._keeps_error_status_code = keep_status_code
         self._has_received_request = False
-        self.on_abandoned: Callable[[], None] = _do_nothing
+        self._has_ended = False
+        self._on_abandoned: Callable[[], None] = _do_nothing
+        self._send_queue_drained: Deferred[None] | None = None
         self.on_writable: Callable[[], None] = _do_nothing
         member.streams.add(self.fail_with_error, "lasting", needs_leader)
+
+    @property
+    def on_abandoned(self) -> Callable[[], None]:
+        """Called when the call ends without a response; at once, if it is set after the call has ended."""
+        return self._on_abandoned
+
+    @on_abandoned.setter
+    def on_abandoned(self, callback: Callable[[], None]) -> None:
+        if self._has_ended:
+            callback()
+        else:
+            self._on_abandoned = callback
+
+    def cancel_if_abandoned(self, work: Deferred[Any]) -> None:
+        """Cancel ``work`` if the call ends without a response. This replaces `on_abandoned`."""
+        work.addErrback(drop_traceback_if_cancelled)
+        self.on_abandoned = work.cancel
 
     def message_received(self, message: bytes) -> None:
         if self._has_received_request:
@@ -72,15 +91,14 @@ class LongRunningCall:
     async def _handle_request(self, request: Any) -> None:
         response = await self._rpc_handler(self, request)
         if response is not None and not self.call.done:
-            self._member.streams.remove(self.fail_with_error)
+            self._release_handler()
             self.call.send(response)
             self.call.finish()
 
     def when_send_queue_drained(self) -> Deferred[None]:
-        """Return a Deferred that fires when the send queue has drained."""
-        drained: Deferred[None] = Deferred()
-        self.on_writable = lambda: None if drained.called else drained.callback(None)
-        return drained
+        """Return a Deferred that fires when the send queue has drained, or is cancelled if the call ends."""
+        self._send_queue_drained = Deferred()
+        return self._send_queue_drained
 
     def run_handler_coroutine(self, work: Coroutine[Deferred[Any], Any, None]) -> None:
         """Run ``work`` for the client; if it fails, the call ends with the error."""
@@ -93,6 +111,8 @@ class LongRunningCall:
         elif not isinstance(error, CancelledError):
             self._log.failure("request handler failed unexpectedly", failure)
             self.fail(Code.INTERNAL, "internal error")
+            return  # log observers may keep the failure
+        drop_traceback(failure)
 
     def finish(self) -> None:
         """End the call with status OK and no further response."""
@@ -116,12 +136,24 @@ class LongRunningCall:
         self._abandon_handler()
 
     def writable(self) -> None:
+        drained, self._send_queue_drained = self._send_queue_drained, None
+        if drained is not None and not drained.called:
+            drained.callback(None)
         self.on_writable()
 
     def _abandon_handler(self) -> None:
-        self._member.streams.remove(self.fail_with_error)
-        on_abandoned, self.on_abandoned = self.on_abandoned, _do_nothing
+        on_abandoned = self._on_abandoned
+        self._release_handler()
+        drained, self._send_queue_drained = self._send_queue_drained, None
+        if drained is not None:
+            drained.cancel()
         on_abandoned()
+
+    def _release_handler(self) -> None:
+        """Unregister the call, and drop the handler's callbacks, which refer to it."""
+        self._has_ended = True
+        self._member.streams.remove(self.fail_with_error)
+        self._on_abandoned = self.on_writable = _do_nothing
 
 
 def long_running(

@@ -46,6 +46,7 @@ from twistedetcd.server.storage.snapshots import RaftSnapshotManager
 from twistedetcd.server.streams import StreamRegistry
 from twistedetcd.server.watching import WatchDriver
 from twistedetcd.util.timer import Timer
+from twistedetcd.util.tracebacks import drop_traceback_if_cancelled
 
 DEADLINE_SWEEP_SECONDS = 0.1
 """Interval at which the deadlines of requests in flight are checked."""
@@ -355,7 +356,7 @@ class EtcdServer:
         """
         if self.intake.error_after_close is not None:
             return fail(self.intake.error_after_close)
-        return self.snapshot_transfer.create_db_snapshot()
+        return self.snapshot_transfer.create_db_snapshot().addErrback(drop_traceback_if_cancelled)
 
     def replace_store(self, activate: Callable[[], tuple[int, int]]) -> None:
         """

@@ -243,7 +243,10 @@ class MemoryTransport:
             if not end.is_closed and not cut_off:
                 end.is_closed = True
                 self.network.ends.remove(end)
-                end.protocol.connectionLost(Failure(reason))
+                # Like a socket's transport, it drops its references to the protocol.
+                protocol, end.protocol, end.producer = end.protocol, None, None
+                end.send_buffer.clear()
+                protocol.connectionLost(Failure(reason))
 
     def getPeer(self) -> Address:
         return Address(f"{self.remote_member:x}")

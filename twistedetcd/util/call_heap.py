@@ -66,6 +66,8 @@ class TimedCall:
         """Cancel the scheduled call."""
         self._raise_if_inactive()
         self.error_type_once_inactive = AlreadyCancelled
+        # The heap entry may stay until its time, and must not keep a closed connection alive.
+        self.function, self.arguments, self.keywords = _cancelled_call, (), {}
         self._owning_clock.record_stale_heap_entry()
 
     def reset(self, secondsFromNow: float) -> None:
@@ -173,3 +175,7 @@ class Timers:
 def _is_live_heap_entry(entry: tuple[float, int, TimedCall]) -> bool:
     _, sequence, call = entry
     return call.error_type_once_inactive is None and sequence == call.sequence
+
+
+def _cancelled_call() -> None:
+    """Stand in for the function of a cancelled call."""

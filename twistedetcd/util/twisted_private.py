@@ -3,7 +3,11 @@
 from asyncio import AbstractEventLoop
 from typing import Any
 
+from twisted.internet.protocol import connectionDone
 from twisted.python import threadable
+from twisted.python.failure import Failure
+
+from twistedetcd.util.tracebacks import drop_traceback
 
 
 def is_write_buffer_empty(transport: Any) -> bool:
@@ -47,3 +51,21 @@ def get_log_observers(publisher: object) -> list[Any]:
 def was_port_stopped(port: object) -> bool:
     """Return whether ``stopListening`` was called on an open port.  The reactor does not call it."""
     return hasattr(port, "deferred")
+
+
+def drop_body_decoder(channel: Any) -> None:
+    """Break the cycle between a closed ``HTTPChannel`` and the decoder of an incomplete request body."""
+    channel._transferDecoder = None
+
+
+class AcyclicTLSMixin:
+    """Makes a ``TLSMemoryBIOProtocol`` free itself and its buffers when its connection closes."""
+
+    def _tlsShutdownFinished(self, reason: Failure | None) -> None:
+        super()._tlsShutdownFinished(reason)  # type: ignore[misc]
+        if reason is not None:
+            drop_traceback(reason)  # the calling frame refers to it
+
+    def connectionLost(self, reason: Failure = connectionDone) -> None:
+        super().connectionLost(reason)  # type: ignore[misc]
+        self._producer = None  # `unregisterProducer` fails on a closed connection

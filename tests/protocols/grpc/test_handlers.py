@@ -7,6 +7,7 @@ from typing import Any
 
 from twisted.internet.defer import Deferred
 
+from tests.garbage import stop_collector, take_cycles
 from tests.protocols.client import data, headers, message, request, reset, window
 from tests.protocols.client import settings as setting
 from tests.protocols.grpc.grpccase import Case
@@ -243,3 +244,28 @@ class StreamingTests(HandlerCase):
             self.send_frames(reset(1))
             self.assertEqual([1], closed)
             self.assert_no_call_state()
+
+
+class FreedOnCloseTests(HandlerCase):
+    """Handlers that end, fail or are cancelled leave nothing to the cyclic garbage collector."""
+
+    def test_ended_handlers_are_freed(self) -> None:
+        async def respond(text: str, call: Call) -> str:
+            if text == "wait":
+                await Deferred()
+            if text == "fail":
+                raise StatusError(Code.NOT_FOUND, "no such text")
+            return text
+
+        async def respond_to_each(texts: AsyncIterator[str], call: Call) -> AsyncIterator[str]:
+            async for text in texts:
+                yield await respond(text, call)
+
+        stop_collector(self)
+        for build, handle in ((unary, respond), (streaming, respond_to_each)):
+            for text in (b"echo", b"wait", b"fail"):
+                self.setUp()
+                self.serve(build(bytes.decode, handle, str.encode))
+                self.call(message(text), path=CALL)
+                self.send_frames(reset(1))
+                self.assertEqual([], take_cycles(), (build, text))

@@ -6,6 +6,7 @@ Responses are sent from the apply loop, so an exception in an interceptor must n
 
 from __future__ import annotations
 
+import weakref
 from collections.abc import Callable, Sequence
 from functools import partialmethod
 from typing import Any, TypeAlias
@@ -120,6 +121,10 @@ class ObservingReceiver:
         self._wrapped_receiver.cancelled()
 
 
+def _no_receiver() -> None:
+    """Stand in for the weak reference of a unary call, which has no receiver."""
+
+
 class _NonRaisingCall(_CallProxy):
     """
     A call whose response methods do not raise, whatever an interceptor has wrapped it in.
@@ -130,16 +135,18 @@ class _NonRaisingCall(_CallProxy):
     def __init__(self, call: ServerCall, clock: IReactorTime) -> None:
         super().__init__(call)
         self._clock = clock
-        self.stream_receiver: Receiver | None = None
+        self.stream_receiver: Callable[[], Receiver | None] = _no_receiver
+        """A weak reference, because the receiver refers to this call."""
 
     def _forward_without_raising(self, name: str, *arguments: Any) -> Any:
         try:
             return getattr(self._call, name)(*arguments)
         except Exception:
             _log.failure("call interceptor failed while sending a response; failing the call")
+            receiver = self.stream_receiver()  # first, because a failed call releases it
             call_observer_safely(self._call.fail, Code.INTERNAL, "internal error")
-            if self.stream_receiver is not None:
-                self._clock.callLater(0, self.stream_receiver.cancelled)  # it is in the middle of sending
+            if receiver is not None:
+                self._clock.callLater(0, receiver.cancelled)  # it is in the middle of sending
             return 0
 
     reply = partialmethod(_forward_without_raising, "reply")
@@ -159,7 +166,11 @@ def shield_handler_from_wrappers(served: Method, clock: IReactorTime) -> Method:
 
     def stream(call: ServerCall) -> Receiver:
         proxy: Any = _NonRaisingCall(call, clock)
-        proxy.stream_receiver = receiver = served.stream(proxy)  # type: ignore[misc]
+        receiver = served.stream(proxy)  # type: ignore[misc]
+        try:
+            proxy.stream_receiver = weakref.ref(receiver)
+        except TypeError:  # its class has slots
+            proxy.stream_receiver = lambda: receiver
         return receiver
 
     return Method(unary=unary) if served.unary is not None else Method(stream=stream)

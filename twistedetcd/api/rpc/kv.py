@@ -136,7 +136,7 @@ class KV:
         record = store.get(key)
         header = self._header_encoder.encode_cached_read_header(store.revision, self._apply_loop.term)
         response = responses.encode_get_response(header, record)
-        if len(response) >= SMALL_MESSAGE_BYTES_MAX:
+        if len(response) >= SMALL_MESSAGE_BYTES_MAX and not call.done:
             call.again = partial(self._get_single_key, call, key)
         call.reply(response)
         return True

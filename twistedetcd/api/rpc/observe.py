@@ -20,6 +20,7 @@ from twistedetcd.pb.queues import (
 )
 from twistedetcd.pb.rpc_pb2 import ResponseHeader
 from twistedetcd.pb.v3election_pb2 import LeaderResponse
+from twistedetcd.util.tracebacks import drop_traceback
 
 UNREAD_RESPONSE_BYTES_MAX = 256 * 1024  # with more unread response bytes, event delivery pauses
 _WATCH_PUTS_ONLY = Options(deletes=False)
@@ -46,6 +47,7 @@ class ElectionObserver:
             response = await self._local_calls.get(first_candidate_request(self._election_name))
         except EtcdError as error:
             self._log.debug("failed to observe an election: {reason}", reason=error.message)
+            drop_traceback(error)
             self._observe_call.finish()
             return
         kvs = response.responses[0].response_range.kvs

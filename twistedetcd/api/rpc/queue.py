@@ -26,6 +26,7 @@ from twistedetcd.pb.rpc_pb2 import (
     TxnRequest,
     TxnResponse,
 )
+from twistedetcd.util.tracebacks import drop_traceback
 
 DEFAULT_LEASE_TTL_SECONDS = 60  # of the lease granted to a candidate whose client gives none
 
@@ -112,5 +113,5 @@ class Candidate:
         """Delete the candidate's key; on failure, leave it to expire with its lease."""
         try:
             await self._local_calls.txn(delete_candidate_request(self.key, self.revision))
-        except EtcdError:
-            return
+        except EtcdError as error:
+            drop_traceback(error)

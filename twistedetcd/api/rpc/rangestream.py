@@ -94,7 +94,7 @@ class RangeStreamAPI:
     ) -> Any:
         """Run a range read incrementally, then check that the caller still has permission for the range."""
         reading = self._member.continue_long_read(work, [request], call.call)
-        call.on_abandoned = reading.cancel
+        call.cancel_if_abandoned(reading)
         result = await reading
         access = self._authorizer
         if access.auth.enabled:

@@ -122,7 +122,7 @@ class _WatchState:
         fragment: Whether large responses are to be cut.
         start_revision: The first revision that was asked for; 0 for the next one.
         is_idle: Whether it got no events since progress was reported last.
-        watch: The `IWatch`.
+        watch: The `IWatch`, which refers to this state; ``None`` once it is cancelled.
     """
 
     __slots__ = ("fragment", "id", "is_idle", "start_revision", "watch")
@@ -282,8 +282,12 @@ class WatchStream:
             if state is self._unsynced_watch:
                 self._unsynced_watch = None
             self._progress_notify_watches.pop(watch_id, None)
-            self._watch_registry.cancel(state.watch)
+            self._unregister_watch(state)
             self._send_control_response(self._encode_current_header() + state.id + ENCODED_CANCELED_TRUE)
+
+    def _unregister_watch(self, state: _WatchState) -> None:
+        watch, state.watch = state.watch, None
+        self._watch_registry.cancel(watch)
 
     # Progress.
 
@@ -306,7 +310,7 @@ class WatchStream:
 
     def _is_watch_caught_up(self, state: _WatchState) -> bool:
         """Return whether a watch is synced and has reached its start revision."""
-        synced: bool = state.watch.synced
+        synced: bool = state.watch is not None and state.watch.synced
         return synced and self._watch_registry.revision >= state.start_revision
 
     def _arm_progress_timer(self) -> None:
@@ -394,4 +398,4 @@ class WatchStream:
         self._traffic_counters.watches -= len(by_id)
         self._progress_notify_watches = {}
         for state in by_id.values():
-            self._watch_registry.cancel(state.watch)
+            self._unregister_watch(state)

@@ -20,6 +20,7 @@ from twistedetcd.peers.native.connection import CloseReason, ConnectionOwner, Pe
 from twistedetcd.peers.native.frames import FrameKind, Hello
 from twistedetcd.peers.outbox import Outbox
 from twistedetcd.util.timer import Timer
+from twistedetcd.util.tracebacks import drop_traceback
 
 
 class ReconnectingConnectionOwner(Protocol):
@@ -109,8 +110,11 @@ class ReconnectingConnection(ConnectionOwner):
             return
         self._redial_timer.stop()
         self.url = url = self._peer_urls[self._dial_failure_count % len(self._peer_urls)]
-        connection = PeerConnection(self, self._clock, self._connection_limits, self._build_hello())
-        factory = Factory.forProtocol(lambda: connection)
+        hello = self._build_hello()
+        # The factory must not keep the connection, which refers to it.
+        factory = Factory.forProtocol(
+            lambda: PeerConnection(self, self._clock, self._connection_limits, hello)
+        )
         factory.noisy = False
         # Creating the endpoint may raise: the URL comes from the membership and may be invalid.
         self._pending_dial = dialing = maybeDeferred(lambda: self._endpoint_for_url(url).connect(factory))
@@ -154,6 +158,7 @@ class ReconnectingConnection(ConnectionOwner):
         self._pending_dial = None
         if not self._is_stopped:
             self._handle_connection_loss(failure)
+        drop_traceback(failure)
 
     def _handle_connection_loss(self, reason: CloseReason | Failure) -> None:
         had_handshake = (

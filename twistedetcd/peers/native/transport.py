@@ -263,11 +263,11 @@ class PeerTransport(ConnectionOwner):
         """Schedule a call for a later reactor iteration, so that the receiver is never re-entered."""
 
         def call() -> None:
-            self._delayed_calls.discard(delayed_call)
+            self._delayed_calls.discard(scheduled.pop())  # emptied, because the call refers to this function
             function(*arguments)
 
-        delayed_call = self._clock.callLater(seconds, call)
-        self._delayed_calls.add(delayed_call)
+        scheduled = [self._clock.callLater(seconds, call)]
+        self._delayed_calls.update(scheduled)
 
     def ask(self, member: int, kind: str, body: bytes, timeout_seconds: float) -> Deferred[bytes]:
         """Make an RPC to a peer and return a Deferred that fires with the response body."""

@@ -18,6 +18,7 @@ from twistedetcd.peers.limits import CONNECT_TIMEOUT_SECONDS, RPC_RESPONSE_BYTES
 from twistedetcd.peers.rafthttp.connection import HTTPConnection, decode_h11_headers
 from twistedetcd.peers.rafthttp.headers import Headers
 from twistedetcd.protocols.http1.client import HTTPRequestError
+from twistedetcd.util.tracebacks import drop_traceback, drop_traceback_if_cancelled
 
 IDLE_CONNECTION_TIMEOUT_SECONDS = 2.0
 """How long an unused connection is kept; etcd closes it after five seconds."""
@@ -53,7 +54,11 @@ class ClientConnection(HTTPConnection):
         self._response_waiter: Deferred[Response] | None = None
         self._on_body_data: Callable[[bytes], None] | None = None
         self._response_body = bytearray()
-        self.add_close_callback(lambda reason: self._fire_response_waiter(Failure(HTTPRequestError(reason))))
+        self.add_close_callback(self._on_closed)
+
+    def _on_closed(self, reason: str) -> None:
+        self._on_body_data = None  # it may refer to this connection
+        self._fire_response_waiter(Failure(HTTPRequestError(reason)))
 
     def request(self, request: Request, consume: Callable[[bytes], None] | None = None) -> Deferred[Response]:
         """
@@ -152,19 +157,22 @@ class PeerDialer:
         def on_dial_failed(failure: Failure) -> None:
             if not result.called:
                 result.errback(HTTPRequestError(failure.getErrorMessage()))
+            drop_traceback(failure)
 
         result = Deferred[ClientConnection](cancel)
         # The URL comes from the membership or from a peer, and may be invalid.
-        dialing = maybeDeferred(self._dial, url, headers).addTimeout(CONNECT_TIMEOUT_SECONDS, self._clock)
-        dialing.addCallbacks(result.callback, on_dial_failed)
+        dialing = maybeDeferred(self._dial, url, headers).addErrback(drop_traceback_if_cancelled)
+        dialing.addTimeout(CONNECT_TIMEOUT_SECONDS, self._clock).addCallbacks(result.callback, on_dial_failed)
         return result
 
     async def _dial(self, url: str, headers: Headers) -> ClientConnection:
         host = quote(urlsplit(url).netloc, safe=":[]") or "localhost"
-        connection = ClientConnection(self._clock, {"host": host, **self._common_request_headers, **headers})
-        factory = Factory.forProtocol(lambda: connection)
+        all_headers = {"host": host, **self._common_request_headers, **headers}
+        # The factory must not keep the connection, which refers to it.
+        factory = Factory.forProtocol(lambda: ClientConnection(self._clock, all_headers))
         factory.noisy = False
-        await self._endpoint_for_url(url).connect(factory)
+        connection = await self._endpoint_for_url(url).connect(factory)
+        assert isinstance(connection, ClientConnection), "the factory builds a ClientConnection"
         self.connections.add(connection)
         connection.add_close_callback(lambda _: self.connections.discard(connection))
         return connection

@@ -65,12 +65,11 @@ class RaftStreamDecoder:
     def __init__(
         self, stream: StreamType, bytes_max: int, sender: int = NO_MEMBER, to: int = NO_MEMBER
     ) -> None:
+        records = _RecordFormats(bytes_max, sender, to)
         self._create_record_parser = (
-            self._parse_append_record if stream is StreamType.APPEND else self._parse_message_record
+            records.parse_append_record if stream is StreamType.APPEND else records.parse_message_record
         )
-        self._message_bytes_max = bytes_max
-        self._sender_id, self._recipient_id = sender, to
-        self._previous_append_term = self._last_appended_index = self._next_field_bytes = 0
+        self._next_field_bytes = 0
         self._unparsed_bytes = bytearray()
         self._start_parsing_next_record()
 
@@ -104,18 +103,27 @@ class RaftStreamDecoder:
         self._current_record_parser = self._create_record_parser()
         self._next_field_bytes = next(self._current_record_parser)
 
+
+class _RecordFormats:
+    """Parses records. It is separate from the decoder, with which a suspended parser would form a cycle."""
+
+    def __init__(self, bytes_max: int, sender: int, to: int) -> None:
+        self._message_bytes_max = bytes_max
+        self._sender_id, self._recipient_id = sender, to
+        self._previous_append_term = self._last_appended_index = 0
+
     def _check_message_size(self, size: int) -> int:
         if size > self._message_bytes_max:
             raise ValueError(f"Raft message is larger than {self._message_bytes_max} bytes")
         return size
 
-    def _parse_message_record(self) -> _RecordParser:
+    def parse_message_record(self) -> _RecordParser:
         size = self._check_message_size(int.from_bytes((yield _UINT64_BYTES)))
         message = decode((yield size))
         is_keepalive = message.type is MessageType.HEARTBEAT and message.sender == message.to == NO_MEMBER
         return None if is_keepalive else message
 
-    def _parse_append_record(self) -> _RecordParser:
+    def parse_append_record(self) -> _RecordParser:
         record_type = yield 1
         if record_type == _KEEPALIVE_RECORD:
             return None
@@ -123,7 +131,7 @@ class RaftStreamDecoder:
             return (yield from self._parse_continued_append())
         if record_type != _FULL_MESSAGE_RECORD:
             raise ValueError(f"unknown record type {record_type[0]} in an append stream")
-        message = yield from self._parse_message_record()
+        message = yield from self.parse_message_record()
         if message is not None:
             self._previous_append_term = message.term
             self._last_appended_index = message.entries[-1].index if message.entries else message.index

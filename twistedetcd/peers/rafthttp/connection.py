@@ -155,6 +155,7 @@ class HTTPConnection(Protocol):
             )
         self._keepalive_timer.stop()
         self._send_queue.take_all()
+        self.on_send_queue_drained = lambda: None  # it may refer to this connection
         self.closed.callback(self._close_reason)
 
     def add_close_callback(self, callback: Callable[[str], object]) -> None:

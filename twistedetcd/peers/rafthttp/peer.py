@@ -49,6 +49,7 @@ from twistedetcd.protocols.http1.client import HTTPRequestError
 from twistedetcd.protocols.log_limit import LogLimiter
 from twistedetcd.raft.types import Message
 from twistedetcd.util.log_events import log_event
+from twistedetcd.util.tracebacks import drop_traceback, drop_traceback_if_cancelled
 from twistedetcd.wire import encode_message
 
 RPC_CONNECTIONS_MAX = 32
@@ -143,7 +144,7 @@ class Peer(PeerTraffic):
 
         task = Deferred.fromCoroutine(work)
         self._background_tasks[task] = None
-        return task.addBoth(untrack_task)
+        return task.addBoth(untrack_task).addErrback(drop_traceback_if_cancelled)
 
     def _run_task_ignoring_cancellation(self, work: Coroutine[Any, Any, None]) -> None:
         self._start_cancellable_task(work).addErrback(lambda failure: failure.trap(CancelledError))
@@ -159,6 +160,7 @@ class Peer(PeerTraffic):
             except HTTPRequestError as error:
                 self.client.record_url_failure(url)
                 self._log_unreachable(url, str(error))
+                drop_traceback(error)
                 delay = min(2 * delay, RECONNECT_DELAY_SECONDS_MAX)
             else:
                 await self._read_stream(connection)
@@ -295,6 +297,7 @@ class Peer(PeerTraffic):
             self.record_sent_bytes(0, False)
             self._report_dropped_messages()
             self._log_unreachable(url, str(error))
+            drop_traceback(error)
         finally:
             del self._post_queues_by_stream[stream]
 
@@ -386,4 +389,5 @@ def _require_no_content_status(response: Response) -> None:
 
 def _raise_as_timeout_error(failure: Failure) -> bytes:
     failure.trap(HTTPRequestError, CancelledError, DeferredTimeoutError)
+    drop_traceback(failure)
     raise TimeoutError

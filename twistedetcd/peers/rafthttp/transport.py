@@ -142,12 +142,12 @@ class RaftHTTPTransport:
 
     def _call_later(self, function: Callable[..., None], *arguments: Any) -> None:
         def call() -> None:
-            self._delayed_calls.discard(delayed_call)
+            self._delayed_calls.discard(scheduled.pop())  # emptied, because the call refers to this function
             function(*arguments)
 
         if self._transport_context is not None:
-            delayed_call = self._clock.callLater(0, call)
-            self._delayed_calls.add(delayed_call)
+            scheduled = [self._clock.callLater(0, call)]
+            self._delayed_calls.update(scheduled)
 
     # Peers.
 

@@ -18,6 +18,7 @@ from twisted.python.failure import Failure
 from twistedetcd.protocols.grpc.calls import ServerCall
 from twistedetcd.protocols.grpc.server import Call, Code, Method
 from twistedetcd.protocols.http2.hpack import Header
+from twistedetcd.util.tracebacks import drop_traceback
 
 __all__ = ["RequestDeserializer", "ResponseSerializer", "StatusError", "serialized", "streaming", "unary"]
 
@@ -157,8 +158,9 @@ def _fail_call_from_failure(failure: Failure, call: Call) -> None:
     error = failure.value
     if isinstance(error, StatusError):
         call.fail(error.code, error.message, trailers=error.trailers)
+        drop_traceback(failure)
     elif call.done and failure.check(CancelledError):
-        pass  # expected: the call was cancelled
+        drop_traceback(failure)  # expected: the call was cancelled
     else:
         _log.failure("gRPC call handler failed unexpectedly", failure)
         call.fail(Code.UNKNOWN, "internal error")

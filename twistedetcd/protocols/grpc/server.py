@@ -166,6 +166,8 @@ class Connection:
                 call.again()
             except Exception:
                 self._end_call_after_handler_error(call)
+            if call.done:
+                call.again = None
 
     def mark_output_pending(self) -> None:
         """Mark the connection as having pending output, and call `wake` if it had none."""
@@ -290,13 +292,14 @@ class Connection:
 
     def connection_lost(self) -> None:
         """
-        Cancel all calls, as the transport is gone.
+        Cancel all calls, as the transport is gone, and drop the references that would form cycles.
 
         Raises:
             Exception: The first error from a cancellation callback, after all calls are cancelled.
         """
         calls = list(self.http2.streams.values())
-        self.http2.streams.clear()
+        self.http2.discard_streams()
+        self.wake, self._on_handler_failure, self._last_resumed_read = _do_nothing, None, None
         problem = None
         for call in calls:
             try:
@@ -308,6 +311,7 @@ class Connection:
 
     def remove_call(self, call: Call) -> None:
         """Release a finished call's buffer and update the call counts."""
+        call.again = call.on_cancelled = None  # they may refer to the call
         if call.partial is not None:
             self._partial_body_bytes -= len(call.partial)
             call.partial = None
@@ -457,3 +461,7 @@ class Connection:
             f"grpc: received message larger than max ({length} vs. {self._message_bytes_max})",
         )
         return True
+
+
+def _do_nothing() -> None:
+    """Do nothing: a lost connection has no output to write."""

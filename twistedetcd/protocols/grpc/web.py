@@ -51,6 +51,10 @@ class Connection(server.Connection):
     reserved_response_bytes = 0
     build_http_bridge: Callable[[server.Call], HTTPBridge] | None = None
 
+    def connection_lost(self) -> None:
+        self.build_http_bridge = None  # it refers to the protocol that owns this connection
+        super().connection_lost()
+
     def _on_stream_opened(self, call: server.Call) -> None:
         refusal = call.request.refusal  # known once for each distinct header list
         if self.build_http_bridge is None or refusal is None or refusal.http_status != _NON_GRPC_HTTP_STATUS:

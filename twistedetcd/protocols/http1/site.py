@@ -33,6 +33,7 @@ from twistedetcd.protocols.http1.header_cache import (
 from twistedetcd.protocols.http1.websocket import is_websocket_upgrade
 from twistedetcd.protocols.writing import can_write_now, write_now
 from twistedetcd.util.timer import Timer
+from twistedetcd.util.twisted_private import drop_body_decoder
 
 IGNORED_BODY_BYTES_MAX = 64 * 1024  # for requests whose body is ignored; a larger one closes the connection
 SITE_BUFFERED_BODY_BYTES_MAX = 256 * 1024 * 1024
@@ -118,6 +119,8 @@ class Request(SiteRequest):
 
     def deliver_body(self, receiver: BodyReceiver) -> None:
         """Deliver the body to ``receiver``: a single message at once, a stream of messages in slices."""
+        if self.finished:
+            return
         self._body_receiver = receiver
         if self.received and self._has_multi_message_body:
             self._undelivered_body += self.content.read()
@@ -179,7 +182,7 @@ class Request(SiteRequest):
         self._pause_or_resume_reading()
 
     def requestReceived(self, command: bytes, path: bytes, version: bytes) -> None:
-        if self._is_rejected_as_oversized:
+        if self._is_rejected_as_oversized or self.finished:
             return
         self.received = True
         if self._body_receiver is not None:
@@ -199,7 +202,8 @@ class Request(SiteRequest):
         super().connectionLost(reason)
 
     def _discard_body(self) -> None:
-        """Discard the buffered body."""
+        """Discard the buffered body, and its receiver, which refers to this request."""
+        self._body_receiver = None
         self._set_buffered_body_bytes(0)
         self._undelivered_body.clear()
         self._body_slice_timer.stop()
@@ -401,6 +405,7 @@ class Channel(HTTPChannel):
         if cached_request is not None:
             cached_request.connection_lost(reason)
         super().connectionLost(reason)
+        drop_body_decoder(self)
 
     def allHeadersReceived(self) -> None:
         super().allHeadersReceived()

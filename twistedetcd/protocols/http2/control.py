@@ -47,6 +47,7 @@ from twistedetcd.protocols.http2.framing import (
 )
 from twistedetcd.protocols.http2.keepalive import PingStrikes
 from twistedetcd.protocols.http2.sending import FrameSender
+from twistedetcd.util.tracebacks import drop_traceback
 
 DRAIN_PING_PAYLOAD = b"draining"
 KEEPALIVE_PING_PAYLOAD = b"anybody?"
@@ -434,13 +435,18 @@ class BaseConnection(FrameSender):
             self._goaway_last_stream_id = self._highest_stream_id
             self.out.append(_encode_goaway(self._goaway_last_stream_id, ErrorCode.NO_ERROR))
 
+    def discard_streams(self) -> None:
+        """Forget all streams and their unsent data, because the connection is ending."""
+        self.streams.clear()
+        self._streams_ready_to_send.clear()
+
     def terminate(self, fault: ConnectionFaultError) -> None:
         """Queue a GOAWAY frame for a connection error, and discard all streams and buffered input."""
         self._input_buffer, self._partial_header_block = b"", None
         self.closed = True
         self.connection_error = fault
-        self.streams.clear()
-        self._streams_ready_to_send.clear()
+        drop_traceback(fault)  # its frames refer to this connection
+        self.discard_streams()
         self.out.append(
             _encode_goaway(
                 min(self._highest_stream_id, self._goaway_last_stream_id), fault.code, fault.reason.encode()

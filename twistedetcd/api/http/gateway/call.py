@@ -96,6 +96,7 @@ class JSONCall(NonGRPCCall):
 
     def _on_connection_lost(self, reason: Failure) -> None:
         self._cancel_deadline_timer()
+        self._http_request = None  # it refers to this call
         self.abandon(reason)
 
     # Responses.
@@ -168,8 +169,10 @@ class JSONCall(NonGRPCCall):
     def break_off(self, code: Code, message: str) -> None:
         """Fail the call and notify its handler."""
         if not self.done:
+            notify = self._release_handler()
             self.fail(code, message)
-            self._notify_handler_of_cancellation()
+            if notify is not None:
+                notify()
 
     def _send_complete_response(self, status: int, body: bytes) -> None:
         if not self.done:
@@ -202,18 +205,22 @@ class JSONCall(NonGRPCCall):
     def _finish_http_response(self) -> None:
         self.done = True
         self._cancel_deadline_timer()
-        self.again = None  # it refers to this call; the cycle would delay freeing both
+        # These refer to this call; the cycles would delay freeing the request and its connection.
+        http_request = self._http_request
+        self._http_request = self.receiver = self.on_cancelled = None
         if self._is_server_streaming and self._has_sent_headers:
-            self._http_request.unregisterProducer()
-        self._http_request.finish()
+            http_request.unregisterProducer()
+        http_request.finish()
 
     # The client.
 
     def pause(self) -> None:
-        self._http_request.pauseProducing()
+        if not self.done:
+            self._http_request.pauseProducing()
 
     def resume(self) -> None:
-        self._http_request.resumeProducing()
+        if not self.done:
+            self._http_request.resumeProducing()
 
     def pauseProducing(self) -> None:
         """Apply backpressure, because the client is not reading the response."""

@@ -83,7 +83,7 @@ class RequestBodyDecoder:
         self._has_request_ended = False
         if client_streaming:
             assert method.stream is not None, "a client-streaming method needs a stream handler"
-            call.receiver = method.stream(call)
+            call.open_stream(method.stream)
 
     def data_received(self, data: bytes) -> int:
         """Process a body chunk and return the number of bytes still buffered."""
@@ -142,7 +142,7 @@ class RequestBodyDecoder:
             self._grpc_method.unary(self._json_call, message)
             return
         assert self._grpc_method.stream is not None, "a method needs a unary or a stream handler"
-        self._json_call.receiver = receiver = self._grpc_method.stream(self._json_call)
+        receiver = self._json_call.open_stream(self._grpc_method.stream)
         if not self._json_call.done:
             receiver.message_received(message)
         if not self._json_call.done:
