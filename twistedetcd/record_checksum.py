@@ -52,7 +52,8 @@ POSITION_KEYS: Final = (
 """The keys of the ``meta`` bucket that make up a store's position."""
 
 _STORED_FORMAT: Final = Struct(">IQQ")  # stamp, count, total
-_BUFFERED_BYTES_MAX: Final = 256 * 1024
+_BUFFERED_BYTES_MAX: Final = 128 * 1024
+_PAIR_OVERHEAD_BYTES: Final = 128  # approximately a key and the Python objects
 _READ_AHEAD_RECORDS: Final = 32  # few enough to be still in the CPU's cache when they are indexed
 _UINT64_MASK: Final = (1 << 64) - 1
 
@@ -87,16 +88,21 @@ class RecordChecksum:
 
     def add_while_iterating(self, bucket: bytes, pairs: Iterable[Pair]) -> Iterator[Pair]:
         """Yield the records of a bucket; they have all been added once the iterator is exhausted."""
-        seen: list[Pair] = []
-        size = 0
-        for pair in pairs:
-            yield pair
-            seen.append(pair)
-            size += len(pair[1])
-            if len(seen) == SLICE_KEYS or size >= _BUFFERED_BYTES_MAX:
-                self.add(bucket, seen)
-                seen, size = [], 0
-        self.add(bucket, seen)
+
+        def parts() -> Iterator[list[Pair]]:
+            part: list[Pair] = []
+            size = 0
+            for pair in pairs:
+                part.append(pair)
+                size += len(pair[1]) + _PAIR_OVERHEAD_BYTES
+                if size >= _BUFFERED_BYTES_MAX:
+                    self.add(bucket, part)
+                    yield part
+                    part, size = [], 0
+            self.add(bucket, part)
+            yield part
+
+        return chain.from_iterable(parts())
 
     def add_revisions_reading_ahead(self, pairs: Iterator[Pair]) -> Iterator[Pair]:
         """

@@ -168,3 +168,41 @@ class FairnessTests(SynchronousTestCase):
             for read in reads:
                 self.turns_until(read)
             self.assertEqual((0, []), (self.open, self.clock.getDelayedCalls()))
+
+
+class BulkWorkTests(SynchronousTestCase):
+    """Bulk work gets a share of the reactor's time, however long its turns are."""
+
+    def setUp(self):
+        self.now = 0.0
+        self.clock = Clock()
+        self.patch(self.clock, "seconds", lambda: self.now)
+        self.scheduler = Scheduler(self.clock)
+        self.slice_count = 0
+
+    def work(self, slice_seconds):
+        while True:
+            self.now += slice_seconds
+            self.slice_count += 1
+            yield
+
+    def count_slices_in_turn(self, other_work_seconds):
+        self.now += other_work_seconds
+        self.slice_count = 0
+        call = self.clock.calls.pop()
+        call.called = True
+        call.func(*call.args)
+        return self.slice_count
+
+    def test_bulk_work_runs_as_long_as_the_other_work_did(self):
+        self.scheduler.run(self.work(1 / 256), is_bulk=True)
+        self.assertEqual(1, self.count_slices_in_turn(0))
+        self.assertEqual(8, self.count_slices_in_turn(8 / 256))
+
+    def test_other_work_runs_one_slice_per_turn(self):
+        self.scheduler.run(self.work(1 / 256))
+        self.assertEqual(1, self.count_slices_in_turn(8 / 256))
+
+    def test_bulk_work_runs_one_slice_per_turn_if_the_clock_stands_still(self):
+        self.scheduler.run(self.work(0), is_bulk=True)
+        self.assertEqual(1, self.count_slices_in_turn(8 / 256))

@@ -10,7 +10,7 @@ from struct import unpack_from
 from twistedetcd.backends.memory import MemoryBackend
 from twistedetcd.interfaces import IBackend
 from twistedetcd.schema import CONSISTENT_INDEX, META
-from twistedetcd.snap.bbolt.pages import MetaPage, encode_meta
+from twistedetcd.snap.bbolt.pages import PAGE_BYTES, MetaPage, encode_meta
 from twistedetcd.snap.bbolt.reading import DBSnapshotReader
 from twistedetcd.snap.bbolt.writing import prepare_db_snapshot
 from twistedetcd.testing.simulated_files import SimulatedFile, SimulatedFiles
@@ -38,10 +38,10 @@ def stored_content(backend: IBackend) -> dict[bytes, dict[bytes, bytes]]:
     return {bucket: pairs for bucket, pairs in found.items() if pairs}
 
 
-def snapshot_of(content: Content) -> bytes:
-    """Return the database snapshot of a backend with this content."""
+def snapshot_of(content: Content, leaf_bytes: int = PAGE_BYTES) -> bytes:
+    """Return the database snapshot of a backend with this content; small leaves give deep trees."""
     view = backend_of(content).read()
-    return b"".join(run_to_completion(prepare_db_snapshot(view)).chunks())
+    return b"".join(run_to_completion(prepare_db_snapshot(view, leaf_bytes=leaf_bytes)).chunks())
 
 
 def file_of(data: bytes) -> SimulatedFile:

@@ -28,7 +28,8 @@ from twistedetcd.schema import (
     RECORD_CHECKSUM,
     SNAPSHOT_BUCKETS,
 )
-from twistedetcd.snap.bbolt.pages import MetaPage, encode_meta
+from twistedetcd.snap.bbolt.packing import LEAF_BYTES
+from twistedetcd.snap.bbolt.pages import PAGE_BYTES, MetaPage, encode_meta
 from twistedetcd.snap.bbolt.writing import (
     BYTES_PER_WORK_SLICE,
     OUTPUT_CHUNK_BYTES,
@@ -118,12 +119,20 @@ class TreeTests(SynchronousTestCase):
         content = {name: {b"k": bytes(900)} for name in SNAPSHOT_BUCKETS}
         self.assertEqual([3], self.check(content).branches)
 
-    @given(CONTENTS)
+    def test_records_share_leaves_of_several_pages_with_little_padding(self) -> None:
+        for size in (100, 1100, 2100, 4200, 8200):
+            content = {b"key": {b"%017d" % number: bytes(size) for number in range(1_000_000 // size)}}
+            data = snapshot_of(content, LEAF_BYTES)
+            self.assertEqual(with_required_buckets(content), read(data))
+            PageLayout(data)
+            self.assertLess(len(data), 1.2 * len(content[b"key"]) * (16 + 17 + size))
+
+    @given(CONTENTS, st.sampled_from((PAGE_BYTES, LEAF_BYTES)))
     @SETTINGS
-    def test_arbitrary_content_round_trips_in_key_order(self, content: Content) -> None:
+    def test_arbitrary_content_round_trips_in_key_order(self, content: Content, leaf_bytes: int) -> None:
         if META in content:
             content = content | {META: content[META] | INDEX_META}  # the reader validates this key
-        data = snapshot_of(content)
+        data = snapshot_of(content, leaf_bytes)
         found = read(data)
         self.assertEqual(with_required_buckets(content), found)
         for pairs in found.values():
@@ -149,7 +158,8 @@ class SourceTests(SynchronousTestCase):
         view = backend.read()
         self.addCleanup(view.close)
         self.assertEqual(
-            snapshot_of(SMALL_CONTENT), b"".join(run_to_completion(prepare_db_snapshot(view)).chunks())
+            snapshot_of(SMALL_CONTENT, LEAF_BYTES),
+            b"".join(run_to_completion(prepare_db_snapshot(view)).chunks()),
         )
 
     def test_concurrent_writes_do_not_affect_the_snapshot(self) -> None:
@@ -158,7 +168,7 @@ class SourceTests(SynchronousTestCase):
         chunks = db_snapshot.chunks(4096)
         begin = list(islice(chunks, 3))
         backend.write({b"key": {**dict.fromkeys(SMALL_CONTENT[b"key"]), b"new": bytes(9999)}})
-        self.assertEqual(snapshot_of(SMALL_CONTENT), b"".join([*begin, *chunks]))
+        self.assertEqual(snapshot_of(SMALL_CONTENT, LEAF_BYTES), b"".join([*begin, *chunks]))
 
     def test_caller_supplied_changes_override_backend_records_in_the_snapshot(self) -> None:
         changes = {
@@ -186,7 +196,7 @@ class SliceTests(SynchronousTestCase):
         records = 10 * RECORDS_PER_WORK_SLICE
         many = backend_of({b"key": {b"%017d" % number: b"" for number in range(records)}})
         slices = sum(1 for _ in prepare_db_snapshot(many.read()))
-        self.assertIn(slices, range(9, 11))
+        self.assertIn(slices, range(6, 11))  # a slice ends with a whole leaf
         large = backend_of(
             {b"key": {b"%d" % number: bytes(BYTES_PER_WORK_SLICE // 2) for number in range(10)}}
         )

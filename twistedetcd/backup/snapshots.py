@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing
 from functools import partial
 from io import BufferedRandom
-from itertools import islice
 from math import ceil, inf
 
 from twisted.internet.defer import CancelledError, Deferred
@@ -24,10 +23,11 @@ from twistedetcd.errors import MemberError, StoppedError
 from twistedetcd.interfaces import IImage
 from twistedetcd.server.member import EtcdServer
 from twistedetcd.util.log_events import log_event
+from twistedetcd.util.pacing import SliceBudget
 
 SNAPSHOT_PAUSE_SECONDS = 30.0  # keeps a target that is too slow from causing back-to-back snapshots
 SNAPSHOT_RETRY_SECONDS_MAX = 300.0
-_CHUNKS_PER_TURN = 4
+_STAGED_BYTES_PER_TURN_MAX = 8 * 1024 * 1024
 
 
 class SnapshotScheduler:
@@ -175,8 +175,20 @@ class SnapshotScheduler:
         )
         with ExitStack() as on_error:
             on_error.enter_context(file)
-            chunks = db_snapshot.chunks()
-            while data := b"".join(islice(chunks, _CHUNKS_PER_TURN)):
+            chunks, budget = db_snapshot.chunks(), SliceBudget(self._member.clock.seconds)
+            while data := _read_slice(chunks, budget):
                 await run_in_thread(partial(file.write, data))
             on_error.pop_all()
         return file
+
+
+def _read_slice(chunks: Iterator[bytes], budget: SliceBudget) -> bytes:
+    """Return as much of a snapshot as one reactor turn may encode; empty at its end."""
+    taken, size = [], 0
+    budget.begin()
+    for chunk in chunks:
+        taken.append(chunk)
+        size += len(chunk)
+        if budget.is_spent() or size >= _STAGED_BYTES_PER_TURN_MAX:
+            break
+    return b"".join(taken)

@@ -1,5 +1,5 @@
 """
-Cooperative scheduling of long-running work, one slice per reactor turn.
+Cooperative scheduling of long-running work, usually one slice per reactor turn.
 
 Turns rotate among queues, within a queue among connections, and within a connection among its tasks.
 The member's own work has a queue to itself, so it never waits for a client's read.
@@ -24,6 +24,7 @@ from twisted.python.failure import Failure
 from twistedetcd.errors import EtcdError, StoppedError
 from twistedetcd.interfaces import IKV, Work
 from twistedetcd.util.log_events import log_event, seconds
+from twistedetcd.util.pacing import SliceBudget
 from twistedetcd.util.statistics import Histogram
 from twistedetcd.util.timer import Timer
 
@@ -46,6 +47,7 @@ class _ScheduledTask:
     queue: _TaskQueue
     queue_after_trial: _TaskQueue | None = None
     trial_slices_used: int = 0
+    budget: SliceBudget | None = None
     done: Deferred[Any] = field(init=False)
 
 
@@ -133,6 +135,7 @@ class Scheduler:
     """Steps generators in turn, pausing between steps.  ``running_max`` limits each group of `run`."""
 
     def __init__(self, clock: IReactorTime, pause_seconds: float = 0.0, running_max: int = 4) -> None:
+        self._clock = clock
         self._pause_seconds = pause_seconds
         self._internal_task_queue = _TaskQueue(running_max, running_max)
         self._read_queues = _TaskQueue(RUNNING_READS_MAX, READS_PER_CONNECTION_MAX), _TaskQueue(1, 1)
@@ -147,13 +150,15 @@ class Scheduler:
         self._next_slice_timer = Timer(clock)
         self.stopped = False
 
-    def run(self, work: Work[Any], group: Hashable = None) -> Deferred[Any]:
+    def run(self, work: Work[Any], group: Hashable = None, is_bulk: bool = False) -> Deferred[Any]:
         """
         Run the member's own work and return a cancellable Deferred of its result.
 
-        Work waits only for work of the same ``group``.  `stop` causes `StoppedError`.
+        Work waits only for work of the same ``group``.  `stop` causes `StoppedError`.  Bulk work runs as many
+        slices per turn as a `SliceBudget` allows, so it must not yield in order to wait.
         """
-        return self._submit_task(_ScheduledTask(work, group, None, self._internal_task_queue))
+        budget = SliceBudget(self._clock.seconds) if is_bulk else None
+        return self._submit_task(_ScheduledTask(work, group, None, self._internal_task_queue, budget=budget))
 
     def read(
         self,
@@ -222,7 +227,10 @@ class Scheduler:
         queue = self._choose_next_queue()
         task = queue.next_running_task()
         try:
-            next(task.work)
+            if task.budget is None:
+                next(task.work)
+            else:
+                self._run_slices_within_budget(task.work, task.budget)
         except StopIteration as end:
             self._finish_task(task, end.value)
         except Exception:
@@ -233,6 +241,14 @@ class Scheduler:
         # After the callbacks, so that the encoding of a response takes over the slot of its read.
         self._start_waiting_tasks(queue, task.connection)
         self._arm_slice_timer()
+
+    def _run_slices_within_budget(self, work: Work[Any], budget: SliceBudget) -> None:
+        began = self._clock.seconds()
+        budget.begin()
+        next(work)
+        # A clock that stands still, as in a simulation, would never spend the budget.
+        while not budget.is_spent() and self._clock.seconds() > began:
+            next(work)
 
     def _count_trial_slice(self, task: _ScheduledTask, next_queue: _TaskQueue) -> None:
         task.trial_slices_used += 1
@@ -309,7 +325,7 @@ class StoreHasher:
         else:
             hashing = _start_work_lazily(lambda: self._store.hash(revision))
         self._hashes_in_flight += 1
-        return self._scheduler.run(hashing, self).addBoth(self._on_hash_finished, self._now())
+        return self._scheduler.run(hashing, self, is_bulk=True).addBoth(self._on_hash_finished, self._now())
 
     def _on_hash_finished(self, result: Any, began: float) -> Any:
         self._hashes_in_flight -= 1

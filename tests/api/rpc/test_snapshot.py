@@ -6,9 +6,9 @@ import hashlib
 from typing import Any, NoReturn
 
 from tests.api.calls import APICase, FakeStream
+from twistedetcd.api.rpc import snapshot as snapshot_api
 from twistedetcd.api.rpc.snapshot import (
     ACTIVE_DOWNLOADS_MAX,
-    READ_BATCH_BYTES,
     SLOT_WAIT_SECONDS,
     SNAPSHOT_BYTES_PER_MESSAGE,
 )
@@ -24,6 +24,7 @@ from twistedetcd.pb.rpc_pb2 import SnapshotRequest, SnapshotResponse
 from twistedetcd.protocols.grpc.server import Receiver
 from twistedetcd.snap.bbolt.writing import OUTPUT_CHUNK_BYTES, prepare_db_snapshot
 from twistedetcd.snap.stores import OutgoingSnapshot, extra_records_for_etcd
+from twistedetcd.util.pacing import SliceBudget
 from twistedetcd.util.work import run_to_completion
 
 SNAPSHOT = b"/etcdserverpb.Maintenance/Snapshot"
@@ -32,14 +33,16 @@ BROKEN_OFF = (SnapshotBrokenOffError.code, SnapshotBrokenOffError.message)
 VALUE = bytes(100_000)
 KEYS = 12
 TURNS = 200  # more than any of these snapshots takes
-_QUEUED_BYTES_MAX = READ_BATCH_BYTES + OUTPUT_CHUNK_BYTES + 2000  # includes the framing of a batch's messages
+BYTES_PER_TURN = 2 * OUTPUT_CHUNK_BYTES
+_QUEUED_BYTES_MAX = OUTPUT_CHUNK_BYTES + 2000  # includes the framing of a chunk's messages
 
 
 class SnapshotCase(APICase):
-    """A store that spans several batches, with a count of how often each snapshot was closed."""
+    """A store that spans several turns, with a count of how often each snapshot was closed."""
 
     def setUp(self) -> None:
         super().setUp()
+        self.patch(snapshot_api, "BYTES_PER_TURN_MAX", BYTES_PER_TURN)
         for number in range(KEYS):
             self.put(b"k%02d" % number, VALUE)
         self.receivers: dict[FakeStream, Receiver] = {}
@@ -144,14 +147,20 @@ class SnapshotContentTests(SnapshotCase):
 class SnapshotFlowControlTests(SnapshotCase):
     """A snapshot blocks no other client, and is produced only as fast as its client reads."""
 
-    def test_snapshot_produces_at_most_one_batch_per_reactor_turn(self) -> None:
+    def bytes_sent_in_each_turn(self) -> list[int]:
         call = self.request_snapshot()
         sizes = []
         while not call.done:
             self.run_turns(1)
             sizes.append(len(self.received_bytes(call)))
-        self.assertLessEqual(max(sizes), READ_BATCH_BYTES + OUTPUT_CHUNK_BYTES)
-        self.assertGreater(sum(map(bool, sizes)), 5)
+        return [size for size in sizes if size][:-2]  # without the end of the file and the digest
+
+    def test_snapshot_produces_a_bounded_number_of_bytes_per_reactor_turn(self) -> None:
+        self.assertEqual({BYTES_PER_TURN}, set(self.bytes_sent_in_each_turn()))
+
+    def test_snapshot_yields_to_other_clients_once_its_time_is_spent(self) -> None:
+        self.patch(SliceBudget, "is_spent", lambda budget: True)
+        self.assertEqual({OUTPUT_CHUNK_BYTES}, set(self.bytes_sent_in_each_turn()))
 
     def test_slow_client_gets_the_whole_snapshot_with_bounded_buffering(self) -> None:
         call = self.request_snapshot(window=0)

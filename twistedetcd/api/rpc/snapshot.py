@@ -1,14 +1,13 @@
 """
 Maintenance.Snapshot: streams a database snapshot that etcd's tools can verify and restore.
 
-At most one batch is produced per reactor iteration, after the previous one has been sent. A stalled client
-therefore holds one batch in memory and blocks no other client.
+A download shares the reactor with other clients by time, and pauses as soon as flow control queues a message.
+A stalled client therefore holds one chunk in memory and blocks no other client.
 """
 
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Iterator
 from typing import Any, NoReturn
 
 from twisted.internet.defer import CancelledError, Deferred, DeferredSemaphore
@@ -22,10 +21,11 @@ from twistedetcd.interfaces import IImage
 from twistedetcd.pb.rpc_pb2 import SnapshotRequest, SnapshotResponse
 from twistedetcd.protocols.grpc import Method
 from twistedetcd.server.member import EtcdServer
+from twistedetcd.util.pacing import SliceBudget
 
 ACTIVE_DOWNLOADS_MAX = 4  # concurrent snapshots; each holds a backend reader
 SLOT_WAIT_SECONDS = 60.0  # how long a further request waits, since a download can stall indefinitely
-READ_BATCH_BYTES = 128 * 1024  # batch size; may be exceeded by one backend chunk
+BYTES_PER_TURN_MAX = 896 * 1024  # with framing, less than HTTP/2 sends in one turn
 SNAPSHOT_BYTES_PER_MESSAGE = 32 * 1024  # snapshot bytes per message, as in etcd
 
 
@@ -80,44 +80,40 @@ class SnapshotAPI:
     async def _stream_snapshot(self, call: LongRunningCall) -> bytes:
         state, db_snapshot = await self._member.create_db_snapshot()
         start_time, version = self._member.clock.seconds(), self._member.cluster.storage_version
-        size = db_snapshot.size_bytes
         try:
             self._log.info(
                 "sending database snapshot to client at index {index}, {size} bytes",
                 index=state.index,
-                size=size,
+                size=db_snapshot.size_bytes,
             )
-            digest = hashlib.sha256()
-            sent = 0
-            for batch in _split_into_batches(db_snapshot):
-                digest.update(batch)
-                for offset in range(0, len(batch), SNAPSHOT_BYTES_PER_MESSAGE):
-                    blob = batch[offset : offset + SNAPSHOT_BYTES_PER_MESSAGE]
-                    sent += len(blob)
-                    queued_bytes = call.call.send(_encode_snapshot_response(blob, size - sent, version))
-                if queued_bytes:
-                    await call.when_send_queue_drained()
-                await deferLater(self._member.clock, 0)
+            digest = await self._send_file(call, db_snapshot, version)
         finally:
             db_snapshot.close()
         self._member.snapshot_transfer.download_duration_histogram.add(
             self._member.clock.seconds() - start_time
         )
         self._log.info("sent database snapshot to client at index {index}", index=state.index)
-        return _encode_snapshot_response(digest.digest(), 0, version)
+        return _encode_snapshot_response(digest, 0, version)
 
-
-def _split_into_batches(db_snapshot: IImage) -> Iterator[bytes]:
-    """Split a snapshot into batches; all but the last are multiples of `SNAPSHOT_BYTES_PER_MESSAGE`."""
-    batch = bytearray()
-    for chunk in db_snapshot.chunks():
-        batch += chunk
-        if len(batch) >= READ_BATCH_BYTES:
-            aligned_length = len(batch) - len(batch) % SNAPSHOT_BYTES_PER_MESSAGE
-            yield bytes(batch[:aligned_length])
-            del batch[:aligned_length]
-    if batch:
-        yield bytes(batch)
+    async def _send_file(self, call: LongRunningCall, db_snapshot: IImage, version: str) -> bytes:
+        """Send the file in slices, and return its digest."""
+        digest, budget = hashlib.sha256(), SliceBudget(self._member.clock.seconds)
+        remaining_bytes, slice_bytes, queued_bytes = db_snapshot.size_bytes, 0, 0
+        budget.begin()
+        for chunk in db_snapshot.chunks():
+            digest.update(chunk)
+            for offset in range(0, len(chunk), SNAPSHOT_BYTES_PER_MESSAGE):
+                blob = chunk[offset : offset + SNAPSHOT_BYTES_PER_MESSAGE]
+                remaining_bytes -= len(blob)
+                queued_bytes = call.call.send(_encode_snapshot_response(blob, remaining_bytes, version))
+            slice_bytes += len(chunk)
+            if budget.is_spent() or queued_bytes or slice_bytes >= BYTES_PER_TURN_MAX:
+                if queued_bytes:
+                    await call.when_send_queue_drained()
+                await deferLater(self._member.clock, 0)
+                budget.begin()
+                slice_bytes = 0
+        return digest.digest()
 
 
 def _encode_snapshot_response(blob: bytes, remaining_bytes: int, version: str) -> bytes:

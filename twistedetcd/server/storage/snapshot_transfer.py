@@ -160,7 +160,9 @@ class SnapshotTransfer:
         )  # not during an installation
         try:
             # First, so that a damaged member list is reported as damage.
-            image: IImage = await self._scheduler.run(self._db_snapshot_store.prepare_snapshot(view))
+            image: IImage = await self._scheduler.run(
+                self._db_snapshot_store.prepare_snapshot(view), is_bulk=True
+            )
             snapshot = self._replicated_state_hooks.build_raft_snapshot(view)
         except BaseException as error:
             view.close()

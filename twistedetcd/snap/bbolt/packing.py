@@ -24,6 +24,13 @@ from twistedetcd.snap.bbolt.pages import (
 
 INLINE_BUCKET_BYTES_MAX: Final = PAGE_BYTES // 4  # bbolt's threshold
 BRANCH_CHILDREN_MIN: Final = 2
+LEAF_BYTES: Final = 8 * PAGE_BYTES
+"""
+The size up to which a leaf is filled.
+
+Fewer leaves mean less padding and less work.  bbolt rewrites a whole leaf to change one record, and splits it
+then, so much larger leaves would slow etcd's first compaction.
+"""
 
 
 class LeafPage(NamedTuple):
@@ -36,10 +43,9 @@ class LeafPage(NamedTuple):
 
     def encode(self) -> bytes:
         """Encode a bbolt leaf node, padded to whole pages."""
-        pages = _page_count_for_bytes(self.size_bytes)
-        return encode_leaf_page(self.page_number, self.elements, self.flags, pages - 1).ljust(
-            pages * PAGE_BYTES, b"\0"
-        )
+        pages = page_count_for_bytes(self.size_bytes)
+        padding_bytes = pages * PAGE_BYTES - self.size_bytes
+        return encode_leaf_page(self.page_number, self.elements, self.flags, pages - 1, padding_bytes)
 
 
 class BranchPage(NamedTuple):
@@ -51,7 +57,7 @@ class BranchPage(NamedTuple):
 
     def encode(self) -> bytes:
         """Encode a bbolt branch node, padded to whole pages."""
-        pages = _page_count_for_bytes(self.size_bytes)
+        pages = page_count_for_bytes(self.size_bytes)
         content = encode_branch_page(self.page_number, self.elements, pages - 1)
         return content.ljust(pages * PAGE_BYTES, b"\0")
 
@@ -68,12 +74,13 @@ class PagePacker:
         next_page_number: The next unassigned page number, initially ``first``.
     """
 
-    def __init__(self, first: int) -> None:
+    def __init__(self, first: int, leaf_bytes: int = LEAF_BYTES) -> None:
+        self._leaf_bytes = leaf_bytes
         self.next_page_number = first
 
     def bucket(self, pairs: Iterable[KeyValuePair]) -> Generator[Page, None, bytes]:
         """Yield the pages for a bucket's sorted pairs; return the value to store in its parent bucket."""
-        leaves = _group_into_leaves(pairs)
+        leaves = _group_into_leaves(pairs, self._leaf_bytes)
         first = elements, size = next(leaves, ([], PAGE_HEADER_BYTES))
         second = next(leaves, None)
         if second is None and size <= INLINE_BUCKET_BYTES_MAX:
@@ -84,7 +91,7 @@ class PagePacker:
 
     def root(self, buckets: Iterable[KeyValuePair]) -> Generator[Page, None, int]:
         """Yield the root bucket's pages, given sorted (name, value) pairs; return its root page number."""
-        return (yield from self._pack_tree(_group_into_leaves(buckets), BUCKET_FLAG))
+        return (yield from self._pack_tree(_group_into_leaves(buckets, self._leaf_bytes), BUCKET_FLAG))
 
     def _pack_tree(self, leaves: Iterable[_Leaf], flags: int) -> Generator[Page, None, int]:
         levels: list[_BranchLevel] = []
@@ -122,7 +129,7 @@ class PagePacker:
 
     def _allocate_pages(self, size: int) -> int:
         number = self.next_page_number
-        self.next_page_number += _page_count_for_bytes(size)
+        self.next_page_number += page_count_for_bytes(size)
         return number
 
 
@@ -161,14 +168,14 @@ class _BranchLevel:
         return [self.children[:-BRANCH_CHILDREN_MIN], self.children[-BRANCH_CHILDREN_MIN:]]
 
 
-def _group_into_leaves(pairs: Iterable[KeyValuePair]) -> Iterator[_Leaf]:
-    """Group records into leaves.  A record larger than a page gets its own leaf."""
+def _group_into_leaves(pairs: Iterable[KeyValuePair], leaf_bytes: int) -> Iterator[_Leaf]:
+    """Group records into leaves.  A record larger than ``leaf_bytes`` gets its own leaf."""
     leaf: list[KeyValuePair] = []
     size = PAGE_HEADER_BYTES
     for pair in pairs:
         pair_bytes = ELEMENT_HEADER_BYTES + len(pair[0]) + len(pair[1])
         size += pair_bytes
-        if size > PAGE_BYTES and leaf:
+        if size > leaf_bytes and leaf:
             yield leaf, size - pair_bytes
             leaf = []
             size = PAGE_HEADER_BYTES + pair_bytes
@@ -177,5 +184,6 @@ def _group_into_leaves(pairs: Iterable[KeyValuePair]) -> Iterator[_Leaf]:
         yield leaf, size
 
 
-def _page_count_for_bytes(size: int) -> int:
+def page_count_for_bytes(size: int) -> int:
+    """Return the number of pages that a leaf or branch of ``size`` bytes takes."""
     return -(-size // PAGE_BYTES)

@@ -86,15 +86,19 @@ def fnv1a(data: bytes) -> int:
     return value
 
 
-def encode_leaf_page(number: int, pairs: Sequence[KeyValuePair], flags: int = 0, overflow: int = 0) -> bytes:
-    """Encode sorted pairs as an unpadded leaf page.  ``number`` is 0 for an inline bucket."""
+def encode_leaf_page(
+    number: int, pairs: Sequence[KeyValuePair], flags: int = 0, overflow: int = 0, padding_bytes: int = 0
+) -> bytes:
+    """Encode sorted pairs as a leaf page.  ``number`` is 0 for an inline bucket."""
     fields: list[int] = []
     position = ELEMENT_HEADER_BYTES * len(pairs)  # key offset, relative to its element header
     for key, value in pairs:
         fields += (flags, position, len(key), len(value))
         position += len(key) + len(value) - ELEMENT_HEADER_BYTES
     header = PAGE_HEADER_STRUCT.pack(number, LEAF_PAGE_FLAG, len(pairs), overflow)
-    return b"".join((header, pack(f"<{len(fields)}I", *fields), *chain.from_iterable(pairs)))
+    return b"".join(
+        (header, pack(f"<{len(fields)}I", *fields), *chain.from_iterable(pairs), bytes(padding_bytes))
+    )
 
 
 def encode_branch_page(number: int, children: Sequence[tuple[bytes, int]], overflow: int = 0) -> bytes:

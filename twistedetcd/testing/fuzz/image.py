@@ -62,7 +62,8 @@ def _build_valid_snapshot(random: Random) -> bytes:
         size = random.choice((3, 17, 200, KEY_BYTES_MAX))
         keys = [random.randbytes(random.randint(1, size)) for _ in range(random.choice((1, 10, 100)))]
         backend.write({bucket: {key: bytes(random.choice((0, 9, 300, 5000))) for key in keys}})
-    return b"".join(run_to_completion(prepare_db_snapshot(backend.read())).chunks())
+    preparing = prepare_db_snapshot(backend.read(), leaf_bytes=PAGE_BYTES)  # small leaves, for more branches
+    return b"".join(run_to_completion(preparing).chunks())
 
 
 def _corrupt_snapshot(random: Random, data: bytearray) -> None:
