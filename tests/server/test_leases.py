@@ -167,6 +167,27 @@ class ExpiryTests(LeaseCase):
         self.running.end_turn()
         self.assertEqual((0, [1]), (renewal.outcome, self.lease_ids()))
 
+    def test_lease_expires_while_a_grant_of_its_id_is_always_in_flight(self) -> None:
+        self.grant(1, 5)
+        self.put(b"k", 1)
+        self.running.pump(4.9)
+        self.running.wal.holding = True
+        for _ in range(20):
+            self.running.propose(kinds.LEASE_GRANT, LeaseGrantRequest(ID=1, TTL=600))
+            self.running.pump(0.05)
+            self.running.wal.release()
+        self.assertFalse(self.has_key(b"k"))
+
+    def test_expiry_spares_a_lease_whose_revoke_and_new_grant_are_not_applied_yet(self) -> None:
+        self.grant(1, 5)
+        self.running.pump(4.9)
+        self.running.wal.holding = True
+        self.running.propose(kinds.LEASE_REVOKE, LeaseRevokeRequest(ID=1))
+        self.running.propose(kinds.LEASE_GRANT, LeaseGrantRequest(ID=1, TTL=600))
+        self.running.pump(1.0)
+        self.running.wal.release_all()
+        self.assertEqual([1], self.lease_ids())
+
     def test_number_of_leases_expired_per_poll_is_limited(self) -> None:
         for lease_id in range(1, 3 * EXPIRED_LEASES_PER_POLL_MAX + 1):
             self.running.propose(kinds.LEASE_GRANT, LeaseGrantRequest(ID=lease_id, TTL=5))

@@ -24,34 +24,43 @@ class UnappliedLeaseChanges:
         self._apply_loop = apply_loop
         self._term_at_last_scan = 0
         self._last_scanned_log_index = 0
-        self._last_change_index_by_lease: dict[int, int] = {}
-        """For each changed lease: the index of its last change."""
+        self._last_index_by_change: dict[tuple[str, int], int] = {}
+        """For each kind of request and lease ID: the index of the last such entry."""
 
     def __contains__(self, lease_id: int) -> bool:
+        return self.has_revoke(lease_id) or self._is_unapplied(kinds.LEASE_GRANT, lease_id)
+
+    def has_revoke(self, lease_id: int) -> bool:
+        """Return whether a revocation of the lease is in the log and not yet applied."""
+        self._scan_new_entries()
+        return self._is_unapplied(kinds.LEASE_REVOKE, lease_id)
+
+    def _is_unapplied(self, kind: str, lease_id: int) -> bool:
+        return self._last_index_by_change.get((kind, lease_id), 0) > self._apply_loop.index
+
+    def _scan_new_entries(self) -> None:
         applied = self._apply_loop.index
         if self._term_at_last_scan != self._raft.term:  # another leader may have replaced the entries
-            self._term_at_last_scan, self._last_scanned_log_index, self._last_change_index_by_lease = (
-                self._raft.term,
-                0,
-                {},
-            )
+            self._term_at_last_scan, self._last_scanned_log_index = self._raft.term, 0
+            self._last_index_by_change = {}
         if entries := self._raft.entries_after(max(applied, self._last_scanned_log_index)):
-            self._last_change_index_by_lease = {
-                lease: index for lease, index in self._last_change_index_by_lease.items() if index > applied
+            self._last_index_by_change = {
+                change: index for change, index in self._last_index_by_change.items() if index > applied
             }
             for entry in entries:
-                if changed := _changed_lease_id(entry):
-                    self._last_change_index_by_lease[changed] = entry.index
+                if (change := _lease_change(entry)) is not None:
+                    self._last_index_by_change[change] = entry.index
             self._last_scanned_log_index = entries[-1].index
-        return self._last_change_index_by_lease.get(lease_id, 0) > applied
 
 
-def _changed_lease_id(entry: Entry) -> int:
-    """Return the ID of the lease that an entry grants or revokes, or 0."""
+def _lease_change(entry: Entry) -> tuple[str, int] | None:
+    """Return the kind of request and the lease ID, if an entry grants or revokes a lease."""
     if entry.type or not entry.data:
-        return 0
+        return None
     try:
         request = kinds.decode(entry.data)
     except (DecodeError, ValueError):
-        return 0  # the apply loop reports this entry and stops the member
-    return int(request.message.ID) if request.kind in (kinds.LEASE_GRANT, kinds.LEASE_REVOKE) else 0
+        return None  # the apply loop reports this entry and stops the member
+    if request.kind not in (kinds.LEASE_GRANT, kinds.LEASE_REVOKE):
+        return None
+    return request.kind, int(request.message.ID)

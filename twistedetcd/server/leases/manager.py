@@ -379,8 +379,10 @@ class Leases:
             # A client may have revoked it already, and granted another one with the same id.
             if lease_id not in self.lessor or not self.lessor.ended(lease_id, self._clock.seconds()):
                 continue
-            if lease_id in self._unapplied_lease_changes:
-                continue  # likewise, but not applied yet; if that entry fails, the lease is due again
+            # Likewise, but not applied yet; if that entry fails, the lease is due again. A grant without a
+            # revoke is bound to fail, and clients that wait for the ID send those all the time.
+            if self._unapplied_lease_changes.has_revoke(lease_id):
+                continue
             request = LeaseRevokeRequest(ID=lease_id)
             waiter = _CallbackWaiter(self._on_lease_revoked, self._on_revoke_failed)
             try:
