@@ -99,7 +99,7 @@ class TreeTests(SynchronousTestCase):
         branches = 0
         for leaves in (*range(2, 70), 7 * 7 * 7 - 1, 7 * 7 * 7, 7 * 7 * 7 + 1, 7 * 7 * 7 + 7):
             keys = [b"%0500d" % number for number in range(leaves)]
-            layout = self.check({b"key": dict.fromkeys(keys, b"x" * 3000), META: INDEX_META})
+            layout = self.check({b"key": dict.fromkeys(keys, b"x" * 4000), META: INDEX_META})
             self.assertLessEqual(max(layout.branches), 8)
             branches = max(branches, len(layout.branches))
         self.assertGreater(branches, 50)
@@ -125,7 +125,7 @@ class TreeTests(SynchronousTestCase):
             data = snapshot_of(content, LEAF_BYTES)
             self.assertEqual(with_required_buckets(content), read(data))
             PageLayout(data)
-            self.assertLess(len(data), 1.2 * len(content[b"key"]) * (16 + 17 + size))
+            self.assertLess(len(data), 1.25 * len(content[b"key"]) * (16 + 17 + size))
 
     @given(CONTENTS, st.sampled_from((PAGE_BYTES, LEAF_BYTES)))
     @SETTINGS

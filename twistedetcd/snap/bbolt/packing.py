@@ -24,13 +24,14 @@ from twistedetcd.snap.bbolt.pages import (
 
 INLINE_BUCKET_BYTES_MAX: Final = PAGE_BYTES // 4  # bbolt's threshold
 BRANCH_CHILDREN_MIN: Final = 2
-LEAF_BYTES: Final = 8 * PAGE_BYTES
+LEAF_BYTES: Final = 4 * PAGE_BYTES
 """
 The size up to which a leaf is filled.
 
 Fewer leaves mean less padding and less work.  bbolt rewrites a whole leaf to change one record, and splits it
-then, so much larger leaves would slow etcd's first compaction.
+then, so larger leaves would slow etcd's first compaction and grow its file.
 """
+_UNSPLIT_RECORDS_MAX: Final = 4  # bbolt does not split a leaf with so few records, however large it is
 
 
 class LeafPage(NamedTuple):
@@ -169,13 +170,13 @@ class _BranchLevel:
 
 
 def _group_into_leaves(pairs: Iterable[KeyValuePair], leaf_bytes: int) -> Iterator[_Leaf]:
-    """Group records into leaves.  A record larger than ``leaf_bytes`` gets its own leaf."""
+    """Group records into leaves of ``leaf_bytes``; a few records may take twice that, and one any size."""
     leaf: list[KeyValuePair] = []
     size = PAGE_HEADER_BYTES
     for pair in pairs:
         pair_bytes = ELEMENT_HEADER_BYTES + len(pair[0]) + len(pair[1])
         size += pair_bytes
-        if size > leaf_bytes and leaf:
+        if size > leaf_bytes and leaf and (len(leaf) >= _UNSPLIT_RECORDS_MAX or size > 2 * leaf_bytes):
             yield leaf, size - pair_bytes
             leaf = []
             size = PAGE_HEADER_BYTES + pair_bytes
