@@ -259,7 +259,7 @@ class RequestTooLargeError(EtcdError):
 
 
 class DefragmentationError(EtcdError):
-    """Online defragmentation could not keep up with concurrent writes.  Retry under a lighter write load."""
+    """A member of release 0.3.0 or earlier could not defragment under its write load.  Retry under less."""
 
     code = Code.RESOURCE_EXHAUSTED
     message = "the store changes faster than it can be copied; defragment it when less is written"

@@ -65,6 +65,7 @@ __all__ = [
     "IRaftReceiver",
     "IReadTransaction",
     "IReadView",
+    "IRecordStreamCarrier",
     "ISnapshotter",
     "IStoreObservatory",
     "ITransaction",
@@ -1184,9 +1185,9 @@ class IImage(Interface):
 class IImageSink(Interface):
     """The destination of a database snapshot from a peer.  `finish`, `abort` or any exception closes it."""
 
-    def write(chunk: bytes) -> None:
+    def write(chunk: bytes) -> Deferred[None] | None:
         """
-        Write the next chunk of the snapshot.
+        Write the next chunk of the snapshot.  Only an `IRecordStreamCarrier` needs to look at the result.
 
         Raises:
             MemberError: The snapshot is unusable; the sink is closed.
@@ -1240,6 +1241,7 @@ class IRaftReceiver(Interface):
 
         Raises:
             EtcdError: The snapshot is rejected.
+            MemberError: The disk has no space for a record stream.
             OSError: Disk I/O failed.
         """
 
@@ -1358,6 +1360,19 @@ class IPeerTransport(Interface):
         A closed connection must be reflected immediately, because the safety check for member removal relies
         on this value.  An unresponsive peer may be reported as connected for a few more seconds.
         """
+
+
+class IRecordStreamCarrier(Interface):
+    """
+    Optional interface of a peer transport that can carry a snapshot as a record stream, which is much faster.
+
+    Such a transport makes three more promises.  It sends the snapshot message with its ``context``.  It does
+    not rely on `IImage.size_bytes`, which is only an estimate.  And when `IImageSink.write` returns a
+    Deferred, it reads no more from the peer until that fires.
+    """
+
+    def can_stream_to(member: int) -> bool:
+        """Return whether a snapshot for this peer would be sent with those promises."""
 
 
 class PeerStatistics(NamedTuple):

@@ -122,8 +122,18 @@ class DefaultsTests(SynchronousTestCase):
         self.assertEqual(expected, parsed())
 
     def test_every_config_field_corresponds_to_a_supported_flag(self) -> None:
-        fields = {field.name for field in dataclasses.fields(Config)} - {"warnings", "config_file"}
+        fields = {field.name for field in dataclasses.fields(Config)} - {
+            "warnings",
+            "config_file",
+            "has_explicit_catchup_entries",
+        }
         self.assertEqual(fields, {flag.config_field for flags in SUPPORTED_FLAGS.values() for flag in flags})
+
+    def test_catchup_entries_are_explicit_if_either_flag_is_set_to_other_than_zero(self) -> None:
+        for flag in ("--snapshot-catchup-entries", "--experimental-snapshot-catchup-entries"):
+            self.assertTrue(parsed(f"{flag}=5000").has_explicit_catchup_entries)
+            self.assertFalse(parsed(f"{flag}=0").has_explicit_catchup_entries)
+        self.assertFalse(parsed().has_explicit_catchup_entries)
 
     def test_tick_is_one_heartbeat_and_election_timeout_is_whole_ticks(self) -> None:
         config = parsed("--heartbeat-interval=150", "--election-timeout=1000")

@@ -8,9 +8,12 @@ from functools import partial
 from tempfile import mkdtemp
 from types import MappingProxyType
 
+from twisted.internet.defer import execute
+
 from tests.disk.mirror import check_power_loss
-from tests.startup.test_etcd_conversion import ENTRIES, RECORD, STATE, ConversionCase, ignore, utl
+from tests.startup.test_etcd_conversion import ENTRIES, RECORD, SNAPSHOT, STATE, ConversionCase, ignore, utl
 from twistedetcd.backends.lmdb import LMDBBackend
+from twistedetcd.backends.memory import MemoryBackend
 from twistedetcd.backup.targets import DirectoryTarget
 from twistedetcd.cli.utl.convert import convert_backend, defragment, export_snapshot
 from twistedetcd.cli.utl.members import open_member_data_dir, raise_deferred_failure
@@ -19,9 +22,15 @@ from twistedetcd.config import plugins
 from twistedetcd.errors import MemberError
 from twistedetcd.files.data_directory import STAGING_DIRECTORY_NAME, STAGING_MARKER_FILE_NAME
 from twistedetcd.mvcc.revision import record_key
-from twistedetcd.raft.types import Entry, HardState
-from twistedetcd.schema import KEY, META
+from twistedetcd.raft.types import ConfState, Entry, HardState
+from twistedetcd.schema import KEY, META, RECORD_CHECKSUM
+from twistedetcd.server.bootstrap import consistent_index_records
+from twistedetcd.server.storage.snapshot_sinks import RecordStreamSink
+from twistedetcd.server.storage.staged_store import StagedStore
+from twistedetcd.server.storage.store_copy import read_in_batches
+from twistedetcd.snap.record_stream import OutgoingRecordStream
 from twistedetcd.startup.conversion.etcd_data import read_etcd_data
+from twistedetcd.startup.store.cleanup import remove_inactive_stores
 from twistedetcd.startup.store.replacement import ReplacementStore, defragment_offline
 from twistedetcd.startup.store.selection import open_backend
 
@@ -164,6 +173,77 @@ class DefragmentationTests(PowerLossCase):
     def test_offline_defragmentation_leaves_a_complete_store(self):
         self.start()
         self.check(partial(defragment, str(self.data)), lambda is_finished: self.start())
+
+
+class ReceivedStoreTests(PowerLossCase):
+    """A member starts from its old store or, once its WAL records the snapshot, from the received one."""
+
+    snapshot = SNAPSHOT._replace(index=50, term=2, conf_state=ConfState((1, 2)))
+
+    def stream_of_a_later_store(self, disk):
+        later = MemoryBackend()
+        with closing(disk.backend.read()) as view:
+            for batch in read_in_batches(view):
+                later.write(batch)
+        meta = {**consistent_index_records(*self.snapshot[:3]), RECORD_CHECKSUM: None}
+        later.write({META: meta, b"later": {b"key": b"value"}})
+        return list(OutgoingRecordStream(later.read(), 0, "").chunks())
+
+    def check_switch(self, backend):
+        start = partial(open_member_data_dir, backend, [f"--data-dir={self.data}"])
+
+        def receive_and_switch():
+            with start() as disk:
+                store = StagedStore(ReplacementStore(backend, str(self.snap), is_online=True))
+                sink = RecordStreamSink(
+                    store,
+                    self.snapshot.index,
+                    lambda new: disk.db_snapshots.load_records(new, self.snapshot.index, ignore),
+                    execute,
+                    ignore,
+                )
+                sink.start()
+                for chunk in self.stream_of_a_later_store(disk):
+                    sink.write(chunk)
+                self.successResultOf(sink.finish())
+                disk.snapshots.save(self.snapshot)
+                self.successResultOf(disk.wal.save_snapshot(*self.snapshot[:3], STATE._replace(commit=50)))
+                store.files.make_active()
+                store.put_in_use(disk.backend, execute)
+                disk.pending.renew()
+                disk.backend.write({b"later": {b"after": b"the switch"}})
+
+        def after_restart(is_finished):
+            # Offline defragmentation, as at startup, must not take a received store for its own leftover.
+            old = open_backend(backend, str(self.snap))
+            defragment_offline(old, ReplacementStore(backend, str(self.snap))).close()
+            with start() as disk:
+                remove_inactive_stores(disk.directory.store)
+                is_new = disk.snapshot.index == self.snapshot.index
+                outcomes.add(is_new)
+                self.assertEqual(50 if is_new else 7, disk.consistent_index.index)
+                self.assertEqual(b"value" if is_new else None, disk.pending.get(b"later", b"key"))
+                self.assertEqual(RECORD, disk.pending.get(KEY, record_key(2, 0)))
+                if is_finished:
+                    self.assertEqual(b"the switch", disk.pending.get(b"later", b"after"))
+            self.assertLessEqual(len(disk.directory.store.subdirectories()), 1)
+
+        outcomes = set()
+        self.check(receive_and_switch, after_restart)
+        self.assertEqual({False, True}, outcomes)
+
+    def test_power_loss_during_the_switch_to_a_received_lmdb_store_loses_nothing(self):
+        self.start()
+        self.check_switch("lmdb")
+
+    def test_power_loss_during_the_switch_from_an_old_lmdb_layout_loses_nothing(self):
+        self.start()
+        self.db.rename(self.snap / "db.lmdb")
+        self.check_switch("lmdb")
+
+    def test_power_loss_during_the_switch_to_a_received_plugin_store_loses_nothing(self):
+        self.start("plugin")
+        self.check_switch("plugin")
 
 
 class NewMemberTests(PowerLossCase):

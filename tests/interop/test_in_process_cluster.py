@@ -19,7 +19,6 @@ from twistedetcd.config import parse
 from twistedetcd.errors import Code
 from twistedetcd.pb.rpc_pb2 import DeleteRangeRequest, PutRequest, RangeRequest
 from twistedetcd.raft.types import Snapshot
-from twistedetcd.server.messaging import snapshot_sender
 from twistedetcd.server.storage.snapshot_transfer import SnapshotTransfer
 from twistedetcd.service import EtcdService
 from twistedetcd.testing.network import SimulatedNetwork
@@ -162,9 +161,6 @@ class MembersTests(TestCase):
     def test_members_with_different_backends_exchange_snapshots_and_stay_identical(self) -> Any:
         backends = {"m1": "memory", "m2": "lmdb", "m3": "lmdb"}
         installed = self.installs()
-        self.patch(
-            snapshot_sender, "SNAPSHOT_CATCH_UP_SECONDS", 0.0
-        )  # or the leader keeps its log for the next member
         flags = ("--snapshot-count=500", "--snapshot-catchup-entries=100", *LONG_TIMEOUTS)
         yield DeferredList([self.start(name, backend, *flags) for name, backend in backends.items()])
         yield self.put("m2", range(1000))

@@ -4,11 +4,13 @@ from __future__ import annotations
 
 from typing import Any
 
+from twisted.internet.defer import Deferred
 from twisted.internet.testing import StringTransport
 from twisted.trial.unittest import SynchronousTestCase
 
+from twistedetcd.peers.limits import SNAPSHOT_PAUSE_SECONDS_MAX
 from twistedetcd.peers.native.connection import ConnectionOwner, PeerConnection, PeerConnectionLimits
-from twistedetcd.peers.native.frames import Hello, Lane
+from twistedetcd.peers.native.frames import FrameKind, FrameParser, Hello, Lane, frame
 from twistedetcd.testing.clock import SimulatedClock
 
 
@@ -65,3 +67,32 @@ class SendTests(SynchronousTestCase):
         self.connection.resumeProducing()
         self.assertEqual(b"".join(frames) + b"more", self.transport.value())
         self.assertEqual(1, self.owner.ready_calls)
+
+
+class SnapshotReceiverTests(SynchronousTestCase):
+    """The receiving end of a snapshot slows its sender down without seeming dead."""
+
+    def setUp(self) -> None:
+        self.clock, self.transport, self.has_capacity = SimulatedClock(), PausingTransport(), Deferred()
+        owner, hello = CountingOwner(), Hello(1, 2, 3, Lane.IMAGE, "")
+        owner.greet = lambda connection, theirs: hello
+        self.connection = PeerConnection(owner, self.clock, PeerConnectionLimits(1 << 20))
+        self.connection.makeConnection(self.transport)
+        self.connection.dataReceived(frame(FrameKind.HELLO, hello.encode()))
+        self.connection.expect_bulk_data()
+        self.connection.pause_reading(self.has_capacity)
+        self.transport.clear()
+
+    def test_paused_receiver_keeps_sending_signs_of_life_and_then_reads_again(self) -> None:
+        self.clock.advance(20.5)
+        self.assertEqual("paused", self.transport.producerState)
+        kinds = [kind for kind, _ in FrameParser().receive(self.transport.value())]
+        self.assertEqual([FrameKind.PONG] * 20, kinds)
+        self.has_capacity.callback(None)
+        self.clock.advance(2)
+        self.assertEqual("producing", self.transport.producerState)
+        self.assertTrue(self.connection.open)
+
+    def test_receiver_with_a_stalled_disk_ends_the_transfer(self) -> None:
+        self.clock.advance(SNAPSHOT_PAUSE_SECONDS_MAX + 2)
+        self.assertFalse(self.connection.open)

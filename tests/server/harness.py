@@ -27,8 +27,10 @@ from twistedetcd.peers.choice import NullPeerTransport
 from twistedetcd.raft.node import RawNode
 from twistedetcd.raft.storage import MemoryStorage
 from twistedetcd.raft.types import Entry, HardState
+from twistedetcd.server.consensus.catch_up_log import CatchUpLimits, CatchUpLog
 from twistedetcd.server.consensus.intake import AdmissionConditions, RequestIntake
-from twistedetcd.server.consensus.log_trimmer import LogTrimmer
+from twistedetcd.server.consensus.log_holds import LogHolds
+from twistedetcd.server.consensus.log_trimmer import LogTail, LogTrimmer
 from twistedetcd.server.consensus.proposals import Proposals
 from twistedetcd.server.consensus.raftnode import RaftLog
 from twistedetcd.server.consensus.readindex import ReadIndex
@@ -41,6 +43,7 @@ from twistedetcd.startup.wal_selection import SelectedWAL
 from twistedetcd.testing.memory_snapshots import MemorySnapshotter
 from twistedetcd.testing.memory_wal import MemoryWAL
 from twistedetcd.testing.simulated_files import SimulatedFiles
+from twistedetcd.testing.simulation.replacement import JournalReplacementStore
 from twistedetcd.util.work import run_to_completion
 from twistedetcd.wire import Metadata, encode_metadata
 
@@ -64,7 +67,10 @@ def unguarded_proposals(raft: RawNode) -> Proposals:
 
 def raft_log(raft: RawNode, storage: MemoryStorage, wal: IWAL) -> RaftLog:
     """Return the log of a bare `RaftNode`."""
-    return RaftLog(storage, wal, LogTrimmer(raft, storage, 5000))
+    log = CatchUpLog(None, CatchUpLimits())
+    log.memory = storage
+    holds = LogHolds(float, bool, 0, int)
+    return RaftLog(storage, wal, LogTrimmer(raft, log, holds, LogTail(5000, log.limits.memory_bytes)))
 
 
 def idle_intake(raft: RawNode) -> RequestIntake:
@@ -269,6 +275,8 @@ class MemberHarness:
             wall_clock=self.clock.seconds,
             files=files,
             open_backend=open_backend,
+            create_replacement_store=lambda directory: JournalReplacementStore(files, directory, True),
+            find_received_store=JournalReplacementStore.find_snapshot,
             build_wal_options=lambda directory, busy: log_options,
             run_in_backend_writer=self.writer,
             run_in_worker=self.worker,

@@ -22,6 +22,7 @@ from twistedetcd.raft.types import (
 )
 from twistedetcd.server.bootstrap import (
     ConsistentIndex,
+    RaftSettings,
     check_advertised_urls,
     check_backend_lists_member,
     is_member_at_index,
@@ -49,7 +50,7 @@ class NewMemberTests(SynchronousTestCase):
     def test_all_initial_members_bootstrap_the_same_log_ordered_by_id(self) -> None:
         logs = []
         for initial_members in ((ONE, TWO, THREE), (TWO, THREE, ONE), (THREE, TWO, ONE)):
-            raft, _ = new_raft(initial_members[0], 10, True, lambda n: 0, initial_members)
+            raft, _ = new_raft(initial_members[0], RaftSettings(10, True, lambda n: 0), initial_members)
             ready = raft.ready()
             self.assertEqual(HardState(1, 0, 3), ready.hard_state)
             self.assertEqual((1, 2, 3), raft.status().configuration.voters)
@@ -60,7 +61,7 @@ class NewMemberTests(SynchronousTestCase):
             self.assertEqual(ConfChange(0, ADD, member.id, member.to_json()), decode_conf_change(logged))
 
     def test_member_without_peers_bootstraps_as_the_only_voter(self) -> None:
-        raft, _ = new_raft(ONE, 10, True, lambda n: 0)
+        raft, _ = new_raft(ONE, RaftSettings(10, True, lambda n: 0))
         self.assertEqual((1,), raft.status().configuration.voters)
 
     def test_joining_member_never_campaigns_and_accepts_the_leaders_entries(self) -> None:
@@ -70,9 +71,7 @@ class NewMemberTests(SynchronousTestCase):
             HardState(),
             [],
             ConsistentIndex(WriteBuffer(MemoryBackend())),
-            10,
-            True,
-            lambda n: 0,
+            RaftSettings(10, True, lambda n: 0),
         )
         for _ in range(100):
             raft.tick()

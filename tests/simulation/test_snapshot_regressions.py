@@ -7,32 +7,36 @@ from typing import Any
 from twisted.internet.defer import Deferred
 
 from tests.simulation.members import MembershipScenario
-from twistedetcd.backends.memory import MemoryBackend
 from twistedetcd.cluster.legacytree import decode_membership
 from twistedetcd.pb.rpc_pb2 import (
     DeleteRangeRequest,
     DeleteRangeResponse,
+    HashKVRequest,
     PutRequest,
     RequestOp,
     TxnRequest,
     TxnResponse,
 )
 from twistedetcd.raft.types import Message, MessageType, Snapshot
-from twistedetcd.schema import INSTALLING_SNAPSHOT_INDEX, META
+from twistedetcd.server import apply_loop
 from twistedetcd.server.bootstrap import read_consistent_index
 from twistedetcd.server.consensus import log_trimmer
-from twistedetcd.snap.install import install
+from twistedetcd.server.storage import store_copy
+from twistedetcd.snap import builder
 from twistedetcd.testing import images
 from twistedetcd.testing.packets import Packet
-from twistedetcd.testing.simulation import process
-from twistedetcd.testing.simulation.journal import JournalBackend
+from twistedetcd.testing.peers import SimulatedTransport
 from twistedetcd.testing.simulation.machine import Machine
+from twistedetcd.util.work import run_to_completion
 
 
 class SnapshotScenario(MembershipScenario):
     """One member falls behind, and gets a snapshot."""
 
+    streams_records = True
+
     def setUp(self) -> None:
+        self.patch(SimulatedTransport, "streams_records", self.streams_records)
         self.patch(log_trimmer, "TRIM_INTERVAL_ENTRIES", 10)
         self.patch(images, "SNAPSHOT_SAVE_TIMEOUT_SECONDS", 2.0)
         super().setUp()
@@ -50,14 +54,12 @@ class SnapshotScenario(MembershipScenario):
 
     def leftover_snapshot_files(self, machine: Machine) -> list[str]:
         directory = f"/var/lib/{machine.name}/member/snap"
-        return [name for name in machine.files.list(directory) if ".snap.db" in name]
+        return [name for name in machine.files.list(directory) if ".snap.db" in name or "journal-" in name]
 
     def fall_behind(self, prefix: bytes = b"w", count: int = 50) -> Machine:
         """Isolate the last follower until the leader has compacted the entries that it needs."""
         away = self.followers[-1]
-        self.wait_until(
-            lambda: not self.assembly(self.leader).member.snapshot_sender.is_sending_snapshot, 60.0
-        )
+        self.run_for(1.0)  # The leader holds the log for a snapshot's receiver until that has caught up.
         self.isolate(away)
         self.write_keys(count, prefix=prefix)
         return away
@@ -70,39 +72,61 @@ class SnapshotScenario(MembershipScenario):
 class SnapshotInstallTests(SnapshotScenario):
     """Members converge whatever interrupts a snapshot's transfer or installation."""
 
-    def test_backend_is_marked_as_installing_until_it_has_the_new_index(self) -> None:
+    def test_hash_at_a_fixed_revision_is_right_or_an_error_throughout_an_installation(self) -> None:
+        self.write_keys(10, prefix=b"old")
+        request = HashKVRequest(revision=self.assembly(self.leader).member.store.revision)
+        expected = self.request_and_wait(request, self.leader).hash
         away = self.fall_behind()
-        before = self.node(away).applied_index
-        seen: list[tuple[bool, int]] = []
-        write = type(self.assembly(away).disk.backend).write
-        backend = self.assembly(away).disk.backend
+        member, hashes = self.assembly(away).member, []
 
-        def watched(target: Any, batch: Any) -> None:
-            write(target, batch)
-            if target is backend:
-                view = target.read()
-                seen.append(
-                    (
-                        view.get(META, INSTALLING_SNAPSHOT_INDEX) is not None,
-                        read_consistent_index(view.get)[0],
-                    )
-                )
-                view.close()
+        def has_caught_up_after_hashing() -> bool:
+            if member.snapshot_transfer.is_installing_snapshot:
+                hashes.append(run_to_completion(member.store.hash(request.revision)).hash)
+            return self.caught_up(away)
 
-        self.patch(type(backend), "write", watched)
         self.heal()
+        while not has_caught_up_after_hashing():
+            self.run_for(0.0005)
+        self.assertGreater(len(hashes), 1)
+        self.assertEqual({expected}, set(hashes))
+
+    def test_defragmentation_and_a_snapshot_may_overlap_in_any_way(self) -> None:
+        self.patch(store_copy, "COPY_BATCH_KEYS_MAX", 2)
+        for steps in range(0, 60, 6):
+            away = self.fall_behind(prefix=b"%d-" % steps, count=30)
+            self.heal()
+            self.images.clear()
+            while not self.images:
+                self.run_for(0.002)
+            self.run_for(steps * 0.001)
+            defragmented = self.assembly(away).member.defragmentation.run()
+            self.wait_until(lambda away=away: self.caught_up(away))
+            self.run_for(2.0)
+            self.successResultOf(defragmented)
+            self.assertEqual([], self.leftover_snapshot_files(away))
+            away.crash(0.0)
+            self.wait_until_serving()
+            self.assertEqual(1, len(self.kv_hashes()))
+
+    def test_backlog_after_an_installation_is_applied_in_order_over_several_turns(self) -> None:
+        self.patch(apply_loop, "BACKLOG_SLICE_BYTES", 1000)
+        away = self.fall_behind()
+        held, parts = self.hold_installation(away), []
+        self.assembly(away).member.apply_loop.on_backlog_applied.append(
+            lambda index, term: parts.append(index)
+        )
+        self.heal()
+        self.wait_until(lambda: held.began == 1)
+        self.write_keys(40, prefix=b"x")
+        held.release()
+        self.write_keys(10, prefix=b"y")
         self.wait_until(lambda: self.caught_up(away))
-        self.write_keys(5, away)
+        self.assertGreater(len(parts), 5)
         self.assertEqual(1, self.installed)
-        first = next(number for number, (half, _) in enumerate(seen) if half)
-        last = max(number for number, (half, _) in enumerate(seen) if half)
-        self.assertTrue(all(half for half, _ in seen[first : last + 1]))
-        self.assertTrue(all(index <= before for _, index in seen[:first]))
-        self.assertTrue(all(index > before + 40 for _, index in seen[last + 1 :]))
         self.assertEqual(1, len(self.kv_hashes()))
 
     def test_member_catches_up_after_power_loss_at_each_installation_sync(self) -> None:
-        self.patch(install, "__defaults__", (10, 4096))
+        self.patch(builder, "BATCH_OPERATIONS_MAX", 1)
         syncs, crashed = 0, True
         while crashed:
             away = self.fall_behind(count=30)
@@ -118,7 +142,7 @@ class SnapshotInstallTests(SnapshotScenario):
             )
             self.tearDown()
             self.setUp()
-        self.assertGreater(syncs, 15)
+        self.assertGreater(syncs, 10)
 
     def test_second_snapshot_waits_while_the_first_is_installed(self) -> None:
         away = self.fall_behind()
@@ -190,7 +214,7 @@ class SnapshotInstallTests(SnapshotScenario):
         hold.end()
         self.wait_until(lambda: self.caught_up(away))
         self.assertEqual(1, len(self.kv_hashes()))
-        self.run_for(31.0)
+        self.run_for(0.0 if self.streams_records else 31.0)
         self.assertEqual([], self.leftover_snapshot_files(away))
 
     def test_membership_changes_in_a_snapshot_survive_a_restart(self) -> None:
@@ -345,11 +369,7 @@ class SnapshotInstallTests(SnapshotScenario):
 
     def test_volatile_backend_restarts_from_the_received_snapshot(self) -> None:
         away = self.followers[-1]
-        self.patch(
-            process,
-            "JournalBackend",
-            lambda files, path: MemoryBackend() if f"/{away.name}/" in path else JournalBackend(files, path),
-        )
+        away.has_volatile_backend = True
         away.kill()
         self.wait_until_serving()
         for prefix in (b"w", b"x", b"y"):
@@ -369,6 +389,12 @@ class SnapshotInstallTests(SnapshotScenario):
     def hold_installation(self, machine: Machine) -> HeldInstallations:
         """Block snapshot installations on a machine until `HeldInstallations.release`."""
         return HeldInstallations(self, self.assembly(machine).member)
+
+
+class SnapshotFileInstallTests(SnapshotInstallTests):
+    """The same holds for a bbolt file, which etcd and earlier releases send."""
+
+    streams_records = False
 
 
 class HeldInstallations:

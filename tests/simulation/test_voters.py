@@ -24,6 +24,7 @@ from twistedetcd.startup.voters import conf_state_from_membership
 from twistedetcd.testing.simulated_files import SimulatedFiles
 from twistedetcd.testing.simulation.journal import JournalBackend
 from twistedetcd.testing.simulation.machine import Machine
+from twistedetcd.testing.simulation.replacement import JournalReplacementStore
 from twistedetcd.wal.opening import LogOptions
 
 FOREIGN_MEMBER_ID = 0xF0
@@ -36,7 +37,12 @@ def opened(machine: Machine, files: SimulatedFiles) -> Iterator[MemberDisk]:
     options = LogOptions(run_in_worker=execute, segment_bytes=4096)
     try:
         yield MemberDisk(
-            machine.config, files, lambda path: JournalBackend(files, path), lambda _: options, closers
+            machine.config,
+            files,
+            lambda path: JournalBackend(files, path),
+            lambda _: options,
+            closers,
+            find_received_store=JournalReplacementStore.find_snapshot,
         )
     finally:
         while closers:
@@ -100,9 +106,7 @@ class PowerLossTests(SnapshotScenario):
         self.run_for(6.0)
         learner = self.join(self.add(learner=True))
         away = next(one for one in self.followers if one is not learner)
-        self.wait_until(
-            lambda: not self.assembly(self.leader).member.snapshot_sender.is_sending_snapshot, 60.0
-        )
+        self.run_for(1.0)
         self.isolate(away)
         self.promote(learner.member_id)
         self.write_keys(50)
@@ -158,6 +162,8 @@ class RepairTests(MembershipScenario):
 
 class ReceivedSnapshotTests(SnapshotScenario):
     """Snapshots whose database is not what raft's metadata says, as etcd sends them."""
+
+    streams_records = False
 
     def test_stale_conf_state_and_members_in_a_snapshot_are_not_installed(self) -> None:
         stale = {

@@ -46,6 +46,11 @@ class ChecksummedBackend(ReplaceableBackend):
         with closing(self.target.read()) as view:
             self._checksum, self._position = verify_store(view, self.path, revisions), read_position(view)
 
+    def adopt_checksum(self, checksum: RecordChecksum) -> None:
+        """Continue from the checksum of a new target, which was computed while a snapshot filled it."""
+        with closing(self.target.read()) as view:
+            self._checksum, self._position = checksum, read_position(view)
+
     def write(self, batch: Batch) -> None:
         meta = batch.get(META, {})
         if INSTALLING_SNAPSHOT_INDEX in meta:

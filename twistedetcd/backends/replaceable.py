@@ -1,4 +1,4 @@
-"""A backend proxy whose target can be swapped for a copy while in use, as defragmentation requires."""
+"""A backend proxy whose target can be swapped while in use, by defragmentation or for a snapshot."""
 
 from __future__ import annotations
 
@@ -59,15 +59,16 @@ class ReplaceableBackend:
         self.batch_operations_max = sys.maxsize if bounded is None else bounded.batch_operations_max
         self._open_view_counts: dict[int, int] = {}  # number of open views, by id() of their backend
         self._on_unused_by_backend: dict[int, Callable[[], None]] = {}
-        self._recorded_batches: list[Batch] | None = None
+        self.on_written: list[Callable[[Batch], None]] = []
+        """Called in the writer thread with each batch that ``target`` has committed."""
 
     def read(self) -> ReplaceableView:
         return ReplaceableView(self)
 
     def write(self, batch: Batch) -> None:
         self.target.write(batch)
-        if self._recorded_batches is not None:
-            self._recorded_batches.append(batch)
+        for written in self.on_written:
+            written(batch)
 
     def size_bytes(self) -> int:
         return self.target.size_bytes()
@@ -80,23 +81,9 @@ class ReplaceableBackend:
 
     # Swapping the backend.
 
-    def start_recording_batches(self) -> None:
-        """Start recording the batches written to the backend, so that they can be replayed on a copy."""
-        self._recorded_batches = []
-
-    def take_recorded_batches(self) -> list[Batch]:
-        """Return and clear the write batches recorded for replay on a copy. No write may be in progress."""
-        assert self._recorded_batches is not None, "batches are not being recorded"
-        batches, self._recorded_batches = self._recorded_batches, []
-        return batches
-
-    def stop_recording_batches(self) -> None:
-        """Stop recording write batches for replay on a copy of the backend."""
-        self._recorded_batches = None
-
     def replace(self, target: IBackend, on_unused: Callable[[], None]) -> None:
-        """Switch to an identical backend; call ``on_unused`` once the old one has no open views."""
-        old, self.target = self.target, target
+        """Switch to another backend; call ``on_unused`` once the old one has no open views."""
+        old, self.target, self.on_written = self.target, target, []
         if self._open_view_counts.get(id(old)):
             self._on_unused_by_backend[id(old)] = on_unused
         else:

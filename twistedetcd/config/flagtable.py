@@ -188,7 +188,8 @@ SUPPORTED_FLAGS: Mapping[str, tuple[Flag, ...]] = MappingProxyType(
                 "snapshot-catchup-entries",
                 UINT_TYPE,
                 "5000",
-                "Applied entries kept in memory so that slow followers can catch up without a snapshot.",
+                "Applied entries kept in memory so that slow followers can catch up without a snapshot. "
+                "Unless this is set, up to 256 MiB more are kept while a member is absent or behind.",
                 value_used_if_zero="5000",
             ),
             Flag("max-snapshots", UINT_TYPE, "5", "Number of Raft snapshot files to keep; 0 keeps all."),

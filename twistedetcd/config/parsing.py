@@ -89,6 +89,7 @@ class Config:
     - No number except the quota is negative, and no Raft interval is zero.
     - Any requirement on remote certificates comes with a trusted CA.
     - ``peer_skip_client_san_verification`` is an empty string if the flag was not set.
+    - ``has_explicit_catchup_entries`` is whether ``--snapshot-catchup-entries`` was set, to other than 0.
     - ``config_file`` is the path of the configuration file, if any; ``warnings`` are to be logged at startup.
     """
 
@@ -112,6 +113,7 @@ class Config:
     initial_election_tick_advance: bool
     snapshot_count: int
     snapshot_catchup_entries: int
+    has_explicit_catchup_entries: bool = False
     max_snapshots: int
     max_wals: int
     max_txn_ops: int
@@ -456,7 +458,12 @@ def _build_config_fields(settings: _SettingsByFlag, warnings: list[str]) -> dict
         else:
             warnings.append(f"{setting.source} has no effect: {flag.no_effect_reason}")
     values["feature-gates"] = _effective_feature_gates(settings, gates, warnings)
-    return {flag.config_field: _to_config_field_unit(flag, values[flag.name]) for flag in flags}
+    fields = {flag.config_field: _to_config_field_unit(flag, values[flag.name]) for flag in flags}
+    catch_up_flags = "snapshot-catchup-entries", "experimental-snapshot-catchup-entries"
+    fields["has_explicit_catchup_entries"] = any(
+        _flag_value_or_empty(settings, name) for name in catch_up_flags
+    )
+    return fields
 
 
 def _deprecated_flag_to_feature_gate(

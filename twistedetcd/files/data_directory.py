@@ -45,6 +45,7 @@ class DataDirectory:
         damage_path: Exists if the member's data is damaged, and it is to replace itself.
         enrollment_lock_path: Locked while a member without usable data waits for a place in its cluster.
         capabilities_path: The cache of the peers' capabilities.
+        catch_up_directory: The log that is kept for lagging members.
         revision_times_path: The time index.
         backup_timeline_path: The state of the continuous backup.
         peer_address_check_marker: Exists if peers must connect from an address in their certificate.
@@ -68,6 +69,7 @@ class DataDirectory:
         self.damage_path = os.path.join(member, "damage")
         self.enrollment_lock_path = os.path.join(member, "enrollment.lock")
         self.capabilities_path = os.path.join(member, "capabilities")
+        self.catch_up_directory = os.path.join(member, "catch-up")
         self.revision_times_path = os.path.join(member, "revision-times")
         self.backup_timeline_path = os.path.join(member, "backup-timeline")
         self.peer_address_check_marker = os.path.join(member, "peer-addresses-checked")

@@ -69,6 +69,10 @@ class StoreDirectory:
         """Return the names of the store subdirectories."""
         return [name for name in self.files.list(self.path) if subdirectory_number(name)]
 
+    def snapshot_index_path(self, subdirectory: str) -> str:
+        """Return the path of the file that says which received snapshot a store subdirectory holds."""
+        return os.path.join(self.path, subdirectory, "snapshot-index")
+
     def write_backend_marker(self, location: StoreLocation | None) -> None:
         """Durably record the active store, or remove the marker file if ``location`` is `None`."""
         if location is None:

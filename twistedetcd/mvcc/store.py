@@ -23,6 +23,8 @@ _encode_record_key = revisions.record_key
 _encode_record = revisions.record
 COMPACTION_BATCH_SIZE = 1000  # revisions removed in one slice (upstream's default)
 _RECORDS_PER_RESTORE_SLICE = 10_000  # records read in one slice (upstream's default)
+_RECORDS_PER_RESTORE_SLICE_MIN = 100
+_BYTES_PER_RESTORE_SLICE = 16 * 1024 * 1024  # by the largest record so far, which needs no loop over them
 
 RecordObserver = Callable[[Iterator[tuple[bytes, bytes]]], Iterator[tuple[bytes, bytes]]]
 """Wraps the iterator over all records from which the index is rebuilt, and yields them unchanged."""
@@ -76,10 +78,11 @@ class Store:
         last = 1
         lease_of: dict[bytes, int] = {}
         records = observe(self._write_buffer.range(KEY, b"", None))
-        while (
-            reached := self._index.restore(islice(records, _RECORDS_PER_RESTORE_SLICE), lease_of)
-        ) is not None:
+        count = _RECORDS_PER_RESTORE_SLICE_MIN
+        while (reached := self._index.restore(islice(records, count), lease_of)) is not None:
             last = reached
+            fitting = _BYTES_PER_RESTORE_SLICE // max(1, self._index.largest_restored_record_bytes)
+            count = max(_RECORDS_PER_RESTORE_SLICE_MIN, min(fitting, 2 * count, _RECORDS_PER_RESTORE_SLICE))
             yield
         self._write_buffer.record_size_upper_bound = self._index.largest_restored_record_bytes
         # Compaction may have deleted the newest record, a tombstone; the revision must not decrease.

@@ -306,11 +306,15 @@ class WriteBuffer:
         """
         Take over the write buffer ``other`` after a snapshot installation, discarding buffered writes.
 
-        No commit may be in flight, and ``other`` must not be used again.
+        This buffer's backend must have switched to that of ``other``, which must not be used again. No commit
+        may be in flight.
         """
         assert self._sealed_batch is None, "a sealed batch is still being committed"
-        self._backend_view.close()
+        backend, view = self._backend, self._backend_view
+        other.close()
         self.__dict__.update(other.__dict__)
+        self._backend, self._backend_view = backend, view
+        view.renew()
 
     def close(self) -> None:
         """Close the backend read transaction."""

@@ -25,9 +25,11 @@ RPC_REQUEST_BYTES_MAX = 64 * 1024
 RPC_RESPONSE_BYTES_MAX = 8 << 20
 """Maximum size of a peer RPC response; a larger one is replaced by an error."""
 SNAPSHOT_CHUNK_BYTES = 64 * 1024
-"""Snapshot data is batched into frames of at least this size, one per reactor iteration."""
-SNAPSHOT_CHUNK_FILL_SECONDS_MAX = 0.01
-"""Time budget for filling a snapshot frame, after which a shorter one is sent."""
+"""Snapshot data is batched into frames of at least this size, unless reading it is slow."""
+SNAPSHOT_BYTES_PER_TURN_MAX = 16 << 20
+"""Ends a reactor turn's share of a snapshot if neither its time nor the connection has."""
+SNAPSHOT_PAUSE_SECONDS_MAX = 30.0
+"""A receiver whose disk takes no more of a snapshot for this long ends the transfer."""
 SNAPSHOT_ACK_TIMEOUT_SECONDS = 900.0
 """Time allowed for the receiver to load and acknowledge a snapshot; it must stay connected."""
 

@@ -25,6 +25,13 @@ def close_underlying_socket(transport: Any) -> None:
         tcp_transport.loseConnection()
 
 
+def set_socket_read_bytes(transport: Any, size: int) -> None:
+    """Set how much the TCP connection underlying a transport, if any, reads per reactor iteration."""
+    tcp_transport = _underlying_tcp_transport(transport)
+    if tcp_transport is not None:
+        tcp_transport.bufferSize = size
+
+
 def _underlying_tcp_transport(transport: Any) -> Any:
     while not isinstance(transport, Connection) and hasattr(transport, "transport"):  # such as TLS
         transport = transport.transport

@@ -21,6 +21,7 @@ from twistedetcd.raft.config import Config
 from twistedetcd.raft.errors import InvariantError
 from twistedetcd.raft.leader import propose_normal_entries
 from twistedetcd.raft.membership import apply_conf_change
+from twistedetcd.raft.replication import send_append
 from twistedetcd.raft.roles import step, tick
 from twistedetcd.raft.single_member import append_and_commit, mark_persisted_and_applied
 from twistedetcd.raft.state import Raft
@@ -123,6 +124,12 @@ class RawNode:
         """Whether the next Ready has entries to save."""
         unstable = self._raft.log.unstable
         return unstable.offset_in_progress < unstable.offset + len(unstable.entries)
+
+    @property
+    def unsaved_snapshot_index(self) -> int:
+        """The index of the leader's snapshot that raft has accepted but not seen saved; otherwise 0."""
+        snapshot = self._raft.log.unstable.snapshot
+        return 0 if snapshot is None else snapshot.index
 
     def entries_after(self, index: int) -> Sequence[Entry]:
         """Return the entries after ``index``, saved or not; raise `LogCompactedError` if any is gone."""
@@ -269,6 +276,13 @@ class RawNode:
     def report_unreachable(self, member: int) -> None:
         """Report that messages to ``member`` were lost."""
         step(self._raft, Message(MessageType.UNREACHABLE, sender=member))
+
+    def resume_replication(self) -> None:
+        """Send each member the entries that it lacks, after the storage has loaded some."""
+        raft = self._raft
+        for member, progress in raft.tracker.members.items() if raft.role is Role.LEADER else ():
+            while member != raft.id and send_append(raft, member, progress, send_if_empty=False):
+                pass
 
     def report_snapshot(self, member: int, *, delivered: bool) -> None:
         """Report whether a snapshot reached ``member``; call this once for every MsgSnap."""

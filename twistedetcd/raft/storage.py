@@ -16,7 +16,9 @@ from twistedetcd.raft.errors import (
     SnapshotOutOfDateError,
 )
 from twistedetcd.raft.sizes import limit_entries_by_size
-from twistedetcd.raft.types import ConfState, Entry, HardState, Snapshot
+from twistedetcd.raft.types import NO_LIMIT, ConfState, Entry, HardState, Snapshot
+
+_FIRST_PREFIX_ENTRIES = 1024
 
 
 class Storage(Protocol):
@@ -28,6 +30,9 @@ class Storage(Protocol):
     def entries(self, low: int, high: int, bytes_max: int) -> Sequence[Entry]:
         """
         Return the entries with ``low`` <= index < ``high``, or a prefix of them.
+
+        The prefix may be empty if the entries are applied and must be loaded first. The driver then calls
+        ``RawNode.resume_replication``.
 
         Args:
             low: First index, not below `first_index`.
@@ -91,7 +96,14 @@ class MemoryStorage:
             raise LogCompactedError
         if high > base + len(self._entries):
             raise LogUnavailableError
-        return limit_entries_by_size(self._entries[low - base : high - base], bytes_max)
+        # Look at a growing prefix, so that reading a long log in pieces does not copy all of it each time.
+        count = high - low if bytes_max >= NO_LIMIT else _FIRST_PREFIX_ENTRIES
+        while True:
+            prefix = self._entries[low - base : min(low + count, high) - base]
+            limited = limit_entries_by_size(prefix, bytes_max)
+            if len(limited) < len(prefix) or low + count >= high:
+                return limited
+            count *= 4
 
     def term(self, index: int) -> int:
         """Return the term of the Raft log entry at an index."""

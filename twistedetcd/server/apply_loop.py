@@ -23,14 +23,16 @@ from twistedetcd.errors import EtcdError, MemberError, StoppedError
 from twistedetcd.interfaces import IApplier, Work
 from twistedetcd.raft.errors import InvariantError
 from twistedetcd.raft.types import Entry
+from twistedetcd.server.consensus.catch_up_log import ENTRY_OVERHEAD_BYTES, entries_memory_bytes
 from twistedetcd.server.consensus.proposals import Proposals
 from twistedetcd.server.request_latency import ApplyLatency, SlowRequestLog
 from twistedetcd.server.scheduler import Scheduler
 from twistedetcd.server.wait import Waiter
+from twistedetcd.util.timer import Timer
 
 BACKLOG_ENTRIES_MAX = 5000  # committed entries that wait to be applied, beyond which proposals wait
 BACKLOG_BYTES_MAX = 64 * 1024 * 1024  # likewise
-ENTRY_OVERHEAD_BYTES = 200  # an entry's memory besides its data
+BACKLOG_SLICE_BYTES = 1024 * 1024  # of the backlog, applied in one reactor turn
 _REPLY_FAILED_MESSAGE = "failed to deliver the response to an applied request"
 
 
@@ -60,7 +62,7 @@ class ApplyLoop:
         on_committed: Called with each batch of entries before it is applied or queued.
         on_raft_entry: Called with each entry that holds no request, even if the backend has applied it.
         on_batch_applied: Called after each batch of entries.
-        on_backlog_applied: Called with index and term after the backlog was applied.
+        on_backlog_applied: Called with index and term after each part of the backlog.
     """
 
     _log = Logger()
@@ -88,6 +90,7 @@ class ApplyLoop:
         self._unapplied_entries: deque[Entry] = deque()
         """Committed entries that wait for a slow entry or a snapshot installation."""
         self.backlog_bytes = 0
+        self._backlog_timer = Timer(clock)
         self._multi_turn_entry: _MultiTurnEntry | None = None
         self._is_paused_for_snapshot = False
         """Whether the store is being replaced; until that is done, committed entries wait in the backlog."""
@@ -101,6 +104,7 @@ class ApplyLoop:
         """Stop applying. A partly applied entry fails, and its writes must not be committed."""
         self._stopped = True
         self._scheduler.stop()
+        self._backlog_timer.stop()
 
     @property
     def is_blocked(self) -> bool:
@@ -132,7 +136,7 @@ class ApplyLoop:
         """
         for committed in self.on_committed:
             committed(entries)
-        if self._multi_turn_entry is None and not self._is_paused_for_snapshot:
+        if self._multi_turn_entry is None and not (self._is_paused_for_snapshot or self._unapplied_entries):
             self._check_no_index_gap(entries[0])
             self._apply_entries(iter(entries))
         else:
@@ -141,7 +145,11 @@ class ApplyLoop:
 
     def _add_to_backlog(self, entries: Sequence[Entry]) -> None:
         self._unapplied_entries.extend(entries)
-        self.backlog_bytes += sum([len(entry.data) + ENTRY_OVERHEAD_BYTES for entry in entries])
+        self.backlog_bytes += entries_memory_bytes(entries)
+
+    def _return_to_backlog(self, entries: Sequence[Entry]) -> None:
+        self._unapplied_entries.extendleft(reversed(entries))
+        self.backlog_bytes += entries_memory_bytes(entries)
 
     def _check_no_index_gap(self, entry: Entry) -> None:
         """Raise `InvariantError` if applying ``entry`` would skip an index."""
@@ -197,7 +205,7 @@ class ApplyLoop:
                 raise
             else:
                 if type(response) is not bytes:
-                    self._add_to_backlog(list(entries))
+                    self._return_to_backlog(list(entries))
                     if request.kind == kinds.LEASE_REVOKE:
                         self.revoking_lease_id = request.message.ID
                     self._start_multi_turn_entry(
@@ -282,13 +290,26 @@ class ApplyLoop:
         if not self._stopped:
             self._on_fatal_error(failure)
 
+    def _continue_backlog(self) -> None:
+        try:
+            self._apply_backlog()
+        except Exception:
+            self._on_fatal_error(Failure())  # as for every entry that cannot be applied
+
     def _apply_backlog(self) -> None:
         self._multi_turn_entry = None
         self.revoking_lease_id = None
-        backlog, self._unapplied_entries, self.backlog_bytes = self._unapplied_entries, deque(), 0
-        if backlog:
-            self._check_no_index_gap(backlog[0])
-        self._apply_entries(iter(backlog))
+        # After a snapshot the backlog can take minutes, and peers disconnect a member that is silent.
+        part, size = [], 0
+        while self._unapplied_entries and size < BACKLOG_SLICE_BYTES:
+            part.append(self._unapplied_entries.popleft())
+            size += len(part[-1].data) + ENTRY_OVERHEAD_BYTES
+        self.backlog_bytes -= size
+        if part:
+            self._check_no_index_gap(part[0])
+        self._apply_entries(iter(part))
+        if self._unapplied_entries and self._multi_turn_entry is None and not self._stopped:
+            self._backlog_timer.start(0, self._continue_backlog)
         for caught_up in self.on_backlog_applied:
             caught_up(self.index, self.term)
 

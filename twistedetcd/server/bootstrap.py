@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable, Sequence
+from typing import NamedTuple
 
 from twistedetcd.cluster.members import Cluster, Member
 from twistedetcd.cluster.urls import are_equivalent_urls
@@ -15,22 +16,29 @@ from twistedetcd.raft.node import RawNode
 from twistedetcd.raft.storage import MemoryStorage
 from twistedetcd.raft.types import ConfChangeType, ConfState, Entry, HardState, Snapshot
 from twistedetcd.schema import APPLIED_TERM_KEY, CONF_STATE, CONSISTENT_INDEX, META
+from twistedetcd.server.consensus.catch_up_log import CatchUpLimits, CatchUpLog
+
+
+class RaftSettings(NamedTuple):
+    """What a member's raft state machine is created with."""
+
+    election_ticks: int
+    pre_vote: bool
+    randrange: Callable[[int], int]
+    log: CatchUpLog | None = None
+    """The empty log of a running member. Offline tools, which replicate nothing, need none."""
 
 
 def new_raft(
-    member: Member,
-    election_ticks: int,
-    pre_vote: bool,
-    randrange: Callable[[int], int],
-    members: Sequence[Member] = (),
+    member: Member, settings: RaftSettings, members: Sequence[Member] = ()
 ) -> tuple[RawNode, MemoryStorage]:
     """
     Create the raft state machine of an initial member; by default the cluster's only member.
 
     Every initial member's log begins with the same membership changes, one per member.
     """
-    storage = MemoryStorage()
-    raft = _create_raft(member.id, storage, election_ticks, pre_vote, randrange)
+    storage = _empty_storage(settings)
+    raft = _create_raft(member.id, storage, settings)
     raft.bootstrap([(peer.id, peer.to_json()) for peer in sorted(members or (member,))])
     return raft, storage
 
@@ -41,9 +49,7 @@ def restore_raft(
     state: HardState,
     entries: Sequence[Entry],
     marker: ConsistentIndex,
-    election_ticks: int,
-    pre_vote: bool,
-    randrange: Callable[[int], int],
+    settings: RaftSettings,
 ) -> tuple[RawNode, MemoryStorage]:
     """
     Restore the raft state machine from a WAL read from ``snapshot`` (empty for the whole WAL).
@@ -52,32 +58,32 @@ def restore_raft(
     an older membership change was rejected. Applied entries count as committed even if the WAL disagrees: a
     change of the commit index alone is not fsynced.
     """
-    storage = MemoryStorage()
+    storage = _empty_storage(settings)
     if snapshot.index:
         storage.apply_snapshot(snapshot)
     storage.append(entries)
     if marker.index > snapshot.index:
         storage.create_snapshot(marker.index, marker.conf_state)
     storage.set_hard_state(state._replace(commit=max(state.commit, marker.index)))
-    return _create_raft(member_id, storage, election_ticks, pre_vote, randrange, marker.index), storage
+    return _create_raft(member_id, storage, settings, marker.index), storage
 
 
-def _create_raft(
-    member_id: int,
-    storage: MemoryStorage,
-    election_ticks: int,
-    pre_vote: bool,
-    randrange: Callable[[int], int],
-    applied: int = 0,
-) -> RawNode:
+def _empty_storage(settings: RaftSettings) -> MemoryStorage:
+    return MemoryStorage() if settings.log is None else settings.log.memory
+
+
+def _create_raft(member_id: int, storage: MemoryStorage, settings: RaftSettings, applied: int = 0) -> RawNode:
+    limits = CatchUpLimits() if settings.log is None else settings.log.limits
     return RawNode(
         Config(
             id=member_id,
-            storage=storage,
+            storage=settings.log or storage,
             applied=applied,
-            election_ticks=election_ticks,
-            pre_vote=pre_vote,
-            randrange=randrange,
+            election_ticks=settings.election_ticks,
+            pre_vote=settings.pre_vote,
+            randrange=settings.randrange,
+            max_bytes_per_message=limits.message_bytes,
+            max_inflight_bytes=limits.window_bytes,
         )
     )
 

@@ -74,8 +74,7 @@ class StorageComponents(NamedTuple):
 
     committer: Committer
     snapshot_transfer: SnapshotTransfer
-    defragmentation: Defragmentation | None
-    """Defragments the backend; `None` if the host cannot replace the backend's files."""
+    defragmentation: Defragmentation
     quota: Quota
     compactions: CompactionQueue
     store_hasher: StoreHasher
@@ -244,9 +243,8 @@ class EtcdServer:
             self.snapshots.stop(),
             self.clustering.stop(),
             self.snapshot_transfer.stop(),
+            self.defragmentation.stop(),
         ]
-        if self.defragmentation is not None:
-            stopping.append(self.defragmentation.stop())
         committed = self.committer.stop()
         for other in stopping:
             committed.addBoth(lambda result, other: other.addCallback(lambda _: result), other)
@@ -269,8 +267,7 @@ class EtcdServer:
         self.compactions.stop()
         self.clustering.cancel_pending_operations()
         self.corruption_checker.stop()
-        if self.defragmentation is not None:
-            self.defragmentation.stop()
+        self.defragmentation.stop()
         self.leases.stop(error)
         self.intake.fail_all(error)
 

@@ -25,13 +25,14 @@ from twistedetcd.server.consensus.raftnode import RaftNode
 from twistedetcd.server.coordination.clustering import Clustering
 from twistedetcd.server.messaging.rpc import RPC_TIMEOUT_SECONDS, decode_uint64
 from twistedetcd.server.storage.committer import Committer
+from twistedetcd.server.storage.defragmentation import Defragmentation
 
 STALL_THRESHOLD_SECONDS_MIN = 5.0
 """Below the request timeout, so that a new leader is in place before the waiting clients give up."""
 UNCOMMITTED_BYTES_MAX = 64 * 1024 * 1024
 """What a leader that cannot commit holds in its log."""
 APPLY_BACKLOG_BYTES_MAX = 256 * 1024 * 1024
-"""Committed entries that wait to be applied. As much as a leader keeps for a follower after a snapshot."""
+"""Committed entries that wait to be applied. A leader of 0.3.0 keeps no more after a snapshot."""
 
 STORAGE_DELAY_RPC = "storage-delay"
 """The peer RPC that returns the milliseconds that the member's storage currently takes, in eight bytes."""
@@ -51,6 +52,7 @@ class MonitoredComponents(NamedTuple):
     apply_loop: ApplyLoop
     committer: Committer
     pending: WriteBuffer
+    defragmentation: Defragmentation
     clustering: Clustering
 
 
@@ -80,7 +82,9 @@ class StallMonitor:
     _log = Logger()
 
     def __init__(self, member: MonitoredComponents, tick_seconds: float) -> None:
-        self._raft_node, self._apply_loop, self._committer, self._write_buffer, self._clustering = member
+        self._raft_node, self._apply_loop, self._committer = member.node, member.apply_loop, member.committer
+        self._write_buffer, self._clustering = member.pending, member.clustering
+        self._defragmentation = member.defragmentation
         self._raft = member.node.raft
         self._tick_interval_seconds = tick_seconds
         self._election_ticks = self._raft.config.election_ticks
@@ -129,7 +133,8 @@ class StallMonitor:
         self._set_stalled_resources(
             tuple(name for name, ticks in delays.items() if ticks >= self._stall_threshold_ticks)
         )
-        node.intake.is_log_full = is_full = self._is_raft_backlog_full()
+        is_full = self._is_raft_backlog_full()
+        node.intake.is_log_full = is_full or self._defragmentation.is_outrun
         is_blocked = is_full or (BACKEND_STALL in self.stalled_resources and self._apply_loop.is_blocked)
         self._follower_lag_counter.observe(True if is_blocked and not node.is_leader else None)
         if WAL_STALL in self.stalled_resources:

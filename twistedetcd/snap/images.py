@@ -8,10 +8,12 @@ from __future__ import annotations
 
 import os.path
 import re
+from contextlib import suppress
 from typing import Final
 
 from twistedetcd.errors import SnapshotImageError
 from twistedetcd.interfaces import IFile, IFiles
+from twistedetcd.snap.bbolt.pages import META_BYTES, decode_meta
 from twistedetcd.snap.bbolt.reading import DBSnapshotReader
 
 _FILE_NAME_PATTERN: Final = re.compile(r"([0-9a-f]{16})\.snap\.db")
@@ -91,6 +93,8 @@ class IncomingSnapshot:
         self._temporary_file: IFile | None = files.open(temporary, create=True)
         self.size_bytes = 0
         """Bytes received so far."""
+        self.expected_bytes = 0
+        """The size that the file's header declares, or ``size_bytes`` if that is more."""
 
     def write(self, chunk: bytes) -> None:
         """Append a chunk; raise `SnapshotImageError` if the snapshot would exceed ``bytes_max``."""
@@ -104,7 +108,13 @@ class IncomingSnapshot:
         except BaseException:
             self.abort()
             raise
+        is_header_new = self.size_bytes < META_BYTES <= self.size_bytes + len(chunk)
         self.size_bytes += len(chunk)
+        if is_header_new:
+            with suppress(ValueError):  # `finish` tries the second meta page, and reports a damaged file.
+                meta = decode_meta(self._temporary_file.read(0, META_BYTES))
+                self.expected_bytes = meta.pages * meta.page_bytes
+        self.expected_bytes = max(self.expected_bytes, self.size_bytes)
 
     def finish(self) -> None:
         """

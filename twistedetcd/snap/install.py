@@ -1,9 +1,10 @@
 """
-Installs a database snapshot into a backend, one durable batch at a time.
+Installs a bbolt file into a backend, one durable batch at a time.
 
-The first batch writes an installation marker; the last removes it and sets the consistent index.  A backend
-that is opened with the marker holds mixed data and must not be read until the installation has been repeated,
-so the snapshot file must be kept until then.
+A running member copies the records into a new store.  Startup and the offline tools install in place.
+There, the first batch writes an installation marker; the last removes it and sets the consistent index.  A
+backend that is opened with the marker holds mixed data and must not be read until the installation has been
+repeated, so the snapshot file must be kept until then.
 """
 
 from __future__ import annotations
@@ -17,6 +18,8 @@ from twistedetcd.record_checksum import without_checksum
 from twistedetcd.schema import INSTALLING_SNAPSHOT_INDEX, META
 from twistedetcd.snap.bbolt.pages import KeyValuePair
 from twistedetcd.snap.bbolt.reading import DBSnapshotReader
+from twistedetcd.snap.builder import StoreBuilder
+from twistedetcd.util.work import SLICE_KEYS, split_into_parts
 
 WRITE_BATCH_OPERATIONS_MAX: Final = 10_000  # per batch
 WRITE_BATCH_BYTES_MAX: Final = 4 * 1024 * 1024  # per batch; a larger value gets its own batch
@@ -58,15 +61,7 @@ def install(
         SnapshotImageError: The snapshot is corrupt, or its ``meta`` bucket exceeds one batch.
         BackendError: A write failed.
     """
-    # An earlier release includes the checksum that a later one left in its store.
-    batches = _generate_write_batches(
-        without_checksum(META, db_snapshot.pairs(META)), operations_max, bytes_max
-    )
-    meta = dict(next(batches, []))
-    if next(batches, None) is not None:
-        raise SnapshotImageError(
-            f"the meta bucket is too large in the snapshot at index {db_snapshot.consistent_index}"
-        )
+    meta = _read_meta(db_snapshot, operations_max, bytes_max)
     backend.write({META: {INSTALLING_SNAPSHOT_INDEX: db_snapshot.consistent_index.to_bytes(8, "big")}})
     yield
     for bucket in _list_buckets(backend):
@@ -80,6 +75,41 @@ def install(
                 yield
     last = corrections or {}
     backend.write({**last, META: {**meta, **last.get(META, {}), INSTALLING_SNAPSHOT_INDEX: None}})
+
+
+def copy_records(builder: StoreBuilder, db_snapshot: DBSnapshotReader, corrections: Batch) -> Work[None]:
+    """
+    Fill a new store with a database snapshot and its ``corrections``, one blocking batch per slice.
+
+    Raises:
+        SnapshotImageError: The snapshot is corrupt, or its ``meta`` bucket exceeds one batch.
+        BackendError: A write failed.
+    """
+    meta = _read_meta(db_snapshot, WRITE_BATCH_OPERATIONS_MAX, WRITE_BATCH_BYTES_MAX)
+    for bucket in db_snapshot.buckets:
+        if bucket == META:
+            continue
+        records: Iterable[KeyValuePair] = db_snapshot.pairs(bucket)
+        if bucket in corrections:  # one of the small buckets of the membership
+            corrected = {**dict(records), **corrections[bucket]}
+            records = [(key, value) for key, value in corrected.items() if value is not None]
+        for pairs, size in split_into_parts(records, SLICE_KEYS, WRITE_BATCH_BYTES_MAX):
+            builder.add(bucket, pairs, size)
+            yield
+    builder.finish({**meta, **corrections.get(META, {})})
+
+
+def _read_meta(db_snapshot: DBSnapshotReader, operations_max: int, bytes_max: int) -> dict[bytes, bytes]:
+    # An earlier release includes the checksum that a later one left in its store.
+    batches = _generate_write_batches(
+        without_checksum(META, db_snapshot.pairs(META)), operations_max, bytes_max
+    )
+    meta = dict(next(batches, []))
+    if next(batches, None) is not None:
+        raise SnapshotImageError(
+            f"the meta bucket is too large in the snapshot at index {db_snapshot.consistent_index}"
+        )
+    return meta
 
 
 def _generate_write_batches(

@@ -7,16 +7,20 @@ A received file is the only copy of its data until the backend has stored all of
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
+from contextlib import closing
 
 from zope.interface import implementer
 
 from twistedetcd.errors import MemberError
-from twistedetcd.interfaces import Batch, IBackend, IFiles, IImage, IReadTransaction, Work
+from twistedetcd.interfaces import Batch, IBackend, IFile, IFiles, IImage, IReadTransaction, Work
+from twistedetcd.record_checksum import RecordChecksum
 from twistedetcd.schema import AUTH, AUTH_REVISION, FIRST_AUTH_REVISION
 from twistedetcd.snap.bbolt.reading import DBSnapshotReader
 from twistedetcd.snap.bbolt.writing import DBSnapshotWriter, prepare_db_snapshot
+from twistedetcd.snap.builder import StoreBuilder
 from twistedetcd.snap.images import DBSnapshotFiles, IncomingSnapshot
-from twistedetcd.snap.install import install, partially_installed_index
+from twistedetcd.snap.install import copy_records, install, partially_installed_index
+from twistedetcd.snap.record_stream import OutgoingRecordStream, RecordStreamLoader
 from twistedetcd.util.work import run_to_completion
 
 _INFINITE_RAFT_INDEX = 1 << 64  # an index above all others
@@ -75,7 +79,7 @@ class DBSnapshotStore:
         if index is None and snapshot_index > applied_index and snapshot_index in self._snapshot_files.list():
             index = snapshot_index
         if index is not None:
-            run_to_completion(self.install(backend, index))
+            self._install_in_place(backend, index)
         self._snapshot_files.purge(_INFINITE_RAFT_INDEX if backend.durable or index is None else index)
 
     # See `twistedetcd.server.storage.snapshot_transfer.DBSnapshotStore`.
@@ -91,29 +95,49 @@ class DBSnapshotStore:
         """Start receiving the database snapshot at ``index``."""
         return self._snapshot_files.receive(index, bytes_max)
 
-    def install(self, backend: IBackend, index: int) -> Work[None]:
+    def stream_records(self, view: IReadTransaction, size_bytes: int) -> IImage:
+        """Return a record stream of ``view``, of about ``size_bytes``.  Closing it closes the view."""
+        return OutgoingRecordStream(view, size_bytes, self._get_store_path() or self._directory)
+
+    def load_records(
+        self, backend: IBackend, index: int, require_space: Callable[[int], None]
+    ) -> RecordStreamLoader:
+        """Return what writes the record stream at ``index`` to an empty backend."""
+        return RecordStreamLoader(StoreBuilder(backend, require_space), index)
+
+    def copy_into(
+        self, backend: IBackend, index: int, require_space: Callable[[int], None]
+    ) -> Work[RecordChecksum]:
         """
-        Replace a backend's content with a received snapshot, writing one batch per slice.
+        Fill an empty backend from a received snapshot file, and return its checksum.  Each slice blocks.
 
         Raises:
             MemberError: The snapshot is missing or unusable.
             BackendError: A write failed.
         """
+        builder = StoreBuilder(backend, require_space)
+        with closing(self._open_received_file(index)) as file:
+            db_snapshot = DBSnapshotReader(file)
+            yield from copy_records(builder, db_snapshot, self._build_record_overrides(db_snapshot))
+        return builder.checksum
+
+    def _install_in_place(self, backend: IBackend, index: int) -> None:
+        with closing(self._open_received_file(index)) as file:
+            db_snapshot = DBSnapshotReader(file)
+            corrections = self._build_record_overrides(db_snapshot)
+            run_to_completion(install(backend, db_snapshot, corrections=corrections))
+
+    def _open_received_file(self, index: int) -> IFile:
         if index not in self._snapshot_files.list():
             raise MemberError(
                 f"cannot finish installing the database snapshot at index {index}: its file is missing from "
                 f"{self._directory}; replace this member or restore a backup"
             )
-        file = self._snapshot_files.open(index)
-        try:
-            db_snapshot = DBSnapshotReader(file)
-            yield from install(backend, db_snapshot, corrections=self._build_record_overrides(db_snapshot))
-        finally:
-            file.close()
+        return self._snapshot_files.open(index)
 
-    def remove_obsolete_snapshots(self, backend: IBackend, index: int) -> None:
+    def remove_obsolete_snapshots(self, is_durable: bool, index: int) -> None:
         """Delete received snapshot files below ``index``, or through ``index`` if the backend is durable."""
-        self._snapshot_files.purge(index + 1 if backend.durable else index)
+        self._snapshot_files.purge(index + 1 if is_durable else index)
 
     def remove_applied_snapshots(self, index: int) -> None:
         """Delete the snapshots up to ``index``, which a durable backend has already applied."""

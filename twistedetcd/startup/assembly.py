@@ -55,6 +55,7 @@ from twistedetcd.server.auto.leader import LeaderContext
 from twistedetcd.server.auto.manager import AutoMembership, AutoOptions
 from twistedetcd.server.auto.seeds import Seeds
 from twistedetcd.server.bootstrap import read_consistent_index
+from twistedetcd.server.consensus.catch_up_log import CatchUpDirectory, CatchUpLog
 from twistedetcd.server.consensus.intake import AdmissionConditions, RequestIntake
 from twistedetcd.server.consensus.log_trimmer import LogTrimmer
 from twistedetcd.server.consensus.proposals import Proposals
@@ -120,6 +121,8 @@ class MemberAssembly:
         methods: The gRPC methods, by path.
         client_traffic: The traffic counters by client.
         raft_log: The log entries in memory; initially those recovered from the WAL.
+        catch_up_log: Those entries, and the older ones on disk.
+        log_trimmer: Decides which applied entries are kept.
         backups: The continuous backups, if enabled.  `start` starts them; stop them after the member.
         auto_membership: Its part in ``--initial-cluster-state=auto``, if it runs in that mode.
         has_interceptors: Whether any call interceptor is installed.
@@ -146,6 +149,7 @@ class MemberAssembly:
             lambda directory: host.build_wal_options(directory, lambda: activity.is_busy),
             closers,
             host.join_info,
+            host.find_received_store,
         )
         self._identity_record = bind_identity(self.disk.directory, self.disk.identity, host.randrange)
         self._formed_with = tuple(
@@ -153,7 +157,9 @@ class MemberAssembly:
         )
         state = self._build_member_state()
         quota, compactions = self._build_backend_quota(), self._build_compaction_queue()
-        raft, self.raft_log = self.disk.raft(host.randrange, self._formed_with)
+        self.catch_up_log = log = self._build_catch_up_log(closers)
+        raft, self.raft_log = self.disk.raft(host.randrange, self._formed_with, log)
+        log.on_loaded += [raft.resume_replication, self.turn.wake]
         coordination = CoordinationAssembly(config, host, self.disk, raft, self._refused_request_counts)
         role = coordination.role
         slow_log = SlowRequestLog(
@@ -167,7 +173,7 @@ class MemberAssembly:
         storage = self._build_storage_components(committer, apply_loop, quota, compactions)
         conditions = self._build_admission_conditions(quota, coordination, apply_loop)
         intake = self._build_request_intake(raft, proposals, conditions, slow_log)
-        trimmer = LogTrimmer(raft, self.raft_log, config.snapshot_catchup_entries)
+        self.log_trimmer = trimmer = coordination.build_log_trimmer(log)
         outgoing = coordination.build_senders(apply_loop, trimmer, storage.snapshot_transfer, self.turn)
         node = self._build_raft_node(raft, intake, apply_loop, trimmer, outgoing)
         clustering = coordination.build_clustering(
@@ -234,6 +240,19 @@ class MemberAssembly:
             alarms=disk.state.alarms,
         )
 
+    def _build_catch_up_log(self, closers: list[Callable[[], object]]) -> CatchUpLog:
+        host, path = self._host_environment, self.disk.directory.catch_up_directory
+        host.files.remove_directory(path)
+        directory = CatchUpDirectory(
+            host.files,
+            path,
+            host.run_in_worker,
+            lambda size: require_free_space(host.files, path, size, "keep the log"),
+        )
+        log = CatchUpLog(directory, host.catch_up_limits)
+        closers.append(log.close)
+        return log
+
     def _build_compaction_queue(self) -> CompactionQueue:
         clock = self._host_environment.clock
         slices = Scheduler(clock, self._config.compaction_sleep_interval_seconds)
@@ -295,6 +314,7 @@ class MemberAssembly:
                 reload=disk.reload,
                 get_applied_index=lambda: apply_loop.index,
             ),
+            create_replacement_store=lambda: host.create_replacement_store(disk.backend_directory),
             require_space=lambda size, total: require_free_space(
                 host.files,
                 disk.backend_directory,
@@ -451,7 +471,12 @@ class MemberAssembly:
         if config.auto_defrag_threshold:
             periodic.append(AutoDefragmentation(clock, config.auto_defrag_threshold, state.pending, storage))
         monitored = MonitoredComponents(
-            consensus.node, consensus.apply_loop, storage.committer, state.pending, clustering
+            consensus.node,
+            consensus.apply_loop,
+            storage.committer,
+            state.pending,
+            storage.defragmentation,
+            clustering,
         )
         stalls = StallMonitor(monitored, config.tick_seconds)
         actions = self._host_environment.automatic_actions
@@ -575,17 +600,14 @@ class MemberAssembly:
 
     def _build_defragmentation(
         self, writers: BackendWriters, snapshot_transfer: SnapshotTransfer, compactions: CompactionQueue
-    ) -> Defragmentation | None:
+    ) -> Defragmentation:
         host, disk = self._host_environment, self.disk
-        make_replacement = host.create_replacement_store
-        if make_replacement is None:
-            return None
         return Defragmentation(
             backend=disk.backend,
             pending=disk.pending,
             writers=writers,
             compacted=compactions.when_idle,
-            replacement=lambda: make_replacement(disk.backend_directory),
+            replacement=lambda: host.create_replacement_store(disk.backend_directory),
             exclusive=snapshot_transfer.run_under_snapshot_lock,
             now=host.clock.seconds,
             failed=self._failure_signal,

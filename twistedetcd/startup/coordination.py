@@ -24,7 +24,9 @@ from twistedetcd.protocols.turn import Turn
 from twistedetcd.raft.node import RawNode
 from twistedetcd.raft.types import NO_MEMBER, Message, Snapshot
 from twistedetcd.server.apply_loop import ApplyLoop
-from twistedetcd.server.consensus.log_trimmer import LogTrimmer
+from twistedetcd.server.consensus.catch_up_log import CatchUpLog
+from twistedetcd.server.consensus.log_holds import LogHolds
+from twistedetcd.server.consensus.log_trimmer import EXPLICIT_ENTRIES_BYTES_MAX, LogTail, LogTrimmer
 from twistedetcd.server.consensus.proposal_check import validate_forwarded_proposal
 from twistedetcd.server.consensus.proposals import Proposal, Proposals
 from twistedetcd.server.consensus.raftnode import RaftNode
@@ -53,6 +55,7 @@ from twistedetcd.server.messaging.sender import MessageSender
 from twistedetcd.server.messaging.snapshot_sender import SnapshotSender
 from twistedetcd.server.refusals import OverloadRejections
 from twistedetcd.server.request_latency import SlowRequestLog
+from twistedetcd.server.storage.quota import DEFAULT_QUOTA_BYTES
 from twistedetcd.server.storage.snapshot_transfer import SnapshotTransfer
 from twistedetcd.startup.disk import MemberDisk
 from twistedetcd.startup.host import HostEnvironment
@@ -86,10 +89,9 @@ class RaftNodePeers:
         """Send raft's messages, snapshots included."""
         self.message_sender.send(messages)
 
-    @property
-    def is_sending_snapshot(self) -> bool:
-        """Whether a follower is receiving or has just received a snapshot."""
-        return self.snapshot_sender.is_sending_snapshot
+    def discard_snapshot(self, snapshot: Snapshot) -> None:
+        """Free the disk space of a received snapshot that raft does not want."""
+        self.snapshot_transfer.discard_snapshot(snapshot.index)
 
     def save_snapshot(self, snapshot: Snapshot) -> Deferred[None]:
         """Save a received snapshot; fires once it is durable."""
@@ -127,8 +129,24 @@ class CoordinationAssembly:
         )
         cluster.on_attributes_published.append(self._capabilities.poll_stale_capabilities)
         self._go_etcd_guard = GoEtcdGuard(cluster, peers, self._capabilities)
-        self.leader_connection = LeaderConnection(
-            raft, lambda member: peers.active_since(member) is not None, lambda: role.configuration.voters
+        self.leader_connection = LeaderConnection(raft, peers.is_connected, lambda: role.configuration.voters)
+        # A member whose link is faster than the writes is never more than one store behind after a snapshot.
+        quota_bytes = config.quota_backend_bytes if config.quota_backend_bytes > 0 else DEFAULT_QUOTA_BYTES
+        self._log_holds = LogHolds(
+            host.clock.seconds,
+            peers.is_connected,
+            0 if config.has_explicit_catchup_entries else host.catch_up_limits.absent_member_bytes,
+            lambda: max(quota_bytes, disk.pending.size_in_use_bytes()),
+        )
+
+    def build_log_trimmer(self, log: CatchUpLog) -> LogTrimmer:
+        """Build what keeps the log for lagging members."""
+        config = self._config
+        bytes_max = (
+            EXPLICIT_ENTRIES_BYTES_MAX if config.has_explicit_catchup_entries else log.limits.memory_bytes
+        )
+        return LogTrimmer(
+            self._raft, log, self._log_holds, LogTail(config.snapshot_catchup_entries, bytes_max)
         )
 
     def build_proposals(self, slow_log: SlowRequestLog) -> Proposals:
@@ -149,7 +167,7 @@ class CoordinationAssembly:
         host = self._host_environment
         guard = GoEtcdReplicationGuard(self._go_etcd_guard, self._capabilities, apply_loop, trimmer)
         snapshots = SnapshotSender(
-            host.clock, host.transport, self._peers, self._raft, snapshot_transfer, turn.wake
+            host.clock, host.transport, self._peers, self._raft, snapshot_transfer, self._log_holds, turn.wake
         )
         messages = MessageSender(host.transport, self._cluster, self._peers, guard, snapshots)
         return RaftNodePeers(messages, snapshots, snapshot_transfer, apply_loop)

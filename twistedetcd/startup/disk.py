@@ -9,7 +9,9 @@ are skipped and corrupt ones are set aside. Any other inconsistency is an error.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from contextlib import closing
 from dataclasses import replace
+from functools import partial
 from itertools import chain
 from math import inf
 
@@ -40,6 +42,7 @@ from twistedetcd.record_checksum import RecordChecksum
 from twistedetcd.schema import META
 from twistedetcd.server.bootstrap import (
     ConsistentIndex,
+    RaftSettings,
     check_advertised_urls,
     check_backend_lists_member,
     check_wal_covers_backend,
@@ -49,11 +52,16 @@ from twistedetcd.server.bootstrap import (
     read_consistent_index,
     restore_raft,
 )
+from twistedetcd.server.consensus.catch_up_log import CatchUpLog
 from twistedetcd.server.force_new_cluster import force_new_cluster
+from twistedetcd.server.storage.snapshot_transfer import LoadedState
+from twistedetcd.server.storage.staged_store import StagedStore
 from twistedetcd.snap.bbolt.reading import DBSnapshotReader
 from twistedetcd.snap.files import SnapshotFiles
 from twistedetcd.snap.stores import DBSnapshotStore
+from twistedetcd.startup.host import ReceivedStoreFinder
 from twistedetcd.startup.initial_cluster import JoinInfo, compute_bootstrap_join_info
+from twistedetcd.startup.store.replacement import ReplacementStore
 from twistedetcd.startup.voters import (
     build_membership_repair_batch,
     check_conf_state_repairable,
@@ -80,6 +88,7 @@ class MemberDisk:
         log_options: Returns the WAL options, given an existing directory on the WAL's disk.
         closers: Receives cleanup functions. Call them in reverse order, even if the constructor raises.
         joined: The cluster being joined; required if `must_join_cluster`.
+        find_received_store: By default, the store is a subdirectory that ``--backend`` opens.
 
     Attributes:
         directory: The names of the member's files.
@@ -105,7 +114,11 @@ class MemberDisk:
         log_options: Callable[[str], LogOptions],
         closers: list[Callable[[], object]],
         joined: JoinInfo | None = None,
+        find_received_store: ReceivedStoreFinder | None = None,
     ) -> None:
+        self._find_received_store = find_received_store or partial(
+            ReplacementStore.find_snapshot, config.backend
+        )
         self._config = config
         self._file_system = files
         self._cleanup_callbacks = closers
@@ -347,6 +360,8 @@ class MemberDisk:
             self._snapshot_membership_repairs,
             lambda: backend.path,
         )
+        if self.snapshot.index > self._applied_index:
+            self._switch_to_received_store()
         self.db_snapshots.recover(backend, self.snapshot.index, self._applied_index)
         self.pending = pending = WriteBuffer(backend)
         self._cleanup_callbacks.append(pending.close)
@@ -363,12 +378,26 @@ class MemberDisk:
                 "replace this member or restore a backup"
             ) from error
 
+    def _switch_to_received_store(self) -> None:
+        """Finish installing a record stream, if the member stopped after the WAL had recorded it."""
+        files = self._find_received_store(self.directory.store, self.snapshot.index)
+        if files is None:
+            return
+        store = StagedStore(files)
+        with closing(store):
+            with closing(store.open().read()) as view:
+                index, _, _ = read_consistent_index(view.get)
+            if index == self.snapshot.index:
+                files.make_active()
+                store.put_in_use(self.backend, execute)
+                self._applied_index = index
+
     def _load_verified_state(self) -> ReplicatedState:
         """Load the state and verify the store's checksum, reading each revision only once."""
         revisions = RecordChecksum()
         try:
             state = run_to_completion(
-                load_state(self.pending, self._build_state_settings, revisions.add_revisions_reading_ahead)
+                load_state(self.pending, self._state_settings, revisions.add_revisions_reading_ahead)
             )
         except Exception:
             self.backend.verify()  # Damage can cause any error, and must be reported as damage.
@@ -376,18 +405,18 @@ class MemberDisk:
         self.backend.verify(revisions)
         return state
 
-    def reload(self) -> Work[Callable[[], tuple[int, int]]]:
+    def reload(self, backend: IBackend) -> Work[LoadedState]:
         """
-        Load the state of an installed snapshot, and return a function that activates it.
+        Load the state in the new backend of a received snapshot.
 
         Raises:
             BackendError: The backend is corrupt.
             MemberError: The snapshot's raft configuration does not match its membership.
         """
-        pending = WriteBuffer(self.backend)
+        pending = WriteBuffer(backend)
         try:
             _check_received_snapshot(pending)
-            loaded = yield from load_state(pending, self._build_state_settings)
+            loaded = yield from load_state(pending, self._state_settings)
         except BaseException:
             pending.close()
             raise
@@ -397,10 +426,10 @@ class MemberDisk:
             self.consistent_index.read()
             return self.consistent_index.index, self.consistent_index.term
 
-        return activate
+        return LoadedState(activate, pending.close)
 
     @property
-    def _build_state_settings(self) -> StateSettings:
+    def _state_settings(self) -> StateSettings:
         config = self._config
         checkpoint_seconds = LEASE_CHECKPOINT_SECONDS if config.lease_checkpoint else None
         return StateSettings(
@@ -411,7 +440,10 @@ class MemberDisk:
         )
 
     def raft(
-        self, randrange: Callable[[int], int], formed_with: Sequence[Member] = ()
+        self,
+        randrange: Callable[[int], int],
+        formed_with: Sequence[Member] = (),
+        log: CatchUpLog | None = None,
     ) -> tuple[RawNode, MemoryStorage]:
         """
         Create or restore the raft state machine.
@@ -419,14 +451,15 @@ class MemberDisk:
         Args:
             randrange: Behaves like `random.randrange`.
             formed_with: The initial members, if this is one of them and the cluster formed itself.
+            log: Receives the entries; see `RaftSettings`.
         """
-        ticks, pre_vote = self._config.election_ticks, self._config.pre_vote
+        settings = RaftSettings(self._config.election_ticks, self._config.pre_vote, randrange, log)
         recovered, node_id = self._recovered_wal_contents, self.identity.node_id
         # An initial member's first save has a term; without it, bootstrapping again is safe.
         is_log_empty = recovered is None or not recovered.hard_state.term
         if is_log_empty and cluster_id([one.id for one in formed_with]) == self.identity.cluster_id:
             [local_member] = [one for one in formed_with if one.id == node_id]
-            return new_raft(local_member, ticks, pre_vote, randrange, formed_with)
+            return new_raft(local_member, settings, formed_with)
         if is_log_empty and self._config.initial_cluster_state == "new":
             initial_cluster = compute_bootstrap_join_info(self._config)
             if self.identity != (initial_cluster.local_member.id, initial_cluster.cluster_id):
@@ -434,16 +467,14 @@ class MemberDisk:
                     f"the WAL in {self._wal_dir} is empty and belongs to member {node_id:x}, which the flags "
                     "do not describe: restart with the original flags, or remove the WAL"
                 )
-            return new_raft(initial_cluster.local_member, ticks, pre_vote, randrange, initial_cluster.members)
+            return new_raft(initial_cluster.local_member, settings, initial_cluster.members)
         state, entries = (HardState(), []) if recovered is None else (recovered.hard_state, recovered.entries)
         start_snapshot = self.snapshot
         if recovered is not None and recovered.left_out is not None:
             start_snapshot = Snapshot(*recovered.left_out, self.consistent_index.conf_state)
         self._recovered_wal_contents = None  # raft keeps what it needs
         try:
-            return restore_raft(
-                node_id, start_snapshot, state, entries, self.consistent_index, ticks, pre_vote, randrange
-            )
+            return restore_raft(node_id, start_snapshot, state, entries, self.consistent_index, settings)
         except InvariantError as error:
             raise self._inconsistent_wal_error(error) from error
 

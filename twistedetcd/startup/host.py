@@ -12,6 +12,7 @@ from twisted.python.failure import Failure
 from twistedetcd.api.interceptors.audit import Log
 from twistedetcd.api.security.identity import Identity
 from twistedetcd.backup.environment import BackupEnvironment
+from twistedetcd.files.store_directory import StoreDirectory
 from twistedetcd.interfaces import (
     IBackend,
     ICallLink,
@@ -22,10 +23,13 @@ from twistedetcd.interfaces import (
 from twistedetcd.protocols.yielding import CPUYieldFunction, never_yield
 from twistedetcd.server.auto.messages import SendFunction
 from twistedetcd.server.automation import AutomaticActions
+from twistedetcd.server.consensus.catch_up_log import CatchUpLimits
 from twistedetcd.server.member import EtcdServer
-from twistedetcd.server.storage.defragmentation import ReplacementStore
+from twistedetcd.server.storage.staged_store import ReplacementStore
 from twistedetcd.startup.initial_cluster import JoinInfo
 from twistedetcd.wal.opening import LogOptions
+
+ReceivedStoreFinder = Callable[[StoreDirectory, int], ReplacementStore | None]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -40,6 +44,10 @@ class HostEnvironment:
     """The file system that holds the WAL and snapshots."""
     open_backend: Callable[[str], IBackend]
     """Opens the backend in an existing directory."""
+    create_replacement_store: Callable[[str], ReplacementStore]
+    """Creates a replacement for the backend in a directory, for defragmentation or a snapshot."""
+    find_received_store: ReceivedStoreFinder
+    """Returns the replacement that an earlier process kept for the snapshot at a raft index."""
     build_wal_options: Callable[[str, Callable[[], bool]], LogOptions]
     """Returns WAL options, given a directory on its disk and a check for heavy backend writes."""
     run_in_backend_writer: RunInThread
@@ -58,8 +66,6 @@ class HostEnvironment:
     """The member's identity in the cluster it joins; see `twistedetcd.startup.disk.must_join_cluster`."""
     send_auto_request: SendFunction | None = None
     """Reaches members without data; required with ``--initial-cluster-state=auto``."""
-    create_replacement_store: Callable[[str], ReplacementStore] | None = None
-    """Creates a replacement for the backend in a directory, for defragmentation."""
     run_in_password_thread: RunInThread = execute
     """Runs CPU-intensive password hashing."""
     audit: Log | None = None
@@ -68,6 +74,8 @@ class HostEnvironment:
     """The resources of continuous backups, if they are enabled."""
     call_interceptors: Sequence[Callable[[EtcdServer, Identity], ICallLink]] = ()
     """Factories of additional interceptors, which run before the built-in ones."""
+    catch_up_limits: CatchUpLimits = field(default_factory=CatchUpLimits)
+    """The byte limits of replication to lagging members."""
     yield_cpu: CPUYieldFunction = never_yield
     """Yields the CPU after a response to a single client."""
     automatic_actions: AutomaticActions = field(default_factory=AutomaticActions)

@@ -155,7 +155,8 @@ class OpenMember:
     ) -> HostEnvironment:
         config, owner, clock = self.config, self._owner, self._owner.reactor
         is_auto_mode = config.initial_cluster_state == "auto"
-        worker = self._add_thread_pool("worker", 2)  # all of its jobs access files
+        # All of its jobs access files. Several can take minutes, and the WAL must not wait for them.
+        worker = self._add_thread_pool("worker", 4)
         syncer = self._add_thread_pool("syncer", 1)
         interceptors = [*self._start_tracing(), *timing]
         files = LocalFiles()
@@ -182,7 +183,8 @@ class OpenMember:
                 lambda: worker.in_flight > 0 or busy(),
                 directory,
             ),
-            create_replacement_store=partial(ReplacementStore, config.backend),
+            create_replacement_store=partial(ReplacementStore, config.backend, is_online=True),
+            find_received_store=partial(ReplacementStore.find_snapshot, config.backend),
             run_in_backend_writer=self._add_thread_pool("writer", 1).run,
             run_in_worker=worker.run,
             randrange=random.SystemRandom().randrange,

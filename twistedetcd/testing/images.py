@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING
 
-from twisted.internet.defer import maybeDeferred
+from twisted.internet.defer import maybeDeferred, succeed
 from twisted.internet.interfaces import IDelayedCall
 from twisted.logger import Logger
 from twisted.python.failure import Failure
@@ -251,11 +251,11 @@ class _IncomingSnapshotTransfer:
         else:
             self._idle_timer.reset(TRANSFER_IDLE_TIMEOUT_SECONDS)
             try:
-                self._snapshot_sink.write(packet.body)
-            except (MemberError, OSError):
+                has_capacity = self._snapshot_sink.write(packet.body)
+            except (EtcdError, MemberError, OSError):
                 self._on_sink_failure(Failure())
             else:
-                self._request_next_chunk()
+                (has_capacity or succeed(None)).addCallback(lambda _: self._request_next_chunk())
 
     def _on_snapshot_saved(self, _: None) -> None:
         self._transfer_ended_callback(self)

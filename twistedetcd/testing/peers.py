@@ -12,7 +12,7 @@ from twisted.python.failure import Failure
 from zope.interface import implementer
 
 from twistedetcd.errors import Code, EtcdError, MemberRemovedError, TimeoutError
-from twistedetcd.interfaces import IImage, IPeerTransport, IRaftReceiver
+from twistedetcd.interfaces import IImage, IPeerTransport, IRaftReceiver, IRecordStreamCarrier
 from twistedetcd.peers.directories import check_directories, directory_identities
 from twistedetcd.raft.types import URGENT_MESSAGE_TYPES, Message, MessageType
 from twistedetcd.testing.images import IncomingSnapshots, OutgoingSnapshots
@@ -39,7 +39,7 @@ UNREACHABLE_REPORT_INTERVAL_SECONDS = 1.0
 """Minimum interval between two reports that a peer is unreachable."""
 
 
-@implementer(IPeerTransport)
+@implementer(IPeerTransport, IRecordStreamCarrier)
 class SimulatedTransport:
     """
     The peer transport for one run of a member; created by `SimulatedNetwork.transport`.
@@ -49,6 +49,9 @@ class SimulatedTransport:
         member: The member's id.
         clock: The member's clock.
     """
+
+    streams_records = True
+    """If false, snapshots are sent as bbolt files, as by etcd and earlier releases."""
 
     _log = Logger()
 
@@ -114,6 +117,10 @@ class SimulatedTransport:
             if message.to in self.peers or message.to in self._non_peer_sender_ids:
                 lane = Lane.URGENT if message.type in URGENT_MESSAGE_TYPES else Lane.BULK
                 self.send_packet(message.to, lane, "message", encode_message(message))
+
+    def can_stream_to(self, member: int) -> bool:
+        """Return whether snapshots may be sent as record streams."""
+        return self.streams_records
 
     def send_snapshot(self, message: Message, image: IImage) -> None:
         """Send a database snapshot to a peer over the simulated network."""

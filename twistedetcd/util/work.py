@@ -8,7 +8,7 @@ caller decides what runs between slices.  Most operations finish in their first 
 
 from __future__ import annotations
 
-from collections.abc import Generator
+from collections.abc import Generator, Iterable, Iterator
 from typing import Final, TypeAlias, TypeVar
 
 SLICE_KEYS: Final = 1000
@@ -68,3 +68,18 @@ def begin(work: Work[ResultT]) -> ResultT | Work[ResultT]:
         result: ResultT = end.value
         return result
     return work
+
+
+def split_into_parts(
+    pairs: Iterable[tuple[bytes, bytes]], count_max: int, bytes_max: int
+) -> Iterator[tuple[list[tuple[bytes, bytes]], int]]:
+    """Yield pairs in at least one list, each with its size. A list ends at the pair that reaches a limit."""
+    part: list[tuple[bytes, bytes]] = []
+    size = 0
+    for pair in pairs:
+        part.append(pair)
+        size += len(pair[0]) + len(pair[1])
+        if size >= bytes_max or len(part) == count_max:
+            yield part, size
+            part, size = [], 0
+    yield part, size

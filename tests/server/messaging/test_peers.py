@@ -5,11 +5,13 @@ from __future__ import annotations
 from collections.abc import Sequence
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import Mock
 
 from twisted.internet.defer import Deferred, fail, succeed
 from twisted.internet.task import Clock
+from twisted.python.failure import Failure
 from twisted.trial.unittest import SynchronousTestCase
-from zope.interface import implementer
+from zope.interface import alsoProvides, implementer
 from zope.interface.verify import verifyObject
 
 from twistedetcd.backends.memory import MemoryBackend
@@ -27,7 +29,7 @@ from twistedetcd.errors import (
     TooManyRequestsError,
     UnsupportedError,
 )
-from twistedetcd.interfaces import IImage, IPeerTransport, IRaftReceiver
+from twistedetcd.interfaces import IImage, IPeerTransport, IRaftReceiver, IRecordStreamCarrier
 from twistedetcd.mvcc.write_buffer import WriteBuffer
 from twistedetcd.raft.types import (
     APPEND_THREAD,
@@ -39,6 +41,7 @@ from twistedetcd.raft.types import (
     MessageType,
     Snapshot,
 )
+from twistedetcd.server.consensus.log_holds import LogHolds
 from twistedetcd.server.coordination.directories import PeerDirectories
 from twistedetcd.server.messaging import rpc, snapshot_sender
 from twistedetcd.server.messaging.peers import SHUTDOWN_NOTICE_RPC, Peers
@@ -46,7 +49,6 @@ from twistedetcd.server.messaging.receiver import PeerReceiver, ReceiverHooks
 from twistedetcd.server.messaging.sender import MessageSender
 from twistedetcd.server.messaging.snapshot_sender import (
     SNAPSHOT_BACKOFF_SECONDS_MAX,
-    SNAPSHOT_CATCH_UP_SECONDS,
     SnapshotSender,
 )
 from twistedetcd.server.refusals import OverloadRejections
@@ -134,15 +136,18 @@ class FakeImage:
 class FakeSnapshotTransfer:
     """Creates database snapshots when the test fires their Deferreds."""
 
+    store_bytes = 0
+
     def __init__(self) -> None:
         self.images: list[Deferred[Any]] = []
         self.sinks: list[Any] = []
 
-    def create_db_snapshot(self) -> Deferred[Any]:
+    def create_db_snapshot(self, as_record_stream: bool) -> Deferred[Any]:
+        self.is_stream = as_record_stream
         self.images.append(Deferred())
         return self.images[-1]
 
-    def sink(self, message: Message, arrived: Any) -> Any:
+    def sink(self, message: Message, arrived: Any, stream_bytes: int | None) -> Any:
         self.sinks.append((message, arrived))
         return self.sinks[-1]
 
@@ -168,8 +173,15 @@ class PeersCase(SynchronousTestCase):
         rejections = OverloadRejections(self.clock.seconds)
         dispatcher = rpc.RPCDispatcher(self.clock, self.transport, self.node, TIMEOUT_SECONDS, rejections)
         self.peers = Peers(self.transport, (SELF, CLUSTER), self.cluster, dispatcher)
+        self.log_holds = Mock(LogHolds)
         self.snapshots = SnapshotSender(
-            self.clock, self.transport, self.peers, self.node, self.snapshot_transfer, hooks.flush_now
+            self.clock,
+            self.transport,
+            self.peers,
+            self.node,
+            self.snapshot_transfer,
+            self.log_holds,
+            hooks.flush_now,
         )
         self.sender = MessageSender(self.transport, self.cluster, self.peers, guard, self.snapshots)
         self.receiver = PeerReceiver(
@@ -287,23 +299,56 @@ class SnapshotTests(PeersCase):
         self.assertEqual(([heartbeat], []), (self.transport.sent, self.transport.snapshots))
         image = FakeImage()
         self.snapshot_transfer.images[0].callback((Snapshot(8, 2), image))
-        self.assertEqual([(self.message._replace(snapshot=Snapshot(8, 2)), image)], self.transport.snapshots)
-        self.assertTrue(self.snapshots.is_sending_snapshot)
+        [(message, sent)] = self.transport.snapshots
+        self.assertEqual(self.message._replace(snapshot=Snapshot(8, 2)), message)
+        sent.close()
+        self.assertEqual(1, image.closed)
         self.receiver.snapshot_sent(ONE, True)
         self.assertEqual([(ONE, True)], self.node.snapshots)
 
-    def test_log_is_retained_for_catch_up_after_sending_a_snapshot(self) -> None:
-        self.assertFalse(self.snapshots.is_sending_snapshot)
+    def test_log_is_held_from_the_start_of_a_transfer_until_it_fails(self) -> None:
         self.sender.send([self.message])
-        self.assertTrue(self.snapshots.is_sending_snapshot)
+        self.log_holds.begin_snapshot.assert_called_once_with(ONE, self.message.snapshot.index)
         self.snapshot_transfer.images[0].callback((Snapshot(8, 2), FakeImage()))
-        self.clock.advance(1000.0)
-        self.assertTrue(self.snapshots.is_sending_snapshot)
-        self.receiver.snapshot_sent(ONE, True)
-        self.clock.advance(SNAPSHOT_CATCH_UP_SECONDS - 1.0)
-        self.assertTrue(self.snapshots.is_sending_snapshot)
-        self.clock.advance(1.0)
-        self.assertFalse(self.snapshots.is_sending_snapshot)
+        self.log_holds.cancel_snapshot.assert_not_called()
+        self.receiver.snapshot_sent(ONE, False)
+        self.log_holds.cancel_snapshot.assert_called_once_with(ONE)
+
+    def offer_stream(self, response: bytes | Failure) -> None:
+        """Begin a transfer over a transport that can carry record streams; the peer gives ``response``."""
+        alsoProvides(self.transport, IRecordStreamCarrier)
+        self.transport.can_stream_to = lambda member: True
+        self.sender.send([self.message])
+        self.transport.rpcs[-1][-1].callback(response)
+
+    def test_record_stream_is_sent_only_to_a_member_that_has_just_said_that_it_accepts_one(self) -> None:
+        for response, context in (
+            (b"later records", b"records 0"),
+            (b"", b""),
+            (Failure(UnsupportedError()), b""),
+        ):
+            self.offer_stream(response)
+            self.snapshot_transfer.images[-1].callback((Snapshot(8, 2), FakeImage()))
+            self.assertEqual(bool(context), self.snapshot_transfer.is_stream)
+            self.assertEqual(context, self.transport.snapshots[-1][0].context)
+            self.receiver.snapshot_sent(ONE, True)
+
+    def test_silent_member_gets_no_snapshot_in_the_slower_format(self) -> None:
+        self.offer_stream(Failure(TimeoutError()))
+        self.assertEqual([], self.snapshot_transfer.images)
+        self.assertEqual([(ONE, False)], self.node.snapshots)
+
+    def test_record_stream_is_not_sent_once_etcd_has_taken_the_members_place(self) -> None:
+        self.offer_stream(b"records")
+        self.transport.can_stream_to = lambda member: False
+        self.snapshot_transfer.images[-1].callback((Snapshot(8, 2), image := FakeImage()))
+        self.assertEqual([], self.transport.snapshots)
+        self.assertEqual(1, image.closed)
+
+    def test_snapshot_in_an_unknown_format_is_rejected(self) -> None:
+        for context in (b"later 5", b"records", b"records -1", b"records " + b"9" * 5000):
+            message = self.message._replace(to=SELF, sender=ONE, context=context)
+            self.assertRaises(UnsupportedError, self.receiver.receive_snapshot, message)
 
     def test_failure_to_create_a_snapshot_is_reported_as_undelivered(self) -> None:
         self.sender.send([self.message])

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from contextlib import closing
+from itertools import groupby
 from random import Random
 from types import SimpleNamespace
 from typing import Any, cast
@@ -11,20 +13,24 @@ from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.server.harness import Writer
+from twistedetcd.backends.checksummed import ChecksummedBackend
 from twistedetcd.backends.memory import MemoryBackend
 from twistedetcd.errors import MemberError, StoppedError
-from twistedetcd.files.space import free_space_reserve_bytes, require_free_space
+from twistedetcd.files.space import WAL_RESERVE_BYTES, free_space_reserve_bytes, require_free_space
 from twistedetcd.interfaces import IBackend, IReadTransaction, Work
 from twistedetcd.raft.types import ConfState, Message, MessageType, Snapshot
+from twistedetcd.record_checksum import RecordChecksum
 from twistedetcd.server.storage.committer import BackendWriters
 from twistedetcd.server.storage.snapshot_transfer import (
     INCOMING_SNAPSHOTS_MAX,
     ReplicatedStateHooks,
     SnapshotTransfer,
 )
+from twistedetcd.snap.bbolt.pages import MetaPage, encode_meta
 from twistedetcd.snap.stores import DBSnapshotStore
 from twistedetcd.testing.memory_snapshots import MemorySnapshotter
 from twistedetcd.testing.simulated_files import SimulatedFiles
+from twistedetcd.testing.simulation.replacement import JournalReplacementStore
 
 
 class FakeCommitter:
@@ -48,19 +54,20 @@ class FakeImages:
         content = dict(view.range(b"b", b"", None))
         return SimpleNamespace(size_bytes=0, chunks=content.items)
 
-    def install(self, backend: IBackend, index: int) -> Work[None]:
+    def copy_into(self, backend: IBackend, index: int, require_space: Any) -> Work[RecordChecksum]:
         for key in (b"k1", b"k2"):
             backend.write({b"b": {key: b"new"}})
             yield
+        return RecordChecksum()
 
-    def remove_obsolete_snapshots(self, backend: IBackend, index: int) -> None:
+    def remove_obsolete_snapshots(self, is_durable: bool, index: int) -> None:
         """There is nothing to remove."""
 
 
 class FakeReplica:
     """Nothing needs to be read."""
 
-    def reload(self) -> Work[Any]:
+    def reload(self, backend: IBackend) -> Work[Any]:
         yield
         return None
 
@@ -72,9 +79,12 @@ class SnapshotCreationTests(SynchronousTestCase):
         self.clock, self.writer = Clock(), Writer()
         self.backend = MemoryBackend()
         self.backend.write({b"b": {b"k1": b"old", b"k2": b"old"}})
+        self.active = ChecksummedBackend(self.backend, "")
         self.snapshot_transfer = SnapshotTransfer(
             clock=self.clock,
-            backend=self.backend,
+            backend=self.active,
+            create_replacement_store=lambda: JournalReplacementStore(None, "", is_volatile=True),
+            require_space=self.fail,
             writers=BackendWriters(cast(Any, FakeCommitter()), self.writer, self.writer),
             images=cast(Any, FakeImages()),
             snapshotter=MemorySnapshotter(),
@@ -97,6 +107,17 @@ class SnapshotCreationTests(SynchronousTestCase):
         self.clock.advance(0)
         self.assertEqual({b"k1": b"new", b"k2": b"new"}, dict(self.successResultOf(image)[1].chunks()))
 
+    def test_readers_see_the_whole_old_store_until_an_installation_switches_to_the_new_one(self) -> None:
+        self.writer.holding = True
+        installed, seen = self.snapshot_transfer.install(Snapshot(9, 1)), []
+        while self.writer.held:
+            with closing(self.active.read()) as view:
+                seen.append([value for _, value in view.range(b"b", b"", None)])
+            self.writer.release()
+            self.clock.advance(0)
+        self.successResultOf(installed)
+        self.assertEqual([[b"old", b"old"], [b"new", b"new"]], [values for values, _ in groupby(seen)])
+
     def test_cancelled_snapshot_leaves_no_open_read_transaction(self) -> None:
         self.writer.holding = True
         self.snapshot_transfer.install(Snapshot(9, 1))
@@ -106,6 +127,7 @@ class SnapshotCreationTests(SynchronousTestCase):
         while self.writer.held:
             self.writer.release()
             self.clock.advance(0)
+        self.backend = self.active.target
         measured = self.snapshot_transfer.create_db_snapshot()
         self.assertEqual(1, len(self.backend.open_views))
         measured.cancel()
@@ -136,6 +158,7 @@ class FreeSpaceTests(SynchronousTestCase):
             images=DBSnapshotStore(self.files, "/snap", True, lambda image: {}),
             snapshotter=MemorySnapshotter(),
             replica=unused,
+            create_replacement_store=self.fail,
             require_space=lambda size, total: require_free_space(
                 self.files, "/snap", size, "receive", free_space_reserve_bytes(total)
             ),
@@ -156,8 +179,13 @@ class FreeSpaceTests(SynchronousTestCase):
         self.receive(400)
         self.assertEqual(400, self.files.used_bytes)
 
-    def test_free_backend_pages_count_as_available_space_for_installing_a_snapshot(self) -> None:
-        """The file itself must still leave the WAL's reserve."""
-        self.patch(self.backend, "size_bytes", lambda: self.backend.size_in_use_bytes() + 10_000)
-        self.receive(700)
-        self.assertRaises(MemberError, self.receive, 400)
+    def test_error_names_the_space_for_the_whole_file_and_its_store_at_the_first_chunk(self) -> None:
+        message = Message(type=MessageType.SNAP, to=1, sender=2, snapshot=Snapshot(9, 1))
+        sink, size = self.snapshot_transfer.sink(message, self.fail), 4096 * 100
+        error = self.assertRaises(MemberError, sink.write, encode_meta(0, MetaPage(4096, 2, 100, 1))[:100])
+        self.assertIn(f"{size - 100 + size * 5 // 4 + size} bytes are needed", str(error))
+
+    def test_record_stream_that_does_not_fit_is_rejected_before_it_begins(self) -> None:
+        message = Message(type=MessageType.SNAP, to=1, sender=2, snapshot=Snapshot(9, 1))
+        error = self.assertRaises(MemberError, self.snapshot_transfer.sink, message, self.fail, 10**9)
+        self.assertIn(f"{10**9 + WAL_RESERVE_BYTES} bytes are needed", str(error))

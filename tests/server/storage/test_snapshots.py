@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import errno
-from types import SimpleNamespace
 from typing import Any
 
 from twisted.internet.defer import Deferred
@@ -12,11 +11,9 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.server.harness import HeldWAL, MemberHarness, RecordingBackend
 from tests.server.test_restart import CHANGES_NOTHING
-from twistedetcd.raft.storage import MemoryStorage
-from twistedetcd.raft.types import ConfState, Entry
+from twistedetcd.raft.types import ConfState
 from twistedetcd.schema import CONF_STATE, CONSISTENT_INDEX, META
 from twistedetcd.server.bootstrap import ConsistentIndex
-from twistedetcd.server.consensus.log_trimmer import TRIM_INTERVAL_ENTRIES, LogTrimmer
 from twistedetcd.server.storage.snapshots import PURGE_INTERVAL_SECONDS, WAL_BYTES_PER_SNAPSHOT
 
 SNAPSHOT_COUNT = 5
@@ -280,79 +277,6 @@ class PurgeTests(SnapshotCase):
         waiting.callback(0)
         self.successResultOf(stopped)
         self.assertEqual([], self.running.clock.getDelayedCalls())
-
-
-class MemoryLogTests(SynchronousTestCase):
-    """Applied entries stay in memory for slow followers, within limits."""
-
-    SINGLE_MEMBER, TWO_MEMBERS = ConfState((1,)), ConfState((1, 2))
-
-    def setUp(self) -> None:
-        self.storage, self.members = MemoryStorage(), self.TWO_MEMBERS
-
-    def status(self):
-        return SimpleNamespace(configuration=self.members)
-
-    def append_and_compact(
-        self, log: LogTrimmer, first: int, last: int, members: ConfState, size: int = 10
-    ) -> None:
-        """Append entries, and compact the log as if they were applied."""
-        self.storage.append([Entry(1, index, bytes(size)) for index in range(first, last + 1)])
-        self.members = members
-        log.compact(last)
-
-    def test_single_member_keeps_no_applied_entries_in_memory(self) -> None:
-        log = LogTrimmer(self, self.storage, 1000)
-        self.members = self.SINGLE_MEMBER
-        self.storage.append([Entry(1, index) for index in range(1, 31)])
-        log.compact(20)
-        self.assertEqual((21, 30), (self.storage.first_index(), self.storage.last_index()))
-        log.compact(20)
-
-    def test_cluster_member_keeps_about_the_configured_number_of_entries(self) -> None:
-        log = LogTrimmer(self, self.storage, 250)
-        for first in range(1, 2000, TRIM_INTERVAL_ENTRIES):
-            last = first + TRIM_INTERVAL_ENTRIES - 1
-            self.append_and_compact(log, first, last, self.TWO_MEMBERS)
-            kept = last + 1 - self.storage.first_index()
-            self.assertGreaterEqual(kept, min(last, 250))
-            self.assertLessEqual(kept, 250 + TRIM_INTERVAL_ENTRIES)
-
-    def test_log_retains_extra_entries_up_to_its_byte_limit_while_a_snapshot_is_being_sent(self) -> None:
-        log = LogTrimmer(self, self.storage, 100, bytes_max=20_000)
-        for first in range(1, 1000, 100):
-            self.storage.append([Entry(1, index, bytes(10)) for index in range(first, first + 100)])
-            log.compact(first + 99, snapshot_in_flight=True)
-        self.assertEqual(1, self.storage.first_index())
-        for first in range(1001, 4000, 100):
-            self.storage.append([Entry(1, index, bytes(10)) for index in range(first, first + 100)])
-            log.compact(first + 99, snapshot_in_flight=True)
-        self.assertEqual(2001, self.storage.first_index())
-        self.storage.append([Entry(1, 4001, b"")])
-        log.compact(4001)
-        self.assertEqual(3901, self.storage.first_index())
-
-    def test_retained_entries_never_exceed_the_byte_limit(self) -> None:
-        log = LogTrimmer(self, self.storage, 5000, bytes_max=10_000)
-        for first in range(1, 500, 10):
-            self.append_and_compact(log, first, first + 9, self.TWO_MEMBERS, size=300)
-            kept = first + 10 - self.storage.first_index()
-            self.assertEqual(min(first + 9, 30), kept)
-        self.append_and_compact(log, 501, 510, self.TWO_MEMBERS, size=5000)
-        self.assertEqual(511, self.storage.first_index())
-
-    def test_log_compaction_creates_a_snapshot_covering_the_dropped_entries(self) -> None:
-        log = LogTrimmer(self, self.storage, 10)
-        self.append_and_compact(log, 1, 100, self.TWO_MEMBERS)
-        self.assertEqual((100, 1, self.TWO_MEMBERS), self.storage.snapshot()[:3])
-
-    def test_entries_are_retained_once_a_second_member_joins(self) -> None:
-        log = LogTrimmer(self, self.storage, 50)
-        self.append_and_compact(log, 1, 100, self.SINGLE_MEMBER)
-        self.append_and_compact(log, 101, 140, self.TWO_MEMBERS)
-        self.assertEqual(101, self.storage.first_index())
-        self.append_and_compact(log, 141, 200, self.TWO_MEMBERS)
-        self.assertEqual(141, self.storage.first_index())
 
 
 class AppliedMarkTests(SynchronousTestCase):

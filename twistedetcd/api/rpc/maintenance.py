@@ -16,7 +16,7 @@ from twistedetcd.api.rpc.snapshot import SnapshotAPI
 from twistedetcd.api.security.access import Access, check_authenticated
 from twistedetcd.apply import request as kinds
 from twistedetcd.cluster.alarms import alarm_name
-from twistedetcd.errors import EtcdError, MemberError, UnknownActionError, UnsupportedError
+from twistedetcd.errors import EtcdError, MemberError, UnknownActionError
 from twistedetcd.interfaces import Work
 from twistedetcd.mvcc.hash import KeyValueHash, hash_non_key_buckets
 from twistedetcd.pb import rpc_pb2
@@ -145,11 +145,8 @@ class Maintenance:
 
     def defragment(self, call: ServerCall, raw: bytes, request: Any) -> None:
         """Defragment this member's backend while it continues to serve requests."""
-        defragmentation = self._member.defragmentation
-        if defragmentation is None:
-            raise UnsupportedError("this member's backend does not support defragmentation")
         respond_from_deferred(
-            call, defragmentation.run().addCallbacks(lambda _: b"", self._on_defragment_failed)
+            call, self._member.defragmentation.run().addCallbacks(lambda _: b"", self._on_defragment_failed)
         )
 
     def _on_defragment_failed(self, failure: Failure) -> NoReturn:

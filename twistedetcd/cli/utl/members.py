@@ -23,7 +23,7 @@ from twistedetcd.interfaces import IBackend
 from twistedetcd.raft.types import Entry, HardState, Snapshot
 from twistedetcd.record_checksum import verify_store
 from twistedetcd.schema import META, RECORD_CHECKSUM
-from twistedetcd.server.storage.defragmentation import read_in_batches
+from twistedetcd.server.storage.store_copy import read_in_batches
 from twistedetcd.snap.files import SnapshotFiles
 from twistedetcd.startup.conversion.etcd_data import (
     check_backend_durable,
@@ -33,6 +33,7 @@ from twistedetcd.startup.conversion.etcd_data import (
     open_bbolt_file,
 )
 from twistedetcd.startup.disk import MemberDisk
+from twistedetcd.startup.store.replacement import ReplacementStore
 from twistedetcd.startup.store.selection import open_backend
 from twistedetcd.wal.log import SegmentedWAL
 from twistedetcd.wal.opening import LogOptions
@@ -122,6 +123,7 @@ def open_member_data_dir(backend: str, flags: Sequence[str]) -> Iterator[MemberD
             partial(open_backend, backend),
             lambda directory: LogOptions(run_in_worker=execute),
             closers,
+            find_received_store=partial(ReplacementStore.find_snapshot, backend),
         )
     finally:
         while closers:

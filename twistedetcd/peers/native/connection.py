@@ -19,13 +19,17 @@ from twisted.internet.protocol import connectionDone
 from twisted.python.failure import Failure
 from zope.interface import implementer
 
-from twistedetcd.peers.limits import HANDSHAKE_TIMEOUT_SECONDS, PeerConnectionLimits
+from twistedetcd.peers.limits import (
+    HANDSHAKE_TIMEOUT_SECONDS,
+    SNAPSHOT_PAUSE_SECONDS_MAX,
+    PeerConnectionLimits,
+)
 from twistedetcd.peers.limits import PEER_READ_TIMEOUT_SECONDS as PEER_READ_TIMEOUT_SECONDS
 from twistedetcd.peers.native.frames import PROTOCOL_VERSION, FrameError, FrameKind, FrameParser, Hello, frame
 from twistedetcd.peers.outbox import Outbox
 from twistedetcd.protocols.tcp import disable_nagle
 from twistedetcd.protocols.tls.verification import describe_tls_failure
-from twistedetcd.protocols.writing import can_write_now, write_now
+from twistedetcd.protocols.writing import can_write_now, set_socket_read_bytes, write_now
 from twistedetcd.util.timer import Timer
 
 INVALID_FRAME_CODE, TRUNCATED_FRAME_CODE = "frames", "broken"
@@ -35,6 +39,8 @@ PEER_SPEAKS_HTTP_CODE = "http"
 PING_INTERVAL_SECONDS = 1.0
 SOCKET_READ_BYTES = 1 << 17
 """Bytes read from the socket per reactor iteration; more than a busy leader appends in one iteration."""
+BULK_READ_BYTES = 1 << 20
+"""The same for a snapshot."""
 
 _PING_TIMESTAMP_STRUCT = struct.Struct(">d")
 
@@ -134,6 +140,8 @@ class PeerConnection(TwistedProtocol):
         self._close_reason: CloseReason | None = None
         self._send_queue = Outbox()
         self._last_activity_at = 0.0
+        self._is_receiving_bulk_data = False
+        self._read_paused_at: float | None = None
         self._is_connection_lost = False
         self._close_waiters: list[Deferred[None]] = []
 
@@ -279,7 +287,12 @@ class PeerConnection(TwistedProtocol):
         if self._is_closing:
             self.transport.abortConnection()  # the graceful close has had time to flush
             return
-        if now - self._last_activity_at > self._connection_limits.silence_seconds:
+        if self._read_paused_at is not None:
+            if now - self._read_paused_at > SNAPSHOT_PAUSE_SECONDS_MAX:
+                text = f"could not store received data for {SNAPSHOT_PAUSE_SECONDS_MAX:g} s"
+                self.disconnect(CloseReason("stalled", text))
+                return
+        elif now - self._last_activity_at > self._connection_limits.silence_seconds:
             self.disconnect(
                 CloseReason("silence", f"no data received for {self._connection_limits.silence_seconds:g} s")
             )
@@ -287,6 +300,9 @@ class PeerConnection(TwistedProtocol):
         self._handshake_or_keepalive_timer.start(PING_INTERVAL_SECONDS, self._check_keepalive)
         if self._local_hello is not None:
             self.send([frame(FrameKind.PING, _PING_TIMESTAMP_STRUCT.pack(now))])
+        elif self._is_receiving_bulk_data:
+            # The peer's pings wait behind its data, for longer than its timeout if the link or disk is slow.
+            self.send([frame(FrameKind.PONG, _PING_TIMESTAMP_STRUCT.pack(now))])
 
     def _handle_pong(self, body: bytes) -> None:
         if len(body) != _PING_TIMESTAMP_STRUCT.size:
@@ -294,6 +310,25 @@ class PeerConnection(TwistedProtocol):
         self.owner.on_round_trip_measured(
             self, max(0.0, self._clock.seconds() - _PING_TIMESTAMP_STRUCT.unpack(body)[0])
         )
+
+    # Receiving a snapshot.
+
+    def expect_bulk_data(self) -> None:
+        """Read in large pieces, and show the peer that this end is alive without waiting for its pings."""
+        self._is_receiving_bulk_data = True
+        set_socket_read_bytes(self.transport, BULK_READ_BYTES)
+
+    def pause_reading(self, until: Deferred[None]) -> None:
+        """Read nothing until a Deferred fires. Frames that were already read are still delivered."""
+        if not self._is_closing:
+            self._read_paused_at = self._clock.seconds()
+            self.transport.pauseProducing()
+            until.addCallback(self._resume_reading)
+
+    def _resume_reading(self, _: None) -> None:
+        self._read_paused_at, self._last_activity_at = None, self._clock.seconds()
+        if not self._is_closing:
+            self.transport.resumeProducing()
 
     # Sending.
 

@@ -9,7 +9,7 @@ the database has changed in the meantime.
 from __future__ import annotations
 
 import struct
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from typing import Any
 
 from twisted.internet.defer import Deferred, maybeDeferred, succeed
@@ -22,12 +22,11 @@ from twistedetcd.errors import EtcdError, MemberError
 from twistedetcd.interfaces import IImage, IImageSink, IRaftReceiver
 from twistedetcd.peers.limits import (
     SNAPSHOT_ACK_TIMEOUT_SECONDS,
-    SNAPSHOT_CHUNK_BYTES,
-    SNAPSHOT_CHUNK_FILL_SECONDS_MAX,
     PeerConnectionLimits,
 )
 from twistedetcd.peers.native.connection import CloseReason, ConnectionOwner, PeerConnection
 from twistedetcd.peers.native.frames import FrameError, FrameKind, Hello, frame
+from twistedetcd.peers.snapshot_pump import SnapshotPump
 from twistedetcd.protocols.log_limit import LogLimiter
 from twistedetcd.raft.types import Message
 from twistedetcd.util.checksum import crc32c
@@ -65,14 +64,13 @@ class OutgoingSnapshot(ConnectionOwner):
         on_done: Callable[[OutgoingSnapshot, bool, str], None],
     ) -> None:
         self.member = message.to
-        self._clock = clock
         self._raft_message = message
         self._db_snapshot = image
         self._validate_peer_hello = greet
         self._on_transfer_finished: Callable[[OutgoingSnapshot, bool, str], None] | None = on_done
-        self._unsent_chunks: Iterator[bytes] = iter(())
+        self._pump = SnapshotPump(clock, image, self)
         self._sent_bytes = self._running_crc = 0
-        self._send_or_ack_timer = Timer(clock)
+        self._ack_timer = Timer(clock)
         self._connection = connection = PeerConnection(self, clock, limits, local_hello)
         self._protocol_factory = Factory.forProtocol(lambda: connection)
         self._protocol_factory.noisy = False
@@ -98,53 +96,32 @@ class OutgoingSnapshot(ConnectionOwner):
 
     def opened(self, connection: PeerConnection) -> None:
         connection.send([frame(FrameKind.SNAPSHOT_START, encode_message(self._raft_message))])
-        try:
-            self._unsent_chunks = self._db_snapshot.chunks()
-        except (EtcdError, MemberError, OSError) as error:
-            self.end_transfer(False, str(error))
-        else:
-            self._schedule_next_chunk()
+        self._pump.resume()
 
     def on_send_queue_drained(self, connection: PeerConnection) -> None:
-        self._schedule_next_chunk()
+        self._pump.resume()
 
-    def _schedule_next_chunk(self) -> None:
-        if not self._send_or_ack_timer.is_pending and self._on_transfer_finished is not None:
-            self._send_or_ack_timer.start(0, self._send_next_chunk)
+    @property
+    def is_blocked(self) -> bool:
+        """Whether the connection takes no more data for now."""
+        return self._connection.is_blocked or self._connection.is_closing
 
-    def _send_next_chunk(self) -> None:
-        """Send the next frame of snapshot data, unless the connection is applying backpressure."""
-        if self._connection.is_blocked:
-            return
-        deadline, parts, size = self._clock.seconds() + SNAPSHOT_CHUNK_FILL_SECONDS_MAX, list[bytes](), 0
-        while size < SNAPSHOT_CHUNK_BYTES and self._clock.seconds() <= deadline:
-            try:
-                part = next(self._unsent_chunks, None)
-            except (EtcdError, MemberError, OSError) as error:
-                self.end_transfer(False, f"cannot read the database snapshot: {error}", flush=True)
-                return
-            if part is None:
-                break
-            parts.append(part)
-            size += len(part)
+    def send_data(self, parts: list[bytes]) -> None:
+        """Send one frame of snapshot data."""
+        for part in parts:
+            self._sent_bytes += len(part)
             self._running_crc = crc32c(part, self._running_crc)
-        else:
-            part = b""
-        if parts:
-            self._sent_bytes += size
-            self._connection.send([frame(FrameKind.SNAPSHOT_CHUNK, *parts)])
-        if part is None:
-            self._connection.send(
-                [
-                    frame(
-                        FrameKind.SNAPSHOT_END,
-                        _SNAPSHOT_TRAILER_STRUCT.pack(self._sent_bytes, self._running_crc),
-                    )
-                ]
-            )
-            self._send_or_ack_timer.start(SNAPSHOT_ACK_TIMEOUT_SECONDS, self._on_ack_timeout)
-        else:
-            self._schedule_next_chunk()
+        self._connection.send([frame(FrameKind.SNAPSHOT_CHUNK, *parts)])
+
+    def send_end(self) -> None:
+        """Send the length and checksum, and wait for the acknowledgement."""
+        trailer = _SNAPSHOT_TRAILER_STRUCT.pack(self._sent_bytes, self._running_crc)
+        self._ack_timer.start(SNAPSHOT_ACK_TIMEOUT_SECONDS, self._on_ack_timeout)
+        self._connection.send([frame(FrameKind.SNAPSHOT_END, trailer)])
+
+    def on_read_failed(self, reason: str) -> None:
+        """End the transfer after the data that was sent."""
+        self.end_transfer(False, reason, flush=True)
 
     def _on_ack_timeout(self) -> None:
         self.end_transfer(
@@ -167,7 +144,8 @@ class OutgoingSnapshot(ConnectionOwner):
         on_done, self._on_transfer_finished = self._on_transfer_finished, None
         if on_done is None:
             return
-        self._send_or_ack_timer.stop()
+        self._pump.stop()
+        self._ack_timer.stop()
         if self._pending_dial is not None:
             self._pending_dial.cancel()
         elif not self._connection.is_closing:
@@ -212,6 +190,7 @@ class IncomingSnapshot(ConnectionOwner):
 
     def opened(self, connection: PeerConnection) -> None:
         self._connection = connection
+        connection.expect_bulk_data()
 
     def taken(self, connection: PeerConnection, kind: FrameKind, body: bytes) -> None:
         if self._has_received_end_frame or kind is FrameKind.PING:
@@ -232,10 +211,13 @@ class IncomingSnapshot(ConnectionOwner):
         self._received_bytes += len(body)
         self._running_crc = crc32c(body, self._running_crc)
         try:
-            sink.write(body)
-        except (MemberError, OSError) as error:
+            has_capacity = sink.write(body)
+        except (EtcdError, MemberError, OSError) as error:
             self._snapshot_sink = None  # a failed write aborts the sink
             self._reject_snapshot(str(error))
+        else:
+            if has_capacity is not None and self._connection is not None:
+                self._connection.pause_reading(has_capacity)
 
     def _verify_and_store_snapshot(self, sink: IImageSink, body: bytes) -> None:
         if len(body) != _SNAPSHOT_TRAILER_STRUCT.size or _SNAPSHOT_TRAILER_STRUCT.unpack(body) != (

@@ -33,6 +33,7 @@ from twistedetcd.interfaces import (
     IPeerObservatory,
     IPeerTransport,
     IRaftReceiver,
+    IRecordStreamCarrier,
     IVersionReporter,
     PeerStatistics,
 )
@@ -66,7 +67,7 @@ _UNLOGGED_CLOSE_CODES = frozenset({"again", "stopped", "silence", TRUNCATED_FRAM
 _MEMBER_STOPPING_CLOSE_REASON = CloseReason("stopped", "this member is stopping")
 
 
-@implementer(IPeerTransport, IHTTPCarrier, IPeerObservatory)
+@implementer(IPeerTransport, IHTTPCarrier, IPeerObservatory, IRecordStreamCarrier)
 class PeerTransport(ConnectionOwner):
     """
     Carries Raft messages, peer RPCs and snapshots between this member and its peers.
@@ -276,6 +277,10 @@ class PeerTransport(ConnectionOwner):
         return self._peer_rpc.ask(
             member, kind, body, timeout_seconds, lambda data: self._send_frames(member, Lane.URGENT, [data])
         )
+
+    def can_stream_to(self, member: int) -> bool:
+        """Return whether a snapshot for this peer would use the native protocol."""
+        return member in self._peers_by_id
 
     def send_snapshot(self, message: Message, image: IImage) -> None:
         """Send a database snapshot on a dedicated connection, and report the outcome to Raft."""

@@ -6,8 +6,6 @@ The body has no length or checksum.  HTTP framing reveals truncation, and the si
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-
 import h11
 from twisted.internet.defer import maybeDeferred
 from twisted.internet.interfaces import IReactorTime
@@ -18,15 +16,13 @@ from twistedetcd.errors import EtcdError, MemberError
 from twistedetcd.interfaces import IImage, IImageSink, IRaftReceiver
 from twistedetcd.peers.limits import (
     SNAPSHOT_ACK_TIMEOUT_SECONDS,
-    SNAPSHOT_CHUNK_BYTES,
-    SNAPSHOT_CHUNK_FILL_SECONDS_MAX,
 )
 from twistedetcd.peers.rafthttp.client import ClientConnection, Request, Response
 from twistedetcd.peers.rafthttp.codec import RaftStreamDecoder, StreamType, encode
 from twistedetcd.peers.rafthttp.headers import RequestRejectedError
 from twistedetcd.peers.rafthttp.server import ServerConnection
+from twistedetcd.peers.snapshot_pump import SnapshotPump
 from twistedetcd.raft.types import Message, MessageType
-from twistedetcd.util.timer import Timer
 
 SNAPSHOT_PATH = "/raft/snapshot"
 _STORAGE_ERRORS = (EtcdError, MemberError, OSError)
@@ -34,13 +30,11 @@ _log = Logger()
 
 
 class SnapshotUpload:
-    """Sends a snapshot on a dedicated connection, one piece per reactor iteration while the peer keeps up."""
+    """Sends a snapshot on a dedicated connection."""
 
     def __init__(self, clock: IReactorTime, connection: ClientConnection, image: IImage) -> None:
-        self._clock = clock
-        self._next_chunk_timer = Timer(clock)
         self._connection = connection
-        self._unsent_chunks = self._read_chunks(image)
+        self._pump = SnapshotPump(clock, image, self)
 
     async def send(self, message: Message) -> Response:
         """Return the peer's response, or raise ``HTTPRequestError``.  The connection is closed either way."""
@@ -48,44 +42,31 @@ class SnapshotUpload:
         request = Request("POST", SNAPSHOT_PATH, None, {"content-type": "application/octet-stream"})
         response = connection.request(request)
         connection.send_body(encode(StreamType.MESSAGE, message))
-        self._next_chunk_timer.start(0, self._send_chunk)
-        connection.on_send_queue_drained = self._schedule_next_chunk
+        self._pump.resume()
+        connection.on_send_queue_drained = self._pump.resume
         try:
             return await response
         finally:
             connection.close("snapshot transfer ended")
-            self._next_chunk_timer.stop()
+            self._pump.stop()
 
-    def _read_chunks(self, image: IImage) -> Iterator[bytes]:
-        chunk, deadline = bytearray(), self._clock.seconds() + SNAPSHOT_CHUNK_FILL_SECONDS_MAX
-        for block in image.chunks():
-            chunk += block
-            if len(chunk) >= SNAPSHOT_CHUNK_BYTES or self._clock.seconds() > deadline:
-                yield bytes(chunk)
-                chunk, deadline = bytearray(), self._clock.seconds() + SNAPSHOT_CHUNK_FILL_SECONDS_MAX
-        yield bytes(chunk)
+    @property
+    def is_blocked(self) -> bool:
+        """Whether the connection takes no more data for now."""
+        return self._connection.is_blocked or not self._connection.open
 
-    def _schedule_next_chunk(self) -> None:
-        if not self._next_chunk_timer.is_pending:
-            self._next_chunk_timer.start(0, self._send_chunk)
+    def send_data(self, parts: list[bytes]) -> None:
+        """Send one chunk of the body."""
+        self._connection.send_body(b"".join(parts))
 
-    def _send_chunk(self) -> None:
-        connection = self._connection
-        if connection.is_blocked or not connection.open:
-            return
-        try:
-            chunk = next(self._unsent_chunks, None)
-        except _STORAGE_ERRORS as error:
-            connection.close(f"cannot read the database snapshot: {error}", flush=True)
-            return
-        if chunk is None:
-            connection.on_send_queue_drained = lambda: None
-            connection.set_close_timeout(SNAPSHOT_ACK_TIMEOUT_SECONDS)
-            connection.send(h11.EndOfMessage())
-            return
-        if chunk:  # an empty chunk would end the body
-            connection.send_body(chunk)
-        self._schedule_next_chunk()
+    def send_end(self) -> None:
+        """End the body, and wait for the response."""
+        self._connection.set_close_timeout(SNAPSHOT_ACK_TIMEOUT_SECONDS)
+        self._connection.send(h11.EndOfMessage())
+
+    def on_read_failed(self, reason: str) -> None:
+        """Close the connection after the data that was sent."""
+        self._connection.close(reason, flush=True)
 
 
 class SnapshotBodySink:

@@ -51,9 +51,8 @@ class PeerSender(Protocol):
     def send(self, messages: Sequence[Message]) -> None:
         """Send raft's messages, snapshots included."""
 
-    @property
-    def is_sending_snapshot(self) -> bool:
-        """Whether a follower is receiving or has just received a snapshot, and needs the later entries."""
+    def discard_snapshot(self, snapshot: Snapshot) -> None:
+        """Free the disk space of a received snapshot that raft does not want."""
 
     def save_snapshot(self, snapshot: Snapshot) -> Deferred[None]:
         """Save a received snapshot; fires once it is durable."""
@@ -71,7 +70,7 @@ class RaftLog(NamedTuple):
     Where a member keeps its raft log.
 
     Attributes:
-        memory_storage: The entries that raft reads.
+        memory_storage: The entries in memory.
         wal: Their durable copy.
         trimmer: Drops the entries that no follower needs.
         applied_index_and_term: Index and term of the last entry that the backend has applied.
@@ -240,6 +239,10 @@ class RaftNode:
         self._had_heartbeat_this_tick = False
         self._raft.tick()
         self.flush()
+        # Large entries reach the byte limits long before their count is due, and holds end with time.
+        self._next_log_trim_index = 0
+        if self._ready_loop_state is _IDLE and not self._is_stopped:
+            self._trim_log()
         for callback in self.on_tick:
             callback()
 
@@ -348,14 +351,26 @@ class RaftNode:
         """Pass a peer's message to raft, dropping it if raft rejects it."""
         if self._is_stopped:
             return
-        if message.type is MessageType.SNAP and (
-            self._ready_loop_state is not _IDLE or self.applied_index < self._last_index_sent_to_apply
-        ):
-            # A snapshot resets raft's log, so entries being saved or applied must finish first.
-            self._deferred_snapshot_message = message  # of several, the last one is the newest
-            return
-        if self.intake.is_log_full and self._withhold_incoming_message(message):
-            return
+        if message.type is MessageType.SNAP:
+            self._step_snapshot(message)
+        elif not (self.intake.is_log_full and self._withhold_incoming_message(message)):
+            self._step_raft(message)
+
+    def _step_snapshot(self, message: Message) -> None:
+        assert message.snapshot is not None, "a snapshot message comes with its snapshot"
+        if self._ready_loop_state is _IDLE and self.applied_index >= self._last_index_sent_to_apply:
+            self._step_raft(message)
+            unwanted: Message | None = message
+        else:
+            # A snapshot resets raft's log, so entries being saved or applied must finish first. Of several,
+            # the last one is the newest.
+            unwanted, self._deferred_snapshot_message = self._deferred_snapshot_message, message
+        deferred = self._deferred_snapshot_message
+        wanted = self._raft.unsaved_snapshot_index, deferred and deferred.snapshot and deferred.snapshot.index
+        if unwanted is not None and unwanted.snapshot is not None and unwanted.snapshot.index not in wanted:
+            self._peer_sender.discard_snapshot(unwanted.snapshot)
+
+    def _step_raft(self, message: Message) -> None:
         try:
             self._raft.step(message)
         except ProposalDroppedError:
@@ -591,14 +606,16 @@ class RaftNode:
         if committed:
             self.read_index_tracker.applied_to(self.applied_index)
         if self.applied_index > self._next_log_trim_index:
-            self._next_log_trim_index = self.applied_index + self._log_trimmer.interval_entries
-            snapshot_in_flight = self._peer_sender.is_sending_snapshot
-            self._log_trimmer.compact(self.applied_index, snapshot_in_flight)
+            self._trim_log()
         if ready.soft_state is not None:
             for changed in (
                 self.on_become_leader if ready.soft_state.role == Role.LEADER else self.on_become_follower
             ):
                 changed()
+
+    def _trim_log(self) -> None:
+        self._next_log_trim_index = self.applied_index + self._log_trimmer.interval_entries
+        self._log_trimmer.trim(self.applied_index)
 
     def _apply_committed_entries(self, committed: Sequence[Entry]) -> None:
         self._last_index_sent_to_apply = last = committed[-1].index

@@ -1,1 +1,1 @@
-"""Coordination between members: peers, membership, leadership, versions and capabilities."""
+"""Coordination between members: membership, leadership, versions and capabilities."""

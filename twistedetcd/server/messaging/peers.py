@@ -103,6 +103,10 @@ class Peers:
         since: float | None = self._transport.active_since(member)
         return since
 
+    def is_connected(self, member: int) -> bool:
+        """Return whether a member is connected."""
+        return self.active_since(member) is not None
+
     def available_since(self, member: int) -> float | None:
         """Return when a peer connected, or `None` if it is disconnected or has announced its shutdown."""
         since = self.active_since(member)

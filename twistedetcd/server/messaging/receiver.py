@@ -34,6 +34,11 @@ from twistedetcd.raft.types import (
 from twistedetcd.server.consensus.raftnode import RaftNode
 from twistedetcd.server.coordination.directories import PeerDirectories
 from twistedetcd.server.messaging.peers import SHUTDOWN_NOTICE_RPC, Peers
+from twistedetcd.server.messaging.snapshot_formats import (
+    RECORD_STREAM_FORMAT,
+    SNAPSHOT_FORMATS_RPC,
+    decode_record_stream_notice,
+)
 from twistedetcd.server.messaging.snapshot_sender import SnapshotSender
 from twistedetcd.server.storage.snapshot_transfer import SnapshotTransfer
 
@@ -107,6 +112,9 @@ class PeerReceiver:
         self._snapshot_sender = snapshot_sender
         self._hooks = hooks
         self._has_unflushed_raft_messages = False
+        peers.rpc.handlers[SNAPSHOT_FORMATS_RPC] = lambda body: succeed(
+            RECORD_STREAM_FORMAT if snapshot_transfer.accepts_record_streams else b""
+        )
 
     def get_server_version(self) -> str:
         """Return the etcd version that this member reports."""
@@ -175,8 +183,13 @@ class PeerReceiver:
             raise StoppedError
         if message.to != self.member_id or message.snapshot is None:
             raise UnsupportedError(f"the Raft message is not a snapshot for member {self.member_id:x}")
+        stream_bytes = decode_record_stream_notice(message.context)
+        if stream_bytes is not None and not self._snapshot_transfer.accepts_record_streams:
+            raise UnsupportedError("this member's backend needs its snapshots as files")
         try:
-            return self._snapshot_transfer.sink(message, self._on_snapshot_received)
+            return self._snapshot_transfer.sink(
+                message._replace(context=b""), self._on_snapshot_received, stream_bytes
+            )
         except TooManyRequestsError:
             raise self._peers.rpc.overload_rejections.refuse("incoming_snapshots") from None
 

@@ -2,26 +2,37 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from functools import partial
 from math import inf
 
+from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IReactorTime
 from twisted.logger import Logger
 from twisted.python.failure import Failure
+from zope.interface import implementer
 
 from twistedetcd.errors import (
+    Code,
+    EtcdError,
     StoppedError,
 )
 from twistedetcd.interfaces import (
     IImage,
     IPeerTransport,
+    IRecordStreamCarrier,
 )
 from twistedetcd.raft.node import RawNode
 from twistedetcd.raft.types import (
     Message,
-    Snapshot,
 )
+from twistedetcd.server.consensus.log_holds import LogHolds
 from twistedetcd.server.messaging.peers import Peers
+from twistedetcd.server.messaging.snapshot_formats import (
+    RECORD_STREAM_FORMAT,
+    SNAPSHOT_FORMATS_RPC,
+    encode_record_stream_notice,
+)
 from twistedetcd.server.storage.snapshot_stats import SnapshotStats
 from twistedetcd.server.storage.snapshot_transfer import SnapshotTransfer
 from twistedetcd.util.log_events import log_event, seconds
@@ -29,7 +40,7 @@ from twistedetcd.util.log_events import log_event, seconds
 OUTGOING_SNAPSHOTS_MAX = 16  # concurrent outgoing snapshots
 SNAPSHOT_BACKOFF_SECONDS = 0.5  # initial backoff after a failed snapshot transfer
 SNAPSHOT_BACKOFF_SECONDS_MAX = 5.0  # the backoff doubles up to this limit
-SNAPSHOT_CATCH_UP_SECONDS = 30.0  # how long the entries after a sent snapshot are retained
+FORMATS_TIMEOUT_SECONDS = 5.0
 
 
 class SnapshotSender:
@@ -52,6 +63,7 @@ class SnapshotSender:
         peers: Peers,
         raft: RawNode,
         snapshot_transfer: SnapshotTransfer,
+        log_holds: LogHolds,
         schedule_raft_flush: Callable[[], None],
     ) -> None:
         self._clock = clock
@@ -59,53 +71,72 @@ class SnapshotSender:
         self._peers = peers
         self._raft = raft
         self._snapshot_transfer = snapshot_transfer
+        self._log_holds = log_holds
         self._schedule_raft_flush = schedule_raft_flush
         self._snapshots_in_flight = 0
         self.stats: dict[int, SnapshotStats] = {}
         self._snapshot_start_by_member: dict[int, float] = {}
-        self._last_snapshot_ended_at = -inf
         self._snapshot_backoff_by_member: dict[int, tuple[float, float]] = {}
         """For members whose last snapshot transfer failed: the earliest retry time and the backoff."""
 
-    @property
-    def is_sending_snapshot(self) -> bool:
-        """Whether a snapshot is being sent, or its receiver may still be catching up."""
-        return (
-            self._snapshots_in_flight > 0
-            or self._clock.seconds() - self._last_snapshot_ended_at < SNAPSHOT_CATCH_UP_SECONDS
-        )
-
     def send(self, message: Message) -> None:
         """Take a database snapshot and send it with ``message``, unless too many are in flight."""
+        for removed in self._snapshot_backoff_by_member.keys() - self._peers.urls.keys():
+            del self._snapshot_backoff_by_member[removed]
         retry_at, _ = self._snapshot_backoff_by_member.get(message.to, (-inf, 0.0))
         if self._snapshots_in_flight >= OUTGOING_SNAPSHOTS_MAX or self._clock.seconds() < retry_at:
             self.refuse(message.to)
             return
         self._snapshots_in_flight += 1
-        created = self._snapshot_transfer.create_db_snapshot()
-        created.addCallback(self._send_created_snapshot, message)
-        created.addErrback(self._on_snapshot_send_failed, message)
+        assert message.snapshot is not None, "a snapshot message comes with its snapshot"
+        # The database snapshot will be newer, but raft probes the member at this index first.
+        self._log_holds.begin_snapshot(message.to, message.snapshot.index)
+        Deferred.fromCoroutine(self._send(message)).addErrback(self._on_snapshot_send_failed, message)
 
     def refuse(self, member: int) -> None:
         """Report a snapshot as failed, in a later turn, because raft's current Ready is being handled."""
         self._clock.callLater(0, self._report_snapshot_status, member, False)
 
-    def _send_created_snapshot(self, created: tuple[Snapshot, IImage], message: Message) -> None:
-        snapshot, db_snapshot = created
-        if self._peers.is_stopped or message.to not in self._peers.urls:
+    async def _send(self, message: Message) -> None:
+        member = message.to
+        is_stream = self._can_stream_to(member) and await self._accepts_record_streams(member)
+        # The layout of a bbolt file takes a pass over the store, during which nothing is sent.
+        self._log_holds.record_snapshot_progress(member, self._snapshot_transfer.store_bytes)
+        snapshot, db_snapshot = await self._snapshot_transfer.create_db_snapshot(is_stream)
+        # Checked again, because Go etcd may have taken the member's place, and it would stop at a stream.
+        is_unwanted = self._peers.is_stopped or member not in self._peers.urls
+        if is_unwanted or (is_stream and not self._can_stream_to(member)):
             db_snapshot.close()
-            self.finish(message.to, False)
+            self.finish(member, False)
             return
         log_event(
             self._log.info,
             "sending database snapshot",
             snapshot_index=snapshot.index,
-            remote_peer_id=f"{message.to:x}",
+            remote_peer_id=f"{member:x}",
             bytes=db_snapshot.size_bytes,
         )
-        self.stats.setdefault(message.to, SnapshotStats()).begin()
-        self._snapshot_start_by_member[message.to] = self._clock.seconds()
-        self._transport.send_snapshot(message._replace(snapshot=snapshot), db_snapshot)
+        self.stats.setdefault(member, SnapshotStats()).begin()
+        self._snapshot_start_by_member[member] = self._clock.seconds()
+        context = encode_record_stream_notice(db_snapshot.size_bytes) if is_stream else message.context
+        image = _ProgressReportingImage(
+            db_snapshot, partial(self._log_holds.record_snapshot_progress, member)
+        )
+        self._transport.send_snapshot(message._replace(snapshot=snapshot, context=context), image)
+
+    def _can_stream_to(self, member: int) -> bool:
+        carrier = IRecordStreamCarrier(self._transport, None)
+        return carrier is not None and carrier.can_stream_to(member)
+
+    async def _accepts_record_streams(self, member: int) -> bool:
+        """Ask before each transfer, because the member may have been rolled back or given another backend."""
+        try:
+            formats = await self._peers.rpc.ask(member, SNAPSHOT_FORMATS_RPC, b"", FORMATS_TIMEOUT_SECONDS)
+        except EtcdError as error:
+            if error.code is not Code.UNIMPLEMENTED:
+                raise
+            return False  # an earlier release
+        return RECORD_STREAM_FORMAT in formats.split()
 
     def _on_snapshot_send_failed(self, failure: Failure, message: Message) -> None:
         if not failure.check(StoppedError):
@@ -119,7 +150,7 @@ class SnapshotSender:
     def finish(self, member: int, delivered: bool) -> None:
         """Record whether a database snapshot reached a peer, and report the outcome to raft."""
         self._snapshots_in_flight -= 1
-        self._last_snapshot_ended_at = now = self._clock.seconds()
+        now = self._clock.seconds()
         if member in self._snapshot_start_by_member:
             took = now - self._snapshot_start_by_member.pop(member)
             self.stats[member].end(took, delivered)
@@ -130,9 +161,10 @@ class SnapshotSender:
                     remote_peer_id=f"{member:x}",
                     took=seconds(took),
                 )
-        if delivered or member not in self._peers.urls:
+        if delivered:
             self._snapshot_backoff_by_member.pop(member, None)
         else:
+            self._log_holds.cancel_snapshot(member)
             _, last = self._snapshot_backoff_by_member.get(member, (0.0, SNAPSHOT_BACKOFF_SECONDS / 2))
             pause = min(2 * last, SNAPSHOT_BACKOFF_SECONDS_MAX)
             self._snapshot_backoff_by_member[member] = now + pause, pause
@@ -142,3 +174,21 @@ class SnapshotSender:
         if not self._peers.is_stopped:
             self._raft.report_snapshot(member, delivered=delivered)
             self._schedule_raft_flush()
+
+
+@implementer(IImage)
+class _ProgressReportingImage:
+    """A database snapshot that reports each chunk taken, and at last the size that the peer must process."""
+
+    def __init__(self, image: IImage, report: Callable[[int], None]) -> None:
+        self._image, self._report_progress = image, report
+        self.size_bytes = image.size_bytes
+
+    def chunks(self) -> Iterator[bytes]:
+        for chunk in self._image.chunks():
+            self._report_progress(0)
+            yield chunk
+        self._report_progress(self.size_bytes)
+
+    def close(self) -> None:
+        self._image.close()

@@ -67,7 +67,7 @@ class AutoDefragmentation:
         storage = self._storage_components
         finished_at = storage.compactions.last_finished_at
         await storage.committer.flush()  # pages are free only once the deletions are committed
-        if storage.defragmentation is not None and self._is_backend_fragmented():
+        if self._is_backend_fragmented():
             await storage.defragmentation.run()
             self._start_cooldown(back_off=self._is_backend_fragmented())
         self._last_handled_compaction_at = finished_at

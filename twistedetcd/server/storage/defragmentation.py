@@ -1,75 +1,32 @@
 """
 Online defragmentation: copies the store into a new backend while the member keeps serving.
 
-1. Copy a read transaction in slices, recording concurrent writes.
-2. Replay those writes to the copy until few remain.
-3. Suspend commits, replay the rest, and switch to the copy.
+1. Copy the store in the writer thread, between its commits (``store_copy``).
+2. Hold writes back whenever they would outrun the copy, so that it always finishes.
+3. Suspend commits, and switch to the copy.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from functools import partial
-from typing import Any, Protocol
+from typing import Any
 
 from twisted.internet.defer import Deferred, succeed
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
-from twistedetcd.errors import DefragmentationError, StoppedError, StoreInDoubtError
-from twistedetcd.interfaces import Batch, IBackend, IReadTransaction
+from twistedetcd.errors import StoppedError, StoreInDoubtError
+from twistedetcd.interfaces import Batch, IBackend
 from twistedetcd.mvcc.write_buffer import WriteBuffer
 from twistedetcd.server.storage.committer import BackendWriters
+from twistedetcd.server.storage.staged_store import ReplacementStore, StagedStore, SwappableBackend
+from twistedetcd.server.storage.store_copy import StoreCopy
 from twistedetcd.util.log_events import log_event, seconds
 from twistedetcd.util.statistics import defragmentation_histogram
 
-COPY_BATCH_KEYS_MAX = 1000
-COPY_BATCH_BYTES_MAX = 512 * 1024
-RECORDED_WRITE_BYTES_MAX = 256 * 1024 * 1024
-"""Maximum size of the concurrent writes buffered in memory during the copy."""
-RECORDED_BYTES_AT_SWAP_MAX = 1024 * 1024
-"""Backlog size below which commits are suspended for the switch to the copy."""
-
-
-class SwappableBackend(Protocol):
-    """The part of `twistedetcd.backends.replaceable.ReplaceableBackend` that defragmentation uses."""
-
-    target: IBackend
-
-    def read(self) -> IReadTransaction: ...
-
-    def start_recording_batches(self) -> None: ...
-
-    def take_recorded_batches(self) -> list[Batch]: ...
-
-    def stop_recording_batches(self) -> None: ...
-
-    def replace(self, target: IBackend, on_unused: Callable[[], None]) -> None: ...
-
-
-class ReplacementStore(Protocol):
-    """The new backend into which defragmentation copies the data. All methods block."""
-
-    def require_space(self, store_bytes: int, part_bytes: int | None = None) -> None:
-        """Raise ``MemberError`` unless a store, or its next part, fits without endangering the WAL."""
-
-    def open(self) -> IBackend:
-        """Create and open the empty backend."""
-
-    def make_active(self) -> None:
-        """
-        Make the new backend the one that a restart opens.
-
-        Raises:
-            OSError: The switch failed; a restart opens the old backend.
-            StoreInDoubtError: A restart may open either backend.
-        """
-
-    def remove_old_store(self) -> None:
-        """Remove the old backend's files."""
-
-    def discard(self) -> None:
-        """Remove the new backend's files."""
+UNTHROTTLED_WRITE_BYTES = 64 * 1024 * 1024
+"""What may be written during a copy before writes are limited to half of its speed."""
 
 
 class Defragmentation:
@@ -105,15 +62,24 @@ class Defragmentation:
         self._on_fatal_error = failed
         self._completion_waiters: list[Deferred[None]] = []
         self._is_stopped = False
+        self._copy: StoreCopy | None = None
+        self._written_bytes_at_start = 0
         self.running = False
         self.duration_histogram = defragmentation_histogram()
+
+    @property
+    def is_outrun(self) -> bool:
+        """Whether writes must wait for the copy."""
+        if self._copy is None:
+            return False
+        written_bytes = self._write_buffer.written_bytes - self._written_bytes_at_start
+        return written_bytes > UNTHROTTLED_WRITE_BYTES + self._copy.copied_bytes // 2
 
     def run(self) -> Deferred[None]:
         """
         Defragment the backend, or wait for the defragmentation in progress.
 
         Raises:
-            DefragmentationError: Concurrent writes exceeded `RECORDED_WRITE_BYTES_MAX`.
             StoppedError: The member is stopping.
             MemberError: The disk has no space for the copy, or the old or the new backend failed.
         """
@@ -144,24 +110,16 @@ class Defragmentation:
         await self._wait_for_compactions()
         began, before = self._now(), self._write_buffer.size_bytes()
         log_event(self._log.info, "defragmenting", current_db_size_bytes=before)
-        replacement = self._create_replacement_store()
-        require_space = partial(replacement.require_space, self._write_buffer.size_in_use_bytes())
+        store = StagedStore(self._create_replacement_store())
+        require_space = partial(store.files.require_space, self._write_buffer.size_in_use_bytes())
         await self._run_in_worker_thread(require_space)
-        view = await self._run_under_snapshot_lock(self._begin_backend_copy)
-        new_backend = None
+        is_in_use = False
         try:
-            new_backend = await self._run_in_worker_thread(replacement.open)
-            write = partial(_write_batch, new_backend, require_space)
-            await self._copy_to_new_backend(view, write)
-            await self._run_under_snapshot_lock(
-                lambda: Deferred.fromCoroutine(self._swap_backends(new_backend, replacement, write))
-            )
-        except BaseException:
-            self._backend.stop_recording_batches()
-            await self._run_in_worker_thread(lambda: _discard_backend_copy(new_backend, replacement))
-            raise
+            write = partial(_write_batch, await self._run_in_worker_thread(store.open), require_space)
+            is_in_use = await self._copy_and_switch(store, write)
         finally:
-            view.close()
+            if not is_in_use:
+                await self._run_in_worker_thread(store.discard)
         self.duration_histogram.add(self._now() - began)
         log_event(
             self._log.info,
@@ -171,78 +129,43 @@ class Defragmentation:
             took=seconds(self._now() - began),
         )
 
-    def _begin_backend_copy(self) -> Deferred[IReadTransaction]:
-        return self._committer.flush_and_pause().addCallback(self._open_read_transaction)
+    async def _copy_and_switch(self, store: StagedStore, write: Callable[[Batch], None]) -> bool:
+        """Return false if a snapshot has replaced the store meanwhile, which leaves nothing to defragment."""
+        source = self._backend.target
+        self._copy = copy = StoreCopy(source, write)
+        self._written_bytes_at_start = self._write_buffer.written_bytes
+        self._backend.on_written = [copy.repeat_write]
 
-    def _open_read_transaction(self, _: None) -> IReadTransaction:
-        """Open a read transaction on the idle backend, and start recording later writes."""
-        view = self._backend.read()
-        self._backend.start_recording_batches()
-        self._replayed_write_bytes = self._write_buffer.written_bytes
-        self._committer.resume()
-        return view
+        def copy_next_part() -> Deferred[bool] | bool:
+            if self._is_stopped:
+                raise StoppedError
+            return self._backend.target is source and self._run_in_backend_writer(copy.copy_next_part)
 
-    async def _copy_to_new_backend(self, view: IReadTransaction, write: Callable[[Batch], None]) -> None:
-        for batch in read_in_batches(view):
-            self._check_copy_can_continue()
-            await self._run_in_worker_thread(partial(write, batch))
-        while self._write_buffer.written_bytes - self._replayed_write_bytes > RECORDED_BYTES_AT_SWAP_MAX:
-            self._check_copy_can_continue()
-            await self._replay_recorded_writes(write)
+        def switch() -> Deferred[bool] | bool:
+            return self._backend.target is source and Deferred.fromCoroutine(self._switch(store, copy))
 
-    def _check_copy_can_continue(self) -> None:
-        if self._is_stopped:
-            raise StoppedError
-        if self._write_buffer.written_bytes - self._replayed_write_bytes > RECORDED_WRITE_BYTES_MAX:
-            raise DefragmentationError
+        try:
+            while await self._run_under_snapshot_lock(copy_next_part):
+                pass
+            self._copy = None
+            return bool(await self._run_under_snapshot_lock(switch))
+        finally:
+            self._copy, self._backend.on_written = None, []
+            await self._run_in_backend_writer(lambda: None)  # A commit may still be writing to the copy.
 
-    async def _replay_recorded_writes(self, write: Callable[[Batch], None]) -> None:
-        """Replay the writes made during defragmentation into the new backend."""
-        self._replayed_write_bytes = self._write_buffer.written_bytes - self._write_buffer.bytes
-        for batch in await self._run_in_backend_writer(self._backend.take_recorded_batches):
-            await self._run_in_worker_thread(partial(write, batch))
-
-    async def _swap_backends(
-        self, new_backend: IBackend, replacement: ReplacementStore, write: Callable[[Batch], None]
-    ) -> None:
+    async def _switch(self, store: StagedStore, copy: StoreCopy) -> bool:
         await self._committer.flush_and_pause()
         try:
-            await self._replay_recorded_writes(write)
-            await self._run_in_worker_thread(replacement.make_active)
-            self._backend.stop_recording_batches()
-            old = self._backend.target
-            self._backend.replace(new_backend, lambda: self._remove_old_backend(old, replacement))
+            copy.raise_if_failed()
+            await self._run_in_worker_thread(store.files.make_active)
+            store.put_in_use(self._backend, self._run_in_worker_thread)
             self._write_buffer.renew()
         except StoreInDoubtError:
             self._on_fatal_error(Failure())  # before a write reaches only one of the backends
             raise
         finally:
             self._committer.resume()
-
-    def _remove_old_backend(self, old: IBackend, replacement: ReplacementStore) -> None:
-        def remove() -> None:
-            old.close()
-            replacement.remove_old_store()
-
-        self._run_in_worker_thread(remove).addErrback(
-            lambda failure: self._log.warn(
-                "failed to remove the old backend's files: {reason}", reason=failure.getErrorMessage()
-            )
-        )
-
-
-def read_in_batches(view: IReadTransaction) -> Iterator[Batch]:
-    """Yield the whole content of a read transaction in small batches."""
-    for bucket in view.buckets():
-        batch: dict[bytes, bytes | None] = {}
-        size = 0
-        for key, value in view.range(bucket, b"", None):
-            batch[key] = value
-            size += len(key) + len(value)
-            if len(batch) == COPY_BATCH_KEYS_MAX or size >= COPY_BATCH_BYTES_MAX:
-                yield {bucket: batch}
-                batch, size = {}, 0
-        yield {bucket: batch}  # even if empty, so that the copy has every bucket
+        return True
 
 
 def _write_batch(backend: IBackend, require_space: Callable[[int], None], batch: Batch) -> None:
@@ -251,9 +174,3 @@ def _write_batch(backend: IBackend, require_space: Callable[[int], None], batch:
         sum(len(key) + len(value or b"") for values in batch.values() for key, value in values.items())
     )
     backend.write(batch)
-
-
-def _discard_backend_copy(backend: IBackend | None, replacement: ReplacementStore) -> None:
-    if backend is not None:
-        backend.close()
-    replacement.discard()

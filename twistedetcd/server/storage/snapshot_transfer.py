@@ -1,11 +1,12 @@
 """
 Creation, reception and installation of database snapshots.
 
-A snapshot is sent from a read transaction, which blocks nothing. Installation has three steps:
+A snapshot is sent from a read transaction, which blocks nothing. Installation never changes the active store,
+so its readers get right answers about the old state until the last step:
 
-1. Replace the backend's content in batches, while readers keep an older read transaction.
-2. Load the new state in slices.
-3. Switch to the new state within one reactor turn.
+1. Fill a new store: while a record stream arrives, or afterwards from a received bbolt file.
+2. Load its state in slices.
+3. Make it the store that a restart opens, then switch to it within one reactor turn.
 """
 
 from __future__ import annotations
@@ -20,38 +21,32 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 from zope.interface import implementer
 
-from twistedetcd.errors import DataDamagedError, StoppedError, TooManyRequestsError
+from twistedetcd.errors import DataDamagedError, MemberError, StoppedError, TooManyRequestsError
 from twistedetcd.interfaces import (
     IBackend,
     IImage,
     IImageSink,
     IReadTransaction,
     ISnapshotter,
-    RunInThread,
     Work,
 )
 from twistedetcd.raft.types import Message, Snapshot
+from twistedetcd.record_checksum import RecordChecksum
 from twistedetcd.server.scheduler import Scheduler
 from twistedetcd.server.storage.committer import BackendWriters
+from twistedetcd.server.storage.snapshot_sinks import (
+    IncomingSnapshot,
+    RecordStreamLoader,
+    RecordStreamSink,
+    SnapshotFileSink,
+)
 from twistedetcd.server.storage.snapshot_stats import SnapshotStats
+from twistedetcd.server.storage.staged_store import ReplacementStore, StagedStore, SwappableBackend
 from twistedetcd.util.log_events import log_event
 from twistedetcd.util.statistics import Histogram
 
 INCOMING_SNAPSHOTS_MAX = 4  # concurrent incoming snapshots, from the current and former leaders
 SNAPSHOT_BYTES_MAX = 100 * 1024**3  # size of an incoming snapshot
-
-
-class IncomingSnapshot(Protocol):
-    """A database snapshot being written to disk; see `twistedetcd.snap.images.IncomingSnapshot`."""
-
-    def write(self, chunk: bytes) -> None:
-        """Append a chunk to the snapshot file."""
-
-    def finish(self) -> None:
-        """Verify the snapshot and make it durable. Blocks."""
-
-    def abort(self) -> None:
-        """Discard the partial snapshot."""
 
 
 class DBSnapshotStore(Protocol):
@@ -63,14 +58,32 @@ class DBSnapshotStore(Protocol):
     def receive(self, index: int, bytes_max: int) -> IncomingSnapshot:
         """Start receiving the database snapshot for a raft index."""
 
-    def install(self, backend: IBackend, index: int) -> Work[None]:
-        """Replace a backend's content with a received snapshot, one blocking batch per slice."""
+    def stream_records(self, view: IReadTransaction, size_bytes: int) -> IImage:
+        """Create a record stream from a read transaction, which the stream then owns."""
 
-    def remove_obsolete_snapshots(self, backend: IBackend, index: int) -> None:
+    def load_records(
+        self, backend: IBackend, index: int, require_space: Callable[[int], None]
+    ) -> RecordStreamLoader:
+        """Return what writes the record stream for a raft index to an empty backend."""
+
+    def copy_into(
+        self, backend: IBackend, index: int, require_space: Callable[[int], None]
+    ) -> Work[RecordChecksum]:
+        """Fill an empty backend from a received file, in blocking slices."""
+
+    def remove_obsolete_snapshots(self, is_durable: bool, index: int) -> None:
         """Remove the files that an installed snapshot has made obsolete. Blocks."""
 
     def remove_applied_snapshots(self, index: int) -> None:
         """Remove the received snapshots up to a raft index. Blocks."""
+
+
+class LoadedState(NamedTuple):
+    """The state of a new store. Call one of the two functions."""
+
+    activate: Callable[[], tuple[int, int]]
+    """Replaces the member's state, once its backend has switched; returns the last entry's index and term."""
+    close: Callable[[], None]
 
 
 class ReplicatedStateHooks(NamedTuple):
@@ -79,12 +92,12 @@ class ReplicatedStateHooks(NamedTuple):
 
     Attributes:
         build_raft_snapshot: Returns the raft snapshot that matches a read transaction.
-        reload: Loads the backend's state; its result activates that state, and returns its index and term.
+        reload: Loads the state in a new backend.
         get_applied_index: Returns the last applied index.
     """
 
     build_raft_snapshot: Callable[[IReadTransaction], Snapshot]
-    reload: Callable[[], Work[Callable[[], tuple[int, int]]]]
+    reload: Callable[[IBackend], Work[LoadedState]]
     get_applied_index: Callable[[], int]
 
 
@@ -97,7 +110,7 @@ class SnapshotTransfer:
             unless they fit in the store's directory.
 
     Attributes:
-        on_snapshot_loaded: Called with the result of `ReplicatedStateHooks.reload`.
+        on_snapshot_loaded: Called with `LoadedState.activate`.
         on_damage_found: Called when a snapshot finds the store damaged; the member must stop.
         snapshot_receive_stats: Statistics of incoming snapshots, by sender id.
         download_duration_histogram: Duration of snapshot downloads by clients.
@@ -108,15 +121,17 @@ class SnapshotTransfer:
     def __init__(
         self,
         clock: IReactorTime,
-        backend: IBackend,
+        backend: SwappableBackend,
         writers: BackendWriters,
         images: DBSnapshotStore,
         snapshotter: ISnapshotter,
         replica: ReplicatedStateHooks,
-        require_space: Callable[[int, int], None] = lambda size, total: None,
+        create_replacement_store: Callable[[], ReplacementStore],
+        require_space: Callable[[int, int], None],
     ) -> None:
         self._backend = backend
-        self._committer, self._run_in_backend_writer, self._run_in_worker_thread = writers
+        self._committer, self._run_in_worker_thread = writers.committer, writers.run_in_worker
+        self._create_replacement_store = create_replacement_store
         self._db_snapshot_store = images
         self._snapshotter = ISnapshotter(snapshotter)
         self._scheduler = Scheduler(clock)
@@ -130,11 +145,26 @@ class SnapshotTransfer:
         self.download_duration_histogram = Histogram(0.01, 2, 17)
         self._snapshot_lock = DeferredLock()
         self._incoming_snapshot_count = 0
+        self._stream_sinks: dict[RecordStreamSink, Deferred[None]] = {}
+        """The record streams that are being received, and the end of each."""
+        self._received_stores: dict[int, StagedStore] = {}
+        """The stores of the received record streams that raft has not accepted yet, by index."""
+        self._accepted_stores: dict[int, StagedStore] = {}
 
     def stop(self) -> Deferred[None]:
         """Abort snapshot work in progress; fires once its disk I/O has finished."""
         self._scheduler.stop()
-        return self._snapshot_lock.run(lambda: None)
+        return Deferred.fromCoroutine(self._close_staged_stores())
+
+    async def _close_staged_stores(self) -> None:
+        for sink, ended in list(self._stream_sinks.items()):
+            sink.abort()
+            await ended
+        await self._snapshot_lock.run(lambda: None)
+        # Their files stay, because the WAL may record one of them. The next start removes the others.
+        for stores in (self._received_stores, self._accepted_stores):
+            while stores:
+                await self._run_in_worker_thread(stores.popitem()[1].close)
 
     def run_under_snapshot_lock(self, work: Callable[[], Any]) -> Deferred[Any]:
         """Run ``work`` while no database snapshot is being opened or installed."""
@@ -142,9 +172,16 @@ class SnapshotTransfer:
 
     # Sending.
 
-    def create_db_snapshot(self) -> Deferred[tuple[Snapshot, IImage]]:
+    @property
+    def store_bytes(self) -> int:
+        """The size of the store, without free pages."""
+        return self._backend.size_in_use_bytes()
+
+    def create_db_snapshot(self, as_record_stream: bool = False) -> Deferred[tuple[Snapshot, IImage]]:
         """
         Return a cancellable Deferred of raft metadata and a database snapshot, which the caller closes.
+
+        The snapshot is a bbolt file, unless ``as_record_stream``.
 
         Raises:
             StoppedError: The member is stopping.
@@ -152,24 +189,33 @@ class SnapshotTransfer:
             StoreDamagedError: The store is damaged, which also stops the member.  The snapshot's ``chunks``
                 may raise this too.
         """
-        return Deferred.fromCoroutine(self._create_db_snapshot())
+        return Deferred.fromCoroutine(self._create_db_snapshot(as_record_stream))
 
-    async def _create_db_snapshot(self) -> tuple[Snapshot, IImage]:
+    async def _create_db_snapshot(self, as_record_stream: bool) -> tuple[Snapshot, IImage]:
         view: IReadTransaction = await self._snapshot_lock.run(
             self._flush_and_open_reader
         )  # not during an installation
         try:
-            # First, so that a damaged member list is reported as damage.
-            image: IImage = await self._scheduler.run(
-                self._db_snapshot_store.prepare_snapshot(view), is_bulk=True
-            )
-            snapshot = self._replicated_state_hooks.build_raft_snapshot(view)
+            if as_record_stream and (snapshot := self._try_build_raft_snapshot(view)) is not None:
+                image = self._db_snapshot_store.stream_records(view, self.store_bytes)
+            else:
+                # First, so that a damaged member list is reported as damage.
+                image = await self._scheduler.run(
+                    self._db_snapshot_store.prepare_snapshot(view), is_bulk=True
+                )
+                snapshot = self._replicated_state_hooks.build_raft_snapshot(view)
         except BaseException as error:
             view.close()
             if isinstance(error, DataDamagedError):
                 self._report_damage(error)
             raise
         return snapshot, _DamageReportingSnapshot(image, self._report_damage)
+
+    def _try_build_raft_snapshot(self, view: IReadTransaction) -> Snapshot | None:
+        try:
+            return self._replicated_state_hooks.build_raft_snapshot(view)
+        except (MemberError, ValueError):
+            return None  # The caller verifies the whole store, and then meets this error again.
 
     def _report_damage(self, error: DataDamagedError) -> None:
         # In a later turn, because stopping the member closes the transfer that is reading the snapshot.
@@ -181,46 +227,95 @@ class SnapshotTransfer:
 
     # Receiving.
 
-    def sink(self, message: Message, arrived: Callable[[Message], None]) -> IImageSink:
+    @property
+    def accepts_record_streams(self) -> bool:
+        """Whether the backend is durable. Any other needs a file, from which a restart rebuilds it."""
+        return self._backend.durable
+
+    def sink(
+        self, message: Message, arrived: Callable[[Message], None], stream_bytes: int | None = None
+    ) -> IImageSink:
         """
         Return a sink for the snapshot that ``message`` announces; call ``arrived`` once it is durable.
 
+        ``stream_bytes`` is the size of the sender's store if the snapshot is a record stream.
+
         Raises:
             TooManyRequestsError: `INCOMING_SNAPSHOTS_MAX` snapshots are already being received.
+            MemberError: The disk has no space for the new store.
             OSError: The snapshot file cannot be created.
         """
         assert message.snapshot is not None, "the message has no snapshot"
         if self._incoming_snapshot_count >= INCOMING_SNAPSHOTS_MAX:
             raise TooManyRequestsError
-        reusable_bytes = self._backend.size_bytes() - self._backend.size_in_use_bytes()
-        check_space = partial(self._check_disk_space, reusable_bytes)
-        receiving = self._db_snapshot_store.receive(message.snapshot.index, SNAPSHOT_BYTES_MAX)
-        self._incoming_snapshot_count += 1
         stats = self.snapshot_receive_stats.setdefault(message.sender, SnapshotStats())
-        stats.begin()
-        began = self._clock.seconds()
+        index, began = message.snapshot.index, self._clock.seconds()
 
         def transfer_ended(succeeded: bool) -> None:
             self._incoming_snapshot_count -= 1
             stats.end(self._clock.seconds() - began, succeeded)
+            if succeeded:
+                arrived(message)
 
-        return SnapshotSink(
-            receiving, self._run_in_worker_thread, lambda: arrived(message), transfer_ended, check_space
+        if stream_bytes is None:
+            receiving = self._db_snapshot_store.receive(index, SNAPSHOT_BYTES_MAX)
+            self._incoming_snapshot_count += 1
+            stats.begin()
+            return SnapshotFileSink(
+                receiving, self._run_in_worker_thread, transfer_ended, self._check_file_fits
+            )
+        self._require_disk_space(stream_bytes, stream_bytes)
+        store = StagedStore(self._create_replacement_store())
+        self._incoming_snapshot_count += 1
+        stats.begin()
+        return self._start_stream_sink(store, index, stream_bytes, transfer_ended)
+
+    def _check_file_fits(self, missing_bytes: int, file_bytes: int) -> None:
+        """Require space for the rest of a file and for its store: an installation cannot be abandoned."""
+        store_bytes = file_bytes * 5 // 4 if self._backend.durable else 0  # with an estimate of page overhead
+        self._require_disk_space(missing_bytes + store_bytes, file_bytes)
+
+    def _start_stream_sink(
+        self, store: StagedStore, index: int, size_bytes: int, transfer_ended: Callable[[bool], None]
+    ) -> RecordStreamSink:
+        def create_loader(backend: IBackend) -> RecordStreamLoader:
+            def require_space(batch_bytes: int) -> None:
+                # The size was an estimate, and the WAL and the old store have grown since.
+                self._require_disk_space(max(batch_bytes, size_bytes - backend.size_bytes()), size_bytes)
+
+            return self._db_snapshot_store.load_records(backend, index, require_space)
+
+        def loading_ended(succeeded: bool) -> None:
+            if succeeded and self._received_stores.setdefault(index, store) is not store:
+                self._discard(store)
+            transfer_ended(succeeded)
+
+        sink = RecordStreamSink(store, index, create_loader, self._run_in_worker_thread, loading_ended)
+        self._stream_sinks[sink] = ended = sink.start()
+        ended.addCallback(lambda _: self._forget_sink(sink))
+        return sink
+
+    def _forget_sink(self, sink: RecordStreamSink) -> None:
+        del self._stream_sinks[sink]
+
+    def discard_snapshot(self, index: int) -> None:
+        """Remove the store of a received snapshot that raft has ignored."""
+        if (store := self._received_stores.pop(index, None)) is not None:
+            self._discard(store)
+
+    def _discard(self, store: StagedStore) -> None:
+        self._run_in_worker_thread(store.discard).addErrback(
+            lambda failure: self._log.warn(
+                "failed to remove an unused snapshot: {reason}", reason=failure.getErrorMessage()
+            )
         )
 
-    def _check_disk_space(self, reusable_bytes: int, chunk_bytes: int, snapshot_bytes: int) -> None:
-        """
-        Require space for the next chunk of a snapshot, and for installing all of it that has arrived.
-
-        The sender does not announce the size.  An installation cannot be abandoned once raft has accepted the
-        snapshot, and it cannot reuse the pages of the old content, which readers still see.
-        """
-        installed_bytes = snapshot_bytes * 5 // 4  # with an estimate of the page overhead
-        growth = installed_bytes - reusable_bytes if self._backend.durable else 0
-        self._require_disk_space(chunk_bytes + max(0, growth), snapshot_bytes)
+    # Installing.
 
     def save_raft_snapshot(self, snapshot: Snapshot) -> Deferred[None]:
         """Save a received raft snapshot. A restart uses it only once the WAL records it."""
+        if (store := self._received_stores.pop(snapshot.index, None)) is not None:
+            self._accepted_stores[snapshot.index] = store
         return self._run_in_worker_thread(lambda: self._snapshotter.save(snapshot))
 
     def install(self, snapshot: Snapshot) -> Deferred[None]:
@@ -232,47 +327,72 @@ class SnapshotTransfer:
             StoppedError: The member is stopping; the next start resumes the installation.
         """
         self.is_installing_snapshot = True
-        return self._snapshot_lock.run(
-            lambda: Deferred.fromCoroutine(self._install_received_snapshot(snapshot))
-        )
+        return self._snapshot_lock.run(lambda: Deferred.fromCoroutine(self._install(snapshot.index)))
 
-    async def _install_received_snapshot(self, snapshot: Snapshot) -> None:
-        index = snapshot.index
+    async def _install(self, index: int) -> None:
         log_event(
             self._log.info,
             "applying snapshot",
             current_applied_index=self._replicated_state_hooks.get_applied_index(),
             incoming_leader_snapshot_index=index,
         )
-        await self._committer.flush_and_pause()
-        batches = self._db_snapshot_store.install(self._backend, snapshot.index)
+        store = self._accepted_stores.pop(index, None) or await self._build_store_from_file(index)
         try:
-            while await self._run_in_backend_writer(lambda: next(batches, self) is not self):
-                if self._scheduler.stopped:
-                    raise StoppedError
-        finally:
-            batches.close()
-        activate = await self._scheduler.run(self._replicated_state_hooks.reload())
-        for loaded in self.on_snapshot_loaded:
-            loaded(activate)
-        self._committer.resume()
+            await self._switch_to(store)
+        except BaseException:
+            await self._run_in_worker_thread(store.close)  # The WAL records it, so the next start needs it.
+            raise
         self.is_installing_snapshot = False
         await self._run_in_worker_thread(
-            lambda: self._db_snapshot_store.remove_obsolete_snapshots(self._backend, snapshot.index)
+            partial(self._db_snapshot_store.remove_obsolete_snapshots, self._backend.durable, index)
         )
         log_event(self._log.info, "applied snapshot", incoming_leader_snapshot_index=index)
+
+    async def _build_store_from_file(self, index: int) -> StagedStore:
+        store = StagedStore(self._create_replacement_store())
+
+        def fill() -> Work[None]:
+            require_space = store.files.require_space
+            store.checksum = yield from self._db_snapshot_store.copy_into(store.open(), index, require_space)
+
+        slices = fill()
+        try:
+            while await self._run_in_worker_thread(lambda: next(slices, self) is not self):
+                if self._scheduler.stopped:
+                    raise StoppedError
+        except BaseException:
+            slices.close()
+            await self._run_in_worker_thread(store.discard)
+            raise
+        return store
+
+    async def _switch_to(self, store: StagedStore) -> None:
+        loaded = await self._scheduler.run(self._replicated_state_hooks.reload(store.backend), is_bulk=True)
+        try:
+            await self._committer.flush_and_pause()
+            await self._run_in_worker_thread(store.files.make_active)
+            if self._scheduler.stopped:
+                raise StoppedError
+        except BaseException:
+            loaded.close()
+            raise
+        store.put_in_use(self._backend, self._run_in_worker_thread)
+        for listener in self.on_snapshot_loaded:
+            listener(loaded.activate)
+        self._committer.resume()
 
     def purge(self) -> Deferred[None]:
         """Remove received snapshots that raft ignored as stale; may fail with `OSError`."""
         return self._snapshot_lock.run(self._purge_stale_snapshots)
 
     def _purge_stale_snapshots(self) -> Deferred[None]:
+        applied_index = self._replicated_state_hooks.get_applied_index()
+        for index in [index for index in self._received_stores if index <= applied_index]:
+            self.discard_snapshot(index)
         if not self._backend.durable:
             return succeed(None)  # a restart rebuilds this backend from a received snapshot
         return self._run_in_worker_thread(
-            lambda: self._db_snapshot_store.remove_applied_snapshots(
-                self._replicated_state_hooks.get_applied_index()
-            )
+            partial(self._db_snapshot_store.remove_applied_snapshots, applied_index)
         )
 
 
@@ -293,61 +413,3 @@ class _DamageReportingSnapshot:
 
     def close(self) -> None:
         self._image.close()
-
-
-@implementer(IImageSink)
-class SnapshotSink:
-    """
-    Writes one incoming database snapshot to disk.
-
-    Args:
-        arrived: Called once the snapshot is durable.
-        on_end: Called once at the end of the transfer, with whether it succeeded.
-        check_space: Called before each write with the chunk's size and the total; raises to end the transfer.
-    """
-
-    def __init__(
-        self,
-        receiving: IncomingSnapshot,
-        run_in_worker: RunInThread,
-        arrived: Callable[[], None],
-        on_end: Callable[[bool], None],
-        check_space: Callable[[int, int], None],
-    ) -> None:
-        self._check_disk_space = check_space
-        self._received_bytes = 0
-        self._incoming_snapshot = receiving
-        self._run_in_worker_thread = run_in_worker
-        self._on_snapshot_durable = arrived
-        self._on_transfer_ended: Callable[[bool], None] | None = on_end
-
-    def write(self, chunk: bytes) -> None:
-        """Write the next chunk of the incoming database snapshot."""
-        self._received_bytes += len(chunk)
-        try:
-            self._check_disk_space(len(chunk), self._received_bytes)
-            self._incoming_snapshot.write(chunk)
-        except BaseException:
-            self.abort()
-            raise
-
-    def finish(self) -> Deferred[None]:
-        """Finalize the received database snapshot in the worker, then report its arrival."""
-        finished = self._run_in_worker_thread(self._incoming_snapshot.finish).addBoth(
-            self._on_snapshot_written
-        )
-        return finished.addCallback(lambda _: self._on_snapshot_durable())
-
-    def _on_snapshot_written(self, result: Any) -> Any:
-        self._report_transfer_ended(not isinstance(result, Failure))
-        return result
-
-    def abort(self) -> None:
-        """Cancel the transfer and discard the partial database snapshot."""
-        self._report_transfer_ended(False)
-        self._incoming_snapshot.abort()
-
-    def _report_transfer_ended(self, succeeded: bool) -> None:
-        on_end, self._on_transfer_ended = self._on_transfer_ended, None
-        if on_end is not None:
-            on_end(succeeded)

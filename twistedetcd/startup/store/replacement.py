@@ -1,5 +1,5 @@
 """
-Replaces the active store atomically, for defragmentation and conversion.
+Replaces the active store atomically, for defragmentation, conversion and received snapshots.
 
 An LMDB store or a bbolt file is renamed over ``db``. The marker file switches to any other store.
 """
@@ -16,6 +16,8 @@ from threading import current_thread, main_thread
 from twistedetcd.backends.lmdb import LMDB_FILE_NAME, LMDBBackend
 from twistedetcd.config.plugins import select_plugin
 from twistedetcd.errors import MemberError, StoreInDoubtError
+from twistedetcd.files.removal import remove_path_gradually
+from twistedetcd.files.small import read_file, replace_file
 from twistedetcd.files.space import free_space_reserve_bytes, require_free_space
 from twistedetcd.files.store_directory import (
     DATABASE_FILE,
@@ -25,7 +27,7 @@ from twistedetcd.files.store_directory import (
     subdirectory_number,
 )
 from twistedetcd.interfaces import IBackend
-from twistedetcd.server.storage.defragmentation import read_in_batches
+from twistedetcd.server.storage.store_copy import read_in_batches
 from twistedetcd.startup.store.cleanup import (
     backend_file_paths,
     move_stray_bbolt_aside,
@@ -43,33 +45,43 @@ _subdirectory_number_counter = count(1)
 
 
 class ReplacementStore:
-    """A new, empty backend that is filled with a copy of the data and then replaces the active backend."""
+    """
+    A new backend that is filled with a copy of the data or with a snapshot, then replaces the active one.
 
-    def __init__(self, spec: str, path: str) -> None:
+    Args:
+        spec: The backend, as in ``--backend``.
+        path: The directory of the stores.
+        is_online: Whether the member is running, so that other subdirectories may be in use.
+    """
+
+    def __init__(self, spec: str, path: str, is_online: bool = False) -> None:
         self._backend_factory, self._backend_options = select_plugin("--backend", spec)
         self._store_directory = directory = StoreDirectory(path)
-        self._old_store_location = read_active_store_marker(directory)
-        old_number = (
-            subdirectory_number(self._old_store_location.subdirectory)
-            if self._old_store_location is not None
-            else 0
-        )
-        self._new_store_subdirectory = subdirectory_name(old_number + 1)
+        self._old_store_location = old = read_active_store_marker(directory)
         is_old_layout = (
-            self._old_store_location is not None
-            and self._old_store_location.name == "lmdb"
+            old is not None
+            and old.name == "lmdb"
             and (
-                self._old_store_location.subdirectory
-                or (has_top_level_lmdb_store(directory) and not database_is_lmdb(directory))
+                old.subdirectory or (has_top_level_lmdb_store(directory) and not database_is_lmdb(directory))
             )
         )
         self._will_move_to_db_path = self._backend_factory.name == "lmdb" and not is_old_layout
-        if self._will_move_to_db_path and not old_number:
-            # The active store may still be open under the path at which it was created.
-            self._new_store_subdirectory = subdirectory_name(next(_subdirectory_number_counter))
+        self._is_online = is_online
+        self._new_store_subdirectory = ""
+        """Empty until the subdirectory exists."""
         self._new_backend: IBackend | None = None
         self._is_backend_durable = getattr(self._backend_factory, "durable", True)
         self._is_swap_outcome_unknown = False
+
+    @classmethod
+    def find_snapshot(cls, spec: str, directory: StoreDirectory, index: int) -> ReplacementStore | None:
+        """Return the store that `keep_for_snapshot` has recorded for a raft index, if there is one."""
+        for name in directory.subdirectories():
+            if read_file(directory.files, directory.snapshot_index_path(name)) == _encode_index(index):
+                store = cls(spec, directory.path)
+                store._new_store_subdirectory = name
+                return store
+        return None
 
     def require_space(self, store_bytes: int, part_bytes: int | None = None) -> None:
         """Raise `MemberError` unless a store, or its next part, can be copied without endangering the WAL."""
@@ -84,12 +96,31 @@ class ReplacementStore:
             )
 
     def open(self) -> IBackend:
-        """Create and open the new backend; raise `BackendError` or `OSError` on failure."""
+        """Open the new backend, which is created unless it was found; raise `BackendError` or `OSError`."""
+        self._new_store_subdirectory = self._new_store_subdirectory or self._create_subdirectory()
         path = self._store_directory.child(self._new_store_subdirectory)
-        self._store_directory.discard(path)  # left by an interrupted defragmentation
-        os.mkdir(path, 0o700)  # fails if something is left, which must not become part of the copy
         self._new_backend = IBackend(self._backend_factory.open(path, **self._backend_options))
         return self._new_backend
+
+    def _create_subdirectory(self) -> str:
+        directory, old = self._store_directory, self._old_store_location
+        old_number = 0 if old is None else subdirectory_number(old.subdirectory)
+        # The active LMDB store may still be open under the path at which it was created.
+        is_path_reused = self._will_move_to_db_path and not old_number
+        numbers = _subdirectory_number_counter if is_path_reused else count(old_number + 1)
+        while True:
+            name = subdirectory_name(next(numbers))
+            if not self._is_online and not os.path.exists(directory.snapshot_index_path(name)):
+                directory.discard(directory.child(name))  # left by an interrupted defragmentation
+            with suppress(FileExistsError):
+                os.mkdir(directory.child(name), 0o700)
+                return name
+
+    def keep_for_snapshot(self, index: int) -> None:
+        """Durably record that the new backend holds the snapshot at ``index``, for `find_snapshot`."""
+        directory, name = self._store_directory, self._new_store_subdirectory
+        directory.sync_subdirectory(directory.child(name))  # A backend need not sync its names.
+        replace_file(directory.files, directory.snapshot_index_path(name), _encode_index(index))
 
     def make_active(self) -> None:
         """
@@ -101,6 +132,8 @@ class ReplacementStore:
         """
         if not self._is_backend_durable:
             return  # a non-durable backend does not survive a restart
+        # Another replacement may have become active while this one was filled.
+        self._old_store_location = read_active_store_marker(self._store_directory)
         if self._will_move_to_db_path:
             self._move_to_db_path()
             return
@@ -160,8 +193,14 @@ class ReplacementStore:
 
     def discard(self) -> None:
         """Remove the new backend's files, unless a restart might open them."""
-        if not self._is_swap_outcome_unknown:
-            self._store_directory.discard(self._store_directory.child(self._new_store_subdirectory))
+        if self._new_store_subdirectory and not self._is_swap_outcome_unknown:
+            name, self._new_store_subdirectory = self._new_store_subdirectory, ""
+            with suppress(OSError):  # The next start removes whatever is left.
+                remove_path_gradually(self._store_directory.child(name))
+
+
+def _encode_index(index: int) -> bytes:
+    return b"%d\n" % index
 
 
 def defragment_offline(backend: IBackend, replacement: ReplacementStore) -> IBackend:

@@ -10,6 +10,7 @@ from zope.interface import implementer
 from twistedetcd.backends.memory import MemoryBackend
 from twistedetcd.interfaces import Batch, IBackend, IFiles
 
+JOURNAL_NAME = "journal"
 _RECORD_HEADER_BYTES = 12
 _DELETION_MARKER_LENGTH = 0xFFFF_FFFF  # the value length that marks a deletion
 
@@ -23,14 +24,15 @@ class JournalBackend(MemoryBackend):
 
     Args:
         files: The disk.
-        directory: The directory of the ``journal`` file.
+        directory: The directory of the journal.
+        name: The journal's file name.
     """
 
     durable = True
 
-    def __init__(self, files: IFiles, directory: str) -> None:
+    def __init__(self, files: IFiles, directory: str, name: str = JOURNAL_NAME) -> None:
         super().__init__()
-        path = f"{directory}/journal"
+        path = f"{directory}/{name}"
         self._journal_file = files.open(path, create=not files.exists(path))
         self._file_offset = self._record_count = 0
         while (batch := self._read_next_batch()) is not None:

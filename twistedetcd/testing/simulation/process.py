@@ -16,6 +16,7 @@ from twistedetcd.startup.initial_cluster import JoinInfo
 from twistedetcd.testing.clock import MachineClock
 from twistedetcd.testing.simulation.applications import WallClockReactor, monotonic_timers
 from twistedetcd.testing.simulation.journal import JournalBackend
+from twistedetcd.testing.simulation.replacement import JournalReplacementStore, remove_inactive_journals
 from twistedetcd.testing.simulation.threads import SimulatedThreads
 from twistedetcd.testing.simulation.voters import voter_mismatch
 from twistedetcd.wal.opening import LogOptions
@@ -93,6 +94,7 @@ class MemberProcess:
     def _open_member(self, joined: JoinInfo | None) -> None:
         machine, host = self.machine, self._build_member_host(joined)
         self.assembly = assembly = MemberAssembly(machine.config, host, self._exit_cleanup_callbacks)
+        remove_inactive_journals(assembly.disk.directory.store)
         assembly.member.apply_loop.on_raft_entry.append(self._check_voters_match_membership)
         assembly.member.apply_loop.on_backlog_applied.append(self._check_voters_match_membership)
         machine.world.assembled(self)
@@ -113,6 +115,10 @@ class MemberProcess:
             open_backend=lambda directory: (
                 MemoryBackend() if machine.has_volatile_backend else JournalBackend(files, directory)
             ),
+            create_replacement_store=lambda directory: JournalReplacementStore(
+                files, directory, machine.has_volatile_backend
+            ),
+            find_received_store=JournalReplacementStore.find_snapshot,
             build_wal_options=lambda directory, busy: LogOptions(
                 run_in_worker=worker,
                 run_sync=self.wal_thread,
