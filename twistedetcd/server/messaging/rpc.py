@@ -27,6 +27,7 @@ from twistedetcd.raft.types import (
     NO_MEMBER,
 )
 from twistedetcd.server.refusals import OverloadRejections
+from twistedetcd.util.tracebacks import drop_traceback
 
 LEADER_RPCS_IN_FLIGHT_MAX = 1000  # concurrent peer RPCs to the leader
 RPC_TIMEOUT_SECONDS = 1.0  # timeout per attempt, before retrying with the current leader
@@ -132,6 +133,7 @@ class RPCDispatcher:
                         at_most_once and error.message == TimeoutError.message
                     ):
                         raise
+                    drop_traceback(error)
                     last_error = error
             await deferLater(self._clock, min(RPC_RETRY_SECONDS, left))
         raise StoppedError if self._is_stopped else last_error
