@@ -10,7 +10,6 @@ from prometheus_client.core import Metric
 from twistedetcd.api.metrics.families import counter, gauge, histogram
 from twistedetcd.interfaces import ILogObservatory, IStoreObservatory
 from twistedetcd.server.member import EtcdServer
-from twistedetcd.util.statistics import defragmentation_histogram
 
 
 def collect(member: EtcdServer) -> Iterator[Metric]:
@@ -63,11 +62,10 @@ def _backend_metrics(member: EtcdServer) -> Iterator[Metric]:
 
 def _defragmentation_metrics(member: EtcdServer) -> Iterator[Metric]:
     job = member.defragmentation
-    running, times = (
-        (False, defragmentation_histogram()) if job is None else (job.running, job.duration_histogram)
+    yield gauge("etcd_disk_defrag_inflight", "Whether the backend is being defragmented.", job.running)
+    yield histogram(
+        "etcd_disk_backend_defrag_duration_seconds", "Time to defragment the backend.", job.duration_histogram
     )
-    yield gauge("etcd_disk_defrag_inflight", "Whether the backend is being defragmented.", running)
-    yield histogram("etcd_disk_backend_defrag_duration_seconds", "Time to defragment the backend.", times)
 
 
 def _wal_metrics(member: EtcdServer) -> Iterator[Metric]:
@@ -76,6 +74,11 @@ def _wal_metrics(member: EtcdServer) -> Iterator[Metric]:
         yield histogram("etcd_disk_wal_write_duration_seconds", "WAL write latency.", wal.write_seconds)
         yield histogram("etcd_disk_wal_fsync_duration_seconds", "WAL fsync latency.", wal.sync_seconds)
         yield gauge("etcd_disk_wal_write_bytes_total", "Bytes written to the WAL.", wal.written_bytes)
+    yield gauge(
+        "twistedetcd_raft_retained_log_bytes",
+        "Applied entries kept for other members, in memory and on disk.",
+        member.node.log_trimmer.retained_bytes,
+    )
     times = member.snapshots.save_duration_histogram
     yield histogram("etcd_snap_fsync_duration_seconds", "Time to write and sync raft's snapshots.", times)
     yield histogram("etcd_debugging_snap_save_total_duration_seconds", "Time to save a Raft snapshot.", times)

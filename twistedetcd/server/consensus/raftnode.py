@@ -153,7 +153,7 @@ class RaftNode:
         """Whether a heartbeat arrived in this tick while the log is full."""
         self._is_stopped = False
         self._stop_waiters: list[Deferred[None]] = []
-        self._log_trimmer = log.trimmer
+        self.log_trimmer = log.trimmer
         self._next_log_trim_index = 0
         self._pending_snapshot_record: _PendingWALSnapshotRecord | None = None
         """A snapshot that is to be recorded in the WAL, or is being recorded."""
@@ -519,7 +519,7 @@ class RaftNode:
 
     def _install_received_snapshot(self, ready: Ready, snapshot: Snapshot) -> None:
         self._memory_storage.apply_snapshot(snapshot)
-        self._log_trimmer.reset()
+        self.log_trimmer.reset()
         self._last_index_sent_to_apply = snapshot.index
         # Until the store is replaced, this member responds to peers and votes, but applies nothing.
         self._peer_sender.install(snapshot).addErrback(self._report_failure_if_running)
@@ -614,8 +614,8 @@ class RaftNode:
                 changed()
 
     def _trim_log(self) -> None:
-        self._next_log_trim_index = self.applied_index + self._log_trimmer.interval_entries
-        self._log_trimmer.trim(self.applied_index)
+        self._next_log_trim_index = self.applied_index + self.log_trimmer.interval_entries
+        self.log_trimmer.trim(self.applied_index)
 
     def _apply_committed_entries(self, committed: Sequence[Entry]) -> None:
         self._last_index_sent_to_apply = last = committed[-1].index
