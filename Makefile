@@ -18,7 +18,7 @@ endif
 T ?= tests
 # Number of test processes: one more than the cores, since many tests wait for servers. JOBS= runs serially.
 JOBS ?= $(shell echo $$(($$(nproc 2>/dev/null || getconf _NPROCESSORS_ONLN) + 1)))
-# Extra arguments for run, bench, bench-raft, fuzz and simulate.
+# Extra arguments for run, bench, bench-raft, bench-large, fuzz and simulate.
 ARGS ?=
 # Simulation steps per seed in `make fuzz-raft`.
 STEPS ?= 1000
@@ -46,7 +46,7 @@ RELEASE_ARCHIVE = etcd-v$(RELEASE)-linux-$(subst x86_64,amd64,$(subst aarch64,ar
 # How long each fuzzer runs.
 SECONDS ?= 60
 
-.PHONY: deployment-tools seaweedfs docs errors flags help run test test-long test-reactors check bench bench-raft fuzz fuzz-raft fuzz-disk simulate proto tools
+.PHONY: deployment-tools seaweedfs docs errors flags help run test test-long test-reactors check bench bench-raft bench-large fuzz fuzz-raft fuzz-disk simulate proto tools
 .PHONY: coverage dist download-etcd metrics json-routes
 .DELETE_ON_ERROR:
 
@@ -61,6 +61,7 @@ help:
 	@echo "make download-etcd [RELEASE=3.6.17]  download etcd's release binaries to build/etcd-RELEASE"
 	@echo "make bench [BENCHMARK=path ARGS=...]  benchmark throughput and latency against etcd"
 	@echo "make bench-raft [ARGS=...]        benchmark the Raft core without I/O"
+	@echo "make bench-large ARGS=--size=8GB  time the recovery and maintenance of a large store against etcd"
 	@echo "make fuzz [SECONDS=60]            fuzz each parser with malformed input"
 	@echo "make fuzz-raft [SEEDS=2000 STEPS=1000]  simulate Raft clusters with fault injection"
 	@echo "make fuzz-disk [SEEDS=500]        test crash recovery on a simulated disk"
@@ -153,6 +154,9 @@ bench: $(VENV)/dev.stamp tools
 
 bench-raft: $(VENV)/dev.stamp
 	$(BIN)/python -m benchmarks.raft $(ARGS)
+
+bench-large: $(VENV)/dev.stamp
+	$(BIN)/python -m benchmarks.large_store $(ARGS)
 
 fuzz: $(VENV)/dev.stamp
 	$(BIN)/python -m twistedetcd.testing.fuzz --seconds $(SECONDS) $(ARGS)

@@ -29,7 +29,7 @@ def _mean(rows: Sequence[Result], baseline: str) -> float | None:
     return geometric_mean(ratios) if len(ratios) == len(rows) else None
 
 
-def _table(header: Sequence[str], lines: Iterable[Sequence[str]]) -> str:
+def table(header: Sequence[str], lines: Iterable[Sequence[str]]) -> str:
     head, *body = ("| " + " | ".join(cells) + " |" for cells in (header, *lines))
     return "\n".join([head, "|---|" + "--:|" * (len(header) - 1), *body])
 
@@ -46,7 +46,7 @@ def _throughput_table(rows: Sequence[Result], baselines: Sequence[str]) -> str:
         means[f"The same without `{OUTLIER}`"] = others
     for title, chosen in means.items():
         lines.append([title, _ratios(_mean(chosen, name) for name in baselines), *[""] * len(_FIGURES)])
-    return f"Cells give {' / '.join(servers)}.\n\n" + _table(["Workload", "Ratio", *_FIGURES.values()], lines)
+    return f"Cells give {' / '.join(servers)}.\n\n" + table(["Workload", "Ratio", *_FIGURES.values()], lines)
 
 
 def _comparison_table(rows: Sequence[Result], baselines: Sequence[str]) -> str:
@@ -56,12 +56,12 @@ def _comparison_table(rows: Sequence[Result], baselines: Sequence[str]) -> str:
         + [number(row.median(server)) for server in servers]
         for row in rows
     )
-    return _table(["Measurement", "`--rows`", "Ratio", *servers], lines)
+    return table(["Measurement", "`--rows`", "Ratio", *servers], lines)
 
 
 def _variant_table(heading: str, rows: Sequence[Result]) -> str:
     lines = ([name, *(number(row.median(name)) for row in rows)] for name in rows[0].samples)
-    return _table([heading, *(f"{row.title}, {row.unit}" for row in rows)], lines)
+    return table([heading, *(f"{row.title}, {row.unit}" for row in rows)], lines)
 
 
 def _notes(results: Results) -> Iterator[str]:

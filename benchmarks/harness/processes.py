@@ -29,11 +29,20 @@ class ChildProcesses:
         return self
 
     def __exit__(self, *exception: object) -> None:
+        self.kill_all()
+
+    def kill_all(self) -> None:
+        """Kill the remaining children and wait for them to exit."""
         for process in self._running.values():
             process.kill()
         for process in self._running.values():
             process.wait()
         self._running.clear()
+
+    @property
+    def pids(self) -> list[int]:
+        """The IDs of the children that have not been passed to `end`."""
+        return list(self._running)
 
     def spawn(
         self,

@@ -100,6 +100,10 @@ class MemberConfig(NamedTuple):
     def client_url(self) -> str:
         return f"{'http' if self.certificate is None else 'https'}://127.0.0.1:{self.port}"
 
+    @property
+    def peer_url(self) -> str:
+        return f"http://127.0.0.1:{self.peer_port}"
+
 
 def member_configs(directory: Path, members: int) -> list[MemberConfig]:
     """Allocate names, free ports and data paths under ``directory`` for a cluster's members."""
@@ -210,7 +214,7 @@ def our_command(command: str, member_config: MemberConfig) -> list[str]:
 
 def flags(member_config: MemberConfig) -> list[str]:
     """Return the etcd flags for a member's name, data directory, URLs and certificate."""
-    client, peer = member_config.client_url, f"http://127.0.0.1:{member_config.peer_port}"
+    client, peer = member_config.client_url, member_config.peer_url
     argv = [
         f"--name={member_config.name}",
         f"--data-dir={member_config.data}",

@@ -22,7 +22,7 @@ READY_SECONDS_MAX = 60.0
 RETRY_SECONDS = 0.002
 SERVER_ERRORS = (OSError, CallError, ServerFaultError)
 LOG_ENTRIES = 12_000  # more than the default of --snapshot-count
-_TXN_PUTS_MAX, _TXN_BYTES_MAX = 100, 60_000  # a request must fit the initial HTTP/2 stream window
+TXN_PUTS_MAX, TXN_BYTES_MAX = 100, 60_000  # a request must fit the initial HTTP/2 stream window
 
 
 class Server:
@@ -32,6 +32,7 @@ class Server:
     Attributes:
         start_seconds: Time from the last launch until the first response.
         peers: The other cluster members, whose CPU time is added to this server's.
+        log: The file with the output of the last launch.
     """
 
     client: Client
@@ -41,7 +42,7 @@ class Server:
         self.start_seconds = 0.0
         self.peers: list[Server] = []
         self._children, self._program = children, program
-        self._log = config.data.with_suffix(".log")
+        self.log = config.data.with_suffix(".log")
         self.launch()
 
     def launch(self) -> None:
@@ -51,30 +52,41 @@ class Server:
         excluded = ("ETCD_", "PYTHONDONTWRITEBYTECODE")
         environment = {key: value for key, value in os.environ.items() if not key.startswith(excluded)}
         environment.update(self._program.extra_environment)
-        self._log.parent.mkdir(parents=True, exist_ok=True)
+        self.log.parent.mkdir(parents=True, exist_ok=True)
         argv = self._program.argv(self.config)
-        with self._log.open("wb") as file:
+        with self.log.open("wb") as file:
             self._launched_at = time.monotonic()
             self._process = self._children.spawn(argv, file, environment)
         self.pid = self._process.pid
 
-    def wait_until_ready(self, path: bytes = RANGE, request: bytes = messages.range_one(b"absent")) -> None:
+    def wait_until_ready(
+        self,
+        path: bytes = RANGE,
+        request: bytes = messages.range_one(b"absent"),
+        seconds_max: float = READY_SECONDS_MAX,
+        retry_seconds: float = RETRY_SECONDS,
+    ) -> None:
         """Repeat a request, by default a linearizable read, until it succeeds; or raise `BenchError`."""
         tls = self.config.certificate and self.config.certificate.client_context()
-        while self._process.poll() is None:
-            if time.monotonic() > self._launched_at + READY_SECONDS_MAX:
-                raise BenchError(f"{self.name} did not become ready in time{_log_tail(self._log)}")
+        while True:
+            self.check_running()
+            if time.monotonic() > self._launched_at + seconds_max:
+                raise BenchError(f"{self.name} did not become ready in time{_log_tail(self.log)}")
             try:
                 with ExitStack() as on_failure:
                     self.client = on_failure.enter_context(closing(Client(self.port, tls=tls)))
                     self.client.call(path, request)
                     on_failure.pop_all()
             except SERVER_ERRORS:
-                time.sleep(RETRY_SECONDS)
+                time.sleep(retry_seconds)
             else:
                 self.start_seconds = time.monotonic() - self._launched_at
                 return
-        raise BenchError(f"{self.name} ended with status {self._process.returncode}{_log_tail(self._log)}")
+
+    def check_running(self) -> None:
+        """Raise `BenchError` if the process has exited."""
+        if self._process.poll() is not None:
+            raise BenchError(f"{self.name} ended with status {self._process.returncode}{_log_tail(self.log)}")
 
     def stop(self, number: signal.Signals = signal.SIGTERM) -> None:
         """Signal the process and wait for it to exit."""
@@ -93,12 +105,15 @@ class Server:
 
     def load(self, keys: int, value: bytes = messages.VALUE) -> None:
         """Put ``keys`` keys in large transactions, and wait until the member is idle."""
-        step = min(_TXN_PUTS_MAX, _TXN_BYTES_MAX // (len(value) + 40))
+        step = min(TXN_PUTS_MAX, TXN_BYTES_MAX // (len(value) + 40))
         batches = (range(first, min(first + step, keys)) for first in range(0, keys, step))
         while requests := [messages.put_many(numbers, value) for numbers in islice(batches, 200)]:
             list(self.client.call_each(TXN, requests))
-        # Small entries displace the transactions from the Raft log, where they would inflate memory use.
-        list(self.client.call_each(PUT, [messages.put(b"other", b"")] * min(keys, LOG_ENTRIES), 500))
+        self.displace_log(min(keys, LOG_ENTRIES))
+
+    def displace_log(self, entries: int) -> None:
+        """Make small puts that displace large entries from the Raft log, where they inflate memory use."""
+        list(self.client.call_each(PUT, [messages.put(b"other", b"")] * entries, 500))
         self.settle()
 
     def url(self, path: str) -> str:
