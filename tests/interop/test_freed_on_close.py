@@ -42,6 +42,7 @@ def watch(**fields):
 
 
 CALLS = {
+    "snapshot": ("Maintenance/Snapshot", pb.SnapshotRequest()),
     "put": ("KV/Put", pb.PutRequest(key=b"k", value=bytes(5000))),
     "refused put": ("KV/Put", pb.PutRequest(value=bytes(5000))),
     "failed put": ("KV/Put", pb.PutRequest(key=b"k", value=bytes(5000), lease=MISSING_LEASE)),

@@ -3,16 +3,16 @@
 from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
-from twistedetcd.util.pacing import SLICE_SECONDS_MAX, SLICE_SECONDS_MIN, SliceBudget
+from twistedetcd.util.pacing import SLICE_SECONDS_MAX, SLICE_SECONDS_MIN, TimeBudget
 
 STEP_SECONDS = 0.0001
 
 
-class SliceBudgetTests(SynchronousTestCase):
+class TimeBudgetTests(SynchronousTestCase):
     def slice_after(self, other_work_seconds):
         """Return the length of a slice that follows an earlier slice and other work."""
         clock = Clock()
-        budget = SliceBudget(clock.seconds)
+        budget = TimeBudget(clock.seconds)
         for _ in range(2):
             clock.advance(other_work_seconds)
             budget.begin()

@@ -23,7 +23,7 @@ from twistedetcd.errors import MemberError, StoppedError
 from twistedetcd.interfaces import IImage
 from twistedetcd.server.member import EtcdServer
 from twistedetcd.util.log_events import log_event
-from twistedetcd.util.pacing import SliceBudget
+from twistedetcd.util.pacing import TimeBudget
 
 SNAPSHOT_PAUSE_SECONDS = 30.0  # keeps a target that is too slow from causing back-to-back snapshots
 SNAPSHOT_RETRY_SECONDS_MAX = 300.0
@@ -175,14 +175,14 @@ class SnapshotScheduler:
         )
         with ExitStack() as on_error:
             on_error.enter_context(file)
-            chunks, budget = db_snapshot.chunks(), SliceBudget(self._member.clock.seconds)
+            chunks, budget = db_snapshot.chunks(), TimeBudget(self._member.clock.seconds)
             while data := _read_slice(chunks, budget):
                 await run_in_thread(partial(file.write, data))
             on_error.pop_all()
         return file
 
 
-def _read_slice(chunks: Iterator[bytes], budget: SliceBudget) -> bytes:
+def _read_slice(chunks: Iterator[bytes], budget: TimeBudget) -> bytes:
     """Return as much of a snapshot as one reactor turn may encode; empty at its end."""
     taken, size = [], 0
     budget.begin()

@@ -10,7 +10,7 @@ from twisted.internet.interfaces import IReactorTime
 from twistedetcd.errors import EtcdError, MemberError
 from twistedetcd.interfaces import IImage
 from twistedetcd.peers.limits import SNAPSHOT_BYTES_PER_TURN_MAX, SNAPSHOT_CHUNK_BYTES
-from twistedetcd.util.pacing import SliceBudget
+from twistedetcd.util.pacing import TimeBudget
 from twistedetcd.util.timer import Timer
 
 
@@ -37,7 +37,7 @@ class SnapshotPump:
     def __init__(self, clock: IReactorTime, image: IImage, consumer: SnapshotConsumer) -> None:
         self._chunks = _read_chunks(image)
         self._consumer: SnapshotConsumer | None = consumer
-        self._budget = SliceBudget(clock.seconds)
+        self._budget = TimeBudget(clock.seconds)
         self._next_slice_timer = Timer(clock)
 
     def resume(self) -> None:

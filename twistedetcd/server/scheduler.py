@@ -24,7 +24,7 @@ from twisted.python.failure import Failure
 from twistedetcd.errors import EtcdError, StoppedError
 from twistedetcd.interfaces import IKV, Work
 from twistedetcd.util.log_events import log_event, seconds
-from twistedetcd.util.pacing import SliceBudget
+from twistedetcd.util.pacing import TimeBudget
 from twistedetcd.util.statistics import Histogram
 from twistedetcd.util.timer import Timer
 
@@ -47,7 +47,7 @@ class _ScheduledTask:
     queue: _TaskQueue
     queue_after_trial: _TaskQueue | None = None
     trial_slices_used: int = 0
-    budget: SliceBudget | None = None
+    budget: TimeBudget | None = None
     done: Deferred[Any] = field(init=False)
 
 
@@ -155,9 +155,9 @@ class Scheduler:
         Run the member's own work and return a cancellable Deferred of its result.
 
         Work waits only for work of the same ``group``.  `stop` causes `StoppedError`.  Bulk work runs as many
-        slices per turn as a `SliceBudget` allows, so it must not yield in order to wait.
+        slices per turn as a `TimeBudget` allows, so it must not yield in order to wait.
         """
-        budget = SliceBudget(self._clock.seconds) if is_bulk else None
+        budget = TimeBudget(self._clock.seconds) if is_bulk else None
         return self._submit_task(_ScheduledTask(work, group, None, self._internal_task_queue, budget=budget))
 
     def read(
@@ -242,7 +242,7 @@ class Scheduler:
         self._start_waiting_tasks(queue, task.connection)
         self._arm_slice_timer()
 
-    def _run_slices_within_budget(self, work: Work[Any], budget: SliceBudget) -> None:
+    def _run_slices_within_budget(self, work: Work[Any], budget: TimeBudget) -> None:
         began = self._clock.seconds()
         budget.begin()
         next(work)

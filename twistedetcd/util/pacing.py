@@ -10,7 +10,7 @@ SLICE_SECONDS_MAX = 0.04
 """The longest slice, which must stay well below the heartbeat interval."""
 
 
-class SliceBudget:
+class TimeBudget:
     """
     Lets each slice of bulk work last as long as the other work since the previous slice, within limits.
 

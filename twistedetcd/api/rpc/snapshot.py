@@ -21,7 +21,7 @@ from twistedetcd.interfaces import IImage
 from twistedetcd.pb.rpc_pb2 import SnapshotRequest, SnapshotResponse
 from twistedetcd.protocols.grpc import Method
 from twistedetcd.server.member import EtcdServer
-from twistedetcd.util.pacing import SliceBudget
+from twistedetcd.util.pacing import TimeBudget
 
 ACTIVE_DOWNLOADS_MAX = 4  # concurrent snapshots; each holds a backend reader
 SLOT_WAIT_SECONDS = 60.0  # how long a further request waits, since a download can stall indefinitely
@@ -65,7 +65,7 @@ class SnapshotAPI:
         call.on_abandoned = slot.cancel
         await slot
         sending = Deferred.fromCoroutine(self._stream_snapshot(call))
-        call.on_abandoned = sending.cancel
+        call.cancel_if_abandoned(sending)
         try:
             return await sending
         except BackendError as error:
@@ -97,7 +97,7 @@ class SnapshotAPI:
 
     async def _send_file(self, call: LongRunningCall, db_snapshot: IImage, version: str) -> bytes:
         """Send the file in slices, and return its digest."""
-        digest, budget = hashlib.sha256(), SliceBudget(self._member.clock.seconds)
+        digest, budget = hashlib.sha256(), TimeBudget(self._member.clock.seconds)
         remaining_bytes, slice_bytes, queued_bytes = db_snapshot.size_bytes, 0, 0
         budget.begin()
         for chunk in db_snapshot.chunks():
