@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from typing import Any
 
-from twisted.internet.defer import Deferred
+from twisted.internet.defer import Deferred, execute
 
 from tests.simulation.members import MembershipScenario
 from twistedetcd.cluster.legacytree import decode_membership
@@ -22,12 +24,38 @@ from twistedetcd.server import apply_loop
 from twistedetcd.server.bootstrap import read_consistent_index
 from twistedetcd.server.consensus import log_trimmer
 from twistedetcd.server.storage import store_copy
+from twistedetcd.server.storage.snapshot_transfer import SnapshotTransfer
 from twistedetcd.snap import builder
+from twistedetcd.snap.install import install
+from twistedetcd.startup.disk import MemberDisk
 from twistedetcd.testing import images
 from twistedetcd.testing.packets import Packet
 from twistedetcd.testing.peers import SimulatedTransport
+from twistedetcd.testing.simulated_files import SimulatedFiles
+from twistedetcd.testing.simulation.journal import JournalBackend
 from twistedetcd.testing.simulation.machine import Machine
+from twistedetcd.testing.simulation.replacement import JournalReplacementStore
 from twistedetcd.util.work import run_to_completion
+from twistedetcd.wal.opening import LogOptions
+
+
+@contextmanager
+def opened(machine: Machine, files: SimulatedFiles) -> Iterator[MemberDisk]:
+    """Open a disk as the machine's member does when it starts."""
+    closers: list[Callable[[], object]] = []
+    options = LogOptions(run_in_worker=execute, segment_bytes=4096)
+    try:
+        yield MemberDisk(
+            machine.config,
+            files,
+            lambda path: JournalBackend(files, path),
+            lambda _: options,
+            closers,
+            find_received_store=JournalReplacementStore.find_snapshot,
+        )
+    finally:
+        while closers:
+            closers.pop()()
 
 
 class SnapshotScenario(MembershipScenario):
@@ -214,7 +242,6 @@ class SnapshotInstallTests(SnapshotScenario):
         hold.end()
         self.wait_until(lambda: self.caught_up(away))
         self.assertEqual(1, len(self.kv_hashes()))
-        self.run_for(0.0 if self.streams_records else 31.0)
         self.assertEqual([], self.leftover_snapshot_files(away))
 
     def test_membership_changes_in_a_snapshot_survive_a_restart(self) -> None:
@@ -247,8 +274,6 @@ class SnapshotInstallTests(SnapshotScenario):
         image.close()
         sink.finish()
         self.run_for(1.0)
-        self.assertEqual(1, len(self.leftover_snapshot_files(self.followers[0])))
-        self.run_for(31.0)
         self.assertEqual([], self.leftover_snapshot_files(self.followers[0]))
         self.assertEqual(1, len(self.kv_hashes()))
 
@@ -395,6 +420,49 @@ class SnapshotFileInstallTests(SnapshotInstallTests):
     """The same holds for a bbolt file, which etcd and earlier releases send."""
 
     streams_records = False
+
+    def test_store_that_is_larger_than_estimated_and_does_not_fit_is_rejected_without_stopping(self) -> None:
+        away = self.fall_behind()
+        self.patch(SnapshotTransfer, "_estimate_store_bytes", lambda transfer, file_bytes: 0)
+        free_bytes = [10**9]
+        self.patch(away.files, "free_space", lambda path: free_bytes[0])
+        hold = self.world.network.hold(lambda packet: packet.kind == "image ends")
+        self.heal()
+        self.wait_until(lambda: bool(hold.held))
+        free_bytes[0] = 10
+        hold.end()
+        self.run_for(3.0)
+        self.assertEqual(0, self.installed)
+        self.assertEqual([], self.leftover_snapshot_files(away))
+        free_bytes[0] = 10**9
+        self.wait_until(lambda: self.caught_up(away))
+        self.assertEqual(1, away.start_count)
+
+    def test_installation_that_an_earlier_release_left_unfinished_completes_at_startup(self) -> None:
+        """That release kept the file, recorded the snapshot in the WAL, then rewrote the store in place."""
+        away, made = self.fall_behind(), []
+        self.assembly(self.leader).member.create_db_snapshot().addCallback(made.extend)
+        self.run_for(1.0)
+        snapshot, image = made
+        self.crash_and_hold(away)
+        with opened(away, away.files) as disk:
+            file = disk.db_snapshots.receive(snapshot.index, image.size_bytes)
+            for chunk in image.chunks():
+                file.write(chunk)
+            batches = install(disk.backend, file.open_reader())
+            for _ in range(3):
+                next(batches)
+            file.finish()
+            disk.snapshots.save(snapshot)
+            disk.wal.save_snapshot(*snapshot[:3], disk.recovered.hard_state._replace(commit=snapshot.index))
+        image.close()
+        with opened(away, away.files) as disk:
+            self.assertEqual(snapshot.index, disk.consistent_index.index)
+        self.assertEqual([], self.leftover_snapshot_files(away))
+        self.heal()
+        self.resume_members(away)
+        self.wait_until(lambda: self.caught_up(away))
+        self.assertEqual(1, len(self.kv_hashes()))
 
 
 class HeldInstallations:

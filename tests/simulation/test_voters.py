@@ -2,15 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
 from dataclasses import replace
 from unittest import mock
 
-from twisted.internet.defer import execute
-
 from tests.simulation.members import MembershipScenario
-from tests.simulation.test_snapshot_regressions import SnapshotScenario
+from tests.simulation.test_snapshot_regressions import SnapshotScenario, opened
 from twistedetcd.cluster.member import Member
 from twistedetcd.errors import MemberError, MemberRemovedError
 from twistedetcd.pb.rpc_pb2 import MemberRemoveRequest, MemberUpdateRequest, MemberUpdateResponse
@@ -19,34 +15,12 @@ from twistedetcd.schema import CONF_STATE, MEMBERS, META
 from twistedetcd.server.bootstrap import consistent_index_records
 from twistedetcd.snap import stores
 from twistedetcd.startup import disk as disk_module
-from twistedetcd.startup.disk import MemberDisk, is_first_start
+from twistedetcd.startup.disk import is_first_start
 from twistedetcd.startup.voters import conf_state_from_membership
 from twistedetcd.testing.simulated_files import SimulatedFiles
-from twistedetcd.testing.simulation.journal import JournalBackend
 from twistedetcd.testing.simulation.machine import Machine
-from twistedetcd.testing.simulation.replacement import JournalReplacementStore
-from twistedetcd.wal.opening import LogOptions
 
 FOREIGN_MEMBER_ID = 0xF0
-
-
-@contextmanager
-def opened(machine: Machine, files: SimulatedFiles) -> Iterator[MemberDisk]:
-    """Open a disk as the machine's member does when it starts."""
-    closers: list[Callable[[], object]] = []
-    options = LogOptions(run_in_worker=execute, segment_bytes=4096)
-    try:
-        yield MemberDisk(
-            machine.config,
-            files,
-            lambda path: JournalBackend(files, path),
-            lambda _: options,
-            closers,
-            find_received_store=JournalReplacementStore.find_snapshot,
-        )
-    finally:
-        while closers:
-            closers.pop()()
 
 
 class PowerLossTests(SnapshotScenario):

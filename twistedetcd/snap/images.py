@@ -1,7 +1,8 @@
 """
 Received database snapshots, named by index as in etcd: ``%016x.snap.db``.
 
-A file is renamed into place only when it is complete, verified and durable.
+A file is renamed into place only when it is complete, verified and durable.  Only a member with a volatile
+backend keeps it; any other copies it into a new store.  Release 0.3.0 kept it until it was installed.
 """
 
 from __future__ import annotations
@@ -116,6 +117,17 @@ class IncomingSnapshot:
                 self.expected_bytes = meta.pages * meta.page_bytes
         self.expected_bytes = max(self.expected_bytes, self.size_bytes)
 
+    def open_reader(self) -> DBSnapshotReader:
+        """Return a reader of the whole file; raise `SnapshotImageError` for a wrong header or index."""
+        assert self._temporary_file is not None, "the snapshot transfer has already ended"
+        db_snapshot = DBSnapshotReader(self._temporary_file)
+        if db_snapshot.consistent_index != self._snapshot_index:
+            raise SnapshotImageError(
+                f"snapshot {self._temporary_file.name} has index {db_snapshot.consistent_index}, "
+                f"expected {self._snapshot_index}"
+            )
+        return db_snapshot
+
     def finish(self) -> None:
         """
         Verify every record, which is slow, then store the snapshot durably, replacing any at the same index.
@@ -126,13 +138,7 @@ class IncomingSnapshot:
         file = self._temporary_file
         assert file is not None, "the snapshot transfer has already ended"
         try:
-            db_snapshot = DBSnapshotReader(file)
-            if db_snapshot.consistent_index != self._snapshot_index:
-                raise SnapshotImageError(
-                    f"snapshot {file.name} has index {db_snapshot.consistent_index}, "
-                    f"expected {self._snapshot_index}"
-                )
-            db_snapshot.check()
+            self.open_reader().check()
             if self._is_fsync_enabled:
                 file.sync()
             self._file_system.rename(self._temporary_path, self._final_path)

@@ -8,11 +8,13 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from contextlib import closing
+from typing import Any
 
 from zope.interface import implementer
 
 from twistedetcd.errors import MemberError
-from twistedetcd.interfaces import Batch, IBackend, IFile, IFiles, IImage, IReadTransaction, Work
+from twistedetcd.interfaces import Batch, IBackend, IFiles, IImage, IReadTransaction, Work
+from twistedetcd.raft.types import Snapshot
 from twistedetcd.record_checksum import RecordChecksum
 from twistedetcd.schema import AUTH, AUTH_REVISION, FIRST_AUTH_REVISION
 from twistedetcd.snap.bbolt.reading import DBSnapshotReader
@@ -41,7 +43,8 @@ class DBSnapshotStore:
 
     Args:
         sync: Whether to fsync.
-        corrections: Returns the records to write over those of a database snapshot that is being installed.
+        corrections: Returns the records to write over those of a database snapshot, given its raft snapshot,
+            or ``None`` if that was saved.
         store_path: Returns the store's file, for error messages.
     """
 
@@ -50,7 +53,7 @@ class DBSnapshotStore:
         files: IFiles,
         directory: str,
         sync: bool,
-        corrections: Callable[[DBSnapshotReader], Batch],
+        corrections: Callable[[DBSnapshotReader, Snapshot | None], Batch],
         store_path: Callable[[], str] = str,
     ) -> None:
         self._get_store_path = store_path
@@ -106,42 +109,33 @@ class DBSnapshotStore:
         return RecordStreamLoader(StoreBuilder(backend, require_space), index)
 
     def copy_into(
-        self, backend: IBackend, index: int, require_space: Callable[[int], None]
+        self, backend: IBackend, file: Any, snapshot: Snapshot, require_space: Callable[[int], None]
     ) -> Work[RecordChecksum]:
         """
-        Fill an empty backend from a received snapshot file, and return its checksum.  Each slice blocks.
+        Fill an empty backend from a file that `receive` returned; return its checksum.  Each slice blocks.
 
         Raises:
-            MemberError: The snapshot is missing or unusable.
+            MemberError: The snapshot is unusable.
             BackendError: A write failed.
         """
-        builder = StoreBuilder(backend, require_space)
-        with closing(self._open_received_file(index)) as file:
-            db_snapshot = DBSnapshotReader(file)
-            yield from copy_records(builder, db_snapshot, self._build_record_overrides(db_snapshot))
+        builder, db_snapshot = StoreBuilder(backend, require_space), file.open_reader()
+        yield from copy_records(builder, db_snapshot, self._build_record_overrides(db_snapshot, snapshot))
         return builder.checksum
 
     def _install_in_place(self, backend: IBackend, index: int) -> None:
-        with closing(self._open_received_file(index)) as file:
-            db_snapshot = DBSnapshotReader(file)
-            corrections = self._build_record_overrides(db_snapshot)
-            run_to_completion(install(backend, db_snapshot, corrections=corrections))
-
-    def _open_received_file(self, index: int) -> IFile:
         if index not in self._snapshot_files.list():
             raise MemberError(
                 f"cannot finish installing the database snapshot at index {index}: its file is missing from "
                 f"{self._directory}; replace this member or restore a backup"
             )
-        return self._snapshot_files.open(index)
+        with closing(self._snapshot_files.open(index)) as file:
+            db_snapshot = DBSnapshotReader(file)
+            corrections = self._build_record_overrides(db_snapshot, None)
+            run_to_completion(install(backend, db_snapshot, corrections=corrections))
 
-    def remove_obsolete_snapshots(self, is_durable: bool, index: int) -> None:
-        """Delete received snapshot files below ``index``, or through ``index`` if the backend is durable."""
-        self._snapshot_files.purge(index + 1 if is_durable else index)
-
-    def remove_applied_snapshots(self, index: int) -> None:
-        """Delete the snapshots up to ``index``, which a durable backend has already applied."""
-        self._snapshot_files.purge(index + 1)
+    def remove_obsolete_snapshots(self, index: int) -> None:
+        """Delete the files that a volatile backend has kept of snapshots before ``index``."""
+        self._snapshot_files.purge(index)
 
 
 @implementer(IImage)

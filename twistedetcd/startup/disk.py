@@ -290,9 +290,11 @@ class MemberDisk:
             self.pending.drop_committed_batch()
             mark.read()
 
-    def _snapshot_membership_repairs(self, image: DBSnapshotReader) -> Batch:
+    def _snapshot_membership_repairs(self, image: DBSnapshotReader, snapshot: Snapshot | None) -> Batch:
         """Return the records that make a received database agree with its raft snapshot."""
         try:
+            if snapshot is not None:
+                return build_membership_repair_batch(snapshot, image.pairs)
             for index, term in self.snapshots.list():
                 if index == image.consistent_index:
                     return build_membership_repair_batch(self.snapshots.read(index, term), image.pairs)
@@ -379,7 +381,7 @@ class MemberDisk:
             ) from error
 
     def _switch_to_received_store(self) -> None:
-        """Finish installing a record stream, if the member stopped after the WAL had recorded it."""
+        """Finish installing a snapshot, if the member stopped after the WAL had recorded it."""
         files = self._find_received_store(self.directory.store, self.snapshot.index)
         if files is None:
             return

@@ -24,7 +24,7 @@ from twistedetcd.pb.rpc_pb2 import SnapshotRequest, SnapshotResponse
 from twistedetcd.protocols.grpc.server import Receiver
 from twistedetcd.snap.bbolt.writing import OUTPUT_CHUNK_BYTES, prepare_db_snapshot
 from twistedetcd.snap.stores import OutgoingSnapshot, extra_records_for_etcd
-from twistedetcd.util.pacing import SliceBudget
+from twistedetcd.util.pacing import TimeBudget
 from twistedetcd.util.work import run_to_completion
 
 SNAPSHOT = b"/etcdserverpb.Maintenance/Snapshot"
@@ -159,7 +159,7 @@ class SnapshotFlowControlTests(SnapshotCase):
         self.assertEqual({BYTES_PER_TURN}, set(self.bytes_sent_in_each_turn()))
 
     def test_snapshot_yields_to_other_clients_once_its_time_is_spent(self) -> None:
-        self.patch(SliceBudget, "is_spent", lambda budget: True)
+        self.patch(TimeBudget, "is_spent", lambda budget: True)
         self.assertEqual({OUTPUT_CHUNK_BYTES}, set(self.bytes_sent_in_each_turn()))
 
     def test_slow_client_gets_the_whole_snapshot_with_bounded_buffering(self) -> None:

@@ -7,6 +7,7 @@ from itertools import groupby
 from random import Random
 from types import SimpleNamespace
 from typing import Any, cast
+from unittest.mock import Mock
 
 from twisted.internet.defer import CancelledError, Deferred, succeed
 from twisted.internet.task import Clock
@@ -23,6 +24,7 @@ from twistedetcd.record_checksum import RecordChecksum
 from twistedetcd.server.storage.committer import BackendWriters
 from twistedetcd.server.storage.snapshot_transfer import (
     INCOMING_SNAPSHOTS_MAX,
+    LoadedState,
     ReplicatedStateHooks,
     SnapshotTransfer,
 )
@@ -54,13 +56,18 @@ class FakeImages:
         content = dict(view.range(b"b", b"", None))
         return SimpleNamespace(size_bytes=0, chunks=content.items)
 
-    def copy_into(self, backend: IBackend, index: int, require_space: Any) -> Work[RecordChecksum]:
+    def receive(self, index: int, bytes_max: int) -> Any:
+        return Mock(size_bytes=0)
+
+    def copy_into(
+        self, backend: IBackend, file: Any, snapshot: Snapshot, require_space: Any
+    ) -> Work[RecordChecksum]:
         for key in (b"k1", b"k2"):
             backend.write({b"b": {key: b"new"}})
             yield
         return RecordChecksum()
 
-    def remove_obsolete_snapshots(self, is_durable: bool, index: int) -> None:
+    def remove_obsolete_snapshots(self, index: int) -> None:
         """There is nothing to remove."""
 
 
@@ -69,7 +76,7 @@ class FakeReplica:
 
     def reload(self, backend: IBackend) -> Work[Any]:
         yield
-        return None
+        return LoadedState(tuple, tuple)
 
 
 class SnapshotCreationTests(SynchronousTestCase):
@@ -93,10 +100,25 @@ class SnapshotCreationTests(SynchronousTestCase):
             ),
         )
 
+    def receive_and_install(self) -> Deferred[None]:
+        snapshot, installed = Snapshot(9, 1), Deferred()
+
+        def arrived(message: Message) -> None:
+            saved = self.snapshot_transfer.save_raft_snapshot(snapshot)
+            saved.addCallback(lambda _: self.snapshot_transfer.install(snapshot)).chainDeferred(installed)
+
+        self.snapshot_transfer.sink(Message(MessageType.SNAP, snapshot=snapshot), arrived).finish()
+        return installed
+
+    def begin_installation(self) -> Deferred[None]:
+        installed = self.receive_and_install()
+        while not self.snapshot_transfer.is_installing_snapshot:
+            self.writer.release()
+        return installed
+
     def test_snapshot_creation_waits_for_an_installation_in_progress(self) -> None:
         self.writer.holding = True
-        installed = self.snapshot_transfer.install(Snapshot(9, 1))
-        self.writer.release()
+        installed = self.begin_installation()
         image = self.snapshot_transfer.create_db_snapshot()
         self.clock.advance(0)
         self.assertNoResult(image)
@@ -109,7 +131,7 @@ class SnapshotCreationTests(SynchronousTestCase):
 
     def test_readers_see_the_whole_old_store_until_an_installation_switches_to_the_new_one(self) -> None:
         self.writer.holding = True
-        installed, seen = self.snapshot_transfer.install(Snapshot(9, 1)), []
+        installed, seen = self.receive_and_install(), []
         while self.writer.held:
             with closing(self.active.read()) as view:
                 seen.append([value for _, value in view.range(b"b", b"", None)])
@@ -120,7 +142,8 @@ class SnapshotCreationTests(SynchronousTestCase):
 
     def test_cancelled_snapshot_leaves_no_open_read_transaction(self) -> None:
         self.writer.holding = True
-        self.snapshot_transfer.install(Snapshot(9, 1))
+        self.begin_installation()
+        self.clock.advance(0)
         queued = self.snapshot_transfer.create_db_snapshot()
         queued.cancel()
         self.failureResultOf(queued, CancelledError)
@@ -155,7 +178,7 @@ class FreeSpaceTests(SynchronousTestCase):
             backend=self.backend,
             clock=clock,
             writers=BackendWriters(unused, unused, unused),
-            images=DBSnapshotStore(self.files, "/snap", True, lambda image: {}),
+            images=DBSnapshotStore(self.files, "/snap", True, lambda image, snapshot: {}),
             snapshotter=MemorySnapshotter(),
             replica=unused,
             create_replacement_store=self.fail,

@@ -52,8 +52,8 @@ class SnapshotFileSink:
 
     Args:
         receiving: The file.
-        run_in_worker: Runs the verification.
-        on_end: Called once at the end of the transfer, with whether the snapshot is durable.
+        build_store: Copies the complete file into a new store.
+        on_end: Called once at the end of the transfer, with whether that store is durable.
         check_space: Called after each write with the bytes still expected and the total; raises to end the
             transfer.
     """
@@ -61,13 +61,13 @@ class SnapshotFileSink:
     def __init__(
         self,
         receiving: IncomingSnapshot,
-        run_in_worker: RunInThread,
+        build_store: Callable[[], Deferred[None]],
         on_end: Callable[[bool], None],
         check_space: Callable[[int, int], None],
     ) -> None:
         self._check_disk_space = check_space
         self._incoming_snapshot = receiving
-        self._run_in_worker_thread = run_in_worker
+        self._build_store = build_store
         self._on_transfer_ended = on_end
         self._has_ended = False
 
@@ -82,8 +82,8 @@ class SnapshotFileSink:
             raise
 
     def finish(self) -> Deferred[None]:
-        """Finalize the received database snapshot in the worker, then report its arrival."""
-        return self._run_in_worker_thread(self._incoming_snapshot.finish).addBoth(self._on_snapshot_written)
+        """Copy the file into a new store, then report its arrival."""
+        return self._build_store().addBoth(self._on_snapshot_written)
 
     def _on_snapshot_written(self, result: Any) -> Any:
         self._report_transfer_ended(not isinstance(result, Failure))

@@ -4,7 +4,7 @@ Creation, reception and installation of database snapshots.
 A snapshot is sent from a read transaction, which blocks nothing. Installation never changes the active store,
 so its readers get right answers about the old state until the last step:
 
-1. Fill a new store: while a record stream arrives, or afterwards from a received bbolt file.
+1. Fill a new store, while a record stream arrives or from a received bbolt file. Only then does raft know.
 2. Load its state in slices.
 3. Make it the store that a restart opens, then switch to it within one reactor turn.
 """
@@ -15,7 +15,7 @@ from collections.abc import Callable, Iterator
 from functools import partial
 from typing import Any, NamedTuple, Protocol
 
-from twisted.internet.defer import Deferred, DeferredLock, succeed
+from twisted.internet.defer import Deferred, DeferredLock
 from twisted.internet.interfaces import IReactorTime
 from twisted.logger import Logger
 from twisted.python.failure import Failure
@@ -67,15 +67,16 @@ class DBSnapshotStore(Protocol):
         """Return what writes the record stream for a raft index to an empty backend."""
 
     def copy_into(
-        self, backend: IBackend, index: int, require_space: Callable[[int], None]
+        self,
+        backend: IBackend,
+        file: IncomingSnapshot,
+        snapshot: Snapshot,
+        require_space: Callable[[int], None],
     ) -> Work[RecordChecksum]:
         """Fill an empty backend from a received file, in blocking slices."""
 
-    def remove_obsolete_snapshots(self, is_durable: bool, index: int) -> None:
+    def remove_obsolete_snapshots(self, index: int) -> None:
         """Remove the files that an installed snapshot has made obsolete. Blocks."""
-
-    def remove_applied_snapshots(self, index: int) -> None:
-        """Remove the received snapshots up to a raft index. Blocks."""
 
 
 class LoadedState(NamedTuple):
@@ -144,11 +145,13 @@ class SnapshotTransfer:
         self.is_installing_snapshot = False
         self.download_duration_histogram = Histogram(0.01, 2, 17)
         self._snapshot_lock = DeferredLock()
+        self._copy_lock = DeferredLock()
+        """Held while a received file is copied into a new store."""
         self._incoming_snapshot_count = 0
         self._stream_sinks: dict[RecordStreamSink, Deferred[None]] = {}
         """The record streams that are being received, and the end of each."""
         self._received_stores: dict[int, StagedStore] = {}
-        """The stores of the received record streams that raft has not accepted yet, by index."""
+        """The stores of the received snapshots that raft has not accepted yet, by index."""
         self._accepted_stores: dict[int, StagedStore] = {}
 
     def stop(self) -> Deferred[None]:
@@ -160,6 +163,7 @@ class SnapshotTransfer:
         for sink, ended in list(self._stream_sinks.items()):
             sink.abort()
             await ended
+        await self._copy_lock.run(lambda: None)
         await self._snapshot_lock.run(lambda: None)
         # Their files stay, because the WAL may record one of them. The next start removes the others.
         for stores in (self._received_stores, self._accepted_stores):
@@ -258,12 +262,11 @@ class SnapshotTransfer:
                 arrived(message)
 
         if stream_bytes is None:
-            receiving = self._db_snapshot_store.receive(index, SNAPSHOT_BYTES_MAX)
+            file = self._db_snapshot_store.receive(index, SNAPSHOT_BYTES_MAX)
             self._incoming_snapshot_count += 1
             stats.begin()
-            return SnapshotFileSink(
-                receiving, self._run_in_worker_thread, transfer_ended, self._check_file_fits
-            )
+            build_store = partial(self._copy_lock.run, self._build_store_from_file, file, message.snapshot)
+            return SnapshotFileSink(file, build_store, transfer_ended, self._check_file_fits)
         self._require_disk_space(stream_bytes, stream_bytes)
         store = StagedStore(self._create_replacement_store())
         self._incoming_snapshot_count += 1
@@ -271,23 +274,62 @@ class SnapshotTransfer:
         return self._start_stream_sink(store, index, stream_bytes, transfer_ended)
 
     def _check_file_fits(self, missing_bytes: int, file_bytes: int) -> None:
-        """Require space for the rest of a file and for its store: an installation cannot be abandoned."""
-        store_bytes = file_bytes * 5 // 4 if self._backend.durable else 0  # with an estimate of page overhead
-        self._require_disk_space(missing_bytes + store_bytes, file_bytes)
+        self._require_disk_space(missing_bytes + self._estimate_store_bytes(file_bytes), file_bytes)
+
+    def _estimate_store_bytes(self, file_bytes: int) -> int:
+        return file_bytes * 5 // 4 if self._backend.durable else 0  # with typical page overhead
+
+    def _check_batch_fits(self, backend: IBackend, store_bytes: int, batch_bytes: int) -> None:
+        """Check again: the store's size is an estimate, and the WAL and the old store have grown since."""
+        if self._backend.durable:
+            self._require_disk_space(max(batch_bytes, store_bytes - backend.size_bytes()), store_bytes)
+
+    async def _build_store_from_file(self, file: IncomingSnapshot, snapshot: Snapshot) -> None:
+        """Do this before raft learns of the snapshot, after which a failure would stop the member."""
+        store = StagedStore(self._create_replacement_store())
+
+        def fill() -> Work[None]:
+            backend = store.open()
+            require_space = partial(
+                self._check_batch_fits, backend, self._estimate_store_bytes(file.size_bytes)
+            )
+            store.checksum = yield from self._db_snapshot_store.copy_into(
+                backend, file, snapshot, require_space
+            )
+            if self._backend.durable:
+                store.files.keep_for_snapshot(snapshot.index)
+                file.abort()
+            else:
+                file.finish()
+
+        slices = fill()
+        try:
+            while await self._run_in_worker_thread(lambda: next(slices, self) is not self):
+                if self._scheduler.stopped:
+                    raise StoppedError
+        except BaseException:
+            slices.close()
+            try:
+                await self._run_in_worker_thread(store.discard)
+            finally:
+                await self._run_in_worker_thread(file.abort)
+            raise
+        self._add_received_store(snapshot.index, store)
+
+    def _add_received_store(self, index: int, store: StagedStore) -> None:
+        if self._received_stores.setdefault(index, store) is not store:
+            self._discard(store)
 
     def _start_stream_sink(
         self, store: StagedStore, index: int, size_bytes: int, transfer_ended: Callable[[bool], None]
     ) -> RecordStreamSink:
         def create_loader(backend: IBackend) -> RecordStreamLoader:
-            def require_space(batch_bytes: int) -> None:
-                # The size was an estimate, and the WAL and the old store have grown since.
-                self._require_disk_space(max(batch_bytes, size_bytes - backend.size_bytes()), size_bytes)
-
+            require_space = partial(self._check_batch_fits, backend, size_bytes)
             return self._db_snapshot_store.load_records(backend, index, require_space)
 
         def loading_ended(succeeded: bool) -> None:
-            if succeeded and self._received_stores.setdefault(index, store) is not store:
-                self._discard(store)
+            if succeeded:
+                self._add_received_store(index, store)
             transfer_ended(succeeded)
 
         sink = RecordStreamSink(store, index, create_loader, self._run_in_worker_thread, loading_ended)
@@ -314,8 +356,7 @@ class SnapshotTransfer:
 
     def save_raft_snapshot(self, snapshot: Snapshot) -> Deferred[None]:
         """Save a received raft snapshot. A restart uses it only once the WAL records it."""
-        if (store := self._received_stores.pop(snapshot.index, None)) is not None:
-            self._accepted_stores[snapshot.index] = store
+        self._accepted_stores[snapshot.index] = self._received_stores.pop(snapshot.index)
         return self._run_in_worker_thread(lambda: self._snapshotter.save(snapshot))
 
     def install(self, snapshot: Snapshot) -> Deferred[None]:
@@ -336,35 +377,15 @@ class SnapshotTransfer:
             current_applied_index=self._replicated_state_hooks.get_applied_index(),
             incoming_leader_snapshot_index=index,
         )
-        store = self._accepted_stores.pop(index, None) or await self._build_store_from_file(index)
+        store = self._accepted_stores.pop(index)
         try:
             await self._switch_to(store)
         except BaseException:
             await self._run_in_worker_thread(store.close)  # The WAL records it, so the next start needs it.
             raise
         self.is_installing_snapshot = False
-        await self._run_in_worker_thread(
-            partial(self._db_snapshot_store.remove_obsolete_snapshots, self._backend.durable, index)
-        )
+        await self._run_in_worker_thread(partial(self._db_snapshot_store.remove_obsolete_snapshots, index))
         log_event(self._log.info, "applied snapshot", incoming_leader_snapshot_index=index)
-
-    async def _build_store_from_file(self, index: int) -> StagedStore:
-        store = StagedStore(self._create_replacement_store())
-
-        def fill() -> Work[None]:
-            require_space = store.files.require_space
-            store.checksum = yield from self._db_snapshot_store.copy_into(store.open(), index, require_space)
-
-        slices = fill()
-        try:
-            while await self._run_in_worker_thread(lambda: next(slices, self) is not self):
-                if self._scheduler.stopped:
-                    raise StoppedError
-        except BaseException:
-            slices.close()
-            await self._run_in_worker_thread(store.discard)
-            raise
-        return store
 
     async def _switch_to(self, store: StagedStore) -> None:
         loaded = await self._scheduler.run(self._replicated_state_hooks.reload(store.backend), is_bulk=True)
@@ -381,19 +402,11 @@ class SnapshotTransfer:
             listener(loaded.activate)
         self._committer.resume()
 
-    def purge(self) -> Deferred[None]:
-        """Remove received snapshots that raft ignored as stale; may fail with `OSError`."""
-        return self._snapshot_lock.run(self._purge_stale_snapshots)
-
-    def _purge_stale_snapshots(self) -> Deferred[None]:
+    def purge(self) -> None:
+        """Remove the received stores that the member has overtaken, because raft never got their message."""
         applied_index = self._replicated_state_hooks.get_applied_index()
         for index in [index for index in self._received_stores if index <= applied_index]:
             self.discard_snapshot(index)
-        if not self._backend.durable:
-            return succeed(None)  # a restart rebuilds this backend from a received snapshot
-        return self._run_in_worker_thread(
-            partial(self._db_snapshot_store.remove_applied_snapshots, applied_index)
-        )
 
 
 @implementer(IImage)

@@ -53,7 +53,7 @@ class SnapshotSource(NamedTuple):
     build_snapshot: Callable[[], Snapshot]
     commit_backend: Callable[[], Deferred[None]]
     record_snapshot_in_wal: Callable[[Snapshot], Deferred[None]]
-    purge_db_snapshots: Callable[[], Deferred[None]]
+    purge_db_snapshots: Callable[[], None]
 
 
 class SnapshotPolicy(NamedTuple):
@@ -168,7 +168,7 @@ class RaftSnapshotManager:
 
     async def _purge_wal_and_snapshots(self) -> None:
         if not self._is_stopped:
-            await self._snapshot_source.purge_db_snapshots()
+            self._snapshot_source.purge_db_snapshots()
             segments = await self._wal.purge(self._wal_segments_max)
             snapshots = await self._run_in_worker_thread(
                 lambda: self._snapshotter.purge(self._snapshot_files_max, self.snapshot_index)
