@@ -113,13 +113,14 @@ class Defragmentation:
         store = StagedStore(self._create_replacement_store())
         require_space = partial(store.files.require_space, self._write_buffer.size_in_use_bytes())
         await self._run_in_worker_thread(require_space)
-        is_in_use = False
         try:
             write = partial(_write_batch, await self._run_in_worker_thread(store.open), require_space)
             is_in_use = await self._copy_and_switch(store, write)
-        finally:
-            if not is_in_use:
-                await self._run_in_worker_thread(store.discard)
+        except Exception:
+            await self._discard(store)
+            raise
+        if not is_in_use:
+            await self._discard(store)
         self.duration_histogram.add(self._now() - began)
         log_event(
             self._log.info,
@@ -151,7 +152,10 @@ class Defragmentation:
             return bool(await self._run_under_snapshot_lock(switch))
         finally:
             self._copy, self._backend.on_written = None, []
-            await self._run_in_backend_writer(lambda: None)  # A commit may still be writing to the copy.
+
+    async def _discard(self, store: StagedStore) -> None:
+        await self._run_in_backend_writer(lambda: None)  # A commit may still be writing to the copy.
+        await self._run_in_worker_thread(store.discard)
 
     async def _switch(self, store: StagedStore, copy: StoreCopy) -> bool:
         await self._committer.flush_and_pause()

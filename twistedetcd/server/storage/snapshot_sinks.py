@@ -137,7 +137,7 @@ class RecordStreamSink:
     def start(self) -> Deferred[None]:
         """Start loading; the result fires after ``on_end`` was called."""
         ended: Deferred[None] = Deferred()
-        self._loading = Deferred.fromCoroutine(self._load(ended))
+        self._loading = Deferred.fromCoroutine(self._load()).addBoth(self._on_loading_ended, ended)
         return ended
 
     def write(self, chunk: bytes) -> Deferred[None] | None:
@@ -169,7 +169,7 @@ class RecordStreamSink:
         if self._error is not None:
             raise self._error
 
-    async def _load(self, ended: Deferred[None]) -> None:
+    async def _load(self) -> None:
         run = self._run_in_worker_thread
         try:
             loader = self._create_loader(await run(self._store.open))
@@ -181,11 +181,13 @@ class RecordStreamSink:
             self._error = error.with_traceback(None)
             self._empty_buffer()
             await run(self._store.discard)
+
+    def _on_loading_ended(self, result: Any, ended: Deferred[None]) -> Any:
+        try:
+            self._on_transfer_ended(self._error is None)
         finally:
-            try:
-                self._on_transfer_ended(self._error is None)
-            finally:
-                ended.callback(None)
+            ended.callback(None)
+        return result
 
     def _complete_store(self, loader: RecordStreamLoader) -> None:
         self._store.checksum = loader.finish()

@@ -307,7 +307,7 @@ class SnapshotTransfer:
             while await self._run_in_worker_thread(lambda: next(slices, self) is not self):
                 if self._scheduler.stopped:
                     raise StoppedError
-        except BaseException:
+        except Exception:
             slices.close()
             try:
                 await self._run_in_worker_thread(store.discard)
@@ -380,7 +380,7 @@ class SnapshotTransfer:
         store = self._accepted_stores.pop(index)
         try:
             await self._switch_to(store)
-        except BaseException:
+        except Exception:
             await self._run_in_worker_thread(store.close)  # The WAL records it, so the next start needs it.
             raise
         self.is_installing_snapshot = False
