@@ -13,7 +13,7 @@ from twisted.trial.unittest import SkipTest, SynchronousTestCase
 from twistedetcd.backends import lmdb_prefetch
 from twistedetcd.backends.checksummed import ChecksummedBackend
 from twistedetcd.backends.lmdb import LMDBBackend
-from twistedetcd.backends.lmdb_prefetch import BATCHES_AHEAD, COLD_SECONDS
+from twistedetcd.backends.lmdb_prefetch import BATCHES_AHEAD, COLD_SECONDS, END_OF_KEYS, KeyRange
 from twistedetcd.schema import KEY
 
 BATCH_BYTES = 64 * 1024
@@ -141,6 +141,24 @@ class LargeValueTests(SynchronousTestCase):
         for _ in range(5):
             self.assertEqual(list(self.records.items()), list(self.view.range(KEY, b"", None)))
             self.assertEqual(RECORDS, len(list(self.view.prefetching(KEY, self.records))))
+
+    def test_walk_ends_although_the_pages_form_a_cycle(self):
+        root, children, reads = 5, 100, count()
+        node_offset = 16 + 2 * children
+        branch = struct.pack(
+            f"<Q2xHH2x{children}HIHH", root, 1, node_offset, *[node_offset] * children, root, 0, 0
+        )
+
+        def read_branch(descriptor, length, offset):
+            self.assertLess(next(reads), 10_000)
+            return branch.ljust(length, b"\0")
+
+        self.patch(os, "pread", read_branch)
+        self.patch(os, "posix_fadvise", lambda *_: None)
+        tree = struct.pack("<6xH8xQQ8xQ", 6, 1, 1, root)  # The walk looks for leaves below five branches.
+        walk = self.backend.prefetcher.walk(tree, KeyRange(b"", END_OF_KEYS))
+        walk.advance(b"key")
+        self.assertGreater(next(reads), 0)
 
     def test_scan_works_on_a_system_that_cannot_prefetch(self):
         del os.posix_fadvise  # restored with the patch

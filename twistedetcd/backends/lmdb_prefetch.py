@@ -34,6 +34,7 @@ _ADVICE_BYTES_MAX: Final = 128 * 1024  # Linux truncates a request to the device
 _VALUE_BYTES_MAX: Final = 16 * 1024 * 1024  # bounds the effect of a damaged length
 _BATCHES_PER_STEP_MAX: Final = 16  # bounds the effect of damaged keys
 _DEPTH_MAX: Final = 32
+_USELESS_PAGES_MAX: Final = 64  # consecutive ones; bounds the effect of a damaged depth or of a cycle
 _LEAVES_PER_OVERFLOW_PAGE_MAX: Final = 256  # rarer overflow pages are not worth parsing every leaf for
 
 # LMDB's data format 1 on a 64-bit little-endian machine.
@@ -127,7 +128,11 @@ class Prefetcher:
         self, batches: Iterable[list[_Extent]], flags: int, wanted: KeyRange | KeyList
     ) -> Iterator[_Extent]:
         """Yield what the branches or the leaves of one level point to, as far as it holds wanted keys."""
+        useless_pages = 0
         for parent in chain.from_iterable(batches):
+            useless_pages += 1
+            if useless_pages > _USELESS_PAGES_MAX:
+                return
             try:
                 data = os.pread(self._descriptor, self._page_bytes, parent[2] * self._page_bytes)
                 if _PAGE_HEADER.unpack_from(data)[:2] != (parent[2], flags):
@@ -137,6 +142,8 @@ class Prefetcher:
                 children = page.children(nodes) if flags == _BRANCH_PAGE else page.values(nodes)
             except (OSError, OverflowError, IndexError, struct.error):
                 continue  # LMDB reports the damage if the reader gets there.
+            if children:
+                useless_pages = 0
             yield from children
 
 
