@@ -70,7 +70,8 @@ def convert_backend(
         check_size: Checks the size of the new database.
 
     Raises:
-        MemberError: The current backend is not ``old`` or is already ``new``, or the database is in use.
+        MemberError: The current backend is not ``old`` or is already ``new``, the database is in use, or a
+            received snapshot is not installed yet.
     """
     directory, location = locate_active_store(data_dir, old, "start a member on it, or use `import`")
     if new.partition(":")[0] == location.name:
@@ -78,6 +79,13 @@ def convert_backend(
             f"the database in {directory.path} already uses the backend {location.name}; "
             "there is nothing to convert"
         )
+    # Only the current backend can open such a store, and the WAL may depend on it.
+    for name in directory.subdirectories():
+        if name != location.subdirectory and os.path.exists(directory.snapshot_index_path(name)):
+            raise MemberError(
+                f"{directory.child(name)} holds a snapshot that the member has not finished installing; "
+                "start the member once, stop it, and convert it then"
+            )
     _replace_backend(location.name, new, directory.path, check_size)
 
 

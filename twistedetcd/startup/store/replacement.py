@@ -71,7 +71,8 @@ class ReplacementStore:
         """Empty until the subdirectory exists."""
         self._new_backend: IBackend | None = None
         self._is_backend_durable = getattr(self._backend_factory, "durable", True)
-        self._is_swap_outcome_unknown = False
+        self._may_be_active = False
+        """Whether a restart might open the store in that subdirectory."""
 
     @classmethod
     def find_snapshot(cls, spec: str, directory: StoreDirectory, index: int) -> ReplacementStore | None:
@@ -147,12 +148,13 @@ class ReplacementStore:
             try:
                 self._store_directory.write_backend_marker(self._old_store_location)
             except OSError:
-                self._is_swap_outcome_unknown = True
+                self._may_be_active = True
                 raise StoreInDoubtError(
                     f"failed to switch to the new database in {self._store_directory.path} or to roll back: "
                     f"{error}; check the disk, then restart the member"
                 ) from error
             raise
+        self._may_be_active = True
 
     def _move_to_db_path(self) -> None:
         database, subdirectory = (
@@ -170,7 +172,7 @@ class ReplacementStore:
             if self._old_store_location != StoreLocation("lmdb"):
                 self._store_directory.write_backend_marker(StoreLocation("lmdb"))
         except OSError as error:
-            self._is_swap_outcome_unknown = True
+            self._may_be_active = True
             raise StoreInDoubtError(
                 f"failed to switch to the new database in {self._store_directory.path}: {error}; "
                 "check the disk, then restart the member"
@@ -193,10 +195,18 @@ class ReplacementStore:
 
     def discard(self) -> None:
         """Remove the new backend's files, unless a restart might open them."""
-        if self._new_store_subdirectory and not self._is_swap_outcome_unknown:
+        if self._new_store_subdirectory and not self._may_be_active:
             name, self._new_store_subdirectory = self._new_store_subdirectory, ""
             with suppress(OSError):  # The next start removes whatever is left.
+                self._forget_snapshot(name)
                 remove_path_gradually(self._store_directory.child(name))
+
+    def _forget_snapshot(self, subdirectory: str) -> None:
+        """Keep `find_snapshot` from taking a partly removed duplicate for the store that the WAL records."""
+        directory = self._store_directory
+        if os.path.exists(path := directory.snapshot_index_path(subdirectory)):
+            directory.files.remove(path)
+            directory.files.sync_directory(directory.child(subdirectory))
 
 
 def _encode_index(index: int) -> bytes:
