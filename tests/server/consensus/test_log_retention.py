@@ -247,6 +247,13 @@ class DiskFaultTests(RetentionCase):
             self.write(ABSENT - 20)
         self.assert_given_up(events, "not enough free space")
 
+    def test_one_large_batch_does_not_count_as_a_slow_disk(self):
+        self.worker.holding = True
+        first, data = self.log.last_index() + 1, bytes(ENTRY_BYTES - ENTRY_OVERHEAD_BYTES)
+        self.log.memory.append([Entry(9, index, data) for index in range(first, first + 3 * MEMORY + 20)])
+        self.trimmer.trim(self.log.last_index())
+        self.assertLessEqual(self.log.first_index(), self.lagging_match + 1)
+
     def test_stalled_disk_does_not_fill_the_memory(self):
         self.worker.holding = True
         with capturedLogs() as events:
@@ -285,6 +292,12 @@ class SnapshotReceiverTests(RetentionCase):
         self.wait(0)
         self.write(100)
         self.assertEqual(TAIL, self.kept)
+
+    def test_hold_continues_within_the_number_of_entries_if_they_exceed_the_memory(self):
+        self.write(50, data_bytes=10 * ENTRY_BYTES - ENTRY_OVERHEAD_BYTES)
+        self.lagging_match = self.log.last_index() - TAIL
+        self.wait(0)
+        self.assertEqual(self.appended[-TAIL:], self.read_after(self.lagging_match))
 
     def test_hold_has_a_limit_even_with_progress(self):
         self.write(PROGRESSING + 10)

@@ -162,6 +162,8 @@ class CatchUpLog:
     def move_to_disk(self, last_index: int) -> None:
         """Move the entries up to ``last_index``, which must be applied, from memory to files."""
         memory = self.memory
+        # Only earlier files count: however large this batch is, the disk has had no time for it yet.
+        is_disk_too_slow = self._unwritten_bytes > 2 * self.limits.memory_bytes
         while (first := memory.first_index()) <= last_index:
             entries = memory.entries(first, last_index + 1, self.limits.file_bytes)
             term_starts = [(first - 1, memory.term(first - 1))]
@@ -176,7 +178,7 @@ class CatchUpLog:
             self.disk_bytes += size
             self._unwritten_bytes += size
             self._disk_lock.run(self._write, file).addErrback(self._on_file_failed, file)
-        if self._log_files and self._unwritten_bytes > 2 * self.limits.memory_bytes:
+        if self._log_files and is_disk_too_slow:
             self._give_up("the disk is too slow")
 
     def drop_files(self, last_index: int | None = None) -> None:

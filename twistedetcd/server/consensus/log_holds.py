@@ -83,20 +83,19 @@ class LogHolds:
         """Give up a hold that has exceeded its limit."""
         self._positions[hold.member].abandoned_index = hold.index
 
-    def update(self, status: Status, compacted_index: int, caught_up_index: int) -> list[Hold]:
+    def update(self, status: Status, compacted_index: int) -> list[Hold]:
         """
         Return the holds that the log can still satisfy, oldest first.
 
         Args:
             status: Raft's status.
             compacted_index: The last entry that is gone.
-            caught_up_index: The entries after this one are kept in any case.
         """
         now, holds = self._now(), []
         members = {member for group in status.configuration[:4] for member in group} - {status.id}
         self._positions = {member: self._positions[member] for member in members & self._positions.keys()}
         for member in members:
-            position = self._update_position(member, status, compacted_index, caught_up_index)
+            position = self._update_position(member, status, compacted_index)
             if (
                 position is None
                 or position.index < compacted_index
@@ -112,9 +111,7 @@ class LogHolds:
             holds.append(Hold(position.index, bytes_max, member))
         return sorted(holds)
 
-    def _update_position(
-        self, member: int, status: Status, compacted_index: int, caught_up_index: int
-    ) -> _Position | None:
+    def _update_position(self, member: int, status: Status, compacted_index: int) -> _Position | None:
         position = self._positions.get(member)
         if not status.progress and self._is_connected(member):
             self._positions.pop(member, None)
@@ -131,7 +128,8 @@ class LogHolds:
             position.is_after_snapshot = False
         if match and not position.is_after_snapshot:
             position.index = match
-            if not self._absent_bytes_max and match >= caught_up_index:
+            # Reaching the log's tail is not enough: its limit in bytes, or a burst, may cut the tail short.
+            if not self._absent_bytes_max and match >= status.applied:
                 del self._positions[member]
                 return None
         return position

@@ -72,7 +72,7 @@ class LogTrimmer:
             )
             self._memory_bytes += self._runs[-1].size_bytes
         tail_index = applied - self._tail.entries_max
-        for hold in self._holds.update(status, log.first_index() - 1, tail_index):
+        for hold in self._holds.update(status, log.first_index() - 1):
             self._drop_unneeded(hold.index, tail_index)
             if self.retained_bytes <= hold.bytes_max:
                 self._move_excess_to_disk()
