@@ -8,6 +8,7 @@ bug.  To find others, run the test with ``range(100)`` in its row.
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
+from contextlib import closing
 from typing import Any, NamedTuple
 
 from twisted.trial.unittest import SynchronousTestCase
@@ -22,17 +23,24 @@ from twistedetcd.mvcc.store import Store
 from twistedetcd.pb.rpc_pb2 import MemberAddRequest
 from twistedetcd.raft import reads
 from twistedetcd.raft.node import RawNode
+from twistedetcd.raft.progress import Inflights
 from twistedetcd.raft.types import NO_MEMBER, ConfChange, ConfChangeType, ConfState
 from twistedetcd.schema import KEY
 from twistedetcd.server.alarms import AlarmController
 from twistedetcd.server.bootstrap import ConsistentIndex
+from twistedetcd.server.consensus.catch_up_log import CatchUpLog
 from twistedetcd.server.consensus.intake import RequestIntake
+from twistedetcd.server.consensus.log_holds import LogHolds
+from twistedetcd.server.consensus.log_trimmer import LogTrimmer
 from twistedetcd.server.coordination.publishing import AttributePublisher
 from twistedetcd.server.leases.changes import UnappliedLeaseChanges
 from twistedetcd.server.leases.manager import Leases
+from twistedetcd.server.storage.defragmentation import Defragmentation
+from twistedetcd.server.storage.snapshot_transfer import SnapshotTransfer
+from twistedetcd.server.storage.staged_store import StagedStore
 from twistedetcd.snap.bbolt.reading import DBSnapshotReader
 from twistedetcd.testing.checks import Rule, Unknown
-from twistedetcd.testing.simulation import process
+from twistedetcd.testing.simulation import catch_up, process
 from twistedetcd.testing.simulation.ending import check_membership
 from twistedetcd.testing.simulation.run import run
 from twistedetcd.wal import opening
@@ -89,6 +97,22 @@ CAUGHT: Mapping[str, Caught] = {
     "detects_truncated_put_accepted_by_a_misread_length": Caught(("malformed request",), (), (1, 2, 3)),
     "detects_permission_cached_after_a_change": Caught(("was denied this",), (), (4, 5, 7)),
     "detects_quota_alarm_activated_on_one_member_only": Caught((HISTORIES_DIFFER,), ("full",), (1, 2, 3)),
+    "detects_send_window_without_a_byte_limit": Caught(("bytes in flight",), ("clock",), (1, 3, 4)),
+    "detects_held_log_that_stays_in_memory": Caught(("of log in memory",), ("clock",), (2, 5, 6)),
+    "detects_log_held_for_an_absent_member_without_limit": Caught(
+        ("for absent members",), ("away",), (8, 11)
+    ),
+    "detects_log_dropped_during_a_snapshot_transfer": Caught(
+        ("snapshots to catch up",), ("clock",), (1, 3, 4)
+    ),
+    "detects_log_files_that_are_never_read": Caught(("did not catch up",), ("clock",), (1, 2, 3)),
+    "detects_log_files_that_are_never_removed": Caught(("leftover files: catch-up",), ("clock",), (1, 2, 3)),
+    "detects_staged_store_that_is_never_removed": Caught(
+        ("leftover files: journal",), ("defragment",), (1, 2, 3)
+    ),
+    "detects_installation_that_changes_the_store_in_use": Caught(
+        (Rule.SAME_HASH,), ("partition",), (1, 3, 13)
+    ),
 }
 """Keyed by the test's name without ``test_``."""
 
@@ -107,6 +131,53 @@ class MutationTests(SynchronousTestCase):
                     return
             found.append((seed, [each.rule for each in outcome.violations], outcome.problems))
         self.fail(f"none of the seeds found it: {found}")
+
+    def test_detects_send_window_without_a_byte_limit(self) -> None:
+        add = Inflights.add
+        self.patch(Inflights, "add", lambda window, index, size: add(window, index, 0))
+        self.assert_caught()
+
+    def test_detects_held_log_that_stays_in_memory(self) -> None:
+        self.patch(LogTrimmer, "_move_excess_to_disk", lambda trimmer: None)
+        self.assert_caught()
+
+    def test_detects_log_held_for_an_absent_member_without_limit(self) -> None:
+        self.patch(LogTrimmer, "retained_bytes", 0)
+        self.assert_caught()
+
+    def test_detects_log_dropped_during_a_snapshot_transfer(self) -> None:
+        self.patch(LogHolds, "begin_snapshot", lambda holds, member, index: None)
+        self.assert_caught()
+
+    def test_detects_log_files_that_are_never_read(self) -> None:
+        self.patch(CatchUpLog, "_load", lambda log, file: None)
+        self.patch(catch_up, "CATCH_UP_TIMEOUT_SECONDS", 10.0)
+        self.assert_caught()
+
+    def test_detects_log_files_that_are_never_removed(self) -> None:
+        path = CatchUpLog._path
+        self.patch(CatchUpLog, "_path", lambda log, file: path(log, file) + "-other" * file.is_dropped)
+        self.assert_caught()
+
+    def test_detects_staged_store_that_is_never_removed(self) -> None:
+        async def decline_to_switch(*_: object) -> bool:
+            return False  # as if a snapshot had replaced the store
+
+        self.patch(Defragmentation, "_switch", decline_to_switch)
+        self.patch(StagedStore, "discard", StagedStore.close)
+        self.assert_caught()
+
+    def test_detects_installation_that_changes_the_store_in_use(self) -> None:
+        switch_to = SnapshotTransfer._switch_to
+
+        def in_place(transfer: SnapshotTransfer, staged: StagedStore) -> Any:
+            backend = transfer._backend.target
+            with closing(backend.read()) as view:
+                backend.write({KEY: {key: None for key, _ in view.range(KEY, b"", None)}})
+            return switch_to(transfer, staged)
+
+        self.patch(SnapshotTransfer, "_switch_to", in_place)
+        self.assert_caught()
 
     def test_detects_member_that_is_ready_while_behind(self) -> None:
         self.patch(AttributePublisher, "is_caught_up", True)

@@ -65,6 +65,16 @@ class SeedTests(SynchronousTestCase):
         self.assertGreater(reached["lives"], 100)
         self.assertGreater(reached["term"], 100)
 
+    def test_seeds_cover_every_way_of_catching_up_and_defragmentation(self) -> None:
+        reached = self.check(3, *range(1, 13)) + self.check(5, 1, 2, 3, 4)
+        reached += self.check(3, 1, only=("defragment",))
+        wanted = (
+            *("full_windows", "log_files_read", "holds_exceeded", "record_streams", "bbolt_files"),
+            *("catch_ups_by_log", "catch_ups_by_snapshot", "catch_up_writes", "installation_hashes"),
+            *("defragmentations", "throttled_ticks"),
+        )
+        self.assertEqual([], [name for name in wanted if not reached[name]])
+
     def test_run_without_faults_has_no_restarts_and_few_unknown_outcomes(self) -> None:
         outcome = run(1, SECONDS, 3, parse_fault_kinds("none"))
         self.assertTrue(outcome.passed, describe(outcome))

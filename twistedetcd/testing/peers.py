@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING
 
 from twisted.internet.defer import Deferred, fail, maybeDeferred, succeed
@@ -48,6 +48,11 @@ class SimulatedTransport:
         network: The network that delivers the packets.
         member: The member's id.
         clock: The member's clock.
+
+    Attributes:
+        on_sent: Called with each Raft message that the member sends, snapshots included.
+        on_received: Called with each Raft message other than a snapshot, before the member gets it.
+        on_packet_arrived: Called with each packet from a member of the same cluster.
     """
 
     streams_records = True
@@ -60,6 +65,9 @@ class SimulatedTransport:
         self.member = member
         self.clock = clock
         self.peers: dict[int, tuple[str, ...]] = {}
+        self.on_sent: list[Callable[[Message], None]] = []
+        self.on_received: list[Callable[[Message], None]] = []
+        self.on_packet_arrived: list[Callable[[Packet], None]] = []
         self._raft_receiver: IRaftReceiver | None = None
         self._last_rpc_id = 0
         self._pending_rpcs: dict[int, tuple[Deferred[bytes], IDelayedCall]] = {}
@@ -115,6 +123,8 @@ class SimulatedTransport:
         for message in messages:
             assert message.type is not MessageType.SNAP, "snapshots must be sent with send_snapshot"
             if message.to in self.peers or message.to in self._non_peer_sender_ids:
+                for sent in self.on_sent:
+                    sent(message)
                 lane = Lane.URGENT if message.type in URGENT_MESSAGE_TYPES else Lane.BULK
                 self.send_packet(message.to, lane, "message", encode_message(message))
 
@@ -127,6 +137,8 @@ class SimulatedTransport:
         if self._raft_receiver is None:
             image.close()
         else:
+            for sent in self.on_sent:
+                sent(message)
             self._outgoing_snapshots.send(message, image)
 
     def ask(self, member: int, kind: str, body: bytes, timeout_seconds: float) -> Deferred[bytes]:
@@ -195,9 +207,14 @@ class SimulatedTransport:
                 since if now - last < INACTIVE_AFTER_SECONDS else now,
                 now,
             )
+        for arrived in self.on_packet_arrived:
+            arrived(packet)
         if kind == "message":
+            message = decode_message(packet.body)
+            for received in self.on_received:
+                received(message)
             try:
-                receiver.receive(decode_message(packet.body))
+                receiver.receive(message)
             except MemberRemovedError:
                 self.send_packet(sender, Lane.URGENT, "removed")
             receiver.received()

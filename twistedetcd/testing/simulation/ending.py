@@ -17,6 +17,7 @@ from twistedetcd.pb.rpc_pb2 import (
 )
 from twistedetcd.testing.checks import Change, Witness
 from twistedetcd.testing.simulation.caller import Caller
+from twistedetcd.testing.simulation.replacement import list_inactive_journals
 from twistedetcd.testing.simulation.voters import voter_mismatch
 from twistedetcd.testing.simulation.watchers import WATCH_METHOD_PATH
 
@@ -60,6 +61,21 @@ def check_membership(cluster: Cluster) -> None:
             )
         if machine.stopped_after_removal:
             cluster.world.problem(machine.name, "was notified of its removal but is still a member")
+
+
+def check_no_leftover_files(cluster: Cluster) -> None:
+    """Check that the members of an idle cluster keep no staged store and no log for each other."""
+    for machine in cluster.machines:
+        assert machine.process is not None and machine.process.assembly is not None, (
+            "the member must be running"
+        )
+        directory, files = machine.process.assembly.disk.directory, machine.files
+        names = list_inactive_journals(directory.store)
+        if files.exists(directory.catch_up_directory):
+            names += [f"catch-up/{name}" for name in files.list(directory.catch_up_directory)]
+        # What a failing disk could not remove is left for the next start.
+        if names and not machine.has_had_disk_error:
+            cluster.world.problem(machine.name, f"has leftover files: {', '.join(names)}")
 
 
 def _read_auth_and_alarms(member: EtcdServer) -> object:

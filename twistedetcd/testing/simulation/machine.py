@@ -61,6 +61,7 @@ class Machine:
         start_count: Number of times the member has started.
         base_disk_latency: How fast its disk is.
         disk_error: The errno with which disk writes fail, or ``None``.
+        has_had_disk_error: Whether that has happened since the member started.
         expected_failure_reason: The reason why a fatal error is expected, or empty if none is.
         is_embedded: Whether the member is embedded in an application with a wall-clock reactor.
         wall_clock_offset: How far the wall clock is ahead of the simulated time.
@@ -96,6 +97,7 @@ class Machine:
         self.process: MemberProcess | None = None
         self.start_count = 0
         self.disk_error: int | None = None
+        self.has_had_disk_error = False
         self.expected_failure_reason = self._damage_reason = ""
         self.is_restart_disabled = self.stopped_after_removal = self.has_volatile_backend = False
         self._writes_until_power_cut: int | None = None
@@ -142,6 +144,7 @@ class Machine:
                 else self._damage_reason
             )
         self.start_count += 1
+        self.has_had_disk_error = False
         self.note(f"starts (run {self.start_count})")
         self.process = self._create_process()
         self.process.begin()
@@ -332,4 +335,5 @@ class Machine:
                 self.world.clock.callLater(0, self.crash)
                 raise PowerCutError(errno.EIO, os.strerror(errno.EIO), path)
         if self.disk_error is not None and (operation.startswith("sync") or not self._is_only_fsync_failing):
+            self.has_had_disk_error = True
             raise OSError(self.disk_error, os.strerror(self.disk_error), path)

@@ -32,7 +32,7 @@ class Nemesis:
         cluster: The cluster.
         kinds: Names of the enabled faults.
         client_network: The client network, which the ``clients`` fault degrades.
-        operator: Executes the ``members`` and ``transfer`` faults.
+        operator: Executes the ``members``, ``transfer`` and ``defragment`` faults.
     """
 
     def __init__(
@@ -254,6 +254,17 @@ def transfer_leadership(nemesis: Nemesis) -> FaultCleanup:
     return _no_op_cleanup
 
 
+def defragment(nemesis: Nemesis) -> FaultCleanup:
+    """Defragment a member's backend, often so slowly that writes outrun the copy and other faults meet it."""
+    machine = nemesis.choose_target_machine()
+    if machine.process is None or (thread := machine.process.backend_thread) is None:
+        return _no_op_cleanup
+    thread.extra_delay_seconds = nemesis.random.choice((0.0, 0.03, 0.2))
+    machine.note(f"is defragmented, with {thread.extra_delay_seconds} s more for each backend write")
+    nemesis.operator.defragment(machine)
+    return thread.resume
+
+
 def shift_clock(nemesis: Nemesis) -> FaultCleanup:
     """Permanently shift one or all wall clocks by up to six hours."""
     random, cluster = nemesis.random, nemesis.cluster
@@ -360,6 +371,7 @@ FAULT_KINDS: Mapping[str, tuple[Callable[[Nemesis], FaultCleanup], float, float]
     "clients": (drop_client_messages, 1.0, 8.0),
     "members": (change_membership, 0.0, 1.0),
     "transfer": (transfer_leadership, 0.0, 1.0),
+    "defragment": (defragment, 1.0, 6.0),
     "clock": (shift_clock, 0.1, 5.0),
     "suspend": (suspend, 0.1, 5.0),
     "full": (exceed_quota, 0.5, 5.0),

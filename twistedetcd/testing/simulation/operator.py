@@ -1,5 +1,5 @@
 """
-A simulated operator that adds, promotes and removes members and transfers leadership.
+A simulated operator that adds, promotes, removes and defragments members and transfers leadership.
 
 A change's outcome may be unknown, so each step first reconciles machines with the member list. A member
 without a machine (its MemberAdd response was lost) is removed, and a removed member's machine is retired.
@@ -16,6 +16,8 @@ from twisted.python.failure import Failure
 from twistedetcd.pb.rpc_pb2 import (
     AlarmRequest,
     AlarmResponse,
+    DefragmentRequest,
+    DefragmentResponse,
     Member,
     MemberAddRequest,
     MemberAddResponse,
@@ -27,6 +29,7 @@ from twistedetcd.pb.rpc_pb2 import (
 )
 from twistedetcd.testing.simulation.caller import Caller, CallOutcome
 from twistedetcd.testing.simulation.cluster import Cluster, joining_config
+from twistedetcd.testing.simulation.machine import Machine
 
 EXTRA_MEMBERS_MAX = 2
 """Maximum number of members above the initial cluster size."""
@@ -34,6 +37,7 @@ REQUEST_ATTEMPTS_MAX = 20
 """Maximum attempts per operation."""
 RETRY_DELAY_SECONDS = 1.0
 """How long to wait between two tries."""
+DEFRAGMENT_TIMEOUT_SECONDS = 20.0
 
 
 class MembershipOperator:
@@ -46,6 +50,7 @@ class MembershipOperator:
 
     Attributes:
         is_changing_membership: Whether a change is in progress.
+        defragmentation_count: How many defragmentations have succeeded.
     """
 
     def __init__(self, caller: Caller, cluster: Cluster) -> None:
@@ -54,6 +59,7 @@ class MembershipOperator:
         self._random = caller.world.random("operator")
         self._initial_cluster_size = len(cluster.machines)
         self.is_changing_membership = False
+        self.defragmentation_count = 0
 
     def change_membership(self) -> None:
         """Add or remove a member, unless a change is already in progress."""
@@ -71,6 +77,14 @@ class MembershipOperator:
         if leader is not None:
             target = self._random.choice(self._cluster.machines).member_id
             self._caller.ask(leader, MoveLeaderRequest(targetID=target))
+
+    def defragment(self, machine: Machine) -> None:
+        """Ask a member to defragment its backend."""
+
+        def count(outcome: CallOutcome) -> None:
+            self.defragmentation_count += isinstance(outcome, DefragmentResponse)
+
+        self._caller.ask(machine, DefragmentRequest(), DEFRAGMENT_TIMEOUT_SECONDS).addCallback(count)
 
     def _start_membership_change(self, work: Any) -> None:
         self.is_changing_membership = True
@@ -132,26 +146,31 @@ class MembershipOperator:
         ):
             await self._remove_member(self._random.choice(members))
         else:
-            await self._add_member()
+            await self._add_voter()
 
     async def _remove_member(self, member: Member) -> None:
         await self._send_request_with_retries(MemberRemoveRequest(ID=member.ID))
         await self._reconcile_membership()
 
-    async def _add_member(self) -> None:
+    async def add_member(self, as_learner: bool) -> bool:
+        """Try to add a member, and a machine for it; return whether that succeeded."""
         cluster = self._cluster
         name, url = cluster.next_name()
-        learner = self._random.random() < 0.5
-        response = await self._send_request_with_retries(MemberAddRequest(peerURLs=[url], isLearner=learner))
+        request = MemberAddRequest(peerURLs=[url], isLearner=as_learner)
+        response = await self._send_request_with_retries(request)
         if not isinstance(response, MemberAddResponse):
-            return
+            return False
         others = {
             member.name or f"{member.ID:x}": member.peerURLs[0]
             for member in response.members
             if member.ID != response.member.ID
         }
         cluster.add(joining_config(name, url, others, *cluster.flags), response.member.ID)
-        if learner:
+        return True
+
+    async def _add_voter(self) -> None:
+        as_learner = self._random.random() < 0.5
+        if await self.add_member(as_learner) and as_learner:
             for _ in range(REQUEST_ATTEMPTS_MAX):
                 await self._caller.pause(RETRY_DELAY_SECONDS)
                 members = await self._reconcile_membership()

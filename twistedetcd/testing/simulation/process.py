@@ -50,6 +50,7 @@ class MemberProcess:
         clock: The monotonic clock that schedules all of this process's work.
         reactor: The embedding application's reactor, or ``None`` for a standalone member.
         assembly: The member; ``None`` until it has read its disk.
+        peer_transport: Its connection to the peer network.
         wal_thread: Syncs the WAL, unless the reactor does; ``None`` before startup.
         backend_thread: Writes to the backend; ``None`` before startup.
         is_serving: Whether clients can be served.
@@ -74,7 +75,7 @@ class MemberProcess:
         self.connected_clients: dict[ConnectedClient, None] = {}
         self._exit_cleanup_callbacks: list[Callable[[], object]] = []
         self._is_stopping = False
-        self._peer_transport = machine.world.network.transport(machine.member_id, self.clock)
+        self.peer_transport = machine.world.network.transport(machine.member_id, self.clock)
 
     def __repr__(self) -> str:
         return "serving" if self.is_serving else "starting"
@@ -131,7 +132,8 @@ class MemberProcess:
             run_in_worker=worker,
             randrange=random.randrange,
             jitter=random.random,
-            transport=self._peer_transport,
+            transport=self.peer_transport,
+            catch_up_limits=machine.world.catch_up_limits,
             join_info=joined,
             backups=machine.world.create_backup_environment(self),
             on_failure=lambda failure: self._exit_on_error(failure.value),
@@ -214,7 +216,7 @@ class MemberProcess:
             self.has_exited = True
             self.is_serving = False
             self.clock.stop()
-            self.machine.world.network.detach(self.machine.member_id, self._peer_transport)
+            self.machine.world.network.detach(self.machine.member_id, self.peer_transport)
             connected, self.connected_clients = self.connected_clients, {}
             for client in connected:
                 client.member_exited()

@@ -92,6 +92,10 @@ class JournalReplacementStore:
 
 def remove_inactive_journals(directory: StoreDirectory) -> None:
     """Remove the replacements that an earlier process left, once the member has opened its store."""
-    for name in directory.files.list(directory.path):
-        if name.startswith(_PREFIX):
-            directory.files.remove(directory.child(name))
+    for name in list_inactive_journals(directory):
+        directory.files.remove(directory.child(name))
+
+
+def list_inactive_journals(directory: StoreDirectory) -> list[str]:
+    """Return the names of the replacements that are not in use."""
+    return [name for name in directory.files.list(directory.path) if name.startswith(_PREFIX)]

@@ -17,14 +17,23 @@ from twistedetcd.testing.checks.leases import LeaseTerms
 from twistedetcd.testing.simulation.administrator import ROOT_USER, UNRESTRICTED_USER, Administrator
 from twistedetcd.testing.simulation.caller import Caller, Record
 from twistedetcd.testing.simulation.calls import NetworkConditions
+from twistedetcd.testing.simulation.catch_up import CatchUpPhase, InstallationHasher
 from twistedetcd.testing.simulation.clients import WorkloadClient
 from twistedetcd.testing.simulation.cluster import Cluster, founding_configs
-from twistedetcd.testing.simulation.ending import UnreadableMemberError, check_membership, read_member_history
+from twistedetcd.testing.simulation.ending import (
+    UnreadableMemberError,
+    check_membership,
+    check_no_leftover_files,
+    read_member_history,
+)
 from twistedetcd.testing.simulation.keepers import LeaseKeeper
 from twistedetcd.testing.simulation.malformed import MalformedClient
 from twistedetcd.testing.simulation.nemesis import FAULT_KINDS, Nemesis
 from twistedetcd.testing.simulation.operator import MembershipOperator
+from twistedetcd.testing.simulation.process import MemberProcess
 from twistedetcd.testing.simulation.renewers import LeaseRenewer
+from twistedetcd.testing.simulation.replication import ReplicationMonitor
+from twistedetcd.testing.simulation.scale import choose_catch_up_limits, small_constants
 from twistedetcd.testing.simulation.transcript import Transcript
 from twistedetcd.testing.simulation.watchers import WatchClient
 from twistedetcd.testing.simulation.world import World
@@ -40,6 +49,8 @@ AUTH_ENABLED_PROBABILITY = 0.3
 """Fraction of runs with authentication enabled."""
 VOLATILE_BACKEND_PROBABILITY = 0.1
 """Fraction of initial members that use the in-memory backend."""
+BBOLT_SENDER_PROBABILITIES = (0.0, 0.0, 0.5, 1.0)
+"""The choices for the fraction of member processes that send snapshots as bbolt files."""
 RECOVERY_TIMEOUT_SECONDS = 60.0
 """Timeout for the cluster to recover after the last fault."""
 FINAL_IDLE_SECONDS = 28.0
@@ -51,7 +62,7 @@ CLOCK_DRIFT_MAX = 0.006
 
 MEMBER_FLAG_CHOICES: Mapping[str, Sequence[str]] = {
     "snapshot-count": ("20", "60", "200"),
-    "snapshot-catchup-entries": ("1", "5", "20"),
+    "snapshot-catchup-entries": ("1", "5", "20", "", "", ""),
     "max-wals": ("1", "2", "5"),
     "max-snapshots": ("1", "2", "5"),
     "compaction-batch-limit": ("3", "1000"),
@@ -61,7 +72,13 @@ MEMBER_FLAG_CHOICES: Mapping[str, Sequence[str]] = {
     "pre-vote": ("true", "true", "false"),
     "feature-gates": ("LeaseCheckpoint=true", "LeaseCheckpoint=false"),
 }
-"""Candidate values of server flags; each seed picks one value per flag."""
+"""Candidate values of server flags; each seed picks one value per flag. An empty one leaves it unset."""
+
+COUNTED_LOG_TEXTS: Mapping[str, str] = {
+    "bytes of log behind": "holds_exceeded",
+    "cannot keep the log": "log_files_failed",
+}
+"""The statistic that counts each of these warnings."""
 
 
 @dataclass(frozen=True)
@@ -101,6 +118,9 @@ class Simulation:
         extra_flags: Further flags for every member.
     """
 
+    has_membership_operator = True
+    """Whether members are added by `MembershipOperator`."""
+
     def __init__(
         self,
         seed: int,
@@ -111,14 +131,20 @@ class Simulation:
     ) -> None:
         self.world = world = World(seed, transcript)
         random = world.random("flags")
-        flags = [f"--{name}={random.choice(values)}" for name, values in MEMBER_FLAG_CHOICES.items()]
+        chosen = {name: random.choice(values) for name, values in MEMBER_FLAG_CHOICES.items()}
+        flags = [f"--{name}={value}" for name, value in chosen.items() if value]
         flags += ["--bcrypt-cost=4", *extra_flags]
-        world.note("", " ".join(flags))
+        world.catch_up_limits = choose_catch_up_limits(world.random("limits"))
+        world.note("", f"{' '.join(flags)} {world.catch_up_limits}")
+        self._counts = Counter[str]()
+        self._bbolt_probability = world.random("formats").choice(BBOLT_SENDER_PROBABILITIES)
+        world.on_assembled.append(self._prepare_process)
         self.cluster = self._create_cluster(members, flags)
         self.client_history = Record()
         self.client_network = NetworkConditions()
         self.operator = MembershipOperator(self._new_caller("op", NetworkConditions()), self.cluster)
         self.nemesis = Nemesis(self.cluster, kinds, self.client_network, self.operator)
+        self._has_faults = bool(kinds)
         machines = self.cluster.machines
         callers = [self._new_caller(f"c{number}") for number in range(1, CLIENT_COUNT + 1)]
         self.clients = [
@@ -137,6 +163,14 @@ class Simulation:
         self.watchers = [
             WatchClient(self._new_caller(f"w{number}"), machines) for number in range(1, WATCHER_COUNT + 1)
         ]
+        self._catch_up_phase = CatchUpPhase(self.cluster, self._new_caller("writer"), self._counts)
+        InstallationHasher(self.cluster, self._new_caller("hasher"), self._counts)
+
+    def _prepare_process(self, process: MemberProcess) -> None:
+        random = self.world.random(f"format of run {process.number} of {process.machine.name}")
+        if random.random() < self._bbolt_probability:
+            process.peer_transport.streams_records = False
+        ReplicationMonitor(process, self._counts)
 
     def _create_cluster(self, members: int, flags: Sequence[str]) -> Cluster:
         cluster = Cluster(self.world, founding_configs(members, *flags), flags)
@@ -149,7 +183,7 @@ class Simulation:
         random = self.world.random(f"road of {name}")
         caller = Caller(self.world, name, random, client_network or self.client_network, self.client_history)
         # These clients send requests that require root.
-        caller.user = ROOT_USER if name in ("op", "end", "c1", "c2") else UNRESTRICTED_USER
+        caller.user = ROOT_USER if name in ("op", "end", "hasher", "c1", "c2") else UNRESTRICTED_USER
         return caller
 
     def run(self, seconds: float = DEFAULT_DURATION_SECONDS) -> SimulationResult:
@@ -159,10 +193,11 @@ class Simulation:
         Args:
             seconds: Duration of fault injection, in simulated seconds.
         """
-        observer = _LoggedFailureObserver(self.world)
+        observer = _LogObserver(self.world, self._counts)
         globalLogPublisher.addObserver(observer)
         try:
-            return self._run_workload_and_verify(seconds)
+            with small_constants(self.world.random("constants"), self.world.catch_up_limits):
+                return self._run_workload_and_verify(seconds)
         finally:
             globalLogPublisher.removeObserver(observer)
 
@@ -188,7 +223,8 @@ class Simulation:
             world.problem("", f"the cluster did not recover: {cluster.machines}")
             return self._build_simulation_result([])
         healed_at = world.clock.seconds()
-        world.clock.advance(5.0)
+        if self._has_faults:
+            self._catch_up_phase.run(self.operator if self.has_membership_operator else None)
         for client in self.clients:
             client.stop()
         for keeper in self.lease_keepers:
@@ -237,6 +273,7 @@ class Simulation:
         if not members:
             world.problem("", f"final state could not be read: {results[0] if results else 'no answer'}")
         check_membership(self.cluster)
+        check_no_leftover_files(self.cluster)
         led = [(healed_at, world.clock.seconds())]
         return check(
             History(self.client_history.operations, self.client_history.watches),
@@ -279,20 +316,26 @@ class Simulation:
             bursts=self.renewer.burst_count,
             denied=refusals[PermissionDeniedError.message],
             full=refusals[NoSpaceError.message],
+            defragmentations=self.operator.defragmentation_count,
         )
+        counts.update(dict(sorted(self._counts.items())))
         return SimulationResult(
             self.world.seed, self.world.problems, violations, counts, self.world.transcript
         )
 
 
 @implementer(ILogObserver)
-class _LoggedFailureObserver:
-    """A log observer that reports every logged ``Failure`` as a simulation problem."""
+class _LogObserver:
+    """Reports every logged ``Failure`` as a simulation problem, and counts the `COUNTED_LOG_TEXTS`."""
 
-    def __init__(self, world: World) -> None:
+    def __init__(self, world: World, counts: Counter[str]) -> None:
         self._simulation_environment = world
+        self._counts = counts
 
     def __call__(self, event: LogEvent) -> None:
+        for text, name in COUNTED_LOG_TEXTS.items():
+            if text in (event.get("log_format") or ""):
+                self._counts[name] += 1
         failure = event.get("log_failure")
         if failure is not None:
             self._simulation_environment.problem("", f"logged: {formatEvent(event)} {failure.getTraceback()}")

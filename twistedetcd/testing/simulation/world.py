@@ -7,6 +7,7 @@ from random import Random
 from typing import TYPE_CHECKING
 
 from twistedetcd.backup.environment import BackupEnvironment
+from twistedetcd.server.consensus.catch_up_log import CatchUpLimits
 from twistedetcd.testing.clock import SimulatedClock
 from twistedetcd.testing.network import SimulatedNetwork
 from twistedetcd.testing.simulation.transcript import Transcript
@@ -34,6 +35,7 @@ class World:
         network: The peer network.
         transcript: The event log, if enabled.
         problems: Descriptions of failures that clients cannot observe.
+        catch_up_limits: The replication limits of the members that start from now on.
         on_assembled: Callbacks for each member process that has loaded its data and is about to start.
         on_ready: Callbacks for each member process that begins to serve clients.
         create_backup_environment: Returns the resources of a process's backups, if members make any.
@@ -45,6 +47,7 @@ class World:
         self.network = SimulatedNetwork(self.clock, self.random("network"))
         self.transcript = Transcript(self.clock) if transcript else None
         self.problems: list[str] = []
+        self.catch_up_limits = CatchUpLimits()
         self.on_assembled: list[Callable[[MemberProcess], None]] = []
         self.on_ready: list[Callable[[MemberProcess], None]] = []
         self.create_backup_environment: Callable[[MemberProcess], BackupEnvironment | None] = lambda _: None

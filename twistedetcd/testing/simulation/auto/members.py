@@ -207,7 +207,7 @@ class AutoProcess(MemberProcess):
     async def _open(self, joined: JoinInfo | None) -> None:
         if joined is not None:
             self.machine.become_member(joined.local_member.id)
-        self._peer_transport = self.machine.world.network.transport(self.machine.member_id, self.clock)
+        self.peer_transport = self.machine.world.network.transport(self.machine.member_id, self.clock)
         try:
             self._open_member(joined)
         except DataDamagedError:

@@ -29,6 +29,7 @@ class AutoSimulation(Simulation):
     """A `Simulation` of ``--initial-cluster-state=auto``, in which no operator changes the membership."""
 
     cluster: AutoCluster
+    has_membership_operator = False
 
     def __init__(self, seed: int, members: int, kinds: Sequence[str], transcript: bool) -> None:
         self._fault_kinds = [kind for kind in kinds if kind != "members"]

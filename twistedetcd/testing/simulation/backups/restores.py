@@ -82,12 +82,18 @@ class RestoreChecker:
             for point in self._arbitrary_points(coverage):
                 self._check_point(coverage, point, is_offered=False)
         for best, *others in group_by_history(coverages):
-            lineages = self._restore_end(best).lineages if others else ()
-            for other in others:
-                # A clone that has made no writes differs from its original only in its last indexes.
-                end = self._restore_end(other)
-                if not any(one.has_keys(end.revision, end.records) for one in lineages):
-                    self._report_problem(f"{best.timeline.id} is said to continue {other.timeline.id}")
+            try:
+                self._check_continues(best, others)
+            except BackupError as error:
+                self._report_problem(f"restoring the ends of the history of {best.timeline.id}: {error}")
+
+    def _check_continues(self, best: Coverage, others: Sequence[Coverage]) -> None:
+        lineages = self._restore_end(best).lineages if others else ()
+        for other in others:
+            # A clone that has made no writes differs from its original only in its last indexes.
+            end = self._restore_end(other)
+            if not any(one.has_keys(end.revision, end.records) for one in lineages):
+                self._report_problem(f"{best.timeline.id} is said to continue {other.timeline.id}")
 
     def _offered_points(self, coverage: Coverage) -> Iterator[RestorePoint]:
         for restorable in coverage.ranges:

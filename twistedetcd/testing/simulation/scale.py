@@ -1,0 +1,50 @@
+"""Scales the server's size limits down, so that the small workload of a simulation reaches them."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import ExitStack, contextmanager
+from random import Random
+from types import ModuleType
+from unittest.mock import patch
+
+from twistedetcd.server import apply_loop
+from twistedetcd.server.consensus import log_holds
+from twistedetcd.server.consensus.catch_up_log import CatchUpLimits
+from twistedetcd.server.storage import defragmentation, snapshot_sinks, store_copy
+from twistedetcd.snap import builder, record_stream
+from twistedetcd.startup import coordination
+
+CONSTANT_CHOICES: Mapping[tuple[ModuleType, str], Sequence[float]] = {
+    (apply_loop, "BACKLOG_SLICE_BYTES"): (500, 5000),
+    (builder, "BATCH_BYTES_MAX"): (1000, 8000),
+    (defragmentation, "UNTHROTTLED_WRITE_BYTES"): (0, 2000),
+    (log_holds, "PROGRESS_TIMEOUT_SECONDS"): (4.0, 4.0, 30.0),
+    (record_stream, "CHUNK_BYTES"): (500, 4000),
+    (snapshot_sinks, "STREAM_PART_BYTES"): (300, 6000),
+    (store_copy, "COPY_BATCH_BYTES_MAX"): (300, 4000),
+}
+"""Candidate values of the constants that no member can configure; each seed picks one value for each."""
+
+
+def choose_catch_up_limits(random: Random) -> CatchUpLimits:
+    """Return limits that a few seconds of writes exceed. They also keep the default tail of the log short."""
+    message_bytes = random.choice((300, 1500))
+    memory_bytes = random.choice((3000, 10_000))
+    return CatchUpLimits(
+        message_bytes=message_bytes,
+        window_bytes=message_bytes * random.choice((2, 4)),
+        memory_bytes=memory_bytes,
+        file_bytes=random.choice((500, 2000)),
+        absent_member_bytes=memory_bytes * random.choice((2, 6)),
+    )
+
+
+@contextmanager
+def small_constants(random: Random, limits: CatchUpLimits) -> Iterator[None]:
+    """Replace the constants in `CONSTANT_CHOICES`, for the whole Python process, until the block ends."""
+    with ExitStack() as patches:
+        for (module, name), choices in CONSTANT_CHOICES.items():
+            patches.enter_context(patch.object(module, name, random.choice(choices)))
+        patches.enter_context(patch.object(coordination, "EXPLICIT_ENTRIES_BYTES_MAX", limits.memory_bytes))
+        yield
