@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 from contextlib import closing
+from itertools import count
 
 from twisted.trial.unittest import SynchronousTestCase
 
@@ -69,6 +70,19 @@ class LMDBTests(SynchronousTestCase):
         self.patch(replacement, "remove_path_gradually", remove_only_the_backend_files)
         self.assertRaises(Killed, duplicate.discard)
         self.assertIsNone(self.find())
+
+    def test_path_of_a_store_that_a_start_has_installed_is_not_reused(self):
+        """Version 2 of the lmdb package refuses a path that it has open, even after a rename."""
+        self.patch(replacement, "_subdirectory_number_counter", count(1))
+        self.receive()
+        [first] = self.directory.subdirectories()
+        self.patch(replacement, "_subdirectory_number_counter", count(1))  # a new process
+        store = self.find()
+        with closing(store.open()):
+            store.make_active()
+            store.remove_old_store()
+            self.receive()
+        self.assertEqual(1, len(set(self.directory.subdirectories()) - {first}))
 
     def test_store_that_has_become_active_is_not_discarded(self):
         store = self.receive()

@@ -81,6 +81,9 @@ class ReplacementStore:
             if read_file(directory.files, directory.snapshot_index_path(name)) == _encode_index(index):
                 store = cls(spec, directory.path)
                 store._new_store_subdirectory = name
+                # An earlier process chose this number, which `_create_subdirectory` must not choose again.
+                while next(_subdirectory_number_counter) < subdirectory_number(name):
+                    pass
                 return store
         return None
 
