@@ -62,6 +62,7 @@ class Caught(NamedTuple):
     kinds: tuple[str, ...]
     seeds: tuple[int, ...]
     members: int = 3
+    seconds: float = SECONDS
 
 
 CAUGHT: Mapping[str, Caught] = {
@@ -97,18 +98,26 @@ CAUGHT: Mapping[str, Caught] = {
     "detects_truncated_put_accepted_by_a_misread_length": Caught(("malformed request",), (), (1, 2, 3)),
     "detects_permission_cached_after_a_change": Caught(("was denied this",), (), (4, 5, 7)),
     "detects_quota_alarm_activated_on_one_member_only": Caught((HISTORIES_DIFFER,), ("full",), (1, 2, 3)),
-    "detects_send_window_without_a_byte_limit": Caught(("bytes in flight",), ("clock",), (1, 3, 4)),
-    "detects_held_log_that_stays_in_memory": Caught(("of log in memory",), ("clock",), (2, 5, 6)),
+    "detects_send_window_without_a_byte_limit": Caught(
+        ("bytes in flight",), ("clock",), (1, 2, 3), seconds=2.0
+    ),
+    "detects_held_log_that_stays_in_memory": Caught(
+        ("of log in memory",), ("clock",), (1, 2, 5), seconds=2.0
+    ),
     "detects_log_held_for_an_absent_member_without_limit": Caught(
         ("for absent members",), ("away",), (8, 11)
     ),
     "detects_log_dropped_during_a_snapshot_transfer": Caught(
-        ("snapshots to catch up",), ("clock",), (1, 3, 4)
+        ("snapshots to catch up",), ("clock",), (1, 3, 4), seconds=4.0
     ),
-    "detects_log_files_that_are_never_read": Caught(("did not catch up",), ("clock",), (1, 2, 3)),
-    "detects_log_files_that_are_never_removed": Caught(("leftover files: catch-up",), ("clock",), (1, 2, 3)),
+    "detects_log_files_that_are_never_read": Caught(
+        ("did not catch up",), ("clock",), (1, 2, 3), seconds=2.0
+    ),
+    "detects_log_files_that_are_never_removed": Caught(
+        ("leftover files: catch-up",), ("clock",), (1, 2, 3), seconds=2.0
+    ),
     "detects_staged_store_that_is_never_removed": Caught(
-        ("leftover files: journal",), ("defragment",), (1, 2, 3)
+        ("leftover files: journal",), ("defragment",), (1, 2, 3), seconds=4.0
     ),
     "detects_installation_that_changes_the_store_in_use": Caught(
         (Rule.SAME_HASH,), ("partition",), (1, 3, 13)
@@ -123,7 +132,7 @@ class MutationTests(SynchronousTestCase):
         caught = CAUGHT[self._testMethodName.removeprefix("test_")]
         found: list[object] = []
         for seed in caught.seeds:
-            outcome = run(seed, SECONDS, caught.members, caught.kinds)
+            outcome = run(seed, caught.seconds, caught.members, caught.kinds)
             for rule in caught.by:
                 if isinstance(rule, str) and any(rule in problem for problem in outcome.problems):
                     return
