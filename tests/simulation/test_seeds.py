@@ -58,7 +58,7 @@ class SeedTests(SynchronousTestCase):
 
     def test_seeds_cover_restarts_elections_snapshots_and_refusals(self) -> None:
         reached = self.check(3, *range(1, 13)) + self.check(5, 1, 2, 3, 4)
-        reached += self.check(3, 1, 2, only=CHANGES)
+        reached += self.check(3, 1, 2, only=CHANGES) + self.check(1, 1, only=("full",))
         self.assertGreater(reached["bursts"], 0)
         wanted = ("calls", "unknown", "watches", "events", "snapshots", "added", "retired", "denied", "full")
         self.assertEqual([], [name for name in wanted if not reached[name]])

@@ -23,8 +23,10 @@ SLOW_LINK = LinkFaults(latency_seconds=(0.01, 0.02), bytes_per_second=25_000)
 """Several times faster than the writes, but a snapshot often outlasts the tail of the log."""
 CATCH_UP_TIMEOUT_SECONDS = 40.0
 WRITE_INTERVAL_SECONDS = 0.1
-INSTALLATION_POLL_SECONDS, INSTALLATION_POLLS_MAX = 0.001, 300
-"""How a received snapshot is watched for the start of its installation, which takes milliseconds."""
+INSTALLATION_STEP_SECONDS = 0.015
+"""Added to each blocking step of an installation, which would otherwise end before a request arrives."""
+INSTALLATION_POLL_SECONDS, INSTALLATION_POLLS_MAX = 0.003, 300
+"""How a received snapshot is watched for the start of its installation."""
 HASH_PAUSES_SECONDS = (0.0, 0.0, 0.002, 0.02)
 """The pauses before the hashes of one installation."""
 
@@ -155,7 +157,8 @@ class InstallationHasher:
         process.peer_transport.on_packet_arrived.append(on_packet_arrived)
 
     async def _hash_repeatedly(self, process: MemberProcess, revision: int) -> None:
-        assert process.assembly is not None, "the member must be initialized"
+        assert process.assembly is not None and process.worker_threads is not None, "the member must run"
+        process.worker_threads.extra_delay_seconds = INSTALLATION_STEP_SECONDS
         transfer, request = process.assembly.member.snapshot_transfer, HashKVRequest(revision=revision)
         for _ in range(INSTALLATION_POLLS_MAX):
             if transfer.is_installing_snapshot:
@@ -166,6 +169,7 @@ class InstallationHasher:
             outcome = await self._caller.ask(process.machine, request)
             if transfer.is_installing_snapshot and isinstance(outcome, HashKVResponse):
                 self._counts["installation_hashes"] += 1
+        process.worker_threads.resume()
         # The new store may have another compact revision, and so another hash.
         if (leader := self._cluster.leader()) is not None:
             await self._caller.ask(leader, request)

@@ -52,6 +52,7 @@ class MemberProcess:
         assembly: The member; ``None`` until it has read its disk.
         peer_transport: Its connection to the peer network.
         wal_thread: Syncs the WAL, unless the reactor does; ``None`` before startup.
+        worker_threads: Do all other blocking work; ``None`` before startup.
         backend_thread: Writes to the backend; ``None`` before startup.
         is_serving: Whether clients can be served.
         has_exited: Whether the process has ended; any remaining work has no visible effect.
@@ -70,6 +71,7 @@ class MemberProcess:
             self.reactor = WallClockReactor(self.clock, machine.wall_clock_offset)
         self.assembly: MemberAssembly | None = None
         self.wal_thread: SimulatedThreads | None = None
+        self.worker_threads: SimulatedThreads | None = None
         self.backend_thread: SimulatedThreads | None = None
         self.is_serving = self.has_exited = False
         self.connected_clients: dict[ConnectedClient, None] = {}
@@ -106,7 +108,7 @@ class MemberProcess:
         clock = self.clock if self.reactor is None else monotonic_timers(self.reactor, self.clock)
         # Seed each process separately, so that its randomness is independent of the previous one's.
         random = machine.world.random(f"life {self.number} of {machine.name}")
-        worker = SimulatedThreads(self.clock, files, random, 2)
+        self.worker_threads = worker = SimulatedThreads(self.clock, files, random, 2)
         self.wal_thread = SimulatedThreads(self.clock, files, random, 1) if machine.sync_in_thread else None
         self.backend_thread = SimulatedThreads(self.clock, files, random, 1)
         return HostEnvironment(
