@@ -45,6 +45,7 @@ __all__ = [
     "IBackendFactory",
     "IBoundedBatches",
     "IBoundedWAL",
+    "IBulkLoadable",
     "ICallLink",
     "IChannel",
     "IDirectoryChecker",
@@ -159,6 +160,20 @@ class IBoundedBatches(Interface):
     """Optional interface that limits the batch size, for a backend that commits large batches slowly."""
 
     batch_operations_max = Attribute("Maximum keys per batch, unless a single raft entry writes more.")
+
+
+class IBulkLoadable(Interface):
+    """
+    Optional interface of a backend that fills a new store faster if its commits need not be durable.
+
+    Both methods block, and are called while the backend has no open view and no write in progress.
+    """
+
+    def begin_bulk_load() -> None:
+        """Stop making commits durable.  After a crash before `end_bulk_load`, the store is never opened."""
+
+    def end_bulk_load() -> None:
+        """Make all commits durable, the earlier ones too, or raise `BackendError`."""
 
 
 class PluginOption(NamedTuple):

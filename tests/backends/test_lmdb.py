@@ -6,6 +6,8 @@ import os
 import subprocess
 import sys
 from collections.abc import Callable
+from contextlib import closing
+from random import Random
 from types import SimpleNamespace
 from typing import Any
 from unittest import mock
@@ -13,9 +15,12 @@ from unittest import mock
 import lmdb
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.snap.test_record_stream import content, load, random_store, stream_of
+from twistedetcd.backends import lmdb as lmdb_backend
 from twistedetcd.backends.lmdb import LMDBBackend, LMDBFactory
 from twistedetcd.backends.pacing import ITEMS_PER_PART
 from twistedetcd.errors import BackendError
+from twistedetcd.snap import builder, record_stream
 from twistedetcd.testing.backend import TEST_BUCKET_NAME, BackendKit
 
 FILE = "db.lmdb"
@@ -91,12 +96,12 @@ class OpeningTests(SynchronousTestCase):
         backend.close()
 
     def test_file_of_another_format_is_rejected_and_left_unchanged(self) -> None:
-        for content in (b"not a database", b"SQLite format 3\0" * 1000):
+        for data in (b"not a database", b"SQLite format 3\0" * 1000):
             with open(self.path, "wb") as file:
-                file.write(content)
+                file.write(data)
             self.assertIn(f"cannot open {self.path}: ", self.open_error())
             with open(self.path, "rb") as file:
-                self.assertEqual(content, file.read())
+                self.assertEqual(data, file.read())
         os.remove(self.path)
         self.assert_usable()
 
@@ -291,6 +296,11 @@ class TruncatedFileTests(SynchronousTestCase):
 
 LIMITED_ADDRESS_SPACE_SCRIPT = """
 import resource, sys, tempfile
+from contextlib import closing
+from random import Random
+from tests.snap.test_record_stream import content, load, random_store, stream_of
+from twistedetcd.backends import lmdb as lmdb_backend
+from twistedetcd.snap import builder, record_stream
 from twistedetcd.backends.lmdb import LMDBBackend
 resource.setrlimit(resource.RLIMIT_AS, (16 << 30, 16 << 30))
 backends = [LMDBBackend(tempfile.mkdtemp(dir=sys.argv[1])) for _ in range(5)]
@@ -315,3 +325,38 @@ class AddressSpaceTests(SynchronousTestCase):
         self.assertEqual(sizes[0], sizes[1])
         self.assertGreater(sizes[0], 4 << 30)
         self.assertIn("not enough address space", done.stderr)
+
+
+class BulkLoadTests(SynchronousTestCase):
+    """A snapshot's store is filled without waiting for each sync."""
+
+    def setUp(self) -> None:
+        self.patch(record_stream, "CHUNK_BYTES", 100)
+        self.patch(builder, "BATCH_BYTES_MAX", 1000)
+        self.directory = os.path.abspath(self.mktemp())
+        os.makedirs(self.directory)
+
+    def test_result_equals_that_of_durable_writes_and_later_commits_are_synced(self) -> None:
+        for seed, count in enumerate((0, 1, 10, 30, 300)):
+            source, name = random_store(Random(seed), count), f"store-{seed}"
+            with closing(LMDBBackend(self.directory, file_name=name)) as backend:
+                load(stream_of(source), backend=backend)
+                self.assertTrue(backend.environment.flags()["sync"])
+            with closing(LMDBBackend(self.directory, file_name=name)) as backend:
+                self.assertEqual(content(source), content(backend))
+
+    def test_failure_of_any_one_background_sync_fails_the_load(self) -> None:
+        chunks = stream_of(random_store(Random(1), 100))
+        with (
+            mock.patch.object(lmdb_backend, "sync_descriptor") as sync,
+            closing(LMDBBackend(self.directory)) as backend,
+        ):
+            load(chunks, backend=backend)
+        self.assertGreater(sync.call_count, 6)
+        for failing in (0, sync.call_count - 1):
+            outcomes = [OSError(5, "lost") if call == failing else None for call in range(sync.call_count)]
+            with (
+                mock.patch.object(lmdb_backend, "sync_descriptor", side_effect=outcomes),
+                closing(LMDBBackend(self.directory, file_name=f"failing-{failing}")) as backend,
+            ):
+                self.assertRaises(BackendError, load, chunks, backend=backend)

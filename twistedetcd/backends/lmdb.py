@@ -14,20 +14,29 @@ import struct
 import sys
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import ExitStack
-from functools import cache
+from functools import cache, partial
 from typing import Any, ClassVar, NamedTuple
 
 import lmdb
 from twisted.plugin import IPlugin
 from zope.interface import implementer
 
+from twistedetcd.backends.background_sync import BackgroundSync
 from twistedetcd.backends.lmdb_prefetch import END_OF_KEYS, KeyList, KeyRange, Prefetcher, TreeWalk
 from twistedetcd.backends.locking import LOCK_FILE, locked
 from twistedetcd.backends.pacing import paced_parts
 from twistedetcd.backends.prefetch import IPrefetchingReadTransaction
 from twistedetcd.errors import BackendError
+from twistedetcd.files.local import sync_descriptor
 from twistedetcd.files.store_directory import DATABASE_FILE
-from twistedetcd.interfaces import Batch, IBackend, IBackendFactory, IReadTransaction, PluginOption
+from twistedetcd.interfaces import (
+    Batch,
+    IBackend,
+    IBackendFactory,
+    IBulkLoadable,
+    IReadTransaction,
+    PluginOption,
+)
 
 DEFAULT_MAP_BYTES = 1 << 40  # address space, not memory: 1 TiB
 MAP_BYTES_MIN = 1 << 20
@@ -154,7 +163,7 @@ class _BucketHandle(NamedTuple):
     creation_transaction_id: int  # ID of the creating transaction; only later transactions can use the handle
 
 
-@implementer(IBackend)
+@implementer(IBackend, IBulkLoadable)
 class LMDBBackend:
     """
     A backend stored in a single LMDB file.
@@ -195,19 +204,25 @@ class LMDBBackend:
             if not read_only:
                 _preallocate_lock_file(f"{path}-lock")
             self._file_locks = locks.pop_all()
-        self._bucket_handles: dict[
-            bytes, _BucketHandle
-        ] = {}  # copy-on-write, because views read it concurrently
+        self._descriptor, self._map_bytes = descriptor, map_bytes
+        self._background_sync: BackgroundSync | None = None
+        self._open_environment(read_only)
+
+    def _open_environment(self, read_only: bool = False, sync: bool = True) -> None:
+        path = self.path
+        # Copy-on-write, because views read it concurrently.
+        self._bucket_handles: dict[bytes, _BucketHandle] = {}
         try:
             self.environment = lmdb.open(
                 path,
-                map_size=map_bytes,
+                map_size=self._map_bytes,
                 subdir=False,
                 max_dbs=_BUCKETS_MAX,
                 max_readers=_READERS_MAX,
                 mode=0o600,
                 readahead=False,
                 meminit=False,
+                sync=sync,
                 readonly=read_only,
                 lock=not read_only,  # Our own lock excludes writers.
             )
@@ -221,7 +236,7 @@ class LMDBBackend:
             self._file_locks.close()
             raise BackendError(f"cannot open {path}: {error}") from error
         try:
-            self.prefetcher = Prefetcher(descriptor, self.environment.stat()["psize"])
+            self.prefetcher = Prefetcher(self._descriptor, self.environment.stat()["psize"])
             self._pad_truncated_file(path, read_only)
             if not read_only:
                 self.environment.sync(True)  # a killed process may have left its last commit un-synced
@@ -297,7 +312,9 @@ class LMDBBackend:
                     self._write_bucket(transaction, self._bucket_handles[name].database, values)
                 bucket_pages = self._count_bucket_pages(transaction)
             self._bucket_page_count = bucket_pages
-        except lmdb.Error as error:
+            if self._background_sync is not None:
+                self._background_sync.after_write()
+        except (lmdb.Error, OSError) as error:
             raise BackendError(
                 f"cannot write to {self.path}: {error}{_low_disk_space_hint(error, self.path)}"
             ) from error
@@ -318,6 +335,21 @@ class LMDBBackend:
                     for key, value in chunk:
                         if value is None and cursor.set_key(key):
                             cursor.delete()
+
+    def begin_bulk_load(self) -> None:
+        self.environment.close()  # The binding cannot change the flags of an open environment.
+        self._open_environment(sync=False)
+        self._background_sync = BackgroundSync(partial(sync_descriptor, self._descriptor))
+
+    def end_bulk_load(self) -> None:
+        assert self._background_sync is not None, "no bulk load has begun"
+        background_sync, self._background_sync = self._background_sync, None
+        try:
+            background_sync.finish()
+        except OSError as error:
+            raise BackendError(f"cannot write to {self.path}: {error}") from error
+        self.environment.close()
+        self._open_environment()
 
     def size_bytes(self) -> int:
         page: int = self.environment.stat()["psize"]
@@ -342,6 +374,8 @@ class LMDBBackend:
         return BackendError(f"cannot read {self.path}: {error}")
 
     def close(self) -> None:
+        if self._background_sync is not None:
+            self._background_sync.close()
         self.environment.close()
         self._file_locks.close()
 
@@ -387,7 +421,7 @@ def _database_page_count(stat: lmdb._StatDict) -> int:
     return stat["branch_pages"] + stat["leaf_pages"] + stat["overflow_pages"]
 
 
-def _low_disk_space_hint(error: lmdb.Error, path: str) -> str:
+def _low_disk_space_hint(error: Exception, path: str) -> str:
     """Return a hint if the disk is nearly full, since LMDB reports a short write as an I/O error."""
     if not str(error).endswith((os.strerror(errno.EIO), os.strerror(errno.ENOSPC))):
         return ""

@@ -79,7 +79,7 @@ class LocalFile:
 
     def sync(self) -> None:
         try:
-            _sync_descriptor(self._descriptor)
+            sync_descriptor(self._descriptor)
         except OSError as error:
             error.filename = self.name
             raise
@@ -106,7 +106,7 @@ class LocalFile:
             os.close(descriptor)
 
 
-def _sync_descriptor(descriptor: int) -> None:
+def sync_descriptor(descriptor: int) -> None:
     """
     Flush a file to stable storage.
 

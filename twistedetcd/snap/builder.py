@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import Final
 
-from twistedetcd.interfaces import IBackend, IBoundedBatches
+from twistedetcd.interfaces import IBackend, IBoundedBatches, IBulkLoadable
 from twistedetcd.record_checksum import POSITION_KEYS, Pair, RecordChecksum
 from twistedetcd.schema import META, RECORD_CHECKSUM
 
 BATCH_OPERATIONS_MAX: Final = 50_000
 BATCH_BYTES_MAX: Final = 8 * 1024 * 1024
-"""Each batch costs two fsyncs, but the WAL's fsyncs may have to wait for it."""
+"""Each batch costs an fsync or two, but the WAL's fsyncs may have to wait for it."""
 
 
 class StoreBuilder:
@@ -35,11 +35,15 @@ class StoreBuilder:
         self._operations_max = BATCH_OPERATIONS_MAX if bounded is None else bounded.batch_operations_max
         self._batch: dict[bytes, dict[bytes, bytes | None]] = {}
         self._batch_operations = self._batch_bytes = 0
+        self._bulk_loader: IBulkLoadable | None = None
         self.checksum = RecordChecksum()
 
     def add(self, bucket: bytes, pairs: list[Pair], size_bytes: int) -> None:
         """Add some records of a bucket other than ``meta``, with the size of their keys and values."""
         if self._batch_operations + len(pairs) > self._operations_max or self._batch_bytes >= BATCH_BYTES_MAX:
+            if self._bulk_loader is None and IBulkLoadable.providedBy(self._backend):
+                self._bulk_loader = IBulkLoadable(self._backend)
+                self._bulk_loader.begin_bulk_load()
             self._write_batch()
         self.checksum.add(bucket, pairs)
         self._batch.setdefault(bucket, {}).update(pairs)
@@ -48,6 +52,8 @@ class StoreBuilder:
 
     def finish(self, meta: Mapping[bytes, bytes | None]) -> None:
         """Write the remaining records, and the ``meta`` bucket with their checksum."""
+        if self._bulk_loader is not None:
+            self._bulk_loader.end_bulk_load()
         position = {key: meta.get(key) for key in POSITION_KEYS}
         self._batch[META] = {**meta, RECORD_CHECKSUM: self.checksum.encode(position)}
         self._write_batch()
