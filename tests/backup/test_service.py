@@ -8,10 +8,10 @@ from pathlib import Path
 from random import Random
 from unittest.mock import Mock, patch
 
-from twisted.internet.defer import Deferred, fail
+from twisted.internet.defer import Deferred, fail, succeed
 
 from tests.backup.case import BackupCase, ranges, utl
-from twistedetcd.backup import environment, jobs, recorder, service, targets, writer
+from twistedetcd.backup import environment, jobs, recorder, service, snapshots, targets, writer
 from twistedetcd.backup.segments import decode_segment
 from twistedetcd.backup.targets import DirectoryTarget, RetryingTarget
 from twistedetcd.config import parse
@@ -21,6 +21,7 @@ from twistedetcd.files.local import LocalFiles
 from twistedetcd.files.small import read_file, replace_file
 from twistedetcd.pb.raft_internal_pb2 import InternalAuthenticateRequest
 from twistedetcd.pb.rpc_pb2 import DeleteRangeRequest
+from twistedetcd.server.member import EtcdServer
 from twistedetcd.testing.simulated_files import SimulatedFiles
 
 
@@ -279,6 +280,17 @@ class TargetFailureTests(BackupCase):
         self.assertEqual([], self.files("*.part"))
         self.advance(10)
         self.assertEqual((0, [(1, 4)]), (self.backups.status().lag_seconds, self.revision_ranges()))
+
+    def test_first_snapshot_is_no_failure_until_it_has_taken_longer_than_its_size_justifies(self):
+        large_snapshot = Mock(size_bytes=200 * snapshots.SNAPSHOT_BYTES_PER_SECOND_MIN)
+        self.patch(EtcdServer, "create_db_snapshot", lambda _: succeed((Mock(), large_snapshot)))
+        self.patch(snapshots.SnapshotScheduler, "_stage_snapshot", lambda *_: Deferred())
+        self.start()
+        self.advance(180)
+        self.assertEqual(0, self.backups.status().failures)
+        self.assertGreaterEqual(self.backups.status().lag_seconds, 180)
+        self.advance(40)
+        self.assertEqual(1, self.backups.status().failures)
 
     def test_hanging_backup_target_is_reported_and_blocks_no_writes(self):
         """Entries that overflow the queue are dropped, and a new snapshot covers them."""

@@ -210,7 +210,8 @@ class BackupService(Service):
         now, lag = self._clock.seconds(), self.status().lag_seconds
         if now - self._last_warning_time < LAG_WARNING_SECONDS:
             return
-        if lag >= LAG_WARNING_SECONDS:
+        is_closing_gap = self._has_archive_gap and self._snapshot_scheduler.is_snapshot_on_schedule
+        if lag >= LAG_WARNING_SECONDS and not is_closing_gap:
             cause = "" if self._is_up_to_date else "; no quorum confirms that this member is up to date"
             self._report_failure(
                 "archive", Failure(BackupError(f"the backup is {lag:.0f} seconds behind{cause}"))

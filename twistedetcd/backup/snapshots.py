@@ -27,6 +27,8 @@ from twistedetcd.util.pacing import TimeBudget
 
 SNAPSHOT_PAUSE_SECONDS = 30.0  # keeps a target that is too slow from causing back-to-back snapshots
 SNAPSHOT_RETRY_SECONDS_MAX = 300.0
+SNAPSHOT_BYTES_PER_SECOND_MIN = 10_000_000
+"""A snapshot that is copied, uploaded and verified more slowly than this is overdue."""
 _STAGED_BYTES_PER_TURN_MAX = 8 * 1024 * 1024
 
 
@@ -64,11 +66,16 @@ class SnapshotScheduler:
         )
         self.on_snapshot_taken: Callable[[], None] = lambda: None
         """Called before the upload.  Timelines can be compared only if their segments reach the snapshot."""
-        self._next_snapshot_time = -inf
+        self._next_snapshot_time = self._overdue_time = -inf
         self._is_snapshot_due = False
         self._is_retention_due = True  # at startup too: a lower --backup-keep can free a full target
         self._must_compare_with_other_timelines = writer.is_new_timeline
         self._requests: list[Deferred[SnapshotFile]] = []
+
+    @property
+    def is_snapshot_on_schedule(self) -> bool:
+        """Whether a snapshot is being taken, for no longer than its size justifies."""
+        return self._member.clock.seconds() < self._overdue_time
 
     def schedule_after_existing_snapshot(self) -> None:
         """Count the interval from the snapshot that the timeline has, if any."""
@@ -111,6 +118,8 @@ class SnapshotScheduler:
             for request in requests:
                 request.errback(StoppedError() if isinstance(error, CancelledError) else error)
             raise
+        finally:
+            self._overdue_time = -inf
         for request in requests:
             request.callback(file)
         await self._apply_retention(file)
@@ -133,6 +142,7 @@ class SnapshotScheduler:
         chain_break_count = writer.chain_break_count
         state, db_snapshot = await member.create_db_snapshot()
         time_ms = ceil(self._environment.wall_clock() * 1000)
+        self._overdue_time = member.clock.seconds() + db_snapshot.size_bytes / SNAPSHOT_BYTES_PER_SECOND_MIN
         self.on_snapshot_taken()
         if other_revision > member.store.revision:
             log_event(
