@@ -80,7 +80,7 @@ class LogHolds:
             del self._positions[member]
 
     def abandon(self, hold: Hold) -> None:
-        """Give up a hold that has exceeded its limit."""
+        """Release a hold that has exceeded its limit."""
         self._positions[hold.member].abandoned_index = hold.index
 
     def update(self, status: Status, compacted_index: int) -> list[Hold]:

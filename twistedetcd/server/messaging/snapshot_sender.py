@@ -12,20 +12,10 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 from zope.interface import implementer
 
-from twistedetcd.errors import (
-    Code,
-    EtcdError,
-    StoppedError,
-)
-from twistedetcd.interfaces import (
-    IImage,
-    IPeerTransport,
-    IRecordStreamCarrier,
-)
+from twistedetcd.errors import Code, EtcdError, StoppedError
+from twistedetcd.interfaces import IImage, IPeerTransport, IRecordStreamCarrier
 from twistedetcd.raft.node import RawNode
-from twistedetcd.raft.types import (
-    Message,
-)
+from twistedetcd.raft.types import Message
 from twistedetcd.server.consensus.log_holds import LogHolds
 from twistedetcd.server.messaging.peers import Peers
 from twistedetcd.server.messaging.snapshot_formats import (
@@ -100,7 +90,7 @@ class SnapshotSender:
     async def _send(self, message: Message) -> None:
         member = message.to
         is_stream = self._can_stream_to(member) and await self._accepts_record_streams(member)
-        # The layout of a bbolt file takes a pass over the store, during which nothing is sent.
+        # Planning the pages of a bbolt file scans the whole store, and nothing is sent meanwhile.
         self._log_holds.record_snapshot_progress(member, self._snapshot_transfer.store_bytes)
         snapshot, db_snapshot = await self._snapshot_transfer.create_db_snapshot(is_stream)
         # Checked again, because Go etcd may have taken the member's place, and it would stop at a stream.
