@@ -30,7 +30,6 @@ from twistedetcd.backup.service import BackupService
 from twistedetcd.cluster.legacytree import encode_membership
 from twistedetcd.cluster.members import Cluster, Member
 from twistedetcd.config import Config
-from twistedetcd.config.retention import parse_compaction_retention
 from twistedetcd.errors import MemberError, StoppedError
 from twistedetcd.files.data_directory import DataDirectory
 from twistedetcd.files.identity import bind_identity, write_identity
@@ -86,11 +85,9 @@ from twistedetcd.server.revision_times import (
 from twistedetcd.server.scheduler import CompactionQueue, Scheduler, StoreHasher
 from twistedetcd.server.slow_disk import SlowDiskMonitor
 from twistedetcd.server.stalls import MonitoredComponents, StallMonitor
-from twistedetcd.server.storage.autocompaction import AutoCompaction, CompactionRetention
-from twistedetcd.server.storage.autodefrag import AutoDefragmentation
 from twistedetcd.server.storage.committer import BackendActivity, BackendWriters, BatchLimits, Committer
 from twistedetcd.server.storage.defragmentation import Defragmentation
-from twistedetcd.server.storage.quota import DEFAULT_QUOTA_BYTES, Quota
+from twistedetcd.server.storage.quota import Quota
 from twistedetcd.server.storage.snapshot_transfer import ReplicatedStateHooks, SnapshotTransfer
 from twistedetcd.server.storage.snapshots import RaftSnapshotManager, SnapshotPolicy, SnapshotSource
 from twistedetcd.server.streams import StreamRegistry
@@ -104,6 +101,7 @@ from twistedetcd.startup.coordination import (
 )
 from twistedetcd.startup.disk import MemberDisk
 from twistedetcd.startup.host import HostEnvironment
+from twistedetcd.startup.housekeeping import Housekeeping, build_backend_quota
 
 INITIAL_REQUEST_ID_BOUND = 1 << 47  # bound on the first request id, leaving half of the range for counting up
 GRPC_OVERHEAD_BYTES = 512 * 1024  # how much larger than an entry a gRPC request may be
@@ -156,7 +154,7 @@ class MemberAssembly:
             Member.from_json(one.encode()) for one in self._identity_record.initial_members
         )
         state = self._build_member_state()
-        quota, compactions = self._build_backend_quota(), self._build_compaction_queue()
+        quota, compactions = build_backend_quota(config, self.disk), self._build_compaction_queue()
         self.catch_up_log = log = self._build_catch_up_log(closers)
         raft, self.raft_log = self.disk.raft(host.randrange, self._formed_with, log)
         log.on_loaded += [raft.resume_replication, self.turn.wake]
@@ -442,16 +440,6 @@ class MemberAssembly:
             storage.slow_read_scheduler,
             self._failure_signal,
         )
-        alarm_controller = AlarmController(
-            clock.seconds,
-            state.identity.id,
-            state.alarms,
-            clustering,
-            intake.propose_internal,
-            storage.quota,
-            state.pending,
-            config.quota_auto_disarm,
-        )
         periodic: list[PeriodicTask] = [
             ClockDriftMonitor(clock, self._host_environment.wall_clock, clustering.peers, clustering.peer_ids)
         ]
@@ -461,15 +449,9 @@ class MemberAssembly:
         periodic.append(sampler)
         if self.auto_membership is not None:
             periodic.append(self.auto_membership)
-        retention = CompactionRetention(
-            *parse_compaction_retention(config.auto_compaction_mode, config.auto_compaction_retention)
-        )
-        if any(retention):
-            periodic.append(
-                AutoCompaction(clock, retention, lambda: state.store.revision, intake.propose_as_leader)
-            )
-        if config.auto_defrag_threshold:
-            periodic.append(AutoDefragmentation(clock, config.auto_defrag_threshold, state.pending, storage))
+        housekeeping = Housekeeping(config, self._host_environment, state, storage, consensus, sampler)
+        alarm_controller = housekeeping.alarm_controller
+        periodic += housekeeping.periodic_tasks
         monitored = MonitoredComponents(
             consensus.node,
             consensus.apply_loop,
@@ -569,34 +551,6 @@ class MemberAssembly:
             journal.read(),
             lambda record: host.run_in_backend_writer(lambda: journal.append(record)),
         )
-
-    def _build_backend_quota(self) -> Quota:
-        """
-        Build the backend quota.
-
-        The default quota is not enforced on a store that already exceeds it, because the first release had no
-        quota.
-        """
-        config, pending = self._config, self.disk.pending
-        reported_bytes = config.quota_backend_bytes or DEFAULT_QUOTA_BYTES
-        bytes_max: int | None = reported_bytes if reported_bytes > 0 else None
-        size = pending.size_in_use_bytes()
-        if not config.quota_backend_bytes and size >= reported_bytes:
-            self._log.warn(
-                "The store has {size} bytes, more than the default quota of {quota}, which is not applied: "
-                "set --quota-backend-bytes",
-                size=size,
-                quota=reported_bytes,
-            )
-            bytes_max = None
-        capacity = getattr(self.disk.backend.target, "reduced_map_bytes", None)
-        if capacity is not None and (bytes_max or capacity) > capacity * 3 // 4:
-            # A full memory map stops the member, and even deleting and compacting need free pages.
-            reported_bytes = bytes_max = capacity * 3 // 4
-            self._log.warn(
-                "address space is limited; lowering the quota to {quota} bytes", quota=reported_bytes
-            )
-        return Quota(bytes_max, config.max_request_bytes, pending.size_in_use_bytes, reported_bytes)
 
     def _build_defragmentation(
         self, writers: BackendWriters, snapshot_transfer: SnapshotTransfer, compactions: CompactionQueue
