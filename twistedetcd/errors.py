@@ -36,6 +36,7 @@ __all__ = [
     "ConnectionLostError",
     "CorruptError",
     "DataDamagedError",
+    "DataMissingError",
     "DefragmentationError",
     "DowngradeInProcessError",
     "DuplicateKeyError",
@@ -831,6 +832,10 @@ class MemberError(Exception):
 
 class DataDamagedError(MemberError):
     """This member's own data has provably changed since it was written.  The message names the file."""
+
+
+class DataMissingError(DataDamagedError):
+    """Part of this member's data is absent.  It may still come back, as when a volume is mounted late."""
 
 
 class BackendError(MemberError):
