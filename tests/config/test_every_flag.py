@@ -15,7 +15,7 @@ from twisted.trial.unittest import SynchronousTestCase
 import twistedetcd
 from twistedetcd.config import FILE_KEYS, Config, env_var_name, parse
 from twistedetcd.config.flagtable import FLAG_BY_NAME, FLAGS_WITHOUT_CONFIG_FIELD, SUPPORTED_FLAGS, Flag
-from twistedetcd.config.kinds import BOOL_TYPE, DURATION_TYPE, LIST_TYPE, PATH_TYPE, STRING_TYPE, URLS_TYPE
+from twistedetcd.config.kinds import BOOL_TYPE, LIST_TYPE, PATH_TYPE, STRING_TYPE, URLS_TYPE
 from twistedetcd.config.manual import flags_markdown
 from twistedetcd.errors import ConfigError, UsageError
 
@@ -104,7 +104,7 @@ def typical_value(flag: Flag) -> str:
         return TYPICAL_VALUES[flag.name]
     if flag.kind is BOOL_TYPE:
         return "false" if flag.default == "true" else "true"
-    if flag.kind is DURATION_TYPE:
+    if flag.kind.config_field_suffix == "_seconds":
         return "7s"
     if flag.kind is URLS_TYPE or "urls" in flag.name:
         return "http://127.0.0.1:7379"

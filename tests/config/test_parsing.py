@@ -126,6 +126,7 @@ class DefaultsTests(SynchronousTestCase):
             "warnings",
             "config_file",
             "has_explicit_catchup_entries",
+            "explicit_flags",
         }
         self.assertEqual(fields, {flag.config_field for flags in SUPPORTED_FLAGS.values() for flag in flags})
 

@@ -107,6 +107,21 @@ TLS_VERSION_TYPE = ValueType("TEXT", str.upper, is_text=True)  # validated in `t
 SIGNED_INT_TYPE = replace(INT_TYPE, is_signed=True)
 
 
+def _parse_duration_or_off(text: str) -> FlagValue:
+    if text.lower() == "off":
+        return 0
+    try:
+        return parse_duration(text)
+    except ValueError as error:
+        raise ValueError(f"{error}; or off") from error
+
+
+DURATION_OR_OFF_TYPE = _make_optional_type(
+    replace(DURATION_TYPE, placeholder="DURATION|off", parse=_parse_duration_or_off)
+)
+"""A duration in which ``off`` means 0, and the empty string means "not set"."""
+
+
 def _parse_auth_token(text: str) -> FlagValue:
     if text:
         parse_auth_token(text)
@@ -607,10 +622,19 @@ SUPPORTED_FLAGS: Mapping[str, tuple[Flag, ...]] = MappingProxyType(
                 "Database size at which the NOSPACE alarm is raised; 0 means 2 GiB, negative means no limit.",
             ),
             Flag(
+                "quota-auto-compact",
+                DURATION_OR_OFF_TYPE,
+                "",
+                "Discard the oldest history when the quota is nearly used, but always keep this much. "
+                "The default is 5m for a self-managing member and for serve(), unless "
+                "--auto-compaction-retention is set to 0; otherwise it is off.",
+            ),
+            Flag(
                 "quota-auto-disarm",
                 BOOL_TYPE,
                 "false",
-                "Clear the NOSPACE alarm once 10% of the quota is free.",
+                "Clear the NOSPACE alarm once 10% of the quota is free. "
+                "With --quota-auto-compact, the default is true.",
             ),
             Flag(
                 "slow-disk-leader-transfer",
@@ -622,7 +646,15 @@ SUPPORTED_FLAGS: Mapping[str, tuple[Flag, ...]] = MappingProxyType(
                 "auto-defrag-threshold",
                 make_integer_type(0, 99),
                 "0",
-                "Defragment after a compaction if this percentage of the database is free; 0 disables it.",
+                "Defragment after a compaction if this percentage of the database is free; 0 disables it. "
+                "If it is not set, --quota-auto-compact defragments a database that has stayed half free.",
+            ),
+            Flag(
+                "checksum-verify-interval",
+                DURATION_OR_OFF_TYPE,
+                "",
+                "Interval at which the member verifies its database's checksum in the background. "
+                "The default is 24h for a self-managing member and for serve(); otherwise it is off.",
             ),
             Flag(
                 "corrupt-check-time",

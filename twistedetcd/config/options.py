@@ -114,9 +114,11 @@ class Options(TypedDict, total=False):
     distributed_tracing_instance_id: str
     distributed_tracing_sampling_rate: int
     quota_backend_bytes: int
+    quota_auto_compact: str | timedelta
     quota_auto_disarm: bool
     slow_disk_leader_transfer: bool
     auto_defrag_threshold: int
+    checksum_verify_interval: str | timedelta
     corrupt_check_time: str | timedelta
     compact_hash_check_time: str | timedelta
     backend: str

@@ -26,6 +26,7 @@ from twistedetcd.config.keywords import options_to_arguments
 from twistedetcd.config.manual import format_plugin_list, help_text, version_text
 from twistedetcd.config.options import Options
 from twistedetcd.config.peers_option import expand_peers_option
+from twistedetcd.config.retention import parse_compaction_retention
 from twistedetcd.config.settings import (
     FlagSetting,
     did_you_mean_hint,
@@ -38,6 +39,8 @@ from twistedetcd.conventions.version import ETCD_VERSION
 from twistedetcd.errors import ConfigError, UsageError
 
 NANOSECONDS_PER_SECOND = 10**9
+UNATTENDED_QUOTA_AUTO_COMPACT_SECONDS = 300.0
+UNATTENDED_CHECKSUM_VERIFY_INTERVAL_SECONDS = 24 * 3600.0
 
 __all__ = [
     "ETCD_VERSION",
@@ -90,6 +93,8 @@ class Config:
     - Any requirement on remote certificates comes with a trusted CA.
     - ``peer_skip_client_san_verification`` is an empty string if the flag was not set.
     - ``has_explicit_catchup_entries`` is whether ``--snapshot-catchup-entries`` was set, to other than 0.
+    - ``quota_auto_compact_seconds`` and ``checksum_verify_interval_seconds`` are 0 for ``off``.
+    - ``explicit_flags`` names the flags that were set, because some defaults depend on other flags.
     - ``config_file`` is the path of the configuration file, if any; ``warnings`` are to be logged at startup.
     """
 
@@ -194,9 +199,11 @@ class Config:
     distributed_tracing_instance_id: str = ""
     distributed_tracing_sampling_rate: int = 0
     quota_backend_bytes: int = 0
+    quota_auto_compact_seconds: float = 0.0
     quota_auto_disarm: bool = False
     slow_disk_leader_transfer: bool = True
     auto_defrag_threshold: int = 0
+    checksum_verify_interval_seconds: float = 0.0
     backup_to: str = ""
     backup_interval_seconds: float = 6 * 3600.0
     backup_keep: int = 8
@@ -217,6 +224,7 @@ class Config:
     feature_gates: tuple[str, ...]
     warnings: tuple[str, ...]
     config_file: str = field(default="", compare=False)
+    explicit_flags: frozenset[str] = field(default=frozenset(), compare=False, repr=False)
 
     @staticmethod
     def from_options(**options: Unpack[Options]) -> Config:
@@ -243,6 +251,37 @@ class Config:
         if not path:
             raise ConfigError("the path of the configuration file is empty")
         return parse(options_to_arguments({"config_file": path}), {}, open)
+
+    def with_unattended_defaults(self) -> Config:
+        """
+        Return a copy with the defaults of a member that has no operator: a self-managing one, or ``serve()``.
+
+        They turn on ``--quota-auto-compact`` and ``--checksum-verify-interval``.  Explicit flags prevail.
+        """
+        keep_seconds, verify_seconds = self.quota_auto_compact_seconds, self.checksum_verify_interval_seconds
+        keeps_all_history = "auto-compaction-retention" in self.explicit_flags and not any(
+            parse_compaction_retention(self.auto_compaction_mode, self.auto_compaction_retention)
+        )
+        if not (keep_seconds or keeps_all_history or "quota-auto-compact" in self.explicit_flags):
+            keep_seconds = UNATTENDED_QUOTA_AUTO_COMPACT_SECONDS
+        if not (verify_seconds or "checksum-verify-interval" in self.explicit_flags):
+            verify_seconds = UNATTENDED_CHECKSUM_VERIFY_INTERVAL_SECONDS
+        return replace(
+            self, quota_auto_compact_seconds=keep_seconds, checksum_verify_interval_seconds=verify_seconds
+        )
+
+    @property
+    def disarms_nospace(self) -> bool:
+        """Whether the member clears its NOSPACE alarm once there is space."""
+        return self.quota_auto_disarm or self._follows_quota_auto_compact("quota-auto-disarm")
+
+    @property
+    def defragments_unused_space(self) -> bool:
+        """Whether the member defragments a database file of which much has stayed free."""
+        return not self.auto_defrag_threshold and self._follows_quota_auto_compact("auto-defrag-threshold")
+
+    def _follows_quota_auto_compact(self, flag_name: str) -> bool:
+        return self.quota_auto_compact_seconds > 0 and flag_name not in self.explicit_flags
 
     @property
     def tick_seconds(self) -> float:
@@ -341,7 +380,13 @@ def _parse_config(
             )
     fields = _build_config_fields(settings, warnings)
     validate_config_fields(fields, warnings)
-    return Config(**fields, config_file=str(path or ""), warnings=tuple(warnings))
+    config = Config(
+        **fields,
+        config_file=str(path or ""),
+        warnings=tuple(warnings),
+        explicit_flags=frozenset(name for name, setting in settings.items() if setting.value != ""),
+    )
+    return config.with_unattended_defaults() if config.initial_cluster_state == "auto" else config
 
 
 def _escape_unprintable(text: str) -> str:
@@ -505,8 +550,6 @@ def _effective_feature_gates(
 def _to_config_field_unit(flag: Flag, value: FlagValue) -> FlagValue | float:
     if isinstance(value, int) and value < 0 and not flag.kind.is_signed:
         raise ConfigError(f"--{flag.name} must not be negative")
-    return (
-        value / NANOSECONDS_PER_SECOND
-        if isinstance(value, int) and flag.kind.config_field_suffix == "_seconds"
-        else value
-    )
+    if flag.kind.config_field_suffix == "_seconds":
+        return value / NANOSECONDS_PER_SECOND if isinstance(value, int) else 0.0  # not set
+    return value
