@@ -843,7 +843,7 @@ class BackendError(MemberError):
 
 
 class StoreDamagedError(BackendError, DataDamagedError):
-    """The store's records do not match the checksum that was committed with them."""
+    """The store is truncated, has overwritten pages, or does not match the checksum of its records."""
 
 
 class StoreInDoubtError(BackendError):
@@ -859,7 +859,7 @@ class WALCorruptError(WALError):
 
 
 class WALDamagedError(WALCorruptError, DataDamagedError):
-    """A corrupt WAL record is followed by other records, so it is not a torn write."""
+    """A corrupt WAL record or a missing segment is followed by other records, so it is not a torn write."""
 
 
 class WALSnapshotError(WALError):

@@ -167,7 +167,7 @@ class FilesTests(SynchronousTestCase):
         path = os.path.join(self.home, "store")
         with open(path, "wb") as file:
             file.write(b"not a database" * 1000)
-        self.assertIn(f"cannot open {self.home}: ", self.open_error())
+        self.assertIn(f"{self.home} is damaged: ", self.open_error())
         with open(path, "rb") as file:
             self.assertEqual(b"not a database" * 1000, file.read())
 

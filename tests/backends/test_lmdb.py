@@ -99,7 +99,7 @@ class OpeningTests(SynchronousTestCase):
         for data in (b"not a database", b"SQLite format 3\0" * 1000):
             with open(self.path, "wb") as file:
                 file.write(data)
-            self.assertIn(f"cannot open {self.path}: ", self.open_error())
+            self.assertIn(f"{self.path} is damaged: ", self.open_error())
             with open(self.path, "rb") as file:
                 self.assertEqual(data, file.read())
         os.remove(self.path)
@@ -284,7 +284,7 @@ class TruncatedFileTests(SynchronousTestCase):
         size = os.path.getsize(path)
         for remaining_bytes in (size // 2, 12_288, 5_000):
             os.truncate(path, remaining_bytes)
-            with self.assertRaisesRegex(BackendError, f"{path}: .*(CORRUPT|INVALID|PAGE)"):
+            with self.assertRaisesRegex(BackendError, f"{path} is damaged"):
                 backend = LMDBBackend(directory)
                 try:
                     view = backend.read()

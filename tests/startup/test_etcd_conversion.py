@@ -425,7 +425,7 @@ class StoreFileTests(ConversionCase):
             self.assert_refused("in use", partial(self.restore, self.db))
         copy = self.root / "copy"
         copy.write_bytes(self.db.read_bytes()[:-4096])
-        self.assert_refused("shorter", partial(self.restore, copy))
+        self.assert_refused("is missing or overwritten", partial(self.restore, copy))
         self.restore(shutil.copy(self.db, copy))
         with members.open_member_data_dir("lmdb", [f"--data-dir={self.root / 'new'}"]) as disk:
             self.assertEqual((2, b"1"), (disk.store.revision, disk.pending.get(META, b"later")))

@@ -20,10 +20,12 @@ from typing import Any, ClassVar
 from twisted.plugin import IPlugin
 from zope.interface import implementer
 
-from twistedetcd.backends.berkeleydb_file import PAGE_BYTES, RecordFile
+from twistedetcd.backends.berkeleydb_damage import FILE_BYTES_MIN, has_lost_pages, is_caused_by_damage
+from twistedetcd.backends.berkeleydb_file import DATABASE_FILE_NAME, PAGE_BYTES, RecordFile
+from twistedetcd.backends.damage import store_damaged_error
 from twistedetcd.backends.locking import LOCK_FILE, FairLock, locked
 from twistedetcd.backends.undo import UndoLog
-from twistedetcd.errors import BackendError
+from twistedetcd.errors import BackendError, StoreDamagedError
 from twistedetcd.interfaces import (
     Batch,
     IBackend,
@@ -46,6 +48,8 @@ _RECORDS_PER_MUTEX_HOLD_MAX = 128  # limits on what a range reads while it holds
 _BYTES_PER_MUTEX_HOLD_MAX = 256 << 10
 _KEY_BYTES_MAX = 500
 _ENVIRONMENT_DIRECTORY = "db.berkeleydb"
+BERKELEYDB_FILE_NAME = os.path.join(_ENVIRONMENT_DIRECTORY, DATABASE_FILE_NAME)
+"""The file that holds the records, relative to the backend's directory."""
 
 
 @implementer(IReadTransaction)
@@ -123,6 +127,7 @@ class BerkeleyDBBackend:
 
     Raises:
         BackendError: The database is locked by another process, unreadable, or in an unknown format.
+        StoreDamagedError: A file is truncated, or has overwritten pages.
     """
 
     durable = True
@@ -136,8 +141,12 @@ class BerkeleyDBBackend:
         """Guards the file and the undo logs."""
         self._undo_logs: list[UndoLog] = []
         """Undo logs, oldest first.  The last is always maintained, for views opened during a write."""
+        self._file_path = path = os.path.join(directory, BERKELEYDB_FILE_NAME)
+        self._has_written = False
         try:
             _prepare_environment_directory(home)
+            if os.path.exists(path) and os.path.getsize(path) < FILE_BYTES_MIN:  # Recovery would crash.
+                raise store_damaged_error(home, "its file is truncated")
             environment.set_cachesize(cache_bytes >> 30, cache_bytes & (1 << 30) - 1)
             environment.set_lg_max(TRANSACTION_LOG_FILE_BYTES)
             environment.log_set_config(db.DB_LOG_AUTO_REMOVE, 1)
@@ -145,19 +154,31 @@ class BerkeleyDBBackend:
             environment.open(
                 home, subsystems | db.DB_CREATE | db.DB_RECOVER | db.DB_PRIVATE | db.DB_THREAD, mode=0o600
             )
+            environment.memp_sync()  # The file must hold what recovery has redone.
+            if os.path.exists(path) and has_lost_pages(path):
+                raise store_damaged_error(home, "pages are missing or overwritten")
             self.record_file = RecordFile(environment)
             self._undo_logs.append(UndoLog(home, _find_bucket_key_bounds(self.record_file)))
-        except db.DBRunRecoveryError as error:
+        except StoreDamagedError:
             self.close()
-            raise BackendError(
-                f"{home} cannot be recovered ({_db_error_message(error)}): if its disk is full, "
-                f"free space; if not, it is corrupt, perhaps from power loss on a disk without atomic "
-                f"{PAGE_BYTES}-byte writes: "
-                "replace this member or restore a backup"
-            ) from error
+            raise
         except (db.DBError, OSError) as error:
-            self.close()
-            raise BackendError(f"cannot open {home}: {_db_error_message(error)}") from error
+            try:
+                raise self._translate_open_error(error) from error
+            finally:
+                self.close()
+
+    def _translate_open_error(self, error: Exception) -> BackendError:
+        message = _db_error_message(error)
+        if not isinstance(error, db.DBRunRecoveryError):
+            return self._translate_error("open", error)
+        torn = f"perhaps from power loss on a disk without atomic {PAGE_BYTES}-byte writes"
+        if is_caused_by_damage(error, self._file_path):
+            return store_damaged_error(self.path, f"it cannot be recovered ({message}), {torn}")
+        return BackendError(
+            f"{self.path} cannot be recovered ({message}): if its disk is full, free space; "
+            f"if not, it is corrupt, {torn}: replace this member or restore a backup"
+        )
 
     def read(self) -> BerkeleyDBView:
         return BerkeleyDBView(self)
@@ -175,6 +196,7 @@ class BerkeleyDBBackend:
                 undo.close()
 
     def write(self, batch: Batch) -> None:
+        self._has_written = True
         self._discard_unused_undo_logs()
         ends = dict(self._undo_logs[-1].bucket_key_bounds)
         try:
@@ -233,7 +255,13 @@ class BerkeleyDBBackend:
 
     def translate_read_error(self, error: Exception) -> BackendError:
         """Return the error to raise when a read failed."""
-        return BackendError(f"cannot read {self.path}: {_db_error_message(error)}")
+        return self._translate_error("read", error)
+
+    def _translate_error(self, action: str, error: Exception) -> BackendError:
+        # After a write the file is inconsistent until it is recovered, so the next start decides.
+        if not self._has_written and is_caused_by_damage(error, self._file_path):
+            return store_damaged_error(self.path, _db_error_message(error))
+        return BackendError(f"cannot {action} {self.path}: {_db_error_message(error)}")
 
     def close(self) -> None:
         for undo in self._undo_logs:

@@ -30,7 +30,7 @@ FREE_PAGE_RECOUNT_RATIO = 16
 _OVERFLOW_PAYLOAD_BYTES = PAGE_BYTES - 32  # an overflow page without its header and checksum
 _VALUE_FRAGMENT_BYTES = 960  # four fit into a leaf page, with their keys
 _FRAGMENTS_PER_VALUE_MAX = 3  # more would take as much space as the overflow page
-_DATABASE_FILE_NAME = "store"
+DATABASE_FILE_NAME = "store"
 
 
 class RecordFile:
@@ -159,5 +159,5 @@ def _open_btree(environment: Any, name: str | None) -> Any:
     tree.set_get_returns_none(2)
     tree.set_pagesize(PAGE_BYTES)
     tree.set_flags(db.DB_CHKSUM)
-    tree.open(_DATABASE_FILE_NAME, name, db.DB_BTREE, db.DB_CREATE | db.DB_THREAD | db.DB_AUTO_COMMIT, 0o600)
+    tree.open(DATABASE_FILE_NAME, name, db.DB_BTREE, db.DB_CREATE | db.DB_THREAD | db.DB_AUTO_COMMIT, 0o600)
     return tree

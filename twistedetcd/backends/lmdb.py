@@ -22,6 +22,8 @@ from twisted.plugin import IPlugin
 from zope.interface import implementer
 
 from twistedetcd.backends.background_sync import BackgroundSync
+from twistedetcd.backends.damage import store_damaged_error
+from twistedetcd.backends.lmdb_pages import DamagedPageError, PageReader
 from twistedetcd.backends.lmdb_prefetch import END_OF_KEYS, KeyList, KeyRange, Prefetcher, TreeWalk
 from twistedetcd.backends.locking import LOCK_FILE, locked
 from twistedetcd.backends.pacing import paced_parts
@@ -51,6 +53,15 @@ LMDB_FILE_NAME = "db.lmdb"
 """The name of a new data file.  An LMDB file named `DATABASE_FILE` takes precedence."""
 _LMDB_MAGIC = (0xBEEFC0DE).to_bytes(4, sys.byteorder)
 _LMDB_MAGIC_OFFSET = struct.calcsize("P") + 8  # follows the page header, which starts with a page number
+_HEADER_BYTES_MAX = 64  # Every format has its magic number within these bytes.
+_DAMAGE_ERRORS = (lmdb.CorruptedError, lmdb.PageNotFoundError)
+
+
+def has_lmdb_magic(path: str) -> bool:
+    """Return whether a file begins like LMDB's in any format, including one that this LMDB cannot open."""
+    with open(path, "rb") as file:
+        header = file.read(_HEADER_BYTES_MAX)
+    return _LMDB_MAGIC in header or _LMDB_MAGIC[::-1] in header
 
 
 def is_lmdb_file(path: str) -> bool:
@@ -181,6 +192,7 @@ class LMDBBackend:
 
     Raises:
         BackendError: Locked by another process, not LMDB's format, or not readable.
+        StoreDamagedError: The file is truncated, or has overwritten pages.
     """
 
     durable = True
@@ -201,6 +213,7 @@ class LMDBBackend:
                 locks.callback(os.close, locked(os.path.join(directory, LOCK_FILE), path, shared=read_only))
             descriptor = locked(path, path, shared=read_only)  # the lock that etcd takes
             locks.callback(os.close, descriptor)
+            _check_structure(descriptor, path)
             if not read_only:
                 _preallocate_lock_file(f"{path}-lock")
             self._file_locks = locks.pop_all()
@@ -234,7 +247,9 @@ class LMDBBackend:
             ) from error
         except lmdb.Error as error:
             self._file_locks.close()
-            raise BackendError(f"cannot open {path}: {error}") from error
+            if isinstance(error, lmdb.InvalidError) and (is_lmdb_file(path) or not has_lmdb_magic(path)):
+                raise store_damaged_error(path, "its header is missing or overwritten") from error
+            raise self._translate_error("open", error) from error
         try:
             self.prefetcher = Prefetcher(self._descriptor, self.environment.stat()["psize"])
             self._pad_truncated_file(path, read_only)
@@ -250,7 +265,7 @@ class LMDBBackend:
                 self._bucket_page_count = self._count_bucket_pages(transaction)
         except (lmdb.Error, OSError) as error:
             self.close()
-            raise BackendError(f"cannot open {path}: {error}") from error
+            raise self._translate_error("open", error) from error
 
     def _force_durable_commit(self) -> None:
         """
@@ -267,7 +282,7 @@ class LMDBBackend:
                 self.environment.begin(write=True) as transaction,
                 transaction.cursor(bucket.database) as cursor,
             ):
-                if cursor.first():
+                if cursor.first() and cursor.key():  # An empty key is damage, which the checksum finds.
                     cursor.put(cursor.key(), cursor.value())
                     return
 
@@ -315,9 +330,7 @@ class LMDBBackend:
             if self._background_sync is not None:
                 self._background_sync.after_write()
         except (lmdb.Error, OSError) as error:
-            raise BackendError(
-                f"cannot write to {self.path}: {error}{_low_disk_space_hint(error, self.path)}"
-            ) from error
+            raise self._translate_error("write to", error, _low_disk_space_hint(error, self.path)) from error
 
     @staticmethod
     def _write_bucket(
@@ -371,13 +384,28 @@ class LMDBBackend:
 
     def translate_read_error(self, error: lmdb.Error) -> BackendError:
         """Return the error to raise when a read failed."""
-        return BackendError(f"cannot read {self.path}: {error}")
+        return self._translate_error("read", error)
+
+    def _translate_error(self, action: str, error: Exception, hint: str = "") -> BackendError:
+        if isinstance(error, _DAMAGE_ERRORS):
+            return store_damaged_error(self.path, error)
+        return BackendError(f"cannot {action} {self.path}: {error}{hint}")
 
     def close(self) -> None:
         if self._background_sync is not None:
             self._background_sync.close()
         self.environment.close()
         self._file_locks.close()
+
+
+def _check_structure(descriptor: int, path: str) -> None:
+    try:
+        if (reader := PageReader.open(descriptor)) is not None:
+            reader.check_structure()
+    except DamagedPageError as error:
+        raise store_damaged_error(path, error) from error
+    except OSError as error:
+        raise BackendError(f"cannot open {path}: {error}") from error
 
 
 def _default_map_bytes(path: str) -> int:

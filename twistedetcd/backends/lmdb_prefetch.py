@@ -33,18 +33,18 @@ _GAP_PAGES_MAX: Final = 4  # reading this many unwanted pages is cheaper than an
 _ADVICE_BYTES_MAX: Final = 128 * 1024  # Linux truncates a request to the device's read-ahead or request size
 _VALUE_BYTES_MAX: Final = 16 * 1024 * 1024  # bounds the effect of a damaged length
 _BATCHES_PER_STEP_MAX: Final = 16  # bounds the effect of damaged keys
-_DEPTH_MAX: Final = 32
+DEPTH_MAX: Final = 32
 _USELESS_PAGES_MAX: Final = 64  # consecutive ones; bounds the effect of a damaged depth or of a cycle
 _LEAVES_PER_OVERFLOW_PAGE_MAX: Final = 256  # rarer overflow pages are not worth parsing every leaf for
 
 # LMDB's data format 1 on a 64-bit little-endian machine.
-_TREE: Final = struct.Struct("<6xH8xQQ8xQ")  # depth, leaf pages, overflow pages, root
-_PAGE_HEADER: Final = struct.Struct("<Q2xHH2x")  # number, flags, end of the node offsets
-_NODE_HEADER: Final = struct.Struct("<IHH")  # value size and flags, or a child's page number; key size
-_PAGE_NUMBER: Final = struct.Struct("<Q")
-_BRANCH_PAGE: Final = 0x01
-_LEAF_PAGE: Final = 0x02
-_OVERFLOW_NODE: Final = 0x01
+TREE: Final = struct.Struct("<6xH8xQQ8xQ")  # depth, leaf pages, overflow pages, root
+PAGE_HEADER: Final = struct.Struct("<Q2xHH2x")  # number, flags, end of the node offsets
+NODE_HEADER: Final = struct.Struct("<IHH")  # value size and flags, or a child's page number; key size
+PAGE_NUMBER: Final = struct.Struct("<Q")
+BRANCH_PAGE: Final = 0x01
+LEAF_PAGE: Final = 0x02
+OVERFLOW_NODE: Final = 0x01
 
 _Extent: TypeAlias = tuple[bytes, bytes, int, int]
 """The bounds of the keys under some consecutive pages, the first page, and the number of pages."""
@@ -78,17 +78,22 @@ class Prefetcher:
 
     def walk(self, tree: bytes | None, wanted: KeyRange | KeyList) -> TreeWalk:
         """Prepare to prefetch from a bucket; ``tree`` is its record in LMDB's main database."""
-        if tree is None or len(tree) != _TREE.size:
+        if tree is None or len(tree) != TREE.size:
             return TreeWalk(iter(()))
-        depth, leaf_pages, overflow_pages, root = _TREE.unpack(tree)
-        levels = [_BRANCH_PAGE] * (min(depth, _DEPTH_MAX) - 1)
+        depth, leaf_pages, overflow_pages, root = TREE.unpack(tree)
+        levels = [BRANCH_PAGE] * (min(depth, DEPTH_MAX) - 1)
         if overflow_pages * _LEAVES_PER_OVERFLOW_PAGE_MAX > leaf_pages:
-            levels.append(_LEAF_PAGE)
+            levels.append(LEAF_PAGE)
         # Each level is a lazy stream, which parses only pages that the level above has requested earlier.
         batches: Iterator[list[_Extent]] = iter([[(b"", END_OF_KEYS, root, 1)]])
         for flags in levels:
             batches = self._request_ahead(self._wanted_children(batches, flags, wanted))
         return TreeWalk(batches)
+
+    def ahead_of(self, pages: Iterable[int]) -> Iterator[int]:
+        """Yield ascending page numbers, each well after requesting its page."""
+        for batch in self._request_ahead((b"", b"", page, 1) for page in pages):
+            yield from map(itemgetter(2), batch)
 
     def _request_ahead(self, extents: Iterable[_Extent]) -> Iterator[list[_Extent]]:
         """Yield batches, each after requesting the next few.  They start small, as a scan may be short."""
@@ -135,11 +140,11 @@ class Prefetcher:
                 return
             try:
                 data = os.pread(self._descriptor, self._page_bytes, parent[2] * self._page_bytes)
-                if _PAGE_HEADER.unpack_from(data)[:2] != (parent[2], flags):
+                if PAGE_HEADER.unpack_from(data)[:2] != (parent[2], flags):
                     continue
                 page = _Page(parent, data)
                 nodes = wanted.select_nodes(page)
-                children = page.children(nodes) if flags == _BRANCH_PAGE else page.values(nodes)
+                children = page.children(nodes) if flags == BRANCH_PAGE else page.values(nodes)
             except (OSError, OverflowError, IndexError, struct.error):
                 continue  # LMDB reports the damage if the reader gets there.
             if children:
@@ -154,22 +159,22 @@ class _Page:
         self._extent = extent
         self._data = data
         self.start, self.end = extent[:2]
-        self.node_count = (_PAGE_HEADER.unpack_from(data)[2] - _PAGE_HEADER.size) // 2
-        self._offsets = struct.unpack_from(f"<{self.node_count}H", data, _PAGE_HEADER.size)
+        self.node_count = (PAGE_HEADER.unpack_from(data)[2] - PAGE_HEADER.size) // 2
+        self._offsets = struct.unpack_from(f"<{self.node_count}H", data, PAGE_HEADER.size)
 
     def find_node(self, key: bytes) -> int:
         """Return the index of the last node that is not above ``key``, or 0."""
         return max(bisect_right(self._offsets, key, key=self._key_at_offset) - 1, 0)
 
     def _key_at_offset(self, offset: int) -> bytes:
-        start = offset + _NODE_HEADER.size
-        return self._data[start : start + _NODE_HEADER.unpack_from(self._data, offset)[2]]
+        start = offset + NODE_HEADER.size
+        return self._data[start : start + NODE_HEADER.unpack_from(self._data, offset)[2]]
 
     def children(self, nodes: Iterable[int]) -> list[_Extent]:
         """Return the pages that nodes of a branch point to."""
         extents = []
         for node in nodes:
-            low, high, _ = _NODE_HEADER.unpack_from(self._data, self._offsets[node])
+            low, high, _ = NODE_HEADER.unpack_from(self._data, self._offsets[node])
             start = self._key_at_offset(self._offsets[node]) if node else self.start
             end = self._key_at_offset(self._offsets[node + 1]) if node + 1 < self.node_count else self.end
             extents.append((start, end, high << 32 | low, 1))
@@ -179,12 +184,12 @@ class _Page:
         """Return the pages that hold the values of a leaf's nodes: the leaf, and any overflow pages."""
         extents, data = [self._extent], self._data
         for node in nodes:
-            value_bytes, flags, key_bytes = _NODE_HEADER.unpack_from(data, self._offsets[node])
-            if flags & _OVERFLOW_NODE:
-                key_end = self._offsets[node] + _NODE_HEADER.size + key_bytes
+            value_bytes, flags, key_bytes = NODE_HEADER.unpack_from(data, self._offsets[node])
+            if flags & OVERFLOW_NODE:
+                key_end = self._offsets[node] + NODE_HEADER.size + key_bytes
                 key = data[key_end - key_bytes : key_end]
-                count = -(-(_PAGE_HEADER.size + min(value_bytes, _VALUE_BYTES_MAX)) // len(data))
-                extents.append((key, key, _PAGE_NUMBER.unpack_from(data, key_end)[0], count))
+                count = -(-(PAGE_HEADER.size + min(value_bytes, _VALUE_BYTES_MAX)) // len(data))
+                extents.append((key, key, PAGE_NUMBER.unpack_from(data, key_end)[0], count))
         return extents
 
 

@@ -17,7 +17,7 @@ from twisted.internet.defer import Deferred, fail, succeed
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
-from twistedetcd.errors import WALClosedError, WALError, WALSnapshotError
+from twistedetcd.errors import WALClosedError, WALDamagedError, WALError, WALSnapshotError
 from twistedetcd.interfaces import IFile, IFiles, RunInThread
 
 PREALLOCATION_STEP_BYTES: Final = 1 << 20
@@ -55,7 +55,8 @@ def segments_from_index(names: Iterable[SegmentName], index: int, directory: str
 
     Raises:
         WALSnapshotError: The WAL starts after ``index``.
-        WALError: The WAL does not exist, or lacks a segment.
+        WALError: The WAL does not exist.
+        WALDamagedError: It lacks a segment.
     """
     ordered = sorted(names)
     if not ordered:
@@ -68,7 +69,7 @@ def segments_from_index(names: Iterable[SegmentName], index: int, directory: str
     needed = ordered[first:]
     for name, successor in pairwise(needed):
         if successor.sequence != name.sequence + 1:
-            raise WALError(
+            raise WALDamagedError(
                 f"A WAL segment is missing between {name} and {successor} in {directory}; "
                 "replace this member or restore a backup"
             )

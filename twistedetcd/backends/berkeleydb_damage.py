@@ -1,0 +1,101 @@
+"""
+Tells a damaged Berkeley DB environment from a failure of the system.
+
+Berkeley DB takes a zeroed page for one that was never written, so it passes the page checksum.  A search then
+loops forever, or misses records.  It also reports damage, a full disk and I/O errors alike, as a panic.
+"""
+
+from __future__ import annotations
+
+import errno
+import os
+import shutil
+import struct
+from contextlib import suppress
+from functools import partial
+from operator import mul
+
+from twistedetcd.backends.berkeleydb_file import PAGE_BYTES
+
+with suppress(ImportError):  # The backend's factory reports that the package is missing.
+    from berkeleydb import db
+
+FILE_BYTES_MIN = 2 * PAGE_BYTES
+"""A file gets its name only once it has a header and a root page."""
+_LAST_PAGE_NUMBER = struct.Struct("=32xI")
+_ZERO_HEADER = bytes(32)
+_META_PAGE_TYPE = 9
+_PAGE_TYPE_OFFSET = 25
+_META_FLAGS_OFFSET = 26  # The lowest bit says that pages have checksums.
+_SCAN_BYTES = 256 * PAGE_BYTES
+_LOW_DISK_BYTES = 32 << 20  # two transaction log files
+_SYSTEM_ERRORS = (
+    *(errno.EIO, errno.ENOSPC, errno.EDQUOT, errno.EFBIG, errno.EROFS),
+    *(errno.EACCES, errno.EPERM, errno.ENOMEM, errno.EMFILE, errno.ENFILE),
+)
+_LOG_MISMATCH_MESSAGE_IDS = ("BDB2506", "BDB2509")  # The file refers to records that the log does not have.
+
+
+def has_lost_pages(path: str) -> bool:
+    """Return whether a recovered file needs a page that is zeroed or cut off.  Reads the whole file."""
+    return _has_gaps(path) and _fails_verification(path)
+
+
+def is_caused_by_damage(error: Exception, path: str) -> bool:
+    """Return whether the files explain an error from an environment that has not been written to yet."""
+    text = str(error)
+    if (
+        not isinstance(error, db.DBError)
+        or "version" in text.replace(path, "").lower()
+        or any(os.strerror(number) in text for number in _SYSTEM_ERRORS)
+    ):
+        return False
+    if any(message_id in text for message_id in _LOG_MISMATCH_MESSAGE_IDS):
+        return True
+    try:
+        # A recovery that ran out of space leaves a file that fails verification, until it is repeated.
+        if isinstance(error, db.DBRunRecoveryError) and shutil.disk_usage(path).free < _LOW_DISK_BYTES:
+            return False
+        return _fails_verification(path)
+    except OSError:
+        return False  # An unreadable file proves nothing; the caller reports the first error.
+
+
+def _has_gaps(path: str) -> bool:
+    has_zeroed_page = False
+    with open(path, "rb") as file:
+        [last_page] = _LAST_PAGE_NUMBER.unpack_from(file.read(PAGE_BYTES).ljust(PAGE_BYTES, b"\0"))
+        file.seek(0)
+        while data := file.read(_SCAN_BYTES):
+            has_zeroed_page |= any(
+                data.startswith(_ZERO_HEADER, at) for at in range(0, len(data), PAGE_BYTES)
+            )
+        return has_zeroed_page or file.tell() < (last_page + 1) * PAGE_BYTES
+
+
+def _has_wrong_checksum(path: str) -> bool:
+    """Check each page's checksum: its bytes as the digits of a number in base 33, modulo 2**32."""
+    weights = [pow(33, exponent, 1 << 32) for exponent in range(PAGE_BYTES)]
+    with open(path, "rb") as file:
+        header = file.read(PAGE_BYTES)
+        if len(header) < PAGE_BYTES or not header[_META_FLAGS_OFFSET] & 1:
+            return False
+        file.seek(0)
+        for page in iter(partial(file.read, PAGE_BYTES), b""):
+            if len(page) < PAGE_BYTES:
+                return True
+            size, at = (512, 492) if page[_PAGE_TYPE_OFFSET] == _META_PAGE_TYPE else (PAGE_BYTES, 28)
+            covered = page[:at] + bytes(4) + page[at + 4 : size]
+            if sum(map(mul, reversed(covered), weights)) % (1 << 32) != struct.unpack_from("=I", page, at)[0]:
+                return True
+    return False
+
+
+def _fails_verification(path: str) -> bool:
+    if _has_wrong_checksum(path):  # Berkeley DB's verification can loop forever on such a page.
+        return True
+    try:
+        db.DB().verify(os.path.abspath(path))
+    except db.DBError as error:
+        return error.args[0] not in _SYSTEM_ERRORS and "version" not in str(error).replace(path, "").lower()
+    return False

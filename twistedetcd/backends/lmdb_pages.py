@@ -1,0 +1,156 @@
+"""
+Reads the pages of an LMDB file without LMDB, to check its structure and to salvage its records.
+
+LMDB trusts its file: a cursor that steps onto a zeroed page aborts the process.  Only data format 1 of a
+64-bit little-endian machine is understood; any other file is left to LMDB.
+"""
+
+from __future__ import annotations
+
+import mmap
+import os
+import struct
+from array import array
+from collections.abc import Iterator
+from contextlib import suppress
+from typing import Final, NamedTuple
+
+from twistedetcd.backends.lmdb_prefetch import (
+    BRANCH_PAGE,
+    DEPTH_MAX,
+    LEAF_PAGE,
+    NODE_HEADER,
+    OVERFLOW_NODE,
+    PAGE_HEADER,
+    PAGE_NUMBER,
+    TREE,
+    Prefetcher,
+)
+
+_META: Final = struct.Struct("<16xII16x48s48s8xQ")  # magic, format, free list, main database, transaction
+_MAGIC_AND_FORMAT: Final = (0xBEEFC0DE, 1)
+_META_PAGES: Final = 2
+_PARSED_LEAVES_MAX: Final = 16  # of each tree; more than the meta bucket has
+_HAS_KNOWN_LAYOUT: Final = struct.pack("P", 1) == PAGE_NUMBER.pack(1)
+
+
+class DamagedPageError(Exception):
+    """A page does not hold what the rest of the file says that it holds."""
+
+    def __init__(self, number: int) -> None:
+        super().__init__(f"page {number} is missing or overwritten")
+
+
+class _Meta(NamedTuple):
+    transaction_id: int
+    page_bytes: int
+    free_list: bytes
+    main_database: bytes
+
+
+class PageReader:
+    """The last commit of an LMDB file that no process is writing to.  Every method may raise `OSError`."""
+
+    def __init__(self, descriptor: int, meta: _Meta) -> None:
+        self._descriptor = descriptor
+        self._meta = meta
+        self._page_bytes = meta.page_bytes
+        self._file_bytes = os.fstat(descriptor).st_size
+
+    @classmethod
+    def open(cls, descriptor: int) -> PageReader | None:
+        """Return a reader, or ``None`` if neither meta page is in the known format."""
+        first = _read_meta(descriptor, 0)
+        second = _read_meta(descriptor, mmap.PAGESIZE if first is None else first.page_bytes)
+        metas = [meta for meta in (first, second) if meta is not None]
+        return cls(descriptor, max(metas)) if metas and _HAS_KNOWN_LAYOUT else None
+
+    def check_structure(self) -> None:
+        """Raise `DamagedPageError` unless LMDB can safely visit every tree.  Values are not checked."""
+        for leaf in self._check_tree(self._meta.main_database):
+            for _, tree in self._records(leaf):
+                if len(tree) == TREE.size:  # LMDB refuses to open anything else as a bucket.
+                    self._check_tree(tree)
+        # A zero in the free list would make the next write overwrite a meta page.
+        for leaf in self._check_tree(self._meta.free_list):
+            for _, value in self._records(leaf):
+                numbers = array("Q", value[: len(value) // 8 * 8])  # a count, then as many pages
+                if not numbers or min(numbers[1 : numbers[0] + 1], default=_META_PAGES) < _META_PAGES:
+                    raise DamagedPageError(leaf)
+
+    def _check_tree(self, tree: bytes) -> list[int]:
+        """Check the header of each page of a tree, level by level in file order, and return its leaves."""
+        depth, _, _, root = TREE.unpack(tree)
+        if not depth:
+            return []
+        prefetcher, level = Prefetcher(self._descriptor, self._page_bytes), [root]
+        for _ in range(min(depth, DEPTH_MAX) - 1):
+            level = sorted({child for page in prefetcher.ahead_of(level) for child in self._children(page)})
+        for leaf in prefetcher.ahead_of(level):
+            self._read_page(leaf, LEAF_PAGE, PAGE_HEADER.size)
+        # Zeros inside a leaf leave empty keys. The record checksum finds those, unless it was on that leaf.
+        for leaf in level[:_PARSED_LEAVES_MAX]:
+            if not all(key_bytes for *_, key_bytes in self._nodes(leaf, LEAF_PAGE)[1]):
+                raise DamagedPageError(leaf)
+        return level
+
+    def salvage(self, bucket: bytes, skipped_pages: set[int]) -> Iterator[tuple[bytes, bytes]]:
+        """Yield a bucket's records on intact pages in key order, and add the others to ``skipped_pages``."""
+        for name, tree in self._salvage_tree(self._meta.main_database, skipped_pages):
+            if name == bucket and len(tree) == TREE.size:
+                yield from self._salvage_tree(tree, skipped_pages)
+
+    def _salvage_tree(self, tree: bytes, skipped_pages: set[int]) -> Iterator[tuple[bytes, bytes]]:
+        depth, _, _, root = TREE.unpack(tree)
+        stack = [(root, min(depth, DEPTH_MAX))] if depth else []
+        while stack:
+            page, height = stack.pop()
+            try:
+                if height > 1:
+                    stack += [(child, height - 1) for child in reversed(self._children(page))]
+                else:
+                    yield from self._records(page)
+            except DamagedPageError:
+                skipped_pages.add(page)
+
+    def _read_page(self, number: int, flags: int, size: int) -> bytes:
+        if (number + 1) * self._page_bytes <= self._file_bytes:
+            data = os.pread(self._descriptor, size, number * self._page_bytes)
+            if PAGE_HEADER.unpack_from(data)[:2] == (number, flags):
+                return data
+        raise DamagedPageError(number)
+
+    def _nodes(self, number: int, flags: int) -> tuple[bytes, list[tuple[int, int, int, int]]]:
+        """Return a page, and the offset and header fields of each of its nodes."""
+        data = self._read_page(number, flags, self._page_bytes)
+        with suppress(struct.error):
+            count = (PAGE_HEADER.unpack_from(data)[2] - PAGE_HEADER.size) // 2
+            offsets = struct.unpack_from(f"<{count}H", data, PAGE_HEADER.size)
+            return data, [(offset, *NODE_HEADER.unpack_from(data, offset)) for offset in offsets]
+        raise DamagedPageError(number)
+
+    def _children(self, branch: int) -> list[int]:
+        return [high << 32 | low for _, low, high, _ in self._nodes(branch, BRANCH_PAGE)[1]]
+
+    def _records(self, leaf: int) -> Iterator[tuple[bytes, bytes]]:
+        data, nodes = self._nodes(leaf, LEAF_PAGE)
+        for offset, value_bytes, flags, key_bytes in nodes:
+            end = offset + NODE_HEADER.size + key_bytes
+            key = data[end - key_bytes : end]
+            if not flags & OVERFLOW_NODE:
+                yield key, data[end : end + value_bytes]
+                continue
+            page = int.from_bytes(data[end : end + PAGE_NUMBER.size], "little")
+            start = page * self._page_bytes + PAGE_HEADER.size
+            if start + value_bytes > self._file_bytes:
+                raise DamagedPageError(page)
+            yield key, os.pread(self._descriptor, value_bytes, start)
+
+
+def _read_meta(descriptor: int, offset: int) -> _Meta | None:
+    data = os.pread(descriptor, _META.size, offset).ljust(_META.size, b"\0")
+    magic, version, free_list, main_database, transaction_id = _META.unpack(data)
+    page_bytes = int.from_bytes(free_list[:4], "little")
+    if (magic, version) != _MAGIC_AND_FORMAT or page_bytes < _META.size:
+        return None
+    return _Meta(transaction_id, page_bytes, free_list, main_database)
