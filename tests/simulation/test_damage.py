@@ -46,6 +46,31 @@ class DamageTests(MembershipScenario):
     def test_record_that_cannot_be_loaded_is_reported_as_damage(self):
         self.assert_stopped_for_damage(self.restart_after(lambda one: one.flip_bit_in_store(MEMBERS)), "snap")
 
+    def roll_back(self, machine):
+        """Lose entries that the member has acknowledged, and restart it in a cluster that is then idle."""
+        volume = machine.files.crashed(1.0)
+        self.write_keys(3)
+        self.run_for(1.0)
+        self.crash_and_hold(machine)
+        machine.files = volume
+        machine.crash(1.0)
+        machine.expected_failure_reason = "its volume was rolled back"
+        machine.start()
+        machine.expected_failure_reason = "its volume was rolled back"
+        self.run_for(5.0)
+
+    def test_rolled_back_follower_stops_even_in_an_idle_cluster(self):
+        machine = self.followers[0]
+        self.roll_back(machine)
+        self.assert_stopped_for_damage(machine, "rolled back")
+
+    def test_rolled_back_leader_catches_up_from_its_successor(self):
+        """The successor has counted none of its acknowledgements, so to it this member merely lags."""
+        machine = self.leader
+        self.roll_back(machine)
+        self.assertEqual([], self.fatal_errors)
+        self.assertEqual(self.commit_index(self.leader), self.commit_index(machine))
+
     def test_member_with_a_damaged_wal_does_not_start(self):
         self.assert_stopped_for_damage(self.restart_after(lambda one: one.flip_bit_in_wal()), ".wal")
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from twistedetcd.errors import MemberError
+from twistedetcd.files.set_aside import describe_copies
 from twistedetcd.interfaces import IFiles
 
 WAL_RESERVE_BYTES: Final = 32_000_000
@@ -38,12 +39,18 @@ def require_free_space(
         MemberError: The copy does not fit.
         OSError: The file system failed to report its free space.
     """
-    measure = getattr(files, "free_space", None)
-    free = None if measure is None else measure(directory)
     needed = copy_bytes + reserve_bytes
-    if free is not None and free < needed:
+    if missing := missing_space_bytes(files, directory, needed):
         reserve = f", including {reserve_bytes} bytes reserved for the WAL" if reserve_bytes else ""
         raise MemberError(
             f"not enough free space to {action} in {directory}: {needed} bytes are needed{reserve}, "
-            f"and {free} bytes are free; free disk space or enlarge the file system, then try again"
+            f"and {needed - missing} bytes are free{describe_copies(files, directory)}; "
+            "free disk space or enlarge the file system, then try again"
         )
+
+
+def missing_space_bytes(files: IFiles, directory: str, needed_bytes: int) -> int:
+    """Return how much of ``needed_bytes`` does not fit into a directory; 0 if its free space is unknown."""
+    measure = getattr(files, "free_space", None)
+    free: int | None = None if measure is None else measure(directory)
+    return 0 if free is None else max(0, needed_bytes - free)

@@ -8,7 +8,7 @@ from typing import NamedTuple
 
 from twistedetcd.cluster.members import Cluster, Member
 from twistedetcd.cluster.urls import are_equivalent_urls
-from twistedetcd.errors import BackendError, MemberError, MemberRemovedError
+from twistedetcd.errors import MemberError, MemberRemovedError, StoreDamagedError
 from twistedetcd.interfaces import IOverlay
 from twistedetcd.raft.changebytes import decode_conf_change
 from twistedetcd.raft.config import Config
@@ -136,7 +136,7 @@ def _decode_conf_state(data: bytes) -> ConfState:
         members = {name: tuple(map(int, fields.get(name) or ())) for name in ConfState._fields[:4]}
         return ConfState(**members, auto_leave=bool(fields.get("auto_leave")))
     except (ValueError, TypeError, AttributeError) as error:
-        raise BackendError(
+        raise StoreDamagedError(
             f"the store is damaged: cannot decode its raft configuration: {error!a}"
         ) from error
 

@@ -8,6 +8,7 @@ are skipped and corrupt ones are set aside. Any other inconsistency is an error.
 
 from __future__ import annotations
 
+import os
 from collections.abc import Callable, Sequence
 from contextlib import closing
 from dataclasses import replace
@@ -28,10 +29,24 @@ from twistedetcd.cluster.members import Cluster, Member, member_id
 from twistedetcd.cluster.version import NEWEST_SERVER_VERSION, Version, check_version_not_older
 from twistedetcd.config import Config
 from twistedetcd.config.flagtable import DEFAULT_PEER_URL
-from twistedetcd.errors import MemberError, WALSnapshotError
+from twistedetcd.errors import (
+    DataDamagedError,
+    DataMissingError,
+    MemberError,
+    WALCorruptError,
+    WALSnapshotError,
+)
 from twistedetcd.files.data_directory import DataDirectory
-from twistedetcd.files.identity import discard_used_identity
+from twistedetcd.files.directories import make_directory
+from twistedetcd.files.identity import discard_used_identity, read_identity
 from twistedetcd.files.probe import measure_median_fsync_seconds
+from twistedetcd.files.set_aside import remove_damaged_copies_for_space
+from twistedetcd.files.space import (
+    WAL_RESERVE_BYTES,
+    free_space_reserve_bytes,
+    missing_space_bytes,
+    require_free_space,
+)
 from twistedetcd.interfaces import IWAL, Batch, IBackend, IBoundedWAL, IFiles, Recovered, RunInThread, Work
 from twistedetcd.mvcc.write_buffer import WriteBuffer
 from twistedetcd.raft.errors import ConfChangeError, InvariantError
@@ -39,7 +54,7 @@ from twistedetcd.raft.node import RawNode
 from twistedetcd.raft.storage import MemoryStorage
 from twistedetcd.raft.types import HardState, Snapshot
 from twistedetcd.record_checksum import RecordChecksum
-from twistedetcd.schema import META
+from twistedetcd.schema import META, RECORD_CHECKSUM
 from twistedetcd.server.bootstrap import (
     ConsistentIndex,
     RaftSettings,
@@ -58,9 +73,13 @@ from twistedetcd.server.storage.snapshot_transfer import LoadedState
 from twistedetcd.server.storage.staged_store import StagedStore
 from twistedetcd.snap.bbolt.reading import DBSnapshotReader
 from twistedetcd.snap.files import SnapshotFiles
+from twistedetcd.snap.images import DBSnapshotFiles
 from twistedetcd.snap.stores import DBSnapshotStore
 from twistedetcd.startup.host import ReceivedStoreFinder
 from twistedetcd.startup.initial_cluster import JoinInfo, compute_bootstrap_join_info
+from twistedetcd.startup.nearby_data import check_nearby_data
+from twistedetcd.startup.store.detection import read_active_store_marker
+from twistedetcd.startup.store.presence import absent_store_error, is_store_absent
 from twistedetcd.startup.store.replacement import ReplacementStore
 from twistedetcd.startup.voters import (
     build_membership_repair_batch,
@@ -101,7 +120,8 @@ class MemberDisk:
 
     Raises:
         MemberError: The data is unreadable or inconsistent, or the cluster cannot be bootstrapped.
-        DataDamagedError: The store or the WAL fails its checksum.
+        DataDamagedError: The store or the WAL is damaged, or one of them was rolled back.
+        DataMissingError: The store is gone, and the WAL cannot rebuild it. No new store was created.
         MemberRemovedError: The member was removed from its cluster.
         OSError: Disk I/O failed.
     """
@@ -133,6 +153,14 @@ class MemberDisk:
             log.factory.check_free(files, self._wal_dir)
         else:
             log.check_wal_plugin()
+        if config.initial_cluster_state != "auto":
+            if join_info is not None:
+                check_nearby_data(config, files)
+        elif not config.force_new_cluster:
+            # A member that replays the leader's log receives no snapshot, but stops on a full disk.
+            for path in filter(files.exists, (directory.path, self._wal_dir)):
+                missing_bytes = missing_space_bytes(files, path, WAL_RESERVE_BYTES)
+                remove_damaged_copies_for_space(files, path, missing_bytes)
         directory.create()
         self._wal_options = log_options(
             self._wal_dir if files.exists(self._wal_dir) else directory.wal_parent_directory
@@ -145,7 +173,7 @@ class MemberDisk:
         self._wal: IWAL | None = None
         closers.append(self._close_wal)
         if join_info is None:
-            self._recovered_wal_contents = self._open_wal(lambda: self._open_backend(open_backend))
+            self._recovered_wal_contents = self._open_wal_and_backend(open_backend)
         else:
             self.identity = Metadata(join_info.local_member.id, join_info.cluster_id)
             self._open_backend(open_backend)
@@ -176,9 +204,55 @@ class MemberDisk:
         assert self._recovered_wal_contents is not None, "the WAL is new, or raft has taken its entries"
         return self._recovered_wal_contents
 
+    def require_snapshot_space(self, missing_bytes: int, snapshot_bytes: int) -> None:
+        """Raise `MemberError` unless the rest of a snapshot fits, if necessary in place of damaged data."""
+        files, reserve_bytes = self._file_system, free_space_reserve_bytes(snapshot_bytes)
+        lacking_bytes = missing_space_bytes(files, self._snap_dir, missing_bytes + reserve_bytes)
+        if lacking_bytes:
+            remove_damaged_copies_for_space(files, self.directory.path, lacking_bytes)
+            action = "receive and install a database snapshot"
+            require_free_space(files, self._snap_dir, missing_bytes, action, reserve_bytes)
+
     def _close_wal(self) -> None:
         if self._wal is not None:
             self._wal.close()
+
+    def _open_wal_and_backend(self, open_backend: Callable[[str], IBackend]) -> Recovered:
+        """Open both, but create a backend in place of a lost one only if it can be rebuilt."""
+        store, is_absent = self.directory.store, False
+
+        def open_existing_backend() -> int:
+            nonlocal is_absent
+            is_absent = is_store_absent(self._config.backend, store)
+            if not is_absent:
+                return self._open_backend(open_backend)
+            # This is decided before the WAL is read, because the caller may try again and again.
+            if (snapshots := self.snapshots.list()) and not self._has_received_snapshot(snapshots[0][0]):
+                raise absent_store_error(store)
+            return 0
+
+        try:
+            recovered = self._open_wal(open_existing_backend)
+        except WALCorruptError:
+            # Read from its start, the WAL of a member that has received a snapshot has a gap.
+            if is_absent and not self.snapshots.list() and any(index for index, _ in self._wal_snapshots()):
+                raise absent_store_error(store) from None
+            raise
+        if is_absent:
+            if not (self.snapshot.index or _has_whole_history(recovered)):
+                raise absent_store_error(store)
+            if (location := read_active_store_marker(store)) is not None:
+                make_directory(self._file_system, store.child(location.subdirectory))
+            self._open_backend(open_backend)
+        return recovered
+
+    def _has_received_snapshot(self, index: int) -> bool:
+        files = DBSnapshotFiles(self._file_system, self._snap_dir, sync=False)
+        return index in files.list() or self._find_received_store(self.directory.store, index) is not None
+
+    def _wal_snapshots(self) -> set[tuple[int, int]]:
+        """Return the index and term of the snapshots that the WAL records."""
+        return set(self._configured_wal_plugin.factory.snapshots(self._file_system, self._wal_dir))
 
     def _open_wal(self, applied: Callable[[], int]) -> Recovered:
         """Read the WAL from its newest recorded snapshot, calling ``applied`` once the lock is held."""
@@ -200,17 +274,12 @@ class MemberDisk:
                 recovered = wal.read_all() if bounded is None else bounded.read_all(applied_index)
             except WALSnapshotError as error:
                 if not snapshot.index:
-                    raise MemberError(
-                        f"no snapshot in {self._snap_dir} is usable: {error}; "
-                        "replace this member or restore a backup"
-                    ) from error
+                    raise self._no_usable_snapshot_error(error) from error
                 # Expected after a crash between a snapshot and its record; the WAL has all entries.
                 _log.info("skipped snapshot at index {index}: {error}", index=snapshot.index, error=error)
                 # The newest snapshot nearly always matches, so scan the WAL's records only now.
                 if recorded_snapshots is None:
-                    recorded_snapshots = self._configured_wal_plugin.factory.snapshots(
-                        self._file_system, self._wal_dir
-                    )
+                    recorded_snapshots = self._wal_snapshots()
                 continue
             self.snapshot = snapshot
             break
@@ -223,6 +292,29 @@ class MemberDisk:
             ) from error
         return recovered
 
+    def _no_usable_snapshot_error(self, error: WALSnapshotError) -> MemberError:
+        message = (
+            f"no snapshot in {self._snap_dir} is usable: {error}; replace this member or restore a backup"
+        )
+        if not (recorded := self._wal_snapshots()):
+            return MemberError(message)
+        # Only the WAL's metadata tells a rolled-back volume from another member's.
+        self._wal = wal = self._configured_wal_plugin.open(*max(recorded), self._wal_options)
+        if not self._is_own_wal(decode_metadata(wal.read_all().metadata)):
+            return MemberError(f"{message}; if --wal-dir is wrong, correct it instead")
+        if is_store_absent(self._config.backend, self.directory.store):
+            return absent_store_error(self.directory.store)
+        return DataDamagedError(message)
+
+    def _is_own_wal(self, identity: Metadata) -> bool:
+        """Return whether it is certain that a disagreement with the store is not due to ``--wal-dir``."""
+        files, default = self._file_system, DataDirectory(self.directory.path).wal
+        record = read_identity(self.directory)
+        owner = None if record is None else record.owner
+        if os.path.realpath(self._wal_dir) == os.path.realpath(default):
+            return owner in (None, identity)
+        return owner == identity and not any(name.endswith(".wal") for name in files.list(default))
+
     def _create_wal(self) -> None:
         if self.consistent_index.index:
             raise MemberError(
@@ -234,7 +326,13 @@ class MemberDisk:
 
     def _check_wal_matches_backend(self, recovered: Recovered) -> None:
         """Check that the WAL and backend belong to the same member, and that it was not removed."""
-        check_wal_covers_backend(self.consistent_index, self.snapshot.index, recovered.entries)
+        try:
+            check_wal_covers_backend(self.consistent_index, self.snapshot.index, recovered.entries)
+        except MemberError as error:
+            if not (self.backend.durable and self._is_own_wal(self.identity)):
+                raise
+            kind = DataDamagedError if self.consistent_index.index else DataMissingError
+            raise kind(*error.args) from error
         node_id = self.identity.node_id
         try:
             log = [*recovered.changes, *recovered.entries]
@@ -375,7 +473,9 @@ class MemberDisk:
             if self.cluster.version:
                 check_version_not_older(NEWEST_SERVER_VERSION, Version.parse(self.cluster.version))
         except (ValueError, DecodeError) as error:
-            raise MemberError(
+            # Records that have passed their checksum are as they were written, perhaps by a newer release.
+            kind = MemberError if pending.get(META, RECORD_CHECKSUM) else DataDamagedError
+            raise kind(
                 f"the backend in {self._snap_dir} is damaged: {error}; "
                 "replace this member or restore a backup"
             ) from error
@@ -479,6 +579,15 @@ class MemberDisk:
             return restore_raft(node_id, start_snapshot, state, entries, self.consistent_index, settings)
         except InvariantError as error:
             raise self._inconsistent_wal_error(error) from error
+
+
+def _has_whole_history(recovered: Recovered) -> bool:
+    """Return whether replaying a WAL that was read from its start rebuilds the store."""
+    first_snapshot = min((one.index for one in recovered.snapshots if one.index), default=0)
+    # A restored member's keys are in no entry: its first snapshot follows only membership changes.
+    return not first_snapshot or any(
+        entry.index <= first_snapshot and not entry.type for entry in recovered.entries
+    )
 
 
 def _report_missing_leases(lease_ids: Sequence[int]) -> None:

@@ -20,7 +20,7 @@ from twisted.internet.interfaces import IReactorTime
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
-from twistedetcd.errors import MemberError, StoppedError
+from twistedetcd.errors import DataDamagedError, StoppedError
 from twistedetcd.interfaces import IWAL
 from twistedetcd.raft.errors import InvariantError, LogLostError, ProposalDroppedError, RaftError
 from twistedetcd.raft.node import RawNode
@@ -384,8 +384,11 @@ class RaftNode:
             )
         except LogLostError as error:
             # This member may have lost a vote that it gave, or entries that it acknowledged.
-            reason = f"{error}  If so, remove this member from the cluster and add it again."
-            self._stop_on_fatal_error(Failure(MemberError(reason)))
+            reason = (
+                f"{error}  If so, remove this member from the cluster and add it again.  Its WAL lacks "
+                "entries that it has acknowledged, as when a volume is rolled back."
+            )
+            self._stop_on_fatal_error(Failure(DataDamagedError(reason)))
         except InvariantError:
             self._stop_on_fatal_error(Failure())
 

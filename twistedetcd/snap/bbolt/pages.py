@@ -32,7 +32,7 @@ BUCKET_HEADER_STRUCT: Final = Struct(
 _META_STRUCT: Final = Struct("<IIIIQQQQQ")  # followed by its checksum
 _CHECKSUM_STRUCT: Final = Struct("<Q")
 META_BYTES: Final = PAGE_HEADER_BYTES + _META_STRUCT.size + _CHECKSUM_STRUCT.size
-_MAGIC: Final = 0xED0CDAED
+MAGIC: Final = 0xED0CDAED
 _FORMAT_VERSION: Final = 2
 _NO_FREELIST: Final = 2**64 - 1  # as in etcd on Linux: unreachable pages are free
 
@@ -58,7 +58,7 @@ class MetaPage(NamedTuple):
 def encode_meta(number: int, meta: MetaPage) -> bytes:
     """Encode meta page 0 or 1."""
     fields = (meta.root, 0, _NO_FREELIST, meta.pages, meta.transaction)
-    body = _META_STRUCT.pack(_MAGIC, _FORMAT_VERSION, meta.page_bytes, 0, *fields)
+    body = _META_STRUCT.pack(MAGIC, _FORMAT_VERSION, meta.page_bytes, 0, *fields)
     page = PAGE_HEADER_STRUCT.pack(number, META_PAGE_FLAG, 0, 0) + body + _CHECKSUM_STRUCT.pack(fnv1a(body))
     return page.ljust(meta.page_bytes, b"\0")
 
@@ -69,7 +69,7 @@ def decode_meta(data: bytes) -> MetaPage:
         raise ValueError("is cut short")
     body = data[PAGE_HEADER_BYTES : PAGE_HEADER_BYTES + _META_STRUCT.size]
     magic, version, page_bytes, _, root, _, _, pages, transaction = _META_STRUCT.unpack(body)
-    if magic != _MAGIC:
+    if magic != MAGIC:
         raise ValueError("does not have bbolt's magic number")
     if version != _FORMAT_VERSION:
         raise ValueError(f"declares bbolt format version {version}, not {_FORMAT_VERSION}")

@@ -9,14 +9,16 @@ directory: its file is always ``member/snap/db``, where tools expect etcd's data
 from __future__ import annotations
 
 import os
+from contextlib import suppress
 
 from twistedetcd.backends.lmdb import LMDB_FILE_NAME, is_lmdb_file
-from twistedetcd.errors import MemberError
+from twistedetcd.errors import DataDamagedError, MemberError
 from twistedetcd.files.store_directory import (
     BACKEND_MARKER_FILE_NAME,
     StoreDirectory,
     StoreLocation,
 )
+from twistedetcd.snap.bbolt.pages import MAGIC as BBOLT_MAGIC
 
 ETCD_STORE_NAME = "etcd"
 """The value in the backend marker file meaning that ``db`` is Go etcd's and all other stores are obsolete."""
@@ -25,10 +27,15 @@ ETCD_STORE_NAME = "etcd"
 def read_active_store_marker(directory: StoreDirectory) -> StoreLocation | None:
     """Return the store that the marker file names or implies; `None` if there is none, or only etcd's."""
     try:
-        with open(directory.backend_marker_path) as file:
+        with open(directory.backend_marker_path, errors="replace") as file:
             name, _, subdirectory = file.read().strip().partition(" ")
     except FileNotFoundError:
         return StoreLocation("lmdb") if has_top_level_lmdb_store(directory) else None
+    if not name or not name.isprintable():
+        raise DataDamagedError(
+            f"{directory.backend_marker_path} is damaged: it names no backend; "
+            "write the backend's name and any store subdirectory to it, or replace this member"
+        )
     if (
         name == "lmdb"
         and not subdirectory
@@ -70,8 +77,20 @@ def has_top_level_lmdb_store(directory: StoreDirectory) -> bool:
 
 
 def database_is_lmdb(directory: StoreDirectory) -> bool:
-    """Return whether ``db`` is an LMDB store."""
-    return is_lmdb_file(directory.database)
+    """Return whether ``db`` is an LMDB store, even one that has lost its header."""
+    if is_lmdb_file(directory.database):
+        return True
+    if not os.path.isfile(directory.database) or os.path.exists(directory.child(LMDB_FILE_NAME)):
+        return False
+    with suppress(FileNotFoundError), open(directory.backend_marker_path, "rb") as marker:
+        # Where the marker names ``db``, only a complete bbolt file ever replaces it.
+        return marker.read().strip() == b"lmdb" and not _has_bbolt_magic(directory.database)
+    return False
+
+
+def _has_bbolt_magic(path: str) -> bool:
+    with open(path, "rb") as file:
+        return file.read(20)[16:] == BBOLT_MAGIC.to_bytes(4, "little")
 
 
 def has_etcd_database(directory: StoreDirectory) -> bool:

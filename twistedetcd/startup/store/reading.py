@@ -11,7 +11,7 @@ from typing import Any
 
 from twistedetcd.backends.locking import LOCK_FILE
 from twistedetcd.config.plugins import select_plugin
-from twistedetcd.errors import BackendError
+from twistedetcd.errors import BackendError, StoreDamagedError
 from twistedetcd.files.local import LocalFiles
 from twistedetcd.files.locks import lock_database
 from twistedetcd.files.space import require_free_space
@@ -22,10 +22,8 @@ from twistedetcd.files.store_directory import (
     subdirectory_number,
 )
 from twistedetcd.interfaces import IBackend
-from twistedetcd.startup.store.detection import (
-    database_is_lmdb,
-    store_path,
-)
+from twistedetcd.startup.store.detection import database_is_lmdb, store_path
+from twistedetcd.startup.store.presence import check_store_present
 
 
 @contextmanager
@@ -46,6 +44,7 @@ def open_backend_for_reading(directory: StoreDirectory, location: StoreLocation)
         BackendError: The store is in use, or cannot be opened.
     """
     factory, _ = select_plugin("--backend", location.name)
+    check_store_present(directory, location)
     path = store_path(directory, location)
     with ExitStack() as stack:
         try:
@@ -66,6 +65,8 @@ def _try_open_backend_read_only(factory: Any, path: str) -> IBackend | None:
         return None
     try:
         return IBackend(factory.open_read_only(path))
+    except StoreDamagedError:
+        raise
     except BackendError:
         return None  # An ordinary open either recovers the store or reports the error again.
 

@@ -23,6 +23,7 @@ from twistedetcd.startup.store.detection import (
     read_active_store_marker,
     store_path,
 )
+from twistedetcd.startup.store.presence import check_database_header, is_absent
 from twistedetcd.startup.store.reading import open_backend_for_reading
 from twistedetcd.startup.store.replacement import ReplacementStore, defragment_offline
 from twistedetcd.util.log_events import log_event
@@ -56,6 +57,7 @@ def open_backend(spec: str, snap_dir: str, free_bytes_max: int = 0) -> IBackend:
             f"{directory.path} holds an etcd database that has not been converted; "
             "start a twistedetcd member on its data directory to convert it"
         )
+    check_database_header(directory, location)
     path = directory.child("") if location is None else store_path(directory, location)
     try:
         if location is None and getattr(factory, "durable", True):
@@ -127,8 +129,7 @@ def find_active_store(directory: StoreDirectory) -> StoreLocation | None:
 
 def _read_consistent_index(directory: StoreDirectory, location: StoreLocation) -> int:
     """Return a store's consistent index, or 0 if the store is missing."""
-    path = directory.child(location.subdirectory)
-    if not os.path.isdir(path):
+    if is_absent(directory, location):
         return 0
     with open_backend_for_reading(directory, location) as backend, closing(backend.read()) as view:
         index, _, _ = read_consistent_index(view.get)

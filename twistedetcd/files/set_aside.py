@@ -1,0 +1,62 @@
+"""The disk space of the copies that a member has set aside when it replaced itself."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator
+from contextlib import suppress
+from pathlib import Path
+
+from twisted.logger import Logger
+
+from twistedetcd.interfaces import IFiles
+
+_DAMAGED_PREFIXES = ("member.damaged-", ".damaged-")  # in a data directory, and in a separate WAL directory
+_INTACT_PREFIXES = ("member.replaced-", ".replaced-")
+_log = Logger()
+
+
+def describe_copies(files: IFiles, directory: str) -> str:
+    """Return a clause that names the copies in ``directory`` or in the data directory that contains it."""
+    path = Path(directory)
+    parents = [one.parent for one in (path, *path.parents[:2]) if one.name == "member"]
+    return "".join(
+        f"; {copy} holds {_size_bytes(copy)} bytes of {content}"
+        for prefixes, content in (
+            (_DAMAGED_PREFIXES, "damaged data that this member no longer uses"),
+            (_INTACT_PREFIXES, "a replaced member's data, which may have writes that the cluster lacks"),
+        )
+        for copy in _find_copies(files, str([*parents, path][0]), prefixes)
+    )
+
+
+def remove_damaged_copies_for_space(files: IFiles, directory: str, missing_bytes: int) -> None:
+    """Remove the damaged copies in ``directory``, but only if that frees ``missing_bytes``.  Blocks."""
+    copies = list(_find_copies(files, directory, _DAMAGED_PREFIXES)) if missing_bytes > 0 else []
+    if not copies or (size := sum(map(_size_bytes, copies))) < missing_bytes:
+        return
+    _log.warn(
+        "removing the damaged data in {paths}: the member cannot run without its {size} bytes of disk space",
+        paths=", ".join(copies),
+        size=size,
+    )
+    for path in copies:
+        (files.remove_directory if os.path.isdir(path) else files.remove)(path)
+    files.sync_directory(directory)
+
+
+def _find_copies(files: IFiles, directory: str, prefixes: tuple[str, ...]) -> Iterator[str]:
+    with suppress(PermissionError):  # A directory may be writable without being readable.
+        yield from (
+            os.path.join(directory, name) for name in files.list(directory) if name.startswith(prefixes)
+        )
+
+
+def _size_bytes(path: str) -> int:
+    """Return the space that removing a file or a tree would free."""
+    size = 0
+    for one in (path, *(os.path.join(parent, name) for parent, _, names in os.walk(path) for name in names)):
+        with suppress(FileNotFoundError):  # The operator is removing it.
+            status = os.lstat(one)
+            size += status.st_blocks * 512 if status.st_nlink == 1 else 0
+    return size

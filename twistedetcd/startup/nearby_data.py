@@ -1,0 +1,64 @@
+"""Keeps a member from starting an empty store silently, when its data is in a directory close by."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator
+from contextlib import suppress
+
+from twisted.logger import Logger
+
+from twistedetcd.config import Config
+from twistedetcd.errors import MemberError
+from twistedetcd.files.data_directory import DataDirectory
+from twistedetcd.interfaces import IFiles
+from twistedetcd.startup.store.detection import has_etcd_database
+
+SYSTEMD_DATA_DIRECTORY = "/var/lib/etcd"
+"""The data directory of ``docs/examples/etcd.service``."""
+_DEBIAN_SUBDIRECTORY = "default"
+_log = Logger()
+
+
+def check_nearby_data(config: Config, files: IFiles) -> None:
+    """
+    Warn if a member without a WAL may have been meant to use another data directory.  Blocks.
+
+    Raises:
+        MemberError: The data directory is the parent of the one that Debian's etcd package uses.
+    """
+    path = os.path.abspath(config.data_dir)
+    found = list(_find_data_directories(files, path))
+    debian = os.path.join(path, _DEBIAN_SUBDIRECTORY)
+    if debian in found and (
+        path == SYSTEMD_DATA_DIRECTORY or has_etcd_database(DataDirectory(debian, files=files).store)
+    ):
+        raise MemberError(
+            f"the data directory {path} is empty, but {debian} holds a member's data, as with Debian's etcd "
+            f"package: set ETCD_DATA_DIR={debian} (with systemd, in /etc/default/etcd) to use that data, "
+            "or move it elsewhere to start empty"
+        )
+    if os.path.basename(path) == f"{config.name}.etcd":
+        found += [one for one in _find_data_directories(files, os.path.dirname(path)) if one != path]
+    if found:
+        _log.warn(
+            "starting with the empty data directory {path}, although there is a member's data in {found}; "
+            "if that is this member's, stop it and pass that directory as --data-dir",
+            path=path,
+            found=", ".join(found),
+        )
+
+
+def _find_data_directories(files: IFiles, parent: str) -> Iterator[str]:
+    """Yield the children of ``parent`` that hold a member's WAL or store."""
+    for name in _list_if_readable(files, parent):
+        if name != "lost+found" and not name.startswith(("member.damaged-", "member.replaced-")):
+            child = DataDirectory(os.path.join(parent, name), files=files)
+            if _list_if_readable(files, child.store.path) or _list_if_readable(files, child.wal):
+                yield child.path
+
+
+def _list_if_readable(files: IFiles, path: str) -> list[str]:
+    with suppress(OSError):  # Unrelated files, and the directories of other users, must not stop a member.
+        return files.list(path)
+    return []
