@@ -1,13 +1,13 @@
 """No command passes on a damaged store, or gives it a valid checksum."""
 
 import shutil
+from mmap import PAGESIZE
 from pathlib import Path
 
 from twisted.internet.defer import Deferred, inlineCallbacks
-from twisted.trial.unittest import SkipTest
 
 from tests.cli.utl.test_commands import UtlCase
-from twistedetcd.backends import berkeleydb
+from tests.service.support import put
 from twistedetcd.errors import DataDamagedError
 from twistedetcd.schema import RECORD_CHECKSUM
 
@@ -40,18 +40,76 @@ class DamagedStoreTests(UtlCase):
             self.assertIn(f"{self.store} is damaged", self.run_expecting_error(*line))
             self.assertFalse(Path(target).exists())
 
-    def test_offline_defragmentation_and_migration_do_not_hide_damage(self):
+    def assert_every_command_fails(self, message):
+        data_dir = f"--data-dir={self.directory}"
+        for line in (
+            ("dump", str(self.store), "k9"),
+            ("dump", self.directory, "k9"),
+            ("snapshot", "status", str(self.store)),
+            ("export", f"{self.directory}.copy", data_dir),
+            ("defrag", data_dir),
+            ("migrate", data_dir, "--target-version=3.5"),
+            ("convert", data_dir, "--to=berkeleydb"),
+            ("convert", data_dir, "--to=etcd"),
+            ("recover", self.directory, "--yes"),
+        ):
+            self.assertIn(message, self.run_expecting_error(*line), line)
+
+    def test_every_command_reports_a_changed_value(self):
         self.flip_bit()
-        self.run_successfully("defrag", f"--data-dir={self.directory}")
-        self.run_successfully("migrate", f"--data-dir={self.directory}", "--target-version=3.5")
+        self.assert_every_command_fails(f"{self.store} is damaged")
         self.assert_start_refused(self.store)
 
-    def test_change_of_backend_does_not_hide_damage(self):
-        if berkeleydb.db is None:
-            raise SkipTest("the berkeleydb package is not installed")
+    def test_every_command_reports_a_lost_header(self):
+        for content in (bytes(4096) + self.store.read_bytes()[4096:], b""):
+            self.store.write_bytes(content)
+            self.assert_every_command_fails(f"{self.store} is damaged")
+            self.assertEqual(content, self.store.read_bytes())
+
+    def test_no_command_creates_a_store_in_place_of_a_missing_one(self):
+        self.store.unlink()
+        names = sorted(self.store.parent.iterdir())
+        self.assert_every_command_fails("is missing")
+        self.assertEqual(names, sorted(self.store.parent.iterdir()))
+
+    def test_hash_of_a_damaged_store_comes_with_a_warning(self):
         self.flip_bit()
-        self.run_successfully("convert", f"--data-dir={self.directory}", "--to=berkeleydb")
-        self.assert_start_refused("db.berkeleydb", "--backend=berkeleydb")
+        status, out, err = self.run_command("hashkv", str(self.store))
+        self.assertEqual(0, status)
+        self.assertIn(str(self.hash.revision), out)
+        self.assertRegex(err, "^Warning: .* is damaged")
+
+    def salvage(self, path):
+        status, out, err = self.run_command("dump", str(path), "", "--prefix", "--salvage")
+        self.assertEqual(0, status, err)
+        self.assertIn("nothing was verified", err)
+        return out.rstrip("\n")
+
+    def test_salvage_returns_every_readable_record_with_a_warning(self):
+        intact = self.run_successfully("dump", self.directory, "", "--prefix")
+        self.flip_bit()
+        self.assertIn("--salvage", self.run_expecting_error("dump", self.directory, "k9"))
+        self.assertEqual(intact.replace('"v29"', '"v28"'), self.salvage(self.directory))
+
+    def test_salvage_of_an_intact_store_equals_its_dump(self):
+        intact = self.run_successfully("dump", self.directory, "", "--prefix")
+        self.assertEqual(intact, self.salvage(self.store))
+        copy = Path(self.directory, "member").rename(Path(self.directory, "member.damaged-1"))
+        self.assertEqual(intact, self.salvage(copy))
+
+    @inlineCallbacks
+    def test_salvage_loses_only_the_records_of_a_zeroed_page(self):
+        etcd = yield self.started()
+        for number in range(40):
+            yield put(etcd, b"large%d" % number, b"<%d>" % number * 100)
+        yield etcd.stopService()
+        self.run_successfully("defrag", f"--data-dir={self.directory}")
+        intact = set(self.run_successfully("dump", self.directory, "", "--prefix").splitlines())
+        content = self.store.read_bytes()
+        start = content.index(b"<20>") // PAGESIZE * PAGESIZE
+        self.store.write_bytes(content[:start] + bytes(PAGESIZE) + content[start + PAGESIZE :])
+        lost = intact - set(self.salvage(self.directory).splitlines())
+        self.assertEqual(content[start : start + PAGESIZE].count(b"large"), len(lost))
 
     @inlineCallbacks
     def test_online_defragmentation_does_not_hide_damage(self):

@@ -7,7 +7,8 @@ import json
 import os
 import sys
 import time
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from contextlib import closing
 from dataclasses import replace
 from select import select
 from typing import Any, NamedTuple
@@ -36,14 +37,15 @@ from twistedetcd.cli.utl.live_import import SourceEndpoint, import_live
 from twistedetcd.cli.utl.printing import format_kv_hash, format_snapshot_status
 from twistedetcd.cli.utl.recover import recover_from_quorum_loss
 from twistedetcd.cli.utl.restore import RestoreOptions, has_sha256_trailer, restore, verify_sha256_trailer
+from twistedetcd.cli.utl.salvage import salvage_lines
 from twistedetcd.cli.utl.status import compute_database_status, compute_kv_hash
-from twistedetcd.cli.utl.stores import open_store_read_only
+from twistedetcd.cli.utl.stores import open_store_read_only, verify_backend
 from twistedetcd.cli.utl.to_etcd import convert_to_etcd
 from twistedetcd.client.inspection.dump import KeySelection
 from twistedetcd.client.txn import prefix, range_of
 from twistedetcd.config.flagtable import SIGNED_INT_TYPE
 from twistedetcd.config.kinds import BOOL_TYPE, UINT_TYPE
-from twistedetcd.errors import MemberError
+from twistedetcd.errors import MemberError, StoreDamagedError
 from twistedetcd.files.data_directory import DataDirectory
 from twistedetcd.startup.conversion.etcd_data import check_quota_headroom
 from twistedetcd.startup.store.detection import ETCD_STORE_NAME
@@ -82,6 +84,7 @@ class ParsedCommandLine(NamedTuple):
 def _snapshot_status_command(arguments: ParsedCommandLine) -> str:
     path = arguments.single_argument()
     with open_store_read_only(path) as store:
+        verify_backend(store.backend, path)
         text = format_snapshot_status(compute_database_status(store), arguments.flags["write-out"])
     # A member's own database never has a digest.
     if os.path.isfile(path) and (has_sha256_trailer(path) or not DataDirectory.is_database_path(path)):
@@ -177,7 +180,13 @@ def _backup_restore_command(arguments: ParsedCommandLine) -> None:
 
 
 def _hashkv_command(arguments: ParsedCommandLine) -> str:
-    with open_store_read_only(arguments.single_argument()) as store:
+    path = arguments.single_argument()
+    with open_store_read_only(path) as store:
+        # The hash is how an operator compares a suspect member with the others, so it is still printed.
+        try:
+            verify_backend(store.backend, path)
+        except StoreDamagedError as error:
+            arguments.print_notice(f"Warning: {error}")
         return format_kv_hash(compute_kv_hash(store, arguments.flags["rev"]), arguments.flags["write-out"])
 
 
@@ -195,15 +204,28 @@ def _dump_command(arguments: ParsedCommandLine) -> None:
     if isinstance(sys.stdout, io.TextIOWrapper):
         sys.stdout.reconfigure(encoding="utf-8")
     count = 0
-    with open_store_read_only(path) as store:
-        if os.path.isfile(path) and has_sha256_trailer(path):
-            verify_sha256_trailer(path)
-        for line in dump_lines(store, selection):
-            sys.stdout.write(line)
-            count += 1
+    lines = (
+        salvage_lines(path, selection, arguments.print_notice)
+        if flags["salvage"]
+        else _verified_dump_lines(path, selection)
+    )
+    for line in lines:
+        sys.stdout.write(line)
+        count += 1
     sys.stdout.flush()
     if count == 2 and not flags["prefix"]:  # the header and the end record
         arguments.print_notice("The key does not exist. Add --prefix for the keys that start with it.")
+
+
+def _verified_dump_lines(path: str, selection: KeySelection) -> Iterator[str]:
+    try:
+        with open_store_read_only(path) as store, closing(store.backend.read()) as view:
+            if os.path.isfile(path) and has_sha256_trailer(path):
+                verify_sha256_trailer(path)
+            verify_backend(store.backend, path)
+            yield from dump_lines(view, selection)
+    except StoreDamagedError as error:
+        raise StoreDamagedError(f"{error}; as a last resort, --salvage dumps what is left") from error
 
 
 def _defrag_command(arguments: ParsedCommandLine) -> None:
@@ -446,6 +468,9 @@ COMMANDS = (
         (
             Flag("match", TEXT_TYPE, "", "Select only keys that match this shell pattern; * also matches /"),
             Flag("prefix", _SERVER_SWITCH_TYPE, "false", "Select every key that starts with <key>"),
+            Flag(
+                "salvage", _SERVER_SWITCH_TYPE, "false", "Print what is left of a damaged store, unverified"
+            ),
         ),
         example="dump backup.db /app/ --prefix",
     ),

@@ -15,6 +15,7 @@ from twistedetcd.cli.utl.stores import (
     require_path_exists,
     require_store_directory,
     require_twistedetcd_store,
+    verify_backend,
 )
 from twistedetcd.errors import MemberError
 from twistedetcd.files.data_directory import DataDirectory
@@ -122,6 +123,7 @@ def _replace_backend(
 ) -> None:
     backend = open_backend(old, directory)
     try:
+        verify_backend(backend, directory)
         replacement = _SizeCheckedReplacementStore(new, directory, check_size)
         trial = replacement.open()
         try:
@@ -155,6 +157,7 @@ def set_storage_version(data_dir: str, target: str, force: bool) -> bool:
         )
     directory, location = require_twistedetcd_store(data_dir, "migrate it with etcdutl")
     with closing(open_backend(location.name, directory.path)) as backend:
+        verify_backend(backend, directory.path)
         has_version_key = tuple(map(int, target.split("."))) >= (3, 6)
         new_version = f"{target}.0".encode() if has_version_key else None
         with closing(backend.read()) as view:

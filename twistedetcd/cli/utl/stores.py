@@ -14,10 +14,13 @@ from twistedetcd.errors import BackendError, MemberError
 from twistedetcd.files.data_directory import DataDirectory
 from twistedetcd.files.store_directory import DATABASE_FILE, StoreDirectory, StoreLocation
 from twistedetcd.interfaces import Batch, IBackend, IReadTransaction
+from twistedetcd.record_checksum import verify_store
 from twistedetcd.schema import SNAPSHOT_BUCKETS
 from twistedetcd.snap.bbolt.reading import DBSnapshotReader
 from twistedetcd.snap.install import partially_installed_index
 from twistedetcd.startup.conversion.etcd_data import open_bbolt_file
+from twistedetcd.startup.store.detection import database_is_lmdb
+from twistedetcd.startup.store.presence import check_store_present
 from twistedetcd.startup.store.reading import open_backend_for_reading
 from twistedetcd.startup.store.selection import find_active_store
 
@@ -88,6 +91,13 @@ class SnapshotBackend:
         """Do nothing: the snapshot file is closed by its owner."""
 
 
+def verify_backend(backend: IBackend, path: str) -> None:
+    """Raise `StoreDamagedError` if the store at ``path`` fails its checksum.  A bbolt file has none."""
+    if not isinstance(backend, SnapshotBackend):
+        with closing(backend.read()) as view:
+            verify_store(view, getattr(backend, "path", path))
+
+
 def require_path_exists(path: str) -> None:
     """Raise `MemberError`, with ``etcdutl``'s message, if a path does not exist."""
     try:
@@ -99,8 +109,10 @@ def require_path_exists(path: str) -> None:
 def require_store_directory(data_dir: str) -> StoreDirectory:
     """Return the directory of a member's database, or raise `MemberError` if there is no database."""
     directory = DataDirectory(data_dir).store
-    if find_active_store(directory) is None:
+    if (location := find_active_store(directory)) is None:
         require_path_exists(directory.database)
+    else:
+        check_store_present(directory, location)
     return directory
 
 
@@ -122,6 +134,13 @@ def _describe_opened_backend(backend: IBackend, path: str) -> OpenedDatabase:
         return OpenedDatabase(backend, sorted({*SNAPSHOT_BUCKETS, *view.buckets()}), backend.size_bytes())
 
 
+def locate_store_directory(path: str) -> StoreDirectory:
+    """Return the ``member/snap`` that is meant by a data directory or by its ``member/snap/db``."""
+    if os.path.basename(path) == DATABASE_FILE:
+        return StoreDirectory(os.path.dirname(path))
+    return DataDirectory(path).store
+
+
 @contextmanager
 def open_store_read_only(path: str) -> Iterator[OpenedDatabase]:
     """
@@ -134,12 +153,11 @@ def open_store_read_only(path: str) -> Iterator[OpenedDatabase]:
         MemberError: The database is missing, unreadable or in use.
         OSError: Disk I/O failed.
     """
-    directory = (
-        StoreDirectory(os.path.dirname(path))
-        if os.path.basename(path) == DATABASE_FILE
-        else DataDirectory(path).store
+    directory = locate_store_directory(path)
+    is_unreadable_store = (
+        path == directory.database and database_is_lmdb(directory) and not is_lmdb_file(path)
     )
-    if not os.path.isfile(path) and (location := find_active_store(directory)) is not None:
+    if (is_unreadable_store or not os.path.isfile(path)) and (location := find_active_store(directory)):
         with open_backend_for_reading(directory, location) as backend:
             yield _describe_opened_backend(backend, path)
         return
