@@ -21,6 +21,7 @@ from twistedetcd.api.http.probes import ProbeResultCollector
 from twistedetcd.api.metrics import Metrics
 from twistedetcd.api.metrics.backup import BackupMetricsCollector
 from twistedetcd.api.metrics.calls import CallCounterKey
+from twistedetcd.api.metrics.certificates import CertificateMetricsCollector
 from twistedetcd.api.metrics.durations import CallLatencyInterceptor
 from twistedetcd.api.metrics.logs import DroppedLogLinesCollector
 from twistedetcd.errors import Code
@@ -40,7 +41,7 @@ These are the Prometheus metrics at `/metrics`. [Monitoring](monitoring.md#metri
 
 - A metric with labels is absent until it has a series: for example, until the member has a peer, an alarm has
   been raised, or an automatic action is due.
-- The `twistedetcd_backup_*` metrics need `--backup-to`.
+- The `twistedetcd_backup_*` metrics need `--backup-to`, and `twistedetcd_certificate_*` needs TLS.
 - `grpc_server_handling_seconds` needs `--metrics=extensive`.
 - Most `process_*` metrics need Linux. A plugin that replaces the WAL may omit `etcd_disk_wal_*`.
 - A histogram has the series `NAME_bucket` (with the label `le`), `NAME_sum` and `NAME_count`.
@@ -94,9 +95,12 @@ def scrape() -> str:
     latency.around(WATCH, Method(stream=lambda call: None))
     status = SimpleNamespace(last_success_time=0, last_snapshot_time=0, lag_seconds=0, failures=0)
     backups = BackupMetricsCollector(SimpleNamespace(status=lambda: status))
+    certificates = CertificateMetricsCollector(lambda: {"cert-file": 0})
     with patch.dict(dropped_line_counts, stderr=1):
         return (
-            Metrics(member, calls, (), probes, latency, backups, DroppedLogLinesCollector()).text().decode()
+            Metrics(member, calls, (), probes, latency, backups, certificates, DroppedLogLinesCollector())
+            .text()
+            .decode()
         )
 
 

@@ -270,6 +270,41 @@ class ArchiveTests(BackupCase):
         self.assertEqual(2, len({one["timeline"] for one in ranges(self.source)}))
 
 
+class WarningTests(BackupCase):
+    def listed(self):
+        return " ".join(warning.message for warning in self.backups.warnings())
+
+    def test_backup_that_lags_warns_with_the_last_error_until_it_catches_up(self):
+        self.start()
+        with patch.object(targets.shutil, "copyfileobj", side_effect=OSError(errno.ENOSPC, "No space")):
+            self.put(5)
+            self.assertEqual("", self.listed())
+            self.put(2)
+            self.assertRegex(self.listed(), "is 7. s behind.*No space")
+        self.advance(10)
+        self.assertEqual("", self.listed())
+
+    def test_snapshots_that_keep_failing_warn_although_entries_are_archived(self):
+        self.start(backup_interval_seconds=40)
+        with patch.object(EtcdServer, "create_db_snapshot", side_effect=MemberError("no staging space")):
+            self.put(13)
+            self.assertEqual("", self.listed())
+            self.put(2)
+            self.assertRegex(self.listed(), "newest snapshot.*no staging space")
+        self.put(15)
+        self.assertEqual("", self.listed())
+
+    def test_lost_files_warn_for_a_while(self):
+        self.patch(service, "INCIDENT_REMINDER_SECONDS", 20)
+        self.start()
+        self.stop()
+        shutil.rmtree(self.source)
+        self.start()
+        self.assertIn("check that the target is mounted", self.listed())
+        self.advance(20)
+        self.assertEqual("", self.listed())
+
+
 class TargetFailureTests(BackupCase):
     def test_full_target_shows_in_the_status_and_loses_no_entries(self):
         self.start()

@@ -208,14 +208,16 @@ class SelfSignedCertificateTests(SynchronousTestCase):
             self.assertEqual(end or datetime(9999, 12, 31, tzinfo=UTC), certificate.not_valid_after_utc)
             (self.data / "fixtures/client/cert.pem").unlink()
 
-    def test_existing_certificate_is_kept_until_it_expires(self) -> None:
+    def test_existing_certificate_is_kept_until_it_expires_or_for_peers_until_30_days_before(self) -> None:
         ensure_auto_tls_certificates(self.config(), NOW)
         before = self.certificate_bytes("client"), self.certificate_bytes("peer")
-        ensure_auto_tls_certificates(self.config("--self-signed-cert-validity=2"), NOW + timedelta(days=364))
+        ensure_auto_tls_certificates(self.config("--self-signed-cert-validity=2"), NOW + timedelta(days=334))
         self.assertEqual(before, (self.certificate_bytes("client"), self.certificate_bytes("peer")))
+        ensure_auto_tls_certificates(self.config(), NOW + timedelta(days=364))
+        self.assertEqual(before[0], self.certificate_bytes("client"))
+        self.assertNotEqual(before[1], self.certificate_bytes("peer"))
         ensure_auto_tls_certificates(self.config(), NOW + timedelta(days=365))
         self.assertNotEqual(before[0], self.certificate_bytes("client"))
-        self.assertNotEqual(before[1], self.certificate_bytes("peer"))
 
     def test_incomplete_or_mismatched_key_pair_is_regenerated(self) -> None:
         ensure_auto_tls_certificates(self.config(), NOW)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from functools import partial
 from math import inf
@@ -27,6 +27,7 @@ from twistedetcd.files.data_directory import DataDirectory
 from twistedetcd.raft.storage import MemoryStorage
 from twistedetcd.raft.types import NO_LIMIT, Entry
 from twistedetcd.server.member import EtcdServer
+from twistedetcd.server.warnings.warning_list import MemberWarning, WarningKind
 from twistedetcd.util.log_events import log_event
 from twistedetcd.util.timer import Timer
 from twistedetcd.wal.history import read_committed_entries
@@ -105,9 +106,10 @@ class BackupService(Service):
         self._is_timeline_open = False
         self._gap_start_time: float | None = None
         self._next_idle_archive_time = self._incident_time = -inf
-        self._last_warning_time = now() + STARTUP_GRACE_SECONDS - LAG_WARNING_SECONDS
+        self._last_counted_time = now() + STARTUP_GRACE_SECONDS - LAG_WARNING_SECONDS
         self._next_chain_check_time = now() + CHAIN_CHECK_INTERVAL_SECONDS
-        self._last_incident = ""
+        self._last_incident = self._last_error = ""
+        self._last_error_time = -inf
         self._last_success_time = 0.0
         self._failure_count = 0
 
@@ -150,6 +152,36 @@ class BackupService(Service):
             now - complete_until,
             self._failure_count,
         )
+
+    def warnings(self) -> Iterator[MemberWarning]:
+        """Warn while the backup is stale, and for a while after its files were found missing or changed."""
+        status, now = self.status(), self._clock.seconds()
+        snapshot_age = self._environment.wall_clock() - status.last_snapshot_time
+        if self._is_lagging(status.lag_seconds):
+            problem = f"The backup is {status.lag_seconds:.0f} s behind"
+        elif (
+            status.last_snapshot_time
+            and snapshot_age > 2 * self._config.backup_interval_seconds + LAG_WARNING_SECONDS
+            and not self._snapshot_scheduler.is_snapshot_on_schedule
+        ):
+            problem = f"The backup's newest snapshot is {snapshot_age / 3600:.1f} hours old"
+        else:
+            problem = ""
+        if problem:
+            if not self._is_up_to_date:
+                advice = "No quorum confirms that this member is up to date. Reconnect it to the others."
+            else:
+                is_recent = now - self._last_error_time < INCIDENT_REMINDER_SECONDS
+                advice = f"The last error was: {self._last_error}. " if is_recent else ""
+                advice += "Check that the target is reachable, writable and has free space."
+            yield MemberWarning(WarningKind.BACKUP, f"{problem}. {advice}", "stale", STARTUP_GRACE_SECONDS)
+        if now - self._incident_time < INCIDENT_REMINDER_SECONDS:
+            message = f"The backup needs attention: {self._last_incident}. Check what else uses the target."
+            yield MemberWarning(WarningKind.BACKUP, message, "incident")
+
+    def _is_lagging(self, lag_seconds: float) -> bool:
+        is_closing_gap = self._has_archive_gap and self._snapshot_scheduler.is_snapshot_on_schedule
+        return lag_seconds >= LAG_WARNING_SECONDS and not is_closing_gap
 
     async def take_snapshot(self) -> tuple[str, int]:
         """
@@ -208,16 +240,10 @@ class BackupService(Service):
         self._start_due_jobs()
         self._report_incidents()
         now, lag = self._clock.seconds(), self.status().lag_seconds
-        if now - self._last_warning_time < LAG_WARNING_SECONDS:
+        if now - self._last_counted_time < LAG_WARNING_SECONDS:
             return
-        is_closing_gap = self._has_archive_gap and self._snapshot_scheduler.is_snapshot_on_schedule
-        if lag >= LAG_WARNING_SECONDS and not is_closing_gap:
-            cause = "" if self._is_up_to_date else "; no quorum confirms that this member is up to date"
-            self._report_failure(
-                "archive", Failure(BackupError(f"the backup is {lag:.0f} seconds behind{cause}"))
-            )
-        elif now - self._incident_time < INCIDENT_REMINDER_SECONDS:
-            self._report_last_incident()
+        if self._is_lagging(lag) or now - self._incident_time < INCIDENT_REMINDER_SECONDS:
+            self._count_failure()
 
     @property
     def _is_up_to_date(self) -> bool:
@@ -290,13 +316,11 @@ class BackupService(Service):
         while self._timeline_writer.incidents:
             self._last_incident = self._timeline_writer.incidents.popleft()
             self._incident_time = self._clock.seconds()
-            self._report_last_incident()
-
-    def _report_last_incident(self) -> None:
-        self._count_failure()
-        log_event(self._log.warn, "backup needs attention", error=self._last_incident)
+            self._count_failure()
+            log_event(self._log.warn, "backup needs attention", error=self._last_incident)
 
     def _report_failure(self, step: str, failure: Failure) -> None:
+        self._last_error, self._last_error_time = failure.getErrorMessage(), self._clock.seconds()
         self._count_failure()
         if failure.check(OSError, MemberError, EtcdError):
             log_event(self._log.warn, "backup failed; retrying", step=step, error=failure.getErrorMessage())
@@ -305,4 +329,4 @@ class BackupService(Service):
 
     def _count_failure(self) -> None:
         self._failure_count += 1
-        self._last_warning_time = self._clock.seconds()
+        self._last_counted_time = self._clock.seconds()

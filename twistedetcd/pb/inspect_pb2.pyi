@@ -219,3 +219,37 @@ class OverviewResponse(_message.Message):
     alarms: _containers.RepeatedCompositeFieldContainer[_rpc_pb2.AlarmMember]
     oldest_revision: int
     def __init__(self, header: _Optional[_Union[_rpc_pb2.ResponseHeader, _Mapping]] = ..., members: _Optional[_Iterable[_Union[MemberOverview, _Mapping]]] = ..., leader: _Optional[int] = ..., alarms: _Optional[_Iterable[_Union[_rpc_pb2.AlarmMember, _Mapping]]] = ..., oldest_revision: _Optional[int] = ...) -> None: ...
+
+class WarningsRequest(_message.Message):
+    __slots__ = ()
+    def __init__(self) -> None: ...
+
+class MemberWarning(_message.Message):
+    __slots__ = ("kind", "message")
+    KIND_FIELD_NUMBER: _ClassVar[int]
+    MESSAGE_FIELD_NUMBER: _ClassVar[int]
+    kind: str
+    message: str
+    def __init__(self, kind: _Optional[str] = ..., message: _Optional[str] = ...) -> None: ...
+
+class MemberWarnings(_message.Message):
+    __slots__ = ("ID", "name", "error", "is_unchecked", "warnings")
+    ID_FIELD_NUMBER: _ClassVar[int]
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    ERROR_FIELD_NUMBER: _ClassVar[int]
+    IS_UNCHECKED_FIELD_NUMBER: _ClassVar[int]
+    WARNINGS_FIELD_NUMBER: _ClassVar[int]
+    ID: int
+    name: str
+    error: str
+    is_unchecked: bool
+    warnings: _containers.RepeatedCompositeFieldContainer[MemberWarning]
+    def __init__(self, ID: _Optional[int] = ..., name: _Optional[str] = ..., error: _Optional[str] = ..., is_unchecked: _Optional[bool] = ..., warnings: _Optional[_Iterable[_Union[MemberWarning, _Mapping]]] = ...) -> None: ...
+
+class WarningsResponse(_message.Message):
+    __slots__ = ("header", "members")
+    HEADER_FIELD_NUMBER: _ClassVar[int]
+    MEMBERS_FIELD_NUMBER: _ClassVar[int]
+    header: _rpc_pb2.ResponseHeader
+    members: _containers.RepeatedCompositeFieldContainer[MemberWarnings]
+    def __init__(self, header: _Optional[_Union[_rpc_pb2.ResponseHeader, _Mapping]] = ..., members: _Optional[_Iterable[_Union[MemberWarnings, _Mapping]]] = ...) -> None: ...

@@ -44,6 +44,9 @@ from twistedetcd.server.storage.quota import Quota
 from twistedetcd.server.storage.snapshot_transfer import SnapshotTransfer
 from twistedetcd.server.storage.snapshots import RaftSnapshotManager
 from twistedetcd.server.streams import StreamRegistry
+from twistedetcd.server.warnings.sampling import Sampler
+from twistedetcd.server.warnings.space import FreeSpace
+from twistedetcd.server.warnings.warning_list import WarningList
 from twistedetcd.server.watching import WatchDriver
 from twistedetcd.util.timer import Timer
 from twistedetcd.util.tracebacks import drop_traceback_if_cancelled
@@ -112,6 +115,8 @@ class BackgroundControllers(NamedTuple):
     corruption_checker: CorruptionChecker
     stall_monitor: StallMonitor
     automatic_actions: AutomaticActions
+    warnings: WarningList
+    free_space: Sampler[FreeSpace]
     overload_rejections: OverloadRejections
     streams: StreamRegistry
     watch_driver: WatchDriver
@@ -164,6 +169,8 @@ class EtcdServer:
             controllers.overload_rejections,
         )
         self.automatic_actions = controllers.automatic_actions
+        self.warnings = controllers.warnings
+        self.free_space = controllers.free_space
         self.revision_sampler = controllers.revision_sampler
         self.revision_times = self.revision_sampler.revision_times
         self._background_controllers = controllers

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from datetime import datetime, timedelta
 from ipaddress import ip_address
 
@@ -18,12 +18,14 @@ from twistedetcd.config import Address, Config
 from twistedetcd.config.ciphers import CIPHER_SUITES
 from twistedetcd.files.data_directory import DataDirectory
 from twistedetcd.protocols.tls import TLSOptions
-from twistedetcd.protocols.tls.certificates import TLSFileError, read_certificates, read_key
+from twistedetcd.protocols.tls.certificates import TLSFileError, read_certificates, read_key, renewal_time
 
 DAYS_PER_YEAR = 365
 CERTIFICATE_EXPIRY_MAX = datetime.max  # the latest possible certificate expiry
 ALPN_PROTOCOLS = (b"h2", b"http/1.1")
 """The ALPN protocols of a client port.  gRPC requires HTTP/2; everything else is served over both."""
+
+_CertificateTime = Callable[[x509.Certificate], datetime]
 
 _log = Logger()
 
@@ -130,24 +132,32 @@ def ensure_auto_tls_certificates(config: Config, now: datetime) -> None:
     Raises:
         OSError: The files cannot be written.
     """
-    for role, is_wanted, addresses in (
-        (
-            "client",
-            config.auto_tls and not config.cert_file,
-            (*config.client_addresses, *config.http_addresses, *config.metrics_addresses),
-        ),
-        ("peer", config.peer_auto_tls and not config.peer_cert_file, config.peer_addresses),
-    ):
-        cert_file, key_file = _self_signed_file_paths(config, role)
-        if is_wanted and not _is_key_pair_usable(cert_file, key_file, now):
-            os.makedirs(os.path.dirname(cert_file), mode=0o700, exist_ok=True)
-            _generate_self_signed_certificate(
-                cert_file, key_file, addresses, config.self_signed_cert_validity, now
-            )
+    if config.auto_tls and not config.cert_file:
+        addresses = (*config.client_addresses, *config.http_addresses, *config.metrics_addresses)
+        # Not before it expires, because clients may trust exactly this certificate.
+        _ensure_certificate(config, "client", addresses, now, lambda one: one.not_valid_after_utc)
+    ensure_peer_auto_tls_certificate(config, now)
 
 
-def _is_key_pair_usable(cert_file: str, key_file: str, now: datetime) -> bool:
-    """Return whether the certificate and key exist and match, and the certificate has not expired."""
+def ensure_peer_auto_tls_certificate(config: Config, now: datetime) -> None:
+    """Generate the certificate for ``--peer-auto-tls``, or renew it early.  May raise `OSError`."""
+    if config.peer_auto_tls and not config.peer_cert_file:
+        _ensure_certificate(config, "peer", config.peer_addresses, now, renewal_time)
+
+
+def _ensure_certificate(
+    config: Config, role: str, addresses: Sequence[Address], now: datetime, keep_until: _CertificateTime
+) -> None:
+    cert_file, key_file = _self_signed_file_paths(config, role)
+    if not _is_key_pair_usable(cert_file, key_file, now, keep_until):
+        os.makedirs(os.path.dirname(cert_file), mode=0o700, exist_ok=True)
+        _generate_self_signed_certificate(
+            cert_file, key_file, addresses, config.self_signed_cert_validity, now
+        )
+
+
+def _is_key_pair_usable(cert_file: str, key_file: str, now: datetime, keep_until: _CertificateTime) -> bool:
+    """Return whether the certificate and key exist and match, and are not due for replacement."""
     if not os.path.exists(cert_file) or not os.path.exists(key_file):
         return False
     try:
@@ -155,7 +165,7 @@ def _is_key_pair_usable(cert_file: str, key_file: str, now: datetime) -> bool:
     except TLSFileError as error:
         _log.warn("replacing unreadable self-signed certificate: {error}", error=error)
         return False
-    return now < certificate.not_valid_after_utc and key.public_key() == certificate.public_key()
+    return now < keep_until(certificate) and key.public_key() == certificate.public_key()
 
 
 def _generate_self_signed_certificate(

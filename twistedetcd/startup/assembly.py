@@ -60,7 +60,6 @@ from twistedetcd.server.consensus.log_trimmer import LogTrimmer
 from twistedetcd.server.consensus.proposals import Proposals
 from twistedetcd.server.consensus.raftnode import RaftLog, RaftNode
 from twistedetcd.server.consensus.readindex import ReadIndex
-from twistedetcd.server.coordination.clocks import ClockDriftMonitor
 from twistedetcd.server.coordination.directories import PeerDirectories
 from twistedetcd.server.coordination.local_role import LocalRole
 from twistedetcd.server.corruption import CorruptionChecker
@@ -102,6 +101,7 @@ from twistedetcd.startup.coordination import (
 from twistedetcd.startup.disk import MemberDisk
 from twistedetcd.startup.host import HostEnvironment
 from twistedetcd.startup.housekeeping import Housekeeping, build_backend_quota
+from twistedetcd.startup.monitoring import Monitoring
 
 INITIAL_REQUEST_ID_BOUND = 1 << 47  # bound on the first request id, leaving half of the range for counting up
 GRPC_OVERHEAD_BYTES = 512 * 1024  # how much larger than an entry a gRPC request may be
@@ -207,6 +207,8 @@ class MemberAssembly:
         self.backups = (
             None if host.backups is None else BackupService(self.member, self.raft_log, config, host.backups)
         )
+        if self.backups is not None:
+            self.member.warnings.sources.append(self.backups.warnings)
         self.methods = self._build_grpc_methods(identity, links)
 
     def start(self) -> Deferred[None]:
@@ -440,13 +442,10 @@ class MemberAssembly:
             storage.slow_read_scheduler,
             self._failure_signal,
         )
-        periodic: list[PeriodicTask] = [
-            ClockDriftMonitor(clock, self._host_environment.wall_clock, clustering.peers, clustering.peer_ids)
-        ]
         sampler = RevisionSampler(
             clock, self._load_revision_times(), consensus.node, clustering.peers, election_seconds
         )
-        periodic.append(sampler)
+        periodic: list[PeriodicTask] = [sampler]
         if self.auto_membership is not None:
             periodic.append(self.auto_membership)
         housekeeping = Housekeeping(config, self._host_environment, state, storage, consensus, sampler)
@@ -465,6 +464,8 @@ class MemberAssembly:
         SlowDiskMonitor(
             clock.seconds, consensus.node, clustering, stalls, actions, config.slow_disk_leader_transfer
         )
+        monitoring = Monitoring(self._host_environment, self.disk, state, storage, consensus, stalls)
+        periodic += monitoring.periodic_tasks
         return BackgroundControllers(
             leases=Leases(
                 clock, self.disk.lessor, context, election_seconds, request_timeout_seconds(config)
@@ -475,6 +476,8 @@ class MemberAssembly:
             ),
             stall_monitor=stalls,
             automatic_actions=actions,
+            warnings=monitoring.warnings,
+            free_space=monitoring.free_space,
             overload_rejections=self._refused_request_counts,
             streams=StreamRegistry(clock, stalls.has_leader, election_seconds),
             watch_driver=WatchDriver(clock, state.watches, self._failure_signal),

@@ -19,13 +19,14 @@ from twisted.web.resource import IResource, Resource
 from twistedetcd.api.http.routes import peer_site
 from twistedetcd.api.interceptors.audit import AuditFile
 from twistedetcd.api.metrics.backup import BackupMetricsCollector
+from twistedetcd.api.metrics.certificates import CertificateMetricsCollector
 from twistedetcd.api.metrics.durations import CallLatencyInterceptor
 from twistedetcd.api.security.identity import Identity
 from twistedetcd.backup.environment import BackupEnvironment
 from twistedetcd.backup.targets import open_target
 from twistedetcd.config import Config
 from twistedetcd.errors import MemberError
-from twistedetcd.files.descriptors import DescriptorMonitor
+from twistedetcd.files.descriptors import descriptor_soft_limit, open_descriptor_count
 from twistedetcd.files.local import LocalFiles
 from twistedetcd.interfaces import ICallLink, IHTTPCarrier, IPeerTransport
 from twistedetcd.peers.tcp import ETCD_COMPATIBLE_TRANSPORTS
@@ -33,9 +34,12 @@ from twistedetcd.protocols import yielding
 from twistedetcd.protocols.grpc.calls import Method
 from twistedetcd.server.automation import AutomaticActions
 from twistedetcd.server.member import EtcdServer, PeriodicTask
+from twistedetcd.server.warnings.conditions import descriptor_warnings
+from twistedetcd.server.warnings.sampling import Sampler
 from twistedetcd.sockets.listener_watch import ClosedListenerMonitor
 from twistedetcd.startup.assembly import MemberAssembly
 from twistedetcd.startup.auto.network import AutoNetwork
+from twistedetcd.startup.certificates import CertificateInspector, certificate_warnings
 from twistedetcd.startup.clientports import ClientPorts, connections_max
 from twistedetcd.startup.conversion.in_place import convert_from_etcd
 from twistedetcd.startup.disk import log_options
@@ -126,9 +130,10 @@ class OpenMember:
         host = self._build_host_environment(join_info, backups, timing_interceptors)
         self.assembly = MemberAssembly(self.config, host, resources.closers)
         remove_inactive_stores(self.assembly.disk.directory.store)
-        self._run_until_closed(DescriptorMonitor(owner.reactor))
+        self._monitor_descriptors(host)
+        collectors = [*timing_interceptors, self._monitor_certificates(host)]
         self._serve_peer_routes(host.transport)
-        self.client_ports = self._build_client_ports(connection_limit, timing_interceptors)
+        self.client_ports = self._build_client_ports(connection_limit, collectors)
         listeners = {
             "client": lambda: self.client_ports.listening_ports,
             "metrics": lambda: self.client_ports.metrics,
@@ -211,14 +216,30 @@ class OpenMember:
         tracing.setServiceParent(self._resources.services)
         return [tracing.interceptor]
 
+    def _monitor_descriptors(self, host: HostEnvironment) -> None:
+        used = Sampler(host.clock, host.run_in_worker, open_descriptor_count)
+        self._run_until_closed(used)
+        self.assembly.member.warnings.sources.append(
+            lambda: descriptor_warnings(used.latest, descriptor_soft_limit())
+        )
+
+    def _monitor_certificates(self, host: HostEnvironment) -> Collector:
+        inspector = CertificateInspector(self.config, host.wall_clock)
+        report = Sampler(host.clock, host.run_in_worker, inspector.renew_and_inspect)
+        self._run_until_closed(report)
+        self.assembly.member.warnings.sources.append(
+            lambda: certificate_warnings(report.latest, host.wall_clock())
+        )
+        return CertificateMetricsCollector(lambda: report.latest.expiry_by_flag)
+
     def _serve_peer_routes(self, transport: IPeerTransport) -> None:
         if IHTTPCarrier.providedBy(transport):
             assembly = self.assembly
             tokens = assembly.tokens if self.config.peer_transport in ETCD_COMPATIBLE_TRANSPORTS else None
             transport.http = peer_site(assembly.member, self._owner.reactor, tokens, assembly.auto_membership)
 
-    def _build_client_ports(self, connection_limit: int | None, timing: Sequence[Collector]) -> ClientPorts:
-        owner, collectors = self._owner, [*timing]
+    def _build_client_ports(self, connection_limit: int | None, others: Sequence[Collector]) -> ClientPorts:
+        owner, collectors = self._owner, [*others]
         if self.assembly.backups is not None:
             collectors.append(BackupMetricsCollector(self.assembly.backups))
         ports = ClientPorts(

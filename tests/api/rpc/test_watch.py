@@ -315,7 +315,7 @@ class CancelTests(WatchCase):
         later = [
             call
             for call in self.running.clock.calls
-            if call.time > 5.0 and not re.search("_purge|ClockDriftMonitor", str(call))
+            if call.time > 5.0 and not re.search("_purge|ClockDriftMonitor|Sampler|WarningList", str(call))
         ]
         self.assertEqual([], later)
 

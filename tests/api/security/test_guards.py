@@ -123,11 +123,11 @@ class GuardTests(APICase):
             else:
                 self.assert_refused(path, call, "permission denied")
 
-    def test_learner_rejects_every_method_except_status_snapshot_and_backup(self):
+    def test_learner_rejects_every_method_except_status_snapshot_backup_and_warnings(self):
         """Serializable reads, which it also serves, are not covered here."""
         with mock.patch.object(self.member.clustering.role, "is_learner", True):
             for path, known in METHODS.items():
-                if known.name not in ("Status", "Snapshot", "Now"):
+                if known.name not in ("Status", "Snapshot", "Now", "Warnings"):
                     call = self.start(path, b"root")
                     self.running.end_turn()
                     self.assertIn(NotSupportedForLearnerError.message, str(call.status), path)

@@ -1,4 +1,4 @@
-"""Clock drift between members is logged, and has no other effect."""
+"""Clock drift between members causes a warning, and has no other effect."""
 
 from __future__ import annotations
 
@@ -16,6 +16,7 @@ from twistedetcd.server.coordination.clocks import (
     WALL_CLOCK_RPC,
     ClockDriftMonitor,
 )
+from twistedetcd.server.warnings.warning_list import WarningList
 
 UNIX_TIME = 1.7e9
 
@@ -67,6 +68,9 @@ class ClocksTests(SynchronousTestCase):
             self.clocks.start()
             self.clock.advance(latency_seconds)
             self.clock.advance(latency_seconds)
+            warnings = WarningList(self.clock)
+            warnings.sources.append(self.clocks.warnings)
+            warnings.poll()
         self.clocks.stop()
         self.assertEqual([], self.clock.getDelayedCalls())
         return [(event["etcd_message"], event["remote_peer_id"], event["clock_drift"]) for event in events]
@@ -82,6 +86,7 @@ class ClocksTests(SynchronousTestCase):
             self.assertEqual([], self.drift_warnings(offset, latency))
 
     def test_unreachable_or_outdated_peer_causes_no_drift_warning(self) -> None:
+        self.drift_warnings(3600)
         for error in (TimeoutError(), UnsupportedError("this member does not answer 'time'")):
             self.peers.error = error
             self.assertEqual([], self.drift_warnings(3600))
@@ -90,10 +95,7 @@ class ClocksTests(SynchronousTestCase):
         self.clocks.start()
         self.clock.pump([0, 0])
         self.offset = -5.0
-        with capturedLogs() as events:
-            self.clock.advance(DRIFT_CHECK_INTERVAL_SECONDS)
-            self.clock.advance(0)
-            self.clock.advance(0)
+        self.clock.pump([DRIFT_CHECK_INTERVAL_SECONDS, 0, 0])
         self.clocks.stop()
-        self.assertEqual(["5s"], [event["clock_drift"] for event in events])
+        self.assertEqual(["5s"], [one.log_fields["clock_drift"] for one in self.clocks.warnings()])
         self.assertEqual(8, len(self.successResultOf(self.peers.other.handlers[WALL_CLOCK_RPC](b""))))

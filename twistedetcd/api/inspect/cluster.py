@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable, Coroutine
 from typing import Any
 
+from google.protobuf.message import Message
 from twisted.internet.defer import Deferred, DeferredList, succeed
+from twisted.python.failure import Failure
 
 from twistedetcd.api.calls import build_unary_method, respond_from_deferred
 from twistedetcd.api.inspect.traffic import ClientTraffic, client_load_sort_key
@@ -15,7 +18,7 @@ from twistedetcd.protocols.grpc import Method
 from twistedetcd.protocols.grpc.calls import ServerCall
 from twistedetcd.server.member import EtcdServer
 
-MEMBER_OVERVIEW_RPC, TOP_CLIENTS_RPC = "overview", "top"
+MEMBER_OVERVIEW_RPC, TOP_CLIENTS_RPC, WARNINGS_RPC = "overview", "top", "warnings"
 TRAFFIC_SAMPLE_SECONDS = 1.0
 PEER_RESPONSE_TIMEOUT_SECONDS = 1.0
 IN_FLIGHT_CALLS_MAX = 32
@@ -23,7 +26,7 @@ IN_FLIGHT_CALLS_MAX = 32
 
 
 class ClusterInspectionAPI:
-    """Handles the Inspect service's cluster-wide RPCs: Overview (member status) and Top (client load)."""
+    """Handles the Inspect service's cluster-wide RPCs: Overview (member status), Top and Warnings."""
 
     def __init__(self, member: EtcdServer, clients: ClientTraffic) -> None:
         self._member = member
@@ -32,20 +35,22 @@ class ClusterInspectionAPI:
         self._peer_transport = member.clustering.peers
         self._peer_transport.rpc.handlers[MEMBER_OVERVIEW_RPC] = self._encode_local_overview
         self._peer_transport.rpc.handlers[TOP_CLIENTS_RPC] = self._sample_local_top_clients
+        self._peer_transport.rpc.handlers[WARNINGS_RPC] = self._encode_local_warnings
 
     def methods(self) -> dict[str, Method]:
-        def handle_cluster_rpc(call: ServerCall, raw: bytes, request: Any) -> None:
-            responding = (
-                self._gather_cluster_top_clients()
-                if isinstance(request, pb.TopRequest)
-                else self._gather_cluster_overview()
-            )
-            respond_from_deferred(call, Deferred.fromCoroutine(responding))
-
         return {
-            "Overview": build_unary_method(self._member, pb.OverviewRequest, handle_cluster_rpc),
-            "Top": build_unary_method(self._member, pb.TopRequest, handle_cluster_rpc),
+            "Overview": self._build_method(pb.OverviewRequest, self._gather_cluster_overview),
+            "Top": self._build_method(pb.TopRequest, self._gather_cluster_top_clients),
+            "Warnings": self._build_method(pb.WarningsRequest, self._gather_cluster_warnings),
         }
+
+    def _build_method(
+        self, request: type[Message], gather: Callable[[], Coroutine[Any, Any, bytes]]
+    ) -> Method:
+        def handle(call: ServerCall, raw: bytes, request: Any) -> None:
+            respond_from_deferred(call, Deferred.fromCoroutine(gather()))
+
+        return build_unary_method(self._member, request, handle)
 
     async def _call_all_members(self, kind: str, seconds: float) -> list[tuple[Member, tuple[bool, Any]]]:
         """Send a peer RPC to all members; return each member, a success flag, and its response or failure."""
@@ -58,7 +63,7 @@ class ClusterInspectionAPI:
         self._in_flight_call_count -= 1
         return list(zip(members, results, strict=True))
 
-    def _encode_with_header(self, response: pb.OverviewResponse | pb.TopResponse) -> bytes:
+    def _encode_with_header(self, response: Message) -> bytes:
         member = self._member
         return member.header.field(member.store.revision, member.applied_term) + response.SerializeToString()
 
@@ -75,12 +80,34 @@ class ClusterInspectionAPI:
             )
             if responded:
                 row.MergeFromString(result)
-            elif (
-                not _is_unimplemented_error(result.value)
-                or self._peer_transport.active_since(member.id) is None
-            ):
-                row.error = result.getErrorMessage() or "no response"
+            else:
+                row.error = self._describe_silence(member, result)
         return self._encode_with_header(response)
+
+    def _describe_silence(self, member: Member, failure: Failure) -> str:
+        """Return why a member did not respond; empty if it is connected and only lacks the peer RPC."""
+        if _is_unimplemented_error(failure.value):
+            return "" if self._peer_transport.is_connected(member.id) else "no response"
+        return failure.getErrorMessage() or "no response"
+
+    async def _gather_cluster_warnings(self) -> bytes:
+        response = pb.WarningsResponse()
+        for member, (responded, result) in await self._call_all_members(
+            WARNINGS_RPC, PEER_RESPONSE_TIMEOUT_SECONDS
+        ):
+            row = response.members.add(ID=member.id, name=member.name)
+            if responded:
+                row.MergeFromString(result)
+            else:
+                row.error = self._describe_silence(member, result)
+                row.is_unchecked = not row.error
+        return self._encode_with_header(response)
+
+    def _encode_local_warnings(self, body: bytes) -> Deferred[bytes]:
+        report = pb.MemberWarnings()
+        for warning in self._member.warnings.current():
+            report.warnings.add(kind=warning.kind.value, message=warning.message)
+        return succeed(report.SerializeToString())
 
     def _encode_local_overview(self, body: bytes) -> Deferred[bytes]:
         member = self._member
@@ -127,5 +154,5 @@ class ClusterInspectionAPI:
         return sampled
 
 
-def _is_unimplemented_error(error: BaseException) -> bool:
+def _is_unimplemented_error(error: BaseException | None) -> bool:
     return isinstance(error, EtcdError) and error.code is Code.UNIMPLEMENTED

@@ -16,6 +16,7 @@ from twistedetcd.config.gates import FEATURE_GATES
 from twistedetcd.interfaces import ILeaseObservatory
 from twistedetcd.server.member import EtcdServer
 from twistedetcd.server.stalls import BACKEND_STALL, WAL_STALL
+from twistedetcd.server.warnings.warning_list import WarningKind
 
 _OP_LABEL_BY_REQUEST_KIND = {
     kinds.PUT: "Put",
@@ -42,6 +43,7 @@ def collect(member: EtcdServer, feature_gates: Sequence[str]) -> Iterator[Metric
     yield from _request_metrics(member)
     yield from _overload_metrics(member)
     yield from _automatic_action_metrics(member)
+    yield from _warning_metrics(member)
     yield from _lease_metrics(member)
     yield from _watch_metrics(member)
     yield from _version_metrics(member)
@@ -164,6 +166,20 @@ def _automatic_action_metrics(member: EtcdServer) -> Iterator[Metric]:
         "twistedetcd_automatic_action_pending",
         "1 while this member is waiting to take the action.",
         [({"action": action}, action in actions.pending) for action in sorted(actions.counts)],
+    )
+
+
+def _warning_metrics(member: EtcdServer) -> Iterator[Metric]:
+    listed = [warning.kind for warning in member.warnings.current()]
+    yield gauges(
+        "twistedetcd_warnings",
+        "Current warnings of this member, by kind.",
+        [({"kind": kind.value}, listed.count(kind)) for kind in WarningKind],
+    )
+    yield gauges(
+        "twistedetcd_disk_free_bytes",
+        "Free space on the file system of the backend or the WAL.",
+        [({"resource": name}, free) for name, free in member.free_space.latest.free_bytes.items()],
     )
 
 

@@ -67,7 +67,7 @@ _POLICIES_BY_SERVICE = {
     "grpc.health.v1.Health": {AccessPolicy.PUBLIC: "Check List Watch"},
     "twistedetcdpb.Inspect": {
         AccessPolicy.USER: "Browse Changes Usage Times Overview",
-        AccessPolicy.ROOT: "Top",
+        AccessPolicy.ROOT: "Top Warnings",
     },
     "twistedetcdpb.Backup": {AccessPolicy.ROOT: "Now"},
 }
@@ -87,6 +87,7 @@ _METHODS_SERVED_BY_LEARNERS = {
     *("/etcdserverpb.KV/" + name for name in ("Range", "RangeStream", "Put")),
     *("/etcdserverpb.Maintenance/" + name for name in ("Status", "Snapshot")),
     "/twistedetcdpb.Backup/Now",
+    "/twistedetcdpb.Inspect/Warnings",
 }
 
 

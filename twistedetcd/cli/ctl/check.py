@@ -12,7 +12,7 @@ from typing import Any, NamedTuple
 from twisted.internet.defer import Deferred, gatherResults
 
 from twistedetcd.cli.commands import Command
-from twistedetcd.cli.ctl import migration
+from twistedetcd.cli.ctl import cluster_check, migration
 from twistedetcd.cli.ctl.endpoints import http_get
 from twistedetcd.cli.ctl.invocation import Invocation
 from twistedetcd.cli.errors import EXIT_INVALID_INPUT, EXIT_UNSUPPORTED_OPTION, CommandError
@@ -277,7 +277,8 @@ def _workload_flags(name: str, loads: dict[str, _Workload], unit: str) -> tuple[
 
 
 COMMANDS = (
-    Command("check", "<subcommand>", "Run load tests and migration checks against the cluster"),
+    Command("check", "<subcommand>", "List the cluster's warnings, or run load tests and migration checks"),
+    cluster_check.CHECK_CLUSTER_COMMAND,
     migration.CHECK_MIGRATION_COMMAND,
     Command(
         "check perf",

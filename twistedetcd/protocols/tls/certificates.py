@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from datetime import datetime, timedelta
 from ipaddress import IPv4Address, IPv6Address, ip_address
 from typing import TypeAlias, TypeVar
 
@@ -18,6 +19,7 @@ from cryptography.x509.oid import NameOID
 from twistedetcd.errors import TLSFileError as TLSFileError
 
 LOGGED_NAME_LENGTH_MAX = 200  # characters of a peer-supplied name to include in a message
+RENEWAL_PERIOD_MAX = timedelta(days=30)
 
 _CRL_PEM_HEADER = b"-----BEGIN X509 CRL-----"
 
@@ -74,6 +76,12 @@ def _parse_revoked_serials(data: bytes) -> frozenset[int]:
     else:
         lists = [x509.load_der_x509_crl(data)]
     return frozenset(entry.serial_number for listed in lists for entry in listed)
+
+
+def renewal_time(certificate: x509.Certificate) -> datetime:
+    """Return when to replace a certificate: 30 days before it expires, or a fifth of its life if shorter."""
+    end = certificate.not_valid_after_utc
+    return end - min(RENEWAL_PERIOD_MAX, (end - certificate.not_valid_before_utc) / 5)
 
 
 def common_name(certificate: x509.Certificate) -> str:

@@ -149,10 +149,11 @@ class _TLSContextCache:
         return self._loaded_context
 
     def _read_stat_fingerprints(self) -> tuple[object, ...]:
-        return tuple(map(_stat_fingerprint, self._tls_file_paths))
+        return tuple(map(stat_fingerprint, self._tls_file_paths))
 
 
-def _stat_fingerprint(path: str) -> tuple[int, int, int] | None:
+def stat_fingerprint(path: str) -> tuple[int, int, int] | None:
+    """Return a value that changes whenever a file does."""
     try:
         found = os.stat(path)
     except (OSError, ValueError):  # reading the file reports the error

@@ -63,6 +63,7 @@ _ROUTE_TABLE_TEXT = """
     inspect/times                   twistedetcdpb.Inspect/Times
     inspect/top                     twistedetcdpb.Inspect/Top
     inspect/overview                twistedetcdpb.Inspect/Overview
+    inspect/warnings                twistedetcdpb.Inspect/Warnings
     backup/now                      twistedetcdpb.Backup/Now
 """
 

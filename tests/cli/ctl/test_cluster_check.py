@@ -1,0 +1,71 @@
+"""The output and the exit status of ``check cluster``."""
+
+import json
+from unittest.mock import Mock
+
+from twisted.internet.defer import fail, succeed
+
+from tests.cli.ctl import CtlCase
+from twistedetcd.errors import PermissionDeniedError, UnsupportedError
+from twistedetcd.pb.inspect_pb2 import MemberWarnings, WarningsResponse
+from twistedetcd.pb.rpc_pb2 import Member, MemberListResponse
+from twistedetcd.server.warnings.warning_list import MemberWarning, WarningKind
+
+DISK = {"kind": "disk", "message": "It is full."}
+
+
+def channel_that_reports(*members):
+    return Mock(call=lambda *_: succeed(WarningsResponse(members=members)))
+
+
+def call_etcd(path, request, seconds):
+    if path.endswith("MemberList"):
+        return succeed(MemberListResponse(members=[Member(clientURLs=[url]) for url in ("old", "new")]))
+    return fail(UnsupportedError("unknown service"))
+
+
+class ClusterCheckTests(CtlCase):
+    def test_healthy_member_passes(self):
+        self.assertEqual("No warnings; checked 1 of 1 member.\n", self.run_ok("check cluster"))
+        self.assertTrue(json.loads(self.run_ok("check cluster -w json"))["healthy"])
+
+    def test_warning_fails_the_check_even_if_it_names_a_path_that_is_not_utf8(self):
+        member = self.running.member
+        member.warnings.sources.append(lambda: [MemberWarning(WarningKind.DISK, "/\udcff is full.")])
+        member.warnings.poll()
+        result = self.run_line("check cluster -w json")
+        report = {"id": f"{member.identity.id:x}", "name": member.identity.name, "status": "checked"}
+        report |= {"error": "", "warnings": [{"kind": "disk", "message": "/? is full."}]}
+        self.assertEqual((1, ""), (result.status, result.errors))
+        self.assertEqual({"healthy": False, "members": [report]}, json.loads(result.output))
+
+    def test_warning_of_several_members_is_printed_once(self):
+        self.process.channel = channel_that_reports(
+            *(MemberWarnings(name=name, warnings=[DISK]) for name in ("m1", "m2"))
+        )
+        self.assertEqual(
+            (1, "m1, m2: disk: It is full.\n1 warning; checked 2 of 2 members.\n", ""),
+            self.run_line("check cluster"),
+        )
+        self.assertRegex(self.run_line("check cluster -w table").output, r"m1, m2 \| +disk \| It is full")
+
+    def test_silent_member_fails_the_check(self):
+        self.process.channel = channel_that_reports(MemberWarnings(), MemberWarnings(ID=255, error="timeout"))
+        result = self.run_line("check cluster")
+        self.assertEqual(1, result.status)
+        self.assertRegex(result.output, r"^ff: silent: .*timeout.*\n.*checked 1 of 2 members")
+
+    def test_endpoint_that_runs_etcd_is_bypassed_and_listed_as_unchecked(self):
+        new = channel_that_reports(MemberWarnings(name="new"), MemberWarnings(name="old", is_unchecked=True))
+        self.process.connect = lambda settings, endpoints: (
+            new if endpoints == ["new"] else Mock(call=call_etcd)
+        )
+        self.assertRegex(self.run_ok("check cluster"), r"^old: unchecked: .*\nNo warnings; checked 1 of 2")
+
+    def test_cluster_without_a_list_of_warnings_does_not_pass(self):
+        self.process.channel = Mock(call=call_etcd)
+        self.assertIn("endpoint health --cluster", self.run_failing("check cluster", 1))
+
+    def test_refusal_is_an_error(self):
+        self.process.channel = Mock(call=lambda *_: fail(PermissionDeniedError()))
+        self.assertIn("permission denied", self.run_failing("check cluster", 1))

@@ -1,0 +1,98 @@
+"""The list of warnings, and the sources that need no cluster."""
+
+import resource
+
+from twisted.internet.defer import Deferred
+from twisted.internet.task import Clock
+from twisted.logger import capturedLogs
+from twisted.trial.unittest import SynchronousTestCase
+
+from twistedetcd.server.warnings.conditions import descriptor_warnings, rival_warnings
+from twistedetcd.server.warnings.sampling import SAMPLE_SECONDS, Sampler
+from twistedetcd.server.warnings.warning_list import (
+    POLL_SECONDS,
+    REMINDER_SECONDS,
+    MemberWarning,
+    WarningKind,
+    WarningList,
+)
+
+
+class WarningListTests(SynchronousTestCase):
+    def setUp(self):
+        self.clock, self.conditions = Clock(), []
+        self.warnings = WarningList(self.clock)
+        self.warnings.sources.append(lambda: self.conditions)
+        self.warnings.start()
+
+    def logged_within(self, seconds):
+        with capturedLogs() as events:
+            self.clock.pump([POLL_SECONDS] * round(seconds / POLL_SECONDS))
+        return [(event["etcd_message"], event["warning_kind"], event["detail"]) for event in events]
+
+    def test_warning_is_logged_when_it_appears_then_daily_and_when_it_clears(self):
+        self.conditions = [MemberWarning(WarningKind.DISK, "9 MB {free}")]
+        self.assertEqual([("warning raised", "disk", "9 MB {free}")], self.logged_within(POLL_SECONDS))
+        self.conditions = [MemberWarning(WarningKind.DISK, "8 MB")]
+        self.assertEqual([], self.logged_within(REMINDER_SECONDS - POLL_SECONDS))
+        self.assertEqual(self.conditions, self.warnings.current())
+        self.assertEqual([("warning raised", "disk", "8 MB")], self.logged_within(POLL_SECONDS))
+        self.conditions = []
+        self.assertEqual([("warning cleared", "disk", "8 MB")], self.logged_within(60))
+        self.assertEqual([], self.warnings.current())
+
+    def test_condition_with_a_delay_must_last_without_a_break(self):
+        brief = MemberWarning(WarningKind.PENDING_ACTION, "waiting", delay_seconds=30)
+        for self.conditions in ([brief], [], [brief]):
+            self.assertEqual([], self.logged_within(30))
+            self.assertEqual([], self.warnings.current())
+        self.logged_within(POLL_SECONDS)
+        self.assertEqual([brief], self.warnings.current())
+
+    def test_warnings_are_told_apart_by_subject_and_ordered_by_urgency(self):
+        rivals = list(rival_warnings(lambda: ["One rival.", "Another rival."]))
+        certificate = MemberWarning(WarningKind.CERTIFICATE, "soon")
+        self.conditions = [certificate, *rivals]
+        self.logged_within(POLL_SECONDS)
+        self.assertEqual([*rivals, certificate], self.warnings.current())
+
+    def test_condition_that_etcd_logs_keeps_its_message_and_fields(self):
+        self.conditions = list(descriptor_warnings(800, 1000))
+        with capturedLogs() as events:
+            self.warnings.poll()
+        [event] = events
+        self.assertEqual("80% of file descriptors are used", event["etcd_message"])
+        self.assertEqual((800, 1000), (event["used"], event["limit"]))
+
+    def test_descriptors_cause_no_warning_below_80_percent_or_if_unlimited_or_unknown(self):
+        for used, limit in ((799, 1000), (10**6, resource.RLIM_INFINITY), (None, 1000)):
+            self.assertEqual([], list(descriptor_warnings(used, limit)))
+
+    def test_stopped_list_leaves_no_timer(self):
+        self.warnings.stop()
+        self.assertEqual([], self.clock.getDelayedCalls())
+
+
+class SamplerTests(SynchronousTestCase):
+    def setUp(self):
+        self.clock, self.jobs = Clock(), []
+        self.sampler = Sampler(self.clock, self.run_in_worker, lambda: "first")
+        self.sampler.start()
+
+    def run_in_worker(self, function):
+        self.jobs.append(Deferred())
+        return self.jobs[-1]
+
+    def test_measurement_that_hangs_takes_one_thread(self):
+        self.clock.pump([SAMPLE_SECONDS] * 5)
+        self.assertEqual((1, "first"), (len(self.jobs), self.sampler.latest))
+        self.jobs[0].callback("second")
+        self.clock.advance(SAMPLE_SECONDS)
+        self.assertEqual((2, "second"), (len(self.jobs), self.sampler.latest))
+
+    def test_unexpected_error_is_logged_and_sampling_continues(self):
+        self.clock.advance(SAMPLE_SECONDS)
+        self.jobs[0].errback(ZeroDivisionError())
+        self.clock.advance(SAMPLE_SECONDS)
+        self.assertEqual(1, len(self.flushLoggedErrors(ZeroDivisionError)))
+        self.assertEqual((2, "first"), (len(self.jobs), self.sampler.latest))

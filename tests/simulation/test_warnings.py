@@ -1,0 +1,189 @@
+"""Each warning of a cluster appears within a minute of its cause, and clears by itself."""
+
+import errno
+
+from tests.simulation.members import MembershipScenario
+from tests.simulation.test_auto_cluster import AutoScenario
+from twistedetcd.api.inspect.cluster import WARNINGS_RPC
+from twistedetcd.api.metrics import server as server_metrics
+from twistedetcd.pb import inspect_pb2
+from twistedetcd.pb import rpc_pb2 as pb
+from twistedetcd.testing.simulation.machine import WALL_CLOCK_START_SECONDS
+
+QUOTA_BYTES = 1_000_000
+
+
+class WarningAssertions:
+    def setUp(self):
+        super().setUp()
+        for machine in self.cluster.machines:
+            self.synchronize_clock(machine)
+
+    def synchronize_clock(self, machine):
+        machine.shift_wall_clock(WALL_CLOCK_START_SECONDS - machine.wall_clock_offset)
+
+    def listed(self, machine=None):
+        """Return the messages of one member, or of all that serve, by kind."""
+        machines = [machine] if machine else [one for one in self.cluster.machines if one.is_serving]
+        return {
+            warning.kind.value: warning.message
+            for one in machines
+            for warning in self.assembly(one).member.warnings.current()
+        }
+
+    def assert_appears(self, kind, text, machine=None):
+        self.wait_until(lambda: kind in self.listed(machine), 60)
+        self.assertIn(text, self.listed(machine)[kind])
+
+    def assert_all_clear(self):
+        self.wait_until(lambda: not self.listed(), 60)
+
+    def assert_none_for(self, seconds):
+        self.assertFalse(self.cluster.wait_until(self.listed, seconds), self.listed())
+
+    def metric(self, machine, name, **labels):
+        [value] = [
+            sample.value
+            for metric in server_metrics.collect(self.assembly(machine).member, ())
+            for sample in metric.samples
+            if (sample.name, sample.labels) == (name, labels)
+        ]
+        return value
+
+
+class WarningScenario(WarningAssertions, MembershipScenario):
+    flags = ("--heartbeat-interval=400", "--election-timeout=2000", f"--quota-backend-bytes={QUOTA_BYTES}")
+
+
+class FaultToleranceTests(WarningScenario):
+    def test_healthy_cluster_has_no_warning_even_during_a_rolling_restart(self):
+        for machine in self.cluster.machines:
+            self.crash_and_hold(machine)
+            self.assert_none_for(35)
+            self.resume_members(machine)
+        self.assert_none_for(60)
+
+    def test_one_of_three_voters_down(self):
+        down, other = self.followers
+        self.crash_and_hold(down)
+        for machine in (self.leader, other):
+            self.assert_appears("fault_tolerance", f"replace {down.name}.", machine)
+        self.assertEqual(1, self.metric(other, "twistedetcd_warnings", kind="fault_tolerance"))
+        self.resume_members(down)
+        self.assert_all_clear()
+        self.assertEqual(0, self.metric(other, "twistedetcd_warnings", kind="fault_tolerance"))
+
+    def test_member_that_is_cut_off_says_that_it_has_no_quorum(self):
+        cut_off = self.followers[0]
+        self.isolate(cut_off)
+        self.assert_appears("fault_tolerance", "there is no quorum", cut_off)
+        self.assert_appears("no_leader", "majority", cut_off)
+        self.assertNotIn("no_leader", self.listed(self.leader))
+        self.heal()
+        self.assert_all_clear()
+
+    def test_two_voters_warn_only_if_a_learner_is_meant_to_be_the_third(self):
+        self.run_for(6)
+        self.remove(self.followers[0])
+        self.assert_none_for(60)
+        added = self.add(learner=True)
+        self.synchronize_clock(self.join(added))
+        self.assert_appears("fault_tolerance", "Only 2 of 3 members can vote")
+        self.promote(added.member.ID)
+        self.assert_all_clear()
+
+
+class FiveVoterTests(WarningScenario):
+    members = 5
+
+    def test_five_voters_warn_from_the_second_failure(self):
+        first, second, *_ = self.followers
+        self.crash_and_hold(first)
+        self.assert_none_for(60)
+        self.crash_and_hold(second)
+        self.assert_appears("fault_tolerance", "Only 3 of 5 voters")
+        second.start()
+        self.assert_all_clear()
+        self.resume_members(first)
+
+
+class SingleMemberTests(WarningScenario):
+    members = 1
+
+    def test_disk_must_hold_the_growth_to_the_quota_and_a_copy(self):
+        machine = self.leader
+        self.run_for(1)
+        needed = 2 * QUOTA_BYTES - self.assembly(machine).disk.backend.size_bytes()
+        machine.files.free_space = lambda directory: needed
+        self.assert_none_for(60)
+        self.assertEqual(needed, self.metric(machine, "twistedetcd_disk_free_bytes", resource="backend"))
+        machine.files.free_space = lambda directory: needed - 1
+        self.assert_appears("disk", "grow to its quota of 1 MB and then be copied")
+        del machine.files.free_space
+        self.assert_all_clear()
+
+    def test_disk_that_cannot_be_measured_is_not_taken_for_empty(self):
+        def fail(directory):
+            raise OSError(errno.EIO, "Input/output error")
+
+        self.leader.files.free_space = fail
+        self.assert_appears("disk", "Input/output error")
+        del self.leader.files.free_space
+        self.assert_all_clear()
+
+    def test_alarm(self):
+        alarm = {"memberID": self.leader.member_id, "alarm": pb.NOSPACE}
+        self.request_and_wait(pb.AlarmRequest(action=pb.AlarmRequest.ACTIVATE, **alarm), self.leader)
+        self.assert_appears("alarm", "NOSPACE")
+        self.request_and_wait(pb.AlarmRequest(action=pb.AlarmRequest.DEACTIVATE, **alarm), self.leader)
+        self.assert_all_clear()
+
+    def test_stalled_storage(self):
+        machine = self.leader
+        usual = machine.files.latency_function
+        machine.files.latency_function = lambda what, path: (
+            30.0 * (what.startswith("sync") and "wal" not in path)
+        )
+        self.send_request(pb.PutRequest(key=b"k"), machine)
+        self.assert_appears("storage_stalled", "backend")
+        machine.files.latency_function = usual
+        self.assert_all_clear()
+
+
+class ThreeMemberTests(WarningScenario):
+    def test_clock_drift(self):
+        drifting = self.followers[0]
+        drifting.shift_wall_clock(20)
+        self.assert_appears("clock_drift", f"member {drifting.member_id:x}", self.leader)
+        drifting.shift_wall_clock(-20)
+        self.assert_all_clear()
+
+    def test_one_call_reports_on_silent_members_and_on_those_without_warnings(self):
+        leader, (silent, old) = self.leader, self.followers
+        del self.assembly(old).member.clustering.peers.rpc.handlers[WARNINGS_RPC]
+        self.crash_and_hold(silent)
+        self.assert_appears("fault_tolerance", silent.name, leader)
+        response = self.request_and_wait(inspect_pb2.WarningsRequest(), leader)
+        self.assertEqual(
+            {leader.name: (False, False, 1), silent.name: (True, False, 0), old.name: (False, True, 0)},
+            {row.name: (bool(row.error), row.is_unchecked, len(row.warnings)) for row in response.members},
+        )
+        self.resume_members(silent)
+
+
+class SelfManagingTests(WarningAssertions, AutoScenario):
+    def test_forming_and_replacing_a_member_cause_no_warning(self):
+        self.form()
+        machine = self.followers[0]
+        old_id = machine.member_id
+        machine.wipe()
+        self.assert_none_for(90)
+        self.assertNotEqual(old_id, machine.member_id)
+
+    def test_action_that_stays_pending(self):
+        self.form()
+        actions = self.assembly(self.leader).member.automatic_actions
+        actions.set_pending("action", "It waits.")
+        self.assert_appears("pending_action", "It waits.")
+        actions.clear_pending("action")
+        self.assert_all_clear()

@@ -1,0 +1,102 @@
+"""The ``check cluster`` command, which prints the warnings of all members."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from typing import Any
+
+from twistedetcd.cli.commands import Command
+from twistedetcd.cli.ctl.inspection_common import format_table_or_columns, pluralize, print_json_or_lines
+from twistedetcd.cli.ctl.invocation import Invocation
+from twistedetcd.cli.errors import CommandError, bad_arguments_error
+from twistedetcd.client.retry import UnsentError
+from twistedetcd.errors import Code, EtcdError
+from twistedetcd.pb.inspect_pb2 import MemberWarnings, WarningsRequest
+from twistedetcd.pb.rpc_pb2 import MemberListRequest
+
+WARNINGS_PATH = "/twistedetcdpb.Inspect/Warnings"
+_UNCHECKED_TEXT = "It runs Go etcd, or a release without warnings."
+
+
+async def _check_cluster_command(ctl: Invocation) -> None:
+    if ctl.positionals:
+        raise bad_arguments_error("check cluster takes no arguments")
+    if ctl.display.output_format not in ("simple", "table", "json"):
+        raise ctl.display.unsupported_format_error()
+    members = await _fetch_reports(ctl)
+    is_healthy = not any(member.error or member.warnings for member in members)
+    document = {"healthy": is_healthy, "members": [_as_json(member) for member in members]}
+    print_json_or_lines(ctl, document, _format_report(ctl, members))
+    if not is_healthy:
+        raise CommandError("")
+
+
+async def _fetch_reports(ctl: Invocation) -> Sequence[MemberWarnings]:
+    """Ask the endpoints, or in a mixed cluster any member that has the RPC."""
+    request, seconds = WarningsRequest(), ctl.global_flag_values["command-timeout"]
+    try:
+        return list((await (await ctl.channel()).call(WARNINGS_PATH, request, seconds)).members)
+    except EtcdError as error:
+        if error.code is not Code.UNIMPLEMENTED:
+            raise ctl.to_command_error(error) from error
+    listed = await ctl.call("Cluster/MemberList", MemberListRequest())
+    client_urls = [url for member in listed.members for url in member.clientURLs]
+    unreachable = []
+    for endpoint in dict.fromkeys([*await ctl.endpoints(), *client_urls]):
+        channel = ctl.runtime.connect(ctl.global_flag_values, [endpoint])
+        try:
+            return list((await channel.call(WARNINGS_PATH, request, seconds)).members)
+        except EtcdError as error:
+            if isinstance(error, UnsentError) or error.code in (Code.UNAVAILABLE, Code.DEADLINE_EXCEEDED):
+                unreachable.append(endpoint)
+            elif error.code is not Code.UNIMPLEMENTED:
+                raise ctl.to_command_error(error) from error
+    silence = f" ({', '.join(unreachable)} did not respond)" if unreachable else ""
+    raise CommandError(
+        f"no member that responds has a list of warnings{silence}: they run Go etcd or an earlier release; "
+        "use `endpoint health --cluster` and `alarm list` instead"
+    )
+
+
+def _as_json(member: MemberWarnings) -> dict[str, Any]:
+    return {
+        "id": f"{member.ID:x}",
+        "name": member.name,
+        "status": "silent" if member.error else "unchecked" if member.is_unchecked else "checked",
+        "error": member.error,
+        "warnings": [{"kind": warning.kind, "message": warning.message} for warning in member.warnings],
+    }
+
+
+def _format_report(ctl: Invocation, members: Sequence[MemberWarnings]) -> Iterator[str]:
+    """Show a warning that several members report once, with all their names."""
+    names_by_finding: dict[tuple[str, str], list[str]] = {}
+    for member in members:
+        findings = [(warning.kind, warning.message) for warning in member.warnings]
+        if member.error:
+            findings.append(
+                ("silent", f"It did not respond ({member.error}). Start it, or check the network.")
+            )
+        elif member.is_unchecked:
+            findings.append(("unchecked", _UNCHECKED_TEXT))
+        for finding in findings:
+            names_by_finding.setdefault(finding, []).append(member.name or f"{member.ID:x}")
+    rows = [(", ".join(names), *finding) for finding, names in names_by_finding.items()]
+    if rows and ctl.display.output_format == "table":
+        yield from format_table_or_columns(ctl, "MEMBERS KIND MESSAGE", rows)
+    else:
+        yield from (f"{names}: {kind}: {message}" for names, kind, message in rows)
+    checked = sum(not (member.error or member.is_unchecked) for member in members)
+    count = len({(warning.kind, warning.message) for member in members for warning in member.warnings})
+    total = pluralize(count, "warning") if count else "No warnings"
+    yield f"{total}; checked {checked} of {pluralize(len(members), 'member')}."
+
+
+CHECK_CLUSTER_COMMAND = Command(
+    "check cluster",
+    "",
+    "List the warnings of all members",
+    _check_cluster_command,
+    description="Exits with status 1 if there is a warning or a member does not respond. Requires root.",
+    example="check cluster -w json",
+)

@@ -1,0 +1,72 @@
+"""Warning sources for the conditions that other components already track."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator
+
+from twistedetcd.cluster.alarms import Alarms, alarm_name
+from twistedetcd.pb.rpc_pb2 import NOSPACE
+from twistedetcd.raft.node import RawNode
+from twistedetcd.server.automation import AutomaticActions
+from twistedetcd.server.stalls import StallMonitor
+from twistedetcd.server.warnings.warning_list import MemberWarning, WarningKind
+
+LEADERLESS_SECONDS_MIN = 30.0
+PENDING_SECONDS_MIN = 30.0
+"""Longer than a learner normally waits for its promotion."""
+DESCRIPTOR_WARNING_FRACTION = 0.8
+
+
+def leader_warnings(raft: RawNode) -> Iterator[MemberWarning]:
+    """Warn while the member has been without a leader for longer than an election takes."""
+    if not raft.lead:
+        yield MemberWarning(
+            WarningKind.NO_LEADER,
+            "This member has no leader, so it cannot serve writes. "
+            "Check that a majority of the voters is running, and the network between them.",
+            delay_seconds=LEADERLESS_SECONDS_MIN,
+        )
+
+
+def alarm_warnings(alarms: Alarms) -> Iterator[MemberWarning]:
+    """Warn of each active alarm, since any member's alarm stops the writes of all."""
+    for alarm in alarms.active():
+        cause = f"Member {alarm.memberID:x} has the alarm {alarm_name(alarm.alarm)}, so writes fail."
+        step = (
+            "Delete keys and compact, or raise --quota-backend-bytes"
+            if alarm.alarm == NOSPACE
+            else "Find the member whose store has diverged, and replace it"
+        )
+        message = f"{cause} {step}; then run `twistedetcdctl alarm disarm` if the alarm stays."
+        yield MemberWarning(WarningKind.ALARM, message, subject=cause)
+
+
+def stall_warnings(stalls: StallMonitor) -> Iterator[MemberWarning]:
+    """Warn while a write to the WAL or the backend is stalled."""
+    if reason := stalls.reason():
+        message = f"Storage is stalled: {reason}. Check the disk and its mount."
+        yield MemberWarning(WarningKind.STORAGE_STALLED, message)
+
+
+def pending_action_warnings(actions: AutomaticActions) -> Iterator[MemberWarning]:
+    """Warn of each automatic action that has been waiting for longer than usual."""
+    for action, reason in actions.pending.items():
+        message = f"{reason} The action {action} follows by itself once that is resolved."
+        yield MemberWarning(WarningKind.PENDING_ACTION, message, action, PENDING_SECONDS_MIN)
+
+
+def descriptor_warnings(used: int | None, limit: int) -> Iterator[MemberWarning]:
+    """Warn when few file descriptors are left.  ``used`` may be unknown, and ``limit`` negative for none."""
+    if used is not None and 0 <= DESCRIPTOR_WARNING_FRACTION * limit <= used:
+        yield MemberWarning(
+            WarningKind.FILE_DESCRIPTORS,
+            f"The process uses {used} of its {limit} file descriptors. Raise the limit before clients are "
+            "refused, or find the client with many connections with `twistedetcdctl top`.",
+            log_fields={"used": used, "limit": limit},
+        )
+
+
+def rival_warnings(describe_rivals: Callable[[], Iterable[str]]) -> Iterator[MemberWarning]:
+    """Warn of each other cluster that has the same seeds."""
+    for message in describe_rivals():
+        yield MemberWarning(WarningKind.RIVAL, message, subject=message)

@@ -1,0 +1,56 @@
+"""Keeps a recent result of a blocking measurement, for warning sources, which must not block."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Generic, TypeVar
+
+from twisted.internet.interfaces import IReactorTime
+from twisted.logger import Logger
+from twisted.python.failure import Failure
+
+from twistedetcd.interfaces import RunInThread
+from twistedetcd.util.timer import Timer
+
+SAMPLE_SECONDS = 30.0
+
+_Result = TypeVar("_Result")
+
+
+class Sampler(Generic[_Result]):
+    """
+    Calls ``measure`` once when it is built, and then at every interval in a thread.
+
+    Attributes:
+        latest: The last result.
+    """
+
+    _log = Logger()
+
+    def __init__(
+        self, clock: IReactorTime, run_in_worker: RunInThread, measure: Callable[[], _Result]
+    ) -> None:
+        self._run_in_worker, self._measure = run_in_worker, measure
+        self._timer = Timer(clock)
+        self._is_measuring = False
+        self.latest = measure()
+
+    def start(self) -> None:
+        """Measure at every interval."""
+        self._timer.repeat(SAMPLE_SECONDS, self._sample)
+
+    def stop(self) -> None:
+        """Stop measuring."""
+        self._timer.stop()
+
+    def _sample(self) -> None:
+        if not self._is_measuring:  # A mount that hangs must not take all worker threads.
+            self._is_measuring = True
+            self._run_in_worker(self._measure).addBoth(self._on_measured)
+
+    def _on_measured(self, result: _Result | Failure) -> None:
+        self._is_measuring = False
+        if isinstance(result, Failure):
+            self._log.failure("a measurement for the warnings failed unexpectedly", result)
+        else:
+            self.latest = result

@@ -1,0 +1,57 @@
+"""The warnings that the disk or the quota will stop writes."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from typing import NamedTuple
+
+from twistedetcd.interfaces import IBackend, IFiles
+from twistedetcd.server.storage.quota import Quota
+from twistedetcd.server.warnings.warning_list import MemberWarning, WarningKind
+
+BACKEND_DISK, WAL_DISK = "backend", "wal"
+
+
+class FreeSpace(NamedTuple):
+    """The free space in a member's directories, by `BACKEND_DISK` and `WAL_DISK`."""
+
+    directories: Mapping[str, str]
+    free_bytes: Mapping[str, int]
+    """Leaves out a file system that does not report its space."""
+    error: str = ""
+
+
+def measure_free_space(files: IFiles, directories: Mapping[str, str]) -> FreeSpace:
+    """Ask the file system, whose ``free_space`` method is optional.  Blocks."""
+    free_space = getattr(files, "free_space", lambda directory: None)
+    try:
+        measured = {name: free_space(path) for name, path in directories.items()}
+    except OSError as error:
+        return FreeSpace(directories, {}, str(error))
+    return FreeSpace(directories, {name: free for name, free in measured.items() if free is not None})
+
+
+def disk_warnings(space: FreeSpace, backend: IBackend, quota: Quota) -> Iterator[MemberWarning]:
+    """Warn unless the store can grow to its quota and then be copied, for example to defragment it."""
+    directory, free = space.directories[BACKEND_DISK], space.free_bytes.get(BACKEND_DISK)
+    if space.error:
+        message = f"The free disk space cannot be measured: {space.error}. Check the disk and its mount."
+        yield MemberWarning(WarningKind.DISK, message)
+    if free is None or not backend.durable:
+        return
+    if quota.bytes_max is None:
+        needed, purpose, remedy = backend.size_in_use_bytes(), "be copied", "delete keys and compact"
+    else:
+        needed = max(0, quota.bytes_max - backend.size_bytes()) + quota.bytes_max
+        purpose = f"grow to its quota of {_format_megabytes(quota.bytes_max)} and then be copied"
+        remedy = "lower --quota-backend-bytes"
+    if free < needed:
+        yield MemberWarning(
+            WarningKind.DISK,
+            f"{directory} has {_format_megabytes(free)} free, but the store needs "
+            f"{_format_megabytes(needed)} to {purpose}. Free disk space, enlarge the volume, or {remedy}.",
+        )
+
+
+def _format_megabytes(size_bytes: int) -> str:
+    return f"{size_bytes / 1e6:,.1f}".removesuffix(".0") + " MB"

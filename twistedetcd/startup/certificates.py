@@ -1,0 +1,146 @@
+"""Watches the certificate files of a running member: their expiry, and whether they can still be loaded."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Hashable, Iterator, Mapping, Sequence
+from datetime import UTC, datetime
+from typing import NamedTuple
+
+from cryptography import x509
+from cryptography.exceptions import UnsupportedAlgorithm
+
+from twistedetcd.config import Config
+from twistedetcd.protocols.tls.certificates import (
+    TLSFileError,
+    describe_certificate,
+    read_certificates,
+    renewal_time,
+)
+from twistedetcd.protocols.tls.contexts import ClientTLS, ServerTLS, TLSOptions, stat_fingerprint
+from twistedetcd.server.warnings.warning_list import MemberWarning, WarningKind
+from twistedetcd.sockets.security import (
+    client_tls_options,
+    ensure_peer_auto_tls_certificate,
+    peer_tls_options,
+)
+
+_AUTO_TLS_FLAG, _PEER_AUTO_TLS_FLAG = "auto-tls", "peer-auto-tls"
+_AUTO_TLS_NEXT_STEP = "Delete the file, restart the member, and have clients trust the new certificate."
+_CA_NEXT_STEP = "Add the new CA to the file everywhere, reissue the certificates, then remove the old CA."
+_NEXT_STEP_BY_FLAG = {
+    _AUTO_TLS_FLAG: _AUTO_TLS_NEXT_STEP,
+    "trusted-ca-file": _CA_NEXT_STEP,
+    "peer-trusted-ca-file": _CA_NEXT_STEP,
+}
+_RENEWAL_NEXT_STEP = "Replace the file and its key; the member reloads them without a restart."
+
+
+class CertificateFile(NamedTuple):
+    """A file that the member uses, named by its flag without the dashes."""
+
+    flag: str
+    path: str
+    certificates: Sequence[x509.Certificate]
+
+
+class CertificateReport(NamedTuple):
+    """The files as they were last loaded, and why their present content cannot be loaded, if so."""
+
+    files: Sequence[CertificateFile] = ()
+    error: str = ""
+
+    @property
+    def expiry_by_flag(self) -> Mapping[str, float]:
+        """The Unix time at which the first certificate of each file expires."""
+        return {
+            file.flag: min(one.not_valid_after_utc for one in file.certificates).timestamp()
+            for file in self.files
+        }
+
+
+class CertificateInspector:
+    """Reads a member's certificates again whenever one of its TLS files has changed."""
+
+    def __init__(self, config: Config, wall_clock: Callable[[], float]) -> None:
+        self._config, self._wall_clock = config, wall_clock
+        self._client, self._peer = client_tls_options(config), peer_tls_options(config)
+        self._fingerprints: list[object] | None = None
+        self._report = CertificateReport()
+
+    def renew_and_inspect(self) -> CertificateReport:
+        """Renew the certificate of ``--peer-auto-tls`` if that is due, and report on all files.  Blocks."""
+        try:
+            ensure_peer_auto_tls_certificate(self._config, datetime.fromtimestamp(self._wall_clock(), UTC))
+        except OSError as error:
+            return self._report._replace(error=f"cannot renew the certificate of --peer-auto-tls: {error}")
+        paths = [path for options in (self._client, self._peer) if options for path in _paths_of(options)]
+        fingerprints: list[object] = [stat_fingerprint(path) for path in paths]
+        if fingerprints != self._fingerprints:
+            try:
+                if self._fingerprints is not None:  # At startup, unusable files stop the member.
+                    self._load_contexts()
+                files = [_read_file(flag, path) for flag, path in self._path_by_flag().items() if path]
+            except TLSFileError as error:
+                # New connections still get the previous certificates, so their expiry still counts.
+                return self._report._replace(error=str(error))
+            self._fingerprints, self._report = fingerprints, CertificateReport(files)
+        return self._report
+
+    def _load_contexts(self) -> None:
+        for options in (self._client, self._peer):
+            if options is not None and options.cert_file:
+                ServerTLS(options).load()
+        if self._peer is not None:
+            ClientTLS(self._peer).load()
+
+    def _path_by_flag(self) -> dict[str, str]:
+        config, paths = self._config, {}
+        if self._client is not None:
+            paths["cert-file" if config.cert_file else _AUTO_TLS_FLAG] = self._client.cert_file
+            paths["trusted-ca-file"] = self._client.trusted_ca_file
+        if self._peer is not None:
+            paths["peer-cert-file" if config.peer_cert_file else _PEER_AUTO_TLS_FLAG] = self._peer.cert_file
+            paths["peer-client-cert-file"] = self._peer.client_cert_file
+            paths["peer-trusted-ca-file"] = self._peer.trusted_ca_file
+        return paths
+
+
+def _paths_of(options: TLSOptions) -> Iterator[str]:
+    key_pairs = (options.cert_file, options.key_file, options.client_cert_file, options.client_key_file)
+    return filter(None, (*key_pairs, options.trusted_ca_file, options.crl_file))
+
+
+def _read_file(flag: str, path: str) -> CertificateFile:
+    """Leave out a certificate that the same file also has in a renewed form, with the same name and key."""
+    by_expiry = sorted(read_certificates(path), key=lambda one: one.not_valid_after_utc)
+    return CertificateFile(flag, path, list({_identity_of(one): one for one in by_expiry}.values()))
+
+
+def _identity_of(certificate: x509.Certificate) -> Hashable:
+    try:
+        return certificate.subject, x509.SubjectKeyIdentifier.from_public_key(certificate.public_key())
+    except (ValueError, UnsupportedAlgorithm):  # OpenSSL accepts more than this library can parse.
+        return certificate
+
+
+def certificate_warnings(report: CertificateReport, unix_time: float) -> Iterator[MemberWarning]:
+    """Warn once for each file with a certificate that expires soon, and of files that cannot be loaded."""
+    now = datetime.fromtimestamp(unix_time, UTC)
+    if report.error:
+        yield MemberWarning(
+            WarningKind.CERTIFICATE,
+            f"The TLS files are unusable: {report.error}. Correct them; the member keeps the previous "
+            "certificates until it restarts.",
+        )
+    for flag, path, certificates in report.files:
+        due = [one for one in certificates if now >= renewal_time(one)]
+        if due and flag != _PEER_AUTO_TLS_FLAG:  # That one is renewed, or the error above says why not.
+            first = min(due, key=lambda one: one.not_valid_after_utc)
+            verb = "expires" if now < first.not_valid_after_utc else "expired"
+            step = _NEXT_STEP_BY_FLAG.get(flag, _RENEWAL_NEXT_STEP)
+            yield MemberWarning(
+                WarningKind.CERTIFICATE,
+                f"The certificate {describe_certificate(first)} in {path} (--{flag}) {verb} on "
+                f"{first.not_valid_after_utc:%Y-%m-%d at %H:%M} UTC. {step}",
+                subject=flag,
+            )
