@@ -15,7 +15,7 @@ from twisted.internet.defer import Deferred, fail, succeed
 from twisted.internet.interfaces import IReactorTime
 from twisted.python.failure import Failure
 
-from twistedetcd.interfaces import IBackend, RunInThread
+from twistedetcd.interfaces import Batch, IBackend, RunInThread
 from twistedetcd.mvcc.write_buffer import BucketWrites, WriteBuffer
 from twistedetcd.util.statistics import disk_latency_histogram
 from twistedetcd.util.timer import Timer
@@ -48,6 +48,7 @@ class Committer:
     Attributes:
         commit_duration_histogram: Commit latency.
         last_commit_duration_seconds: The duration of the last commit.
+        before_write: Called in the writer thread with each batch, before the backend has it.
         on_committed: Called after each commit.
     """
 
@@ -78,6 +79,7 @@ class Committer:
         """When the commit in flight, or the hold, began."""
         self.last_commit_duration_seconds = 0.0
         self.commit_duration_histogram = disk_latency_histogram()
+        self.before_write: list[Callable[[Batch], None]] = []
         self.on_committed: list[Callable[[], None]] = []
         # Waiters for the batch in flight, and for the next batch.
         self._current_commit_waiters: list[Deferred[None]] = []
@@ -134,9 +136,14 @@ class Committer:
         self._is_committing, self._backend_activity.is_busy = True, operations > LARGE_BATCH_OPERATIONS_MIN
         self._current_commit_waiters, self._next_commit_waiters = self._next_commit_waiters, []
         self._commit_started_at = self._clock.seconds()
-        self._run_in_backend_writer(lambda: self._backend.write(batch)).addCallbacks(
+        self._run_in_backend_writer(lambda: self._write(batch)).addCallbacks(
             self._on_batch_committed, self._on_commit_failed
         )
+
+    def _write(self, batch: Batch) -> None:
+        for callback in self.before_write:
+            callback(batch)
+        self._backend.write(batch)
 
     def _on_batch_committed(self, _: object) -> None:
         parts = self._write_buffer.drop_committed_batch()
