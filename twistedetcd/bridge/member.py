@@ -82,7 +82,7 @@ class EmbeddedMember:
         from twistedetcd.service import EtcdService  # programs that only connect do not load the server
 
         try:
-            config = config or Config.from_options(**options)
+            config = (config or Config.from_options(**options)).with_unattended_defaults()
         except MemberError as error:
             raise _as_member_error(error) from None
         self.urls: tuple[str, ...] = ()
