@@ -70,6 +70,7 @@ READ_ONLY_METHODS = frozenset(
         "/twistedetcdpb.Inspect/Times",
         "/twistedetcdpb.Inspect/Top",
         "/twistedetcdpb.Inspect/Overview",
+        "/twistedetcdpb.Inspect/Warnings",
     }
 )
 """Read-only RPC methods, which are always safe to retry."""
