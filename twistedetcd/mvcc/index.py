@@ -18,9 +18,10 @@ from __future__ import annotations
 import sys
 from bisect import bisect_left
 from collections import deque
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import islice, repeat, takewhile
 from struct import Struct
+from typing import Any
 
 from google.protobuf.message import DecodeError
 
@@ -390,6 +391,34 @@ class KeyIndex:
             )
         return found
 
+    # Sampling.  The index may change between the items; each item is valid when it is yielded.
+
+    def sample_live(self, next_gap: Callable[[], int]) -> Iterator[bytes | None]:
+        """Yield the record keys of existing keys, ``next_gap()`` apart, and ``None`` after each slice."""
+        position = next_gap() - 1
+        for names in _key_slices(self._live_keys):
+            while position < len(names):
+                yield self.get(names[position])
+                position += next_gap()
+            position -= len(names)
+            yield None
+
+    def sample_history(self, next_gap: Callable[[], int]) -> Iterator[tuple[bytes, int] | None]:
+        """Like `sample_live` for all other records, each with the lowest compact revision that drops it."""
+        history, offset = self._history_by_key, (next_gap() - 1) * _HISTORY_SLOT_BYTES
+        for names in _key_slices(history):
+            for name in names:
+                while offset < len(slots := history.get(name, b"")):
+                    [record_key] = _unpack_record_keys(slots[offset : offset + _HISTORY_SLOT_BYTES])
+                    if len(record_key) > RECORD_KEY_BYTES:
+                        yield record_key, main_revision_of(record_key) + 1
+                    else:
+                        successor = slots[offset + _HISTORY_SLOT_BYTES : offset + 2 * _HISTORY_SLOT_BYTES]
+                        yield record_key, main_revision_of(successor or self._live_keys[name])
+                    offset += next_gap() * _HISTORY_SLOT_BYTES
+                offset -= len(slots)
+            yield None
+
     # Compaction.
 
     def compact(self, main: int, batch: int) -> Iterator[list[bytes]]:
@@ -403,9 +432,7 @@ class KeyIndex:
             Lists of zero to ``batch`` record keys to delete.  The index may change between them.
         """
         packed_revision = main.to_bytes(8, "big")
-        # Modifying a tree invalidates its iterators, so copy the keys in chunks.
-        names: list[bytes] = list(islice(self._history_by_key.keys(), _KEYS_PER_COMPACTION_SLICE))
-        while names:
+        for names in _key_slices(self._history_by_key):
             dropped: list[bytes] = []
             for name in names:
                 while (slots := self._history_by_key.get(name)) is not None:
@@ -424,7 +451,6 @@ class KeyIndex:
                     yield dropped
                     dropped = []
             yield dropped
-            names = list(islice(self._history_by_key.keys(names[-1], None, True), _KEYS_PER_COMPACTION_SLICE))
 
     def _obsolete_history_bytes(self, key: bytes, slots: bytearray, packed_revision: bytes) -> int:
         """Return how many leading bytes of a key's ``slots`` a compaction at ``packed_revision`` can drop."""
@@ -447,6 +473,14 @@ class KeyIndex:
         return keep
 
 
+def _key_slices(tree: OOBTree[bytes, Any]) -> Iterator[list[bytes]]:
+    """Yield copies of a tree's keys in slices, because modifying a tree invalidates its iterators."""
+    names: list[bytes] = list(islice(tree.keys(), _KEYS_PER_COMPACTION_SLICE))
+    while names:
+        yield names
+        names = list(islice(tree.keys(names[-1], None, True), _KEYS_PER_COMPACTION_SLICE))
+
+
 def _newest_history_slot_offset(slots: bytearray, packed_revision: bytes) -> int:
     """Return the offset of the newest revision <= ``packed_revision`` in ``slots``; negative if none."""
     if slots[-_HISTORY_SLOT_BYTES : 8 - _HISTORY_SLOT_BYTES] <= packed_revision:
@@ -461,7 +495,7 @@ def _newest_history_slot_offset(slots: bytearray, packed_revision: bytes) -> int
     return (low - 1) * _HISTORY_SLOT_BYTES
 
 
-def _unpack_record_keys(slots: bytearray) -> list[bytes]:
+def _unpack_record_keys(slots: bytes | bytearray) -> list[bytes]:
     """Unpack an array of fixed-width revisions into backend record keys, keeping tombstone marks."""
     packed = bytes(slots)
     return [

@@ -13,6 +13,7 @@ from twistedetcd.mvcc import revision as revisions
 from twistedetcd.mvcc.hash import KeyValueHash, hash_records
 from twistedetcd.mvcc.index import KeyIndex
 from twistedetcd.mvcc.inspection import StoreInspection
+from twistedetcd.mvcc.sizes import RecordSizes, measure_records
 from twistedetcd.mvcc.txn import ReadTransaction, WriteTransaction
 from twistedetcd.mvcc.write_buffer import PinnedRecords, WriteBuffer
 from twistedetcd.schema import FINISHED_COMPACTION_KEY, KEY, META, SCHEDULED_COMPACTION_KEY
@@ -174,6 +175,10 @@ class Store:
     def inspect(self, readable: Intervals) -> StoreInspection:
         """Return an `StoreInspection` to query the keys in ``readable``, their changes and space usage."""
         return StoreInspection(self, self._index, self._write_buffer, readable)
+
+    def measure_records(self) -> Work[RecordSizes]:
+        """Estimate the size of the live records and of the history."""
+        return measure_records(self._index, self._write_buffer)
 
     @property
     def reading(self) -> int:

@@ -12,6 +12,7 @@ from twistedetcd.server.revision_times import RevisionSampler
 from twistedetcd.server.storage.autocompaction import AutoCompaction, CompactionRetention
 from twistedetcd.server.storage.autodefrag import AutoDefragmentation
 from twistedetcd.server.storage.quota import DEFAULT_QUOTA_BYTES, Quota
+from twistedetcd.server.storage.usage import UsageEstimator
 from twistedetcd.startup.disk import MemberDisk
 from twistedetcd.startup.host import HostEnvironment
 
@@ -25,6 +26,7 @@ class Housekeeping:
     Attributes:
         alarm_controller: Raises and clears this member's alarms.
         periodic_tasks: Those of the components that run on a timer.
+        usage: Estimates how much of the quota is live data, and how much is history.
     """
 
     def __init__(
@@ -51,6 +53,8 @@ class Housekeeping:
         retention = CompactionRetention(
             *parse_compaction_retention(config.auto_compaction_mode, config.auto_compaction_retention)
         )
+        self.usage = UsageEstimator(clock.seconds, state, storage)
+        self._has_retention = any(retention)
         if any(retention):
             self.periodic_tasks.append(
                 AutoCompaction(clock, retention, lambda: state.store.revision, intake.propose_as_leader)
@@ -59,6 +63,10 @@ class Housekeeping:
             self.periodic_tasks.append(
                 AutoDefragmentation(clock, config.auto_defrag_threshold, state.pending, storage)
             )
+
+    def will_compact_history(self) -> bool:
+        """Return whether this member compacts without a client's request."""
+        return self._has_retention
 
 
 def build_backend_quota(config: Config, disk: MemberDisk) -> Quota:
