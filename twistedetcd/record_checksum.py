@@ -124,18 +124,29 @@ class RecordChecksum:
 
     def verify(self, view: IReadTransaction, path: str) -> None:
         """Raise `StoreDamagedError` if this checksum of the store at ``path`` contradicts the stored one."""
-        stored, position = view.get(META, RECORD_CHECKSUM), read_position(view)
-        if stored is None or len(stored) != _STORED_FORMAT.size:
+        stored, position = read_stored_checksum(view), read_position(view)
+        if stored is None or stored == self:
             return
-        stamp, count, total = _STORED_FORMAT.unpack(stored)
-        if stamp != _stamp(position) or (count, total) == (self.count, self.total):
-            return
-        if self.count < count and position[SCHEDULED_COMPACTION_KEY] != position[FINISHED_COMPACTION_KEY]:
-            return
-        raise StoreDamagedError(
-            f"the store in {path} is damaged: its records do not match their checksum; "
-            "check the disk, then replace this member or restore a backup"
-        )
+        is_compacting = position[SCHEDULED_COMPACTION_KEY] != position[FINISHED_COMPACTION_KEY]
+        if not (is_compacting and self.count < stored.count):
+            raise checksum_mismatch_error(path)
+
+
+def read_stored_checksum(view: IReadTransaction) -> RecordChecksum | None:
+    """Return the checksum that was committed with the records, unless it is absent or outdated."""
+    stored = view.get(META, RECORD_CHECKSUM)
+    if stored is None or len(stored) != _STORED_FORMAT.size:
+        return None
+    stamp, count, total = _STORED_FORMAT.unpack(stored)
+    return RecordChecksum(count, total) if stamp == _stamp(read_position(view)) else None
+
+
+def checksum_mismatch_error(path: str) -> StoreDamagedError:
+    """Return the error for the store at ``path``."""
+    return StoreDamagedError(
+        f"the store in {path} is damaged: its records do not match their checksum; "
+        "check the disk, then replace this member or restore a backup"
+    )
 
 
 def verify_store(

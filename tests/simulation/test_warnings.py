@@ -22,7 +22,7 @@ class WarningAssertions:
     def synchronize_clock(self, machine):
         machine.shift_wall_clock(WALL_CLOCK_START_SECONDS - machine.wall_clock_offset)
 
-    def listed(self, machine=None):
+    def warnings_by_kind(self, machine=None):
         """Return the messages of one member, or of all that serve, by kind."""
         machines = [machine] if machine else [one for one in self.cluster.machines if one.is_serving]
         return {
@@ -32,14 +32,14 @@ class WarningAssertions:
         }
 
     def assert_appears(self, kind, text, machine=None):
-        self.wait_until(lambda: kind in self.listed(machine), 60)
-        self.assertIn(text, self.listed(machine)[kind])
+        self.wait_until(lambda: kind in self.warnings_by_kind(machine), 60)
+        self.assertIn(text, self.warnings_by_kind(machine)[kind])
 
     def assert_all_clear(self):
-        self.wait_until(lambda: not self.listed(), 60)
+        self.wait_until(lambda: not self.warnings_by_kind(), 60)
 
     def assert_none_for(self, seconds):
-        self.assertFalse(self.cluster.wait_until(self.listed, seconds), self.listed())
+        self.assertFalse(self.cluster.wait_until(self.warnings_by_kind, seconds), self.warnings_by_kind())
 
     def metric(self, machine, name, **labels):
         [value] = [
@@ -78,7 +78,7 @@ class FaultToleranceTests(WarningScenario):
         self.isolate(cut_off)
         self.assert_appears("fault_tolerance", "there is no quorum", cut_off)
         self.assert_appears("no_leader", "majority", cut_off)
-        self.assertNotIn("no_leader", self.listed(self.leader))
+        self.assertNotIn("no_leader", self.warnings_by_kind(self.leader))
         self.heal()
         self.assert_all_clear()
 

@@ -194,7 +194,6 @@ class EtcdServer:
         self.apply_loop.on_backlog_applied.append(self.node.applied_to)
         self.committer.on_committed.append(self._on_backend_commit)
         self.snapshot_transfer.on_snapshot_loaded.append(self.replace_store)
-        self.snapshot_transfer.on_damage_found.append(controllers.failure_signal)
         controllers.failure_signal.listeners.append(self.failed)
 
     def start(self) -> Deferred[None]:

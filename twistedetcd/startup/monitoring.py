@@ -4,9 +4,13 @@ from __future__ import annotations
 
 from functools import partial
 
+from twistedetcd.config import Config
 from twistedetcd.server.coordination.clocks import ClockDriftMonitor
+from twistedetcd.server.damage import DamageContext, DamageHandler
+from twistedetcd.server.failure_signal import FailureSignal
 from twistedetcd.server.member import ConsensusComponents, MemberState, PeriodicTask, StorageComponents
 from twistedetcd.server.stalls import StallMonitor
+from twistedetcd.server.storage.verification import ChecksumVerifier, VerifiedStore, seconds_until_slot
 from twistedetcd.server.warnings import conditions
 from twistedetcd.server.warnings.quorum import FaultToleranceCheck
 from twistedetcd.server.warnings.sampling import Sampler
@@ -35,6 +39,8 @@ class Monitoring:
         consensus: ConsensusComponents,
         stalls: StallMonitor,
     ) -> None:
+        self._host, self._disk, self._state = host, disk, state
+        self._storage, self._consensus = storage, consensus
         clock, clustering = host.clock, consensus.clustering
         clock_drift = ClockDriftMonitor(clock, host.wall_clock, clustering.peers, clustering.peer_ids)
         directories = {BACKEND_DISK: disk.backend_directory, WAL_DISK: disk.directory.wal}
@@ -52,3 +58,36 @@ class Monitoring:
             clock_drift.warnings,
         ]
         self.periodic_tasks: list[PeriodicTask] = [clock_drift, self.free_space, self.warnings]
+
+    def handle_damage(self, config: Config, failure_signal: FailureSignal) -> None:
+        """
+        Verify the store periodically if that is enabled, and leave any damage to a `DamageHandler`.
+
+        Otherwise nothing would check the store again, and damage that a snapshot finds stops the member.
+        """
+        host, disk, transfer = self._host, self._disk, self._storage.snapshot_transfer
+        if not config.checksum_verify_interval_seconds:
+            transfer.on_damage_found.append(failure_signal)
+            return
+        context = DamageContext(
+            self._state.cluster, self._consensus.node, self._consensus.clustering, transfer, failure_signal
+        )
+        is_self_managing = config.initial_cluster_state == "auto"
+        handler = DamageHandler(host.clock, context, host.jitter, is_self_managing, config.max_learners)
+        store = VerifiedStore(
+            disk.backend, self._storage.committer, lambda: disk.store.revision, lambda: disk.backend.path
+        )
+        schedule = partial(self._seconds_until_verification, config.checksum_verify_interval_seconds)
+        verifier = ChecksumVerifier(host.clock, store, schedule, handler.set_damage)
+        transfer.on_damage_found.append(lambda failure: handler.set_damage(failure.value))
+        transfer.on_snapshot_loaded += [
+            lambda _: verifier.on_store_replaced(),
+            lambda _: handler.set_damage(None),
+        ]
+        self.warnings.sources += [handler.warnings, verifier.warnings]
+        self.periodic_tasks += [handler, verifier]
+
+    def _seconds_until_verification(self, interval_seconds: float) -> float:
+        local_id = self._state.identity.id
+        ids = sorted({local_id, *self._consensus.clustering.peer_ids()})
+        return seconds_until_slot(interval_seconds, self._host.wall_clock(), ids.index(local_id), len(ids))

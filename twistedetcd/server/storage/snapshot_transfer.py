@@ -21,7 +21,13 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 from zope.interface import implementer
 
-from twistedetcd.errors import DataDamagedError, MemberError, StoppedError, TooManyRequestsError
+from twistedetcd.errors import (
+    DataDamagedError,
+    MemberError,
+    StoppedError,
+    StoreDamagedError,
+    TooManyRequestsError,
+)
 from twistedetcd.interfaces import (
     IBackend,
     IImage,
@@ -112,7 +118,8 @@ class SnapshotTransfer:
 
     Attributes:
         on_snapshot_loaded: Called with `LoadedState.activate`.
-        on_damage_found: Called when a snapshot finds the store damaged; the member must stop.
+        on_damage_found: Called when a snapshot finds the store damaged.
+        known_damage: While this message is set, no snapshot is created.
         snapshot_receive_stats: Statistics of incoming snapshots, by sender id.
         download_duration_histogram: Duration of snapshot downloads by clients.
     """
@@ -140,6 +147,7 @@ class SnapshotTransfer:
         self._clock = clock
         self.on_snapshot_loaded: list[Callable[[Callable[[], tuple[int, int]]], None]] = []
         self.on_damage_found: list[Callable[[Failure], None]] = []
+        self.known_damage = ""
         self._require_disk_space = require_space
         self.snapshot_receive_stats: dict[int, SnapshotStats] = {}
         self.is_installing_snapshot = False
@@ -190,12 +198,13 @@ class SnapshotTransfer:
         Raises:
             StoppedError: The member is stopping.
             BackendError: The backend failed.
-            StoreDamagedError: The store is damaged, which also stops the member.  The snapshot's ``chunks``
-                may raise this too.
+            StoreDamagedError: The store is damaged.  The snapshot's ``chunks`` may raise this too.
         """
         return Deferred.fromCoroutine(self._create_db_snapshot(as_record_stream))
 
     async def _create_db_snapshot(self, as_record_stream: bool) -> tuple[Snapshot, IImage]:
+        if self.known_damage:
+            raise StoreDamagedError(self.known_damage)
         view: IReadTransaction = await self._snapshot_lock.run(
             self._flush_and_open_reader
         )  # not during an installation
