@@ -105,27 +105,51 @@ class BrowserCase(SynchronousTestCase):
         self.page.keyboard.press("Enter")
 
 
-class PendingActionTests(BrowserCase):
+class WarningTests(BrowserCase):
+    """The member's peer certificate expires in 30 days."""
+
     def start_cluster(self):
-        self.members = Members(
-            self.mktemp(), ["m1"], flags=["--enable-console", "--initial-cluster-state=auto"], tls=False
-        )
+        flags = ["--enable-console", "--initial-cluster-state=auto", "--bcrypt-cost=4"]
+        self.members = Members(self.mktemp(), ["m1"], flags=[*flags, "--quota-backend-bytes=10000000"])
         self.stack.callback(self.members.clean_up)
         self.members.start()
+        with sync.connect(self.members["m1"].endpoint) as client:
+            for name in ("root", "ann"):
+                client.add_user(name, "secret")
+            client.add_role("root")
+            client.grant_role("root", "root")
+            client.enable_auth()
         return self.members["m1"].endpoint
 
     @if_long
-    def test_cluster_view_shows_another_members_pending_action_while_that_member_runs(self):
+    def test_root_sees_the_warnings_above_every_view_until_they_clear(self):
+        warnings = self.page.get_by_role("region", name="Warnings")
+        self.visit("keys")
+        self.log_in("root")
+        for view in ("keys", "cluster"):
+            self.visit(view)
+            expect(warnings).to_contain_text("m1: The certificate CN=m1")
+        self.screenshot("warnings")
+        self.members.authority.issue("m1", ["127.0.0.1", "localhost"], days=365)
+        expect(warnings).to_be_hidden(timeout=60_000)
+        self.assertEqual([], self.problems)
+
+    @if_long
+    def test_other_user_sees_only_pending_actions_while_their_member_runs(self):
+        warnings = self.page.get_by_role("region", name="Warnings")
         self.visit("cluster")
+        self.log_in("root")
+        expect(warnings).to_contain_text("The certificate")
+        self.click("Log out")
+        self.log_in("ann")
         self.expect_text("1 of 1")
-        notice = self.page.get_by_text("This learner cannot vote yet")
-        expect(notice).to_have_count(0)
+        expect(warnings).to_be_hidden()
         self.members.make_unlisted("m2")
         self.members["m2"].run()
-        expect(notice).to_contain_text("Pending on m2: ")
+        expect(warnings).to_contain_text("m2: This learner cannot vote yet")
         self.screenshot("pending")
         self.members.kill("m2")
-        expect(notice).to_have_count(0)
+        expect(warnings).to_be_hidden()
         self.assertEqual([], self.problems)
 
 
@@ -359,6 +383,12 @@ class SingleMemberCase(BrowserCase):
     def transact(self, *operations):
         return self.client.txn([], list(operations)).header.revision
 
+    def close_with_escape(self, text):
+        """One Escape closes a dialog that has nothing to lose."""
+        expect(self.dialog).to_contain_text(text)
+        self.page.keyboard.press("Escape")
+        expect(self.dialog).to_have_count(0)
+
     def history_row(self, revision):
         return self.page.locator(".change", has=self.page.get_by_text(f"Revision {revision}", exact=True))
 
@@ -400,6 +430,8 @@ class InteractionTests(SingleMemberCase):
         self.client.delete("/u/d")
         self.visit("keys?prefix=/u/")
         self.history_row(mistake).get_by_role("button", name="Undo").click()
+        self.close_with_escape("Revert 4 keys")
+        self.history_row(mistake).get_by_role("button", name="Undo").click()
         expect(self.dialog.locator(".plan .name")).to_have_text(["/v/new", "/u/a", "/u/c", "/v/a"])
         expect(self.dialog).to_contain_text(f"Target: revision {mistake - 1}, ")
         expect(self.dialog).to_contain_text("modified by a later write./u/b/u/d")
@@ -414,6 +446,8 @@ class InteractionTests(SingleMemberCase):
         with self.client.lease(600) as lease:
             self.client.put("/config", '{\r\n"a": 1\r\n}', lease.id)
             self.visit("keys?key=/config")
+            self.click("Edit")
+            self.close_with_escape("Edit value")
             self.click("Edit")
             self.dialog.get_by_label("Value").fill('{\n"a": 2,\n}')
         expect(self.dialog).to_contain_text("not valid JSON")

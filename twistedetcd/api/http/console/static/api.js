@@ -4,8 +4,8 @@
 const BASE = new URL("..", location.origin + location.pathname);
 const NEEDS_LOGIN = /invalid auth token|user name is empty|revision of auth store is old/;
 
-/** The latest Overview response, and a callback for a rejected token.  The application sets both. */
-export const state = { overview: null, onLoginNeeded() {} };
+/** The latest Overview response, the members' warnings (null without the root role), and a callback for a rejected token. */
+export const state = { overview: null, warnings: [], onLoginNeeded() {} };
 export const revision = () => Number(state.overview.header.revision);
 
 /** The login, stored by path: a proxy can serve several clusters from one origin. */

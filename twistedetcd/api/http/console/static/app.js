@@ -6,6 +6,7 @@ import { keysView } from "./keys.js";
 import { leasesView } from "./leases.js";
 import { closeDialogs, currentRoute, dialog, field, fill, form, h, link, notice, patch, sleep } from "./ui.js";
 import { usageView } from "./usage.js";
+import { clearWarnings, refreshWarnings } from "./warnings.js";
 
 // A view fills the page until its signal aborts.  It may return a function that takes new URL parameters.
 const VIEWS = { cluster: clusterView, keys: keysView, usage: usageView, leases: leasesView };
@@ -39,6 +40,7 @@ function showLogin(reason) {
   current = null;
   closeDialogs();
   session.set({});
+  clearWarnings(find("#warnings"));
   setTitle("Log in");
   document.body.classList.add("anonymous");
   const name = h("input", { required: true, autocomplete: "username" });
@@ -83,6 +85,7 @@ async function poll() {
   find("#logout").hidden = !user;
   patch(find("#logout"), user && `Log out ${user}`);
   if (!current) route();
+  if (!needsLogin) refreshWarnings(find("#warnings"));
 }
 
 function setTheme(theme) {

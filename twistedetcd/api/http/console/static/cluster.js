@@ -2,7 +2,7 @@
 
 import { metrics, state } from "./api.js";
 import { count, hexID, int, number, size, time } from "./format.js";
-import { badge, bar, card, fill, h, live, notice, table } from "./ui.js";
+import { badge, bar, card, fill, h, live, table } from "./ui.js";
 
 const CHART_MS = 60000;
 const nameOf = ({ members }, id) => members.find((member) => member.ID === id)?.name ?? hexID(id);
@@ -26,7 +26,9 @@ const TILES = [
     const fullest = members.filter((member) => member.quota_bytes).sort((a, b) => share(b) - share(a))[0] ?? {};
     const quota = `${number(100 * share(fullest))}% of the ${size(fullest.quota_bytes)} quota`;
     const detail = int(fullest.quota_bytes) > 0 ? [quota, bar(share(fullest))] : "No quota";
-    return { title: "Space in use", value: size(fullest.used_bytes), detail, tone: share(fullest) > 0.8 && "warn" };
+    // With --quota-auto-compact, a healthy store stays up to 90% full.
+    const isShort = share(fullest) > 0.95 || state.warnings?.some((one) => one.warnings?.some(({ kind }) => kind === "quota"));
+    return { title: "Space in use", value: size(fullest.used_bytes), detail, tone: isShort && "warn" };
   },
   ({ overview, overview: { alarms } }) => ({
     title: "Alarms",
@@ -100,9 +102,6 @@ function membersTable({ members, leader }) {
   ]), 4);
 }
 
-const pendingActions = (overview) => overview.members.flatMap((member) => (member.pending_actions ?? [])
-  .map((text) => notice("warn", h("strong", `Pending on ${nameOf(overview, member.ID)}: `), text)));
-
 const tile = ({ title, value, detail, tone }) => h("section.card.tile", { ariaLabel: title, identity: title },
   h("h2.muted", title), h(tone ? `strong.${tone}` : "strong", value), h(".muted", detail));
 
@@ -115,7 +114,6 @@ export function clusterView(page, _, signal) {
     render(sample) {
       samples = [...samples.filter((one) => one !== sample && sample.at - one.at <= CHART_MS), sample];
       return h(".stack",
-        pendingActions(sample.overview),
         h(".tiles", TILES.map((describe) => describe(sample)).filter(Boolean).map(tile)),
         h(".halves", CHARTS.map((one) => chart(one, samples))),
         card("Members", null, membersTable(sample.overview)));

@@ -14,7 +14,10 @@ export function h(selector, ...children) {
   const [tag, ...classes] = selector.split(".");
   const element = document.createElement(tag || "div");
   element.classList.add(...classes);
-  if (children[0]?.constructor === Object) Object.assign(element, children.shift());
+  for (const [name, value] of Object.entries(children[0]?.constructor === Object ? children.shift() : {})) {
+    // A handler that returns false cancels its event, so `condition && action()` would do that by accident.
+    element[name] = name.startsWith("on") && value ? (event) => void value(event) : value;
+  }
   element.append(...nodes(children));
   return element;
 }
@@ -160,7 +163,9 @@ export function dialog(title, content, style = "") {
   }
   const element = h(`dialog${style}`, {
     ariaLabel: title, mustStay: () => false, discard: close,
-    oncancel: (event) => element.mustStay() && event.preventDefault(),
+    oncancel(event) {
+      if (element.mustStay()) event.preventDefault();
+    },
     // Browsers ignore preventDefault() for a second Escape in a row.
     onclose: () => (!closed.signal.aborted && element.mustStay() ? element.showModal() : close()),
   });
