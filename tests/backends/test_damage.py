@@ -5,14 +5,17 @@ import shutil
 from contextlib import closing
 from pathlib import Path
 from random import Random
+from statistics import median
 from unittest import mock
 
 from twisted.trial.unittest import SynchronousTestCase
 
 from twistedetcd.backends import berkeleydb
 from twistedetcd.backends.berkeleydb_damage import is_caused_by_damage
+from twistedetcd.backends.berkeleydb_salvage import RecordSalvager
 from twistedetcd.backends.checksummed import ChecksummedBackend
 from twistedetcd.backends.lmdb import LMDB_FILE_NAME, LMDBBackend
+from twistedetcd.backends.lmdb_pages import PageReader
 from twistedetcd.errors import BackendError, DataDamagedError
 from twistedetcd.schema import CONSISTENT_INDEX, KEY, META
 
@@ -23,13 +26,14 @@ class DamageTestsMixin:
     """The store has branches, leaves, overflow pages and free pages."""
 
     def setUp(self):
+        self.patch(berkeleydb, "TRANSACTION_LOG_FILE_BYTES", 256 << 10)  # Each case copies the log.
         self.intact, self.directory = Path(self.mktemp()), Path(self.mktemp())
         self.intact.mkdir()
         random, self.records = Random(1), {}
         with closing(ChecksummedBackend(self.open(self.intact), "")) as backend:
             backend.verify()
             for batch in range(3):
-                sizes = [9000] + [200] * 14
+                sizes = [9000, 2000] + [200] * 13
                 values = {b"%d%0300d" % (batch, n): random.randbytes(size) for n, size in enumerate(sizes)}
                 backend.write({KEY: values, META: {CONSISTENT_INDEX: b"%d" % batch}})
                 self.records |= values
@@ -75,6 +79,31 @@ class DamageTestsMixin:
         for size in (10, 100, PAGE_BYTES, 5000, 2 * PAGE_BYTES, self.offsets[len(self.offsets) // 2]):
             self.assertTrue(self.is_reported(self.content[:size]), size)
 
+    def salvage(self, content):
+        """Return the records that are read from a file with this content, and the skipped pages."""
+        self.install(content)
+        skipped = set()
+        with (self.directory / self.file_name).open("rb") as file:
+            return dict(self.read_salvaged(file.fileno(), skipped)), skipped
+
+    def test_salvage_reads_every_record_of_an_intact_file(self):
+        self.assertEqual((self.records, set()), self.salvage(self.content))
+
+    def test_salvage_skips_only_the_zeroed_page(self):
+        counts = []
+        for at in self.offsets[2:]:
+            records, skipped = self.salvage(self.zeroed(at, PAGE_BYTES))
+            self.assertLessEqual(skipped, {at // PAGE_BYTES})
+            self.assertTrue(skipped or records.keys() == self.records.keys())
+            counts.append(len(records))
+        self.assertGreater(median(counts), len(self.records) * 3 / 4)
+
+    def test_salvage_ends_on_any_garbage(self):
+        random = Random(2)
+        for at in self.offsets[2:]:
+            content = self.content[: at + 16] + random.randbytes(64) + self.content[at + 80 :]
+            self.assertLess(len(self.salvage(content)[0]), PAGE_BYTES)
+
     def assert_not_damage(self):
         error = self.assertRaises(BackendError, self.open, self.directory)
         self.assertNotIsInstance(error, DataDamagedError)
@@ -90,6 +119,9 @@ class LMDBDamageTests(DamageTestsMixin, SynchronousTestCase):
 
     def open(self, directory):
         return LMDBBackend(str(directory))
+
+    def read_salvaged(self, descriptor, skipped):
+        return PageReader.open(descriptor).salvage(KEY, skipped)
 
     def test_io_error_is_not_damage(self):
         self.install(self.content)
@@ -110,6 +142,9 @@ class BerkeleyDBDamageTests(DamageTestsMixin, SynchronousTestCase):
 
     def open(self, directory):
         return berkeleydb.BerkeleyDBBackend(str(directory), berkeleydb.CACHE_BYTES_MIN)
+
+    def read_salvaged(self, descriptor, skipped):
+        return RecordSalvager(descriptor, skipped).records(berkeleydb.bucket_key_prefix(KEY))
 
     def test_changed_bit_is_reported_unless_it_is_unused(self):
         changed = (
@@ -133,3 +168,16 @@ class BerkeleyDBDamageTests(DamageTestsMixin, SynchronousTestCase):
             self.assertFalse(is_caused_by_damage(panic(-30973, f"PANIC: {cause}"), path))
         with mock.patch("shutil.disk_usage", return_value=mock.Mock(free=0)):
             self.assertFalse(is_caused_by_damage(panic(-30973, "PANIC"), path))
+
+
+class LegacyBerkeleyDBDamageTests(BerkeleyDBDamageTests):
+    """The file has one unnamed tree, as earlier releases created it."""
+
+    def open(self, directory):
+        if not (path := directory / self.file_name).exists():
+            path.parent.mkdir()
+            with closing(berkeleydb.db.DB()) as tree:
+                tree.set_pagesize(PAGE_BYTES)
+                tree.set_flags(berkeleydb.db.DB_CHKSUM)
+                tree.open(str(path), dbtype=berkeleydb.db.DB_BTREE, flags=berkeleydb.db.DB_CREATE)
+        return super().open(directory)

@@ -70,7 +70,7 @@ class BerkeleyDBView:
         return found[0] if found else None
 
     def get_many(self, bucket: bytes, keys: Sequence[bytes]) -> list[bytes]:
-        prefix, undo, get = _bucket_key_prefix(bucket), self._undo_log, self._backend.record_file.get
+        prefix, undo, get = bucket_key_prefix(bucket), self._undo_log, self._backend.record_file.get
         end = undo.bucket_key_bounds.get(bucket, b"")
         names = [prefix + key for key in keys]
         try:
@@ -81,7 +81,7 @@ class BerkeleyDBView:
         return [value for value in found if value is not None]
 
     def range(self, bucket: bytes, start: bytes, end: bytes | None) -> Iterator[tuple[bytes, bytes]]:
-        prefix = _bucket_key_prefix(bucket)
+        prefix = bucket_key_prefix(bucket)
         position = prefix + (start or b"\0")  # The bare prefix only records that the bucket exists.
         stop = self._undo_log.bucket_key_bounds.get(bucket, b"")
         if end is not None:
@@ -227,7 +227,7 @@ class BerkeleyDBBackend:
 
         ``end`` is the previous upper bound, or ``None`` for a new bucket.
         """
-        prefix, file = _bucket_key_prefix(bucket), self.record_file
+        prefix, file = bucket_key_prefix(bucket), self.record_file
         if end is None:
             end = prefix + b"\0"
             with self.environment_mutex:
@@ -273,7 +273,7 @@ class BerkeleyDBBackend:
         os.close(self._directory_lock)
 
 
-def _bucket_key_prefix(bucket: bytes) -> bytes:
+def bucket_key_prefix(bucket: bytes) -> bytes:
     """
     Return a bucket's key prefix.
 
@@ -289,7 +289,7 @@ def _find_bucket_key_bounds(file: RecordFile) -> dict[bytes, bytes]:
     while last is not None:
         bucket = last[1 : 256 - last[0]]
         ends[bucket] = last + b"\0"
-        last = file.key_before(_bucket_key_prefix(bucket))
+        last = file.key_before(bucket_key_prefix(bucket))
     return ends
 
 

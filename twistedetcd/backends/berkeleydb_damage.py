@@ -15,7 +15,7 @@ from contextlib import suppress
 from functools import partial
 from operator import mul
 
-from twistedetcd.backends.berkeleydb_file import PAGE_BYTES
+from twistedetcd.backends.berkeleydb_file import PAGE_BYTES, PAGE_HEADER_BYTES, PageType
 
 with suppress(ImportError):  # The backend's factory reports that the package is missing.
     from berkeleydb import db
@@ -23,8 +23,7 @@ with suppress(ImportError):  # The backend's factory reports that the package is
 FILE_BYTES_MIN = 2 * PAGE_BYTES
 """A file gets its name only once it has a header and a root page."""
 _LAST_PAGE_NUMBER = struct.Struct("=32xI")
-_ZERO_HEADER = bytes(32)
-_META_PAGE_TYPE = 9
+_ZERO_HEADER = bytes(PAGE_HEADER_BYTES)
 _PAGE_TYPE_OFFSET = 25
 _META_FLAGS_OFFSET = 26  # The lowest bit says that pages have checksums.
 _SCAN_BYTES = 256 * PAGE_BYTES
@@ -84,7 +83,7 @@ def _has_wrong_checksum(path: str) -> bool:
         for page in iter(partial(file.read, PAGE_BYTES), b""):
             if len(page) < PAGE_BYTES:
                 return True
-            size, at = (512, 492) if page[_PAGE_TYPE_OFFSET] == _META_PAGE_TYPE else (PAGE_BYTES, 28)
+            size, at = (512, 492) if page[_PAGE_TYPE_OFFSET] == PageType.META else (PAGE_BYTES, 28)
             covered = page[:at] + bytes(4) + page[at + 4 : size]
             if sum(map(mul, reversed(covered), weights)) % (1 << 32) != struct.unpack_from("=I", page, at)[0]:
                 return True

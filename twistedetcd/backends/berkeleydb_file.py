@@ -18,6 +18,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import closing, suppress
+from enum import IntEnum
 from typing import Any
 
 with suppress(ImportError):  # The backend's factory reports that the package is missing.
@@ -27,10 +28,20 @@ PAGE_BYTES = 4096
 """The disk must write a page atomically.  A page that a power failure has torn fails its checksum."""
 FREE_PAGE_RECOUNT_RATIO = 16
 """Counting free pages reads at most this many bytes for each byte written or deleted."""
-_OVERFLOW_PAYLOAD_BYTES = PAGE_BYTES - 32  # an overflow page without its header and checksum
+PAGE_HEADER_BYTES = 32  # with the checksum
+_OVERFLOW_PAYLOAD_BYTES = PAGE_BYTES - PAGE_HEADER_BYTES
 _VALUE_FRAGMENT_BYTES = 960  # four fit into a leaf page, with their keys
 _FRAGMENTS_PER_VALUE_MAX = 3  # more would take as much space as the overflow page
 DATABASE_FILE_NAME = "store"
+
+
+class PageType(IntEnum):
+    """The types of Berkeley DB's pages that a B-tree uses."""
+
+    BRANCH = 3
+    LEAF = 5
+    OVERFLOW = 7
+    META = 9
 
 
 class RecordFile:

@@ -5,9 +5,11 @@ from mmap import PAGESIZE
 from pathlib import Path
 
 from twisted.internet.defer import Deferred, inlineCallbacks
+from twisted.trial.unittest import SkipTest
 
 from tests.cli.utl.test_commands import UtlCase
 from tests.service.support import put
+from twistedetcd.backends import berkeleydb
 from twistedetcd.errors import DataDamagedError
 from twistedetcd.schema import RECORD_CHECKSUM
 
@@ -96,6 +98,23 @@ class DamagedStoreTests(UtlCase):
         self.assertEqual(intact, self.salvage(self.store))
         copy = Path(self.directory, "member").rename(Path(self.directory, "member.damaged-1"))
         self.assertEqual(intact, self.salvage(copy))
+
+    def test_salvage_reads_berkeleydb(self):
+        if berkeleydb.db is None:
+            raise SkipTest("the berkeleydb package is not installed")
+        intact = self.run_successfully("dump", self.directory, "", "--prefix")
+        self.run_successfully("convert", f"--data-dir={self.directory}", "--to=berkeleydb")
+        [file] = self.store.parent.glob(f"*/{berkeleydb.BERKELEYDB_FILE_NAME}")
+        file.write_bytes(file.read_bytes().replace(b"\x03v29", b"\x03v28"))
+        self.assertIn("--salvage", self.run_expecting_error("dump", self.directory, "k9"))
+        self.assertEqual(intact.replace('"v29"', '"v28"'), self.salvage(self.directory))
+
+    def test_salvage_fails_if_nothing_is_readable(self):
+        for size in (2 * PAGESIZE, 0):
+            self.store.write_bytes(self.store.read_bytes()[:size])
+            self.assertIn(
+                "cannot salvage", self.run_expecting_error("dump", self.directory, "k9", "--salvage")
+            )
 
     @inlineCallbacks
     def test_salvage_loses_only_the_records_of_a_zeroed_page(self):

@@ -9,8 +9,11 @@ from functools import partial
 
 from google.protobuf.message import DecodeError
 
+from twistedetcd.backends.berkeleydb import BERKELEYDB_FILE_NAME, bucket_key_prefix
+from twistedetcd.backends.berkeleydb_salvage import RecordSalvager
 from twistedetcd.backends.lmdb import LMDB_FILE_NAME
 from twistedetcd.backends.lmdb_pages import PageReader
+from twistedetcd.backends.locking import LOCK_FILE
 from twistedetcd.cli.utl.dump import COMPACTION_MARKER_KEYS, dump_records
 from twistedetcd.cli.utl.stores import locate_store_directory, require_path_exists
 from twistedetcd.client.inspection.dump import KeySelection
@@ -44,6 +47,8 @@ def salvage_lines(path: str, selection: KeySelection, notify: Callable[[str], No
             for key, value in read_bucket(META)
             if key in COMPACTION_MARKER_KEYS and len(value) == revisions.RECORD_KEY_BYTES
         ]
+        if next(iter(read_bucket(KEY)), None) is None and skipped_pages:
+            raise BackendError(f"cannot salvage {path}: no key is readable; try another member's store")
         yield from dump_records(markers, _decodable(read_bucket(KEY), undecodable_keys), selection)
     notify(
         f"Warning: {len(skipped_pages)} unreadable pages and {len(undecodable_keys)} undecodable records "
@@ -58,9 +63,15 @@ def _open_store(path: str, stack: ExitStack, skipped_pages: set[int]) -> Callabl
         set_aside = StoreDirectory(os.path.join(path, "snap"))
         directory = set_aside if os.path.isdir(set_aside.path) else locate_store_directory(path)
         location = read_active_store_marker(directory)
-        if location is None or location.name != "lmdb":
-            raise MemberError(f"{path} holds no LMDB store, and --salvage reads no other")
+        if location is None or location.name not in ("lmdb", "berkeleydb"):
+            raise MemberError(f"{path} holds no store of the backend lmdb or berkeleydb")
         parent = store_path(directory, location)
+        if location.name == "berkeleydb":
+            if os.path.exists(lock := os.path.join(parent, LOCK_FILE)):
+                stack.callback(os.close, lock_database(lock, path, shared=True))
+            descriptor = os.open(os.path.join(parent, BERKELEYDB_FILE_NAME), os.O_RDONLY)
+            stack.callback(os.close, descriptor)
+            return lambda bucket: RecordSalvager(descriptor, skipped_pages).records(bucket_key_prefix(bucket))
         is_db = not location.subdirectory and database_is_lmdb(directory)
         path = directory.database if is_db else os.path.join(parent, LMDB_FILE_NAME)
         require_path_exists(path)

@@ -1,0 +1,116 @@
+"""
+Reads the records of a damaged Berkeley DB file without Berkeley DB, which gives up at the first bad page.
+
+The transaction log is not replayed, and page checksums are ignored.
+"""
+
+from __future__ import annotations
+
+import os
+import struct
+from collections.abc import Iterator
+from typing import Final
+
+from twistedetcd.backends.berkeleydb_file import PAGE_BYTES, PAGE_HEADER_BYTES, PageType
+
+_PAGE_HEADER: Final = struct.Struct("=8xI4xIHHBB")  # number, next page, items, overflow bytes, level, type
+_META: Final = struct.Struct("=48xI36xI")  # flags, root
+_HAS_NAMED_TREES: Final = 0x20
+_BRANCH_ITEM: Final = struct.Struct("=4xI")  # child
+_LEAF_ITEM: Final = struct.Struct("=HB")  # size, type
+_OVERFLOW_ITEM: Final = struct.Struct("=4xII")  # first page, size
+_INLINE, _OVERFLOW = 1, 3  # the types of items that are not deleted
+_LEAF_LEVEL: Final = 1
+
+
+class RecordSalvager:
+    """
+    Reads the layout of `twistedetcd.backends.berkeleydb_file.RecordFile`.  Every method may raise `OSError`.
+
+    Args:
+        descriptor: The open file.
+        skipped_pages: Receives the numbers of the unreadable pages.
+    """
+
+    def __init__(self, descriptor: int, skipped_pages: set[int]) -> None:
+        self._descriptor = descriptor
+        self._skipped_pages = skipped_pages
+
+    def records(self, prefix: bytes) -> Iterator[tuple[bytes, bytes]]:
+        """Yield the readable records whose keys extend ``prefix``, in key order and without the prefix."""
+        for key, value in self._all_records():
+            if key.startswith(prefix) and key != prefix:
+                yield key[len(prefix) :], value
+
+    def _all_records(self) -> Iterator[tuple[bytes, bytes]]:
+        header = self._read_page(0, PageType.META)
+        if header is None or not _META.unpack_from(header)[0] & _HAS_NAMED_TREES:
+            yield from self._tree(0)
+            return
+        metas = {name: int.from_bytes(page, "big") for name, page in self._tree(0)}
+        if not {b"records", b"fragments"} <= metas.keys():
+            return
+        # Only the keys and pages are kept, because the fragments can be most of the file.
+        fragment_leaves = {
+            key: leaf for leaf in self._leaves(metas[b"fragments"]) for key, _ in self._pairs(leaf)
+        }
+        for key, stored in self._tree(metas[b"records"]):
+            names = [key + bytes((number,)) for number in range(stored[-1] if stored else 0)]
+            if all(name in fragment_leaves for name in names):
+                parts = (dict(self._pairs(fragment_leaves[name]))[name] for name in names)
+                yield key, stored[:-1] + b"".join(parts)
+
+    def _tree(self, meta: int) -> Iterator[tuple[bytes, bytes]]:
+        for leaf in self._leaves(meta):
+            yield from self._pairs(leaf)
+
+    def _leaves(self, meta: int) -> Iterator[int]:
+        header = self._read_page(meta, PageType.META)
+        stack, visited = [] if header is None else [_META.unpack_from(header)[1]], set()
+        while stack:
+            number = stack.pop()
+            page = None if number in visited else self._read_page(number, PageType.BRANCH, PageType.LEAF)
+            visited.add(number)
+            if page is not None and _PAGE_HEADER.unpack_from(page)[4] == _LEAF_LEVEL:
+                yield number
+            elif page is not None:
+                try:
+                    stack += [_BRANCH_ITEM.unpack_from(page, at)[0] for at in reversed(_item_offsets(page))]
+                except struct.error:
+                    self._skipped_pages.add(number)
+
+    def _pairs(self, leaf: int) -> list[tuple[bytes, bytes]]:
+        page = self._read_page(leaf, PageType.LEAF)
+        try:
+            items = [] if page is None else [self._item(page, at) for at in _item_offsets(page)]
+        except struct.error:
+            self._skipped_pages.add(leaf)
+            return []
+        pairs = zip(items[::2], items[1::2], strict=False)
+        return [(key, value) for key, value in pairs if key is not None and value is not None]
+
+    def _item(self, page: bytes, offset: int) -> bytes | None:
+        size, kind = _LEAF_ITEM.unpack_from(page, offset)
+        if kind != _OVERFLOW:
+            return page[offset + _LEAF_ITEM.size :][:size] if kind == _INLINE else None
+        number, size = _OVERFLOW_ITEM.unpack_from(page, offset)
+        parts: dict[int, bytes] = {}
+        while number and number not in parts and (overflow := self._read_page(number, PageType.OVERFLOW)):
+            _, next_number, _, part_bytes, _, _ = _PAGE_HEADER.unpack_from(overflow)
+            parts[number] = overflow[PAGE_HEADER_BYTES:][:part_bytes]
+            number = next_number
+        value = b"".join(parts.values())
+        return value if len(value) == size else None
+
+    def _read_page(self, number: int, *types: PageType) -> bytes | None:
+        page = os.pread(self._descriptor, PAGE_BYTES, number * PAGE_BYTES)
+        if len(page) == PAGE_BYTES:
+            found_number, *_, found_type = _PAGE_HEADER.unpack_from(page)
+            if found_number == number and found_type in types:
+                return page
+        self._skipped_pages.add(number)
+        return None
+
+
+def _item_offsets(page: bytes) -> tuple[int, ...]:
+    return struct.unpack_from(f"={_PAGE_HEADER.unpack_from(page)[2]}H", page, PAGE_HEADER_BYTES)
