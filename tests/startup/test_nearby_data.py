@@ -1,6 +1,8 @@
 """A member never starts an empty store silently beside existing data."""
 
 import shutil
+import subprocess
+import sys
 from pathlib import Path
 
 from twisted.internet.defer import inlineCallbacks
@@ -40,6 +42,12 @@ class NearbyDataTests(ServiceCase):
                 yield etcd.stopService()
         [warning] = self.warnings(events)
         self.assertIn(child, warning)
+
+    def test_serve_warns_a_program_that_has_configured_no_logging(self):
+        child = self.create_member("data")
+        program = f"from twistedetcd.sync import serve\nwith serve(data_dir={str(self.top)!r}): pass"
+        result = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True)
+        self.assertIn(f"a member's data in {child}", result.stderr)
 
     def test_sibling_counts_only_for_the_default_name(self):
         sibling = self.create_member("data")

@@ -17,7 +17,8 @@ from twistedetcd.startup.store.detection import has_etcd_database
 SYSTEMD_DATA_DIRECTORY = "/var/lib/etcd"
 """The data directory of ``docs/examples/etcd.service``."""
 _DEBIAN_SUBDIRECTORY = "default"
-_log = Logger()
+# A program that has configured no logging sees only the warnings of this namespace.
+_log = Logger(namespace="twistedetcd.service")
 
 
 def check_nearby_data(config: Config, files: IFiles) -> None:

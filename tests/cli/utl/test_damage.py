@@ -7,6 +7,7 @@ from pathlib import Path
 from twisted.internet.defer import Deferred, inlineCallbacks
 from twisted.trial.unittest import SkipTest
 
+from tests.cli.ctl import CtlCase
 from tests.cli.utl.test_commands import UtlCase
 from tests.service.support import put
 from twistedetcd.backends import berkeleydb
@@ -98,6 +99,16 @@ class DamagedStoreTests(UtlCase):
         self.assertEqual(intact, self.salvage(self.store))
         copy = Path(self.directory, "member").rename(Path(self.directory, "member.damaged-1"))
         self.assertEqual(intact, self.salvage(copy))
+
+    def test_salvaged_dump_loads_into_a_new_cluster_as_the_manual_says(self):
+        self.flip_bit()
+        dump = self.salvage(self.directory) + "\n"
+        new_cluster = CtlCase()
+        new_cluster.setUp()
+        new_cluster.patch = self.patch
+        new_cluster.run_line("revert '' --prefix --to-dump - --yes", dump.encode())
+        self.assertEqual(10, len(new_cluster.run_ok("get '' --prefix --keys-only").split()))
+        self.assertEqual("k8\nv28\n", new_cluster.run_ok("get k8"))
 
     def test_salvage_reads_berkeleydb(self):
         if berkeleydb.db is None:
