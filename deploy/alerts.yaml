@@ -54,6 +54,30 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has been waiting to take the action {{ $labels.action }}."
           action: The member's log and the console say why.
+      - alert: TwistedetcdWarning
+        # The other kinds have rules of their own, which also cover members of earlier releases.
+        expr: twistedetcd_warnings{kind=~"fault_tolerance|file_descriptors|clock_drift|certificate|disk"} > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has a warning of the kind {{ $labels.kind }}."
+          action: Run `twistedetcdctl check cluster` for the cause and the next step.
+      - alert: TwistedetcdRivalCluster
+        expr: twistedetcd_warnings{kind="rival"} > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} has found another cluster with the same seeds."
+          action: Run `twistedetcdctl check cluster`. Clients may be writing to both clusters.
+      - alert: TwistedetcdCertificateExpiring
+        # The warning began earlier; its condition keeps certificates that live only for days from alerting.
+        expr: >
+          twistedetcd_certificate_expiry_timestamp_seconds - time() < 3 * 86400
+          and on (job, instance) twistedetcd_warnings{kind="certificate"} > 0
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: A certificate in --{{ $labels.flag }} of {{ $labels.instance }} has less than three days left.
+          action: Replace the file. No restart is needed.
       - alert: TwistedetcdClusterFormed
         # Fires for an hour. The member has either started within that hour, or was still waiting for the seeds before it.
         expr: >
@@ -92,13 +116,31 @@ groups:
           summary: The 99th percentile of backend commit latency on {{ $labels.instance }} is over 1 s.
           action: Give the member a faster disk, or one of its own.
       - alert: TwistedetcdQuotaNearlyFull
-        # Unlike etcd's, the quota excludes free pages.
-        expr: etcd_mvcc_db_total_size_in_use_in_bytes / (etcd_server_quota_backend_bytes > 0) > 0.8
+        # Unlike etcd's, the quota excludes free pages. With --quota-auto-compact, history alone is no problem.
+        expr: >
+          etcd_mvcc_db_total_size_in_use_in_bytes / (etcd_server_quota_backend_bytes > 0) > 0.8
+          unless on (job, instance) twistedetcd_warnings{kind="quota"} == 0
         for: 5m
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} uses {{ $value | humanizePercentage }} of its quota."
           action: Compact, delete keys, or raise --quota-backend-bytes before writes fail with NOSPACE.
+      - alert: TwistedetcdDiskNearlyFull
+        # The disk warning begins much earlier, but only for the backend's disk.
+        expr: twistedetcd_disk_free_bytes < 128e6
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: The {{ $labels.resource }} disk of {{ $labels.instance }} has {{ $value | humanize }}B free.
+          action: Free space or enlarge the volume. A member stops when a write fails.
+      - alert: TwistedetcdStoreDamaged
+        # A self-managing member has usually replaced itself by then.
+        expr: twistedetcd_warnings{kind="damage"} > 0
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: The store of {{ $labels.instance }} is damaged or unreadable.
+          action: Check the disk, then replace the member or restore a backup.
       - alert: TwistedetcdAlarm
         expr: etcd_debugging_server_alarms > 0
         labels: {severity: critical}

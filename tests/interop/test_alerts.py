@@ -30,10 +30,16 @@ SERIES = {
     "twistedetcd_requests_refused_total{}": ("9+0x60", "0+1x60"),
     "twistedetcd_automatic_action_pending{}": ("0+0x60", "1+0x60"),
     'twistedetcd_automatic_actions_total{action="form_cluster"}': ("1+0x60", "1+0x60"),
+    **{
+        f'twistedetcd_warnings{{kind="{kind}"}}': ("0+0x60", "1+0x60")
+        for kind in ("certificate", "rival", "damage", "quota")
+    },
+    "twistedetcd_certificate_expiry_timestamp_seconds{}": ("86400+0x60", "86400+0x60"),
+    "twistedetcd_disk_free_bytes{}": ("1e10+0x60", "1e6+0x60"),
     "twistedetcd_storage_stalled{}": ("0+0x60", "1+0x60"),
     **{f'{name}_bucket{{le="0.008"}}': ("0+9x60", "0+0x60") for name in (FSYNC, COMMIT)},
     **{f'{name}_bucket{{le="{le}"}}': ("0+9x60", "0+9x60") for name in (FSYNC, COMMIT) for le in (2, "+Inf")},
-    "etcd_mvcc_db_total_size_in_use_in_bytes{}": ("10+0x60", "90+0x60"),
+    "etcd_mvcc_db_total_size_in_use_in_bytes{}": ("85+0x60", "90+0x60"),
     "etcd_server_quota_backend_bytes{}": ("100+0x60", "100+0x60"),
     "etcd_debugging_server_alarms{}": ("_", "1+0x60"),
     "twistedetcd_backup_archive_lag_seconds{}": ("5+0x60", "0+60x60"),
@@ -47,7 +53,7 @@ class MetricNameTests(SynchronousTestCase):
     def scrape_a_process(self) -> bytes:
         server = our_server(self.mktemp())
         self.addCleanup(server.clean_up)
-        server.start(f"--backup-to={server.directory / 'backups'}")
+        server.start(f"--backup-to={server.directory / 'backups'}", "--peer-auto-tls")
         learner = MemberAddRequest(peerURLs=[f"http://127.0.0.1:{free_ports(1)[0]}"], isLearner=True)
         server.call("/etcdserverpb.Cluster/MemberAdd", learner)
         alarm = AlarmRequest(action=AlarmRequest.ACTIVATE, memberID=1, alarm=NOSPACE)

@@ -7,7 +7,9 @@ from twisted.internet.task import Clock
 from twisted.logger import capturedLogs
 from twisted.trial.unittest import SynchronousTestCase
 
+from twistedetcd.server.storage.usage import QuotaUsage
 from twistedetcd.server.warnings.conditions import descriptor_warnings, rival_warnings
+from twistedetcd.server.warnings.quota import quota_warnings
 from twistedetcd.server.warnings.sampling import SAMPLE_SECONDS, Sampler
 from twistedetcd.server.warnings.warning_list import (
     POLL_SECONDS,
@@ -71,6 +73,22 @@ class WarningListTests(SynchronousTestCase):
     def test_stopped_list_leaves_no_timer(self):
         self.warnings.stop()
         self.assertEqual([], self.clock.getDelayedCalls())
+
+
+class QuotaWarningTests(SynchronousTestCase):
+    def messages(self, live, history, will_compact=True):
+        warnings = quota_warnings(QuotaUsage(100, live, history), will_compact, compacts_for_quota=True)
+        return " ".join(warning.message for warning in warnings)
+
+    def test_history_that_is_compacted_for_the_quota_warns_only_if_the_store_stays_full(self):
+        self.assertEqual("", self.messages(live=10, history=82))
+        self.assertIn("too recent", self.messages(live=10, history=86))
+
+    def test_live_data_warns_even_if_history_is_compacted(self):
+        self.assertIn("Live data takes 81%", self.messages(live=81, history=0))
+
+    def test_history_warns_while_go_etcd_prevents_its_compaction(self):
+        self.assertIn("Go etcd", self.messages(live=10, history=71, will_compact=False))
 
 
 class SamplerTests(SynchronousTestCase):

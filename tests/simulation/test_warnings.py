@@ -150,6 +150,49 @@ class SingleMemberTests(WarningScenario):
         self.assert_all_clear()
 
 
+class QuotaScenario(WarningScenario):
+    members = 1
+
+    def fill(self, share, key_of):
+        """Put values until the store takes this share of its quota."""
+        pending, number = self.assembly(self.leader).member.pending, 0
+        while pending.size_in_use_bytes() < share * QUOTA_BYTES:
+            number += 1
+            self.request_and_wait(pb.PutRequest(key=key_of(number), value=bytes(10_000)), self.leader)
+            self.run_for(0.15)
+
+    def compact(self):
+        revision = self.assembly(self.leader).member.store.revision
+        self.request_and_wait(pb.CompactionRequest(revision=revision, physical=True), self.leader)
+
+
+class QuotaTests(QuotaScenario):
+    def test_live_data_over_80_percent(self):
+        self.fill(0.77, lambda number: b"a%d" % number)
+        self.assert_none_for(60)
+        self.fill(0.83, lambda number: b"b%d" % number)
+        self.wait_until(lambda: "Live data" in self.warnings_by_kind().get("quota", ""), 60)
+        self.request_and_wait(pb.DeleteRangeRequest(key=b"a", range_end=b"b"), self.leader)
+        self.compact()
+        self.assert_all_clear()
+
+    def test_history_that_nothing_compacts(self):
+        self.fill(0.83, lambda number: b"key")
+        self.assert_appears("quota", "nothing compacts it")
+        self.compact()
+        self.assert_all_clear()
+
+
+class RetentionTests(QuotaScenario):
+    flags = (*QuotaScenario.flags, "--auto-compaction-retention=8h")
+
+    def test_retention_that_keeps_more_than_the_quota_holds(self):
+        self.fill(0.83, lambda number: b"key")
+        self.assert_appears("quota", "Shorten --auto-compaction-retention")
+        self.compact()
+        self.assert_all_clear()
+
+
 class ThreeMemberTests(WarningScenario):
     def test_clock_drift(self):
         drifting = self.followers[0]

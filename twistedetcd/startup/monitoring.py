@@ -13,11 +13,13 @@ from twistedetcd.server.stalls import StallMonitor
 from twistedetcd.server.storage.verification import ChecksumVerifier, VerifiedStore, seconds_until_slot
 from twistedetcd.server.warnings import conditions
 from twistedetcd.server.warnings.quorum import FaultToleranceCheck
+from twistedetcd.server.warnings.quota import quota_warnings
 from twistedetcd.server.warnings.sampling import Sampler
 from twistedetcd.server.warnings.space import BACKEND_DISK, WAL_DISK, disk_warnings, measure_free_space
 from twistedetcd.server.warnings.warning_list import WarningList
 from twistedetcd.startup.disk import MemberDisk
 from twistedetcd.startup.host import HostEnvironment
+from twistedetcd.startup.housekeeping import Housekeeping
 
 
 class Monitoring:
@@ -58,6 +60,15 @@ class Monitoring:
             clock_drift.warnings,
         ]
         self.periodic_tasks: list[PeriodicTask] = [clock_drift, self.free_space, self.warnings]
+
+    def watch_quota(self, config: Config, housekeeping: Housekeeping) -> None:
+        """Warn before the quota stops writes."""
+        compacts_for_quota = bool(config.quota_auto_compact_seconds)
+        self.warnings.sources.append(
+            lambda: quota_warnings(
+                housekeeping.usage.estimate(), housekeeping.will_compact_history(), compacts_for_quota
+            )
+        )
 
     def handle_damage(self, config: Config, failure_signal: FailureSignal) -> None:
         """

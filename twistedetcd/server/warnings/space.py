@@ -1,4 +1,4 @@
-"""The warnings that the disk or the quota will stop writes."""
+"""The warning that the disk will fill up."""
 
 from __future__ import annotations
 
@@ -43,15 +43,16 @@ def disk_warnings(space: FreeSpace, backend: IBackend, quota: Quota) -> Iterator
         needed, purpose, remedy = backend.size_in_use_bytes(), "be copied", "delete keys and compact"
     else:
         needed = max(0, quota.bytes_max - backend.size_bytes()) + quota.bytes_max
-        purpose = f"grow to its quota of {_format_megabytes(quota.bytes_max)} and then be copied"
+        purpose = f"grow to its quota of {format_megabytes(quota.bytes_max)} and then be copied"
         remedy = "lower --quota-backend-bytes"
     if free < needed:
         yield MemberWarning(
             WarningKind.DISK,
-            f"{directory} has {_format_megabytes(free)} free, but the store needs "
-            f"{_format_megabytes(needed)} to {purpose}. Free disk space, enlarge the volume, or {remedy}.",
+            f"{directory} has {format_megabytes(free)} free, but the store needs "
+            f"{format_megabytes(needed)} to {purpose}. Free disk space, enlarge the volume, or {remedy}.",
         )
 
 
-def _format_megabytes(size_bytes: int) -> str:
+def format_megabytes(size_bytes: int) -> str:
+    """Format a size for a warning."""
     return f"{size_bytes / 1e6:,.1f}".removesuffix(".0") + " MB"
