@@ -44,7 +44,7 @@ class AlarmController:
     """
     Proposes alarm changes for this member, and logs those that are applied.
 
-    With ``auto_disarm``, the member's NOSPACE alarm is disarmed automatically once space is free.
+    While ``auto_disarm()`` is true, the member's NOSPACE alarm is disarmed automatically once space is free.
     """
 
     _log = Logger()
@@ -58,7 +58,7 @@ class AlarmController:
         propose: Callable[[str, Any, Waiter | None], None],
         quota: Quota,
         pending: WriteBuffer,
-        auto_disarm: bool,
+        auto_disarm: Callable[[], bool],
     ) -> None:
         self._now = now
         self._local_id = local_id
@@ -71,7 +71,7 @@ class AlarmController:
         self._write_buffer = pending
         self._compact_revision_at_disarm = b""
         """The compact revision when NOSPACE was last disarmed, as stored: the encoding preserves order."""
-        self._is_auto_disarm_enabled = auto_disarm
+        self.is_auto_disarm_enabled = auto_disarm
         self._last_logged_alarms = {(alarm.alarm, alarm.memberID) for alarm in alarms.active()}
         self._retry_at_by_alarm_change: dict[_AlarmChange, float] = {}
         """Alarm requests already made, with the earliest time at which each may be repeated."""
@@ -112,12 +112,13 @@ class AlarmController:
 
     def auto_disarm_nospace(self) -> None:
         """Disarm this member's NOSPACE alarm if auto-disarm is on and space is free."""
-        if (
-            self._is_auto_disarm_enabled
-            and self._quota.has_headroom
-            and self._alarm_store.is_active(NOSPACE, self._local_id)
-        ):
-            self._propose_alarm_change(AlarmRequest.DEACTIVATE, NOSPACE, self._local_id)
+        if self._quota.has_headroom:
+            self.auto_disarm_nospace_of(self._local_id)
+
+    def auto_disarm_nospace_of(self, member: int) -> None:
+        """Disarm the NOSPACE alarm of a member that has space, if auto-disarm is on."""
+        if self._alarm_store.is_active(NOSPACE, member) and self.is_auto_disarm_enabled():
+            self._propose_alarm_change(AlarmRequest.DEACTIVATE, NOSPACE, member)
 
     def check_members_support_alarms(self, action: int) -> Deferred[None]:
         """Check that the other members' software versions support raising and disarming alarms."""

@@ -184,6 +184,11 @@ class RevisionTimes:
         start = max(bisect_left(columns[0], revision), len(columns[0]) - SAMPLES_PER_RESPONSE_MAX)
         return zip(*(column[start:] for column in columns), strict=True)
 
+    def first_seen_times_after(self, revision: int) -> Iterable[tuple[int, int]]:
+        """Return every sampled revision after one, oldest first, with the time at which it was first seen."""
+        start = bisect_right(self._sampled_revisions, revision)
+        return zip(self._sampled_revisions[start:], self._revision_first_seen_ms[start:], strict=True)
+
     def write_time_ms(self, revision: int) -> int:
         """Return when a revision was written."""
         position = bisect_left(self._sampled_revisions, revision)

@@ -2,16 +2,27 @@
 
 from __future__ import annotations
 
+from functools import cached_property
+
 from twisted.logger import Logger
 
 from twistedetcd.config import Config
 from twistedetcd.config.retention import parse_compaction_retention
+from twistedetcd.files.data_directory import DataDirectory
+from twistedetcd.files.small import read_checked_json, replace_checked_json
 from twistedetcd.server.alarms import AlarmController
 from twistedetcd.server.member import ConsensusComponents, MemberState, PeriodicTask, StorageComponents
 from twistedetcd.server.revision_times import RevisionSampler
 from twistedetcd.server.storage.autocompaction import AutoCompaction, CompactionRetention
-from twistedetcd.server.storage.autodefrag import AutoDefragmentation
+from twistedetcd.server.storage.autodefrag import (
+    AutoDefragmentation,
+    DefragmentationContext,
+    UnusedSpaceDefragmentation,
+)
 from twistedetcd.server.storage.quota import DEFAULT_QUOTA_BYTES, Quota
+from twistedetcd.server.storage.quota_compaction import QuotaCompaction, QuotaCompactionHelpers
+from twistedetcd.server.storage.revision_ages import RevisionAges, SavedAges
+from twistedetcd.server.storage.space_reports import SpaceReports
 from twistedetcd.server.storage.usage import UsageEstimator
 from twistedetcd.startup.disk import MemberDisk
 from twistedetcd.startup.host import HostEnvironment
@@ -38,7 +49,9 @@ class Housekeeping:
         consensus: ConsensusComponents,
         sampler: RevisionSampler,
     ) -> None:
-        clock, intake = host.clock, consensus.intake
+        self._config, self._host = config, host
+        self._state, self._storage, self._consensus = state, storage, consensus
+        clock, intake, guard = host.clock, consensus.intake, consensus.clustering.go_etcd_guard
         self.alarm_controller = AlarmController(
             clock.seconds,
             state.identity.id,
@@ -47,17 +60,19 @@ class Housekeeping:
             intake.propose_internal,
             storage.quota,
             state.pending,
-            config.quota_auto_disarm,
-        )
-        self.periodic_tasks: list[PeriodicTask] = []
-        retention = CompactionRetention(
-            *parse_compaction_retention(config.auto_compaction_mode, config.auto_compaction_retention)
+            lambda: config.quota_auto_disarm or (config.disarms_nospace and not guard.may_have_go_etcd),
         )
         self.usage = UsageEstimator(clock.seconds, state, storage)
-        self._has_retention = any(retention)
+        self.periodic_tasks: list[PeriodicTask] = []
+        self._retention = retention = CompactionRetention(
+            *parse_compaction_retention(config.auto_compaction_mode, config.auto_compaction_retention)
+        )
+        self._revision_times = sampler.revision_times
+        self._quota_compaction = self._build_quota_compaction() if config.quota_auto_compact_seconds else None
         if any(retention):
+            revision_of_age = self._ages.revision_of_age if retention.seconds else lambda seconds: 0
             self.periodic_tasks.append(
-                AutoCompaction(clock, retention, lambda: state.store.revision, intake.propose_as_leader)
+                AutoCompaction(clock, retention, state.store, revision_of_age, intake.propose_as_leader)
             )
         if config.auto_defrag_threshold:
             self.periodic_tasks.append(
@@ -66,7 +81,62 @@ class Housekeeping:
 
     def will_compact_history(self) -> bool:
         """Return whether this member compacts without a client's request."""
-        return self._has_retention
+        return any(self._retention) or (
+            self._quota_compaction is not None and self._quota_compaction.is_active
+        )
+
+    @cached_property
+    def _ages(self) -> RevisionAges:
+        """The ages of the revisions, which are sampled only if a flag needs them."""
+        host, clustering = self._host, self._consensus.clustering
+        path = DataDirectory(self._config.data_dir).revision_times_path + ".ages"
+        saved = SavedAges(
+            lambda: read_checked_json(host.files, path),
+            lambda fields: host.run_in_backend_writer(lambda: replace_checked_json(host.files, path, fields)),
+        )
+        ages = RevisionAges(
+            host.clock,
+            host.wall_clock,
+            self._revision_times,
+            saved,
+            lambda: not clustering.not_ready_reason(),
+        )
+        self.periodic_tasks.append(ages)
+        return ages
+
+    def _build_quota_compaction(self) -> QuotaCompaction:
+        config, host, state, storage = self._config, self._host, self._state, self._storage
+        clustering = self._consensus.clustering
+        reports = SpaceReports(
+            host.clock.seconds,
+            state,
+            storage.quota,
+            clustering.peers,
+            self._ages,
+            config.quota_auto_compact_seconds,
+        )
+        context = DefragmentationContext(
+            reports,
+            lambda: not clustering.go_etcd_guard.may_have_go_etcd,
+            host.jitter,
+            host.automatic_actions,
+        )
+        defragmentation = UnusedSpaceDefragmentation(
+            host.clock, state.pending, storage.defragmentation, context
+        )
+        if config.defragments_unused_space:
+            self.periodic_tasks.append(defragmentation)
+        helpers = QuotaCompactionHelpers(
+            self.usage,
+            reports,
+            self.alarm_controller,
+            host.automatic_actions,
+            lambda sizes: config.defragments_unused_space and defragmentation.repack(sizes),
+        )
+        compaction = QuotaCompaction(host.clock, state, storage, self._consensus, helpers)
+        storage.quota.on_space_changed.append(self._consensus.intake.admit_waiting_writes)
+        self.periodic_tasks.append(compaction)
+        return compaction
 
 
 def build_backend_quota(config: Config, disk: MemberDisk) -> Quota:

@@ -27,13 +27,20 @@ class AutoCompactionTests(SynchronousTestCase):
         self.compacted: list[tuple[float, int]] = []
 
     def start_compactor(self, **retention: Any) -> None:
-        auto = AutoCompaction(self.clock, CompactionRetention(**retention), self.revision, self.propose)
+        self.compact_revision = -1
+        auto = AutoCompaction(
+            self.clock, CompactionRetention(**retention), self, self.revision_of_age, self.propose
+        )
         auto.start()
         self.addCleanup(auto.stop)
 
+    @property
     def revision(self) -> int:
-        """Return the current revision."""
-        return 1 + int(self.clock.seconds() // 60)
+        """The current revision."""
+        return self.revision_of_age(0)
+
+    def revision_of_age(self, seconds: float) -> int:
+        return max(0, 1 + int((self.clock.seconds() - seconds) // 60))
 
     def ages(self) -> list[int]:
         """How old each revision was, in minutes, when it was compacted."""
@@ -47,6 +54,7 @@ class AutoCompactionTests(SynchronousTestCase):
             waiter.fail(Code.OUT_OF_RANGE, self.error_message)
             return
         self.compacted.append((self.clock.seconds() / HOUR, request.revision))
+        self.compact_revision = request.revision
         waiter.reply(b"")
 
     def run_for(self, hours: float) -> None:
@@ -57,14 +65,20 @@ class AutoCompactionTests(SynchronousTestCase):
     def test_periodic_mode_compacts_hourly_after_the_first_retention_period(self) -> None:
         self.start_compactor(seconds=5 * HOUR)
         self.run_for(7.5)
-        self.assertEqual([5.0, 6.0, 7.0], [hours for hours, _ in self.compacted])
+        self.assertEqual([5, 6, 7], [int(hours) for hours, _ in self.compacted])
         self.assertTrue(all(300 <= age <= 312 for age in self.ages()), self.compacted)
 
     def test_retention_below_an_hour_is_also_the_compaction_interval(self) -> None:
         self.start_compactor(seconds=HOUR / 2)
-        self.run_for(2.0)
-        self.assertEqual([0.5, 1.0, 1.5, 2.0], [hours for hours, _ in self.compacted])
+        self.run_for(2.1)
+        self.assertEqual([0.5, 1.0, 1.5, 2.0], [int(2 * hours) / 2 for hours, _ in self.compacted])
         self.assertTrue(all(30 <= age <= 36 for age in self.ages()), self.compacted)
+
+    def test_periodic_mode_compacts_soon_after_a_restart(self) -> None:
+        self.clock.advance(9 * HOUR)
+        self.start_compactor(seconds=8 * HOUR)
+        self.clock.advance(0.1)
+        self.assertEqual([480], self.ages())
 
     def test_revision_mode_compacts_all_but_recent_revisions_every_five_minutes(self) -> None:
         self.start_compactor(revisions=10)
@@ -81,12 +95,12 @@ class AutoCompactionTests(SynchronousTestCase):
         self.is_leader = True
         self.run_for(0.1)
         [(_, revision)] = self.compacted
-        self.assertTrue(115 <= revision <= 130, revision)
+        self.assertTrue(120 <= revision <= 130, revision)
 
     def test_failed_compaction_is_retried_unless_already_compacted(self) -> None:
         self.start_compactor(seconds=HOUR)
         self.error_message = "etcdserver: request timed out"
-        self.run_for(1.05)
+        self.run_for(1.15)
         self.error_message = ""
         self.run_for(0.1)
         self.assertEqual(1, len(self.compacted))

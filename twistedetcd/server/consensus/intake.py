@@ -2,22 +2,25 @@
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
+from math import inf
 
 from google.protobuf.message import Message
 from twisted.internet.defer import Deferred, fail
 
+from twistedetcd.apply.costs import quota_cost_bytes
 from twistedetcd.apply.request import Request, RequestEncoder, decode
 from twistedetcd.apply.txn import ClientRequest
 from twistedetcd.auth.store import ROOT, AuthStore, Caller
 from twistedetcd.errors import EtcdError, NotSupportedForLearnerError, TimeoutError
 from twistedetcd.raft.types import Entry
-from twistedetcd.server.consensus.proposals import OVERLOAD_EXEMPT_KINDS, Proposals
+from twistedetcd.server.consensus.proposals import OVERLOAD_EXEMPT_KINDS, Proposal, Proposals
 from twistedetcd.server.consensus.readindex import ReadHandler, ReadIndex
 from twistedetcd.server.refusals import OverloadRejections
 from twistedetcd.server.request_latency import SlowRequestLog
-from twistedetcd.server.storage.quota import Quota
+from twistedetcd.server.storage.quota import KEY_WRITE_KINDS, Quota
 from twistedetcd.server.wait import DeferredWaiter, Waiter
 
 QUEUED_PROPOSALS_MAX = 5000
@@ -84,6 +87,8 @@ class RequestIntake:
         """The deadline shared by the requests of one reactor turn, to avoid a clock read for each."""
         self._has_learner_reads = False
         """Whether a learner has admitted a read of its own, so that every read must be checked."""
+        self._writes_waiting_for_space: deque[Proposal] = deque()
+        self._waiting_write_bytes = 0
 
     def new_request_id(self) -> int:
         """Return an ID that no other request has."""
@@ -100,6 +105,8 @@ class RequestIntake:
         """
         Replicate and apply a request, batched with the others of this turn.
 
+        With ``--quota-auto-compact``, a write that does not fit waits until a compaction has made space.
+
         Args:
             kind: Its field name in ``InternalRaftRequest``.
             raw: Its canonical encoding.
@@ -113,8 +120,11 @@ class RequestIntake:
         if self.error_after_close is not None:
             raise self.error_after_close
         data = self._encoder.encode(kind, raw, caller)
-        if len(data) > self._quota.entry_bytes_max:
+        request = Request(kind, message) if caller is None else Request(kind, message, *caller)
+        if len(data) > self._quota.entry_bytes_max or self._writes_waiting_for_space:
             self._quota.check(kind, message, len(data))
+            if self._wait_for_space_if_needed(data, request, waiter):
+                return
         queued = self.proposals.queued
         if not queued:
             if self._admission_conditions.is_learner():
@@ -123,8 +133,55 @@ class RequestIntake:
             self._set_deadline_and_schedule_flush()
         elif len(queued) >= self._queued_proposals_max and kind not in OVERLOAD_EXEMPT_KINDS:
             raise self._admission_conditions.overload_rejections.refuse("writes")
-        request = Request(kind, message) if caller is None else Request(kind, message, *caller)
         self.proposals.add(data, request, waiter, self._shared_request_deadline)
+
+    def _wait_for_space_if_needed(self, data: bytes, request: Request, waiter: Waiter | None) -> bool:
+        waiting, conditions = self._writes_waiting_for_space, self._admission_conditions
+        if request.kind not in KEY_WRITE_KINDS or not (
+            waiting or self._quota.must_wait(_cost_bytes(request))
+        ):
+            return False
+        if conditions.is_learner():
+            raise NotSupportedForLearnerError
+        if len(waiting) >= QUEUED_PROPOSALS_MAX or self._waiting_write_bytes >= QUEUED_PROPOSAL_BYTES_MAX:
+            raise conditions.overload_rejections.refuse("writes")
+        waiting.append(Proposal(data, request, waiter, conditions.deadline()))
+        self._waiting_write_bytes += len(data)
+        if len(waiting) == 1:
+            self._quota.request_space()
+        return True
+
+    @property
+    def first_waiting_write_bytes(self) -> int:
+        """The estimated size of the write that has waited for space the longest, or 0."""
+        waiting = self._writes_waiting_for_space
+        return _cost_bytes(waiting[0].request) if waiting else 0
+
+    def admit_waiting_writes(self) -> None:
+        """Queue the waiting writes that fit now, in order. Fail those that neither fit nor may wait."""
+        admitted_bytes = 0
+        while self._writes_waiting_for_space:
+            admitted_bytes += (cost_bytes := self.first_waiting_write_bytes)
+            if cost_bytes and self._quota.must_wait(admitted_bytes):
+                return
+            data, request, waiter, _ = self._pop_waiting_write()
+            try:
+                self._quota.check(request.kind, request.message, len(data))
+            except EtcdError as error:
+                _fail_waiter(waiter, error)
+            else:
+                self.proposals.add(data, request, waiter, self._set_deadline_and_schedule_flush())
+
+    def _pop_waiting_write(self) -> Proposal:
+        write = self._writes_waiting_for_space.popleft()
+        self._waiting_write_bytes -= len(write.data)
+        return write
+
+    def _fail_waiting_writes(self, deadline: float, error: EtcdError) -> None:
+        waiting = self._writes_waiting_for_space
+        while waiting and waiting[0].deadline <= deadline:
+            self.proposals.failed_count += 1
+            _fail_waiter(self._pop_waiting_write().waiter, error)
 
     def propose_internal(self, kind: str, message: Message, waiter: Waiter | None) -> None:
         """Propose a request of the member itself. No limit applies: WAL replay may have filled the queues."""
@@ -248,6 +305,9 @@ class RequestIntake:
         """Fail the requests whose deadline has passed, and report the writes among them to ``slow_log``."""
         # A batch may wait for a slow fsync, and requests that join it later need a later deadline.
         self._shared_request_deadline = self._admission_conditions.deadline()
+        if self._writes_waiting_for_space:
+            self._fail_waiting_writes(now, TimeoutError())
+            self.admit_waiting_writes()
         expired = self.proposals.expire(now, error_for_deadline)
         slow_log.report(
             now, [(proposal.deadline, proposal.request.message, proposal.waiter) for proposal in expired]
@@ -266,5 +326,15 @@ class RequestIntake:
 
     def fail_all(self, error: EtcdError) -> None:
         """Fail the requests in flight."""
+        self._fail_waiting_writes(inf, error)
         self.proposals.fail_all(error)
         self.read_index_tracker.fail_all(error)
+
+
+def _cost_bytes(request: Request) -> int:
+    return quota_cost_bytes(request.kind, request.message)
+
+
+def _fail_waiter(waiter: Waiter | None, error: EtcdError) -> None:
+    if waiter is not None:
+        waiter.fail(error.code, error.message)

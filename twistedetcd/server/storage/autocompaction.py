@@ -1,14 +1,14 @@
 """
 Automatic compaction, in periodic or revision mode.
 
-Only the leader compacts, but every member samples the revision in case it is elected. Intervals and retention
-match etcd's, because clients depend on the available history.
+Only the leader compacts. Intervals and retention match etcd's, because clients depend on the available
+history. Unlike in etcd, the age of a revision survives a restart.
 """
 
 from __future__ import annotations
 
-from collections import deque
 from collections.abc import Callable
+from math import inf
 from typing import NamedTuple
 
 from google.protobuf.message import Message
@@ -17,6 +17,7 @@ from twisted.logger import Logger
 
 from twistedetcd.apply import request as kinds
 from twistedetcd.errors import Code, CompactedError, EtcdError
+from twistedetcd.mvcc.store import Store
 from twistedetcd.pb.rpc_pb2 import CompactionRequest
 from twistedetcd.server.wait import Waiter
 from twistedetcd.util.log_events import log_event
@@ -25,8 +26,9 @@ from twistedetcd.util.timer import Timer
 REVISION_POLL_SECONDS = 300.0
 COMPACTION_INTERVAL_SECONDS_MAX = 3600.0
 """The longest time between two compactions."""
-REVISION_SAMPLES_PER_INTERVAL = 10
-"""Number of revision samples per compaction interval."""
+POLLS_PER_INTERVAL = 10
+FIRST_POLL_SECONDS = 0.02
+"""The periodic mode polls this early and then ever less often, so that a short-lived program compacts too."""
 
 
 class CompactionRetention(NamedTuple):
@@ -37,7 +39,12 @@ class CompactionRetention(NamedTuple):
 
 
 class AutoCompaction:
-    """Periodically proposes a compaction of the revisions older than ``--auto-compaction-retention``."""
+    """
+    Periodically proposes a compaction of the revisions older than ``--auto-compaction-retention``.
+
+    Args:
+        revision_of_age: Returns the newest revision that is at least so many seconds old, or 0.
+    """
 
     _log = Logger()
 
@@ -45,46 +52,41 @@ class AutoCompaction:
         self,
         clock: IReactorTime,
         retention: CompactionRetention,
-        revision: Callable[[], int],
+        store: Store,
+        revision_of_age: Callable[[float], int],
         propose: Callable[[str, Message, Waiter | None], None],
     ) -> None:
         self._clock = clock
         self._retention = retention
-        self._get_current_revision = revision
+        self._store = store
+        self._get_revision_of_age = revision_of_age
         self._propose_request = propose
-        self._revision_poll_timer = Timer(clock)
-        self._last_compacted_revision = 0
-        """The last revision that was compacted."""
-        interval = min(retention.seconds, COMPACTION_INTERVAL_SECONDS_MAX)
-        self._revision_poll_seconds = (
-            interval / REVISION_SAMPLES_PER_INTERVAL if retention.seconds else REVISION_POLL_SECONDS
-        )
-        self._compaction_interval_seconds = interval
-        self._next_compaction_at = 0.0
-        kept = int(retention.seconds / self._revision_poll_seconds) + 1 if retention.seconds else 1
-        self._sampled_revisions: deque[int] = deque(maxlen=kept)
+        self._poll_timer = Timer(clock)
+        self._compaction_interval_seconds = min(retention.seconds, COMPACTION_INTERVAL_SECONDS_MAX)
+        self._poll_seconds = self._compaction_interval_seconds / POLLS_PER_INTERVAL or REVISION_POLL_SECONDS
+        self._next_compaction_at = -inf
 
     def start(self) -> None:
-        """Start sampling the revision and compacting."""
-        self._next_compaction_at = self._clock.seconds() + self._retention.seconds
-        self._sample_revision()
+        """Start compacting."""
+        self._schedule_poll(FIRST_POLL_SECONDS if self._retention.seconds else self._poll_seconds)
 
     def stop(self) -> None:
         """Cancel the auto-compaction timer."""
-        self._revision_poll_timer.stop()
+        self._poll_timer.stop()
 
-    def _sample_revision(self) -> None:
-        self._sampled_revisions.append(self._get_current_revision())
-        self._revision_poll_timer.start(self._revision_poll_seconds, self._compact_if_due)
+    def _schedule_poll(self, seconds: float) -> None:
+        self._poll_timer.start(seconds, self._compact_if_due, seconds)
 
-    def _compact_if_due(self) -> None:
+    def _compact_if_due(self, waited_seconds: float) -> None:
+        self._schedule_poll(min(2 * waited_seconds, self._poll_seconds))
+        if self._clock.seconds() < self._next_compaction_at:
+            return
         if self._retention.seconds:
-            revision = self._sampled_revisions[0] if self._clock.seconds() >= self._next_compaction_at else 0
+            revision = self._get_revision_of_age(self._retention.seconds)
         else:
-            revision = self._get_current_revision() - self._retention.revisions
-        if revision > 0 and revision != self._last_compacted_revision:
+            revision = self._store.revision - self._retention.revisions
+        if revision > max(0, self._store.compact_revision):
             self._propose_compaction(revision)
-        self._sample_revision()
 
     def _propose_compaction(self, revision: int) -> None:
         request = CompactionRequest(revision=revision)
@@ -96,7 +98,6 @@ class AutoCompaction:
 
     def record_compaction_success(self, revision: int) -> None:
         """Record and log a successful compaction."""
-        self._last_compacted_revision = revision
         self._next_compaction_at = self._clock.seconds() + self._compaction_interval_seconds
         log_event(self._log.info, "completed auto compaction", revision=revision)
 

@@ -5,11 +5,14 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
+from twistedetcd.apply import request as kinds
 from twistedetcd.apply.costs import QUOTA_COST_PER_BYTE_MAX, quota_cost_bytes
 from twistedetcd.errors import NoSpaceError, RequestTooLargeError
 
 DEFAULT_QUOTA_BYTES = 2 * 1024**3
 """The quota if ``--quota-backend-bytes`` is 0."""
+KEY_WRITE_KINDS = frozenset({kinds.PUT, kinds.DELETE_RANGE, kinds.TXN, kinds.LEASE_GRANT})
+"""The requests that need space, or that must not overtake those that do."""
 
 
 class Quota:
@@ -27,6 +30,9 @@ class Quota:
         on_quota_exceeded: Called when a write does not fit or fills the store. As in etcd, size alone does
             not trigger it, so a disarmed alarm does not return without a write.
         on_quota_nearly_full: Called when `is_nearly_full` changes.
+        on_space_needed: Called instead of ``on_quota_exceeded`` while writes wait; see `set_wait_limit`.
+        on_space_changed: Called when a waiting write may fit, or must no longer wait.
+        has_seen_write: Whether a client has sent a write to this member while it was nearly full.
     """
 
     def __init__(
@@ -39,6 +45,10 @@ class Quota:
         self._estimated_free_bytes = 0
         self.on_quota_exceeded: list[Callable[[], None]] = []
         self.on_quota_nearly_full: list[Callable[[], None]] = []
+        self.on_space_needed: list[Callable[[], None]] = []
+        self.on_space_changed: list[Callable[[], None]] = []
+        self.has_seen_write = False
+        self._wait_limit_bytes: int | None = None
         self.refresh_free_bytes()
 
     @property
@@ -53,32 +63,56 @@ class Quota:
 
     def refresh_free_bytes(self) -> None:
         """Recompute the free space from the store's current size."""
-        if self.bytes_max is None:
-            return
+        if self.bytes_max is not None:
+            self._estimated_free_bytes = self.bytes_max - self._get_store_bytes()
+            self._on_limits_changed()
+
+    def set_wait_limit(self, size_bytes: int | None) -> None:
+        """Make writes wait that would take the store beyond this size or the quota; ``None`` refuses them."""
+        if size_bytes != self._wait_limit_bytes:
+            self._wait_limit_bytes = size_bytes
+            self._on_limits_changed()
+
+    @property
+    def _admissible_bytes(self) -> int:
+        if self.bytes_max is None or self._wait_limit_bytes is None:
+            return self._estimated_free_bytes
+        return self._estimated_free_bytes - max(0, self.bytes_max - self._wait_limit_bytes)
+
+    def _on_limits_changed(self) -> None:
         was_near = self.is_nearly_full
-        self._estimated_free_bytes = self.bytes_max - self._get_store_bytes()
-        self.entry_bytes_max = min(
-            self._request_bytes_max, self._estimated_free_bytes // QUOTA_COST_PER_BYTE_MAX
-        )
+        self.entry_bytes_max = min(self._request_bytes_max, self._admissible_bytes // QUOTA_COST_PER_BYTE_MAX)
         if self.is_nearly_full != was_near:
             _notify_quota_listeners(self.on_quota_nearly_full)
+        _notify_quota_listeners(self.on_space_changed)
 
     def deduct_free_bytes(self, added: int) -> None:
         """Deduct a write's estimated size from the free space."""
         self._estimated_free_bytes -= added
         if added and self._estimated_free_bytes <= 0:
-            _notify_quota_listeners(self.on_quota_exceeded)
+            is_waiting = self._wait_limit_bytes is not None
+            _notify_quota_listeners(self.on_space_needed if is_waiting else self.on_quota_exceeded)
+
+    def must_wait(self, added: int) -> bool:
+        """Return whether writes of this estimated size must wait for space."""
+        return self._wait_limit_bytes is not None and added > 0 and added >= self._admissible_bytes
+
+    def request_space(self) -> None:
+        """Report that a write has begun to wait."""
+        _notify_quota_listeners(self.on_space_needed)
 
     def check(self, kind: str, request: Any, length: int) -> None:
         """
         Check that an entry longer than ``entry_bytes_max`` may be proposed.
 
         Raises:
-            NoSpaceError: The request would exceed the quota.
+            NoSpaceError: The request would exceed the quota, and cannot wait for space.
             RequestTooLargeError: The entry exceeds the request size limit.
         """
+        self.has_seen_write = self.has_seen_write or kind in KEY_WRITE_KINDS or kind == kinds.LEASE_REVOKE
         if (
             self.is_nearly_full
+            and self._wait_limit_bytes is None
             and (added := quota_cost_bytes(kind, request))
             and added >= self._estimated_free_bytes
         ):

@@ -36,6 +36,7 @@ class Measurement(NamedTuple):
     records: RecordSizes
     used_bytes: int
     revision: int
+    compact_revision: int
     compacted_count: int
 
     @property
@@ -97,12 +98,12 @@ class UsageEstimator:
 
     async def _measure(self, is_urgent: bool) -> Measurement:
         store, latest, began = self._store, self._latest, self._now()
+        state = store.revision, store.compact_revision, store.compacted
         if latest is not None and (
             (not is_urgent and began < self._pause_ends_at)
-            or latest[1:] == (self._write_buffer.size_in_use_bytes(), store.revision, store.compacted)
+            or latest[1:] == (self._write_buffer.size_in_use_bytes(), *state)
         ):
             return latest
-        state = store.revision, store.compacted
         records = await self._storage.slow_read_scheduler.run(store.measure_records())
         self._latest = latest = Measurement(records, self._write_buffer.size_in_use_bytes(), *state)
         pause_seconds = max(MEASUREMENT_PAUSE_SECONDS_MIN, PAUSE_PER_MEASUREMENT_TIME * (self._now() - began))
