@@ -1,0 +1,73 @@
+"""``check cluster`` against member processes whose files change under them."""
+
+import json
+import os
+import re
+import subprocess
+from functools import partial
+from urllib.request import urlopen
+
+from twisted.trial.unittest import SynchronousTestCase
+
+from tests.interop.clusters import Members
+from tests.interop.servers import ENVIRONMENT, if_long, script, wait_until
+from twistedetcd import sync
+
+VALUE = b"a value that occurs nowhere else in the file"
+
+
+class DamageTests(SynchronousTestCase):
+    def start(self, *flags):
+        flags = ["--checksum-verify-interval=2s", "--quota-backend-bytes=10000000", *flags]
+        self.members = Members(self.mktemp(), flags=flags, tls=False)
+        self.addCleanup(self.members.clean_up)
+        self.members.start()
+        self.damaged = self.members[self.members.leader()]
+        with sync.connect(self.damaged.endpoint) as client:
+            client.put("key", VALUE)
+        self.assertEqual((0, []), self.check())
+
+    def check(self):
+        """Return the exit status of ``check cluster``, and the kinds of warning."""
+        command = [
+            script("twistedetcdctl"),
+            f"--endpoints={self.damaged.endpoint}",
+            "check",
+            "cluster",
+            "-w=json",
+        ]
+        done = subprocess.run(command, capture_output=True, text=True, env=ENVIRONMENT, check=False)
+        members = json.loads(done.stdout)["members"] if done.stdout else []
+        return done.returncode, [warning["kind"] for member in members for warning in member["warnings"]]
+
+    def flip_bit(self):
+        path = self.damaged.data / "member" / "snap" / "db"
+        with path.open("r+b", buffering=0) as file:
+            read = partial(os.pread, file.fileno(), 1_000_000, 0)  # The file is sparse, and huge.
+            wait_until(lambda: VALUE in read(), "the value to be committed")
+            for found in re.finditer(VALUE, read()):  # Free pages have copies.
+                file.seek(found.start())
+                file.write(bytes([VALUE[0] ^ 1]))
+
+    @if_long
+    def test_flipped_bit_causes_a_warning_that_fails_no_probe(self):
+        self.start()
+        self.flip_bit()
+        wait_until(lambda: self.check() == (1, ["damage"]), "the warning", self.damaged.log)
+        wait_until(lambda: self.members[self.members.leader()] is not self.damaged, "another leader")
+        for path in ("livez", "readyz", "health"):
+            with urlopen(f"http://{self.damaged.endpoint}/{path}") as response:
+                self.assertEqual(200, response.status)
+
+    @if_long
+    def test_self_managing_member_with_a_flipped_bit_replaces_itself_in_the_same_process(self):
+        self.start("--initial-cluster-state=auto")
+        self.flip_bit()
+        wait_until(lambda: "set_data_aside" in self.damaged.log.read_text(), "the removal", self.damaged.log)
+        wait_until(
+            lambda: [member.isLearner for member in self.members.members().values()] == [False] * 3,
+            "the promotion",
+        )
+        wait_until(lambda: self.check() == (0, []), "a healthy cluster", self.damaged.log)
+        with sync.connect(self.damaged.endpoint) as client:
+            self.assertEqual(VALUE, client.get("key").value)
