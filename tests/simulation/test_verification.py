@@ -2,6 +2,7 @@
 
 from contextlib import closing
 
+from twisted.internet.task import deferLater
 from twisted.python.failure import Failure
 
 from tests.simulation.members import MembershipScenario
@@ -78,7 +79,15 @@ class SelfManagingScenario(WarningAssertions, AutoScenario):
     flags = (*AutoScenario.flags, VERIFY_OFTEN)
 
     def damage(self, *machines):
-        """Damage stores, and have their members learn of it at the same instant."""
+        """Damage stores, and have their members learn of it and decide at the same time."""
+        ask_peers = DamageHandler._ask_peers
+
+        async def ask_slowly(handler):
+            health_by_peer = await ask_peers(handler)
+            await deferLater(handler._timer._clock, 0.5)
+            return health_by_peer
+
+        self.patch(DamageHandler, "_ask_peers", ask_slowly)
         for machine in machines:
             machine.flip_bit_in_store()
             for listener in self.assembly(machine).member.snapshot_transfer.on_damage_found:

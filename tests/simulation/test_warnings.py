@@ -193,6 +193,18 @@ class RetentionTests(QuotaScenario):
         self.assert_all_clear()
 
 
+class QuotaAutoCompactTests(QuotaScenario):
+    flags = (*QuotaScenario.flags, "--quota-auto-compact=10s")
+
+    def test_history_that_is_compacted_for_the_quota_causes_no_warning(self):
+        self.fill(0.85, lambda number: b"key")
+        self.assert_none_for(60)
+        for _ in range(150):
+            put = pb.PutRequest(key=b"key", value=bytes(10_000))
+            self.assertIsInstance(self.request_and_wait(put, self.leader), pb.PutResponse)
+            self.assert_none_for(1)
+
+
 class ThreeMemberTests(WarningScenario):
     def test_clock_drift(self):
         drifting = self.followers[0]

@@ -2,6 +2,7 @@
 
 import os
 from contextlib import closing
+from importlib.util import find_spec
 from itertools import pairwise
 from random import Random
 from unittest.mock import patch
@@ -10,6 +11,7 @@ from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.server.harness import MemberHarness
+from twistedetcd.backends.berkeleydb import BerkeleyDBFactory
 from twistedetcd.backends.checksummed import ChecksummedBackend
 from twistedetcd.backends.lmdb import LMDBBackend
 from twistedetcd.backends.memory import MemoryBackend
@@ -86,6 +88,14 @@ class LMDBScanTests(MemoryScanTests):
     def open_store(self):
         os.makedirs(directory := self.mktemp())
         return LMDBBackend(directory)
+
+
+class BerkeleyDBScanTests(LMDBScanTests):
+    skip = "berkeleydb is not installed" if find_spec("berkeleydb") is None else None
+
+    def open_store(self):
+        os.makedirs(directory := self.mktemp())
+        return BerkeleyDBFactory().open(directory)
 
 
 class VerifierTests(SynchronousTestCase):

@@ -74,9 +74,7 @@ def _format_report(ctl: Invocation, members: Sequence[MemberWarnings]) -> Iterat
     for member in members:
         findings = [(warning.kind, warning.message) for warning in member.warnings]
         if member.error:
-            findings.append(
-                ("silent", f"It did not respond ({member.error}). Start it, or check the network.")
-            )
+            findings.append(("silent", f"{member.error}. Start the member, or check the network."))
         elif member.is_unchecked:
             findings.append(("unchecked", _UNCHECKED_TEXT))
         for finding in findings:

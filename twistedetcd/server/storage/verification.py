@@ -21,11 +21,12 @@ from twisted.internet.interfaces import IReactorTime
 from twisted.logger import Logger
 
 from twistedetcd.errors import BackendError, DataDamagedError
-from twistedetcd.interfaces import Batch, IBackend, IReadTransaction
+from twistedetcd.interfaces import Batch, IReadTransaction
 from twistedetcd.mvcc.revision import record_key
 from twistedetcd.record_checksum import RecordChecksum, checksum_mismatch_error, read_stored_checksum
 from twistedetcd.schema import KEY, META
 from twistedetcd.server.storage.committer import Committer
+from twistedetcd.server.storage.staged_store import SwappableBackend
 from twistedetcd.server.warnings.warning_list import MemberWarning, WarningKind
 from twistedetcd.util.log_events import log_event, seconds
 from twistedetcd.util.timer import Timer
@@ -96,7 +97,7 @@ class ChecksumScan:
 class VerifiedStore(NamedTuple):
     """The store, as `ChecksumVerifier` needs it."""
 
-    backend: IBackend
+    backend: SwappableBackend
     committer: Committer
     get_revision: Callable[[], int]
     get_path: Callable[[], str]
@@ -157,7 +158,8 @@ class ChecksumVerifier:
 
     def _track(self, batch: Batch) -> None:
         if (scan := self._scan) is not None:
-            with closing(self._store.backend.read()) as view:
+            # The target, because only the reactor may count the proxy's views.  No swap overlaps a commit.
+            with closing(self._store.backend.target.read()) as view:
                 scan.track(view, batch)
 
     def _on_committed(self) -> None:
