@@ -84,7 +84,7 @@ class HistoryTests(QuotaScenario):
             outcomes = [self.send_request(self.put_request(), machine) for _ in range(20)]
             while not all(outcomes):
                 self.run_for(0.02)
-                self.assertLess(self.share(), 1.45)  # two bursts may be in flight
+                self.assertLess(self.share(), 1.25)  # a burst may be in flight
                 compacted = self.cluster.chronicle.change_at(self.compact_revision())
                 written_at.setdefault(
                     self.compact_revision(), compacted and compacted.at - self.world.clock.seconds()
@@ -202,6 +202,14 @@ class SingleMemberTests(QuotaScenario):
         self.assertLess(self.compact_revision(), deleted.header.revision)
         self.wait_until(lambda: not self.member().alarms.active(), 10.0)
         self.overwrite(1)
+
+    def test_writes_during_a_slow_commit_count_against_the_quota(self):
+        self.machine.process.backend_thread.extra_delay_seconds = 2.0
+        for number in range(PUTS_PER_QUOTA + 10):
+            self.request_and_wait(self.put_request(b"live/%03d" % number))
+        self.run_for(10.0)
+        self.assertNotEqual(self.alarms(), {()})
+        self.assertLess(self.share(), 1.02)
 
     def test_mostly_live_data_still_takes_overwrites(self):
         for number in range(84):

@@ -62,6 +62,7 @@ class Housekeeping:
             state.pending,
             lambda: config.quota_auto_disarm or (config.disarms_nospace and not guard.may_have_go_etcd),
         )
+        storage.defragmentation.on_switched.append(storage.quota.refresh_free_bytes)
         self.usage = UsageEstimator(clock.seconds, state, storage)
         self.periodic_tasks: list[PeriodicTask] = []
         self._retention = retention = CompactionRetention(
@@ -163,4 +164,6 @@ def build_backend_quota(config: Config, disk: MemberDisk) -> Quota:
         # A full memory map stops the member, and even deleting and compacting need free pages.
         reported_bytes = bytes_max = capacity * 3 // 4
         _log.warn("address space is limited; lowering the quota to {quota} bytes", quota=reported_bytes)
-    return Quota(bytes_max, config.max_request_bytes, pending.size_in_use_bytes, reported_bytes)
+    return Quota(
+        bytes_max, config.max_request_bytes, pending.size_in_use_bytes, reported_bytes, lambda: pending.bytes
+    )

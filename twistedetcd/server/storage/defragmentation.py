@@ -37,6 +37,9 @@ class Defragmentation:
         compacted: Waits until no compaction is running.
         exclusive: Runs a function while no database snapshot is being opened or installed.
         failed: Called when neither backend is safe to use; the member must stop.
+
+    Attributes:
+        on_switched: Called when the copy has replaced the store, whose size has changed without a commit.
     """
 
     _log = Logger()
@@ -65,6 +68,7 @@ class Defragmentation:
         self._copy: StoreCopy | None = None
         self._written_bytes_at_start = 0
         self.running = False
+        self.on_switched: list[Callable[[], None]] = []
         self.duration_histogram = defragmentation_histogram()
 
     @property
@@ -169,6 +173,8 @@ class Defragmentation:
             raise
         finally:
             self._committer.resume()
+        for callback in self.on_switched:
+            callback()
         return True
 
 

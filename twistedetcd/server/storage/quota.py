@@ -24,6 +24,7 @@ class Quota:
     Args:
         bytes_max: The quota; ``None`` disables it.
         reported_bytes: The quota reported to clients; 0 for ``bytes_max``.
+        buffered_bytes: Returns the size of the writes that ``size`` does not include yet.
 
     Attributes:
         entry_bytes_max: Entries up to this length always fit; longer ones need `check`.
@@ -36,13 +37,19 @@ class Quota:
     """
 
     def __init__(
-        self, bytes_max: int | None, request_bytes_max: int, size: Callable[[], int], reported_bytes: int = 0
+        self,
+        bytes_max: int | None,
+        request_bytes_max: int,
+        size: Callable[[], int],
+        reported_bytes: int = 0,
+        buffered_bytes: Callable[[], int] = int,
     ) -> None:
         self.bytes_max = bytes_max
         self.reported_quota_bytes = reported_bytes or bytes_max or 0
         self._request_bytes_max = self.entry_bytes_max = request_bytes_max
         self._get_store_bytes = size
-        self._estimated_free_bytes = 0
+        self._get_buffered_bytes = buffered_bytes
+        self._estimated_free_bytes = self._uncommitted_bytes = 0
         self.on_quota_exceeded: list[Callable[[], None]] = []
         self.on_quota_nearly_full: list[Callable[[], None]] = []
         self.on_space_needed: list[Callable[[], None]] = []
@@ -64,7 +71,9 @@ class Quota:
     def refresh_free_bytes(self) -> None:
         """Recompute the free space from the store's current size."""
         if self.bytes_max is not None:
-            self._estimated_free_bytes = self.bytes_max - self._get_store_bytes()
+            # What was written during a commit is in the next batch. Buffered deletions must not count.
+            self._uncommitted_bytes = min(self._uncommitted_bytes, self._get_buffered_bytes())
+            self._estimated_free_bytes = self.bytes_max - self._get_store_bytes() - self._uncommitted_bytes
             self._on_limits_changed()
 
     def set_wait_limit(self, size_bytes: int | None) -> None:
@@ -89,8 +98,13 @@ class Quota:
     def deduct_free_bytes(self, added: int) -> None:
         """Deduct a write's estimated size from the free space."""
         self._estimated_free_bytes -= added
+        self._uncommitted_bytes += added
+        is_waiting = self._wait_limit_bytes is not None
+        if is_waiting:  # no alarm will stop the writes before the next commit, so the intake must
+            self.entry_bytes_max = min(
+                self.entry_bytes_max, self._admissible_bytes // QUOTA_COST_PER_BYTE_MAX
+            )
         if added and self._estimated_free_bytes <= 0:
-            is_waiting = self._wait_limit_bytes is not None
             _notify_quota_listeners(self.on_space_needed if is_waiting else self.on_quota_exceeded)
 
     def must_wait(self, added: int) -> bool:
