@@ -16,6 +16,7 @@ from twistedetcd.testing.simulation.auto.scenario import run_in_auto_mode
 from twistedetcd.testing.simulation.backups.scenario import run_with_backups
 from twistedetcd.testing.simulation.nemesis import FAULT_KINDS, parse_fault_kinds
 from twistedetcd.testing.simulation.run import DEFAULT_DURATION_SECONDS, SimulationResult, run
+from twistedetcd.testing.simulation.year.scenario import DAYS_PER_YEAR, YearSimulation
 
 __all__ = ["main"]
 
@@ -72,6 +73,15 @@ def parser() -> argparse.ArgumentParser:
         "--auto",
         action="store_true",
         help="use --initial-cluster-state=auto, and also wipe, damage and duplicate members",
+    )
+    scenarios.add_argument(
+        "--year",
+        type=_make_bounded_int_parser(1, 10 * DAYS_PER_YEAR),
+        nargs="?",
+        const=DAYS_PER_YEAR,
+        metavar="DAYS",
+        help="leave a self-managing cluster with backups, users and a small quota alone for a scaled year, "
+        "or for DAYS; it has its own faults, and ignores --seconds and --nemesis",
     )
     options.add_argument(
         "--lines",
@@ -149,6 +159,8 @@ def _reduce_garbage_collection() -> None:
 
 
 def _run_seed(options: argparse.Namespace, seed: int, transcript: bool = False) -> SimulationResult:
+    if options.year:
+        return YearSimulation(seed, options.members, transcript).run(options.year)
     scenario = run_with_backups if options.backups else run_in_auto_mode if options.auto else run
     return scenario(seed, options.seconds, options.members, options.nemesis, transcript=transcript)
 
@@ -166,19 +178,22 @@ def run_all(options: argparse.Namespace) -> int:
         summaries = pool.map(partial(_summarize_seed, options), seeds)
         for seed, (text, good, counts) in zip(seeds, summaries, strict=True):
             print(text, flush=True)
-            total += counts
+            for name, count in counts.items():
+                total[name] = max(total[name], count) if name.startswith("peak_") else total[name] + count
             if not good:
                 failed += 1
                 replay_options = f"--seconds {options.seconds:g} --members {options.members}"
                 replay_options += f" --nemesis {','.join(options.nemesis) or 'none'}"
                 replay_options += " --backups" if options.backups else " --auto" if options.auto else ""
+                replay_options += f" --year {options.year}" if options.year else ""
                 print(
                     f"again: python -m twistedetcd.testing.simulate --seed {seed} {replay_options}",
                     flush=True,
                 )
     counts_text = ", ".join(f"{name} {count}" for name, count in total.items())
     elapsed = time.monotonic() - started
-    print(f"{len(seeds)} seeds of {options.seconds:g} s in {elapsed:.0f} s, {failed} broken; {counts_text}")
+    length = f"{options.year} days" if options.year else f"{options.seconds:g} s"
+    print(f"{len(seeds)} seeds of {length} in {elapsed:.0f} s, {failed} broken; {counts_text}")
     return int(failed > 0)
 
 

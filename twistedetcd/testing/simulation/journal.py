@@ -52,6 +52,10 @@ class JournalBackend(MemoryBackend):
         self._record_count += 1
         return _decode_batch(data)
 
+    def size_bytes(self) -> int:
+        """Return the size of the journal, in which every overwritten record counts as a free page."""
+        return max(self._file_offset, self.size_in_use_bytes())
+
     def write(self, batch: Batch) -> None:
         data = _encode_batch(batch)
         header = b"".join(

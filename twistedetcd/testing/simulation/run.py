@@ -193,7 +193,7 @@ class Simulation:
         Args:
             seconds: Duration of fault injection, in simulated seconds.
         """
-        observer = _LogObserver(self.world, self._counts)
+        observer = LogObserver(self.world, self._counts)
         globalLogPublisher.addObserver(observer)
         try:
             with small_constants(self.world.random("constants"), self.world.catch_up_limits):
@@ -325,7 +325,7 @@ class Simulation:
 
 
 @implementer(ILogObserver)
-class _LogObserver:
+class LogObserver:
     """Reports every logged ``Failure`` as a simulation problem, and counts the `COUNTED_LOG_TEXTS`."""
 
     def __init__(self, world: World, counts: Counter[str]) -> None:

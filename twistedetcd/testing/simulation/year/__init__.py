@@ -1,0 +1,6 @@
+"""
+A year without an operator: self-management, backups, users and a small quota, with restarts and lost volumes.
+
+- ``scenario`` runs the days, and scales the timers to them.
+- ``footprint`` checks that the files and the memory of each member stay bounded.
+"""

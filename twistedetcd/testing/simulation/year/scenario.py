@@ -1,0 +1,265 @@
+"""
+One simulated year of a self-managing cluster in which no operator acts.
+
+A day lasts `DAY_SECONDS`. The daily checksum verification follows that scale. The other timers of hours or
+minutes, and the limits that a year must reach, are lowered by `MEMBER_FLAGS` and `SCALED_CONSTANTS`. Raft's
+timers are not scaled, so an election or a replacement takes much longer than it would in a real year.
+
+Faults end after two thirds of the year. A restart would hide whatever a process accumulates.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Mapping, Sequence
+from contextlib import ExitStack
+from tempfile import TemporaryFile
+from types import ModuleType
+from unittest.mock import patch
+
+from google.protobuf.message import Message
+from twisted.logger import globalLogPublisher
+
+from twistedetcd.backup.environment import BackupEnvironment
+from twistedetcd.errors import NoSpaceError
+from twistedetcd.pb.rpc_pb2 import (
+    DeleteRangeRequest,
+    LeaseGrantRequest,
+    LeaseGrantResponse,
+    PutRequest,
+    PutResponse,
+)
+from twistedetcd.server import revision_times
+from twistedetcd.server.storage import autodefrag, revision_ages
+from twistedetcd.startup import assembly
+from twistedetcd.testing.simulation.administrator import UNRESTRICTED_USER, Administrator
+from twistedetcd.testing.simulation.auto.losses import DataLedger, DataLosses
+from twistedetcd.testing.simulation.auto.members import AutoCluster, AutoMachine, auto_configs
+from twistedetcd.testing.simulation.backups.target import FaultyTarget, MemoryTarget, TargetFaults
+from twistedetcd.testing.simulation.caller import Caller, CallOutcome, Record
+from twistedetcd.testing.simulation.calls import NetworkConditions
+from twistedetcd.testing.simulation.process import MemberProcess
+from twistedetcd.testing.simulation.run import CLOCK_DRIFT_MAX, LogObserver, SimulationResult
+from twistedetcd.testing.simulation.scale import choose_catch_up_limits, small_constants
+from twistedetcd.testing.simulation.threads import SimulatedThreads
+from twistedetcd.testing.simulation.world import World
+from twistedetcd.testing.simulation.year.footprint import measure_files, measure_memory
+
+DAYS_PER_YEAR = 365
+DAY_SECONDS = 3.0
+WRITES_PER_DAY = 8
+MEAN_DAYS_BETWEEN_RESTARTS, MEAN_DAYS_BETWEEN_LOSSES, MEAN_DAYS_BETWEEN_CLOCK_STEPS = 7, 25, 40
+DAYS_BETWEEN_MEASUREMENTS = 10
+RECOVERY_TIMEOUT_SECONDS = 180.0
+QUOTA_BYTES = 150_000
+KEEP_SECONDS = 3.0
+VALUE_BYTES_MAX = 3000
+
+MEMBER_FLAGS = (
+    f"--quota-backend-bytes={QUOTA_BYTES}",
+    f"--quota-auto-compact={KEEP_SECONDS:g}s",
+    f"--checksum-verify-interval={DAY_SECONDS:g}s",
+    f"--backup-interval={7 * DAY_SECONDS:g}s",
+    "--backup-keep=2",
+    "--snapshot-count=100",
+    "--auth-token-ttl=20",
+    "--bcrypt-cost=4",
+)
+SCALED_CONSTANTS: Mapping[tuple[ModuleType, str], float] = {
+    (autodefrag, "DEFRAGMENT_DATABASE_BYTES_MIN"): QUOTA_BYTES,
+    (autodefrag, "UNUSED_SPACE_SECONDS"): 5 * DAY_SECONDS,
+    (revision_ages, "SAMPLES_BEFORE_THINNING"): 200,
+    (revision_times, "INDEXED_REVISIONS_MAX"): 128,
+    (assembly, "INDEXED_REVISIONS_MAX"): 128,
+}
+LIMITS: Mapping[str, int] = {
+    "used_bytes": QUOTA_BYTES * 11 // 10,
+    "store_bytes": 6 * QUOTA_BYTES,
+    "wal_bytes": 4 * QUOTA_BYTES,
+    "catch_up_bytes": 2 * QUOTA_BYTES,
+    "revision_time_bytes": 20_000,
+    "other_file_bytes": 5000,
+    "files": 50,
+    "memory_bytes": 1_000_000,
+}
+"""What one member may occupy at any time. A year writes about 25 times the quota."""
+
+
+class YearSimulation:
+    """
+    Runs the days, and checks that no write is refused for space and that nothing grows beyond `LIMITS`.
+
+    Args:
+        seed: Determines the entire run.
+        members: How many members.
+        transcript: Whether to record an event log.
+        extra_flags: Further flags for every member, which override `MEMBER_FLAGS`.
+    """
+
+    def __init__(
+        self, seed: int, members: int = 3, transcript: bool = False, extra_flags: Sequence[str] = ()
+    ) -> None:
+        self._world = world = World(seed, transcript)
+        self._random = world.random("year")
+        world.catch_up_limits = choose_catch_up_limits(world.random("limits"))
+        world.create_backup_environment = self._create_backup_environment
+        self._backup_target = MemoryTarget()
+        flags = [*MEMBER_FLAGS, *extra_flags]
+        self._cluster = cluster = AutoCluster(world, auto_configs(members, *flags), flags)
+        self._ledger = DataLedger(cluster)
+        self._losses = DataLosses(cluster, self._ledger)
+        self._record = Record()
+        self._writer = self._new_caller("writer")
+        self._writer.user = UNRESTRICTED_USER
+        self._administrator = Administrator(
+            self._new_caller("root"), self._new_caller("ward"), cluster.machines
+        )
+        self._counts, self._peaks = Counter[str](), Counter[str]()
+
+    def _new_caller(self, name: str) -> Caller:
+        return Caller(self._world, name, self._world.random(name), NetworkConditions(), self._record)
+
+    def _create_backup_environment(self, process: MemberProcess) -> BackupEnvironment:
+        machine = process.machine
+        random = self._world.random(f"backups of run {process.number} of {machine.name}")
+        faults = TargetFaults(self._world.clock, random)
+        return BackupEnvironment(
+            target=FaultyTarget(self._backup_target, faults, lambda: process.has_exited),
+            run_in_thread=SimulatedThreads(process.clock, machine.files, random, 2),
+            files=machine.files,
+            wall_clock=machine.read_wall_clock,
+            randrange=random.randrange,
+            create_staging_file=lambda directory, size_bytes: TemporaryFile(),
+        )
+
+    def run(self, days: int = DAYS_PER_YEAR) -> SimulationResult:
+        """Run so many days, or until the first problem."""
+        world, observer = self._world, LogObserver(self._world, self._counts)
+        with ExitStack() as stack:
+            globalLogPublisher.addObserver(observer)
+            stack.callback(globalLogPublisher.removeObserver, observer)
+            stack.enter_context(small_constants(world.random("constants"), world.catch_up_limits))
+            for (module, name), value in SCALED_CONSTANTS.items():
+                stack.enter_context(patch.object(module, name, value))
+            self._run_days(days)
+        counts = self._counts + self._cluster.action_counts
+        counts.update({f"peak_{name}": peak for name, peak in self._peaks.items()})
+        return SimulationResult(world.seed, world.problems, [], counts, world.transcript)
+
+    def _run_days(self, days: int) -> None:
+        self._cluster.start()
+        self._require_full_strength()
+        self._administrator.run()
+        for day in range(1, days + 1):
+            if self._world.problems:
+                return
+            if 3 * day <= 2 * days:
+                self._inject_faults()
+            for _ in range(WRITES_PER_DAY):
+                self._write()
+                self._world.clock.advance(DAY_SECONDS / WRITES_PER_DAY)
+                self._check_stores()
+            self._check_refusals()
+            if day % DAYS_BETWEEN_MEASUREMENTS == 0 or day == days:
+                self._check_footprints()
+            self._counts["days"] += 1
+        self._administrator.stop()
+        self._check_end(days)
+
+    def _write(self) -> None:
+        """Overwrite a key, mostly; or create one that is deleted or expires later."""
+        random = self._random
+        request: Message = PutRequest(
+            key=b"status/%d" % random.randrange(12), value=random.randbytes(random.randrange(VALUE_BYTES_MAX))
+        )
+        kind = random.random()
+        if kind < 0.05:
+            request = DeleteRangeRequest(key=b"status/%d" % random.randrange(12))
+        elif kind < 0.1:
+            request = LeaseGrantRequest(TTL=int(2 * DAY_SECONDS))
+        self._send(request)
+
+    def _send(self, request: Message) -> None:
+        self._writer.ask(self._random.choice(self._cluster.machines), request).addCallback(self._on_response)
+
+    def _on_response(self, response: CallOutcome) -> None:
+        self._counts["puts"] += isinstance(response, PutResponse)
+        if isinstance(response, LeaseGrantResponse):
+            self._send(PutRequest(key=b"session/%x" % response.ID, value=bytes(500), lease=response.ID))
+
+    def _inject_faults(self) -> None:
+        random, machines = self._random, self._cluster.machines
+        machine = random.choice(machines)
+        assert isinstance(machine, AutoMachine)
+        if random.random() < 1 / MEAN_DAYS_BETWEEN_RESTARTS:
+            self._counts["restarts"] += 1
+            for one in machines if random.random() < 0.1 else [machine]:
+                random.choice((one.stop, one.kill, one.crash))()
+        elif random.random() < 1 / MEAN_DAYS_BETWEEN_LOSSES and self._ledger.survives_loss_of(
+            machine.member_id
+        ):
+            self._counts["losses"] += 1
+            self._losses.wipe(machine)
+        elif random.random() < 1 / MEAN_DAYS_BETWEEN_CLOCK_STEPS and machine.is_serving:
+            self._counts["clock_steps"] += 1
+            machine.shift_wall_clock(random.choice((-1, 1)) * random.uniform(1, 86_400))
+
+    def _check_refusals(self) -> None:
+        operations = self._record.operations
+        for operation in operations[self._counts["calls"] :]:
+            if not isinstance(operation.outcome, Message) and NoSpaceError.message in operation.outcome.text:
+                self._world.problem(operation.member, "refused a write for space")
+        self._counts["calls"] = len(operations)
+
+    def _check_stores(self) -> None:
+        for machine in self._cluster.machines:
+            if machine.process is not None and machine.process.assembly is not None:
+                member = machine.process.assembly.member
+                self._check_limits(machine.name, {"used_bytes": member.pending.size_in_use_bytes()})
+                change = self._cluster.chronicle.change_at(member.store.compact_revision)
+                age = (
+                    KEEP_SECONDS
+                    if change is None or change.at is None
+                    else self._world.clock.seconds() - change.at
+                )
+                if age < KEEP_SECONDS * (1 - CLOCK_DRIFT_MAX):
+                    self._world.problem(machine.name, f"compacted a revision after only {age:.1f} s")
+
+    def _check_footprints(self) -> None:
+        for machine in self._cluster.machines:
+            sizes = measure_files(machine)
+            if machine.process is not None and machine.process.assembly is not None:
+                sizes["memory_bytes"] = measure_memory(machine.process.assembly)
+            self._check_limits(machine.name, sizes)
+
+    def _check_limits(self, machine_name: str, sizes: Mapping[str, int]) -> None:
+        for name, size in sizes.items():
+            self._peaks[name] = max(self._peaks[name], size)
+            if size > LIMITS[name]:
+                self._world.problem(machine_name, f"has {name} {size}, over the limit of {LIMITS[name]}")
+
+    def _require_full_strength(self) -> None:
+        cluster = self._cluster
+        if not cluster.wait_until(
+            lambda: cluster.recovered() and len(cluster.voters()) == len(cluster.machines),
+            RECOVERY_TIMEOUT_SECONDS,
+        ):
+            self._world.problem("", f"the cluster did not reach full strength: {cluster.machines}")
+
+    def _check_end(self, days: int) -> None:
+        world = self._world
+        self._require_full_strength()
+        self._administrator.check_permission_enforcement()
+        if self._ledger.cluster_count > 1:
+            world.problem("", "a second cluster formed")
+        if 3 * self._counts["puts"] < days * WRITES_PER_DAY:
+            world.problem("", f"only {self._counts['puts']} puts succeeded")
+        if not self._cluster.wait_until(self._is_backed_up_with_users, RECOVERY_TIMEOUT_SECONDS):
+            world.problem("", "a member's backup is behind, or authentication is not enabled")
+
+    def _is_backed_up_with_users(self) -> bool:
+        assemblies = [machine.process and machine.process.assembly for machine in self._cluster.machines]
+        return all(
+            one and one.member.auth.enabled and one.backups and not one.backups.status().lag_seconds
+            for one in assemblies
+        )
