@@ -73,9 +73,11 @@ help:
 	@echo "make docs                         build the manual and API reference in build/docs"
 	@echo "make proto                        regenerate *_pb2.py and *_pb2.pyi from twistedetcd/pb/*.proto"
 
-# With etcd's defaults for these two flags, any web page that the developer opens could use the store.
+# With etcd's defaults for --cors and --host-whitelist, any web page that the developer opens could use the store.
+# --quota-auto-compact keeps history from filling the quota of a member that nobody maintains.
 run: $(VENV)/run.stamp
-	$(BIN)/twistedetcd --enable-console --cors=http://127.0.0.1:2379 --host-whitelist=127.0.0.1,localhost,::1 $(ARGS)
+	$(BIN)/twistedetcd --enable-console --cors=http://127.0.0.1:2379 --host-whitelist=127.0.0.1,localhost,::1 \
+	    --quota-auto-compact=5m $(ARGS)
 
 # trial --jobs hangs when there is no test to run, so a dry run checks the selection first.
 REQUIRE_TESTS = if $(BIN)/python -m twisted.trial --dry-run $(T) 2>&1 | grep -E '^(Ran 0 tests|PASSED$$)' >/dev/null; then \

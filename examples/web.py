@@ -114,7 +114,7 @@ class Changes(Resource):
 
 async def main(reactor: Any, port: str = "8080") -> None:
     """Start the embedded member, then the web server."""
-    flags = ["--data-dir=notes.etcd", "--peer-transport=none"]
+    flags = ["--data-dir=notes.etcd", "--peer-transport=none", "--quota-auto-compact=5m"]
     flags += ["--listen-client-urls=unix://notes.sock", "--advertise-client-urls=unix://notes.sock"]
     etcd = EtcdService(parse(flags, {}, open), reactor)
     reactor.addSystemEventTrigger("before", "shutdown", etcd.stopService)

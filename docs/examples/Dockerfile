@@ -14,4 +14,4 @@ HEALTHCHECK --interval=10s --timeout=5s --start-period=60s CMD ["python", "-c", 
     "from http.client import HTTPConnection as C; c = C('127.0.0.1', 2379); c.request('GET', '/livez'); exit(c.getresponse().status != 200)"]
 ENTRYPOINT ["twistedetcd"]
 CMD ["--data-dir=/var/lib/etcd/data", "--listen-client-urls=http://0.0.0.0:2379", \
-    "--advertise-client-urls=http://127.0.0.1:2379"]
+    "--advertise-client-urls=http://127.0.0.1:2379", "--quota-auto-compact=5m"]
