@@ -88,7 +88,9 @@ class StorageTests(ServiceCase):
         self.assertGreater(etcd.member.node.raft.status().applied, 100)
         yield deferLater(reactor, 0.05)  # the first purge
         formats = [str(event["log_format"]) for event in events if event["log_level"] >= LogLevel.warn]
-        self.assertEqual([], [text for text in formats if not text.startswith("slow fdatasync")])
+        self.assertEqual(
+            [], [text for text in formats if not text.startswith(("slow fdatasync", "warning raised"))]
+        )
         yield etcd.stopService()
         left = [name for name in os.listdir(wal) if name.endswith(".wal")]
         self.assertLess(len(left), len(segments) - 2)

@@ -35,6 +35,9 @@ class LostStoreTestsMixin:
         etcd = yield self.started(f"--backend={self.backend}", "--snapshot-count=5", *flags)
         for _ in range(count):
             yield put(etcd, b"key", value)
+        # A stop abandons the snapshot in progress, and the tests depend on which ones exist.
+        while not flags and count and etcd.member.snapshots.snapshot_index < etcd.member.applied_index - 5:
+            yield put(etcd, b"key", value)
         revision = etcd.member.store.revision
         yield etcd.stopService()
         return revision
