@@ -59,6 +59,7 @@ __all__ = [
     "ILessor",
     "ILogObservatory",
     "IOpenCall",
+    "IOriginChecker",
     "IOverlay",
     "IPeerObservatory",
     "IPeerTransport",
@@ -1309,6 +1310,27 @@ class IDirectoryChecker(Interface):
         Check the identities that a peer has sent, and remember its own if they match.
 
         Call this after every other check of the handshake, including `IRaftReceiver.admit`.
+
+        Returns:
+            An empty string; or the reason why nothing may be exchanged with the peer, to be sent to it.
+        """
+
+
+class IOriginChecker(Interface):
+    """
+    An `IRaftReceiver` that recognizes a member with the right IDs but other data, as after two restores.
+
+    A transport that does not use this works, but lets such members serve different data as one cluster.
+    """
+
+    def get_origin() -> str:
+        """Return the ASCII text to send to a peer, which may be empty.  Ask again for each connection."""
+
+    def check_origin(peer: int, presented: str) -> str:
+        """
+        Check the origin that a peer has sent, or an empty string if it has sent none.
+
+        Call this after `IRaftReceiver.admit`, and before `IDirectoryChecker.check_directories`.
 
         Returns:
             An empty string; or the reason why nothing may be exchanged with the peer, to be sent to it.

@@ -43,7 +43,12 @@ from twistedetcd.sockets.discovery import discover, system_resolver
 from twistedetcd.sockets.security import ensure_auto_tls_certificates
 from twistedetcd.startup.advertising import default_route_address, with_advertise_address
 from twistedetcd.startup.auto.network import AutoNetwork
-from twistedetcd.startup.auto.opening import open_in_auto_mode, record_damage_for_next_start
+from twistedetcd.startup.auto.opening import (
+    LastRun,
+    may_reopen,
+    open_in_auto_mode,
+    record_damage_for_next_start,
+)
 from twistedetcd.startup.auto.waiting import AutoEnvironment
 from twistedetcd.startup.disk import is_data_locked_error, is_first_start
 from twistedetcd.startup.initial_cluster import JoinInfo
@@ -74,6 +79,10 @@ class EtcdService(MultiService):
     If the data directory is locked, startup waits for the lock.  A stop cancels an unfinished start, and a
     start waits for an unfinished stop.
 
+    With ``--initial-cluster-state=auto``, a member that finds its data damaged, or that the cluster has
+    replaced, closes and joins again.  Its in-process clients see that as an outage, and `ready` waits for its
+    end.
+
     Stop the service before the process exits, so that clients are notified and the next start is faster.
     Exiting without that loses no acknowledged write, and the member's threads do not block the exit.
 
@@ -97,8 +106,8 @@ class EtcdService(MultiService):
         keeps_relative_paths: Set by a program that never changes its working directory, so that logs and
             errors show paths as they were typed.  Otherwise the first start makes them absolute.
         on_waiting: Called before each startup step that can wait indefinitely, with what it waits for:
-            ``"discovery"``, ``"seeds"``, ``"lock"``, ``"quorum"`` or ``"promotion"``.  Only before the last
-            has the member opened its client and peer ports.
+            ``"discovery"``, ``"seeds"``, ``"lock"``, ``"quorum"``, ``"rivals"`` or ``"promotion"``.  Only
+            before the last has the member opened its client ports.
     """
 
     _log = Logger()
@@ -140,7 +149,8 @@ class EtcdService(MultiService):
         self._resources = Resources()
         """Files, listeners and thread pools.  They outlive any children that the application adds."""
         self._clients_by_user: dict[str, EtcdClient] = {}
-        self._promotion: Deferred[None] | None = None
+        self._last_startup_step: Deferred[None] | None = None
+        """What a member that is ready waits for, before it counts as started."""
         self._ready_signal = OneShotSignal()
         self._fatal_error: BaseException | None = None
         self.keeps_relative_paths = False
@@ -174,12 +184,13 @@ class EtcdService(MultiService):
         Raises:
             StoppedError: The member is not running.
         """
-        if self._opened is None:
-            raise StoppedError("the member is not running; start the service and wait for its ready Deferred")
         if user not in self._clients_by_user:
-            assembly = self._opened.assembly
-            member_without_interceptors = None if assembly.has_interceptors else assembly.member
-            channel = InProcessChannel(assembly.methods, self._reactor, user, member_without_interceptors)
+            if self._opened is None:
+                raise StoppedError(
+                    "the member is not running; start the service and wait for its ready Deferred"
+                )
+            methods, member = _in_process_target(self._opened)
+            channel = InProcessChannel(methods, self._reactor, user, member)
             if self._fatal_error is not None:
                 channel.close(self._fatal_error)
             self._clients_by_user[user] = EtcdClient(channel, self._reactor)
@@ -247,36 +258,104 @@ class EtcdService(MultiService):
             raise
         self._lifecycle_state = _ServiceState.STARTING
         super().startService()
-        self._startup_deferred = Deferred.fromCoroutine(self._start(opened))
+        self._run_startup(opened)
+
+    def _run_startup(
+        self, opened: Deferred[None] | MemberError | None, error: BaseException | None = None
+    ) -> None:
+        self._startup_deferred = Deferred.fromCoroutine(self._start_until_settled(opened, error))
         self._startup_deferred.addBoth(self._on_start_finished, self._ready_signal)
 
-    async def _start(self, opened: Deferred[None] | MemberError | None) -> None:
+    async def _start_until_settled(
+        self, opened: Deferred[None] | MemberError | None, error: BaseException | None
+    ) -> None:
+        """Start the member, and reopen it after each error from which it can recover by itself."""
+        while True:
+            last_run = None if error is None else await self._close_for_reopening(error)
+            try:
+                await self._start(opened, last_run)
+            except Exception as raised:
+                if not self._may_reopen(raised):
+                    raise
+                error = raised
+            else:
+                assert self._opened is not None, "the member has started"
+                for channel in self._in_process_channels():
+                    channel.attach(*_in_process_target(self._opened))
+                return
+
+    def _may_reopen(self, error: BaseException | None) -> bool:
+        is_running = self._lifecycle_state in (_ServiceState.STARTING, _ServiceState.STARTED)
+        return is_running and self._opened is not None and may_reopen(self._config, error)
+
+    async def _close_for_reopening(self, error: BaseException) -> LastRun:
+        opened = self._opened
+        assert opened is not None and opened.assembly.auto_membership is not None, "see _may_reopen"
+        self._log.warn(
+            "closing the member, to find its place in the cluster again: {reason}", reason=str(error)
+        )
+        record_damage_for_next_start(self._config, LocalFiles(), error)
+        last_run = LastRun(error, opened.assembly.auto_membership.status())
+        for channel in self._in_process_channels():
+            channel.detach()
+
+        async def close() -> None:
+            await deferLater(self._reactor, 0)  # The component that failed is still on the stack.
+            try:
+                await opened.stop()
+            except (MemberError, MemberRemovedError) as failed:
+                if failed is not error:  # The backend's last commit reports the cause again.
+                    self._log.warn("failed to commit while closing the member: {reason}", reason=str(failed))
+            finally:
+                await self._close_resources()
+
+        closed = OneShotSignal()
+        Deferred.fromCoroutine(close()).addBoth(closed.fire)
+        try:
+            await closed.wait()
+        finally:
+            await closed.wait()  # A stop cancels the wait, but must not overtake the closing.
+        return last_run
+
+    def _in_process_channels(self) -> list[InProcessChannel]:
+        channels = (client.channel for client in self._clients_by_user.values())
+        return [channel for channel in channels if isinstance(channel, InProcessChannel)]
+
+    async def _start(self, opened: Deferred[None] | MemberError | None, last_run: LastRun | None) -> None:
         """Wait for discovery, the data directory's lock and a quorum, then open the client ports."""
         if opened is not None:
             member_ready = await self._wait_for_data_lock(self._join_info, opened)
         elif self._is_auto_mode:
-            member_ready = await self._open_in_auto_mode()
+            member_ready = await self._open_in_auto_mode(last_run)
         else:
             member_ready = await self._open_when_unlocked(await self._discover_cluster())
         quorum: Deferred[None] = Deferred()  # shields the member from cancellation
         member_ready.chainDeferred(quorum)
         await quorum
-        await self._listen_for_clients()
-        if self._opened is not None and (auto_membership := self._opened.assembly.auto_membership):
+        assert self._opened is not None, "the member is open"
+        auto_membership = self._opened.assembly.auto_membership
+        if auto_membership is not None:
+            await self._wait_for_step("rivals", auto_membership.when_free_to_serve())
+        await self._opened.listen_for_clients(self._extra_client_endpoints)
+        if auto_membership is not None:
             # A learner refuses nearly every call.
-            self._promotion = auto_membership.promotion.when_promoted()
-            if not self._promotion.called:
-                self.on_waiting("promotion")
-            try:
-                await self._promotion
-            finally:
-                self._promotion = None
+            await self._wait_for_step("promotion", auto_membership.promotion.when_promoted())
+
+    async def _wait_for_step(self, name: str, step: Deferred[None]) -> None:
+        """Wait for a step that the member's failure does not end by itself."""
+        self._last_startup_step = step
+        try:
+            if not step.called:
+                self.on_waiting(name)
+            await step
+        finally:
+            self._last_startup_step = None
 
     @property
     def _is_auto_mode(self) -> bool:
         return self._config.initial_cluster_state == "auto"
 
-    async def _open_in_auto_mode(self) -> Deferred[None]:
+    async def _open_in_auto_mode(self, last_run: LastRun | None) -> Deferred[None]:
         if is_first_start(self._config, LocalFiles()):
             self._config = with_advertise_address(self._config, default_route_address)
         network = AutoNetwork(self._config, self._reactor)
@@ -291,7 +370,7 @@ class EtcdService(MultiService):
             self.on_waiting,
         )
         try:
-            return await open_in_auto_mode(self._config, environment, self._open_when_unlocked)
+            return await open_in_auto_mode(self._config, environment, self._open_when_unlocked, last_run)
         except OSError as error:
             if is_system_error(error):
                 raise MemberError(str(error)) from error
@@ -405,22 +484,22 @@ class EtcdService(MultiService):
             backend=config.backend,
         )
 
-    async def _listen_for_clients(self) -> None:
-        assert self._opened is not None, "the member is open"
-        await self._opened.listen_for_clients(self._extra_client_endpoints)
-
     def _handle_fatal_error(self, failure: Failure) -> None:
-        if self._promotion is not None:
-            self._promotion.errback(failure)  # fails the start, which calls this method again
+        if self._last_startup_step is not None:
+            self._last_startup_step.errback(failure)  # fails the start, which calls this method again
+            return
+        if self._lifecycle_state is _ServiceState.STARTED and self._may_reopen(failure.value):
+            self._lifecycle_state, self._ready_signal = _ServiceState.STARTING, OneShotSignal()
+            self._run_startup(None, failure.value)
             return
         record_damage_for_next_start(self._config, LocalFiles(), failure.value)
         if not (failure.check(MemberError, MemberRemovedError) or is_system_error(failure.value)):
             self._log.failure("the member failed unexpectedly", failure)
         self._log.critical("stopping the member: {reason}", reason=failure.getErrorMessage())
         self._fatal_error = failure.value
+        for channel in self._in_process_channels():
+            channel.close(failure.value)
         for client in list(self._clients_by_user.values()):
-            assert isinstance(client.channel, InProcessChannel), "client_of creates no other kind"
-            client.channel.close(failure.value)
             client.close()
         if self._on_fatal_error is not None:
             self._on_fatal_error(failure)
@@ -460,6 +539,7 @@ class EtcdService(MultiService):
                 delivered: Deferred[None] = Deferred()
                 self._reactor.callFromThread(delivered.callback, None)
                 await delivered
+        await self._close_clients()  # Those of a member that was reopening.
         self._log_lifecycle_event("closed etcd server")
 
     def _on_stop_finished(self, result: Any) -> Any:
@@ -482,8 +562,13 @@ class EtcdService(MultiService):
         return DeferredList([client.close() for client in clients.values()])
 
     def _close_resources(self) -> Any:
-        """Close the in-process clients, and whatever the member has opened."""
-        self._close_clients()
+        """Close whatever the member has opened."""
         self._opened = None
         resources, self._resources = self._resources, Resources()
         return resources.close()
+
+
+def _in_process_target(opened: OpenMember) -> tuple[Mapping[bytes, Method], EtcdServer | None]:
+    """Return the methods for an in-process channel, and the member if it may use the fast paths."""
+    assembly = opened.assembly
+    return assembly.methods, None if assembly.has_interceptors else assembly.member

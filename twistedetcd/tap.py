@@ -279,8 +279,10 @@ class MemberProcess(StandaloneProcess):
         """
         from twisted.internet import reactor
 
-        if awaited == "promotion":
-            return  # The ports are open, and the wait for a quorum has set the limit.
+        if awaited in ("rivals", "promotion"):
+            return  # The peer port is open, and the wait for a quorum has set the limit.
+        if self._is_ready:
+            self._release_closed_member()
         config = self._config
         if awaited != "lock":  # The process that holds the lock probably holds the ports too.
             # Client ports are opened only once there is a quorum, which may be much later.
@@ -293,6 +295,13 @@ class MemberProcess(StandaloneProcess):
             clock.callWhenRunning(
                 clock.callLater, _FOREGROUND_WAIT_TIMEOUT_SECONDS, self._on_foreground_wait_timeout
             )
+
+    def _release_closed_member(self) -> None:
+        """Let the garbage collector free a member that has closed, and is about to join again."""
+        self._is_ready = False
+        if hasattr(gc, "unfreeze"):  # not on PyPy
+            gc.unfreeze()
+        self._etcd_service.ready.addCallbacks(lambda _: self.mark_ready(), lambda _: None)
 
     def _on_foreground_wait_timeout(self) -> None:
         if self.running:

@@ -418,7 +418,7 @@ class GrowingTests(AutoScenario):
             machine.wipe()
         self.run_for(60)
         self.assertEqual(1, self.counts["form_cluster"])
-        self.assert_logged("is being dialed by a member of an existing cluster")
+        self.assert_logged("the cluster has no leader")
 
     def test_two_seeds_wiped_at_once_return(self):
         self.form()

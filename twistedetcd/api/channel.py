@@ -36,6 +36,7 @@ DEADLINE_EXCEEDED_MESSAGE = "context deadline exceeded"
 
 
 _NO_OP_METHOD = Method(unary=lambda call, message: None)
+_UNAVAILABLE_METHOD = Method(unary=lambda call, message: call.fail(StoppedError.code, StoppedError.message))
 
 
 class _PausedResponseQueue:
@@ -189,10 +190,7 @@ class InProcessChannel:
         user: str = ROOT,
         member: EtcdServer | None = None,
     ) -> None:
-        self.member = member
-        self._parser_and_method_by_path = {
-            path: (spec.response.FromString, methods[path.encode()]) for path, spec in METHODS.items()
-        }
+        self.attach(methods, member)
         self._clock = clock
         self._call_metadata = Request(
             None, None, b"identity", (), None, CallMetadata(False, False, user=user)
@@ -205,6 +203,18 @@ class InProcessChannel:
         """Watches require a leader, as they do over the network."""
         self.closed = False
         self.failure: BaseException | None = None
+
+    def attach(self, methods: Mapping[bytes, Method], member: EtcdServer | None = None) -> None:
+        """Direct later calls to these methods; the arguments are those of the constructor."""
+        self.member = member
+        self._parser_and_method_by_path = {
+            path: (spec.response.FromString, methods[path.encode()]) for path, spec in METHODS.items()
+        }
+
+    def detach(self) -> None:
+        """Fail all calls until the next `attach`, as an outage of a network channel would."""
+        self.attach({path.encode(): _UNAVAILABLE_METHOD for path in METHODS})
+        self._fail_calls_in_flight()
 
     def _start_stream(self, path: str, on_response: Callable[[bytes], None]) -> _ClientStreamCall:
         server_call = _ServerStreamCall(
@@ -305,11 +315,14 @@ class InProcessChannel:
     def close(self, failure: BaseException | None = None) -> Deferred[None]:
         """Close the channel and fail all calls, naming the ``failure`` that stopped the member, if any."""
         self.closed, self.failure = True, self.failure or failure
+        self._fail_calls_in_flight()
+        return succeed(None)
+
+    def _fail_calls_in_flight(self) -> None:
         for server_call in list(self._open_streams):
             server_call.abort(Failure(stopped_error(self.failure)))
         for call in list(self.calls_in_flight):
             call.fail_as_stopped(stopped_error(self.failure))
-        return succeed(None)
 
 
 def _deadline_exceeded_failure(result: object, seconds: float) -> Failure:

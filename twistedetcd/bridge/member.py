@@ -22,6 +22,7 @@ _ADVICE_BY_STARTUP_STEP = {
     "seeds": "waiting for the seeds to form a cluster or to admit it; start them all, and see its log",
     "lock": "another member uses its data directory; stop that one, or choose another data_dir",
     "quorum": "waiting for a quorum; start the other members, and check that their peer URLs are reachable",
+    "rivals": "its data was restored or recovered, and another member serves other data; see its log",
     "promotion": "it is a learner that waits to be promoted, which takes at least 10 s; see its log",
     "": "contacting its peers; check that their peer URLs are reachable",
 }

@@ -10,6 +10,7 @@ from __future__ import annotations
 import os
 from collections.abc import Iterator
 from contextlib import AbstractContextManager, ExitStack, contextmanager
+from itertools import chain, count
 from pathlib import Path
 
 from twistedetcd.errors import MemberError
@@ -21,6 +22,7 @@ from twistedetcd.interfaces import IFiles
 
 _MEMBER_DIRECTORY = "member"
 _DAMAGED_PREFIX = ".damaged-"
+_REPLACED_PREFIX = ".replaced-"
 STAGING_DIRECTORY_NAME = "member.unfinished"
 """Where restore and import build a member inside the data directory, until they rename it to ``member``."""
 STAGING_MARKER_FILE_NAME = "unfinished.tmp"
@@ -42,6 +44,8 @@ class DataDirectory:
         wal: The directory of the WAL.
         store: The directory of the snapshots and the backend.
         identity_path: The identities of this directory and of its peers' directories.
+        history_path: The origin of the history that the data belongs to.
+        membership_notes_path: What a self-managing member knows beyond the member list.
         damage_path: Exists if the member's data is damaged, and it is to replace itself.
         enrollment_lock_path: Locked while a member without usable data waits for a place in its cluster.
         capabilities_path: The cache of the peers' capabilities.
@@ -66,6 +70,8 @@ class DataDirectory:
         self.wal = wal_dir or os.path.join(member, "wal")
         self.store = StoreDirectory(os.path.join(member, "snap"), files)
         self.identity_path = os.path.join(member, "identity")
+        self.history_path = os.path.join(member, "history")
+        self.membership_notes_path = os.path.join(member, "membership-notes")
         self.damage_path = os.path.join(member, "damage")
         self.enrollment_lock_path = os.path.join(member, "enrollment.lock")
         self.capabilities_path = os.path.join(member, "capabilities")
@@ -98,28 +104,36 @@ class DataDirectory:
         for path in filter(self.files.exists, paths):
             raise MemberError(f"a restore or import has not finished: run it again, or remove {path}")
 
-    def set_member_aside(self, label: str) -> str:
+    def set_member_aside(self, label: str, is_intact: bool = False) -> str:
         """
-        Rename the member's data in place of any earlier copy, and return its new path.
+        Rename the member's data, and return its new path.
 
-        A separate WAL directory may be a mount point, so its files get hidden names there.  Renaming
-        ``member`` comes last; after a crash, a call with the same ``label`` continues.
+        Damaged data takes the place of any earlier damaged copy.  Intact data replaces nothing, and is never
+        replaced.  A separate WAL directory may be a mount point, so its files get hidden names there.
+        Renaming ``member`` comes last; after a crash, a call with the same arguments continues.
         """
-        files, suffix = self.files, f"{_DAMAGED_PREFIX}{label}"
-        for name in files.list(self.path):
+        files, suffix = self.files, f"{_REPLACED_PREFIX if is_intact else _DAMAGED_PREFIX}{label}"
+        for name in () if is_intact else files.list(self.path):
             if name.startswith(_MEMBER_DIRECTORY + _DAMAGED_PREFIX):
                 files.remove_directory(os.path.join(self.path, name))
         files.sync_directory(self.path)
+        suffix = self._unused_path(self.member + suffix).removeprefix(self.member)
         if not Path(self.wal).is_relative_to(self.member) and files.exists(self.wal):
-            for name in files.list(self.wal):
-                path = os.path.join(self.wal, name)
+            names = files.list(self.wal)
+            for name in () if is_intact else names:
                 if name.startswith(_DAMAGED_PREFIX) and not name.startswith(f"{suffix}."):
-                    files.remove(path)
-                elif not name.startswith(".") and name != "lost+found":
-                    files.rename(path, os.path.join(self.wal, f"{suffix}.{name}"))
+                    files.remove(os.path.join(self.wal, name))
+            for name in names:
+                if not name.startswith(".") and name != "lost+found":
+                    hidden = self._unused_path(os.path.join(self.wal, f"{suffix}.{name}"))
+                    files.rename(os.path.join(self.wal, name), hidden)
             files.sync_directory(self.wal)
         rename_durably(files, self.member, self.member + suffix)
         return self.member + suffix
+
+    def _unused_path(self, path: str) -> str:
+        candidates = chain([path], (f"{path}-{number}" for number in count(2)))
+        return next(one for one in candidates if not self.files.exists(one))
 
     def holding_etcd_database_lock(self) -> AbstractContextManager[None]:
         """Raise `MemberError` if a running etcd has locked the database, and keep etcd from opening it."""

@@ -29,6 +29,8 @@ class IdentityRecord(NamedTuple):
     """The identity of the seed that may form a cluster with this directory."""
     initial_members: tuple[str, ...] = ()
     """The members of an automatically formed cluster as JSON, which the first entries of its log add."""
+    is_newer_than_wal: bool = False
+    """Whether the member had already run, either without an identity or with one that was lost."""
 
 
 def new_identity(randrange: Callable[[int], int]) -> IdentityRecord:
@@ -53,6 +55,7 @@ def read_identity(directory: DataDirectory) -> IdentityRecord | None:
         {int(member, 16): identity for member, identity in fields["peers"].items()},
         fields["reserved_by"],
         tuple(fields["initial_members"]),
+        fields.get("is_newer_than_wal", False),
     )
 
 
@@ -76,14 +79,18 @@ def discard_used_identity(directory: DataDirectory) -> None:
 
 
 def bind_identity(
-    directory: DataDirectory, owner: tuple[int, int], randrange: Callable[[int], int]
+    directory: DataDirectory, owner: tuple[int, int], randrange: Callable[[int], int], has_run: bool = False
 ) -> IdentityRecord:
-    """Return the identity of the WAL with these member and cluster IDs, after making it durable."""
+    """
+    Return the identity of the WAL with these member and cluster IDs, after making it durable.
+
+    ``has_run`` says whether the store shows that this member has served before.
+    """
     record = read_identity(directory)
     if record is not None and record.owner == owner:
         return record  # `DataDirectory.create` has synced its name, in case its writer was killed
     if record is None or record.owner is not None:  # etcd or an earlier release has created this WAL
-        record = new_identity(randrange)
+        record = new_identity(randrange)._replace(is_newer_than_wal=has_run)
     record = record._replace(owner=owner)
     write_identity(directory, record)
     return record

@@ -8,6 +8,7 @@ each is given only objects that exist. Calls in the other direction are subscrip
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
+from functools import partial
 
 from twisted.internet.defer import Deferred
 from twisted.logger import Logger
@@ -28,13 +29,12 @@ from twistedetcd.apply.responses import Header
 from twistedetcd.apply.state import build_applier_chain
 from twistedetcd.backup.service import BackupService
 from twistedetcd.cluster.legacytree import encode_membership
-from twistedetcd.cluster.members import Cluster, Member
+from twistedetcd.cluster.members import Cluster
 from twistedetcd.config import Config
-from twistedetcd.errors import MemberError, StoppedError
+from twistedetcd.errors import MemberError, MemberRemovedError, StoppedError
 from twistedetcd.files.data_directory import DataDirectory
-from twistedetcd.files.identity import bind_identity, write_identity
 from twistedetcd.files.journal import RotatingRecordFile
-from twistedetcd.files.space import free_space_reserve_bytes, require_free_space
+from twistedetcd.files.space import require_free_space
 from twistedetcd.interfaces import (
     IWAL,
     IBoundedBatches,
@@ -60,8 +60,8 @@ from twistedetcd.server.consensus.log_trimmer import LogTrimmer
 from twistedetcd.server.consensus.proposals import Proposals
 from twistedetcd.server.consensus.raftnode import RaftLog, RaftNode
 from twistedetcd.server.consensus.readindex import ReadIndex
-from twistedetcd.server.coordination.directories import PeerDirectories
 from twistedetcd.server.coordination.local_role import LocalRole
+from twistedetcd.server.coordination.records import PeerRecords
 from twistedetcd.server.corruption import CorruptionChecker
 from twistedetcd.server.failure_signal import FailureSignal
 from twistedetcd.server.leases.manager import LeaseDependencies, Leases
@@ -90,8 +90,10 @@ from twistedetcd.server.storage.quota import Quota
 from twistedetcd.server.storage.snapshot_transfer import ReplicatedStateHooks, SnapshotTransfer
 from twistedetcd.server.storage.snapshots import RaftSnapshotManager, SnapshotPolicy, SnapshotSource
 from twistedetcd.server.streams import StreamRegistry
+from twistedetcd.server.warnings.conditions import rival_warnings
 from twistedetcd.server.watching import WatchDriver
 from twistedetcd.startup.applier_plugins import ApplierPlugins
+from twistedetcd.startup.auto.volume import VolumeMonitor
 from twistedetcd.startup.coordination import (
     CoordinationAssembly,
     LocalMember,
@@ -101,6 +103,7 @@ from twistedetcd.startup.coordination import (
 from twistedetcd.startup.disk import MemberDisk
 from twistedetcd.startup.host import HostEnvironment
 from twistedetcd.startup.housekeeping import Housekeeping, build_backend_quota
+from twistedetcd.startup.local_records import LocalRecords
 from twistedetcd.startup.monitoring import Monitoring
 
 INITIAL_REQUEST_ID_BOUND = 1 << 47  # bound on the first request id, leaving half of the range for counting up
@@ -149,14 +152,11 @@ class MemberAssembly:
             host.join_info,
             host.find_received_store,
         )
-        self._identity_record = bind_identity(self.disk.directory, self.disk.identity, host.randrange)
-        self._formed_with = tuple(
-            Member.from_json(one.encode()) for one in self._identity_record.initial_members
-        )
+        self._local_records = local = LocalRecords(self.disk, host)
         state = self._build_member_state()
         quota, compactions = build_backend_quota(config, self.disk), self._build_compaction_queue()
         self.catch_up_log = log = self._build_catch_up_log(closers)
-        raft, self.raft_log = self.disk.raft(host.randrange, self._formed_with, log)
+        raft, self.raft_log = self.disk.raft(host.randrange, local.formed_with, log)
         log.on_loaded += [raft.resume_replication, self.turn.wake]
         coordination = CoordinationAssembly(config, host, self.disk, raft, self._refused_request_counts)
         role = coordination.role
@@ -172,17 +172,20 @@ class MemberAssembly:
         conditions = self._build_admission_conditions(quota, coordination, apply_loop)
         intake = self._build_request_intake(raft, proposals, conditions, slow_log)
         self.log_trimmer = trimmer = coordination.build_log_trimmer(log)
-        outgoing = coordination.build_senders(apply_loop, trimmer, storage.snapshot_transfer, self.turn)
+        outgoing = coordination.build_senders(
+            apply_loop, trimmer, storage.snapshot_transfer, self.turn, local.origins
+        )
         node = self._build_raft_node(raft, intake, apply_loop, trimmer, outgoing)
+        records = local.build_peer_records(node, self.raft_log.last_index())
         clustering = coordination.build_clustering(
             node,
             outgoing,
             LocalMember(
                 identity=state.identity,
                 appliers=self._applier_plugins.required_appliers_spec,
-                directories=self._build_peer_directories(),
+                records=records,
                 turn=self.turn,
-                failure_signal=self._failure_signal,
+                on_removal_notice=self._on_removal_notice,
             ),
         )
         consensus = ConsensusComponents(
@@ -195,7 +198,7 @@ class MemberAssembly:
             slow_request_log=slow_log,
             output=self.turn,
         )
-        self.auto_membership = self._build_auto_membership(consensus)
+        self.auto_membership = self._build_auto_membership(consensus, records)
         controllers = self._build_background_controllers(state, storage, consensus)
         self.member: EtcdServer = EtcdServer(host.clock, state, storage, consensus, controllers)
         self.tokens = tokens = self._build_token_provider()
@@ -209,6 +212,8 @@ class MemberAssembly:
         )
         if self.backups is not None:
             self.member.warnings.sources.append(self.backups.warnings)
+        if self.auto_membership is not None:
+            self.member.warnings.sources.append(partial(rival_warnings, self.auto_membership.describe_rivals))
         self.methods = self._build_grpc_methods(identity, links)
 
     def start(self) -> Deferred[None]:
@@ -315,13 +320,7 @@ class MemberAssembly:
                 get_applied_index=lambda: apply_loop.index,
             ),
             create_replacement_store=lambda: host.create_replacement_store(disk.backend_directory),
-            require_space=lambda size, total: require_free_space(
-                host.files,
-                disk.backend_directory,
-                size,
-                "receive and install a database snapshot",
-                free_space_reserve_bytes(total),
-            ),
+            require_space=disk.require_snapshot_space,
         )
 
     def _build_raft_node(
@@ -387,17 +386,11 @@ class MemberAssembly:
         quota.on_quota_nearly_full.append(chain.rebuild)
         return chain
 
-    def _build_peer_directories(self) -> PeerDirectories:
-        disk, record = self.disk, self._identity_record
-        return PeerDirectories(
-            disk.identity.node_id,
-            record.identity,
-            record.peers,
-            disk.cluster,
-            lambda peers: self._host_environment.run_in_backend_writer(
-                lambda: write_identity(disk.directory, record._replace(peers=peers))
-            ),
-        )
+    def _on_removal_notice(self) -> None:
+        if self.auto_membership is None:
+            self._failure_signal(Failure(MemberRemovedError()))
+        else:
+            self.auto_membership.handle_removal_notice()
 
     def _build_snapshot_manager(
         self, node: RaftNode, role: LocalRole, storage: StorageComponents
@@ -447,7 +440,11 @@ class MemberAssembly:
         )
         periodic: list[PeriodicTask] = [sampler]
         if self.auto_membership is not None:
-            periodic.append(self.auto_membership)
+            identity = self._local_records.identity.identity
+            volume = VolumeMonitor(
+                self._host_environment, self.disk.directory, identity, self._failure_signal
+            )
+            periodic += [self.auto_membership, volume]
         housekeeping = Housekeeping(config, self._host_environment, state, storage, consensus, sampler)
         alarm_controller = housekeeping.alarm_controller
         periodic += housekeeping.periodic_tasks
@@ -489,22 +486,31 @@ class MemberAssembly:
             on_fatal_error=self._host_environment.on_failure,
         )
 
-    def _build_auto_membership(self, consensus: ConsensusComponents) -> AutoMembership | None:
+    def _build_auto_membership(
+        self, consensus: ConsensusComponents, records: PeerRecords
+    ) -> AutoMembership | None:
         config, host = self._config, self._host_environment
         if config.initial_cluster_state != "auto":
             return None
         assert host.send_auto_request is not None, "the host does not support this mode"
         context = LeaderContext(
-            host.clock, self.disk.cluster, consensus.node, consensus.clustering, host.automatic_actions
+            host.clock,
+            self.disk.cluster,
+            consensus.node,
+            consensus.clustering,
+            host.automatic_actions,
+            records,
+            config.initial_advertise_peer_urls,
         )
         options = AutoOptions(
             seeds=Seeds(config.initial_cluster.values()),
             token=config.initial_cluster_token,
             learners_max=config.max_learners,
-            identity=self._identity_record.identity,
-            initial_members=self._formed_with,
+            identity=self._local_records.identity.identity,
+            may_have_lost_identity=self._local_records.identity.is_newer_than_wal,
+            initial_members=self._local_records.formed_with,
         )
-        return AutoMembership(context, options, host.send_auto_request)
+        return AutoMembership(context, options, host.send_auto_request, self._failure_signal)
 
     def _build_corruption_checker(
         self, hashes: StoreHasher, consensus: ConsensusComponents, alarm_controller: AlarmController

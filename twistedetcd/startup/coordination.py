@@ -6,18 +6,16 @@ The guards come first, so that every component that proposes or sends is constru
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from functools import partial
 from typing import NamedTuple
 
 from twisted.internet.defer import Deferred
-from twisted.python.failure import Failure
 
 from twistedetcd.cluster.members import Member
 from twistedetcd.cluster.version import NEWEST_SERVER_VERSION
 from twistedetcd.config import ETCD_VERSION, Config
-from twistedetcd.errors import MemberRemovedError
 from twistedetcd.files.data_directory import DataDirectory
 from twistedetcd.files.small import read_file, replace_file
 from twistedetcd.protocols.turn import Turn
@@ -33,7 +31,6 @@ from twistedetcd.server.consensus.raftnode import RaftNode
 from twistedetcd.server.coordination.applier_negotiation import ApplierNegotiation
 from twistedetcd.server.coordination.capabilities import Capabilities, SavedCapabilities
 from twistedetcd.server.coordination.clustering import Clustering, CoordinationComponents, Timeouts
-from twistedetcd.server.coordination.directories import PeerDirectories
 from twistedetcd.server.coordination.etcd_members import (
     PROPOSAL_REJECTED_RPC,
     GoEtcdGuard,
@@ -43,11 +40,12 @@ from twistedetcd.server.coordination.etcd_replication import GoEtcdReplicationGu
 from twistedetcd.server.coordination.fast_failover import FastFailover, LeaderConnection
 from twistedetcd.server.coordination.local_role import LocalRole
 from twistedetcd.server.coordination.membership import Membership
+from twistedetcd.server.coordination.origins import PeerOrigins
 from twistedetcd.server.coordination.publishing import AttributePublisher
+from twistedetcd.server.coordination.records import PeerRecords
 from twistedetcd.server.coordination.tick_advance import ElectionTickAdvancer
 from twistedetcd.server.coordination.transfer import LeadershipTransfer
 from twistedetcd.server.coordination.versions import VersionMonitor, has_unapplied_version
-from twistedetcd.server.failure_signal import FailureSignal
 from twistedetcd.server.messaging.peers import Peers
 from twistedetcd.server.messaging.receiver import PeerReceiver, ReceiverHooks
 from twistedetcd.server.messaging.rpc import RPCDispatcher
@@ -71,9 +69,10 @@ class LocalMember(NamedTuple):
     """This member as its configuration describes it."""
     appliers: str
     """The applier plugins that all members must have."""
-    directories: PeerDirectories
+    records: PeerRecords
     turn: Turn
-    failure_signal: FailureSignal
+    on_removal_notice: Callable[[], None]
+    """Called when this member has applied its removal, or a peer reports it."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -161,7 +160,12 @@ class CoordinationAssembly:
         return proposals
 
     def build_senders(
-        self, apply_loop: ApplyLoop, trimmer: LogTrimmer, snapshot_transfer: SnapshotTransfer, turn: Turn
+        self,
+        apply_loop: ApplyLoop,
+        trimmer: LogTrimmer,
+        snapshot_transfer: SnapshotTransfer,
+        turn: Turn,
+        origins: PeerOrigins,
     ) -> RaftNodePeers:
         """Build what the raft node sends through."""
         host = self._host_environment
@@ -169,7 +173,9 @@ class CoordinationAssembly:
         snapshots = SnapshotSender(
             host.clock, host.transport, self._peers, self._raft, snapshot_transfer, self._log_holds, turn.wake
         )
-        messages = MessageSender(host.transport, self._cluster, self._peers, guard, snapshots)
+        messages = MessageSender(
+            host.transport, self._cluster, self._peers, guard, snapshots, origins.refused_peer_ids
+        )
         return RaftNodePeers(messages, snapshots, snapshot_transfer, apply_loop)
 
     def build_clustering(self, node: RaftNode, outgoing: RaftNodePeers, local: LocalMember) -> Clustering:
@@ -182,6 +188,7 @@ class CoordinationAssembly:
         )
         node.on_become_leader += [versions.start_as_leader, appliers.start_as_leader]
         node.on_become_follower += [versions.stop, appliers.stop]
+        node.on_leader_change.append(local.records.origins.follow)
         node.on_tick.append(guard.refresh_peer_capabilities)
         if node.raft.config.pre_vote:
             node.on_tick.append(FastFailover(node, self.leader_connection).tick)
@@ -230,7 +237,7 @@ class CoordinationAssembly:
         hooks = ReceiverHooks(
             flush_now=local.turn.hurry,
             get_server_version=lambda: versions.server_version,
-            on_member_removed=lambda: local.failure_signal(Failure(MemberRemovedError())),
+            on_member_removed=local.on_removal_notice,
             validate_proposal=lambda entry: (
                 validate_forwarded_proposal(entry, cluster) if len(entry.data) <= bytes_max else None
             ),
@@ -240,7 +247,7 @@ class CoordinationAssembly:
             peers=self._peers,
             node=node,
             guard=self._go_etcd_guard,
-            directories=local.directories,
+            records=local.records,
             snapshot_transfer=outgoing.snapshot_transfer,
             snapshot_sender=outgoing.snapshot_sender,
             hooks=hooks,

@@ -38,6 +38,7 @@ from twistedetcd.errors import (
 )
 from twistedetcd.files.data_directory import DataDirectory
 from twistedetcd.files.directories import make_directory
+from twistedetcd.files.history import discard_history
 from twistedetcd.files.identity import discard_used_identity, read_identity
 from twistedetcd.files.probe import measure_median_fsync_seconds
 from twistedetcd.files.set_aside import remove_damaged_copies_for_space
@@ -117,6 +118,7 @@ class MemberDisk:
         db_snapshots: Database snapshots received from peers.
         state: The replicated state.
         consistent_index: The backend's consistent index.
+        has_forced_new_cluster: Whether ``--force-new-cluster`` was applied to existing data.
 
     Raises:
         MemberError: The data is unreadable or inconsistent, or the cluster cannot be bootstrapped.
@@ -178,6 +180,7 @@ class MemberDisk:
             self.identity = Metadata(join_info.local_member.id, join_info.cluster_id)
             self._open_backend(open_backend)
         self._load_backend_state()
+        self.has_forced_new_cluster = config.force_new_cluster and join_info is None
         if self._recovered_wal_contents is not None:
             self._check_wal_matches_backend(self._recovered_wal_contents)
             if config.force_new_cluster:
@@ -321,6 +324,7 @@ class MemberDisk:
                 f"{self._snap_dir} holds a store, but {self._wal_dir} holds no WAL; "
                 "check --wal-dir, or replace this member"
             )
+        discard_history(self.directory)
         discard_used_identity(self.directory)
         self._wal = self._configured_wal_plugin.create(encode_metadata(self.identity), self._wal_options)
 

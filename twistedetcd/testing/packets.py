@@ -48,6 +48,7 @@ class Packet(NamedTuple):
     chunk_number: int = 0
     cluster: int = 0
     directories: DirectoryIdentities = DirectoryIdentities()
+    origin: str = ""
 
     @property
     def message(self) -> Message | None:

@@ -13,7 +13,7 @@ from zope.interface import implementer
 
 from twistedetcd.errors import Code, EtcdError, MemberRemovedError, TimeoutError
 from twistedetcd.interfaces import IImage, IPeerTransport, IRaftReceiver, IRecordStreamCarrier
-from twistedetcd.peers.directories import check_directories, directory_identities
+from twistedetcd.peers.directories import check_directories, directory_identities, local_origin
 from twistedetcd.raft.types import URGENT_MESSAGE_TYPES, Message, MessageType
 from twistedetcd.testing.images import IncomingSnapshots, OutgoingSnapshots
 from twistedetcd.testing.packets import Lane, Packet
@@ -169,8 +169,8 @@ class SimulatedTransport:
         receiver = self._raft_receiver
         if receiver is None:
             return
-        directories = directory_identities(receiver, member)
-        packet = Packet(self.member, member, lane, kind, body, number, part, receiver.cluster_id, directories)
+        handshake = receiver.cluster_id, directory_identities(receiver, member), local_origin(receiver)
+        packet = Packet(self.member, member, lane, kind, body, number, part, *handshake)
         if not self.network.send(packet):
             self.clock.callLater(0, self.lost, member)
 
@@ -195,7 +195,7 @@ class SimulatedTransport:
         receiver, sender, kind = self._raft_receiver, packet.sender, packet.kind
         if receiver is None or packet.cluster != receiver.cluster_id:
             return
-        if check_directories(receiver, sender, packet.directories):
+        if check_directories(receiver, sender, packet.directories, packet.origin):
             self._notify_sender_if_removed(sender)
             return
         now = self.clock.seconds()

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os.path
 from collections.abc import Callable
+from contextlib import closing
 
 from twistedetcd.errors import WALCorruptError, WALDamagedError, WALSnapshotError
 from twistedetcd.interfaces import IFile, IFiles, Recovered
@@ -213,6 +214,17 @@ class WALReader:
         self.snapshots.append(snapshot)
         if snapshot[:2] == (self._snapshot_index, self._snapshot_term):
             self._has_seen_start_snapshot = True
+
+
+def read_metadata(files: IFiles, directory: str) -> bytes | None:
+    """Return the metadata in the newest segment, if there is one.  This takes no lock."""
+    for name in list_segments(files, directory)[-1:]:
+        path = os.path.join(directory, str(name))
+        with closing(files.open(path)) as file:
+            for kind, data in RecordScanner(file.read, file.size(), None, path, True):
+                if kind == METADATA:
+                    return bytes(data)
+    return None
 
 
 def committed_snapshots(files: IFiles, directory: str) -> set[tuple[int, int]]:

@@ -142,6 +142,7 @@ class Hello(NamedTuple):
     """The sender's server version, for logging."""
     protocol: int = PROTOCOL_VERSION
     directories: DirectoryIdentities = DirectoryIdentities()
+    origin: str = ""
 
     def encode(self) -> bytes:
         """Encode the handshake message as JSON, so that later versions can add fields."""
@@ -155,6 +156,7 @@ class Hello(NamedTuple):
                 "server": self.server_version,
                 "from-directory": self.directories.sender,
                 "to-directory": self.directories.recipient,
+                "origin": self.origin,
             }
         ).encode()
 
@@ -173,8 +175,8 @@ class Hello(NamedTuple):
             directories = DirectoryIdentities(
                 str(fields.get("from-directory", "")), str(fields.get("to-directory", ""))
             )
-            lane = Lane[fields["lane"].upper()]
-            hello = cls(cluster, sender, to, lane, str(fields["server"]), protocol, directories)
+            lane, origin = Lane[fields["lane"].upper()], str(fields.get("origin", ""))
+            hello = cls(cluster, sender, to, lane, str(fields["server"]), protocol, directories, origin)
         except (ValueError, LookupError, TypeError, AttributeError, RecursionError) as error:
             # `!a` because PyPy 7.3.19 cannot otherwise format some JSON decoding errors.
             raise FrameError(f"malformed peer handshake: {error!a}") from error

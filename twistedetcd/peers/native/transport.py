@@ -37,7 +37,7 @@ from twistedetcd.interfaces import (
     IVersionReporter,
     PeerStatistics,
 )
-from twistedetcd.peers.directories import check_directories, directory_identities
+from twistedetcd.peers.directories import check_directories, directory_identities, local_origin
 from twistedetcd.peers.limits import PEER_READ_TIMEOUT_SECONDS, PeerConnectionLimits
 from twistedetcd.peers.native.connection import (
     INVALID_FRAME_CODE,
@@ -324,7 +324,7 @@ class PeerTransport(ConnectionOwner):
         reporter = IVersionReporter(receiver, None)
         version = self._server_version if reporter is None else reporter.get_server_version()
         hello = Hello(receiver.cluster_id, receiver.member_id, to, lane, version)
-        return hello._replace(directories=directory_identities(receiver, to))
+        return hello._replace(directories=directory_identities(receiver, to), origin=local_origin(receiver))
 
     def check_welcome(self, member: int, connection: PeerConnection, theirs: Hello) -> None:
         """Validate the reply of a member that was dialed; raise `CloseReason` to reject it."""
@@ -335,7 +335,7 @@ class PeerTransport(ConnectionOwner):
 
     def _check_directories(self, theirs: Hello) -> None:
         assert self._raft_receiver is not None, "not started"
-        if reason := check_directories(self._raft_receiver, theirs.sender, theirs.directories):
+        if reason := check_directories(self._raft_receiver, theirs.sender, theirs.directories, theirs.origin):
             raise CloseReason("directory", reason)
 
     def check_greeting(self, connection: PeerConnection, theirs: Hello) -> None:

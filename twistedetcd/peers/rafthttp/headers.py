@@ -20,6 +20,8 @@ PROTOCOLS_HEADER = "x-twistedetcd-protocols"
 """The peer protocols that a twistedetcd member speaks.  etcd neither sends nor reads this header."""
 _DIRECTORY_HEADERS = ("x-twistedetcd-from-directory", "x-twistedetcd-to-directory")
 """The fields of `DirectoryIdentities`, in a twistedetcd member's requests."""
+ORIGIN_HEADER = "x-twistedetcd-origin"
+"""The origin of a twistedetcd member's history, in its requests."""
 _NATIVE_PROTOCOL_NAME = "tcp"
 _OLDEST_SUPPORTED_VERSION = "3.5.0"
 """Older etcd panics at the entry that publishes a member. It refuses requests that state this minimum."""
@@ -74,9 +76,10 @@ class CurrentVersionHeaders(Mapping[str, str]):
         return len(self._headers)
 
 
-def encode_directory_headers(identities: DirectoryIdentities) -> Headers:
-    """Return the headers that present data directory identities."""
-    return {name: value for name, value in zip(_DIRECTORY_HEADERS, identities, strict=True) if value}
+def encode_directory_headers(identities: DirectoryIdentities, origin: str = "") -> Headers:
+    """Return the headers that present data directory identities and an origin."""
+    headers = zip((*_DIRECTORY_HEADERS, ORIGIN_HEADER), (*identities, origin), strict=True)
+    return {name: value for name, value in headers if value}
 
 
 def decode_directory_headers(headers: Headers) -> DirectoryIdentities:

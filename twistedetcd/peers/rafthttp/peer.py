@@ -21,7 +21,7 @@ from twisted.python.failure import Failure
 
 from twistedetcd.errors import EtcdError, MemberRemovedError, TimeoutError
 from twistedetcd.interfaces import IImage, IRaftReceiver
-from twistedetcd.peers.directories import directory_identities
+from twistedetcd.peers.directories import directory_identities, local_origin
 from twistedetcd.peers.limits import (
     OUTGOING_RPCS_MAX,
     RECONNECT_DELAY_SECONDS,
@@ -92,7 +92,9 @@ class Peer(PeerTraffic):
         self.client = PeerClient(
             context.dialer,
             urls,
-            lambda: encode_directory_headers(directory_identities(context.receiver, member)),
+            lambda: encode_directory_headers(
+                directory_identities(context.receiver, member), local_origin(context.receiver)
+            ),
         )
         self.is_in_membership = False
         self.is_etcd: bool | None = None

@@ -18,6 +18,7 @@ from twistedetcd.peers.directories import check_directories
 from twistedetcd.peers.limits import RPC_REQUEST_BYTES_MAX
 from twistedetcd.peers.rafthttp import codec, rpc, snapshots
 from twistedetcd.peers.rafthttp.headers import (
+    ORIGIN_HEADER,
     RECIPIENT_HEADER,
     SENDER_HEADER,
     Headers,
@@ -101,7 +102,8 @@ class PeerRequestRouter:
             raise RequestRejectedError(412, "the sender uses this member's own ID")
         if speaks_native(headers) and speaks_native(self._local_headers):
             raise RequestRejectedError(412, "both members speak twistedetcd's protocol; switching to it")
-        if reason := check_directories(self._raft_receiver, sender, decode_directory_headers(headers)):
+        directories, origin = decode_directory_headers(headers), headers.get(ORIGIN_HEADER, "")
+        if reason := check_directories(self._raft_receiver, sender, directories, origin):
             raise RequestRejectedError(412, reason)
         return sender
 

@@ -7,8 +7,10 @@ the old one, so any leader can continue from the member list alone.
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
 from twistedetcd.cluster.member import Member
-from twistedetcd.cluster.urls import are_equivalent_urls, parse_peer_urls
+from twistedetcd.cluster.urls import parse_peer_urls
 from twistedetcd.server.auto.leader import LeaderContext, MustWait
 from twistedetcd.server.auto.messages import (
     Action,
@@ -17,11 +19,16 @@ from twistedetcd.server.auto.messages import (
     Outcome,
     Requester,
     RequestError,
+    Status,
 )
+from twistedetcd.server.auto.recognition import describe_foreign_seeds, have_common_url
+from twistedetcd.server.auto.removal_notices import other_member_urls
 from twistedetcd.server.auto.seeds import Seeds, derive_member_id
 
 INACTIVE_SECONDS_MIN = 5.0
 """How long a member must be disconnected to be replaced.  This gives a new learner time to start."""
+ABANDONED_SECONDS_MIN = 30.0
+"""How long a learner that joined by itself must be disconnected to lose its slot to another member."""
 REQUESTS_IN_FLIGHT_MAX = 16
 
 
@@ -31,9 +38,18 @@ class Admission:
 
     Args:
         learners_max: ``--max-learners``.
+        local_status: Returns this member's status.
     """
 
-    def __init__(self, leader: LeaderContext, seeds: Seeds, requester: Requester, learners_max: int) -> None:
+    def __init__(
+        self,
+        leader: LeaderContext,
+        seeds: Seeds,
+        requester: Requester,
+        learners_max: int,
+        local_status: Callable[[], Status],
+    ) -> None:
+        self._local_status = local_status
         self._leader = leader
         self._cluster = leader.cluster
         self._seeds = seeds
@@ -67,9 +83,10 @@ class Admission:
         try:
             if reason := await self._find_sender_mismatch(request):
                 return ChangeResponse(reason=reason)
+            abandoned_id = await self._find_abandoned_learner(request)
             async with self._leader.changing_membership():
                 change = self._join if request.action == Action.JOIN else self._remove_damaged
-                response = await change(request)
+                response = await change(request, abandoned_id)
         except MustWait as wait:
             self._leader.show_wait(who, str(wait))
             return ChangeResponse(reason=str(wait))
@@ -92,24 +109,58 @@ class Admission:
             return f"the leader cannot reach this member at its peer URLs: {error}; {remedy}"
         if status.identity != request.identity:
             return f"the leader reaches another process at this member's peer URLs; {remedy}"
+        if reason := describe_foreign_seeds(status, self._local_status()):
+            return f"the leader is configured for another cluster: {reason}"
         return ""
 
-    async def _join(self, request: ChangeRequest) -> ChangeResponse:
+    async def _find_abandoned_learner(self, request: ChangeRequest) -> int:
+        """Return the ID of a learner that joined by itself and has vanished, if the sender needs its slot."""
+        learners = [
+            one for one in self._cluster.learners if not have_common_url(one.peer_urls, request.peer_urls)
+        ]
+        vanished_ids = [one.id for one in learners if self._inactive_seconds(one.id) >= ABANDONED_SECONDS_MIN]
+        if len(learners) < self._learners_max or not vanished_ids:
+            return 0
+        local, directories = self._local_status(), self._leader.records.directories
+        for one in vanished_ids:
+            if (
+                one in local.self_joined_ids
+                or derive_member_id(directories.identities_for(one).recipient) == one
+            ):
+                return one
+        # This member may have received the learner's addition in a snapshot, and never met it.
+        connected = tuple(one for one in local.members if self._leader.peers.is_connected(one.id))
+        others = other_member_urls(local._replace(members=connected))
+        for status in (await self._requester.ask_all(others, self._requester.status)).values():
+            if isinstance(status, Status) and (found := set(vanished_ids) & set(status.self_joined_ids)):
+                return min(found)
+        return 0
+
+    def _inactive_seconds(self, member_id: int) -> float:
+        self.observe_peers()
+        now = self._leader.clock.seconds()
+        return now - self._inactive_since.get(member_id, now)
+
+    async def _join(self, request: ChangeRequest, abandoned_id: int) -> ChangeResponse:
         learner = Member(derive_member_id(request.identity), request.peer_urls, is_learner=True)
         if self._cluster.is_removed(learner.id):
             return ChangeResponse(Outcome.REMOVED)
         if self._cluster.member(learner.id) is None:
-            if (old := self._check_replacement(request)) is not None:
+            abandoned = self._confirm_abandoned(abandoned_id)
+            if (old := self._check_replacement(request, abandoned)) is not None:
                 await self._remove(old, "it has lost its data")
+            self._leader.require_no_etcd()
+            if abandoned is not None:
+                await self._remove(abandoned, "it vanished as a learner, and another member needs its slot")
             await self._leader.membership.add_learner(learner)
             self._leader.actions.record(
                 "add_learner", f"added member {learner.id:x} at {','.join(learner.peer_urls)} as a learner"
             )
         return ChangeResponse(Outcome.ADDED, members=tuple(self._cluster.members))
 
-    async def _remove_damaged(self, request: ChangeRequest) -> ChangeResponse:
+    async def _remove_damaged(self, request: ChangeRequest, abandoned_id: int) -> ChangeResponse:
         if not self._cluster.is_removed(request.old_id):
-            if (old := self._check_replacement(request)) is None:
+            if (old := self._check_replacement(request, self._confirm_abandoned(abandoned_id))) is None:
                 raise MustWait(
                     f"member {request.old_id:x} is not listed at these peer URLs; replace it by hand"
                 )
@@ -119,20 +170,31 @@ class Admission:
         return ChangeResponse(Outcome.REMOVED)
 
     async def _remove(self, old: Member, why: str) -> None:
-        await self._leader.membership.remove(old.id)
+        await self._leader.membership.remove(old.id, is_automatic=True)
         self._leader.actions.record(
             "remove_member", f"removed member {old.id:x} at {','.join(old.peer_urls)}, because {why}"
         )
 
-    def _check_replacement(self, request: ChangeRequest) -> Member | None:
+    def _confirm_abandoned(self, learner_id: int) -> Member | None:
+        """Return the learner, if it has not returned and no slot has become free meanwhile."""
+        learners = self._cluster.learners
+        if len(learners) < self._learners_max or self._inactive_seconds(learner_id) < ABANDONED_SECONDS_MIN:
+            return None
+        return next((one for one in learners if one.id == learner_id), None)
+
+    def _check_replacement(self, request: ChangeRequest, abandoned: Member | None) -> Member | None:
         """Return the member that must be removed first, if any; raise `MustWait` unless one can be added."""
         old = None
         for member in self._cluster.members:
-            if member_has_any_url(member, request.peer_urls):
+            if have_common_url(member.peer_urls, request.peer_urls):
                 if member.id != request.old_id:
                     raise MustWait(f"its peer URL belongs to member {member.id:x}, which it did not name")
                 old = member
-        others = [member for member in self._cluster.members if member != old]
+        # A member that has lost its data runs nothing.  If several of them ran Go etcd, each must be able to
+        # go.
+        if old is None or not self._leader.is_etcd(old):
+            self._leader.require_no_etcd()
+        others = [member for member in self._cluster.members if member not in (old, abandoned)]
         free_slots = self._learners_max - sum(member.is_learner for member in others)
         if free_slots <= 0:
             raise MustWait(
@@ -164,8 +226,3 @@ class Admission:
                 f"without member {old.id:x}, the voters that are not seeds would be a quorum; the other "
                 "seeds must be voters first"
             )
-
-
-def member_has_any_url(member: Member, urls: tuple[str, ...]) -> bool:
-    """Return whether one of a member's peer URLs is among ``urls``."""
-    return any(are_equivalent_urls([ours], [theirs]) for ours in member.peer_urls for theirs in urls)

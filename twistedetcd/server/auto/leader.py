@@ -12,11 +12,13 @@ from contextlib import asynccontextmanager
 from twisted.internet.interfaces import IReactorTime
 from twisted.logger import Logger
 
-from twistedetcd.cluster.members import Cluster
+from twistedetcd.cluster.members import Cluster, Member
+from twistedetcd.config.flagtable import DEFAULT_PEER_URL
 from twistedetcd.errors import NoLeaderError
 from twistedetcd.server.automation import AutomaticActions
 from twistedetcd.server.consensus.raftnode import RaftNode
 from twistedetcd.server.coordination.clustering import Clustering
+from twistedetcd.server.coordination.records import PeerRecords
 
 WAIT_SHOWN_SECONDS = 15.0
 """How long a wait is shown after its last request.  Longer than one attempt of a joining member."""
@@ -32,6 +34,7 @@ class LeaderContext:
 
     Attributes:
         actions: Reports the changes.
+        records: What this member knows about its peers beyond the member list.
     """
 
     _log = Logger()
@@ -43,12 +46,34 @@ class LeaderContext:
         node: RaftNode,
         clustering: Clustering,
         actions: AutomaticActions,
+        records: PeerRecords,
+        advertised_urls: tuple[str, ...],
     ) -> None:
         self.clock, self.cluster, self.node, self.actions = clock, cluster, node, actions
         self.peers, self.membership = clustering.peers, clustering.membership
+        self.records = records
+        self._advertised_urls = advertised_urls
         self._capabilities = clustering.capabilities
         self._is_changing = False
         self._waits: dict[str, tuple[str, float]] = {}
+
+    @property
+    def local_urls(self) -> tuple[str, ...]:
+        """This member's peer URLs: those that it advertises, then any others in the member list."""
+        listed = self.cluster.member(self.peers.member_id)
+        urls = self._advertised_urls
+        if listed is not None and listed.peer_urls:
+            urls = (*(() if urls == (DEFAULT_PEER_URL,) else urls), *listed.peer_urls)
+        return tuple(dict.fromkeys(urls))
+
+    def is_etcd(self, member: Member) -> bool:
+        """Return whether a member ran Go etcd when it was last seen."""
+        return bool(self._capabilities.is_etcd(member.id))
+
+    def require_no_etcd(self) -> None:
+        """Raise `MustWait` if a member runs Go etcd, which cannot take part in the automatic changes."""
+        for member in filter(self.is_etcd, self.cluster.members):
+            raise MustWait(f"member {member.id:x} runs Go etcd; migrate it, or change the membership by hand")
 
     def require_leadership(self) -> None:
         """Raise `NoLeaderError`, so that the sender tries the next leader, unless this member leads."""
@@ -61,7 +86,7 @@ class LeaderContext:
         Exclude other automatic changes, and wait until all committed changes are applied.
 
         Raises:
-            MustWait: Another change is in progress, or a member runs Go etcd.
+            MustWait: Another change is in progress.
             EtcdError: This member is not the leader of a quorum.
         """
         if self._is_changing:
@@ -70,11 +95,6 @@ class LeaderContext:
         try:
             await self.node.intake.wait_for_read_index()
             self.require_leadership()
-            for member in self.cluster.members:
-                if self._capabilities.is_etcd(member.id):
-                    raise MustWait(
-                        f"member {member.id:x} runs Go etcd; migrate it, or change the membership by hand"
-                    )
             yield
         finally:
             self._is_changing = False

@@ -1,20 +1,25 @@
-"""Wiring and lifecycle of a running member's automatic membership changes."""
+"""Wiring and lifecycle of what a running member does in this mode."""
 
 from __future__ import annotations
 
-from typing import NamedTuple
+from collections.abc import Callable, Coroutine
+from typing import Any, NamedTuple, TypeVar
 
 from twisted.internet.defer import CancelledError, Deferred, succeed
+from twisted.python.failure import Failure
 
 from twistedetcd.cluster.member import Member
-from twistedetcd.errors import Code, EtcdError, StoppedError
+from twistedetcd.errors import Code, DataMissingError, EtcdError, MemberRemovedError, StoppedError
+from twistedetcd.raft.types import NO_MEMBER
 from twistedetcd.server.auto.admission import Admission
 from twistedetcd.server.auto.leader import LeaderContext
 from twistedetcd.server.auto.messages import (
     CHANGE_REQUEST,
+    PLACE_REQUEST,
     STATUS_REQUEST,
     ChangeRequest,
     ChangeResponse,
+    PlaceRequest,
     Requester,
     RequestError,
     SendFunction,
@@ -23,13 +28,21 @@ from twistedetcd.server.auto.messages import (
     decode,
     encode,
 )
+from twistedetcd.server.auto.places import reserve_place
 from twistedetcd.server.auto.promotion import NOT_IN_AUTO_MODE, PromotionHandler, PromotionRequester
+from twistedetcd.server.auto.removal_notices import gather_removal_evidence, must_stop, other_member_urls
+from twistedetcd.server.auto.rivals import RivalWatch
 from twistedetcd.server.auto.seeds import Seeds
 from twistedetcd.util.timer import Timer
 
 AUTO_CHANGE_RPC = "auto-change"
 """The peer RPC that forwards a `ChangeRequest` to the leader."""
 POLL_SECONDS = 1.0
+REFUSED_SECONDS_MAX = 5.0
+"""How long a member whose new identity is refused waits for a leader that accepts it."""
+
+_NO_LEADER = "the cluster has no leader; if its quorum is lost for good, recover it or restore a backup"
+_ResultT = TypeVar("_ResultT")
 
 
 class AutoOptions(NamedTuple):
@@ -39,61 +52,170 @@ class AutoOptions(NamedTuple):
     token: str
     learners_max: int
     identity: str
+    may_have_lost_identity: bool
+    """Whether the identity was created after this member had already run."""
     initial_members: tuple[Member, ...]
     """Empty unless this member is one of those that formed the cluster."""
 
 
 class AutoMembership:
     """
-    Responds to members without data, and asks for this member's promotion.
+    Responds to members without data, looks for rivals, and asks for this member's promotion.
+
+    Args:
+        failed: Stops the member.
 
     Attributes:
         promotion: Tells when this member has become a voter.
     """
 
-    def __init__(self, context: LeaderContext, options: AutoOptions, send: SendFunction) -> None:
+    def __init__(
+        self,
+        context: LeaderContext,
+        options: AutoOptions,
+        send: SendFunction,
+        failed: Callable[[Failure], None],
+    ) -> None:
         self._context = context
         self._options = options
-        self._admission = Admission(
-            context, options.seeds, Requester(context.clock, send), options.learners_max
-        )
+        self._failed = failed
+        self._requester = requester = Requester(context.clock, send)
+        self._admission = Admission(context, options.seeds, requester, options.learners_max, self.status)
+        self._rivals = RivalWatch(context, options.seeds, requester, self.status)
         PromotionHandler(context, options.seeds)
         self.promotion = PromotionRequester(context, options.identity)
         self._poll_timer = Timer(context.clock)
-        self._changes_in_flight: list[Deferred[bytes]] = []
-        context.peers.rpc.handlers[AUTO_CHANGE_RPC] = self._handle_change_rpc
+        self._tasks: list[Deferred[Any]] = []
+        self._is_held = context.records.origins.history.is_new
+        self._is_checking_removal = False
+        self._has_served = False
+        self._may_serve: Deferred[None] | None = None
+        self._had_leader_at = context.clock.seconds()
+        context.peers.rpc.handlers[AUTO_CHANGE_RPC] = lambda body: self._run(self._handle_change(body))
+        context.membership.on_applied.append(context.records.notes.record_change)
 
     def start(self) -> None:
         """Run the periodic checks now and every second."""
         self._poll_timer.start(POLL_SECONDS, self.start)
+        self._context.records.notes.record_seeds(self._options.seeds.all_urls)
         self._admission.observe_peers()
         self._context.refresh_waits()
         self.promotion.poll()
+        self._rivals.poll()
+        self._release_if_possible()
+        self._check_identity()
 
     def stop(self) -> None:
-        """Cancel the timer, and the requests that this member is handling as the leader."""
+        """Cancel the timer, this member's requests, and those that it is handling."""
         self._poll_timer.stop()
-        for change in list(self._changes_in_flight):
-            change.cancel()
+        self._rivals.stop()
+        for task in list(self._tasks):
+            task.cancel()
+
+    def describe_rivals(self) -> list[str]:
+        """Return a description of each other cluster that serves clients with the same seeds."""
+        return self._rivals.describe()
+
+    def status(self) -> Status:
+        """Return this member's view of itself and its cluster."""
+        options, context = self._options, self._context
+        notes, voter_ids = context.records.notes.notes, [voter.id for voter in context.cluster.voters]
+        # The only voter needs no election, so a rival must not count on its being slow to start.
+        has_quorum = voter_ids == [context.peers.member_id] or (
+            self._has_served and context.node.raft.lead != NO_MEMBER
+        )
+        return Status(
+            State.HELD if self._is_held else State.MEMBER,
+            options.identity,
+            options.token,
+            options.seeds.all_urls,
+            cluster_id=context.peers.cluster_id,
+            members=tuple(context.cluster.members),
+            initial_members=options.initial_members,
+            cluster_version=context.cluster.version,
+            peer_urls=context.local_urls,
+            member_id=context.peers.member_id,
+            origin=context.records.origins.history.origin,
+            is_serving=has_quorum and not self._is_held,
+            replaced_ids=notes.replaced_ids,
+            self_joined_ids=notes.self_joined_ids,
+            unused_ids=notes.unused_ids,
+        )
+
+    # Starting to serve.
+
+    def when_free_to_serve(self) -> Deferred[None]:
+        """Fire once neither a rival nor a notice of its removal holds back this member, which is ready."""
+        self._may_serve = waiter = Deferred[None]()
+        self._release_if_possible()
+        return waiter
+
+    def _release_if_possible(self) -> None:
+        if self._is_held and self._rivals.may_begin_serving():
+            self._is_held = False
+        if self._may_serve is None or self._is_held or self._is_checking_removal:
+            return
+        waiter, self._may_serve, self._has_served = self._may_serve, None, True
+        origins = self._context.records.origins
+        saved = origins.mark_established() if origins.history.is_new else succeed(None)
+        # Its owner may have cancelled or failed the waiter.
+        saved.addBoth(lambda result: result if waiter.called else waiter.callback(result))
+
+    # Reasons to stop.
+
+    def handle_removal_notice(self) -> None:
+        """Stop the member if its removal, which a peer has reported, is confirmed."""
+        if self._context.cluster.is_removed(self._context.peers.member_id):
+            self._failed(Failure(MemberRemovedError()))
+        elif not self._is_checking_removal and self._poll_timer.is_pending:
+            self._is_checking_removal = True
+            self._run(self._confirm_removal()).addCallbacks(
+                self._on_removal_checked, lambda failure: failure.trap(CancelledError)
+            )
+
+    async def _confirm_removal(self) -> bool:
+        has_served, local = self._has_served, self.status()
+        urls = other_member_urls(local, self._options.seeds.peer_urls)
+        statuses = await self._requester.ask_all(urls, lambda one: self._requester.announce(one, local))
+        return must_stop(gather_removal_evidence(self.status(), statuses), has_served)
+
+    def _on_removal_checked(self, is_confirmed: bool) -> None:
+        if is_confirmed:
+            self._failed(Failure(MemberRemovedError()))
+        else:
+            self._is_checking_removal = False
+            self._release_if_possible()
+
+    def _check_identity(self) -> None:
+        context, now = self._context, self._context.clock.seconds()
+        if context.node.raft.lead != NO_MEMBER:
+            self._had_leader_at = now
+        elif (
+            self._options.may_have_lost_identity
+            and context.records.directories.is_local_identity_refused
+            and now - self._had_leader_at >= REFUSED_SECONDS_MAX
+        ):
+            reason = "the file member/identity was lost, and the other members remember the identity in it"
+            self._failed(Failure(DataMissingError(reason)))
+
+    # Requests.
 
     def respond(self, kind: str, body: bytes) -> Deferred[bytes]:
         """Handle a request on the peer port; see `twistedetcd.server.auto.messages.Responder`."""
         if kind == CHANGE_REQUEST:
             decode(ChangeRequest, body)
             return Deferred.fromCoroutine(self._forward_to_leader(body))
+        if kind == PLACE_REQUEST:
+            return Deferred.fromCoroutine(self._reserve_place(decode(PlaceRequest, body)))
         if kind != STATUS_REQUEST:
             raise RequestError("unknown request")
-        options, context = self._options, self._context
-        status = Status(
-            State.MEMBER,
-            options.identity,
-            options.token,
-            cluster_id=context.peers.cluster_id,
-            members=tuple(context.cluster.members),
-            initial_members=options.initial_members,
-            cluster_version=context.cluster.version,
-        )
-        return succeed(encode(status))
+        self._rivals.record(decode(Status, body))
+        return succeed(encode(self.status()))
+
+    async def _reserve_place(self, request: PlaceRequest) -> bytes:
+        if request.cluster_id != self._context.peers.cluster_id or not self._poll_timer.is_pending:
+            return encode(ChangeResponse(reason="it is stopping, or has another cluster ID"))
+        return encode(await reserve_place(request, self._context))
 
     async def _forward_to_leader(self, body: bytes) -> bytes:
         try:
@@ -101,16 +223,8 @@ class AutoMembership:
         except EtcdError as error:
             if error.code is Code.UNIMPLEMENTED:
                 return encode(ChangeResponse(reason=f"{NOT_IN_AUTO_MODE}, or it is Go etcd"))
-            return encode(ChangeResponse(reason=error.message))
-
-    def _handle_change_rpc(self, body: bytes) -> Deferred[bytes]:
-        def forget(result: bytes) -> bytes:
-            self._changes_in_flight.remove(change)
-            return result
-
-        change = Deferred.fromCoroutine(self._handle_change(body))
-        self._changes_in_flight.append(change)
-        return change.addBoth(forget)
+            is_leaderless = self._context.node.raft.lead == NO_MEMBER
+            return encode(ChangeResponse(reason=_NO_LEADER if is_leaderless else error.message))
 
     async def _handle_change(self, body: bytes) -> bytes:
         try:
@@ -124,3 +238,14 @@ class AutoMembership:
             return encode(ChangeResponse(reason=str(error)))
         except CancelledError:
             raise StoppedError from None
+
+    def _run(self, work: Coroutine[Any, Any, _ResultT]) -> Deferred[_ResultT]:
+        """Run a coroutine that `stop` cancels."""
+
+        def forget(result: _ResultT) -> _ResultT:
+            self._tasks.remove(task)
+            return result
+
+        task = Deferred.fromCoroutine(work)
+        self._tasks.append(task)
+        return task.addBoth(forget)

@@ -7,17 +7,18 @@ The sender has no member ID yet, so these cannot be peer RPCs.  Unknown fields a
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from enum import StrEnum
 from typing import Any, NamedTuple, Protocol, TypeVar
 
-from twisted.internet.defer import Deferred
+from twisted.internet.defer import Deferred, FirstError, gatherResults
 from twisted.internet.interfaces import IReactorTime
 from twisted.python.failure import Failure
 
 from twistedetcd.cluster.member import Member
+from twistedetcd.util.tracebacks import drop_traceback
 
-STATUS_REQUEST, CHANGE_REQUEST = "status", "change"
+STATUS_REQUEST, CHANGE_REQUEST, PLACE_REQUEST = "status", "change", "place"
 STATUS_TIMEOUT_SECONDS = 3.0
 """A distant member needs two seconds: four round trips of half a second for TCP, TLS and HTTP."""
 CHANGE_TIMEOUT_SECONDS = 10.0
@@ -26,11 +27,16 @@ CHANGE_TIMEOUT_SECONDS = 10.0
 SendFunction = Callable[[str, str, bytes], Deferred[bytes]]
 """Sends a request of some kind to a peer URL.  Fails with `RequestError`, or ``CancelledError``."""
 
-_MessageT = TypeVar("_MessageT", "StatusRequest", "Status", "ChangeRequest", "ChangeResponse")
+_MessageT = TypeVar("_MessageT", "StatusRequest", "Status", "ChangeRequest", "PlaceRequest", "ChangeResponse")
+PeerURLs = tuple[str, ...]
 
 
 class RequestError(Exception):
     """A request or its response is malformed, or there was no response."""
+
+
+class NotInAutoModeError(RequestError):
+    """The process that responded does not serve these requests."""
 
 
 class Responder(Protocol):
@@ -44,7 +50,10 @@ class State(StrEnum):
     """What a process knows about its data.  Only ``EMPTY`` lets a cluster form."""
 
     MEMBER = "member"
+    HELD = "held"
+    """Restored or recovered, and not serving until it has looked for rivals."""
     DAMAGED = "damaged"
+    """It has data that it cannot use, because that is damaged, or its member was removed."""
     DIALED = "dialed"
     """Empty, but a member of an existing cluster is trying to reach it."""
     STARTING = "starting"
@@ -74,7 +83,11 @@ class Outcome(StrEnum):
 
 
 class StatusRequest(NamedTuple):
-    """Asks for a `Status`.  The first seed reserves the other seeds by naming its ``identity``."""
+    """
+    Asks for a `Status`.  The first seed reserves the other seeds by naming its ``identity``.
+
+    A running member sends its own `Status` instead, without an identity, and so announces itself.
+    """
 
     identity: str = ""
 
@@ -90,6 +103,19 @@ class Status(NamedTuple):
     members: tuple[Member, ...] = ()
     initial_members: tuple[Member, ...] = ()
     cluster_version: str = ""
+    peer_urls: tuple[str, ...] = ()
+    """Release 0.3.0 sends neither this nor the fields below, and its members send no ``seed_urls``."""
+    member_id: int = 0
+    origin: str = ""
+    is_serving: bool = False
+    replaced_ids: tuple[int, ...] = ()
+    """From `twistedetcd.conventions.membership_notes.MembershipNotes`, like the next two."""
+    self_joined_ids: tuple[int, ...] = ()
+    unused_ids: tuple[int, ...] = ()
+
+
+Statuses = Mapping[PeerURLs, Status | RequestError]
+"""The response of each process that was asked, or why there was none."""
 
 
 class ChangeRequest(NamedTuple):
@@ -102,6 +128,15 @@ class ChangeRequest(NamedTuple):
     token: str = ""
     old_id: int = 0
     """The member to remove.  Naming it keeps a repeated request from removing its replacement."""
+
+
+class PlaceRequest(NamedTuple):
+    """Asks one member to reserve the unused place ``member_id`` for the sender's directory."""
+
+    identity: str = ""
+    peer_urls: tuple[str, ...] = ()
+    cluster_id: int = 0
+    member_id: int = 0
 
 
 class ChangeResponse(NamedTuple):
@@ -138,6 +173,8 @@ def decode(message_type: type[_MessageT], data: bytes) -> _MessageT:
 
 def _decode_field(name: str, value: object, default: object) -> Any:
     if isinstance(default, tuple) and isinstance(value, list):
+        if name.endswith("_ids"):
+            return tuple(_decode_field("ID", one, 0) for one in value)
         return tuple(map(Member.from_json_fields if name.endswith("members") else str, value))
     if isinstance(default, str) and isinstance(value, str):
         return value
@@ -158,19 +195,62 @@ class Requester:
         body = encode(StatusRequest(reserve_for))
         return decode(Status, await self._request(urls, STATUS_REQUEST, body, STATUS_TIMEOUT_SECONDS))
 
+    async def announce(self, urls: PeerURLs, local: Status) -> Status:
+        """Like `status`, but report a running member's own status in the request."""
+        body = encode(local._replace(identity="", initial_members=(), replaced_ids=()))
+        status = decode(Status, await self._request(urls, STATUS_REQUEST, body, STATUS_TIMEOUT_SECONDS))
+        # Release 0.3.0 does not say whether it serves.  Waiting for it is the safe choice.
+        return (
+            status._replace(is_serving=True)
+            if local.state == State.HELD and _is_old_member(status)
+            else status
+        )
+
+    async def ask_all(
+        self, targets: Sequence[PeerURLs], ask: Callable[[PeerURLs], Awaitable[Status]]
+    ) -> Statuses:
+        """Call ``ask`` for all targets at once, and return each status or `RequestError`."""
+
+        async def attempt(urls: PeerURLs) -> Status | RequestError:
+            try:
+                return await ask(urls)
+            except RequestError as error:
+                drop_traceback(error)
+                return error
+
+        try:
+            found = await gatherResults(
+                [Deferred.fromCoroutine(attempt(urls)) for urls in targets], consumeErrors=True
+            )
+        except FirstError as error:
+            error.subFailure.raiseException()
+        return dict(zip(targets, found, strict=True))
+
+    async def reserve_place(self, urls: PeerURLs, request: PlaceRequest) -> ChangeResponse:
+        """Send a request to the member at these peer URLs."""
+        response = await self._request(urls, PLACE_REQUEST, encode(request), CHANGE_TIMEOUT_SECONDS)
+        return decode(ChangeResponse, response)
+
     async def change(self, urls: tuple[str, ...], request: ChangeRequest) -> ChangeResponse:
         """Send a request to the leader through the member at these peer URLs."""
         response = await self._request(urls, CHANGE_REQUEST, encode(request), CHANGE_TIMEOUT_SECONDS)
         return decode(ChangeResponse, response)
 
     async def _request(self, urls: tuple[str, ...], kind: str, body: bytes, seconds: float) -> bytes:
-        reasons = []
+        reasons, kind_of_error = [], RequestError
         for url in urls:
             try:
                 return await self._send(url, kind, body).addTimeout(seconds, self._clock, _timeout_failure)
             except RequestError as error:
                 reasons.append(str(error))
-        raise RequestError("; ".join(reasons))
+                if isinstance(error, NotInAutoModeError):
+                    kind_of_error = NotInAutoModeError
+                drop_traceback(error)
+        raise kind_of_error("; ".join(reasons))
+
+
+def _is_old_member(status: Status) -> bool:
+    return status.state == State.MEMBER and not status.member_id
 
 
 def _timeout_failure(result: object, seconds: float) -> Failure:

@@ -55,6 +55,7 @@ class PromotionHandler:
         try:
             self._require_stable(learner.id, applied_index)
             async with leader.changing_membership():
+                leader.require_no_etcd()
                 if not self._seeds.may_vote(learner.peer_urls, leader.cluster.voters):
                     raise MustWait(
                         "the voters that are not seeds would be a quorum, so that the seeds could form a "

@@ -22,10 +22,12 @@ class Seeds:
 
     Attributes:
         peer_urls: The URLs of each seed, sorted.  The first seed forms the cluster.
+        all_urls: The same URLs in one list.
     """
 
     def __init__(self, peer_urls: Iterable[Sequence[str]]) -> None:
         self.peer_urls = tuple(sorted(map(tuple, peer_urls)))
+        self.all_urls = tuple(url for urls in self.peer_urls for url in urls)
 
     def is_seed(self, peer_urls: Sequence[str]) -> bool:
         """Return whether these are the peer URLs of a seed."""

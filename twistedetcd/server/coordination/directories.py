@@ -32,6 +32,9 @@ class PeerDirectories:
         known: The peers' identities that were saved before, by member ID.
         cluster: The members.
         save: Replaces the saved identities.
+
+    Attributes:
+        is_local_identity_refused: Whether a member has said that it remembers another one for this member.
     """
 
     _log = Logger()
@@ -49,7 +52,7 @@ class PeerDirectories:
         self._known = dict(known)
         self._cluster = cluster
         self._save = save
-        self._needs_saving = False
+        self._needs_saving = self.is_local_identity_refused = False
         self._reported_member_ids: set[int] = set()
 
     def identities_for(self, peer: int) -> DirectoryIdentities:
@@ -63,6 +66,7 @@ class PeerDirectories:
         if not IDENTITY_PATTERN.fullmatch(presented.sender):
             return "the identity of the sender's data directory is malformed"
         if presented.recipient not in ("", self._identity):
+            self.is_local_identity_refused |= self._cluster.member(peer) is not None
             return self._report_lost_data(self._local_id)
         if self._known.get(peer, presented.sender) != presented.sender:
             return self._report_lost_data(peer)
@@ -76,6 +80,11 @@ class PeerDirectories:
             }
             self._save(dict(self._known)).addErrback(self._on_save_failed)
         return ""
+
+    def remember(self, peer: int, identity: str) -> Deferred[None]:
+        """Accept only this directory for a peer that has none yet.  Fires once that is durable."""
+        self._known[peer] = identity
+        return self._save(dict(self._known))
 
     def _may_remember(self, peer: int) -> bool:
         unlisted = sum(self._cluster.member(one) is None for one in self._known)

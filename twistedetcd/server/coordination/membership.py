@@ -35,6 +35,7 @@ from twistedetcd.errors import (
 )
 from twistedetcd.raft.types import NO_MEMBER, ConfChange, ConfChangeType, Role
 from twistedetcd.server.consensus.raftnode import RaftNode
+from twistedetcd.server.coordination.notes import AUTOMATIC_REMOVAL_CONTEXT, encode_self_joined_context
 from twistedetcd.server.messaging.peers import Peers
 from twistedetcd.server.messaging.rpc import decode_uint64
 from twistedetcd.util.log_events import log_event
@@ -71,6 +72,7 @@ class Membership:
     Attributes:
         promotion_count: Number of learners promoted while this member was the leader.
         promotion_failures: Number of rejected promotions, by reason.
+        on_applied: Called with each change that is applied, and not rejected.
         on_changed: Called after a change is applied.
     """
 
@@ -98,6 +100,7 @@ class Membership:
         self._conf_change_waiters: dict[int, tuple[float, Deferred[None]]] = {}
         self.promotion_count = 0
         self.promotion_failures: Counter[str] = Counter()
+        self.on_applied: list[Callable[[ConfChange], None]] = []
         self.on_changed: list[Callable[[], None]] = []
         peers.rpc.handlers[PROMOTE_RPC] = lambda body: Deferred.fromCoroutine(self._handle_promote_rpc(body))
 
@@ -115,23 +118,24 @@ class Membership:
 
     def add_learner(self, learner: Member) -> Deferred[None]:
         """
-        Propose adding a learner whose ID is already chosen, whatever the voters' health.
+        Propose adding a learner that joins by itself, whatever the voters' health.
 
         A learner does not affect the quorum, and it may be the one that restores the cluster's health.
         """
         return self._propose_conf_change(
-            ConfChangeType.ADD_LEARNER_NODE, learner.id, learner.to_conf_change_context()
+            ConfChangeType.ADD_LEARNER_NODE, learner.id, encode_self_joined_context(learner)
         )
 
-    def remove(self, target_id: int) -> Deferred[None]:
-        """Propose removing a member from the cluster."""
+    def remove(self, target_id: int, is_automatic: bool = False) -> Deferred[None]:
+        """Propose removing a member.  If no operator has asked for it, the member may join again."""
         self._reject_zero_or_removed_id(target_id)
         if self._is_strict_reconfig_enabled:
             connected, stable_ids = self._peers.connected(), self._stably_connected_members()
             self._raise_if_change_rejected(
                 "removed", check_remove_member(target_id, self._cluster.members, connected, stable_ids)
             )
-        return self._propose_conf_change(ConfChangeType.REMOVE_NODE, target_id, b"")
+        context = AUTOMATIC_REMOVAL_CONTEXT if is_automatic else b""
+        return self._propose_conf_change(ConfChangeType.REMOVE_NODE, target_id, context)
 
     def update(self, target_id: int, peer_urls: Sequence[str]) -> Deferred[None]:
         """Propose changing a member's peer URLs."""
@@ -253,6 +257,8 @@ class Membership:
         )
         if rejection is None:
             self._log_membership_change(change, before)
+            for applied in self.on_applied:
+                applied(change)
             for changed in self.on_changed:
                 changed()
         waiting = self._conf_change_waiters.pop(change.id, None)

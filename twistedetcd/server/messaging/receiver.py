@@ -21,6 +21,7 @@ from twistedetcd.interfaces import (
     DirectoryIdentities,
     IDirectoryChecker,
     IImageSink,
+    IOriginChecker,
     IRaftReceiver,
     IVersionReporter,
 )
@@ -32,7 +33,7 @@ from twistedetcd.raft.types import (
     MessageType,
 )
 from twistedetcd.server.consensus.raftnode import RaftNode
-from twistedetcd.server.coordination.directories import PeerDirectories
+from twistedetcd.server.coordination.records import PeerRecords
 from twistedetcd.server.messaging.peers import SHUTDOWN_NOTICE_RPC, Peers
 from twistedetcd.server.messaging.snapshot_formats import (
     RECORD_STREAM_FORMAT,
@@ -84,7 +85,7 @@ class ReceiverHooks(NamedTuple):
     validate_proposal: Callable[[Entry], Entry | None]
 
 
-@implementer(IRaftReceiver, IDirectoryChecker, IVersionReporter)
+@implementer(IRaftReceiver, IDirectoryChecker, IOriginChecker, IVersionReporter)
 class PeerReceiver:
     """Checks the transport's input, and passes it to the component that handles it."""
 
@@ -97,7 +98,7 @@ class PeerReceiver:
         peers: Peers,
         node: RaftNode,
         guard: InputGuard,
-        directories: PeerDirectories,
+        records: PeerRecords,
         snapshot_transfer: SnapshotTransfer,
         snapshot_sender: SnapshotSender,
         hooks: ReceiverHooks,
@@ -107,7 +108,7 @@ class PeerReceiver:
         self._peers = peers
         self._raft_node = node
         self._guard = guard
-        self._directories = directories
+        self._directories, self._origins, self._notes = records
         self._snapshot_transfer = snapshot_transfer
         self._snapshot_sender = snapshot_sender
         self._hooks = hooks
@@ -132,6 +133,14 @@ class PeerReceiver:
     def check_directories(self, peer: int, presented: DirectoryIdentities) -> str:
         """Return why a peer with these data directory identities must be refused, or an empty string."""
         return self._directories.check(peer, presented)
+
+    def get_origin(self) -> str:
+        """Return the origin of this member's history, if it is known."""
+        return self._origins.history.origin
+
+    def check_origin(self, peer: int, presented: str) -> str:
+        """Return why a peer with this origin must be refused, or an empty string."""
+        return self._origins.check(peer, presented)
 
     def receive(self, message: Message) -> None:
         """Validate a peer's Raft message and pass it to the Raft node; log and drop an invalid one."""
@@ -167,7 +176,12 @@ class PeerReceiver:
             self._hooks.flush_now()
 
     def _step_raft_node(self, message: Message) -> None:
-        if not self._peers.is_stopped and message.sender not in self._guard.blocked_peer_ids:
+        sender = message.sender
+        if self._peers.is_stopped or sender in self._origins.refused_peer_ids:
+            return
+        if sender in self._notes.held_peer_ids:
+            self._notes.record_message_from(sender)
+        elif sender not in self._guard.blocked_peer_ids:
             self._raft_node.step(message)
             self._has_unflushed_raft_messages = True
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from collections.abc import Set as AbstractSet
 from typing import Protocol
 
 from twistedetcd.cluster.members import Cluster
@@ -34,16 +35,18 @@ class MessageSender:
         peers: Peers,
         guard: MessageGuard,
         snapshots: SnapshotSender,
+        refused_peer_ids: AbstractSet[int],
     ) -> None:
         self._transport = transport
         self._cluster = cluster
         self._peers = peers
         self._guard = guard
         self._snapshots = snapshots
+        self._refused_peer_ids = refused_peer_ids
 
     def send(self, messages: Sequence[Message]) -> None:
         """
-        Send raft messages, dropping those addressed to removed members.
+        Send raft messages, dropping those addressed to removed members or to another history.
 
         Unknown recipients are left to the transport: a new or lagging member may not know even the leader
         yet.
@@ -51,14 +54,17 @@ class MessageSender:
         allowed = []
         for message in messages:
             if message.type is MessageType.SNAP:
-                if message.to in self._peers.urls and self._guard.may_send(message):
+                if message.to in self._peers.urls and self._may_send(message):
                     self._snapshots.send(message)
                 else:
                     self._snapshots.refuse(message.to)
-            elif self._is_addressable(message.to) and self._guard.may_send(message):
+            elif self._is_addressable(message.to) and self._may_send(message):
                 allowed.append(message)
         if allowed:
             self._transport.send(allowed)
+
+    def _may_send(self, message: Message) -> bool:
+        return message.to not in self._refused_peer_ids and self._guard.may_send(message)
 
     def _is_addressable(self, member: int) -> bool:
         return member in self._peers.urls or not self._cluster.is_removed(member)

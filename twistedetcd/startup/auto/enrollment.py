@@ -12,6 +12,7 @@ Two processes can claim to be the first seed, for example an old and a new pod. 
 from __future__ import annotations
 
 from math import inf
+from typing import NoReturn
 
 from twisted.internet.defer import Deferred, succeed
 
@@ -27,20 +28,23 @@ from twistedetcd.server.auto.messages import (
     STATUS_REQUEST,
     Action,
     ChangeRequest,
+    ChangeResponse,
     Outcome,
+    PeerURLs,
+    PlaceRequest,
     RequestError,
     State,
     Status,
-    StatusRequest,
+    Statuses,
     decode,
     encode,
 )
+from twistedetcd.server.auto.recognition import describe_foreign_seeds, is_listed, member_at
 from twistedetcd.server.auto.seeds import derive_member_id
+from twistedetcd.startup.auto.volume import DirectoryChangedError, DirectoryWatch
 from twistedetcd.startup.auto.waiting import (
     AutoEnvironment,
-    PeerURLs,
     SeedClient,
-    Statuses,
     describe_seeds,
     running_members,
 )
@@ -50,6 +54,7 @@ DIAL_WAIT_SECONDS = 4.0
 """How long a seed listens before it counts as empty.  A member's failed dial and backoff take three."""
 DIAL_MEMORY_SECONDS = 30.0
 """How long a seed does not count as empty after a member has dialed it."""
+ANNOUNCED_MEMBERS_MAX = 16
 
 
 def _require_supported_version(cluster_version: str) -> None:
@@ -62,13 +67,18 @@ def _require_supported_version(cluster_version: str) -> None:
 class Enrollment:
     """The start of a member whose data directory is empty.  The caller holds the directory's lock."""
 
-    def __init__(self, config: Config, environment: AutoEnvironment, directory: DataDirectory) -> None:
+    def __init__(
+        self, config: Config, environment: AutoEnvironment, directory: DataDirectory, watch: DirectoryWatch
+    ) -> None:
+        self._watch = watch
         self._config = config
         self._environment = environment
         self._directory = directory
         self._client = SeedClient(config, environment)
         self._started_at = environment.clock.seconds()
         self._dialed_at = -inf
+        self._announced_at: dict[PeerURLs, float] = {}
+        """The members of a cluster with these seeds that have asked for this member's status."""
         self._has_place = False
         self._save(read_identity(directory) or new_identity(environment.randrange))
 
@@ -77,18 +87,34 @@ class Enrollment:
         Wait until this member has a place in a cluster.
 
         Raises:
-            MemberRemovedError: The place was removed before this member could take it.
+            DirectoryChangedError: The data directory is no longer empty, or is another one.
+            MemberRemovedError: An operator has removed the place before this member could take it.
             MemberError: A peer URL cannot be bound.
             OSError: Disk I/O failed.
         """
         async with self._client.listening(self):
             while True:
                 try:
-                    statuses = await self._client.statuses()
-                    members = running_members(statuses)
+                    statuses = await self._ask_seeds()
+                    members = self._select_members(statuses)
                     return await (self._join(members) if members else self._form(statuses))
                 except MustWait as wait:
                     await self._client.wait("form or join a cluster", str(wait))
+
+    async def _ask_seeds(self, reserve: bool = False) -> Statuses:
+        since = self._environment.clock.seconds() - DIAL_MEMORY_SECONDS
+        announced = [urls for urls, at in self._announced_at.items() if at > since]
+        statuses = await self._client.statuses(self._record.identity, reserve, announced)
+        self._watch.require_unchanged()
+        return statuses
+
+    def _select_members(self, statuses: Statuses) -> dict[PeerURLs, Status]:
+        """Return the members to join.  A non-seed without a quorum may be left over from an old cluster."""
+        members = running_members(statuses)
+        trusted = {
+            urls: one for urls, one in members.items() if one.is_serving or self._client.seeds.is_seed(urls)
+        }
+        return trusted or members
 
     def dialed(self) -> None:
         """Note that a cluster exists, whose members expect a member here."""
@@ -98,15 +124,30 @@ class Enrollment:
         """Report this member's status, after reserving it for the first seed if that asks."""
         if kind != STATUS_REQUEST:
             raise RequestError("this member has not joined a cluster yet")
-        asker, record = decode(StatusRequest, body).identity, self._record
-        if self._status.state == State.EMPTY and asker not in ("", record.reserved_by):
-            if record.reserved_by:
-                record = new_identity(self._environment.randrange)
-            try:
-                self._save(record._replace(reserved_by=asker))
-            except OSError as error:
-                raise RequestError(f"it cannot write to its data directory: {error}") from error
+        asker, record = decode(Status, body), self._record
+        if asker.state in (State.MEMBER, State.HELD) and not describe_foreign_seeds(self._status, asker):
+            self._record_announcement(asker.peer_urls)
+        try:
+            # The leader asks just before it removes this member's predecessor, and the first seed before it
+            # forms.
+            self._watch.require_unchanged()
+            if self._status.state == State.EMPTY and asker.identity not in ("", record.reserved_by):
+                if record.reserved_by:
+                    record = new_identity(self._environment.randrange)
+                self._save(record._replace(reserved_by=asker.identity))
+        except DirectoryChangedError as error:
+            raise RequestError(str(error)) from error
+        except OSError as error:
+            raise RequestError(f"it cannot use its data directory: {error}") from error
         return succeed(encode(self._status))
+
+    def _record_announcement(self, urls: PeerURLs) -> None:
+        self.dialed()
+        if urls:
+            self._announced_at.pop(urls, None)
+            self._announced_at[urls] = self._dialed_at
+            if len(self._announced_at) > ANNOUNCED_MEMBERS_MAX:
+                del self._announced_at[next(iter(self._announced_at))]
 
     @property
     def _status(self) -> Status:
@@ -118,19 +159,22 @@ class Enrollment:
         return self._client.local_status(state, self._record.identity)
 
     def _save(self, record: IdentityRecord) -> None:
-        write_identity(self._directory, record)
+        self._watch.write(lambda: write_identity(self._directory, record))
         self._record = record
 
     async def _form(self, statuses: Statuses) -> JoinInfo:
         client = self._client
         if not client.seeds.is_seed(client.local_urls):
-            raise MustWait(f"the seeds have not formed a cluster: {describe_seeds(statuses)}")
+            raise MustWait(
+                f"this member, {client.local_urls[0]}, is not one of the seeds, and they have not formed a "
+                f"cluster: {describe_seeds(statuses)}"
+            )
         self._require_all_empty(statuses)
         first = client.seeds.peer_urls[0]
         if not are_equivalent_urls(first, client.local_urls):
             raise MustWait(f"all seeds are empty; the first seed, {first[0]}, forms the cluster")
-        reserved = self._require_all_empty(await client.statuses(self._record.identity))
-        if reserved != self._require_all_empty(await client.statuses(self._record.identity)):
+        reserved = self._require_all_empty(await self._ask_seeds(reserve=True))
+        if reserved != self._require_all_empty(await self._ask_seeds(reserve=True)):
             raise MustWait(
                 "a seed has changed its identity; check for a second process at the first seed's URL"
             )
@@ -141,7 +185,11 @@ class Enrollment:
                 for urls in client.seeds.peer_urls
             )
         )
-        place = self._take_place(cluster_id([member.id for member in members]), members, is_initial=True)
+        cluster, local_id = (
+            cluster_id([member.id for member in members]),
+            derive_member_id(self._record.identity),
+        )
+        place = self._take_place(cluster, members, local_id, is_initial=True)
         self._environment.actions.record(
             "form_cluster", f"formed cluster {place.cluster_id:x}, because all {len(members)} seeds are empty"
         )
@@ -150,7 +198,8 @@ class Enrollment:
     def _require_all_empty(self, statuses: Statuses) -> dict[PeerURLs, str]:
         """Return the identities of all seeds; raise `MustWait` unless each has said that it is empty."""
         local = self._status
-        everyone = {**statuses, self._client.local_urls: local}
+        seeds = {urls: status for urls, status in statuses.items() if self._client.seeds.is_seed(urls)}
+        everyone = {**seeds, self._client.local_urls: local}
         empty = {
             urls: status
             for urls, status in everyone.items()
@@ -158,9 +207,6 @@ class Enrollment:
         }
         if len(empty) < len(everyone):
             raise MustWait(describe_seeds({urls: one for urls, one in everyone.items() if urls not in empty}))
-        for urls, status in empty.items():
-            if not are_equivalent_urls(status.seed_urls, local.seed_urls):
-                raise MustWait(f"seed {urls[0]} lists other seeds; give all the same --initial-cluster")
         if len({status.identity for status in empty.values()}) < len(empty):
             raise MustWait(
                 "two seeds have the same identity; check for a copied data directory or a wrong URL"
@@ -175,19 +221,64 @@ class Enrollment:
             self._drop_copied_identity((*status.members, *status.initial_members))
         for status in members.values():
             if any(member.id == local_id for member in status.initial_members):
-                return self._join_as(status.cluster_id, status.initial_members, is_initial=True)
+                return self._join_as(status.cluster_id, status.initial_members, local_id, is_initial=True)
         for status in members.values():
             if any(member.id == local_id for member in status.members):
-                return self._join_as(status.cluster_id, status.members)
+                return self._join_as(status.cluster_id, status.members, local_id)
         urls, status = self._client.choose_member(members)
+        place = member_at(status.members, self._client.local_urls)
+        obstacle = ""
+        if place is not None and not place.is_started and not place.is_learner:
+            obstacle = await self._reserve_unused_place(place, status)
+            if not obstacle:
+                return self._join_as(status.cluster_id, status.members, place.id)
         request = ChangeRequest(
             Action.JOIN, identity, cluster_id=status.cluster_id, old_id=self._client.find_predecessor(status)
         )
-        response = await self._client.change(urls, request)
+        self._watch.require_unchanged()
+        try:
+            response = await self._client.change(urls, request)
+        except MustWait as wait:
+            raise MustWait(f"{wait}{obstacle}") from None
         if response.outcome == Outcome.REMOVED:
-            raise MemberRemovedError
+            await self._drop_replaced_identity()
         self._drop_copied_identity(response.members)
-        return self._join_as(status.cluster_id, response.members)
+        return self._join_as(status.cluster_id, response.members, derive_member_id(self._record.identity))
+
+    async def _reserve_unused_place(self, place: Member, status: Status) -> str:
+        """Reserve a place that ``member add`` has made on every other member, or return why one refuses."""
+        request = PlaceRequest(self._record.identity, self._client.local_urls, status.cluster_id, place.id)
+        for member in status.members:
+            if member.id == place.id or member.id in status.unused_ids:
+                continue
+            try:
+                response = await self._client.requester.reserve_place(member.peer_urls, request)
+            except RequestError as error:
+                response = ChangeResponse(reason=str(error))
+            if response.outcome != Outcome.ADDED:
+                return (
+                    f"; and member {member.id:x} does not confirm that the place {place.id:x} is unused: "
+                    f"{response.reason}; without a quorum, recover the cluster again"
+                )
+        if request.identity != self._record.identity:
+            raise MustWait("this member's identity has changed during the request")
+        return ""
+
+    async def _drop_replaced_identity(self) -> NoReturn:
+        """Take a new identity if the cluster itself has removed this one's place; otherwise stay out."""
+        local_id = derive_member_id(self._record.identity)
+        members = running_members(await self._ask_seeds()).values()
+        if any(
+            local_id in one.replaced_ids or self._client.find_predecessor(one) not in (0, local_id)
+            for one in members
+        ):
+            self._save(new_identity(self._environment.randrange))
+            raise MustWait(
+                f"the cluster has given the place {local_id:x} to another member; asking for a new one"
+            )
+        if not members or any(is_listed(local_id, one) for one in members):
+            raise MustWait(f"the place {local_id:x} was removed, and not every seed knows why yet")
+        raise MemberRemovedError
 
     def _drop_copied_identity(self, members: tuple[Member, ...]) -> None:
         """Take a new identity and raise `MustWait` if this one's member has started, or is elsewhere."""
@@ -202,16 +293,19 @@ class Enrollment:
                     f"{','.join(member.peer_urls)}; continuing with a new identity"
                 )
 
-    def _join_as(self, cluster: int, members: tuple[Member, ...], is_initial: bool = False) -> JoinInfo:
-        place = self._take_place(cluster, members, is_initial)
+    def _join_as(
+        self, cluster: int, members: tuple[Member, ...], local_id: int, is_initial: bool = False
+    ) -> JoinInfo:
+        place = self._take_place(cluster, members, local_id, is_initial)
         role = "a learner" if place.local_member.is_learner else "a voter"
         self._environment.actions.record(
             "join_cluster", f"joined cluster {cluster:x} as member {place.local_member.id:x}, {role}"
         )
         return place
 
-    def _take_place(self, cluster: int, members: tuple[Member, ...], is_initial: bool) -> JoinInfo:
-        local_id = derive_member_id(self._record.identity)
+    def _take_place(
+        self, cluster: int, members: tuple[Member, ...], local_id: int, is_initial: bool
+    ) -> JoinInfo:
         local = next((member for member in members if member.id == local_id), None)
         if local is None:
             raise MustWait("this member's identity has changed during the request")

@@ -22,7 +22,7 @@ from twistedetcd.peers.tcp import TCPNetwork
 from twistedetcd.protocols.http1.client import HTTPClient, HTTPRequestError
 from twistedetcd.protocols.http1.site import BodyLimitingSite, RequestBodyPolicy
 from twistedetcd.protocols.log_limit import LogLimiter
-from twistedetcd.server.auto.messages import RequestError
+from twistedetcd.server.auto.messages import NotInAutoModeError, RequestError
 from twistedetcd.startup.auto.waiting import WaitingResponder
 
 _NO_DATA = "the member at this URL has no usable data, and is waiting to join the cluster"
@@ -46,9 +46,12 @@ class AutoNetwork:
         def on_failure(failure: Failure) -> None:
             if not result.called:
                 reason = failure.getErrorMessage()
+                refusal = RequestError(reason)
                 if reason.startswith("status 404"):
-                    reason = "it does not run with --initial-cluster-state=auto, or it is Go etcd"
-                result.errback(RequestError(reason) if failure.check(HTTPRequestError) else failure)
+                    refusal = NotInAutoModeError(
+                        "it does not run with --initial-cluster-state=auto, or it is Go etcd"
+                    )
+                result.errback(refusal if failure.check(HTTPRequestError) else failure)
 
         client = HTTPClient(self._reactor, lambda _: self._dialer.endpoint(url))
         base = url if url.startswith("http") else "http://localhost"  # a Unix socket has no host

@@ -4,39 +4,53 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 from contextlib import closing, suppress
-from typing import TypeVar
+from typing import NamedTuple, TypeVar
 
 from twisted.internet.task import deferLater
 from twisted.logger import Logger
 
 from twistedetcd.config import Config
 from twistedetcd.config.plugins import select_plugin
-from twistedetcd.errors import DataDamagedError, MemberError
+from twistedetcd.errors import DataDamagedError, DataMissingError, MemberRemovedError
 from twistedetcd.files.data_directory import DataDirectory
 from twistedetcd.files.directories import make_directory
-from twistedetcd.files.identity import read_identity
 from twistedetcd.interfaces import IFile, IFiles
-from twistedetcd.startup.auto.damage import (
-    Damage,
-    DamagedMember,
-    describe_damage,
-    discard_damage,
-    read_damage,
-    write_damage,
-)
+from twistedetcd.server.auto.messages import Status
+from twistedetcd.startup.auto.damage import describe_damage, discard_damage, read_damage, write_damage
 from twistedetcd.startup.auto.enrollment import Enrollment
+from twistedetcd.startup.auto.inspection import DirectoryInspection
+from twistedetcd.startup.auto.replacement import Replacement
+from twistedetcd.startup.auto.volume import DirectoryChangedError, DirectoryWatch
 from twistedetcd.startup.auto.waiting import RETRY_SECONDS, AutoEnvironment
 from twistedetcd.startup.initial_cluster import JoinInfo, check_seeds
+from twistedetcd.startup.nearby_data import check_nearby_data
 from twistedetcd.startup.wal_selection import select_configured_wal
 
 _OpenedT = TypeVar("_OpenedT")
 _log = Logger()
 
 
+class LastRun(NamedTuple):
+    """The error that stopped a running member, and its status at that moment."""
+
+    error: BaseException
+    status: Status
+
+
+def may_reopen(config: Config, error: BaseException | None) -> bool:
+    """Return whether `open_in_auto_mode` can deal with the error that has stopped a running member."""
+    return (
+        config.initial_cluster_state == "auto"
+        and not config.force_new_cluster
+        and isinstance(error, DataDamagedError | MemberRemovedError | DirectoryChangedError)
+    )
+
+
 async def open_in_auto_mode(
     config: Config,
     environment: AutoEnvironment,
     open_member: Callable[[JoinInfo | None], Awaitable[_OpenedT]],
+    last_run: LastRun | None = None,
 ) -> _OpenedT:
     """
     Open a member, first finding it a place in the cluster if it has no usable data.
@@ -45,6 +59,7 @@ async def open_in_auto_mode(
         config: The member's configuration.
         environment: The machine.
         open_member: Opens the data directory, given the new member's place if it has no WAL.
+        last_run: How the member has just stopped in this process, if `may_reopen` is true of that.
 
     Returns:
         The result of ``open_member``.
@@ -55,57 +70,61 @@ async def open_in_auto_mode(
         MemberError: The member cannot start.
         OSError: Disk I/O failed.
     """
-    directory = DataDirectory(config.data_dir, config.wal_dir, environment.files)
-    wal = select_configured_wal(config, environment.files)
-
-    def has_usable_data() -> bool:
-        if config.force_new_cluster:
-            return wal.exists()
-        return wal.exists() and read_damage(directory) is None and not _has_only_a_wal(directory)
-
+    files = environment.files
+    directory = DataDirectory(config.data_dir, config.wal_dir, files)
+    wal = select_configured_wal(config, files)
+    inspection = DirectoryInspection(directory, wal)
+    if config.force_new_cluster and wal.exists():
+        opened = await open_member(None)
+        discard_damage(directory)
+        return opened
+    if not wal.exists() and not files.exists(directory.identity_path):
+        check_nearby_data(config, files)
+    error, status = (
+        last_run if last_run and not isinstance(last_run.error, DirectoryChangedError) else (None, None)
+    )
     while True:
-        if has_usable_data():
+        if error is None and inspection.may_be_usable():
             try:
-                opened = await open_member(None)
-            except DataDamagedError as error:
-                if config.force_new_cluster:
+                return await open_member(None)
+            except (DataDamagedError, MemberRemovedError) as raised:
+                if isinstance(raised, MemberRemovedError) and not inspection.knows_of_replacement():
                     raise
-                _record_damage(directory, error)
-            else:
-                if config.force_new_cluster:
-                    discard_damage(directory)
-                return opened
+                error = raised
+                if _is_proven_damage(error):
+                    _record_damage(directory, error)
         check_seeds(config)
         _check_plugins(config)
         directory.reject_unfinished_restore(has_wal=wal.exists())
-        with closing(await _lock(directory, environment)):
-            if has_usable_data():
-                continue  # another process has finished this step meanwhile
-            damage = read_damage(directory)
-            if damage is None and wal.exists():
-                damage = Damage(f"{directory.wal} holds a WAL, but {directory.path} holds no member")
-            elif damage is None:
-                wal.check_wal_plugin()
-                damage = _find_lost_wal(directory)
-            if damage is None:
-                return await open_member(await Enrollment(config, environment, directory).run())
-            await DamagedMember(config, environment, directory, damage).run()
+        lock, has_waited = await _lock(directory, environment)
+        with closing(lock):
+            try:
+                watch = DirectoryWatch(config, directory)
+                # Another process may have finished these steps meanwhile.
+                unusable = inspection.find_unusable_data(None if has_waited else error, status)
+                if unusable is not None:
+                    await Replacement(config, environment, directory, watch, unusable).run()
+                elif not wal.exists():
+                    return await open_member(await Enrollment(config, environment, directory, watch).run())
+            except DirectoryChangedError as changed:
+                _log.warn("looking at the data directory again: {reason}", reason=str(changed))
+        error = status = None
 
 
 def record_damage_for_next_start(config: Config, files: IFiles, error: BaseException | None) -> None:
-    """If this fatal error shows that the data is damaged, have the next start in this mode replace it."""
-    if (
-        isinstance(error, DataDamagedError)
-        and config.initial_cluster_state == "auto"
-        and not config.force_new_cluster
-    ):
+    """If this fatal error proves that the data is damaged, have the next start in this mode replace it."""
+    if error is not None and _is_proven_damage(error) and may_reopen(config, error):
         try:
             _record_damage(DataDirectory(config.data_dir, config.wal_dir, files), error)
         except OSError as failed:
             _log.warn("failed to record the damage; the next start checks again: {error}", error=str(failed))
 
 
-def _record_damage(directory: DataDirectory, error: DataDamagedError) -> None:
+def _is_proven_damage(error: BaseException) -> bool:
+    return isinstance(error, DataDamagedError) and not isinstance(error, DataMissingError)
+
+
+def _record_damage(directory: DataDirectory, error: BaseException) -> None:
     _log.error("this member's data is damaged, so it must be replaced: {reason}", reason=str(error))
     if read_damage(directory) is None:
         write_damage(directory, describe_damage(directory, str(error)))
@@ -117,37 +136,9 @@ def _check_plugins(config: Config) -> None:
     select_plugin("--peer-transport", config.peer_transport)
 
 
-def _has_only_a_wal(directory: DataDirectory) -> bool:
-    """Return whether everything beside the WAL is lost, as when only a separate WAL volume survives."""
-    return not directory.files.exists(directory.identity_path) and not directory.files.list(
-        directory.store.path
-    )
-
-
-def _find_lost_wal(directory: DataDirectory) -> Damage | None:
-    """
-    Return the damage of a directory that has had a WAL, or ``None`` if it is unused.
-
-    This is not recorded until the member asks for its removal, so mounting a missing volume still helps.
-    """
-    files, reason = directory.files, f"{directory.wal} holds no WAL"
-    default_wal = DataDirectory(directory.path).wal
-    if any(name.endswith(".wal") for name in files.list(default_wal)):
-        raise MemberError(f"{reason}, but {default_wal} does; check --wal-dir")
-    try:
-        record = read_identity(directory)
-    except DataDamagedError as error:
-        return Damage(str(error))
-    if record is None and files.list(directory.store.path):
-        raise MemberError(
-            f"{directory.store.path} holds a store, but {reason}; check --wal-dir, or empty {directory.path}"
-        )
-    return None if record is None or record.owner is None else describe_damage(directory, reason)
-
-
-async def _lock(directory: DataDirectory, environment: AutoEnvironment) -> IFile:
-    """Wait for the lock that protects a directory while it has no open WAL."""
-    files, has_logged = directory.files, False
+async def _lock(directory: DataDirectory, environment: AutoEnvironment) -> tuple[IFile, bool]:
+    """Take the lock that protects a directory while it has no open WAL.  Return whether that had to wait."""
+    files, has_waited = directory.files, False
     while True:
         make_directory(files, directory.member)
         with suppress(FileExistsError):
@@ -158,9 +149,9 @@ async def _lock(directory: DataDirectory, environment: AutoEnvironment) -> IFile
         except BlockingIOError:
             file.close()
         else:
-            return file
-        if not has_logged:
-            has_logged = True
+            return file, has_waited
+        if not has_waited:
+            has_waited = True
             _log.warn("data directory {path} is in use by another process; waiting", path=directory.path)
             environment.on_waiting("lock")
         await deferLater(environment.clock, RETRY_SECONDS)

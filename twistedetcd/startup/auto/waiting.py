@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Callable, Mapping
+from collections.abc import AsyncIterator, Callable, Iterable, Mapping
 from contextlib import asynccontextmanager
+from itertools import combinations
 from typing import NamedTuple, Protocol
 
-from twisted.internet.defer import Deferred, FirstError, gatherResults
+from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IReactorTime
 from twisted.internet.task import deferLater
 from twisted.logger import Logger
@@ -14,18 +15,26 @@ from twisted.logger import Logger
 from twistedetcd.cluster.urls import are_equivalent_urls
 from twistedetcd.config import Config
 from twistedetcd.interfaces import IFiles
-from twistedetcd.server.auto.admission import member_has_any_url
 from twistedetcd.server.auto.leader import MustWait
 from twistedetcd.server.auto.messages import (
     ChangeRequest,
     ChangeResponse,
     Outcome,
+    PeerURLs,
     Requester,
     RequestError,
     Responder,
     SendFunction,
     State,
     Status,
+    Statuses,
+)
+from twistedetcd.server.auto.recognition import (
+    describe_history,
+    describe_wrong_process,
+    have_common_url,
+    have_different_histories,
+    member_at,
 )
 from twistedetcd.server.auto.seeds import Seeds
 from twistedetcd.server.automation import AutomaticActions
@@ -33,10 +42,6 @@ from twistedetcd.server.automation import AutomaticActions
 RETRY_SECONDS = 0.5
 REPEAT_LOG_SECONDS = 60.0
 """How often an unchanged reason for waiting is logged again."""
-
-PeerURLs = tuple[str, ...]
-Statuses = Mapping[PeerURLs, Status | RequestError]
-"""The response of each other seed, or why there was none."""
 
 
 class WaitingResponder(Responder, Protocol):
@@ -67,6 +72,7 @@ class SeedClient:
     Attributes:
         seeds: The seeds, which may include this member.
         local_urls: This member's peer URLs.
+        requester: Sends single requests.
     """
 
     _log = Logger()
@@ -76,7 +82,7 @@ class SeedClient:
         self.local_urls = config.initial_advertise_peer_urls
         self._token = config.initial_cluster_token
         self._environment = environment
-        self._requester = Requester(environment.clock, environment.send)
+        self.requester = Requester(environment.clock, environment.send)
         self._logged_at: dict[str, float] = {}
         self._attempts = 0
 
@@ -92,49 +98,47 @@ class SeedClient:
 
     def local_status(self, state: State, identity: str) -> Status:
         """Return this member's response to a status request."""
-        return Status(
-            state, identity, self._token, tuple(url for seed in self.seeds.peer_urls for url in seed)
-        )
+        return Status(state, identity, self._token, self.seeds.all_urls, peer_urls=self.local_urls)
 
-    async def statuses(self, reserve_for: str = "") -> Statuses:
-        """Ask all other seeds at once."""
+    async def statuses(self, identity: str, reserve: bool = False, more: Iterable[PeerURLs] = ()) -> Statuses:
+        """
+        Ask all other seeds at once.  A response from another process than the one that was meant is an error.
 
-        async def ask(urls: PeerURLs) -> Status | RequestError:
-            try:
-                status = await self._requester.status(urls, reserve_for)
-            except RequestError as error:
-                return error
-            return (
-                status
-                if status.token == self._token
-                else RequestError("it has another --initial-cluster-token")
-            )
+        Args:
+            identity: This process's identity.
+            reserve: Whether to reserve the empty seeds for it.
+            more: Further members to ask.
+        """
+        local = self.local_status(State.STARTING, identity)
 
-        others = [urls for urls in self.seeds.peer_urls if not are_equivalent_urls(urls, self.local_urls)]
-        try:
-            found = await gatherResults(
-                [Deferred.fromCoroutine(ask(urls)) for urls in others], consumeErrors=True
-            )
-        except FirstError as error:
-            error.subFailure.raiseException()
-        return dict(zip(others, found, strict=True))
+        async def ask(urls: PeerURLs) -> Status:
+            status = await self.requester.status(urls, identity if reserve else "")
+            if reason := describe_wrong_process(local, status, urls):
+                raise RequestError(reason)
+            return status
+
+        targets = list(self.seeds.peer_urls)
+        targets += [urls for urls in more if not have_common_url(urls, self.seeds.all_urls)]
+        others = [urls for urls in targets if not are_equivalent_urls(urls, self.local_urls)]
+        return await self.requester.ask_all(others, ask)
 
     def choose_member(self, members: Mapping[PeerURLs, Status]) -> tuple[PeerURLs, Status]:
-        """Return another of the running seeds each time, since any of them may be cut off from the leader."""
-        if len({status.cluster_id for status in members.values()}) > 1:
-            clusters = ", ".join(f"{urls[0]} to {status.cluster_id:x}" for urls, status in members.items())
+        """Return another of the running members each time, since any may be cut off from the leader."""
+        if any(have_different_histories(*pair) for pair in combinations(members.values(), 2)):
+            clusters = ", ".join(f"{urls[0]} to {describe_history(one)}" for urls, one in members.items())
             raise MustWait(f"the seeds belong to different clusters: {clusters}; stop those of the wrong one")
         self._attempts += 1
         return list(members.items())[self._attempts % len(members)]
 
     def find_predecessor(self, status: Status) -> int:
         """Return the ID of the member that a seed lists at this member's peer URLs, or 0."""
-        return next((one.id for one in status.members if member_has_any_url(one, self.local_urls)), 0)
+        member = member_at(status.members, self.local_urls)
+        return 0 if member is None else member.id
 
     async def change(self, through: PeerURLs, request: ChangeRequest) -> ChangeResponse:
         """Ask the leader for a change; raise `MustWait` unless it was made."""
         try:
-            response = await self._requester.change(
+            response = await self.requester.change(
                 through, request._replace(peer_urls=self.local_urls, token=self._token)
             )
         except RequestError as error:
@@ -165,6 +169,7 @@ def running_members(statuses: Statuses) -> dict[PeerURLs, Status]:
 
 _STATE_DESCRIPTIONS: Mapping[str, str] = {
     State.MEMBER: "belongs to another cluster",
+    State.HELD: "has restored or recovered data, which it does not serve yet",
     State.DAMAGED: "has damaged data, which only a quorum can replace",
     State.DIALED: "is being dialed by a member of an existing cluster",
     State.STARTING: "is waiting to see whether a member of an existing cluster dials it",

@@ -219,6 +219,9 @@ class MemberProcess:
             self.is_serving = False
             self.clock.stop()
             self.machine.world.network.detach(self.machine.member_id, self.peer_transport)
-            connected, self.connected_clients = self.connected_clients, {}
-            for client in connected:
-                client.member_exited()
+            self._disconnect_clients()
+
+    def _disconnect_clients(self) -> None:
+        connected, self.connected_clients = self.connected_clients, {}
+        for client in connected:
+            client.member_exited()

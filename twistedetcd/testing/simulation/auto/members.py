@@ -4,17 +4,25 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from typing import Any
 
 from twisted.internet.defer import Deferred, maybeDeferred, succeed
+from twisted.internet.task import deferLater
 from twisted.python.failure import Failure
 
 from twistedetcd.config import Config
-from twistedetcd.errors import DataDamagedError
+from twistedetcd.errors import DataDamagedError, MemberRemovedError
 from twistedetcd.server.auto.messages import RequestError, Responder
 from twistedetcd.server.automation import AutomaticActions
-from twistedetcd.startup.auto.opening import open_in_auto_mode, record_damage_for_next_start
+from twistedetcd.startup.assembly import MemberAssembly
+from twistedetcd.startup.auto.opening import (
+    LastRun,
+    may_reopen,
+    open_in_auto_mode,
+    record_damage_for_next_start,
+)
 from twistedetcd.startup.auto.waiting import AutoEnvironment, WaitingResponder
 from twistedetcd.startup.host import HostEnvironment
 from twistedetcd.startup.initial_cluster import JoinInfo
@@ -174,16 +182,17 @@ class AutoProcess(MemberProcess):
         super().__init__(machine)
         self.responder: Responder | None = None
         self._cluster = machine.cluster
+        self._random = machine.world.random(f"start {self.number} of {machine.name}")
+        self._is_reopening = False
         self._actions = AutomaticActions()
         self._actions.counts = machine.cluster.action_counts
 
-    def _start_member(self) -> None:
+    def _start_member(self, last_run: LastRun | None = None) -> None:
         machine = self.machine
-        random = machine.world.random(f"start {self.number} of {machine.name}")
         environment = AutoEnvironment(
-            self.clock, machine.files, random.randrange, self._send, self._listen, self._actions
+            self.clock, machine.files, self._random.randrange, self._send, self._listen, self._actions
         )
-        opening = Deferred.fromCoroutine(open_in_auto_mode(machine.config, environment, self._open))
+        opening = Deferred.fromCoroutine(open_in_auto_mode(machine.config, environment, self._open, last_run))
         opening.addErrback(self._on_startup_failure)
 
     def _send(self, url: str, kind: str, body: bytes) -> Deferred[bytes]:
@@ -210,12 +219,37 @@ class AutoProcess(MemberProcess):
         self.peer_transport = self.machine.world.network.transport(self.machine.member_id, self.clock)
         try:
             self._open_member(joined)
-        except DataDamagedError:
-            while self._exit_cleanup_callbacks:
-                self._exit_cleanup_callbacks.pop()()
+        except (DataDamagedError, MemberRemovedError):
+            self._close_member()
             raise
         assert self.assembly is not None
         self.responder = self.assembly.auto_membership
+
+    def _close_member(self) -> None:
+        while self._exit_cleanup_callbacks:
+            self._exit_cleanup_callbacks.pop()()
+
+    def _on_member_ready(self, _: None) -> None:
+        assert self.assembly is not None
+        membership = self.assembly.auto_membership
+        free = succeed(None) if membership is None else membership.when_free_to_serve()
+        free.addCallback(self._on_free_to_serve, self.assembly)
+
+    def _on_free_to_serve(self, _: None, assembly: MemberAssembly) -> None:
+        if assembly is self.assembly and assembly.member.intake.error_after_close is None:
+            super()._on_member_ready(None)
+
+    async def _reopen(self, assembly: MemberAssembly, error: BaseException) -> None:
+        assert assembly.auto_membership is not None
+        last_run = LastRun(error, assembly.auto_membership.status())
+        await deferLater(self.clock, 0)
+        with suppress(type(error)):  # The backend's last commit reports the cause again.
+            await assembly.member.stop()
+        if assembly.backups is not None:
+            await assembly.backups.stopService()
+        self._close_member()
+        self.assembly, self._is_reopening = None, False
+        self._start_member(last_run)
 
     def _build_member_host(self, joined: JoinInfo | None) -> HostEnvironment:
         host = super()._build_member_host(joined)
@@ -224,4 +258,14 @@ class AutoProcess(MemberProcess):
     def _exit_on_error(self, error: BaseException | None) -> None:
         if not self.has_exited:
             record_damage_for_next_start(self.machine.config, self.machine.files, error)
-        super()._exit_on_error(error)
+        assembly = self.assembly
+        is_running = assembly is not None and not (self.has_exited or self._is_stopping or self._is_reopening)
+        if assembly is None or error is None or not is_running or not may_reopen(self.machine.config, error):
+            super()._exit_on_error(error)
+            return
+        if isinstance(error, DataDamagedError) and not self.machine.expected_failure_reason:
+            self.machine.world.problem(self.machine.name, f"found damage unexpectedly: {error}")
+        self.machine.note(f"closes its member: {error}")
+        self.responder, self.is_serving, self._is_reopening = None, False, True
+        self._disconnect_clients()
+        Deferred.fromCoroutine(self._reopen(assembly, error)).addErrback(self._on_startup_failure)

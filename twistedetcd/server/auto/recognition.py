@@ -1,0 +1,82 @@
+"""Tells from a process's status whether it is the one that was meant, and whether it has the same history."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from twistedetcd.cluster.member import Member
+from twistedetcd.cluster.reconfig import quorum
+from twistedetcd.cluster.urls import are_equivalent_urls
+from twistedetcd.conventions.history import is_fork
+from twistedetcd.server.auto.messages import State, Status
+
+
+def have_common_url(left: Iterable[str], right: tuple[str, ...]) -> bool:
+    """Return whether two lists of peer URLs have one in common."""
+    return any(are_equivalent_urls([one], [other]) for one in left for other in right)
+
+
+def member_at(members: Iterable[Member], urls: tuple[str, ...]) -> Member | None:
+    """Return the member that has one of these peer URLs."""
+    return next((member for member in members if have_common_url(member.peer_urls, urls)), None)
+
+
+def is_listed(member_id: int, status: Status) -> bool:
+    """Return whether a process's member list has this ID."""
+    return any(member.id == member_id for member in status.members)
+
+
+def describe_foreign_seeds(ours: Status, theirs: Status) -> str:
+    """Return why a process is not configured for the same cluster, or an empty string."""
+    if theirs.token != ours.token:
+        return "it has another --initial-cluster-token"
+    if theirs.seed_urls and not are_equivalent_urls(theirs.seed_urls, ours.seed_urls):
+        return (
+            f"it lists other seeds, {','.join(theirs.seed_urls)}, than {','.join(ours.seed_urls)}; "
+            "give all members of a cluster the same --initial-cluster"
+        )
+    return ""
+
+
+def describe_wrong_process(ours: Status, theirs: Status, dialed: tuple[str, ...]) -> str:
+    """Return why the process that responded at ``dialed`` is not the one that was meant, if it is not."""
+    if theirs.identity == ours.identity and theirs.peer_urls == ours.peer_urls:
+        return f"that URL leads to this member, which calls itself {ours.peer_urls[0]}; spell both alike"
+    if reason := describe_foreign_seeds(ours, theirs):
+        return reason
+    if theirs.peer_urls and not have_common_url(theirs.peer_urls, dialed):
+        return f"that URL leads to the member at {','.join(theirs.peer_urls)}; check its address"
+    if theirs.state == State.MEMBER and not theirs.seed_urls and not _may_have_seeds(ours, theirs, dialed):
+        listed = ",".join(url for member in theirs.members for url in member.peer_urls) or "unknown"
+        return f"its cluster's members are {listed}, which do not fit the seeds {','.join(ours.seed_urls)}"
+    return ""
+
+
+def _may_have_seeds(ours: Status, theirs: Status, dialed: tuple[str, ...]) -> bool:
+    """Judge a member of 0.3.0, which reports neither its URLs nor its seeds, by its member list."""
+    if member_at(theirs.members, dialed) is None:
+        return False
+    voters = [member for member in theirs.members if not member.is_learner]
+    others = sum(not have_common_url(voter.peer_urls, ours.seed_urls) for voter in voters)
+    # That release lets the others be a quorum only while one seed is being replaced.
+    missing = [url for url in ours.seed_urls if member_at(theirs.members, (url,)) is None]
+    return others < quorum(len(voters)) or len(missing) <= len(dialed)
+
+
+def have_different_histories(ours: Status, theirs: Status) -> bool:
+    """Return whether two members are known to belong to different histories."""
+    if ours.cluster_id != theirs.cluster_id:
+        return True
+    if ours.origin and theirs.origin:
+        return ours.origin != theirs.origin
+    # A fork's members take its origin from their leader, so one without it is either new to the fork, and
+    # listed, or was left behind.  But a member of 0.3.0, which reports no ID, never has an origin.
+    if not is_fork(ours.origin or theirs.origin) or not (theirs.member_id or ours.state == State.HELD):
+        return False
+    their_id = theirs.member_id or getattr(member_at(theirs.members, theirs.peer_urls), "id", 0)
+    return not (is_listed(their_id, ours) if ours.origin else is_listed(ours.member_id, theirs))
+
+
+def describe_history(status: Status) -> str:
+    """Name a member's history for the log."""
+    return f"cluster {status.cluster_id:x}" + (f" ({status.origin})" if status.origin else "")

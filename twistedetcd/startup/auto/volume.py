@@ -1,0 +1,109 @@
+"""Notices that a data directory is no longer the one that a member has looked at, as after a late mount."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import suppress
+
+from twisted.python.failure import Failure
+
+from twistedetcd.config import Config
+from twistedetcd.errors import DataDamagedError, MemberError
+from twistedetcd.files.data_directory import DataDirectory
+from twistedetcd.files.identity import read_identity
+from twistedetcd.files.small import read_file
+from twistedetcd.startup.host import HostEnvironment
+from twistedetcd.startup.store.presence import is_store_absent
+from twistedetcd.util.timer import Timer
+
+CHECK_SECONDS = 2.0
+
+
+class DirectoryChangedError(MemberError):
+    """The data directory has other content than before, so what was decided from it no longer holds."""
+
+
+class DirectoryWatch:
+    """What a waiting member has seen in its directories.  The methods block."""
+
+    def __init__(self, config: Config, directory: DataDirectory) -> None:
+        self._backend = config.backend
+        self._directory = directory
+        self._seen = self._look()
+
+    @property
+    def has_changed(self) -> bool:
+        """Whether something else has changed the directories."""
+        return self._look() != self._seen
+
+    def require_unchanged(self) -> None:
+        """Raise `DirectoryChangedError` if something else has changed the directories."""
+        if self.has_changed:
+            raise DirectoryChangedError(f"the content of {self._directory.path} has changed")
+
+    def write(self, change: Callable[[], None]) -> None:
+        """Make a change of this member's own, unless it would go to other directories than it has seen."""
+        self.require_unchanged()
+        change()
+        self._seen = self._look()
+
+    def _look(self) -> tuple[object, ...]:
+        directory, files = self._directory, self._directory.files
+        # A failed write of this member's own may leave a temporary file.
+        names = [
+            sorted(name for name in files.list(path) if not name.endswith(".tmp"))
+            for path in (directory.member, directory.store.path, directory.wal)
+        ]
+        try:
+            is_absent = bool(names[1]) and is_store_absent(self._backend, directory.store)
+        except DataDamagedError:
+            is_absent = False  # The marker that names the store is damaged.
+        return read_file(files, directory.identity_path), names, is_absent
+
+
+class VolumeMonitor:
+    """
+    Stops a running member when another member's volume appears at its path.
+
+    Its open files are then hidden, and it would create new ones among the other member's.
+    """
+
+    def __init__(
+        self,
+        host: HostEnvironment,
+        directory: DataDirectory,
+        identity: str,
+        failed: Callable[[Failure], None],
+    ) -> None:
+        self._run_in_worker = host.run_in_worker
+        self._directory = directory
+        self._identity = identity
+        self._failed = failed
+        self._timer = Timer(host.clock)
+        self._is_reading = False
+
+    def start(self) -> None:
+        """Check periodically."""
+        self._timer.repeat(CHECK_SECONDS, self._check)
+
+    def stop(self) -> None:
+        """Cancel the timer."""
+        self._timer.stop()
+
+    def _check(self) -> None:
+        if not self._is_reading:
+            self._is_reading = True
+            self._run_in_worker(self._has_other_identity).addCallback(self._on_read)
+
+    def _has_other_identity(self) -> bool:
+        # A missing or unreadable file is no reason to stop: the open files may be the only copy of the data.
+        with suppress(OSError, DataDamagedError):
+            record = read_identity(self._directory)
+            return record is not None and record.owner is not None and record.identity != self._identity
+        return False
+
+    def _on_read(self, has_other_identity: bool) -> None:
+        self._is_reading = False
+        if has_other_identity and self._timer.is_pending:
+            reason = f"{self._directory.path} now holds another member's data, as if it was mounted late"
+            self._failed(Failure(DirectoryChangedError(reason)))
