@@ -32,15 +32,14 @@ from twistedetcd.cli.utl.backup_source import BackupSource, format_timeline_ids
 from twistedetcd.cli.utl.convert import write_bbolt_file
 from twistedetcd.cli.utl.members import stage_member_data_dir
 from twistedetcd.cli.utl.restore import RestoreOptions, membership_from_options, restore_into_staging_dir
-from twistedetcd.cli.utl.status import compute_kv_hash
-from twistedetcd.cli.utl.stores import OpenedDatabase, require_path_exists
+from twistedetcd.cli.utl.status import compute_store_hashes
+from twistedetcd.cli.utl.stores import require_path_exists
 from twistedetcd.errors import BackupError, MemberError
 from twistedetcd.files.local import LocalFiles, adding_path_to_errors
 from twistedetcd.files.space import require_free_space
 from twistedetcd.interfaces import IBackend
-from twistedetcd.schema import ALARM, AUTH_ROLES, AUTH_USERS, LEASE
 from twistedetcd.startup.applier_plugins import ApplierPlugins
-from twistedetcd.startup.conversion.etcd_data import checksum, copy_bbolt_to_backend, open_bbolt_file
+from twistedetcd.startup.conversion.etcd_data import copy_bbolt_to_backend, open_bbolt_file
 
 SUGGESTED_REVISION_BUMP = 1_000_000_000
 
@@ -78,7 +77,7 @@ class BackupArchive:
         if age_seconds_max is not None:
             problems += self._age_problems(age_seconds_max)
         for timeline in timelines:
-            replayed: dict[int, tuple[int, int]] = {}  # hashes by log index
+            replayed: dict[int, tuple[int, int, int]] = {}  # hashes by log index
             for start, following in zip_longest(timeline.snapshots, timeline.snapshots[1:]):
                 try:
                     report(self._verify_replay_from_snapshot(timeline, start, following, replayed))
@@ -110,19 +109,19 @@ class BackupArchive:
         timeline: Timeline,
         start: SnapshotFile,
         following: SnapshotFile | None,
-        replayed: dict[int, tuple[int, int]],
+        replayed: dict[int, tuple[int, int, int]],
     ) -> str:
         reach = timeline.last_reachable_index(start)
         limit = following.last_index if following else timeline.last_index
         with self._temporary_backend(timeline, [start], None) as (_, backend, _):
-            if start.last_index in replayed and replayed[start.last_index] != _compute_store_hashes(backend):
+            if start.last_index in replayed and replayed[start.last_index] != compute_store_hashes(backend):
                 raise BackupError(
                     f"snapshot {timeline.directory}{start.name} and the state replayed from the previous "
                     "snapshot differ in hash; take a new backup"
                 )
             replay = Replay(timeline, start, ReplayGoal(min(limit, reach)), _load_applier_plugins)
             self._replay_log_segments(replay, backend)
-            hashes = replayed[replay.index] = _compute_store_hashes(backend)
+            hashes = replayed[replay.index] = compute_store_hashes(backend)
         if following is None:
             timeline.check_no_later_snapshot()
         if reach < limit or following is None:
@@ -280,10 +279,3 @@ def _load_applier_plugins(spec: str) -> Sequence[ApplierWrapper]:
         raise BackupError(
             f"install the applier plugins {spec!r} to replay the backup: {error.__cause__}"
         ) from error
-
-
-def _compute_store_hashes(backend: IBackend) -> tuple[int, int]:
-    """Return the HashKV of a store, and a hash of its leases, users, roles and alarms."""
-    with closing(backend.read()) as view:
-        others = checksum((LEASE, AUTH_USERS, AUTH_ROLES, ALARM), lambda name: view.range(name, b"", None))
-    return compute_kv_hash(OpenedDatabase(backend, [], 0), 0).hash, others.crc

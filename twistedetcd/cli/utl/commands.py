@@ -36,7 +36,13 @@ from twistedetcd.cli.utl.dump import dump_lines
 from twistedetcd.cli.utl.live_import import SourceEndpoint, import_live
 from twistedetcd.cli.utl.printing import format_kv_hash, format_snapshot_status
 from twistedetcd.cli.utl.recover import recover_from_quorum_loss
-from twistedetcd.cli.utl.restore import RestoreOptions, has_sha256_trailer, restore, verify_sha256_trailer
+from twistedetcd.cli.utl.restore import (
+    RestoreOptions,
+    has_sha256_trailer,
+    membership_from_options,
+    restore,
+    verify_sha256_trailer,
+)
 from twistedetcd.cli.utl.salvage import salvage_lines
 from twistedetcd.cli.utl.status import compute_database_status, compute_kv_hash
 from twistedetcd.cli.utl.stores import open_store_read_only, verify_backend
@@ -102,6 +108,10 @@ def _snapshot_restore_command(arguments: ParsedCommandLine) -> None:
     for member in cluster.members:
         urls = ",".join(member.peer_urls)
         arguments.print_notice(f"added member {member.id:x} [{urls}] to cluster {cluster.cluster_id:x}")
+    if len(cluster.members) > 1:
+        arguments.print_notice(
+            "restore every member from this same file; members that differ refuse each other"
+        )
     arguments.print_notice(f"restored snapshot {path} to {options.data_dir}")
 
 
@@ -170,6 +180,13 @@ def _backup_restore_command(arguments: ParsedCommandLine) -> None:
         )
     if not flags["output"]:
         _open_backup_archive(arguments).restore(goal, options)
+        if len(membership_from_options(options).members) > 1:
+            arguments.print_notice(
+                "Warning: every member must be restored to the same state, or they refuse each other, and "
+                "running this command on each can give different ones. Restore once with --output, and run "
+                "`snapshot restore` with that file on each; or, for a self-managing cluster, restore only "
+                "one member, with only itself in --initial-cluster"
+            )
         return
     for flag in _RESTORE_FLAGS:
         if flags[flag.name] != flag.default_value and flag.name != "skip-hash-check":

@@ -15,7 +15,9 @@ from twistedetcd.cli.progress import ProgressCallback
 from twistedetcd.cli.utl.status import compute_database_status
 from twistedetcd.cli.utl.stores import open_store_read_only
 from twistedetcd.config import parse
+from twistedetcd.conventions.history import History
 from twistedetcd.files.data_directory import DataDirectory
+from twistedetcd.files.history import write_history
 from twistedetcd.files.identity import read_identity, write_identity
 from twistedetcd.files.local import LocalFiles
 from twistedetcd.files.space import require_free_space
@@ -54,6 +56,10 @@ class StagedDataDirectory:
         """Take over the identity of the directory whose WAL is copied, so that peers recognize the member."""
         if (record := read_identity(source)) is not None:
             write_identity(self._staged, record)
+
+    def begin_history(self, history: History) -> None:
+        """Record the history that a restored member begins."""
+        write_history(self._staged, history)
 
     def create_backend(self, spec: str, path: str, progress: ProgressCallback) -> IBackend:
         """Create the backend that ``spec`` names from a bbolt or LMDB file.  The caller closes it."""

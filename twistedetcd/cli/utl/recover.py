@@ -2,16 +2,21 @@
 
 from __future__ import annotations
 
+import random
 from collections.abc import Sequence
 from contextlib import closing
 from typing import NamedTuple
 
 from twistedetcd.cli.utl.logs import read_wal
 from twistedetcd.cli.utl.members import open_member_data_dir
-from twistedetcd.cli.utl.stores import require_twistedetcd_store
+from twistedetcd.cli.utl.stores import require_twistedetcd_store, verify_backend
 from twistedetcd.cluster.members import Cluster, Member
+from twistedetcd.conventions.history import Beginning, new_history
 from twistedetcd.errors import MemberError
 from twistedetcd.files.data_directory import DataDirectory
+from twistedetcd.files.history import read_history, read_membership_notes, write_history
+from twistedetcd.files.identity import read_identity
+from twistedetcd.server.auto.recognition import have_common_url
 from twistedetcd.server.bootstrap import read_consistent_index
 from twistedetcd.startup.auto.damage import discard_damage
 from twistedetcd.startup.store.reading import open_backend_for_reading
@@ -19,7 +24,7 @@ from twistedetcd.wire import decode_metadata
 
 
 class SurvivingMember(NamedTuple):
-    """A surviving member.  Instances sort by how up to date their logs are, as in a raft election."""
+    """A surviving member."""
 
     last_term: int
     last_index: int
@@ -28,6 +33,9 @@ class SurvivingMember(NamedTuple):
     member: Member
     other_members: tuple[Member, ...]
     cluster_id: int
+    origin: str = ""
+    seed_urls: tuple[str, ...] = ()
+    """Empty unless the directory shows that its cluster manages itself."""
 
 
 def read_surviving_member(data_dir: str) -> SurvivingMember:
@@ -39,9 +47,11 @@ def read_surviving_member(data_dir: str) -> SurvivingMember:
     """
     directory, location = require_twistedetcd_store(data_dir)
     with open_backend_for_reading(directory, location) as backend, closing(backend.read()) as view:
+        verify_backend(backend, directory.path)
         applied, term, _ = read_consistent_index(view.get)
         cluster = Cluster.read(view)
-    recovered = read_wal(DataDirectory(data_dir).wal, 0)
+    data = DataDirectory(data_dir)
+    recovered = read_wal(data.wal, 0)
     member_id, cluster_id = decode_metadata(recovered.metadata)
     member = cluster.member(member_id)
     if member is None:
@@ -54,7 +64,14 @@ def read_surviving_member(data_dir: str) -> SurvivingMember:
     else:
         last = applied
     others = tuple(one for one in cluster.members if one.id != member_id)
-    return SurvivingMember(term, last, applied, data_dir, member, others, cluster_id)
+    identity = read_identity(data)
+    origin = read_history(data, cluster_id, identity).origin
+    seed_urls = read_membership_notes(data).seed_urls
+    if not seed_urls and identity is not None:  # Release 0.3.0 knows only the seeds that formed the cluster.
+        seed_urls = tuple(
+            url for one in identity.initial_members for url in Member.from_json(one.encode()).peer_urls
+        )
+    return SurvivingMember(term, last, applied, data_dir, member, others, cluster_id, origin, seed_urls)
 
 
 def recover_from_quorum_loss(data_dirs: Sequence[str], confirmed: bool) -> list[str]:
@@ -72,15 +89,25 @@ def recover_from_quorum_loss(data_dirs: Sequence[str], confirmed: bool) -> list[
         MemberError: A data directory cannot be read, or the directories belong to different clusters.
     """
     survivors = sorted(map(read_surviving_member, data_dirs), reverse=True)
-    if len({one.cluster_id for one in survivors}) > 1:
-        owners = ", ".join(f"{one.directory} to {one.cluster_id:x}" for one in survivors)
+    seed_urls = next((one.seed_urls for one in survivors if one.seed_urls), ())
+
+    def is_seed(survivor: SurvivingMember) -> bool:
+        return have_common_url(survivor.member.peer_urls, seed_urls)
+
+    # Logs compare as in a raft election.  Equal logs hold the same data, however much of it is applied.
+    survivors.sort(key=lambda one: (one.last_term, one.last_index, is_seed(one)), reverse=True)
+    if len({one.cluster_id for one in survivors}) > 1 or len({one.origin for one in survivors} - {""}) > 1:
+        owners = ", ".join(
+            f"{one.directory} to {one.cluster_id:x}" + (f" ({one.origin})" if one.origin else "")
+            for one in survivors
+        )
         raise MemberError(
             f"the data directories belong to different clusters: {owners}; "
             "pass directories of one cluster only"
         )
     lines = [
         f"{one.directory}: member {one.member.id:x} ({one.member.name}), log to entry {one.last_index} of "
-        f"term {one.last_term}, {one.applied_index} applied"
+        f"term {one.last_term}, {one.applied_index} applied{', a seed' if is_seed(one) else ''}"
         for one in survivors
     ]
     best = survivors[0]
@@ -94,11 +121,17 @@ def recover_from_quorum_loss(data_dirs: Sequence[str], confirmed: bool) -> list[
             "Removed members must never restart; writes that only they have are lost.  Nothing was changed.",
         ]
     _force_new_cluster(best)
+    next_steps = (
+        "Move the data of all other members aside.  Start this member with its usual flags, and the others "
+        f"once it serves; they join it{'' if is_seed(best) else ', although it is not a seed'}."
+        if seed_urls
+        else "Start it as before, without --initial-cluster unless --initial-cluster-state is auto, and add "
+        "new members with empty data directories."
+    )
     return [
         *lines,
         f"{best.directory} is now a single-member cluster, without {removed_members}.",
-        "Start it as before, without --initial-cluster unless --initial-cluster-state is auto, and add new "
-        "members with empty data directories.",
+        next_steps,
     ]
 
 
@@ -113,4 +146,6 @@ def _force_new_cluster(survivor: SurvivingMember) -> None:
         "--force-new-cluster",
     ]
     with open_member_data_dir(location.name, flags) as disk:
+        history = new_history(survivor.cluster_id, Beginning.RECOVERED, random.SystemRandom().randrange)
+        write_history(disk.directory, history)
         discard_damage(disk.directory)

@@ -3,21 +3,27 @@
 from __future__ import annotations
 
 import os
+import random
 from collections.abc import Callable
+from contextlib import closing
 from dataclasses import dataclass
 from hashlib import sha256
 
 from twistedetcd.cli.progress import ProgressCallback
 from twistedetcd.cli.utl.members import StagedDataDirectory, stage_member_data_dir
+from twistedetcd.cli.utl.status import compute_store_hashes
 from twistedetcd.cli.utl.stores import SHA256_TRAILER_BYTES, open_store_read_only, require_path_exists
 from twistedetcd.cluster.legacytree import encode_membership
 from twistedetcd.config import parse
+from twistedetcd.conventions.history import Beginning, History, new_history
 from twistedetcd.errors import MemberError
 from twistedetcd.interfaces import IBackend, IReadTransaction
 from twistedetcd.mvcc import revision as revisions
 from twistedetcd.raft.changebytes import encode_conf_change
 from twistedetcd.raft.types import ConfChange, ConfChangeType, ConfState, Entry, HardState, Snapshot
 from twistedetcd.schema import (
+    AUTH,
+    AUTH_ENABLED,
     CLUSTER,
     CLUSTER_VERSION,
     KEY,
@@ -115,6 +121,7 @@ def restore_into_staging_dir(
         view = backend.read()
         version = (view.get(CLUSTER, CLUSTER_VERSION) or b"").decode()
         view.close()
+        member.begin_history(_restored_history(backend, membership))
     finally:
         backend.close()
     voters = tuple(one.id for one in membership.members)
@@ -127,6 +134,16 @@ def restore_into_staging_dir(
         snapshot,
         entries,
     )
+
+
+def _restored_history(backend: IBackend, membership: JoinInfo) -> History:
+    """Return a history that is equal on members that were restored to the same state, from whatever file."""
+    if len(membership.members) == 1:  # No other member has to agree, so even a second restore differs.
+        return new_history(membership.cluster_id, Beginning.RESTORED, random.SystemRandom().randrange)
+    with closing(backend.read()) as view:
+        is_auth_enabled = view.get(AUTH, AUTH_ENABLED) == b"\1"
+    digest = sha256(repr((*compute_store_hashes(backend), is_auth_enabled)).encode()).hexdigest()
+    return History(membership.cluster_id, f"{Beginning.RESTORED}-{digest[:16]}", is_new=True)
 
 
 def has_sha256_trailer(path: str) -> bool:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import closing
 from itertools import chain
 from typing import NamedTuple
 
@@ -9,14 +10,16 @@ from google.protobuf.message import DecodeError
 
 from twistedetcd.cli.utl.stores import OpenedDatabase, SnapshotBackend
 from twistedetcd.errors import BackendError
+from twistedetcd.interfaces import IBackend
 from twistedetcd.mvcc import revision as revisions
 from twistedetcd.mvcc.hash import KeyValueHash
 from twistedetcd.mvcc.store import Store
 from twistedetcd.mvcc.write_buffer import WriteBuffer
 from twistedetcd.pb.kv_pb2 import KeyValue
 from twistedetcd.record_checksum import without_checksum
-from twistedetcd.schema import KEY, META, STORAGE_VERSION
+from twistedetcd.schema import ALARM, AUTH_ROLES, AUTH_USERS, KEY, LEASE, META, STORAGE_VERSION
 from twistedetcd.snap.stores import extra_records_for_etcd
+from twistedetcd.startup.conversion.etcd_data import checksum
 from twistedetcd.util.checksum import crc32c
 from twistedetcd.util.work import run_to_completion
 
@@ -78,3 +81,11 @@ def compute_kv_hash(database: OpenedDatabase, revision: int) -> KeyValueHash:
         return run_to_completion(store.hash(revision))
     finally:
         pending.close()
+
+
+def compute_store_hashes(backend: IBackend) -> tuple[int, int, int]:
+    """Return the HashKV of a store, a hash of its leases, users, roles and alarms, and its revision."""
+    with closing(backend.read()) as view:
+        others = checksum((LEASE, AUTH_USERS, AUTH_ROLES, ALARM), lambda name: view.range(name, b"", None))
+    keys = compute_kv_hash(OpenedDatabase(backend, [], 0), 0)
+    return keys.hash, others.crc, keys.revision
