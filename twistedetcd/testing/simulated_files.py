@@ -237,6 +237,10 @@ class SimulatedFiles:
         survivor._root_directory = self._root_directory.crashed(self.random_survival_predicate(chance))
         return survivor
 
+    def mount(self, other: SimulatedFiles) -> None:
+        """Hide this disk's content behind that of another.  Open files keep what they have opened."""
+        self._root_directory = other._root_directory
+
     def random_survival_predicate(self, chance: float | None = None) -> CrashSurvivalPredicate:
         """Return a function that randomly decides whether an unsynced change survives; see `crashed`."""
         random = self._random

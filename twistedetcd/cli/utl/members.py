@@ -45,6 +45,8 @@ from twistedetcd.wire import Metadata, encode_metadata
 class StagedDataDirectory:
     """A member that is being written to a staging directory."""
 
+    wal_options = LogOptions(run_in_worker=execute)
+
     def __init__(self, staged: DataDirectory) -> None:
         self.directory = staged.member
         self.snap_directory = staged.store.path
@@ -103,7 +105,7 @@ class StagedDataDirectory:
             self._files,
             self._wal_directory,
             encode_metadata(identity),
-            options=LogOptions(run_in_worker=execute),
+            options=self.wal_options,
         )
         try:
             covered = [entry for entry in entries if entry.index <= snapshot.index]

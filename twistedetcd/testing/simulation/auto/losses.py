@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
-from contextlib import closing
+from collections.abc import Iterable, Iterator
+from contextlib import closing, contextmanager
 
 from twistedetcd.cluster.reconfig import quorum
 from twistedetcd.files.data_directory import DataDirectory
@@ -28,6 +28,7 @@ class DataLedger:
 
     def __init__(self, cluster: AutoCluster) -> None:
         self._cluster = cluster
+        self._is_suspended = False
         self.intact_ids: set[int] = set()
         self._seen_ids: set[int] = set()
         self._views_by_member: dict[int, tuple[ConfState, ConfState]] = {}
@@ -41,7 +42,26 @@ class DataLedger:
         """How many clusters have formed."""
         return len(self._latest_by_cluster)
 
+    @contextmanager
+    def suspended(self) -> Iterator[None]:
+        """Ignore what an operator does in the context, and then start over with the running members."""
+        self._is_suspended = True
+        yield
+        self._is_suspended = False
+        self._seen_ids = {machine.member_id for machine in self._cluster.machines}
+        self.intact_ids = set(self._seen_ids)
+        self._views_by_member.clear()
+        self._latest_by_cluster.clear()
+        self._observe()
+
+    def record_absence(self, member_id: int) -> None:
+        """Count a member's data as lost, until it is opened again."""
+        self.intact_ids.discard(member_id)
+        self._seen_ids.discard(member_id)
+
     def _on_assembled(self, process: MemberProcess) -> None:
+        if self._is_suspended:
+            return
         assert process.assembly is not None
         if process.assembly.member.cluster_id not in self._latest_by_cluster:
             self._check_seeds_are_empty(process.machine)
@@ -63,6 +83,8 @@ class DataLedger:
         self._observe()
 
     def _observe(self) -> None:
+        if self._is_suspended:
+            return
         for machine in (*self._cluster.machines, *self._cluster.retired):
             process = machine.process
             if process is None or process.has_exited or process.assembly is None:
@@ -103,12 +125,13 @@ def _has_quorum(voters: Iterable[int], intact_ids: set[int]) -> bool:
 
 class DataLosses:
     """
-    Wipes, damages and duplicates machines at random times.
+    Wipes, damages and duplicates machines, and withholds their volumes, at random times.
 
     Attributes:
         is_enabled: Whether losses happen.
         spares_quorum: Whether a quorum always keeps its data.
         count: How many losses there have been.
+        late_machines: The machines whose volume is yet to return.
     """
 
     def __init__(self, cluster: AutoCluster, ledger: DataLedger) -> None:
@@ -116,6 +139,7 @@ class DataLosses:
         self._random = cluster.world.random("losses")
         self._mean_interval_seconds = self._random.choice(MEAN_LOSS_INTERVALS_SECONDS)
         self.is_enabled, self.spares_quorum, self.count = False, True, 0
+        self.late_machines: list[AutoMachine] = []
         self._schedule()
 
     def _schedule(self) -> None:
@@ -133,9 +157,39 @@ class DataLosses:
             else random.choice(cluster.machines)
         )
         assert isinstance(machine, AutoMachine)
-        if self.is_enabled and (not self.spares_quorum or self._ledger.survives_loss_of(machine.member_id)):
+        if not self.is_enabled or machine in self.late_machines:
+            return
+        if not self.spares_quorum or self._ledger.survives_loss_of(machine.member_id):
             self.count += 1
-            random.choice((self.wipe, self._damage, self.duplicate))(machine)
+            # If a quorum's volumes are late, the empty seeds rightly form a cluster beside the old one.
+            late = (self.withhold_volume,) * 2 if self.spares_quorum else ()
+            random.choice((self.wipe, self._damage, self.duplicate, *late))(machine)
+
+    def withhold_volume(self, machine: AutoMachine) -> None:
+        """Start a machine without its volume, which returns while it waits, or else with a later start."""
+        machine.crash()
+        volume, member_id, cluster_id = machine.files, machine.member_id, machine.cluster_id
+        self._ledger.record_absence(member_id)
+        machine.wipe()
+        self.late_machines.append(machine)
+
+        def bring_back() -> None:
+            is_successor = machine.member_id != member_id
+            if is_successor and not self._ledger.survives_loss_of(machine.member_id):
+                self._cluster.world.clock.callLater(1.0, bring_back)
+                return
+            if is_successor or machine.process is None or self._random.random() < 0.2:
+                self._ledger.intact_ids.discard(machine.member_id)
+                machine.crash()
+            machine.note(f"has the volume of member {member_id:x} again")
+            machine.files.mount(volume)
+            machine.cluster_id = cluster_id
+            self.late_machines.remove(machine)
+            self._sometimes_cut_power(machine)
+
+        self._cluster.world.clock.callLater(
+            self._random.uniform(0.5, self._random.choice((8.0, 30.0))), bring_back
+        )
 
     def wipe(self, machine: AutoMachine) -> None:
         """Give a machine an empty disk; sometimes also isolate it, or cut its power at a later step."""

@@ -12,10 +12,15 @@ from twisted.internet.defer import Deferred, maybeDeferred, succeed
 from twisted.internet.task import deferLater
 from twisted.python.failure import Failure
 
+from twistedetcd.cluster.member import Member
 from twistedetcd.config import Config
-from twistedetcd.errors import DataDamagedError, MemberRemovedError
-from twistedetcd.server.auto.messages import RequestError, Responder
+from twistedetcd.errors import DataDamagedError, MemberRemovedError, WALCorruptError
+from twistedetcd.files.data_directory import DataDirectory
+from twistedetcd.raft.types import ConfChange, ConfChangeType, Message
+from twistedetcd.server.auto.messages import STATUS_REQUEST, RequestError, Responder, Status, decode, encode
+from twistedetcd.server.auto.seeds import Seeds
 from twistedetcd.server.automation import AutomaticActions
+from twistedetcd.server.messaging.receiver import FORWARDED_MESSAGE_TYPES
 from twistedetcd.startup.assembly import MemberAssembly
 from twistedetcd.startup.auto.opening import (
     LastRun,
@@ -26,12 +31,15 @@ from twistedetcd.startup.auto.opening import (
 from twistedetcd.startup.auto.waiting import AutoEnvironment, WaitingResponder
 from twistedetcd.startup.host import HostEnvironment
 from twistedetcd.startup.initial_cluster import JoinInfo
+from twistedetcd.testing.network import HeldPacketQueue
 from twistedetcd.testing.simulated_files import SimulatedFiles
 from twistedetcd.testing.simulation.cluster import Cluster, build_member_config
 from twistedetcd.testing.simulation.machine import Machine
 from twistedetcd.testing.simulation.process import MemberProcess
 from twistedetcd.testing.simulation.revision_history import RevisionHistory
 from twistedetcd.testing.simulation.world import World
+from twistedetcd.wal.reading import read_metadata
+from twistedetcd.wire import decode_metadata
 
 DIAL_INTERVAL_SECONDS = 1.0
 LATE_DELIVERY_SECONDS_MAX = 20.0
@@ -60,7 +68,8 @@ class AutoCluster(Cluster):
     def __init__(self, world: World, configs: Sequence[Config], flags: Sequence[str] = ()) -> None:
         self.machines_by_url: dict[str, list[AutoMachine]] = {}
         self.action_counts = Counter[str]()
-        self._histories: dict[int, RevisionHistory] = {}
+        self._chronicles: dict[str, RevisionHistory] = {}
+        self._histories_by_added_id: dict[int, str] = {}
         self._duplicate_count = 0
         super().__init__(world, configs, flags)
 
@@ -69,12 +78,47 @@ class AutoCluster(Cluster):
         self.machines_by_url[machine.url] = [machine]
         return machine
 
+    def history_of(self, machine: AutoMachine) -> str:
+        """Return a label of the history that a machine's data truly belongs to; empty if it has none."""
+        if machine.fork_label or not machine.cluster_id:
+            return machine.fork_label
+        return self._histories_by_added_id.get(machine.member_id, f"cluster {machine.cluster_id:x}")
+
     def _record_changes(self, process: MemberProcess) -> None:
-        assert process.assembly is not None
-        cluster_id = process.assembly.member.cluster_id
-        if cluster_id not in self._histories:
-            self.chronicle = self._histories[cluster_id] = RevisionHistory(self.world)
-        self._histories[cluster_id].follow(process)
+        machine = process.machine
+        assert process.assembly is not None and isinstance(machine, AutoMachine)
+        machine.cluster_id = process.assembly.member.cluster_id
+        history = self.history_of(machine)
+        if history not in self._chronicles:
+            self.chronicle = self._chronicles[history] = RevisionHistory(self.world)
+        self._chronicles[history].follow(process)
+
+        def record_addition(change: ConfChange) -> None:
+            if change.type == ConfChangeType.ADD_LEARNER_NODE:
+                self._histories_by_added_id.setdefault(change.node_id, history)
+                joiner = self.machines_by_url[Member.from_json(change.context).peer_urls[0]][0]
+                if joiner.is_foreign != machine.is_foreign and joiner.process is not None:
+                    self.world.problem(machine.name, f"added {joiner.name}, a member of another cluster")
+
+        def check_sender(message: Message) -> None:
+            # A forwarded proposal or read has the ID of its first sender.
+            for sender in () if message.type in FORWARDED_MESSAGE_TYPES else self.machines:
+                assert isinstance(sender, AutoMachine)
+                other = self.history_of(sender)
+                if sender.member_id == message.sender and sender.process and other not in ("", history):
+                    self.world.problem(
+                        machine.name, f"has the {history}, but exchanges messages with the {other}"
+                    )
+
+        process.assembly.member.clustering.membership.on_applied.append(record_addition)
+        if len(self._chronicles) > 1:
+            process.peer_transport.on_received.append(check_sender)
+
+    def has_full_strength(self) -> bool:
+        """Return whether every machine serves as a voter, and no retired one runs."""
+        if not self.recovered() or any(machine.process for machine in self.retired):
+            return False
+        return len(self.voters()) == len(self.machines)
 
     def duplicate(self, original: Machine) -> Machine:
         """Give a machine's peer URL to a new machine with an empty disk, while its process keeps running."""
@@ -100,6 +144,8 @@ class AutoCluster(Cluster):
 
     def _are_connected(self, one: Machine, other: Machine) -> bool:
         network = self.world.network
+        if any(isinstance(machine, AutoMachine) and machine.is_cut_off for machine in (one, other)):
+            return False
         return not (
             network.is_cut(one.member_id, other.member_id) or network.is_cut(other.member_id, one.member_id)
         )
@@ -108,6 +154,8 @@ class AutoCluster(Cluster):
         """Deliver a request to the process at a URL, and its response; either may be late or lost."""
         response: Deferred[bytes] = Deferred()
         target = self.random.choice(self.machines_by_url[url])
+        if kind != STATUS_REQUEST and target.is_foreign and not sender.machine.is_foreign:
+            self.world.problem(sender.machine.name, "asked a member of another cluster for a place")
 
         def transmit(arrive: Callable[..., object], *arguments: Any) -> None:
             faults = self.world.network.faults
@@ -132,20 +180,49 @@ class AutoCluster(Cluster):
                 serve(None)
 
         def reply(result: bytes | Failure) -> None:
+            if sender.machine.believes_any_response and kind == STATUS_REQUEST and isinstance(result, bytes):
+                seeds = Seeds(sender.machine.config.initial_cluster.values())
+                result = encode(decode(Status, result)._replace(seed_urls=seeds.all_urls))
             transmit(sender.clock.soon, lambda: None if response.called else response.callback(result))
 
-        if not sender.has_exited:
+        if not sender.has_exited and sender.machine.can_send_requests:
             transmit(arrive)
         return response
 
 
 class AutoMachine(Machine):
-    """A machine whose ``member_id`` is that of the last member that it ran."""
+    """
+    A machine whose ``member_id`` is that of the last member that it ran.
+
+    Attributes:
+        cluster_id: That member's cluster, or 0 if the disk is empty.
+        fork_label: Names the restore or recovery that has made its data, if one has.
+        is_foreign: Whether it is meant for another cluster.
+        can_send_requests: If false, it only responds.
+        believes_any_response: Whether every status that it receives appears to name its own seeds.
+    """
 
     def __init__(self, cluster: AutoCluster, config: Config) -> None:
         super().__init__(cluster.world, config, cluster.random.random() < 0.7)
         self.cluster = cluster
         [self.url] = config.initial_advertise_peer_urls
+        self.cluster_id, self.fork_label = 0, ""
+        self.is_foreign = self.believes_any_response = False
+        self.can_send_requests = True
+        self._isolation: HeldPacketQueue | None = None
+
+    @property
+    def is_cut_off(self) -> bool:
+        """Whether nothing reaches or leaves this machine, whatever IDs it and the others take."""
+        return self._isolation is not None
+
+    @is_cut_off.setter
+    def is_cut_off(self, is_cut_off: bool) -> None:
+        if self._isolation is not None:
+            self._isolation.drop()
+            self._isolation.end()
+        network = self.world.network
+        self._isolation = network.hold(lambda packet: self.member_id in packet[:2]) if is_cut_off else None
 
     def _create_process(self) -> MemberProcess:
         return AutoProcess(self)
@@ -154,6 +231,8 @@ class AutoMachine(Machine):
         """Crash the machine, and replace its disk with an empty one."""
         self.crash()
         self.note("loses its disk")
+        self.cluster_id, self.fork_label = 0, ""
+        self.config = replace(self.config, force_new_cluster=False)
         self.files = self._install_disk_hooks(
             SimulatedFiles(self.world.random(f"disk {self.start_count} {self.name}"))
         )
@@ -216,6 +295,9 @@ class AutoProcess(MemberProcess):
     async def _open(self, joined: JoinInfo | None) -> None:
         if joined is not None:
             self.machine.become_member(joined.local_member.id)
+            self.machine.fork_label = ""
+        elif (owner := self._read_wal_owner()) != self.machine.member_id:
+            self.machine.become_member(owner)
         self.peer_transport = self.machine.world.network.transport(self.machine.member_id, self.clock)
         try:
             self._open_member(joined)
@@ -224,6 +306,17 @@ class AutoProcess(MemberProcess):
             raise
         assert self.assembly is not None
         self.responder = self.assembly.auto_membership
+        self.machine.config = replace(self.machine.config, force_new_cluster=False)
+
+    def _read_wal_owner(self) -> int:
+        """Return the member on the disk, which may be another disk than at the last start."""
+        config = self.machine.config
+        with suppress(WALCorruptError):  # Opening the WAL reports it.
+            if metadata := read_metadata(
+                self.machine.files, DataDirectory(config.data_dir, config.wal_dir).wal
+            ):
+                return decode_metadata(metadata).node_id
+        return self.machine.member_id
 
     def _close_member(self) -> None:
         while self._exit_cleanup_callbacks:

@@ -1,19 +1,23 @@
 """
-One run of a self-managing cluster, in three phases.
+One run of a self-managing cluster, in four phases.
 
 1. The members form a cluster while they crash and are partitioned.
-2. The usual workload runs, and members also lose their data, but never a quorum.  The cluster must return to
-   full strength, and its history must pass every check.
-3. Any member loses its data, all seeds at once included.  Nothing need recover, but the members of one
+2. The usual workload runs, and members also lose their data or get it late, but never a quorum.  The cluster
+   must return to full strength, and its history must pass every check.
+3. An address is reused, or an operator restores or recovers members; see `disasters`.
+4. Any member loses its data, all seeds at once included.  Nothing need recover, but the members of one
    cluster must not diverge, and no cluster may form while a seed has data or another cluster could work.
 """
 
 from __future__ import annotations
 
 from collections.abc import Sequence
+from itertools import count
 
 from twistedetcd.pb.rpc_pb2 import PutRequest
 from twistedetcd.testing.checks import Violation
+from twistedetcd.testing.simulation.auto.disasters import FULL_STRENGTH_TIMEOUT_SECONDS, Disasters
+from twistedetcd.testing.simulation.auto.forks import take_backup
 from twistedetcd.testing.simulation.auto.losses import DataLedger, DataLosses
 from twistedetcd.testing.simulation.auto.members import AutoCluster, AutoMachine, auto_configs
 from twistedetcd.testing.simulation.nemesis import FAULT_KINDS, Nemesis
@@ -21,7 +25,6 @@ from twistedetcd.testing.simulation.run import DEFAULT_DURATION_SECONDS, Simulat
 
 FORMING_FAULTS = ("crash", "away", "crash-all", "kill", "pause", "partition", "network", "bad-disk")
 FORMING_SECONDS_MAX = 25.0
-FULL_STRENGTH_TIMEOUT_SECONDS = 180.0
 WRITE_INTERVAL_SECONDS = 0.5
 
 
@@ -55,9 +58,14 @@ class AutoSimulation(Simulation):
         self.world.clock.advance(self._random.uniform(0, FORMING_SECONDS_MAX))
         nemesis.stop()
         self._losses.is_enabled = True
-        return self.cluster.wait_until(
+        if not self.cluster.wait_until(
             lambda: self.cluster.leader() is not None, FULL_STRENGTH_TIMEOUT_SECONDS
-        )
+        ):
+            return False
+        leader = self.cluster.leader()
+        assert isinstance(leader, AutoMachine)
+        self._first_backup = take_backup(leader)
+        return True
 
     def _wait_for_cluster_recovery(self) -> bool:
         self._losses.is_enabled = False
@@ -67,10 +75,7 @@ class AutoSimulation(Simulation):
         )
 
     def _has_full_strength(self) -> bool:
-        cluster = self.cluster
-        if not cluster.recovered() or any(machine.process for machine in cluster.retired):
-            return False
-        return len(cluster.voters()) == len(cluster.machines)
+        return not self._losses.late_machines and self.cluster.has_full_strength()
 
     def _verify_client_history(self, healed_at: float) -> list[Violation]:
         violations = super()._verify_client_history(healed_at)
@@ -81,9 +86,20 @@ class AutoSimulation(Simulation):
     def _run_workload_and_verify(self, seconds: float) -> SimulationResult:
         result = super()._run_workload_and_verify(seconds)
         if result.passed:
+            with self._ledger.suspended():
+                self._run_disaster()
+        if result.passed:
             self._lose_anything(seconds)
         result.counts.update(self.cluster.action_counts, losses=self._losses.count)
         return result
+
+    def _run_disaster(self) -> None:
+        writer, values = self._new_caller("end"), count()
+
+        def write(machine: AutoMachine) -> None:
+            writer.ask(machine, PutRequest(key=b"disaster", value=b"%d" % next(values)))
+
+        Disasters(self.cluster, self._first_backup, write).run_one()
 
     def _lose_anything(self, seconds: float) -> None:
         cluster, random, losses = self.cluster, self._random, self._losses
