@@ -81,7 +81,7 @@ class AutoMembership:
         self._failed = failed
         self._requester = requester = Requester(context.clock, send)
         self._admission = Admission(context, options.seeds, requester, options.learners_max, self.status)
-        self._rivals = RivalWatch(context, options.seeds, requester, self.status)
+        self._rivals = RivalWatch(context, options.seeds, requester, self.status, self.handle_removal_notice)
         PromotionHandler(context, options.seeds)
         self.promotion = PromotionRequester(context, options.identity)
         self._poll_timer = Timer(context.clock)
@@ -209,8 +209,10 @@ class AutoMembership:
             return Deferred.fromCoroutine(self._reserve_place(decode(PlaceRequest, body)))
         if kind != STATUS_REQUEST:
             raise RequestError("unknown request")
-        self._rivals.record(decode(Status, body))
-        return succeed(encode(self.status()))
+        asker = decode(Status, body)
+        self._rivals.record(asker)
+        removed_id = asker.member_id if self._context.cluster.is_removed(asker.member_id) else 0
+        return succeed(encode(self.status()._replace(removed_id=removed_id)))
 
     async def _reserve_place(self, request: PlaceRequest) -> bytes:
         if request.cluster_id != self._context.peers.cluster_id or not self._poll_timer.is_pending:

@@ -90,6 +90,8 @@ class StatusRequest(NamedTuple):
     """
 
     identity: str = ""
+    member_id: int = 0
+    """The member whose data the sender holds, if any."""
 
 
 class Status(NamedTuple):
@@ -112,6 +114,8 @@ class Status(NamedTuple):
     """From `twistedetcd.conventions.membership_notes.MembershipNotes`, like the next two."""
     self_joined_ids: tuple[int, ...] = ()
     unused_ids: tuple[int, ...] = ()
+    removed_id: int = 0
+    """The ``member_id`` of the request, if that member was removed."""
 
 
 Statuses = Mapping[PeerURLs, Status | RequestError]
@@ -190,9 +194,9 @@ class Requester:
         self._clock = clock
         self._send = send
 
-    async def status(self, urls: tuple[str, ...], reserve_for: str = "") -> Status:
+    async def status(self, urls: tuple[str, ...], reserve_for: str = "", member_id: int = 0) -> Status:
         """Return the status of the process at the first of its peer URLs that responds."""
-        body = encode(StatusRequest(reserve_for))
+        body = encode(StatusRequest(reserve_for, member_id))
         return decode(Status, await self._request(urls, STATUS_REQUEST, body, STATUS_TIMEOUT_SECONDS))
 
     async def announce(self, urls: PeerURLs, local: Status) -> Status:

@@ -18,7 +18,7 @@ class RemovalEvidence(NamedTuple):
     """What the members with the same cluster ID say about one member."""
 
     witnesses: dict[PeerURLs, Status]
-    """The members of its own history that do not list it, and are up to date."""
+    """The members of its own history that have removed it, and are up to date."""
     forks: dict[PeerURLs, Status]
     """The members of another history that do not list it."""
     is_still_serving: bool
@@ -38,7 +38,8 @@ def gather_removal_evidence(local: Status, statuses: Statuses) -> RemovalEvidenc
             is_still_serving |= status.is_serving and not is_foreign
         elif is_foreign:
             forks[urls] = status
-        elif status.is_serving or not status.member_id:  # Release 0.3.0 reports neither.
+        elif (status.is_serving and status.removed_id == local.member_id) or not status.member_id:
+            # Release 0.3.0 reports none of these three, so its member list has to do.
             witnesses[urls] = status
     has_static_peer = any(isinstance(status, NotInAutoModeError) for status in statuses.values())
     return RemovalEvidence(witnesses, forks, is_still_serving, has_static_peer)

@@ -50,17 +50,25 @@ class RivalWatch:
 
     Args:
         local_status: Returns this member's status.
+        on_removal_notice: Called if a seed says that this member was removed.  Raft's connections do not
+            find that out once all the members that this one knows have been replaced.
     """
 
     _log = Logger()
 
     def __init__(
-        self, context: LeaderContext, seeds: Seeds, requester: Requester, local_status: Callable[[], Status]
+        self,
+        context: LeaderContext,
+        seeds: Seeds,
+        requester: Requester,
+        local_status: Callable[[], Status],
+        on_removal_notice: Callable[[], None],
     ) -> None:
         self._context = context
         self._seeds = seeds
         self._requester = requester
         self._local_status = local_status
+        self._on_removal_notice = on_removal_notice
         self._started_at = context.clock.seconds()
         self._sightings: dict[PeerURLs, _Sighting] = {}
         self._requests: dict[PeerURLs, Deferred[None]] = {}
@@ -95,6 +103,8 @@ class RivalWatch:
             self._silent_seeds.discard(urls)
             if not describe_wrong_process(self._local_status(), status, urls):
                 self.record(status if status.peer_urls else status._replace(peer_urls=urls))
+            if status.removed_id == self._context.peers.member_id:
+                self._on_removal_notice()
         self._unasked_seeds.discard(urls)
 
     def record(self, status: Status) -> None:

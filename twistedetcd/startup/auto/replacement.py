@@ -120,7 +120,8 @@ class Replacement:
     async def _decide(self) -> bool:
         """Return whether the data is to be set aside, or else to be opened again."""
         client, local = self._client, self._data.last_status
-        statuses = await client.statuses(self._process_identity, more=other_member_urls(local))
+        member_id = local.member_id or self._data.wal_member_id
+        statuses = await client.statuses(self._process_identity, False, other_member_urls(local), member_id)
         self._watch.require_unchanged()
         self._check_wal_owner(statuses)
         if self._data.is_removed:

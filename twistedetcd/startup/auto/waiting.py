@@ -100,7 +100,9 @@ class SeedClient:
         """Return this member's response to a status request."""
         return Status(state, identity, self._token, self.seeds.all_urls, peer_urls=self.local_urls)
 
-    async def statuses(self, identity: str, reserve: bool = False, more: Iterable[PeerURLs] = ()) -> Statuses:
+    async def statuses(
+        self, identity: str, reserve: bool = False, more: Iterable[PeerURLs] = (), member_id: int = 0
+    ) -> Statuses:
         """
         Ask all other seeds at once.  A response from another process than the one that was meant is an error.
 
@@ -108,11 +110,12 @@ class SeedClient:
             identity: This process's identity.
             reserve: Whether to reserve the empty seeds for it.
             more: Further members to ask.
+            member_id: The member about whose removal to ask.
         """
         local = self.local_status(State.STARTING, identity)
 
         async def ask(urls: PeerURLs) -> Status:
-            status = await self.requester.status(urls, identity if reserve else "")
+            status = await self.requester.status(urls, identity if reserve else "", member_id)
             if reason := describe_wrong_process(local, status, urls):
                 raise RequestError(reason)
             return status
