@@ -250,7 +250,7 @@ class ReplacementTests(AutoScenario):
         machine = self.followers[0]
         old_id = machine.member_id
         machine.wipe()
-        self.run_for(40)
+        self.run_for(admission.ABANDONED_SECONDS_MIN + 10)
         self.assert_logged("maximum of 1 learners")
         self.assertLessEqual({old_id, added.ID}, {member.id for member in self.listed()})
         self.request_and_wait(MemberRemoveRequest(ID=added.ID), self.leader)
@@ -311,15 +311,15 @@ class DamageTests(AutoScenario):
                 ["member", f"member.damaged-{old_id:x}"], machine.files.list(machine.config.data_dir)
             )
 
-    def test_damage_found_while_running_is_replaced_at_the_next_start(self):
+    def test_damage_found_while_running_is_replaced_without_a_restart(self):
         self.form()
         machine = self.followers[0]
         old_id = machine.member_id
         machine.flip_bit_in_store()
         saving = self.assembly(machine).member.create_db_snapshot()
         saving.addCallback(lambda created: list(created[1].chunks())).addErrback(lambda failure: None)
-        self.wait_until(lambda: machine.files.exists(self.directory(machine).damage_path))
         self.assert_replaced(machine, old_id)
+        self.assertEqual(1, machine.start_count)
 
     def test_data_stays_in_place_without_a_quorum_and_no_cluster_forms(self):
         self.form()
@@ -502,12 +502,12 @@ class RandomHistoryTests(SynchronousTestCase):
 
     @if_long
     def test_taking_silence_for_emptiness_is_detected(self):
-        async def statuses(client, reserve_for=""):
+        async def statuses(client, *arguments, **keywords):
             return {
                 urls: client.local_status(State.EMPTY, urls[0])
                 if isinstance(status, RequestError)
                 else status
-                for urls, status in (await original(client, reserve_for)).items()
+                for urls, status in (await original(client, *arguments, **keywords)).items()
             }
 
         original = SeedClient.statuses

@@ -195,7 +195,8 @@ class SimulatedTransport:
         receiver, sender, kind = self._raft_receiver, packet.sender, packet.kind
         if receiver is None or packet.cluster != receiver.cluster_id:
             return
-        if check_directories(receiver, sender, packet.directories, packet.origin):
+        # A real handshake is refused with this notice before anything else is compared.
+        if kind != "removed" and check_directories(receiver, sender, packet.directories, packet.origin):
             self._notify_sender_if_removed(sender)
             return
         now = self.clock.seconds()

@@ -11,11 +11,11 @@ from collections.abc import Callable, Sequence
 from dataclasses import replace
 
 from twistedetcd.server.auto.rivals import SIGHTING_SECONDS
+from twistedetcd.startup.assembly import MemberAssembly
 from twistedetcd.testing.simulation.auto.forks import Backup, recover, restore, take_backup
-from twistedetcd.testing.simulation.auto.members import AutoCluster, AutoMachine
+from twistedetcd.testing.simulation.auto.members import FOREIGN_URL, AutoCluster, AutoMachine
 from twistedetcd.testing.simulation.cluster import build_member_config
 
-FOREIGN_URL = "http://10.0.1.1:2380"
 SETTLING_SECONDS = SIGHTING_SECONDS + 4.0
 FULL_STRENGTH_TIMEOUT_SECONDS = 180.0
 
@@ -37,11 +37,10 @@ class Disasters:
         self._machines = [one for one in cluster.machines if isinstance(one, AutoMachine)]
         self._seeds = self._machines[: len(self._machines[0].config.initial_cluster)]
 
-    def run_one(self) -> None:
-        """Run a random disaster, and wait for the cluster's full strength."""
-        self._random.choice(
-            (self.fork_members, self.fork_members, self.restore_all_members, self.reuse_address)
-        )()
+    def run_one(self, disaster: Callable[[], None] | None = None) -> None:
+        """Run one of the methods below, by default a random one, and wait for the cluster's full strength."""
+        choices = self.fork_members, self.fork_members, self.restore_all_members, self.reuse_address
+        (disaster or self._random.choice(choices))()
         if not self._cluster.wait_until(self._cluster.has_full_strength, FULL_STRENGTH_TIMEOUT_SECONDS):
             self._world.problem("", f"full strength did not return after the disaster: {self._machines}")
         elif len({self._cluster.history_of(one) for one in self._machines}) > 1:
@@ -116,11 +115,11 @@ class Disasters:
         if not is_cut_off and len(serving_forks) > 1:
             self._world.problem("", f"the restored or recovered seeds {serving_forks} all serve")
         if is_cut_off:
-            running = [(one, one.process) for one in self._serving_machines()]
+            running = [(one, _assembly_of(one)) for one in self._serving_machines()]
             isolated.is_cut_off = False
             self._run_for(SETTLING_SECONDS)
-            for machine, process in running:
-                if machine.process is not process or not machine.is_serving:
+            for machine, assembly in running:
+                if _assembly_of(machine) is not assembly:
                     self._world.problem(machine.name, "stopped serving because of a rival")
         self._check_rivals_are_reported()
         self._empty_the_losers()
@@ -141,8 +140,8 @@ class Disasters:
     def _check_rivals_are_reported(self) -> None:
         serving = self._serving_machines()
         for machine in serving:
-            assert machine.process is not None and machine.process.assembly is not None, "it serves"
-            membership = machine.process.assembly.auto_membership
+            assembly = _assembly_of(machine)
+            membership = assembly and assembly.auto_membership
             rivals = [
                 other
                 for other in serving
@@ -177,10 +176,7 @@ class Disasters:
         return [
             one
             for one in self._machines
-            if one.is_serving
-            and one.process
-            and one.process.assembly
-            and one.process.assembly.member.node.raft.lead
+            if one.is_serving and (assembly := _assembly_of(one)) and assembly.member.node.raft.lead
         ]
 
     def _run_for(self, seconds: float) -> None:
@@ -189,3 +185,7 @@ class Disasters:
             for machine in self._machines:
                 self._write(machine)
             self._world.clock.advance(1.0)
+
+
+def _assembly_of(machine: AutoMachine) -> MemberAssembly | None:
+    return machine.process and machine.process.assembly

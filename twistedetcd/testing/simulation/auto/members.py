@@ -8,7 +8,7 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import Any
 
-from twisted.internet.defer import Deferred, maybeDeferred, succeed
+from twisted.internet.defer import Deferred, fail, maybeDeferred, succeed
 from twisted.internet.task import deferLater
 from twisted.python.failure import Failure
 
@@ -41,6 +41,8 @@ from twistedetcd.testing.simulation.world import World
 from twistedetcd.wal.reading import read_metadata
 from twistedetcd.wire import decode_metadata
 
+FOREIGN_URL = "http://10.0.1.1:2380"
+"""The peer URL of a machine that is meant for another cluster."""
 DIAL_INTERVAL_SECONDS = 1.0
 LATE_DELIVERY_SECONDS_MAX = 20.0
 """How long a lossy network may hold back a request or response, which outlasts its sender."""
@@ -94,11 +96,11 @@ class AutoCluster(Cluster):
         self._chronicles[history].follow(process)
 
         def record_addition(change: ConfChange) -> None:
+            self._histories_by_added_id.setdefault(change.node_id, history)
             if change.type == ConfChangeType.ADD_LEARNER_NODE:
-                self._histories_by_added_id.setdefault(change.node_id, history)
-                joiner = self.machines_by_url[Member.from_json(change.context).peer_urls[0]][0]
-                if joiner.is_foreign != machine.is_foreign and joiner.process is not None:
-                    self.world.problem(machine.name, f"added {joiner.name}, a member of another cluster")
+                [url] = Member.from_json(change.context).peer_urls
+                if url == FOREIGN_URL:
+                    self.world.problem(machine.name, "added a member of another cluster")
 
         def check_sender(message: Message) -> None:
             # A forwarded proposal or read has the ID of its first sender.
@@ -153,6 +155,8 @@ class AutoCluster(Cluster):
     def send(self, sender: AutoProcess, url: str, kind: str, body: bytes) -> Deferred[bytes]:
         """Deliver a request to the process at a URL, and its response; either may be late or lost."""
         response: Deferred[bytes] = Deferred()
+        if url not in self.machines_by_url:
+            return fail(RequestError("no such host"))
         target = self.random.choice(self.machines_by_url[url])
         if kind != STATUS_REQUEST and target.is_foreign and not sender.machine.is_foreign:
             self.world.problem(sender.machine.name, "asked a member of another cluster for a place")

@@ -1,0 +1,289 @@
+"""A self-managing cluster keeps one history, despite reused addresses, restores and recoveries."""
+
+from dataclasses import replace
+
+from twisted.internet.defer import succeed
+from twisted.trial.unittest import SynchronousTestCase
+
+from tests.interop.servers import if_long
+from tests.simulation.test_auto_cluster import AutoScenario
+from twistedetcd.cluster.member import Member
+from twistedetcd.conventions.history import History
+from twistedetcd.pb.rpc_pb2 import MemberAddRequest, MemberAddResponse, PutRequest, PutResponse
+from twistedetcd.server.auto import admission, manager, recognition
+from twistedetcd.server.auto.messages import State, Status
+from twistedetcd.server.auto.recognition import describe_wrong_process, have_different_histories
+from twistedetcd.server.auto.rivals import RivalWatch
+from twistedetcd.server.coordination.origins import PeerOrigins
+from twistedetcd.testing.simulation.auto.disasters import Disasters
+from twistedetcd.testing.simulation.auto.forks import recover, restore, take_backup
+
+
+class ForkScenario(AutoScenario):
+    def form_and_back_up(self):
+        self.form()
+        self.backup = take_backup(self.leader)
+
+    def rivals_of(self, machine):
+        return self.assembly(machine).auto_membership.describe_rivals()
+
+    def serving(self):
+        return [machine for machine in self.machines if machine.is_serving]
+
+    def assert_all_join(self, winner):
+        losers = [one for one in self.machines if one is not winner]
+        for machine in losers:
+            machine.is_restart_disabled = False
+            machine.wipe()
+        self.wait_for_voters(self.members)
+        self.assertEqual([b"kept"], self.keys(losers[0]))
+        self.assertEqual(1, self.counts["form_cluster"])
+
+
+class RivalTests(ForkScenario):
+    def test_of_seeds_that_were_each_restored_only_the_lowest_serves(self):
+        self.form_and_back_up()
+        for machine in self.machines:
+            restore(machine, self.backup)
+        self.run_for(30)
+        self.assertEqual(self.machines[:1], self.serving())
+        self.assert_logged("waiting to serve restored or recovered data: the member at http://10.0.0.1:2380")
+        self.assert_all_join(self.machine)
+
+    def test_recovered_member_waits_for_a_serving_one_with_the_same_cluster_id_and_a_higher_url(self):
+        self.form()
+        first, second, third = self.machines
+        for machine in (first, second):
+            self.crash_and_hold(machine)
+        recover(third)
+        self.wait_until(lambda: third.is_serving)
+        recover(first)
+        first.is_restart_disabled = False
+        self.run_for(30)
+        self.assertEqual([third], self.serving())
+        self.crash_and_hold(third)
+        self.wait_until(lambda: first.is_serving)
+
+    def test_member_that_has_served_does_not_wait_at_its_next_start(self):
+        self.form_and_back_up()
+        self.machine.is_cut_off = True
+        restore(self.machine, self.backup)
+        self.wait_until(lambda: self.machine.is_serving)
+        self.machine.is_cut_off = False
+        self.machine.crash(0.0)
+        self.wait_until(lambda: self.machine.is_serving, 3)
+
+    def test_rivals_report_each_other_and_keep_serving_until_one_is_emptied(self):
+        self.form()
+        fork = self.followers[0]
+        fork.is_cut_off = True
+        recover(fork)
+        self.wait_until(lambda: fork.is_serving)
+        fork.is_cut_off = False
+        self.run_for(20)
+        self.assertEqual(self.machines, self.serving())
+        for machine in self.machines:
+            [rival] = self.rivals_of(machine)
+            self.assertIn("recovered-", rival)
+        self.assert_logged("Another cluster has the same seeds")
+        old_id = fork.member_id
+        fork.wipe()
+        self.assert_replaced(fork, old_id)
+        self.assertEqual([[], [], []], [self.rivals_of(machine) for machine in self.machines])
+
+    def test_old_members_that_start_after_a_recovery_wait_and_keep_their_data(self):
+        self.form()
+        *old, fork = self.machines
+        for machine in old:
+            self.crash_and_hold(machine)
+        recover(fork)
+        self.wait_until(lambda: fork.is_serving)
+        for machine in old:
+            machine.is_restart_disabled = False
+        self.run_for(40)
+        self.assertEqual([fork], self.serving())
+        self.assert_logged("start it with its data moved aside")
+        self.assertEqual(0, self.counts["set_data_aside"])
+        fork.wipe()
+        self.wait_until(lambda: self.counts["promote"], 90)
+        self.assertEqual([b"kept"], self.keys(fork))
+
+
+class NonSeedTests(ForkScenario):
+    members = 4
+
+    def test_empty_seeds_join_a_recovered_non_seed(self):
+        self.form()
+        *seeds, survivor = self.machines
+        for machine in seeds:
+            self.crash_and_hold(machine)
+        recover(survivor)
+        self.wait_until(lambda: survivor.is_serving)
+        self.assert_all_join(survivor)
+
+
+class OriginTests(ForkScenario):
+    def restore_two_states(self):
+        self.form_and_back_up()
+        self.assertIsInstance(self.request_and_wait(PutRequest(key=b"later"), self.leader), PutResponse)
+        self.run_for(1)
+        later = take_backup(self.leader)
+        for machine, backup in zip(self.machines, (self.backup, self.backup, later), strict=True):
+            restore(machine, backup, self.machines)
+
+    def test_member_that_was_restored_to_another_state_is_refused(self):
+        self.restore_two_states()
+        self.run_for(20)
+        self.assertEqual(self.machines[:2], self.serving())
+        self.assert_logged("the two members have different histories")
+
+    def test_member_without_a_record_is_accepted_and_takes_its_leaders_origin(self):
+        self.form_and_back_up()
+        for machine in self.machines:
+            restore(machine, self.backup, self.machines)
+        machine.files.remove(self.directory(machine).history_path)
+        self.crash_and_hold(machine)
+        self.wait_until(self.cluster.leader)
+        self.resume_members(machine)
+        origins = {self.assembly(one).auto_membership.status().origin for one in self.machines}
+        self.assertEqual(["restored"], [origin.partition("-")[0] for origin in origins])
+
+
+class PeerOriginsTests(SynchronousTestCase):
+    def test_connected_peer_of_another_history_is_refused_once_the_leaders_origin_is_known(self):
+        saved, ours, theirs = [], f"restored-{1:016x}", f"restored-{2:016x}"
+        origins = PeerOrigins(History(7), lambda history: succeed(saved.append(history)))
+        self.assertEqual(["", "", ""], [origins.check(*peer) for peer in ((1, ours), (2, theirs), (3, ""))])
+        origins.follow(1)
+        self.assertEqual([History(7, ours)], saved)
+        self.assertEqual({2}, origins.refused_peer_ids)
+        self.assertIn("different histories", origins.check(2, theirs))
+        self.assertIn("malformed", origins.check(2, "x\n"))
+
+
+class UnusedPlaceTests(ForkScenario):
+    def add_place_after_recovery(self):
+        self.form()
+        kept, *lost = self.machines
+        for machine in lost:
+            machine.is_restart_disabled = True
+            machine.wipe()
+        recover(kept)
+        self.wait_until(lambda: kept.is_serving)
+        response = self.request_and_wait(MemberAddRequest(peerURLs=[lost[0].url]), kept)
+        self.assertIsInstance(response, MemberAddResponse)
+        return response.member.ID
+
+    def test_empty_member_takes_an_unused_place_without_a_quorum_and_after_a_restart(self):
+        place = self.add_place_after_recovery()
+        self.run_for(1)
+        self.machine.crash(0.0)
+        for machine in self.machines:
+            machine.is_restart_disabled = False
+        self.wait_for_voters(3)
+        self.assertEqual(place, self.machines[1].member_id)
+
+    def test_place_under_which_a_directory_may_have_voted_is_not_taken_again(self):
+        place = self.add_place_after_recovery()
+        kept, added, _ = self.machines
+        added.is_restart_disabled = False
+        self.wait_until(lambda: place not in self.assembly(kept).auto_membership.status().unused_ids)
+        added.wipe()
+        self.assertFalse(self.assembly(kept).member.cluster.member(place).is_started)
+        self.run_for(40)
+        self.assertIsNone(added.process.assembly)
+        self.assert_logged("another data directory may have voted under that ID")
+
+
+class SeedListTests(ForkScenario):
+    def test_member_with_other_seeds_waits_and_both_lists_are_logged(self):
+        self.form()
+        machine = self.followers[0]
+        seeds = {**machine.config.initial_cluster, "m9": ("http://10.0.0.9:2380",)}
+        self.cluster.machines_by_url["http://10.0.0.9:2380"] = [machine]
+        machine.config = replace(machine.config, initial_cluster=seeds)
+        machine.wipe()
+        self.run_for(20)
+        self.assertEqual(0, self.counts["remove_member"])
+        self.assert_logged("http://10.0.0.3:2380, than http://10.0.0.1:2380")
+        self.assert_logged("that URL leads to this member")
+
+
+def member(number):
+    return Member(number, (f"http://h{number}:1",))
+
+
+class RecognitionTests(SynchronousTestCase):
+    seeds = tuple(f"http://h{number}:1" for number in (1, 2, 3))
+    ours = Status(State.EMPTY, "a", "t", seeds, peer_urls=seeds[:1])
+
+    def test_member_of_the_last_release_is_judged_by_its_member_list(self):
+        for numbers, is_accepted in (
+            ((1, 2, 3), True),
+            ((2,), True),
+            ((2, 3, 4, 5, 6), True),
+            ((7, 8, 9), False),
+            ((2, 8, 9), False),
+        ):
+            theirs = Status(State.MEMBER, "b", "t", members=tuple(map(member, numbers)))
+            reason = describe_wrong_process(self.ours, theirs, self.seeds[1:2])
+            self.assertEqual(is_accepted, not reason, numbers)
+
+    def test_missing_origin_alone_makes_no_rival(self):
+        fork = Status(State.MEMBER, member_id=1, origin="recovered-1", members=(member(1), member(2)))
+        self.assertFalse(have_different_histories(fork, Status(member_id=2)))
+        self.assertFalse(have_different_histories(fork, Status(peer_urls=member(3).peer_urls)))
+        self.assertFalse(have_different_histories(fork._replace(origin="formed-1"), Status(member_id=3)))
+        self.assertTrue(have_different_histories(fork, Status(member_id=3)))
+
+
+class RemovedCheckTests(ForkScenario):
+    """Without any one of the checks, the disasters of the random simulation report a problem."""
+
+    def assert_detected(self, disaster, text):
+        self.form_and_back_up()
+        self.request_and_wait(PutRequest(key=b"later"), self.leader)
+        self.run_for(1)
+        disasters = Disasters(
+            self.cluster, self.backup, lambda machine: self.send_request(PutRequest(key=b"k"), machine)
+        )
+        for _ in range(30):
+            disasters.run_one(getattr(disasters, disaster))
+            if self.world.problems:
+                break
+        problems, self.world.problems[:] = list(self.world.problems), []
+        self.assertIn(text, "\n".join(problems))
+
+    @if_long
+    def test_joiner_that_ignores_the_seeds_is_detected(self):
+        self.patch(recognition, "describe_foreign_seeds", lambda ours, theirs: "")
+        self.assert_detected("reuse_address", "asked a member of another cluster for a place")
+
+    @if_long
+    def test_joiner_that_ignores_which_member_responds_is_detected(self):
+        self.patch(recognition, "have_common_url", lambda left, right: True)
+        self.assert_detected("reuse_address", "asked a member of another cluster for a place")
+
+    @if_long
+    def test_leader_that_ignores_the_seeds_is_detected(self):
+        self.patch(admission, "describe_foreign_seeds", lambda ours, theirs: "")
+        self.assert_detected("reuse_address", "a member of another cluster")
+
+    def test_ignoring_the_origin_is_detected(self):
+        self.patch(PeerOrigins, "check", lambda origins, peer, presented: "")
+        self.assert_detected("restore_all_members", "but exchanges messages with")
+
+    @if_long
+    def test_serving_without_asking_the_seeds_is_detected(self):
+        self.patch(RivalWatch, "may_begin_serving", lambda watch: True)
+        self.assert_detected("fork_members", "all serve")
+
+    @if_long
+    def test_not_looking_for_rivals_is_detected(self):
+        self.patch(RivalWatch, "describe", lambda watch: [])
+        self.assert_detected("fork_members", "does not report its rivals")
+
+    @if_long
+    def test_stopping_at_a_rivals_word_is_detected(self):
+        self.patch(manager, "must_stop", lambda evidence, has_served: True)
+        self.assert_detected("fork_members", "stopped serving because of a rival")
