@@ -23,7 +23,7 @@ from twisted.python.failure import Failure
 from twisted.web.resource import IResource, Resource
 
 from twistedetcd import __version__
-from twistedetcd.api.channel import InProcessChannel
+from twistedetcd.api.channel import UNAVAILABLE_METHODS, InProcessChannel
 from twistedetcd.api.security.identity import Identity
 from twistedetcd.auth.store import ROOT
 from twistedetcd.client.client import EtcdClient
@@ -37,6 +37,7 @@ from twistedetcd.peers.choice import ClockConvertingTransport, open_transport
 from twistedetcd.peers.tcp import TCPNetwork
 from twistedetcd.protocols.grpc.calls import Method
 from twistedetcd.protocols.http1.client import HTTPClient, HTTPResponse
+from twistedetcd.server.auto.messages import State
 from twistedetcd.server.automation import AutomaticActions
 from twistedetcd.server.member import EtcdServer
 from twistedetcd.sockets.discovery import discover, system_resolver
@@ -81,7 +82,7 @@ class EtcdService(MultiService):
 
     With ``--initial-cluster-state=auto``, a member that finds its data damaged, or that the cluster has
     replaced, closes and joins again.  Its in-process clients see that as an outage, and `ready` waits for its
-    end.
+    end.  With a ``systemd:`` endpoint it stops instead, because an inherited socket cannot be opened again.
 
     Stop the service before the process exits, so that clients are notified and the next start is faster.
     Exiting without that loses no acknowledged write, and the member's threads do not block the exit.
@@ -153,6 +154,7 @@ class EtcdService(MultiService):
         """What a member that is ready waits for, before it counts as started."""
         self._ready_signal = OneShotSignal()
         self._fatal_error: BaseException | None = None
+        self._is_reopening = False
         self.keeps_relative_paths = False
         self.on_waiting: Callable[[str], None] = lambda _: None
 
@@ -185,12 +187,13 @@ class EtcdService(MultiService):
             StoppedError: The member is not running.
         """
         if user not in self._clients_by_user:
-            if self._opened is None:
+            if self._opened is None and not self._is_reopening:
                 raise StoppedError(
                     "the member is not running; start the service and wait for its ready Deferred"
                 )
-            methods, member = _in_process_target(self._opened)
-            channel = InProcessChannel(methods, self._reactor, user, member)
+            channel = InProcessChannel(UNAVAILABLE_METHODS, self._reactor, user)
+            if self._opened is not None and not self._is_reopening and not _is_held(self._opened):
+                channel.attach(*_in_process_target(self._opened))
             if self._fatal_error is not None:
                 channel.close(self._fatal_error)
             self._clients_by_user[user] = EtcdClient(channel, self._reactor)
@@ -286,6 +289,8 @@ class EtcdService(MultiService):
 
     def _may_reopen(self, error: BaseException | None) -> bool:
         is_running = self._lifecycle_state in (_ServiceState.STARTING, _ServiceState.STARTED)
+        if any(endpoint.startswith("systemd:") for endpoint in self._extra_client_endpoints):
+            return False
         return is_running and self._opened is not None and may_reopen(self._config, error)
 
     async def _close_for_reopening(self, error: BaseException) -> LastRun:
@@ -296,11 +301,14 @@ class EtcdService(MultiService):
         )
         record_damage_for_next_start(self._config, LocalFiles(), error)
         last_run = LastRun(error, opened.assembly.auto_membership.status())
-        for channel in self._in_process_channels():
-            channel.detach()
+        self._is_reopening = True
 
         async def close() -> None:
             await deferLater(self._reactor, 0)  # The component that failed is still on the stack.
+            # This runs the application's callbacks.  One may stop the service, which can cancel only a start
+            # that has returned its Deferred.
+            for channel in self._in_process_channels():
+                channel.detach()
             try:
                 await opened.stop()
             except (MemberError, MemberRemovedError) as failed:
@@ -398,7 +406,7 @@ class EtcdService(MultiService):
             raise StoppedError
 
     def _on_start_finished(self, failure: Failure | None, ready: OneShotSignal) -> None:
-        self._startup_deferred = None
+        self._startup_deferred, self._is_reopening = None, False
         if self._lifecycle_state is not _ServiceState.STARTING:
             ready.fire(Failure(StoppedError()))
             return
@@ -566,6 +574,12 @@ class EtcdService(MultiService):
         self._opened = None
         resources, self._resources = self._resources, Resources()
         return resources.close()
+
+
+def _is_held(opened: OpenMember) -> bool:
+    """Return whether a restored or recovered member must not serve yet, because it may have a rival."""
+    auto_membership = opened.assembly.auto_membership
+    return auto_membership is not None and auto_membership.status().state == State.HELD
 
 
 def _in_process_target(opened: OpenMember) -> tuple[Mapping[bytes, Method], EtcdServer | None]:

@@ -37,6 +37,8 @@ DEADLINE_EXCEEDED_MESSAGE = "context deadline exceeded"
 
 _NO_OP_METHOD = Method(unary=lambda call, message: None)
 _UNAVAILABLE_METHOD = Method(unary=lambda call, message: call.fail(StoppedError.code, StoppedError.message))
+UNAVAILABLE_METHODS = {path.encode(): _UNAVAILABLE_METHOD for path in METHODS}
+"""The methods of a channel that has no member."""
 
 
 class _PausedResponseQueue:
@@ -213,7 +215,7 @@ class InProcessChannel:
 
     def detach(self) -> None:
         """Fail all calls until the next `attach`, as an outage of a network channel would."""
-        self.attach({path.encode(): _UNAVAILABLE_METHOD for path in METHODS})
+        self.attach(UNAVAILABLE_METHODS)
         self._fail_calls_in_flight()
 
     def _start_stream(self, path: str, on_response: Callable[[bytes], None]) -> _ClientStreamCall:
