@@ -27,7 +27,7 @@ from twistedetcd.snap import install as install_module
 
 PEER_URL_PREFIX = "http://127.0.0.1:238"
 STDERR_PATTERNS = {
-    "restore": "^(added member .*\n)+restored snapshot .*$",
+    "restore": "^(added member .*\n)+(restore every member .*\n)?restored snapshot .*$",
     "defrag": "^finished defragmenting directory .*$",
     "migrate": "^(updated storage version|storage version up-to-date): .*$",
     "convert": "^converted .*$",
@@ -347,7 +347,6 @@ class RecoverTests(UtlCase):
 
     @inlineCallbacks
     def test_recover_forces_a_single_member_cluster_only_with_the_yes_flag(self) -> Any:
-        """The most up-to-date member is listed first."""
         flags = (
             "--name=one",
             f"--initial-cluster=one={PEER_URL_PREFIX}1,two={PEER_URL_PREFIX}2,three={PEER_URL_PREFIX}3",
@@ -370,9 +369,10 @@ class RecoverTests(UtlCase):
         self.assertEqual(["one"], [member.name for member in etcd.member.cluster.members])
         yield put(etcd, b"alive")
         yield etcd.stopService()
-        lines = self.run_successfully("recover", *data_dirs.values()).splitlines()
-        self.assertTrue(lines[0].startswith(f"{data_dirs['one']}: member "), lines)
-        self.assertEqual(5, len(lines))
+        self.assertRegex(
+            self.run_expecting_error("recover", *data_dirs.values()),
+            r"different clusters: .*\(recovered-.*\(restored-",
+        )
         self.run_expecting_error("recover", status=128)
 
     def test_recover_reads_a_store_whose_storage_version_differs_from_its_cluster_version(self) -> None:

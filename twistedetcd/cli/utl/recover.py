@@ -16,6 +16,7 @@ from twistedetcd.errors import MemberError
 from twistedetcd.files.data_directory import DataDirectory
 from twistedetcd.files.history import read_history, read_membership_notes, write_history
 from twistedetcd.files.identity import read_identity
+from twistedetcd.files.local import ReadOnlyFiles
 from twistedetcd.server.auto.recognition import have_common_url
 from twistedetcd.server.bootstrap import read_consistent_index
 from twistedetcd.startup.auto.damage import discard_damage
@@ -50,7 +51,7 @@ def read_surviving_member(data_dir: str) -> SurvivingMember:
         verify_backend(backend, directory.path)
         applied, term, _ = read_consistent_index(view.get)
         cluster = Cluster.read(view)
-    data = DataDirectory(data_dir)
+    data = DataDirectory(data_dir, files=ReadOnlyFiles())
     recovered = read_wal(data.wal, 0)
     member_id, cluster_id = decode_metadata(recovered.metadata)
     member = cluster.member(member_id)
