@@ -16,8 +16,9 @@ from twisted.logger import formatEvent, globalLogPublisher
 
 from tests.interop.clusters import FAST_ELECTIONS, ClusterCase
 from tests.interop.servers import ENVIRONMENT, free_ports, if_long, wait_until
+from tests.interop.test_warnings import VALUE, flip_bit
 from twistedetcd import prefix, sync
-from twistedetcd.errors import EtcdError, MemberError
+from twistedetcd.errors import EtcdError, MemberError, MemberRemovedError
 from twistedetcd.files.data_directory import DataDirectory
 from twistedetcd.files.local import LocalFiles
 
@@ -149,6 +150,48 @@ class AutoClusterTests(ClusterCase):
         self.assertGreater(len(acknowledged), 1000)
         for client in clients.values():
             self.assertLessEqual(set(acknowledged), {item.key for item in client.range(*prefix("load/")).kvs})
+
+
+@if_long
+class EmbeddedMemberTests(ClusterCase):
+    """``serve`` runs the third seed, beside two processes."""
+
+    def serve(self, **options):
+        members = self.create_cluster(flags=[AUTO], tls=False)
+        for name in ("m1", "m2"):
+            members[name].run()
+        return sync.serve(
+            name="m3",
+            data_dir=str(members["m3"].data),
+            listen_peer_urls=members.peer_url("m3"),
+            initial_advertise_peer_urls=members.peer_url("m3"),
+            initial_cluster=members.initial_cluster_flag.partition("=")[2],
+            initial_cluster_state="auto",
+            timeout=HEALING_SECONDS_MAX,
+            **options,
+        )
+
+    def test_member_that_finds_damage_is_replaced_and_its_clients_continue(self):
+        with self.serve(checksum_verify_interval="2s") as member:
+            client, old_id = member.client, member.client.status().header.member_id
+            lease = client.lease(60)
+            client.put("key", VALUE, lease=lease.id)
+            watch, mirror = client.watch("after"), client.mirror("after")
+            flip_bit(self.members["m3"].data)
+            eventually(lambda: client.status().header.member_id != old_id, "the replacement")
+            client.put("after", "1")
+            self.assertEqual(b"1", next(iter(watch)).kv.value)
+            eventually(lambda: b"after" in mirror.records, "the mirror")
+            self.assertEqual(VALUE, client.get("key").value)
+            self.assertFalse(lease.is_over)
+            with sync.connect(member.url) as remote:
+                self.assertEqual(b"1", remote.get("after").value)
+
+    def test_member_that_an_operator_removes_raises_the_removal(self):
+        with self.assertRaises(MemberRemovedError), self.serve() as member:
+            self.members.remove("m3")
+            self.assertRaises(MemberRemovedError, member.wait_stopped, HEALING_SECONDS_MAX)
+        self.assertEqual(["m1", "m2"], sorted(self.members.members()))
 
 
 class ExampleTests(ClusterCase):

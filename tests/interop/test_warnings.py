@@ -4,6 +4,7 @@ import json
 import os
 import re
 import subprocess
+import sys
 from functools import partial
 from urllib.request import urlopen
 
@@ -14,12 +15,34 @@ from tests.interop.servers import ENVIRONMENT, if_long, script, wait_until
 from twistedetcd import sync
 
 VALUE = b"a value that occurs nowhere else in the file"
+REPORT_FREED_MEMBERS = """
+import weakref
+from twistedetcd.server.member import EtcdServer
+from twistedetcd.tap import main
+start = EtcdServer.start
+def start_and_watch(member):
+    weakref.finalize(member, print, "a member was freed", flush=True)
+    return start(member)
+EtcdServer.start = start_and_watch
+main()
+"""
+
+
+def flip_bit(data):
+    """Damage `VALUE` in the store of a running member."""
+    path = data / "member" / "snap" / "db"
+    with path.open("r+b", buffering=0) as file:
+        read = partial(os.pread, file.fileno(), 1_000_000, 0)  # The file is sparse, and huge.
+        wait_until(lambda: VALUE in read(), "the value to be committed")
+        for found in re.finditer(VALUE, read()):  # Free pages have copies.
+            file.seek(found.start())
+            file.write(bytes([VALUE[0] ^ 1]))
 
 
 class DamageTests(SynchronousTestCase):
-    def start(self, *flags):
+    def start(self, *flags, program=()):
         flags = ["--checksum-verify-interval=2s", "--quota-backend-bytes=10000000", *flags]
-        self.members = Members(self.mktemp(), flags=flags, tls=False)
+        self.members = Members(self.mktemp(), flags=flags, program=program, tls=False)
         self.addCleanup(self.members.clean_up)
         self.members.start()
         self.damaged = self.members[self.members.leader()]
@@ -40,19 +63,10 @@ class DamageTests(SynchronousTestCase):
         members = json.loads(done.stdout)["members"] if done.stdout else []
         return done.returncode, [warning["kind"] for member in members for warning in member["warnings"]]
 
-    def flip_bit(self):
-        path = self.damaged.data / "member" / "snap" / "db"
-        with path.open("r+b", buffering=0) as file:
-            read = partial(os.pread, file.fileno(), 1_000_000, 0)  # The file is sparse, and huge.
-            wait_until(lambda: VALUE in read(), "the value to be committed")
-            for found in re.finditer(VALUE, read()):  # Free pages have copies.
-                file.seek(found.start())
-                file.write(bytes([VALUE[0] ^ 1]))
-
     @if_long
     def test_flipped_bit_causes_a_warning_that_fails_no_probe(self):
         self.start()
-        self.flip_bit()
+        flip_bit(self.damaged.data)
         wait_until(lambda: self.check() == (1, ["damage"]), "the warning", self.damaged.log)
         wait_until(lambda: self.members[self.members.leader()] is not self.damaged, "another leader")
         for path in ("livez", "readyz", "health"):
@@ -61,8 +75,8 @@ class DamageTests(SynchronousTestCase):
 
     @if_long
     def test_self_managing_member_with_a_flipped_bit_replaces_itself_in_the_same_process(self):
-        self.start("--initial-cluster-state=auto")
-        self.flip_bit()
+        self.start("--initial-cluster-state=auto", program=[sys.executable, "-c", REPORT_FREED_MEMBERS])
+        flip_bit(self.damaged.data)
         wait_until(lambda: "set_data_aside" in self.damaged.log.read_text(), "the removal", self.damaged.log)
         wait_until(
             lambda: [member.isLearner for member in self.members.members().values()] == [False] * 3,
@@ -71,3 +85,4 @@ class DamageTests(SynchronousTestCase):
         wait_until(lambda: self.check() == (0, []), "a healthy cluster", self.damaged.log)
         with sync.connect(self.damaged.endpoint) as client:
             self.assertEqual(VALUE, client.get("key").value)
+        wait_until(lambda: "a member was freed" in self.damaged.log.read_text(), "the closed member to go")

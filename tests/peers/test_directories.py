@@ -1,4 +1,4 @@
-"""Both peer protocols refuse a member whose data directory is not the one that it had before."""
+"""Both peer protocols refuse a member with another data directory than before, or with another history."""
 
 from twisted.internet.defer import fail, succeed
 from twisted.logger import formatEvent, globalLogPublisher
@@ -8,15 +8,18 @@ from zope.interface import implementer
 from tests.peers.test_rafthttp_conformance import make_transport
 from twistedetcd.backends.memory import MemoryBackend
 from twistedetcd.cluster.members import Cluster
-from twistedetcd.interfaces import DirectoryIdentities, IDirectoryChecker
+from twistedetcd.conventions.history import History
+from twistedetcd.interfaces import DirectoryIdentities, IDirectoryChecker, IOriginChecker
 from twistedetcd.mvcc.write_buffer import WriteBuffer
 from twistedetcd.raft.types import Message, MessageType
 from twistedetcd.server.coordination.directories import UNLISTED_PEERS_MAX, PeerDirectories
+from twistedetcd.server.coordination.origins import PeerOrigins
 from twistedetcd.testing.clock import SimulatedClock
 from twistedetcd.testing.memorynet import MemoryNetwork
 from twistedetcd.testing.receiver import RecordingReceiver
 
 A, B, NEW = "a" * 32, "b" * 32, "c" * 32
+ORIGIN, OTHER_ORIGIN = "restored-" + "1" * 16, "restored-" + "2" * 16
 
 
 @implementer(IDirectoryChecker)
@@ -33,6 +36,17 @@ class CheckingReceiver(RecordingReceiver):
             return fail(self.save_error)
         self.saved.append(known)
         return succeed(None)
+
+
+@implementer(IOriginChecker)
+class RestoredReceiver(CheckingReceiver):
+    def __init__(self, member, origin):
+        super().__init__(member, (A, B)[member - 1])
+        self.origins = PeerOrigins(History(self.cluster_id, origin), lambda history: succeed(None))
+        self.check_origin = self.origins.check
+
+    def get_origin(self):
+        return self.origins.history.origin
 
 
 class NativeHandshakeTests(SynchronousTestCase):
@@ -88,6 +102,40 @@ class NativeHandshakeTests(SynchronousTestCase):
         one.removed_members.add(2)
         self.exchange(self.start(one), self.start(emptied))
         self.assertTrue(emptied.removals)
+
+    def test_members_of_one_history_exchange_messages(self):
+        one, two = RestoredReceiver(1, ORIGIN), RestoredReceiver(2, ORIGIN)
+        self.exchange(self.start(one), self.start(two))
+        self.assertEqual((1, 1), (len(one.messages), len(two.messages)))
+
+    def test_members_of_different_histories_exchange_nothing_and_both_say_why(self):
+        one, two = RestoredReceiver(1, ORIGIN), RestoredReceiver(2, OTHER_ORIGIN)
+        first = self.start(one)
+        self.exchange(first, self.start(two))
+        self.assertEqual(([], [], [], []), (one.messages, two.messages, one.saved, two.saved))
+        self.assertIsNone(first.active_since(2))
+        refusals = [text for text in map(formatEvent, self.log) if text.startswith("refusing member")]
+        self.assertEqual(2, len(refusals), "once on each side")
+        for text in refusals:
+            self.assertIn(f"{ORIGIN} and {OTHER_ORIGIN}", text)
+
+    def test_member_that_knows_no_origins_is_accepted(self):
+        one, two = RestoredReceiver(1, ORIGIN), RecordingReceiver(2)
+        self.exchange(self.start(one), self.start(two))
+        self.assertEqual((1, 1), (len(one.messages), len(two.messages)))
+
+    def test_member_without_a_record_is_accepted_and_learns_the_origin_of_its_leader(self):
+        one, two = RestoredReceiver(1, ORIGIN), RestoredReceiver(2, "")
+        self.exchange(self.start(one), self.start(two))
+        self.assertEqual((1, 1), (len(one.messages), len(two.messages)))
+        two.origins.follow(1)
+        self.assertEqual(ORIGIN, two.get_origin())
+
+    def test_member_of_another_history_learns_of_its_removal(self):
+        one, two = RestoredReceiver(1, ORIGIN), RestoredReceiver(2, OTHER_ORIGIN)
+        one.removed_members.add(2)
+        self.exchange(self.start(one), self.start(two))
+        self.assertTrue(two.removals)
 
 
 class RaftHTTPHandshakeTests(NativeHandshakeTests):
