@@ -30,7 +30,8 @@ def measure_files(machine: Machine) -> Counter[str]:
     for path, size in _walk(machine.files.crashed(1.0), machine.config.data_dir):
         kinds = (kind for prefix, kind in kinds_by_prefix.items() if path.startswith(prefix))
         sizes[next(kinds, "other_file_bytes")] += size
-        sizes["files"] += 1
+        # The simulation splits the catch-up log into tiny files, so only its size counts.
+        sizes["files"] += not path.startswith(directory.catch_up_directory)
     return sizes
 
 
