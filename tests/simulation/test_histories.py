@@ -9,10 +9,17 @@ from tests.interop.servers import if_long
 from tests.simulation.test_auto_cluster import AutoScenario
 from twistedetcd.cluster.member import Member
 from twistedetcd.conventions.history import History
-from twistedetcd.pb.rpc_pb2 import MemberAddRequest, MemberAddResponse, PutRequest, PutResponse
+from twistedetcd.pb.rpc_pb2 import (
+    MemberAddRequest,
+    MemberAddResponse,
+    MemberRemoveRequest,
+    PutRequest,
+    PutResponse,
+)
 from twistedetcd.server.auto import admission, manager, recognition
-from twistedetcd.server.auto.messages import State, Status
+from twistedetcd.server.auto.messages import NotInAutoModeError, State, Status
 from twistedetcd.server.auto.recognition import describe_wrong_process, have_different_histories
+from twistedetcd.server.auto.removal_notices import gather_removal_evidence, must_stop
 from twistedetcd.server.auto.rivals import RivalWatch
 from twistedetcd.server.coordination.origins import PeerOrigins
 from twistedetcd.testing.simulation.auto.disasters import Disasters
@@ -194,6 +201,21 @@ class UnusedPlaceTests(ForkScenario):
         self.assertIsNone(added.process.assembly)
         self.assert_logged("another data directory may have voted under that ID")
 
+    def test_member_that_has_started_is_not_unused_on_a_follower_that_it_sends_nothing_to(self):
+        self.form()
+        added = self.followers[0]
+        self.crash_and_hold(added)
+        self.run_for(6)
+        self.request_and_wait(MemberRemoveRequest(ID=added.member_id), self.leader)
+        self.request_and_wait(MemberAddRequest(peerURLs=[added.url]), self.leader)
+        added.is_restart_disabled = False
+        added.wipe()
+        self.wait_for_voters(3)
+        self.run_for(3)
+        self.assertEqual(0, self.counts["add_learner"])
+        statuses = [self.assembly(machine).auto_membership.status() for machine in self.machines]
+        self.assertEqual([(), (), ()], [status.unused_ids for status in statuses])
+
 
 class SeedListTests(ForkScenario):
     def test_member_with_other_seeds_waits_and_both_lists_are_logged(self):
@@ -207,6 +229,23 @@ class SeedListTests(ForkScenario):
         self.assertEqual(0, self.counts["remove_member"])
         self.assert_logged("http://10.0.0.3:2380, than http://10.0.0.1:2380")
         self.assert_logged("that URL leads to this member")
+
+    def test_removed_seed_that_returns_with_the_old_list_stays_out(self):
+        self.form()
+        gone = self.followers[0]
+        self.crash_and_hold(gone)
+        self.run_for(6)
+        self.request_and_wait(MemberRemoveRequest(ID=gone.member_id), self.leader)
+        for machine in self.machines:
+            if machine is not gone:
+                seeds = {
+                    name: urls for name, urls in gone.config.initial_cluster.items() if name != gone.name
+                }
+                machine.config = replace(machine.config, initial_cluster=seeds)
+                machine.crash(0.0)
+        self.wait_for_voters(2)
+        gone.start()
+        self.wait_until(lambda: gone.stopped_after_removal and gone.process is None, 30)
 
 
 def member(number):
@@ -235,6 +274,15 @@ class RecognitionTests(SynchronousTestCase):
         self.assertFalse(have_different_histories(fork, Status(peer_urls=member(3).peer_urls)))
         self.assertFalse(have_different_histories(fork._replace(origin="formed-1"), Status(member_id=3)))
         self.assertTrue(have_different_histories(fork, Status(member_id=3)))
+
+    def test_notice_from_a_member_in_another_mode_does_not_stop_a_history_that_serves(self):
+        local = Status(State.MEMBER, member_id=1, members=(member(1), member(2), member(3)))
+        for is_serving in (True, False):
+            statuses = {
+                self.seeds[1:2]: local._replace(member_id=2, is_serving=is_serving),
+                self.seeds[2:]: NotInAutoModeError(),
+            }
+            self.assertEqual(not is_serving, must_stop(gather_removal_evidence(local, statuses), True))
 
 
 class RemovedCheckTests(ForkScenario):

@@ -2,10 +2,12 @@
 
 from tests.interop.servers import if_long
 from tests.simulation.test_auto_cluster import AutoScenario
+from twistedetcd.files.directories import make_directory
 from twistedetcd.files.small import read_file, replace_file
 from twistedetcd.pb.rpc_pb2 import MemberRemoveRequest
 from twistedetcd.server.auto.admission import ABANDONED_SECONDS_MIN
 from twistedetcd.server.coordination.notes import NoteKeeper
+from twistedetcd.testing.simulation.auto.forks import recover, restore, take_backup
 
 
 class VolumeScenario(AutoScenario):
@@ -39,6 +41,24 @@ class LateVolumeTests(VolumeScenario):
             machine.files.mount(volume)
         self.wait_for_voters(3)
         self.assertEqual(([b"kept"], 1), (self.keys(machine), self.counts["form_cluster"]))
+
+    def test_data_that_is_being_copied_into_place_is_not_opened_before_it_is_complete(self):
+        self.form()
+        machine, old_id = self.followers[0], self.followers[0].member_id
+        directory = self.directory(machine)
+        volume = self.unmount(machine)
+        self.run_for(2)
+        paths = [directory.identity_path]
+        for parent in (directory.wal, directory.store.path):
+            make_directory(machine.files, parent)
+            paths += [f"{parent}/{name}" for name in volume.list(parent)]
+        for path in paths:
+            content = read_file(volume, path)
+            for size in (len(content) // 100, len(content)):
+                replace_file(machine.files, path, content[:size])
+                self.run_for(1)
+        self.wait_until(lambda: machine.is_serving, 30)
+        self.assertEqual((old_id, 0), (machine.member_id, self.counts["remove_member"]))
 
     def test_volume_that_is_mounted_over_a_running_member_is_noticed(self):
         self.form()
@@ -176,6 +196,24 @@ class SeparateWALTests(VolumeScenario):
                 self.wait_until(lambda count=promotions: self.counts["promote"] > count, 90)
                 self.wait_for_voters(3)
             self.assertTrue(any(name.startswith(".replaced-") for name in machine.files.list("/wal")))
+
+    def test_member_whose_wal_was_not_moved_aside_after_a_recovery_or_restore_names_it(self):
+        for is_restored in (False, True):
+            self.create("--wal-dir=/wal")
+            self.form()
+            kept, machine, other = self.machines
+            backup = take_backup(self.leader)
+            for one in (machine, other):
+                self.crash_and_hold(one)
+            restore(kept, backup) if is_restored else recover(kept)
+            self.wait_until(lambda one=kept: one.is_serving)
+            self.swap(machine, machine.config.data_dir)
+            self.log.clear()
+            machine.start()
+            self.run_for(5)
+            self.assert_logged("move the content of /wal aside too")
+            self.swap(machine, "/wal")
+            self.wait_for_voters(2)
 
     def test_wal_of_a_member_elsewhere_is_not_set_aside(self):
         machine, other = self.followers

@@ -51,7 +51,7 @@ def must_stop(evidence: RemovalEvidence, has_served: bool) -> bool:
         return True
     if evidence.forks:
         return not (has_served or evidence.is_still_serving)
-    return evidence.has_static_peer
+    return evidence.has_static_peer and not evidence.is_still_serving
 
 
 def other_member_urls(local: Status, seeds: Iterable[PeerURLs] = ()) -> list[PeerURLs]:

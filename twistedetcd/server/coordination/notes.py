@@ -64,9 +64,12 @@ class NoteKeeper:
         self.held_peer_ids = set(notes.unused_ids)
         self._is_unsaved = False
 
-    def record_seeds(self, seed_urls: tuple[str, ...]) -> None:
-        """Note the current seeds, and repeat a save that has failed."""
-        self._update(self.notes._replace(seed_urls=seed_urls))
+    def refresh(self, seed_urls: tuple[str, ...]) -> None:
+        """Note the current seeds and the members that have started, and repeat a save that has failed."""
+        # Followers exchange no messages before an election, which dropping the first of them would delay.
+        started_ids = {member.id for member in self._cluster.members if member.is_started}
+        unused_ids = tuple(one for one in self.notes.unused_ids if one not in started_ids)
+        self._update(self.notes._replace(seed_urls=seed_urls, unused_ids=unused_ids))
 
     def record_change(self, change: ConfChange) -> None:
         """Note a membership change that was applied."""

@@ -20,7 +20,7 @@ from twistedetcd.startup.auto.damage import describe_damage, discard_damage, rea
 from twistedetcd.startup.auto.enrollment import Enrollment
 from twistedetcd.startup.auto.inspection import DirectoryInspection
 from twistedetcd.startup.auto.replacement import Replacement
-from twistedetcd.startup.auto.volume import DirectoryChangedError, DirectoryWatch
+from twistedetcd.startup.auto.volume import DirectoryChangedError, DirectoryWatch, wait_until_settled
 from twistedetcd.startup.auto.waiting import RETRY_SECONDS, AutoEnvironment
 from twistedetcd.startup.initial_cluster import JoinInfo, check_seeds
 from twistedetcd.startup.nearby_data import check_nearby_data
@@ -80,10 +80,11 @@ async def open_in_auto_mode(
         return opened
     if not wal.exists() and not files.exists(directory.identity_path):
         check_nearby_data(config, files)
-    error, status = (
-        last_run if last_run and not isinstance(last_run.error, DirectoryChangedError) else (None, None)
-    )
+    error, status = last_run or (None, None)
     while True:
+        if isinstance(error, DirectoryChangedError):
+            await wait_until_settled(environment.clock, directory)
+            error = status = None
         if error is None and inspection.may_be_usable():
             try:
                 return await open_member(None)
@@ -108,7 +109,9 @@ async def open_in_auto_mode(
                     return await open_member(await Enrollment(config, environment, directory, watch).run())
             except DirectoryChangedError as changed:
                 _log.warn("looking at the data directory again: {reason}", reason=str(changed))
-        error = status = None
+                error = changed
+            else:
+                error = status = None
 
 
 def record_damage_for_next_start(config: Config, files: IFiles, error: BaseException | None) -> None:

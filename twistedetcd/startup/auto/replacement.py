@@ -85,6 +85,12 @@ class Replacement:
             MemberError: A peer URL cannot be bound, or the WAL is that of a member elsewhere.
             OSError: Disk I/O failed.
         """
+        advice = ""
+        if self._data.wal_member_id and not self._data.last_status.member_id:
+            advice = (
+                "; if you have emptied the data directory after a recovery or restore, move the content of "
+                f"{self._directory.wal} aside too"
+            )
         async with self._client.listening(self):
             while True:
                 try:
@@ -92,7 +98,7 @@ class Replacement:
                         return
                     break
                 except MustWait as wait:
-                    await self._client.wait(f"replace this member ({self._damage.reason})", str(wait))
+                    await self._client.wait(f"replace this member ({self._damage.reason})", f"{wait}{advice}")
         self._watch.require_unchanged()
         damage = self._damage
         path = self._directory.set_member_aside(f"{damage.member_id:x}", damage.is_intact)
@@ -121,7 +127,11 @@ class Replacement:
         """Return whether the data is to be set aside, or else to be opened again."""
         client, local = self._client, self._data.last_status
         member_id = local.member_id or self._data.wal_member_id
-        statuses = await client.statuses(self._process_identity, False, other_member_urls(local), member_id)
+        # The seeds may have been changed since this member's removal.
+        trusted_cluster_id = local.cluster_id if self._data.is_removed else 0
+        statuses = await client.statuses(
+            self._process_identity, False, other_member_urls(local), member_id, trusted_cluster_id
+        )
         self._watch.require_unchanged()
         self._check_wal_owner(statuses)
         if self._data.is_removed:
@@ -158,7 +168,7 @@ class Replacement:
         evidence = gather_removal_evidence(local, statuses)
         witnesses = evidence.witnesses or ({} if evidence.is_still_serving else evidence.forks)
         if not witnesses:
-            if evidence.has_static_peer and not evidence.forks:
+            if evidence.has_static_peer and not (evidence.forks or evidence.is_still_serving):
                 raise MemberRemovedError
             if evidence.forks or now - self._confirmed_at >= UNCONFIRMED_SECONDS_MAX:
                 return False

@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Callable
-from contextlib import suppress
+from contextlib import closing, suppress
 
+from twisted.internet.interfaces import IReactorTime
+from twisted.internet.task import deferLater
 from twisted.python.failure import Failure
 
 from twistedetcd.config import Config
@@ -12,11 +15,14 @@ from twistedetcd.errors import DataDamagedError, MemberError
 from twistedetcd.files.data_directory import DataDirectory
 from twistedetcd.files.identity import read_identity
 from twistedetcd.files.small import read_file
+from twistedetcd.interfaces import IFiles
 from twistedetcd.startup.host import HostEnvironment
 from twistedetcd.startup.store.presence import is_store_absent
 from twistedetcd.util.timer import Timer
 
 CHECK_SECONDS = 2.0
+SETTLE_SECONDS = 2.0
+"""How long the files in a directory that has changed must keep their names and sizes before it is used."""
 
 
 class DirectoryChangedError(MemberError):
@@ -59,6 +65,30 @@ class DirectoryWatch:
         except DataDamagedError:
             is_absent = False  # The marker that names the store is damaged.
         return read_file(files, directory.identity_path), names, is_absent
+
+
+async def wait_until_settled(clock: IReactorTime, directory: DataDirectory) -> None:
+    """Wait while data is being copied into place.  A part of it would pass for damage, or for a short log."""
+    previous = None
+    while True:
+        sizes = [_file_sizes(directory.files, path) for path in (directory.member, directory.wal)]
+        if sizes == previous:
+            return
+        previous = sizes
+        await deferLater(clock, SETTLE_SECONDS)
+
+
+def _file_sizes(files: IFiles, directory: str) -> dict[str, int]:
+    sizes = {}
+    with suppress(OSError):  # Opening the member reports what is still unreadable then.
+        for name in files.list(directory):
+            path = os.path.join(directory, name)
+            try:
+                with closing(files.open(path)) as file:
+                    sizes[path] = file.size()
+            except OSError:
+                sizes |= {path: 0, **_file_sizes(files, path)}
+    return sizes
 
 
 class VolumeMonitor:

@@ -101,7 +101,12 @@ class SeedClient:
         return Status(state, identity, self._token, self.seeds.all_urls, peer_urls=self.local_urls)
 
     async def statuses(
-        self, identity: str, reserve: bool = False, more: Iterable[PeerURLs] = (), member_id: int = 0
+        self,
+        identity: str,
+        reserve: bool = False,
+        more: Iterable[PeerURLs] = (),
+        member_id: int = 0,
+        trusted_cluster_id: int = 0,
     ) -> Statuses:
         """
         Ask all other seeds at once.  A response from another process than the one that was meant is an error.
@@ -111,11 +116,14 @@ class SeedClient:
             reserve: Whether to reserve the empty seeds for it.
             more: Further members to ask.
             member_id: The member about whose removal to ask.
+            trusted_cluster_id: A cluster whose members' responses count, whatever their seeds.
         """
         local = self.local_status(State.STARTING, identity)
 
         async def ask(urls: PeerURLs) -> Status:
             status = await self.requester.status(urls, identity if reserve else "", member_id)
+            if trusted_cluster_id and status.cluster_id == trusted_cluster_id:
+                return status
             if reason := describe_wrong_process(local, status, urls):
                 raise RequestError(reason)
             return status
