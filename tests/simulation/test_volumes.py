@@ -42,6 +42,13 @@ class LateVolumeTests(VolumeScenario):
         self.wait_for_voters(3)
         self.assertEqual(([b"kept"], 1), (self.keys(machine), self.counts["form_cluster"]))
 
+    def test_file_that_listening_with_tls_creates_is_no_sign_of_a_volume(self):
+        self.start(*self.machines[1:])
+        self.run_for(1)
+        replace_file(self.machine.files, self.directory(self.machine).peer_address_check_marker, b"")
+        self.run_for(2)
+        self.assertEqual([], [line for line in self.log if "looking at the data directory" in line])
+
     def test_data_that_is_being_copied_into_place_is_not_opened_before_it_is_complete(self):
         self.form()
         machine, old_id = self.followers[0], self.followers[0].member_id
@@ -214,6 +221,15 @@ class SeparateWALTests(VolumeScenario):
             self.assert_logged("move the content of /wal aside too")
             self.swap(machine, "/wal")
             self.wait_for_voters(2)
+
+    def test_member_that_replaces_itself_still_enforces_the_check_of_peer_addresses(self):
+        machine, old_id = self.followers[0], self.followers[0].member_id
+        marker = self.directory(machine).peer_address_check_marker
+        machine.kill()
+        replace_file(machine.files, marker, b"")
+        self.swap(machine, "/wal")
+        self.assert_replaced(machine, old_id)
+        self.assertTrue(machine.files.exists(marker))
 
     def test_wal_of_a_member_elsewhere_is_not_set_aside(self):
         machine, other = self.followers

@@ -17,6 +17,7 @@ from twistedetcd.errors import MemberError
 from twistedetcd.files.directories import make_directory, rename_durably, sync_directory_tree
 from twistedetcd.files.local import LOCAL_FILES
 from twistedetcd.files.locks import holding_path_lock
+from twistedetcd.files.small import replace_file
 from twistedetcd.files.store_directory import StoreDirectory
 from twistedetcd.interfaces import IFiles
 
@@ -128,7 +129,11 @@ class DataDirectory:
                     hidden = self._unused_path(os.path.join(self.wal, f"{suffix}.{name}"))
                     files.rename(os.path.join(self.wal, name), hidden)
             files.sync_directory(self.wal)
+        checks_peer_addresses = files.exists(self.peer_address_check_marker)
         rename_durably(files, self.member, self.member + suffix)
+        if checks_peer_addresses:  # Beside an existing WAL directory, the new member would write no marker.
+            make_directory(files, self.member)
+            replace_file(files, self.peer_address_check_marker, b"")
         return self.member + suffix
 
     def _unused_path(self, path: str) -> str:

@@ -55,9 +55,10 @@ class DirectoryWatch:
 
     def _look(self) -> tuple[object, ...]:
         directory, files = self._directory, self._directory.files
-        # A failed write of this member's own may leave a temporary file.
+        # A failed write of this member's own may leave a temporary file, and its peer port writes the marker.
+        ignored = (".tmp", os.path.basename(directory.peer_address_check_marker))
         names = [
-            sorted(name for name in files.list(path) if not name.endswith(".tmp"))
+            sorted(name for name in files.list(path) if not name.endswith(ignored))
             for path in (directory.member, directory.store.path, directory.wal)
         ]
         try:
