@@ -132,6 +132,7 @@ class SingleMemberTests(QuotaCase):
         )
         server.call(PUT, PutRequest(key=b"more", value=bytes(VALUE_BYTES)))
 
+    @if_long
     def test_pages_that_compaction_leaves_partly_empty_are_repacked(self):
         """Every third record stays live, so LMDB frees no page although the live data needs only 60%."""
         server = self.start_member()

@@ -141,7 +141,7 @@ class Disasters:
         serving = self._serving_machines()
         for machine in serving:
             assembly = _assembly_of(machine)
-            membership = assembly and assembly.auto_membership
+            membership = None if assembly is None else assembly.auto_membership
             rivals = [
                 other
                 for other in serving
@@ -188,4 +188,4 @@ class Disasters:
 
 
 def _assembly_of(machine: AutoMachine) -> MemberAssembly | None:
-    return machine.process and machine.process.assembly
+    return None if machine.process is None else machine.process.assembly
