@@ -49,6 +49,15 @@ class ClusterCheckTests(CtlCase):
         )
         self.assertRegex(self.run_line("check cluster -w table").output, r"m1, m2 \| +disk \| It is full")
 
+    def test_names_and_messages_cannot_control_the_terminal_or_add_lines(self):
+        text = "a\x1b[2J\nNo warnings"
+        self.process.channel = channel_that_reports(
+            MemberWarnings(name=text, warnings=[{"kind": text, "message": text}]), MemberWarnings(error=text)
+        )
+        for output_format in ("simple", "table"):
+            output = self.run_line(f"check cluster -w {output_format}").output
+            self.assertEqual(4, output.count(r"a\x1b[2J\nNo warnings"), output)
+
     def test_silent_member_fails_the_check(self):
         self.process.channel = channel_that_reports(MemberWarnings(), MemberWarnings(ID=255, error="timeout"))
         result = self.run_line("check cluster")

@@ -9,6 +9,7 @@ from twistedetcd.cli.commands import Command
 from twistedetcd.cli.ctl.inspection_common import format_table_or_columns, pluralize, print_json_or_lines
 from twistedetcd.cli.ctl.invocation import Invocation
 from twistedetcd.cli.errors import CommandError, bad_arguments_error
+from twistedetcd.cli.numbers import quoted
 from twistedetcd.client.retry import UnsentError
 from twistedetcd.errors import Code, EtcdError
 from twistedetcd.pb.inspect_pb2 import MemberWarnings, WarningsRequest
@@ -79,7 +80,11 @@ def _format_report(ctl: Invocation, members: Sequence[MemberWarnings]) -> Iterat
             findings.append(("unchecked", _UNCHECKED_TEXT))
         for finding in findings:
             names_by_finding.setdefault(finding, []).append(member.name or f"{member.ID:x}")
-    rows = [(", ".join(names), *finding) for finding, names in names_by_finding.items()]
+    # Messages quote other programs, such as a backup target or another cluster.
+    rows = [
+        [cell if cell.isprintable() else quoted(cell) for cell in (", ".join(names), *finding)]
+        for finding, names in names_by_finding.items()
+    ]
     if rows and ctl.display.output_format == "table":
         yield from format_table_or_columns(ctl, "MEMBERS KIND MESSAGE", rows)
     else:
