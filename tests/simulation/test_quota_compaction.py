@@ -132,6 +132,18 @@ class HistoryTests(QuotaScenario):
         self.change_alarm(pb.AlarmRequest.ACTIVATE, NOSPACE, 5)
         self.overwrite(1)
 
+    def test_the_alarm_of_a_member_that_is_down_is_cleared_once_the_others_have_space(self):
+        self.fill_until_refused(lambda number: b"live/%03d" % number)
+        down = self.leader
+        self.crash_and_hold(down)
+        self.run_for(20.0)
+        self.assertIn(down.member_id, [alarm.memberID for alarm in self.member().alarms.active()])
+        self.request_ok(pb.DeleteRangeRequest(key=b"live/", range_end=b"live/050"), self.leader)
+        self.run_for(5.0)
+        self.overwrite(1, self.leader)
+        self.resume_members(down)
+        self.overwrite(1, down)
+
 
 class FullestMemberTests(QuotaScenario):
     def make_earlier_release(self, machine, quota_bytes):

@@ -230,12 +230,7 @@ class QuotaCompaction:
             self._quota.set_wait_limit(self._quota.bytes_max)
 
     def _will_disarm(self, member_id: int) -> bool:
-        return self._alarm_controller.is_auto_disarm_enabled() and (
-            member_id in self._clustering.peers.connected() or self._is_former_member(member_id)
-        )
-
-    def _is_former_member(self, member_id: int) -> bool:
-        return member_id != NO_MEMBER and self._state.cluster.member(member_id) is None
+        return self._alarm_controller.is_auto_disarm_enabled() and member_id != NO_MEMBER
 
     def _is_due(self, last: tuple[float, int], seconds: float, demand: SpaceDemand) -> bool:
         return self._clock.seconds() >= last[0] + seconds or self._has_grown_since(last, demand)
@@ -259,9 +254,13 @@ class QuotaCompaction:
             report = self._reports.latest.get(alarm.memberID)
             if report is not None and report.is_from_overview:
                 has_space = report.quota_share <= START_SHARE
+            elif alarm.memberID not in self._clustering.peers.connected():
+                # It is down or was removed. If it returns and is still full, it raises its alarm again.
+                demand = self._demand()
+                has_space = self._quota.has_headroom and demand.used_bytes <= START_SHARE * demand.quota_bytes
             else:
-                has_space = self._is_former_member(alarm.memberID) and self._quota.has_headroom
-            if has_space:
+                continue
+            if has_space and self._will_disarm(alarm.memberID):
                 self._alarm_controller.auto_disarm_nospace_of(alarm.memberID)
 
     def _start_round_if_due(self, demand: SpaceDemand) -> None:
