@@ -77,7 +77,9 @@ class WarningListTests(SynchronousTestCase):
 
 class QuotaWarningTests(SynchronousTestCase):
     def messages(self, live, history, will_compact=True):
-        warnings = quota_warnings(QuotaUsage(100, live, history), will_compact, compacts_for_quota=True)
+        warnings = quota_warnings(
+            QuotaUsage(100, live, history), will_compact, compacts_for_quota=True, awaits_write=False
+        )
         return " ".join(warning.message for warning in warnings)
 
     def test_history_that_is_compacted_for_the_quota_warns_only_if_the_store_stays_full(self):

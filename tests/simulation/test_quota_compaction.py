@@ -11,6 +11,7 @@ from twistedetcd.pb import rpc_pb2 as pb
 from twistedetcd.server.consensus import intake
 from twistedetcd.server.coordination.capabilities import Capabilities
 from twistedetcd.server.storage import autodefrag, quota_compaction
+from twistedetcd.server.storage.revision_ages import RevisionAges
 from twistedetcd.server.storage.space_reports import SPACE_REPORT_RPC
 from twistedetcd.startup.housekeeping import Housekeeping
 
@@ -247,6 +248,7 @@ class SingleMemberTests(QuotaScenario):
         self.keys()
         self.run_for(60.0)
         self.assertEqual(self.compact_revision(), -1)
+        self.assertEqual(["alarm"], [warning.kind for warning in self.member().warnings.current()])
         self.overwrite(1)
 
     def test_replaying_the_wal_is_not_a_write(self):
@@ -334,6 +336,39 @@ class SingleMemberTests(QuotaScenario):
         self.assertFalse(housekeeping.will_compact_history())
         self.reconfigure(self.machine, quota_auto_compact_seconds=2.0)
         self.assertTrue(built[1].will_compact_history())
+
+
+class SparsePageTests(QuotaScenario):
+    """Live records are spread over all pages, so only a defragmentation lowers the size in use."""
+
+    members = 1
+
+    def setUp(self):
+        self.patch(autodefrag, "PACKED_OVERHEAD", 1.0)  # that of the simulated backend
+        super().setUp()
+        backend = self.assembly(self.machine).disk.backend.target
+        get_size, sizes = backend.size_in_use_bytes, [0, 0]
+
+        def size_with_gaps():
+            size = get_size()
+            sizes[:] = size, sizes[1] + max(0, size - sizes[0])
+            return sizes[1]
+
+        backend.size_in_use_bytes = size_with_gaps
+        self.counts = self.member().automatic_actions.counts
+
+    def test_pages_are_repacked_before_more_history_is_discarded(self):
+        while not self.counts["defragment"]:
+            self.overwrite(1, pause_seconds=0.5)
+        self.assertEqual(self.counts["compact_history"], 1)
+        self.assertGreater(self.share(), 0.68)
+
+    def test_pages_are_repacked_if_the_history_is_too_recent_to_be_discarded(self):
+        self.overwrite(50)
+        revision = self.member().store.revision
+        self.request_ok(pb.CompactionRequest(revision=revision, physical=True))
+        self.patch(RevisionAges, "revision_of_age", lambda self, seconds: 0)
+        self.overwrite(70, pause_seconds=0.05)
 
 
 class DefragmentationTests(QuotaScenario):

@@ -86,6 +86,11 @@ class Housekeeping:
             self._quota_compaction is not None and self._quota_compaction.is_active
         )
 
+    def will_compact_at_first_write(self) -> bool:
+        """Return whether ``--quota-auto-compact`` is idle only because nothing has been written yet."""
+        compaction = self._quota_compaction
+        return compaction is not None and compaction.is_active and not compaction.has_seen_write
+
     @cached_property
     def _ages(self) -> RevisionAges:
         """The ages of the revisions, which are sampled only if a flag needs them."""

@@ -66,7 +66,10 @@ class Monitoring:
         compacts_for_quota = bool(config.quota_auto_compact_seconds)
         self.warnings.sources.append(
             lambda: quota_warnings(
-                housekeeping.usage.estimate(), housekeeping.will_compact_history(), compacts_for_quota
+                housekeeping.usage.estimate(),
+                housekeeping.will_compact_history(),
+                compacts_for_quota,
+                housekeeping.will_compact_at_first_write(),
             )
         )
 

@@ -59,12 +59,10 @@ class CompactionPlan(NamedTuple):
     Attributes:
         revision: The revision to compact now, or 0.
         expects_space: Whether compaction can soon make enough space for writes.
-        is_live_data_the_cause: Whether compaction would gain little, however long it waited.
     """
 
     revision: int
     expects_space: bool
-    is_live_data_the_cause: bool = False
 
 
 class SpaceDemand(NamedTuple):
@@ -102,7 +100,7 @@ def plan_compaction(
         live >= min(START_SHARE * quota, quota - waiting)
         or sizes.history_bytes < URGENT_GAIN_SHARE_MIN * quota
     ):
-        return CompactionPlan(0, expects_space=False, is_live_data_the_cause=True)
+        return CompactionPlan(0, expects_space=False)  # live data is the cause
     old, soon_old = old_revisions
     # A large write may need more space than the target leaves.
     excess = max(used - TARGET_SHARE * quota, used + waiting - (1 - GAIN_SHARE_MIN) * quota)
@@ -171,6 +169,11 @@ class QuotaCompaction:
         """Whether there is a quota, and no member that may run Go etcd."""
         return self._quota.bytes_max is not None and not self._clustering.go_etcd_guard.may_have_go_etcd
 
+    @property
+    def has_seen_write(self) -> bool:
+        """Whether the store has been used for more than reading since the member started."""
+        return self._quota.has_seen_write or self._puts_when_ready not in (None, self._state.store.puts)
+
     def start(self) -> None:
         """Start watching the sizes of the stores."""
         self._check()
@@ -201,7 +204,7 @@ class QuotaCompaction:
         is_ready = not self._clustering.not_ready_reason()
         if is_ready and self._puts_when_ready is None:
             self._puts_when_ready = self._state.store.puts
-        may_act = is_ready and (self._quota.has_seen_write or self._state.store.puts != self._puts_when_ready)
+        may_act = is_ready and self.has_seen_write
         starts_early = self._node.is_leader or demand.is_blocked
         needs_space = demand.share >= (START_SHARE if starts_early else FOLLOWER_START_SHARE)
         self._expects_space = self._expects_space or not needs_space
@@ -293,9 +296,12 @@ class QuotaCompaction:
         if demand.share < START_SHARE:
             return
         plan = plan_compaction(demand, sizes, self._reports.old_revisions())
-        is_repacking = plan.is_live_data_the_cause and self._repack(sizes)
+        is_repacking = self._repack(sizes)
         self._expects_space = plan.expects_space or is_repacking
         self._update_wait_limit()
+        is_peer_repacking = any(report.wants_to_defragment for report in self._reports.latest.values())
+        if (is_repacking or is_peer_repacking) and not demand.is_blocked:
+            return  # that makes space without costing history
         if plan.revision > max(0, compact_revision):
             await self._compact(min(plan.revision, store.revision), demand)
 

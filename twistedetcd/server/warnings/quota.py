@@ -15,7 +15,7 @@ COMPACTION_WAIT_SECONDS = 30.0
 
 
 def quota_warnings(
-    usage: QuotaUsage | None, will_compact: bool, compacts_for_quota: bool
+    usage: QuotaUsage | None, will_compact: bool, compacts_for_quota: bool, awaits_write: bool
 ) -> Iterator[MemberWarning]:
     """
     Warn if live data nearly fills the quota, or history that is not compacted in time.
@@ -24,6 +24,7 @@ def quota_warnings(
         usage: The estimate, if the store is large enough to have one.
         will_compact: Whether the member compacts by itself at all.  A retention can still exceed the quota.
         compacts_for_quota: Whether ``--quota-auto-compact`` is on.
+        awaits_write: Whether it only waits for the first write, so that history is no problem yet.
     """
     if usage is None:
         return
@@ -31,13 +32,17 @@ def quota_warnings(
     live, used = live_bytes / quota_bytes, (live_bytes + history_bytes) / quota_bytes
     of_quota = f"of the {format_megabytes(quota_bytes)} quota"
     is_auto_compacted = will_compact and compacts_for_quota
+    used_share_max = AUTO_COMPACTED_QUOTA_WARNING_SHARE if is_auto_compacted else QUOTA_WARNING_SHARE
     if live > QUOTA_WARNING_SHARE:
         yield MemberWarning(
             WarningKind.QUOTA,
             f"Live data takes {live:.0%} {of_quota}, and writes fail when it is full. Delete keys, which "
-            "`twistedetcdctl du` helps to find, or raise --quota-backend-bytes.",
+            "`twistedetcdctl du` helps to find; defragment, if it shows much less; or raise "
+            "--quota-backend-bytes.",
+            # The estimate includes the gaps that a compaction leaves in pages, until they are repacked.
+            delay_seconds=COMPACTION_WAIT_SECONDS if is_auto_compacted else 0.0,
         )
-    elif used > (AUTO_COMPACTED_QUOTA_WARNING_SHARE if is_auto_compacted else QUOTA_WARNING_SHARE):
+    elif used > used_share_max and not awaits_write:
         if is_auto_compacted:
             cause, step = "it is too recent to be compacted", "Shorten --quota-auto-compact"
         elif will_compact:
