@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
+from twisted.internet.defer import Deferred
 from twisted.logger import capturedLogs, formatEvent
 
 from tests.api.http.test_routes import HTTPCase, Response
@@ -148,6 +149,15 @@ class FailingProbeTests(ProbeCase):
         self.assert_failed("/readyz", "[-]non_learner failed: not supported for learner")
         self.assertEqual(200, self.fetch("/health").status)
         self.assertEqual(200, self.fetch("/livez").status)
+
+    def test_readyz_fails_if_the_member_turns_out_to_be_a_learner_while_it_catches_up(self) -> None:
+        caught_up: Deferred[None] = Deferred()
+        self.patch(self.running.intake, "wait_for_read_index", lambda for_learners: caught_up)
+        waiting = self.send("/readyz")
+        self.become_learner()
+        caught_up.callback(None)
+        self.running.end_turn()
+        self.assertIn(b"[-]non_learner failed", waiting.value())
 
     def test_readyz_fails_when_the_linearizable_read_times_out(self) -> None:
         self.patch(self.running.node.raft, "immediate_read_index", lambda: None)

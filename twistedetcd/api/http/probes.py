@@ -177,11 +177,12 @@ class HealthChecksPage(Page):
         )
 
     async def _build_response_body(self, request: Request, checks: Sequence[str], verbose: bool) -> bytes:
-        # Run the checks concurrently.
-        running = [(check, Deferred.fromCoroutine(run_health_check(check, self._member))) for check in checks]
+        # The read comes first: a member learns that it is a learner, or of an alarm, while it catches up.
+        read_first = sorted(checks, key=lambda check: check != "linearizable_read")
+        reasons = {check: await run_health_check(check, self._member) for check in read_first}
         lines, healthy = "", True
-        for check, outcome in running:
-            reason = await outcome
+        for check in checks:
+            reason = reasons[check]
             self._probe_results.add(self._endpoint_name, check, not reason)
             healthy = healthy and not reason
             if reason:
