@@ -123,6 +123,13 @@ class RecoverTests(HistoryCase):
             self.assertIn(text, error)
         self.assertEqual(origins, (origin_of(one), origin_of(other)))
 
+    def test_separate_wals_are_named_in_the_order_of_the_directories(self):
+        wals = self.mktemp(), self.mktemp()
+        directories = [self.restore_member(number, f"--wal-dir={wal}") for number, wal in enumerate(wals, 1)]
+        self.assertIn("pass --wal-dir", self.run_expecting_error("recover", *directories))
+        report = self.run_successfully("recover", "--yes", f"--wal-dir={','.join(wals)}", *directories)
+        self.assertIn("is now a single-member cluster", report)
+
     def test_directory_without_a_record_is_accepted(self):
         one, other = self.restore_member(1), self.restore_member(2)
         Path(DataDirectory(other).history_path).unlink()

@@ -16,7 +16,7 @@ from typing import Any, NamedTuple
 from twistedetcd.cli.commands import Command, CommandLineTool
 from twistedetcd.cli.completion import build_builtin_commands
 from twistedetcd.cli.errors import bad_arguments_error
-from twistedetcd.cli.flags import DURATION_TYPE, TEXT_TYPE, Flag, FlagValueType
+from twistedetcd.cli.flags import DURATION_TYPE, TEXT_TYPE, Flag, FlagValueType, parse_list
 from twistedetcd.cli.moments import parse_age_seconds
 from twistedetcd.cli.progress import make_progress_bar
 from twistedetcd.cli.utl import logs
@@ -345,7 +345,10 @@ def _export_command(arguments: ParsedCommandLine) -> None:
 def _recover_command(arguments: ParsedCommandLine) -> str:
     if not arguments.positionals:
         raise bad_arguments_error("recover requires the data directories of the surviving members")
-    return "\n".join(recover_from_quorum_loss(arguments.positionals, arguments.flags["yes"]))
+    wal_dirs = parse_list(arguments.flags["wal-dir"])
+    if wal_dirs and len(wal_dirs) != len(arguments.positionals):
+        raise bad_arguments_error("--wal-dir must list one directory for each data directory")
+    return "\n".join(recover_from_quorum_loss(arguments.positionals, arguments.flags["yes"], wal_dirs))
 
 
 def _wal_verify_command(arguments: ParsedCommandLine) -> str:
@@ -556,7 +559,10 @@ COMMANDS = (
         "<data-dir>...",
         "After quorum loss, make the most up-to-date member a single-member cluster",
         _recover_command,
-        (Flag("yes", _SERVER_SWITCH_TYPE, "false", "Perform the recovery instead of a dry run"),),
+        (
+            Flag("yes", _SERVER_SWITCH_TYPE, "false", "Perform the recovery instead of a dry run"),
+            Flag("wal-dir", TEXT_TYPE, "", "Separate WAL directories, comma-separated, in the same order"),
+        ),
         example="recover m1.etcd m2.etcd",
     ),
     Command("wal", "<subcommand>", "Inspect a write-ahead log"),

@@ -5,6 +5,7 @@ from __future__ import annotations
 import random
 from collections.abc import Sequence
 from contextlib import closing
+from itertools import starmap, zip_longest
 from typing import NamedTuple
 
 from twistedetcd.cli.utl.logs import read_wal
@@ -37,9 +38,10 @@ class SurvivingMember(NamedTuple):
     origin: str = ""
     seed_urls: tuple[str, ...] = ()
     """Empty unless the directory shows that its cluster manages itself."""
+    wal_dir: str = ""
 
 
-def read_surviving_member(data_dir: str) -> SurvivingMember:
+def read_surviving_member(data_dir: str, wal_dir: str = "") -> SurvivingMember:
     """
     Read a stopped member's log position and cluster membership.
 
@@ -51,9 +53,14 @@ def read_surviving_member(data_dir: str) -> SurvivingMember:
         verify_backend(backend, directory.path)
         applied, term, _ = read_consistent_index(view.get)
         cluster = Cluster.read(view)
-    data = DataDirectory(data_dir, files=ReadOnlyFiles())
+    data = DataDirectory(data_dir, wal_dir, ReadOnlyFiles())
+    if not data.files.exists(data.wal):
+        raise MemberError(f"{data.wal} does not exist; if the member has a separate WAL, pass --wal-dir")
     recovered = read_wal(data.wal, 0)
     member_id, cluster_id = decode_metadata(recovered.metadata)
+    identity = read_identity(data)
+    if identity is not None and identity.owner not in (None, (member_id, cluster_id)) and wal_dir:
+        raise MemberError(f"{wal_dir} does not hold the WAL of {data_dir}; check the order of --wal-dir")
     member = cluster.member(member_id)
     if member is None:
         raise MemberError(
@@ -65,23 +72,27 @@ def read_surviving_member(data_dir: str) -> SurvivingMember:
     else:
         last = applied
     others = tuple(one for one in cluster.members if one.id != member_id)
-    identity = read_identity(data)
     origin = read_history(data, cluster_id, identity).origin
     seed_urls = read_membership_notes(data).seed_urls
     if not seed_urls and identity is not None:  # Release 0.3.0 knows only the seeds that formed the cluster.
         seed_urls = tuple(
             url for one in identity.initial_members for url in Member.from_json(one.encode()).peer_urls
         )
-    return SurvivingMember(term, last, applied, data_dir, member, others, cluster_id, origin, seed_urls)
+    return SurvivingMember(
+        term, last, applied, data_dir, member, others, cluster_id, origin, seed_urls, wal_dir
+    )
 
 
-def recover_from_quorum_loss(data_dirs: Sequence[str], confirmed: bool) -> list[str]:
+def recover_from_quorum_loss(
+    data_dirs: Sequence[str], confirmed: bool, wal_dirs: Sequence[str] = ()
+) -> list[str]:
     """
     Find the most up-to-date member and make it a single-member cluster.
 
     Args:
         data_dirs: The data directories of the surviving members, which must be stopped.
         confirmed: Perform the recovery; if false, this is a dry run.
+        wal_dirs: Their separate WAL directories in the same order, if they have any.
 
     Returns:
         The lines of a report with each member's state and the next steps.
@@ -89,7 +100,9 @@ def recover_from_quorum_loss(data_dirs: Sequence[str], confirmed: bool) -> list[
     Raises:
         MemberError: A data directory cannot be read, or the directories belong to different clusters.
     """
-    survivors = sorted(map(read_surviving_member, data_dirs), reverse=True)
+    survivors = sorted(
+        starmap(read_surviving_member, zip_longest(data_dirs, wal_dirs, fillvalue="")), reverse=True
+    )
     seed_urls = next((one.seed_urls for one in survivors if one.seed_urls), ())
 
     def is_seed(survivor: SurvivingMember) -> bool:
@@ -142,6 +155,7 @@ def _force_new_cluster(survivor: SurvivingMember) -> None:
     flags = [
         f"--name={survivor.member.name}",
         f"--data-dir={survivor.directory}",
+        f"--wal-dir={survivor.wal_dir}",
         f"--initial-advertise-peer-urls={','.join(survivor.member.peer_urls)}",
         f"--initial-cluster={','.join(f'{survivor.member.name}={url}' for url in survivor.member.peer_urls)}",
         "--force-new-cluster",
