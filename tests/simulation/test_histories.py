@@ -71,6 +71,17 @@ class RivalTests(ForkScenario):
         self.crash_and_hold(third)
         self.wait_until(lambda: first.is_serving)
 
+    def test_member_that_waits_for_a_rival_is_not_released_to_write_backups(self):
+        self.form_and_back_up()
+        machine, released = self.followers[0], []
+        restore(machine, self.backup)
+        self.wait_until(lambda: machine.process and machine.process.assembly)
+        self.assembly(machine).auto_membership.call_when_released(lambda: released.append(True))
+        self.run_for(20)
+        self.assertEqual([], released)
+        machine.is_cut_off = True
+        self.wait_until(lambda: released)
+
     def test_member_that_has_served_does_not_wait_at_its_next_start(self):
         self.form_and_back_up()
         self.machine.is_cut_off = True

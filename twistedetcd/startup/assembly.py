@@ -220,7 +220,10 @@ class MemberAssembly:
         """Start the member as `EtcdServer.start` does, then run the initial corruption check if enabled."""
         is_new = not self.disk.consistent_index.index
         started = self.member.start()
-        if self.backups is not None:
+        if self.backups is not None and self.auto_membership is not None:
+            # A history that loses to a rival must not look like one that could be restored.
+            self.auto_membership.call_when_released(self.backups.startService)
+        elif self.backups is not None:
             self.backups.startService()
         if "InitialCorruptCheck=true" in self._config.feature_gates and not is_new:
             started.addCallback(

@@ -87,6 +87,7 @@ class AutoMembership:
         self._poll_timer = Timer(context.clock)
         self._tasks: list[Deferred[Any]] = []
         self._is_held = context.records.origins.history.is_new
+        self._on_released: list[Callable[[], None]] = []
         self._is_checking_removal = False
         self._has_served = False
         self._may_serve: Deferred[None] | None = None
@@ -144,6 +145,13 @@ class AutoMembership:
 
     # Starting to serve.
 
+    def call_when_released(self, function: Callable[[], None]) -> None:
+        """Call a function now, or for restored or recovered data, once this member has found no rival."""
+        if self._is_held:
+            self._on_released.append(function)
+        else:
+            function()
+
     def when_free_to_serve(self) -> Deferred[None]:
         """Fire once neither a rival nor a notice of its removal holds back this member, which is ready."""
         self._may_serve = waiter = Deferred[None]()
@@ -153,6 +161,8 @@ class AutoMembership:
     def _release_if_possible(self) -> None:
         if self._is_held and self._rivals.may_begin_serving():
             self._is_held = False
+            while self._on_released:
+                self._on_released.pop()()
         if self._may_serve is None or self._is_held or self._is_checking_removal:
             return
         waiter, self._may_serve, self._has_served = self._may_serve, None, True
