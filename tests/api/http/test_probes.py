@@ -152,7 +152,7 @@ class FailingProbeTests(ProbeCase):
 
     def test_readyz_fails_if_the_member_turns_out_to_be_a_learner_while_it_catches_up(self) -> None:
         caught_up: Deferred[None] = Deferred()
-        self.patch(self.running.intake, "wait_for_read_index", lambda for_learners: caught_up)
+        self.patch(self.running.node.intake, "wait_for_read_index", lambda for_learners: caught_up)
         waiting = self.send("/readyz")
         self.become_learner()
         caught_up.callback(None)
