@@ -13,6 +13,7 @@ from collections.abc import Callable
 from enum import StrEnum
 from typing import NamedTuple
 
+ANCESTORS_MAX = 64
 ORIGIN_PATTERN = re.compile("[a-z]{1,16}-[0-9a-f]{16,64}")
 
 
@@ -32,6 +33,17 @@ class History(NamedTuple):
     """Equal on all members of a history, such as ``restored-3fa4...``; empty if it is unknown."""
     is_new: bool = False
     """Whether this directory was restored or recovered, and has not looked for rivals since."""
+    ancestor_ids: tuple[str, ...] = ()
+    """The IDs of the histories that this one is known to replace, the latest first."""
+    is_automatic: bool = False
+    """Whether ``--restore-if-empty`` began it."""
+    first_revision: int = 0
+    """The revision at which a restored history began; 0 if it is unknown."""
+
+    @property
+    def id(self) -> str:
+        """Names the history in a backup target; empty if it is unknown."""
+        return self.origin
 
 
 def new_history(cluster_id: int, beginning: Beginning, randrange: Callable[[int], int]) -> History:

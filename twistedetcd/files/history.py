@@ -18,7 +18,14 @@ def read_history(directory: DataDirectory, cluster_id: int, identity: IdentityRe
     """
     fields = read_checked_json(directory.files, directory.history_path)
     if fields is not None and int(fields["cluster"], 16) == cluster_id:
-        return History(cluster_id, fields["origin"], fields["is_new"])
+        return History(
+            cluster_id,
+            fields["origin"],
+            fields["is_new"],
+            tuple(fields["ancestor_ids"]),
+            fields["is_automatic"],
+            fields["first_revision"],
+        )
     if identity is not None and identity.initial_members:
         # The ID of a cluster that formed itself is random, so its initial members need no record.
         return History(cluster_id, f"{Beginning.FORMED}-{cluster_id:016x}")
@@ -27,7 +34,8 @@ def read_history(directory: DataDirectory, cluster_id: int, identity: IdentityRe
 
 def write_history(directory: DataDirectory, history: History) -> None:
     """Replace a directory's record durably.  Blocks."""
-    fields = {"cluster": f"{history.cluster_id:x}", "origin": history.origin, "is_new": history.is_new}
+    fields = history._asdict()
+    fields["cluster"] = f"{fields.pop('cluster_id'):x}"
     replace_checked_json(directory.files, directory.history_path, fields)
 
 
