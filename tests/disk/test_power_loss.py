@@ -16,7 +16,7 @@ from twistedetcd.backends.lmdb import LMDBBackend
 from twistedetcd.backends.memory import MemoryBackend
 from twistedetcd.backup.targets import DirectoryTarget
 from twistedetcd.cli.utl.convert import convert_backend, defragment, export_snapshot
-from twistedetcd.cli.utl.members import open_member_data_dir, raise_deferred_failure
+from twistedetcd.cli.utl.members import open_member_data_dir
 from twistedetcd.cli.utl.restore import verify_sha256_trailer
 from twistedetcd.config import plugins
 from twistedetcd.errors import MemberError
@@ -30,6 +30,7 @@ from twistedetcd.server.storage.staged_store import StagedStore
 from twistedetcd.server.storage.store_copy import read_in_batches
 from twistedetcd.snap.record_stream import OutgoingRecordStream
 from twistedetcd.startup.conversion.etcd_data import read_etcd_data
+from twistedetcd.startup.restoring.new_cluster import raise_deferred_failure
 from twistedetcd.startup.store.cleanup import remove_inactive_stores
 from twistedetcd.startup.store.replacement import ReplacementStore, defragment_offline
 from twistedetcd.startup.store.selection import open_backend

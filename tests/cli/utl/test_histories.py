@@ -9,13 +9,14 @@ from tests.cli.utl.test_commands import PEER_URL_PREFIX, UtlCase
 from tests.service.support import propose, put
 from twistedetcd.backends import berkeleydb
 from twistedetcd.cli.utl.logs import read_wal
-from twistedetcd.cli.utl.members import open_member_data_dir, raise_deferred_failure
+from twistedetcd.cli.utl.members import open_member_data_dir
 from twistedetcd.cli.utl.recover import read_surviving_member
 from twistedetcd.conventions.membership_notes import MembershipNotes
 from twistedetcd.files.data_directory import DataDirectory
 from twistedetcd.files.history import write_membership_notes
 from twistedetcd.pb.rpc_pb2 import LeaseGrantRequest
 from twistedetcd.raft.types import Entry
+from twistedetcd.startup.restoring.new_cluster import raise_deferred_failure
 
 INITIAL_CLUSTER = ",".join(f"m{number}={PEER_URL_PREFIX}{number}" for number in (1, 2, 3))
 

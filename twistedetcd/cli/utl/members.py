@@ -5,10 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing, contextmanager
 from functools import partial
-from typing import Any
 
-from twisted.internet.defer import Deferred, execute
-from twisted.python.failure import Failure
+from twisted.internet.defer import execute
 
 from twistedetcd.backends.lmdb import is_lmdb_file
 from twistedetcd.cli.progress import ProgressCallback
@@ -26,7 +24,6 @@ from twistedetcd.raft.types import Entry, HardState, Snapshot
 from twistedetcd.record_checksum import verify_store
 from twistedetcd.schema import META, RECORD_CHECKSUM
 from twistedetcd.server.storage.store_copy import read_in_batches
-from twistedetcd.snap.files import SnapshotFiles
 from twistedetcd.startup.conversion.etcd_data import (
     check_backend_durable,
     check_database_version,
@@ -35,11 +32,11 @@ from twistedetcd.startup.conversion.etcd_data import (
     open_bbolt_file,
 )
 from twistedetcd.startup.disk import MemberDisk
+from twistedetcd.startup.restoring.new_cluster import write_wal
 from twistedetcd.startup.store.replacement import ReplacementStore
 from twistedetcd.startup.store.selection import open_backend
-from twistedetcd.wal.log import SegmentedWAL
 from twistedetcd.wal.opening import LogOptions
-from twistedetcd.wire import Metadata, encode_metadata
+from twistedetcd.wire import Metadata
 
 
 class StagedDataDirectory:
@@ -50,18 +47,17 @@ class StagedDataDirectory:
     def __init__(self, staged: DataDirectory) -> None:
         self.directory = staged.member
         self.snap_directory = staged.store.path
-        self._wal_directory = staged.wal
         self._files = staged.files
-        self._staged = staged
+        self.layout = staged
 
     def copy_identity(self, source: DataDirectory) -> None:
         """Take over the identity of the directory whose WAL is copied, so that peers recognize the member."""
         if (record := read_identity(source)) is not None:
-            write_identity(self._staged, record)
+            write_identity(self.layout, record)
 
     def begin_history(self, history: History) -> None:
         """Record the history that a restored member begins."""
-        write_history(self._staged, history)
+        write_history(self.layout, history)
 
     def create_backend(self, spec: str, path: str, progress: ProgressCallback) -> IBackend:
         """Create the backend that ``spec`` names from a bbolt or LMDB file.  The caller closes it."""
@@ -92,32 +88,8 @@ class StagedDataDirectory:
     def write_wal(
         self, identity: Metadata, state: HardState, snapshot: Snapshot, entries: Sequence[Entry]
     ) -> None:
-        """
-        Write the WAL and the raft snapshot from which the member will start.
-
-        Args:
-            identity: The member and cluster IDs.
-            state: The hard state, whose commit index must cover the snapshot.
-            snapshot: The raft snapshot; empty if there is none.
-            entries: The raft entries.  Those covered by the snapshot are optional.
-        """
-        wal = SegmentedWAL.create(
-            self._files,
-            self._wal_directory,
-            encode_metadata(identity),
-            options=self.wal_options,
-        )
-        try:
-            covered = [entry for entry in entries if entry.index <= snapshot.index]
-            raise_deferred_failure(wal.save(state, covered))
-            if snapshot.index:
-                SnapshotFiles(self._files, self.snap_directory).save(snapshot)
-                raise_deferred_failure(
-                    wal.save_snapshot(snapshot.index, snapshot.term, snapshot.conf_state, state)
-                )
-            raise_deferred_failure(wal.save(state, entries[len(covered) :]))
-        finally:
-            wal.close()
+        """Write the WAL and the raft snapshot; see `twistedetcd.startup.restoring.new_cluster.write_wal`."""
+        write_wal(self.layout, self.wal_options, identity, state, snapshot, entries)
 
 
 @contextmanager
@@ -149,12 +121,3 @@ def stage_member_data_dir(data_dir: str, wal_dir: str = "") -> Iterator[StagedDa
     """
     with DataDirectory(data_dir, wal_dir).staging_member_directory() as staged:
         yield StagedDataDirectory(staged)
-
-
-def raise_deferred_failure(done: Deferred[None]) -> None:
-    """Raise the failure, if any, of a Deferred that has already fired."""
-    results: list[Any] = []
-    done.addBoth(results.append)
-    [result] = results
-    if isinstance(result, Failure):
-        result.raiseException()

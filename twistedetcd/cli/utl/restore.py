@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import random
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import closing
 from dataclasses import dataclass
 from hashlib import sha256
@@ -13,29 +13,16 @@ from twistedetcd.cli.progress import ProgressCallback
 from twistedetcd.cli.utl.members import StagedDataDirectory, stage_member_data_dir
 from twistedetcd.cli.utl.status import compute_store_hashes
 from twistedetcd.cli.utl.stores import SHA256_TRAILER_BYTES, open_store_read_only, require_path_exists
-from twistedetcd.cluster.legacytree import encode_membership
 from twistedetcd.config import parse
 from twistedetcd.conventions.history import Beginning, History, new_history
 from twistedetcd.errors import MemberError
-from twistedetcd.interfaces import IBackend, IReadTransaction
-from twistedetcd.mvcc import revision as revisions
-from twistedetcd.raft.changebytes import encode_conf_change
-from twistedetcd.raft.types import ConfChange, ConfChangeType, ConfState, Entry, HardState, Snapshot
+from twistedetcd.interfaces import IBackend
 from twistedetcd.schema import (
     AUTH,
     AUTH_ENABLED,
-    CLUSTER,
-    CLUSTER_VERSION,
-    KEY,
-    MEMBERS,
-    MEMBERS_REMOVED,
-    META,
-    REQUIRED_APPLIERS_KEY,
-    SCHEDULED_COMPACTION_KEY,
 )
-from twistedetcd.server.bootstrap import consistent_index_records
 from twistedetcd.startup.initial_cluster import JoinInfo, compute_bootstrap_join_info
-from twistedetcd.wire import Metadata
+from twistedetcd.startup.restoring.new_cluster import rewrite_for_new_cluster, write_first_wal
 
 _READ_CHUNK_BYTES = 1 << 20
 _SECTOR_BYTES = 512
@@ -108,32 +95,27 @@ def restore_into_staging_dir(
     options: RestoreOptions,
     progress: ProgressCallback,
     after_copy: Callable[[IBackend], None],
+    ancestor_ids: Sequence[str] = (),
 ) -> None:
-    """Restore a snapshot into a new member's staging directory. `restore` documents the arguments."""
+    """
+    Restore a snapshot into a new member's staging directory.
+
+    ``ancestor_ids`` names the history of the snapshot and its ancestors; `restore` documents the rest.
+    """
     membership = membership_from_options(options)
     if not options.skip_hash_check:
         verify_sha256_trailer(path)
     backend = member.create_backend(options.backend, path, progress)
     try:
         after_copy(backend)
-        entries = _bootstrap_raft_entries(membership)
-        _replace_stored_membership(backend, membership, len(entries), options.bump_revision)
-        view = backend.read()
-        version = (view.get(CLUSTER, CLUSTER_VERSION) or b"").decode()
-        view.close()
-        member.begin_history(_restored_history(backend, membership))
+        store = rewrite_for_new_cluster(backend, membership, options.bump_revision)
+        history = _restored_history(backend, membership)
+        member.begin_history(
+            history._replace(ancestor_ids=tuple(ancestor_ids), first_revision=store.bumped_revision)
+        )
     finally:
         backend.close()
-    voters = tuple(one.id for one in membership.members)
-    snapshot = Snapshot(
-        len(entries), 1, ConfState(voters), encode_membership(membership.members, (), version)
-    )
-    member.write_wal(
-        Metadata(membership.local_member.id, membership.cluster_id),
-        HardState(1, voters[0], len(entries)),
-        snapshot,
-        entries,
-    )
+    write_first_wal(member.layout, member.wal_options, membership, store.cluster_version)
 
 
 def _restored_history(backend: IBackend, membership: JoinInfo) -> History:
@@ -184,43 +166,3 @@ def verify_sha256_trailer(path: str) -> None:
 
 def _format_as_go_byte_slice(data: bytes) -> str:
     return f"[{' '.join(map(str, data))}]"
-
-
-def _bootstrap_raft_entries(membership: JoinInfo) -> list[Entry]:
-    """Return the first entries of every member's log: one configuration change per initial member."""
-    entries = []
-    for index, peer in enumerate(membership.members, 1):
-        kind, data = encode_conf_change(ConfChange(0, ConfChangeType.ADD_NODE, peer.id, peer.to_json()))
-        entries.append(Entry(1, index, data, kind))
-    return entries
-
-
-def _replace_stored_membership(backend: IBackend, membership: JoinInfo, index: int, bump: int) -> None:
-    """Replace the database's membership and raft position with those of the new cluster."""
-    view = backend.read()
-    try:
-        members: dict[bytes, bytes | None] = dict.fromkeys(_list_bucket_keys(view, MEMBERS))
-        removed: dict[bytes, bytes | None] = dict.fromkeys(_list_bucket_keys(view, MEMBERS_REMOVED))
-        last = (
-            max((revisions.main_revision_of(key) for key, _ in view.range(KEY, b"", None)), default=1)
-            if bump
-            else 0
-        )
-    finally:
-        view.close()
-    members |= {b"%x" % peer.id: peer.to_json() for peer in membership.members}
-    voters = ConfState(tuple(one.id for one in membership.members))
-    meta: dict[bytes, bytes | None] = {**consistent_index_records(index, 1, voters)}
-    records: dict[bytes, bytes | None] = {}
-    if bump:
-        # An empty record sets the new revision; compacting there makes older revisions unavailable.
-        records[revisions.record_key(last + bump, 0)] = b""
-        meta[SCHEDULED_COMPACTION_KEY] = revisions.record_key(last + bump, 0)
-    cluster: dict[bytes, bytes | None] = {
-        REQUIRED_APPLIERS_KEY: None
-    }  # the new members negotiate appliers again
-    backend.write({MEMBERS: members, MEMBERS_REMOVED: removed, CLUSTER: cluster, META: meta, KEY: records})
-
-
-def _list_bucket_keys(view: IReadTransaction, bucket: bytes) -> list[bytes]:
-    return [key for key, _ in view.range(bucket, b"", None)]

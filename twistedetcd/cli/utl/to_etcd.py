@@ -26,7 +26,7 @@ from twistedetcd.cli.utl.convert import (
     locate_active_store,
     write_bbolt_file,
 )
-from twistedetcd.cli.utl.members import open_member_data_dir, raise_deferred_failure
+from twistedetcd.cli.utl.members import open_member_data_dir
 from twistedetcd.cluster.legacytree import encode_membership
 from twistedetcd.cluster.members import Cluster, Member
 from twistedetcd.conventions.peer_urls import is_valid_etcd_peer_url
@@ -37,6 +37,7 @@ from twistedetcd.raft.types import ConfChange, ConfChangeType, Entry, Snapshot
 from twistedetcd.snap.stores import extra_records_for_etcd
 from twistedetcd.startup.conversion.etcd_data import checksum, open_bbolt_file, verify_copy_checksum
 from twistedetcd.startup.disk import MemberDisk
+from twistedetcd.startup.restoring.new_cluster import raise_deferred_failure
 from twistedetcd.startup.store.cleanup import remove_leftover_twistedetcd_stores
 from twistedetcd.startup.store.replacement import activate_staged_etcd_database
 from twistedetcd.startup.voters import conf_state_from_membership

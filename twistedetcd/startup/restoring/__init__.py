@@ -1,0 +1,1 @@
+"""Turns a backup into a new member: for the restore commands, and for ``--restore-if-empty``."""

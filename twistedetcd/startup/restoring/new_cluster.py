@@ -1,0 +1,153 @@
+"""Writes what makes a restored database the first state of a new cluster.  All of this blocks."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any, NamedTuple
+
+from twisted.internet.defer import Deferred
+from twisted.python.failure import Failure
+
+from twistedetcd.cluster.legacytree import encode_membership
+from twistedetcd.files.data_directory import DataDirectory
+from twistedetcd.interfaces import IBackend, IReadTransaction
+from twistedetcd.mvcc import revision as revisions
+from twistedetcd.raft.changebytes import encode_conf_change
+from twistedetcd.raft.types import ConfChange, ConfChangeType, ConfState, Entry, HardState, Snapshot
+from twistedetcd.schema import (
+    ALARM,
+    CLUSTER,
+    CLUSTER_VERSION,
+    KEY,
+    MEMBERS,
+    MEMBERS_REMOVED,
+    META,
+    REQUIRED_APPLIERS_KEY,
+    SCHEDULED_COMPACTION_KEY,
+)
+from twistedetcd.server.bootstrap import consistent_index_records
+from twistedetcd.snap.files import SnapshotFiles
+from twistedetcd.startup.initial_cluster import JoinInfo
+from twistedetcd.wal.log import SegmentedWAL
+from twistedetcd.wal.opening import LogOptions
+from twistedetcd.wire import Metadata, encode_metadata
+
+
+class RewrittenStore(NamedTuple):
+    """The result of `rewrite_for_new_cluster`."""
+
+    cluster_version: str
+    bumped_revision: int
+    """0 without a bump."""
+
+
+def _bootstrap_raft_entries(membership: JoinInfo) -> list[Entry]:
+    """Return the first entries of every member's log: one configuration change per initial member."""
+    entries = []
+    for index, peer in enumerate(membership.members, 1):
+        kind, data = encode_conf_change(ConfChange(0, ConfChangeType.ADD_NODE, peer.id, peer.to_json()))
+        entries.append(Entry(1, index, data, kind))
+    return entries
+
+
+def rewrite_for_new_cluster(backend: IBackend, membership: JoinInfo, bump: int) -> RewrittenStore:
+    """Give a database the membership and raft position of a new cluster, and add ``bump`` to its revision."""
+    view = backend.read()
+    try:
+        members: dict[bytes, bytes | None] = dict.fromkeys(_list_bucket_keys(view, MEMBERS))
+        removed: dict[bytes, bytes | None] = dict.fromkeys(_list_bucket_keys(view, MEMBERS_REMOVED))
+        # An alarm is about the disk or the hash of an old member, and would block the new cluster's writes.
+        alarms: dict[bytes, bytes | None] = dict.fromkeys(_list_bucket_keys(view, ALARM))
+        version = (view.get(CLUSTER, CLUSTER_VERSION) or b"").decode()
+        last = (
+            max((revisions.main_revision_of(key) for key, _ in view.range(KEY, b"", None)), default=1)
+            if bump
+            else 0
+        )
+    finally:
+        view.close()
+    members |= {b"%x" % peer.id: peer.to_json() for peer in membership.members}
+    voters = ConfState(tuple(one.id for one in membership.members))
+    meta: dict[bytes, bytes | None] = {**consistent_index_records(len(membership.members), 1, voters)}
+    records: dict[bytes, bytes | None] = {}
+    if bump:
+        # An empty record sets the new revision; compacting there makes older revisions unavailable.
+        records[revisions.record_key(last + bump, 0)] = b""
+        meta[SCHEDULED_COMPACTION_KEY] = revisions.record_key(last + bump, 0)
+    cluster: dict[bytes, bytes | None] = {
+        REQUIRED_APPLIERS_KEY: None
+    }  # the new members negotiate appliers again
+    backend.write(
+        {
+            MEMBERS: members,
+            MEMBERS_REMOVED: removed,
+            CLUSTER: cluster,
+            META: meta,
+            KEY: records,
+            ALARM: alarms,
+        }
+    )
+    return RewrittenStore(version, last + bump)
+
+
+def _list_bucket_keys(view: IReadTransaction, bucket: bytes) -> list[bytes]:
+    return [key for key, _ in view.range(bucket, b"", None)]
+
+
+def write_first_wal(
+    directory: DataDirectory, options: LogOptions, membership: JoinInfo, version: str
+) -> None:
+    """Write the log that goes with `rewrite_for_new_cluster`; ``version`` is the cluster version."""
+    entries, voters = _bootstrap_raft_entries(membership), tuple(one.id for one in membership.members)
+    snapshot = Snapshot(
+        len(entries), 1, ConfState(voters), encode_membership(membership.members, (), version)
+    )
+    identity = Metadata(membership.local_member.id, membership.cluster_id)
+    write_wal(directory, options, identity, HardState(1, voters[0], len(entries)), snapshot, entries)
+
+
+def write_wal(
+    directory: DataDirectory,
+    options: LogOptions,
+    identity: Metadata,
+    state: HardState,
+    snapshot: Snapshot,
+    entries: Sequence[Entry],
+) -> None:
+    """
+    Write the WAL and the raft snapshot from which the member will start.
+
+    Args:
+        directory: Where to write.
+        options: Must make the WAL's operations synchronous.
+        identity: The member and cluster IDs.
+        state: The hard state, whose commit index must cover the snapshot.
+        snapshot: The raft snapshot; empty if there is none.
+        entries: The raft entries.  Those covered by the snapshot are optional.
+    """
+    wal = SegmentedWAL.create(
+        directory.files,
+        directory.wal,
+        encode_metadata(identity),
+        options=options,
+    )
+    try:
+        covered = [entry for entry in entries if entry.index <= snapshot.index]
+        raise_deferred_failure(wal.save(state, covered))
+        if snapshot.index:
+            SnapshotFiles(directory.files, directory.store.path).save(snapshot)
+            raise_deferred_failure(
+                wal.save_snapshot(snapshot.index, snapshot.term, snapshot.conf_state, state)
+            )
+        raise_deferred_failure(wal.save(state, entries[len(covered) :]))
+    finally:
+        wal.close()
+
+
+def raise_deferred_failure(done: Deferred[None]) -> None:
+    """Raise the failure, if any, of a Deferred that has already fired."""
+    results: list[Any] = []
+    done.addBoth(results.append)
+    [result] = results
+    if isinstance(result, Failure):
+        result.raiseException()
