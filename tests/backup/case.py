@@ -79,6 +79,7 @@ class BackupCase(SynchronousTestCase):
                 wall_clock=self.wall_clock.seconds,
                 files=self.disk,
             ),
+            self.disk_member.assembly.history_namer,
         )
         self.disk_member.start()
         self.backups.startService()

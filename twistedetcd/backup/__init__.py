@@ -5,5 +5,5 @@ In a member, `service` passes database snapshots and the entries from `recorder`
 them in one of the `targets` and applies `retention`.  `time_spans` records which times a quorum confirmed.
 
 To restore, `catalog` finds the files, `coverage` tells which points they can give, `planning` chooses the
-snapshots for one point, and `replay` applies the entries.  `histories` compares timelines.
+snapshots for one point, and `replay` applies the entries.  `histories` groups timelines by their `records`.
 """

@@ -11,6 +11,7 @@ from __future__ import annotations
 from bisect import bisect_left
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Sequence
+from contextlib import contextmanager
 from hashlib import sha256
 from itertools import pairwise
 
@@ -19,9 +20,11 @@ from twistedetcd.backup.names import (
     FORMAT_1_POINTER_FILE,
     SegmentFile,
     SnapshotFile,
+    parse_record_names,
     parse_segment_names,
     parse_snapshot_names,
 )
+from twistedetcd.backup.records import HistoryRecord, read_record
 from twistedetcd.backup.segments import Segment, decode_segment
 from twistedetcd.backup.targets import Target
 from twistedetcd.errors import BackupError
@@ -43,6 +46,8 @@ class Timeline:
         snapshots: The verified snapshots of this path, oldest first.  Their files may have been lost.
         segments: The segments of this path, oldest first, beginning with those of format 1.
         last_index: The highest log index in any of them.
+        record_names: The files with history records, oldest first.
+        is_copy: Whether `find_timelines` found the same timeline nearer to the root of the target.
     """
 
     def __init__(
@@ -53,6 +58,8 @@ class Timeline:
         self.id = directory.rstrip("/").rpartition("/")[2] or "."
         self.cluster_id, self.member_id = ["-", "-", *directory.split("/")[:-2]][-2:]
         self.file_names = set(names)
+        self.record_names = parse_record_names(self.file_names)
+        self.is_copy = False
         self.all_segments = parse_segment_names(self.file_names)
         self.segments = _path_to(self.all_segments, last_segment)
         chains = _split_at_missing_segments(self.segments)
@@ -80,6 +87,12 @@ class Timeline:
     def highest_revision(self) -> int:
         """The highest revision that the names of the files show."""
         return max([0, *(one.revision for one in self.snapshots), *(one.revision for one in self.segments)])
+
+    def list_again(self) -> Timeline:
+        """Return the timeline as the target has it now."""
+        found = find_timelines(self._backup_target, self.directory)
+        same = (one for one in found if (one.directory, one.id) == (self.directory, self.id))
+        return next(same, Timeline(self._backup_target, self.directory, ()))
 
     def segments_after(self, snapshot: SnapshotFile) -> list[SegmentFile]:
         """Return the segments that continue the log after a snapshot without a gap.  They may overlap."""
@@ -165,9 +178,19 @@ class Timeline:
         if check and not (expected.startswith(actual.encode()) and actual.startswith(file.digest)):
             raise BackupError(f"{self.directory}{file.name} is damaged: its checksum does not match")
 
+    def read_record(self, name: str) -> HistoryRecord:
+        """Return a history record, or raise `BackupError` if it is missing, unreadable or damaged."""
+        with self._naming_errors(name):
+            return read_record(self._backup_target, self.directory + name)
+
     def _read_file(self, name: str) -> Iterator[bytes]:
-        try:
+        with self._naming_errors(name):
             yield from self._backup_target.read(self.directory + name)
+
+    @contextmanager
+    def _naming_errors(self, name: str) -> Iterator[None]:
+        try:
+            yield
         except FileNotFoundError as error:
             raise BackupError(f"{self.directory}{name} is missing from the backup") from error
         except OSError as error:
@@ -201,11 +224,11 @@ def _split_at_missing_segments(path: Sequence[SegmentFile]) -> list[list[Segment
     return chains
 
 
-def find_timelines(target: Target) -> list[Timeline]:
-    """Return the timelines, ordered by their newest snapshot; those without a verified one come first."""
+def find_timelines(target: Target, below: str = "") -> list[Timeline]:
+    """Return the timelines below a directory by their newest snapshot, first those without a verified one."""
     names_by_directory = defaultdict(list)
-    for path in target.names(""):
-        directory, slash, name = path.rpartition("/")
+    for path in target.names(below):
+        directory, slash, name = (below + path).rpartition("/")
         names_by_directory[directory + slash].append(name)
     timelines = []
     for directory, names in sorted(names_by_directory.items()):
@@ -216,6 +239,9 @@ def find_timelines(target: Target) -> list[Timeline]:
             timeline = Timeline(target, directory, target.names(directory))
         if timeline.snapshots or timeline.segments:
             timelines += [timeline, *_other_writers_branches(target, timeline)]
+    original_directories: dict[str, str] = {}
+    for one in sorted(timelines, key=lambda one: (one.directory.count("/"), -one.last_index)):
+        one.is_copy = original_directories.setdefault(one.id, one.directory) != one.directory
     return sorted(timelines, key=lambda one: one.snapshots[-1].time_ms if one.snapshots else 0)
 
 

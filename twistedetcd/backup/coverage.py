@@ -10,6 +10,7 @@ from typing import NamedTuple
 
 from twistedetcd.backup.catalog import Timeline
 from twistedetcd.backup.names import SegmentFile, SnapshotFile
+from twistedetcd.backup.records import HistoryRecord
 from twistedetcd.backup.time_spans import TimeSpan
 from twistedetcd.errors import BackupError
 from twistedetcd.server.revision_times import SAMPLE_INTERVAL_SECONDS, SAMPLE_RESOLUTION_MS
@@ -67,6 +68,29 @@ class Coverage:
         self._warn = warn
 
     @cached_property
+    def records(self) -> list[HistoryRecord]:
+        """The intact history records, oldest first."""
+        records = []
+        for name in self.timeline.record_names:
+            try:
+                records.append(self.timeline.read_record(name))
+            except BackupError as error:
+                self._warn(str(error))
+        return records
+
+    @property
+    def window_seconds(self) -> float:
+        """The retention window that the writer recorded last; 0 if that is unknown."""
+        is_known = self.records and len(self.records) == len(self.timeline.record_names)
+        return self.records[-1].window_seconds if is_known else 0
+
+    @property
+    def last_activity_ms(self) -> int:
+        """The last time at which the writer is known to have run, or 0."""
+        times_ms = [one.time_ms for one in self.timeline.snapshots] + [one.time_ms for one in self.records]
+        return max([0, *times_ms, *(one.end_ms for one in self.periods)])
+
+    @cached_property
     def periods(self) -> list[DatedPeriod]:
         """The dated periods, in log order.  They overlap only where the clock was set back."""
         periods = list(self._format_1_periods())
@@ -110,7 +134,9 @@ class Coverage:
             while snapshots and snapshots[0].last_index <= last_index:
                 covered.append(snapshots.pop(0))
                 last_index, revision = max((last_index, revision), self.last_reachable_state(covered[-1]))
-            times = _subtract(self._times_between(covered[0].last_index, last_index), self.ambiguous_times)
+            times = subtract_intervals(
+                self._times_between(covered[0].last_index, last_index), self.ambiguous_times
+            )
             ranges.append(RestorableRange(covered, last_index, revision, times))
         return ranges
 
@@ -218,7 +244,8 @@ def _merge(intervals: Iterable[Interval]) -> list[Interval]:
     return merged
 
 
-def _subtract(intervals: Iterable[Interval], removed: Iterable[Interval]) -> list[Interval]:
+def subtract_intervals(intervals: Iterable[Interval], removed: Iterable[Interval]) -> list[Interval]:
+    """Return what is in ``intervals`` but not in ``removed``, in ascending order."""
     remaining = _merge(intervals)
     for first, last in removed:
         before = [(start, min(end, first - 1)) for start, end in remaining]

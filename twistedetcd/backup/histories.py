@@ -1,59 +1,142 @@
 """
-Compares the timelines of a source, to tell which one to restore.
+Groups the timelines of a target by history.  All of this blocks.
 
-Cluster IDs, terms and indexes repeat after a restore or a new bootstrap, and a later time does not mean a
-better backup.  Only a request that two timelines have at the same index shows that they share a history.
+Cluster IDs, terms and indexes repeat after a restore or a new bootstrap, so each member records the ID of its
+history.  A cluster whose directories were all rolled back keeps that ID, so timelines that contradict each
+other still count as different.  Without a record, only a request that two timelines have at the same index
+shows that they share a history.
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from functools import cached_property
+from typing import NamedTuple
 
-from twistedetcd.backup.catalog import Timeline
+from twistedetcd.backup.catalog import find_timelines
 from twistedetcd.backup.coverage import Coverage
+from twistedetcd.backup.records import HistoryRecord
 from twistedetcd.backup.segments import RequestFingerprint, last_request_fingerprint
+from twistedetcd.backup.targets import Target
+from twistedetcd.conventions.history import ANCESTORS_MAX
 from twistedetcd.errors import BackupError
 
+CLOCK_SKEW_MS_MAX = 60_000
+"""How far the clocks of two members may differ before their timelines seem to contradict each other."""
 
-def group_by_history(coverages: Sequence[Coverage]) -> list[list[Coverage]]:
+
+class BackupHistory(NamedTuple):
     """
-    Group the restorable timelines.  The first of each group has every write that the others in it have.
+    The backup of one history.
 
-    Timelines are in different groups if they differ, or if they have no request in common that could tell.
+    Attributes:
+        timelines: The most complete comes first, and those that cannot restore anything last.
+        records: Those of all its timelines; empty if earlier releases wrote them.
     """
-    restorable = [one for one in coverages if one.ranges]
-    groups: list[list[Coverage]] = []
-    for coverage in sorted(restorable, key=lambda one: (one.ranges[-1].last_index, one.end_ms), reverse=True):
-        for group in groups:
-            if any(_is_continued_by(coverage.timeline, longer.timeline) for longer in group):
-                group.append(coverage)
-                break
-        else:
-            groups.append([coverage])
-    return groups
+
+    timelines: Sequence[Coverage]
+    records: Sequence[HistoryRecord]
+
+    @property
+    def lineage_ids(self) -> tuple[str, ...]:
+        """The ``ancestor_ids`` of a history that is restored from this one."""
+        records = sorted(self.records, key=lambda one: one.time_ms, reverse=True)
+        ids = [one.history_id for one in records] + [name for one in records for name in one.ancestor_ids]
+        return tuple(dict.fromkeys(ids))[:ANCESTORS_MAX]
 
 
-def _is_continued_by(shorter: Timeline, longer: Timeline) -> bool:
-    try:
-        request = _last_request(shorter)
-        if request is None:
+def find_histories(target: Target, warn: Callable[[str], None]) -> list[BackupHistory]:
+    """Return the histories of all timelines in a target.  ``warn`` receives each unusable file."""
+    return group_by_history([Coverage(one, warn) for one in find_timelines(target)])
+
+
+def group_by_history(coverages: Sequence[Coverage]) -> list[BackupHistory]:
+    """Group timelines.  They stay apart if they differ, or if nothing shows that they belong together."""
+    groups: list[list[_Candidate]] = []
+    for coverage in sorted(coverages, key=_completeness, reverse=True):
+        candidate = _Candidate(coverage, _equivalent_ids(coverage, coverages))
+        if (group := next(filter(candidate.belongs_to, groups), None)) is None:
+            groups.append(group := [])
+        group.append(candidate)
+    return [
+        BackupHistory(
+            [one.coverage for one in group], [record for one in group for record in one.coverage.records]
+        )
+        for group in groups
+    ]
+
+
+def _completeness(coverage: Coverage) -> tuple[int, int, bool]:
+    last_index = coverage.ranges[-1].last_index if coverage.ranges else -1
+    return last_index, coverage.end_ms, not coverage.timeline.is_copy
+
+
+def _equivalent_ids(coverage: Coverage, coverages: Sequence[Coverage]) -> set[str]:
+    """Return all IDs of a timeline's history, which has several if two leaders have named it."""
+    ids = {record.history_id for record in coverage.records}
+    id_sets = [{record.history_id for record in one.records} for one in coverages]
+    while linked := [one for one in id_sets if one & ids and not one <= ids]:
+        ids.update(*linked)
+    return ids
+
+
+class _Candidate:
+    """A timeline, and the IDs of its history."""
+
+    def __init__(self, coverage: Coverage, ids: set[str]) -> None:
+        self.coverage, self.timeline, self.ids = coverage, coverage.timeline, ids
+
+    def belongs_to(self, group: Sequence[_Candidate]) -> bool:
+        """Return whether this timeline is of the same history as a group of more complete ones."""
+        if self.ids and any(one.ids and one.ids != self.ids for one in group):
             return False
-        entries = [entry for entry, _ in longer.read_entries(request.log_index - 1, request.log_index)]
-        return request == (last_request_fingerprint(entries) if entries else _last_request(longer))
-    except BackupError:
-        return False  # A damaged file proves nothing, and ``backup verify`` reports it.
+        is_related = False
+        for other in group:
+            shorter, longer = sorted((self, other), key=lambda one: one.timeline.last_index)
+            is_continued = shorter._is_continued_by(longer)
+            if is_continued is False or (is_continued is None and shorter._has_outlived(longer)):
+                return False
+            is_same_timeline = self.timeline.id == other.timeline.id
+            is_related = is_related or bool(is_continued or self.ids & other.ids or is_same_timeline)
+        return is_related
 
+    def _is_continued_by(self, longer: _Candidate) -> bool | None:
+        """Return whether another timeline has this one's last request, or ``None`` if that is unknown."""
+        if (request := self._last_request) is None:
+            return None
+        if request == longer._last_request:
+            return True
+        try:
+            found = list(longer.timeline.read_entries(request.log_index - 1, request.log_index))
+        except BackupError:
+            return None  # A damaged file proves nothing, and ``backup verify`` reports it.
+        return request == last_request_fingerprint([found[0][0]]) if found else None
 
-def _last_request(timeline: Timeline) -> RequestFingerprint | None:
-    """Return a timeline's newest request, unless a snapshot or a gap may hide a later one."""
-    index = timeline.last_index
-    for file in reversed(timeline.segments):
-        if file.snapshot_digest:
-            continue
-        if file.last_index < index:
-            break
-        segment = timeline.read_segment(file)
-        if request := segment.last_request or last_request_fingerprint(segment.entries):
-            return request
-        index = file.first_index - 1
-    return None
+    def _has_outlived(self, longer: _Candidate) -> bool:
+        """Return whether this timeline has a later revision or confirmed time, but at a lower index."""
+        if self.timeline.highest_revision > longer.timeline.highest_revision and longer.coverage.records:
+            return True
+        return any(
+            later.end_index > last.end_index and later.end_ms + CLOCK_SKEW_MS_MAX < last.end_ms
+            for last in self.coverage.periods[-1:]
+            if last.is_confirmed
+            for later in longer.coverage.periods
+        )
+
+    @cached_property
+    def _last_request(self) -> RequestFingerprint | None:
+        """The newest request, unless a snapshot, a gap or a damaged file may hide a later one."""
+        index = self.timeline.last_index
+        for file in reversed(self.timeline.segments):
+            if file.snapshot_digest:
+                continue
+            if file.last_index < index:
+                break
+            try:
+                segment = self.timeline.read_segment(file)
+            except BackupError:
+                break
+            if request := segment.last_request or last_request_fingerprint(segment.entries):
+                return request
+            index = file.first_index - 1
+        return None

@@ -20,6 +20,7 @@ _INDEX, _NUMBER, _DIGEST = "([0-9]{20})", "(0|[1-9][0-9]{0,18})", f"([0-9a-f]{{{
 _TIME = "(0|[1-9][0-9]{0,13})"
 _match_snapshot = re.compile(rf"{_INDEX}-r{_NUMBER}-t{_TIME}(?:-{_DIGEST})?\.db").fullmatch
 _match_format_1_segment = re.compile(rf"{_INDEX}-{_INDEX}\.log").fullmatch
+_match_record = re.compile(rf"history-([0-9]{{6}})-{_DIGEST}\.json").fullmatch
 _match_segment = re.compile(
     rf"log-([0-9]{{12}})-{_NUMBER}-{_NUMBER}-r{_NUMBER}(?:-t{_TIME}-t{_TIME})?(?:-s{_DIGEST})?"
     rf"-{_DIGEST}-{_DIGEST}\.log"
@@ -98,6 +99,17 @@ class SegmentFile(NamedTuple):
 def segment_name_prefix(sequence: int) -> str:
     """Return the start of the names with a sequence number.  It sorts after every other kind of name."""
     return f"log-{sequence:012}"
+
+
+def parse_record_names(names: Iterable[str]) -> list[str]:
+    """Return those of a timeline's file names that hold a history record, oldest first."""
+    return sorted(filter(_match_record, names))
+
+
+def next_record_name_prefix(names: Iterable[str]) -> str:
+    """Return the start of the name of a history record that follows those among file names."""
+    last = max((int(match[1]) for match in map(_match_record, names) if match), default=0)
+    return f"history-{last + 1:06}"
 
 
 def parse_segment_names(names: Iterable[str]) -> list[SegmentFile]:

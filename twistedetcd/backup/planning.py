@@ -9,12 +9,18 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from math import inf
-from typing import NamedTuple
+from typing import NamedTuple, NoReturn
 
+from twistedetcd.backup.catalog import Timeline
 from twistedetcd.backup.coverage import Coverage, DatedPeriod, format_time
+from twistedetcd.backup.histories import BackupHistory
 from twistedetcd.backup.names import SnapshotFile
 from twistedetcd.backup.replay import ReplayGoal
+from twistedetcd.backup.time_spans import state_change_kind
 from twistedetcd.errors import BackupError
+
+END_DIFFERENCE_MS_MAX = 30_000
+"""The timelines of members that were lost together end at most this far apart."""
 
 
 class RestorePoint(NamedTuple):
@@ -32,11 +38,102 @@ class RestorePlan(NamedTuple):
         snapshots: Any of these can start the replay; the best comes first.
         goal: Where the replay ends.
         time_ms: A time at which the cluster had that state; 0 if that is not known before the replay.
+        is_open_ended: Whether entries after the goal, which the timeline cannot give, belong to the point.
     """
 
     snapshots: Sequence[SnapshotFile]
     goal: ReplayGoal
     time_ms: int = 0
+    is_open_ended: bool = False
+
+
+class _Option(NamedTuple):
+    coverage: Coverage
+    plan: RestorePlan
+    warnings: Sequence[str]
+
+
+def plan_restores(
+    history: BackupHistory, point: RestorePoint, warn: Callable[[str], None]
+) -> list[tuple[Coverage, RestorePlan]]:
+    """
+    Return the ways to reach a point, the best first.  Try them in turn if a file turns out to be damaged.
+
+    Args:
+        history: The backups.
+        point: The point.
+        warn: Receives the limits of the result.
+
+    Raises:
+        BackupError: No timeline can give the point.
+    """
+    options, errors = [], []
+    for coverage in history.timelines:
+        warnings: list[str] = []
+        try:
+            options.append(_Option(coverage, plan_restore(coverage, point, warnings.append), warnings))
+        except BackupError as error:
+            errors.append((coverage, str(error)))
+    exact = [one for one in options if not _lacks_changes(history, one.plan)]
+    # A member's own clock dates a state more accurately than the leader's samples.
+    exact.sort(key=lambda one: (len(one.warnings), one.plan.goal.revision != inf))
+    usable = exact or _best_incomplete_option(history, point, options)
+    if not usable:
+        errors += [(one.coverage, _describe_early_end(one.coverage)) for one in options]
+        if len(errors) == 1:
+            raise BackupError(errors[0][1])
+        lines = "".join(f"\n  timeline {coverage.timeline.id}: {text}" for coverage, text in errors)
+        raise BackupError(f"no timeline can restore the requested point:{lines}")
+    for text in usable[0].warnings:
+        warn(text)
+    return [(one.coverage, one.plan) for one in usable if len(one.warnings) == len(usable[0].warnings)]
+
+
+def _lacks_changes(history: BackupHistory, plan: RestorePlan) -> bool:
+    """Return whether a history may have changes that belong to a plan's point, but follow its goal."""
+    longest = max((one.timeline for one in history.timelines), key=lambda one: one.last_index)
+    if not plan.is_open_ended or plan.goal.last_index >= longest.last_index:
+        return False
+    index = int(plan.goal.last_index)
+    try:
+        for entry, _ in longest.read_entries(index, longest.last_index):
+            index += 1
+            if entry.index != index or (not entry.type and state_change_kind(entry)):
+                return True
+    except BackupError:
+        return True
+    return index < longest.last_index
+
+
+def _best_incomplete_option(
+    history: BackupHistory, point: RestorePoint, options: Sequence[_Option]
+) -> list[_Option]:
+    """Return the option that gets furthest, with a warning, unless it is too far from the point."""
+    if not options:
+        return []
+    best = max(options, key=lambda one: one.plan.goal.last_index)
+    if point.revision is not None:
+        warning = (
+            f"the backup is interrupted at revision {point.revision}; changes to users, roles and leases "
+            "that were made before the next revision may be missing"
+        )
+        return [best._replace(warnings=[*best.warnings, warning])]
+    end_ms = max(one.last_activity_ms for one in history.timelines)
+    if end_ms - best.coverage.end_ms > END_DIFFERENCE_MS_MAX or (point.time_ms or end_ms) < end_ms:
+        return []
+    revision = max(one.highest_revision for one in history.timelines)
+    warning = (
+        f"timeline {best.coverage.timeline.id} ends at {format_time(best.coverage.end_ms)}; later changes, "
+        f"up to revision {revision}, are only in a timeline that cannot restore them"
+    )
+    return [best._replace(warnings=[*best.warnings, warning])]
+
+
+def _describe_early_end(coverage: Coverage) -> str:
+    return (
+        f"it ends at {format_time(coverage.end_ms)}, before the others; "
+        f"--timeline={coverage.timeline.id} restores its last state"
+    )
 
 
 def plan_restore(coverage: Coverage, point: RestorePoint, warn: Callable[[str], None]) -> RestorePlan:
@@ -47,18 +144,10 @@ def plan_restore(coverage: Coverage, point: RestorePoint, warn: Callable[[str], 
         if point.time_ms is not None:
             return _plan_for_time(coverage, point.time_ms, warn)
         if point.revision is not None:
-            return _plan_for_goal(coverage, ReplayGoal(revision=point.revision))
+            return _plan_for_revision(coverage, point.revision)
         return _plan_for_latest_state(coverage)
     except BackupError as error:
         raise BackupError(f"{error}; {_describe_nearest_points(coverage, point)}") from error
-
-
-def offers_point(coverage: Coverage, point: RestorePoint) -> bool:
-    """Return whether ``backup list`` offers a revision or time."""
-    if point.revision is not None:
-        return any(one.first_revision <= point.revision <= one.last_revision for one in coverage.ranges)
-    times = (interval for one in coverage.ranges for interval in one.times)
-    return point.time_ms is not None and any(first <= point.time_ms <= last for first, last in times)
 
 
 def no_snapshot_message(timeline_id: str) -> str:
@@ -74,7 +163,30 @@ def _plan_for_latest_state(coverage: Coverage) -> RestorePlan:
         # Format 1 has a file that shows the loss of the newest segments.
         coverage.timeline.check_no_lost_segment(plan.snapshots[0])
     is_dated = any(period.end_index == goal.last_index for period in coverage.periods)
-    return plan._replace(time_ms=coverage.end_ms if is_dated else 0)
+    return plan._replace(time_ms=coverage.end_ms if is_dated else 0, is_open_ended=True)
+
+
+def _plan_for_revision(coverage: Coverage, wanted: int) -> RestorePlan:
+    """Plan for the last state at a revision, just before the next one was written."""
+    timeline = coverage.timeline
+    earlier = [one for one in timeline.snapshots if one.revision <= wanted][::-1]
+    usable = [one for one in earlier if coverage.last_reachable_state(one)[1] >= wanted]
+    if not usable:
+        _raise_unreachable(timeline, earlier)
+    index, revision = usable[0].last_index, usable[0].revision
+    for file in timeline.segments_after(usable[0]):
+        if revision > wanted:
+            break
+        try:
+            is_name_enough = file.sequence and revision < wanted
+            revision = file.revision if is_name_enough else timeline.read_segment(file).revision
+        except BackupError:
+            if revision < wanted:
+                raise
+            break  # The keys are complete without this file, and the plan is marked as open-ended.
+        index = file.last_index
+    usable = [one for one in usable if timeline.last_reachable_index(one) >= index]
+    return RestorePlan(usable, ReplayGoal(index, revision_max=wanted), is_open_ended=revision == wanted)
 
 
 def _plan_for_time(coverage: Coverage, time_ms: int, warn: Callable[[str], None]) -> RestorePlan:
@@ -136,12 +248,14 @@ def _is_after_everything_archived(coverage: Coverage, time_ms: int) -> bool:
 def _plan_for_goal(coverage: Coverage, goal: ReplayGoal) -> RestorePlan:
     timeline = coverage.timeline
     earlier = [one for one in timeline.snapshots if not goal.may_be_passed_by(one)][::-1]
-    if goal.revision != inf and not goal.index_min:
-        # A snapshot at the wanted revision can hold later changes to leases and users, so it comes last.
-        earlier += [one for one in timeline.snapshots if one.revision == goal.revision]
     usable = [one for one in earlier if goal.is_reached_at(*coverage.last_reachable_state(one))]
-    if usable:
-        return RestorePlan(usable, goal)
+    if not usable:
+        _raise_unreachable(timeline, earlier)
+    return RestorePlan(usable, goal)
+
+
+def _raise_unreachable(timeline: Timeline, earlier: Sequence[SnapshotFile]) -> NoReturn:
+    """Say why none of the snapshots before a point, of which the newest comes first, leads to it."""
     if not earlier:
         raise BackupError("the backup begins after the requested point")
     timeline.check_no_lost_segment(earlier[0])

@@ -6,7 +6,7 @@ import json
 from collections.abc import Sequence
 from hashlib import sha256
 from io import BytesIO
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from twistedetcd.backup.names import DIGEST_LENGTH
 from twistedetcd.backup.targets import Target
@@ -28,6 +28,7 @@ class HistoryRecord(NamedTuple):
         ancestor_ids: The histories that this one replaces, as far as the member knows, the latest first.
         first_revision: The revision at which a restored history began, or 0.
         time_ms: When this was recorded.
+        window_seconds: The member's ``--backup-interval`` times its ``--backup-keep``; 0 if unknown.
     """
 
     history_id: str
@@ -36,6 +37,7 @@ class HistoryRecord(NamedTuple):
     ancestor_ids: tuple[str, ...] = ()
     first_revision: int = 0
     time_ms: int = 0
+    window_seconds: float = 0
 
     def belongs_to(self, token: str, seed_urls: Sequence[str]) -> bool:
         """Return whether a member with this token and these seeds wrote the record."""
@@ -45,9 +47,13 @@ class HistoryRecord(NamedTuple):
 def write_restore_record(target: Target, record: HistoryRecord) -> None:
     """Record an automatic restore, unless an earlier attempt has."""
     if record.history_id not in (one.history_id for one in read_restore_records(target)):
-        content = json.dumps(record._asdict()).encode() + b"\n"
-        name = f"{RESTORES_DIRECTORY}{record.history_id}-{sha256(content).hexdigest()[:DIGEST_LENGTH]}.json"
-        target.write(name, BytesIO(content))
+        write_record(target, RESTORES_DIRECTORY + record.history_id, record)
+
+
+def write_record(target: Target, path_prefix: str, record: HistoryRecord) -> None:
+    """Write a record to a file whose path is a prefix and the record's digest."""
+    content = json.dumps(record._asdict()).encode() + b"\n"
+    target.write(f"{path_prefix}-{sha256(content).hexdigest()[:DIGEST_LENGTH]}.json", BytesIO(content))
 
 
 def read_restore_records(target: Target) -> list[HistoryRecord]:
@@ -57,12 +63,14 @@ def read_restore_records(target: Target) -> list[HistoryRecord]:
 
 
 def read_record(target: Target, path: str) -> HistoryRecord:
-    """Return the record in a file whose name ends with its digest, or raise `BackupError` if it is damaged."""
+    """Return the record in a file that `write_record` wrote, or raise `BackupError` if it is damaged."""
     content = b"".join(target.read(path))
     if not path.endswith(f"-{sha256(content).hexdigest()[:DIGEST_LENGTH]}.json"):
         raise BackupError(f"{path} is damaged: its content does not match its name")
     fields = json.loads(content)
-    known = {name: fields[name] for name in HistoryRecord._fields if name in fields}
-    return HistoryRecord(
-        **{name: tuple(one) if isinstance(one, list) else one for name, one in known.items()}
-    )
+    known: dict[str, Any] = {
+        name: tuple(one) if isinstance(one, list) else one
+        for name, one in fields.items()
+        if name in HistoryRecord._fields
+    }
+    return HistoryRecord(**known)

@@ -30,11 +30,15 @@ PluginLoader = Callable[[str], Sequence[ApplierWrapper]]
 
 
 class ReplayGoal(NamedTuple):
-    """Where a replay ends: at ``last_index``, or as soon as it has both ``revision`` and ``index_min``."""
+    """
+    Where a replay ends: at ``last_index``, or as soon as it has both ``revision`` and ``index_min``, or
+    before the entry that would exceed ``revision_max``.
+    """
 
     last_index: float = inf
     revision: float = inf
     index_min: int = 0
+    revision_max: float = inf
 
     def is_reached_at(self, index: int, revision: int) -> bool:
         """Return whether a replay ends at or before a state."""
@@ -45,6 +49,10 @@ class ReplayGoal(NamedTuple):
         return snapshot.last_index > self.last_index or (
             snapshot.revision >= self.revision and snapshot.last_index > self.index_min
         )
+
+
+class _RevisionExceededError(Exception):
+    """An entry has written a revision that must not reach the backend."""
 
 
 class Replay:
@@ -65,11 +73,23 @@ class Replay:
         self._state_machine: ReplayStateMachine | None = None
         self._lease_ttl_min_seconds = 0
         self.index, self.revision, self.time_ms = start.last_index, start.revision, 0
+        self._committed_position = self.index, self.revision, self.time_ms
 
     def run(self, backend: IBackend, progress: Callable[[float], None]) -> None:
         """Apply entries up to the goal, or raise `BackupError` with the last reachable revision."""
+        try:
+            self._run_to_goal(backend, progress)
+        except _RevisionExceededError:
+            # Only applying an entry shows whether it writes a key.  The batch with that entry was discarded.
+            self._goal, self._state_machine = ReplayGoal(self.index), None
+            self.index, self.revision, self.time_ms = self._committed_position
+            self._run_to_goal(backend, lambda _: None)
+
+    def _run_to_goal(self, backend: IBackend, progress: Callable[[float], None]) -> None:
         files = self._timeline.segments_after(self._start_snapshot)
-        files = [file for file in files if file.first_index <= self._goal.last_index]
+        files = [
+            one for one in files if self.index < one.last_index and one.first_index <= self._goal.last_index
+        ]
         with closing(WriteBuffer(backend)) as pending:
             try:
                 for done, file in enumerate(files):
@@ -100,13 +120,18 @@ class Replay:
         if state is None or self._lease_ttl_min_seconds != segment.lease_ttl_min_seconds:
             if state is not None:
                 state.flush()
+                self._committed_position = self.index, self.revision, self.time_ms
             self._lease_ttl_min_seconds = segment.lease_ttl_min_seconds
             loaded = run_to_completion(load_state(pending, StateSettings(segment.lease_ttl_min_seconds)))
-            state = self._state_machine = ReplayStateMachine(backend, loaded, self._load_plugins)
+            state = self._state_machine = ReplayStateMachine(
+                backend, loaded, self._load_plugins, self._goal.revision_max
+            )
         for entry, time_ms in zip(segment.entries, segment.times_ms, strict=True):
             if self._is_at_goal():
                 return
             self.index, self.revision, self.time_ms = entry.index, state.apply(entry), time_ms
+            if state.committed_index == self.index:
+                self._committed_position = self.index, self.revision, self.time_ms
         if self.revision != segment.revision:
             reached, self.revision = self.revision, checked_revision
             raise BackupError(
@@ -121,13 +146,18 @@ class ReplayStateMachine:
 
     Attributes:
         conf_state: The raft configuration to store.  A caller that applies membership changes updates it.
+        committed_index: The last entry that this object has written to the backend, or 0.
     """
 
-    def __init__(self, backend: IBackend, state: ReplicatedState, plugins: PluginLoader) -> None:
+    def __init__(
+        self, backend: IBackend, state: ReplicatedState, plugins: PluginLoader, revision_max: float = inf
+    ) -> None:
+        self._revision_max = revision_max
         self._backend, self._write_buffer, self._store = backend, state.pending, state.store
         self._consistent_index = ConsistentIndex(self._write_buffer)
         self.conf_state = self._consistent_index.conf_state
         self._last_applied_entry = Entry(self._consistent_index.term, self._consistent_index.index)
+        self.committed_index = 0
         self._applier_chain = build_applier_chain(state, Header(0, 0), lambda _, work: work.close(), plugins)
 
     def apply(self, entry: Entry) -> int:
@@ -142,6 +172,8 @@ class ReplayStateMachine:
                 pass  # The member rejected this request too.
             except (DecodeError, ValueError) as error:
                 raise BackupError(f"cannot apply log entry {entry.index}: upgrade twistedetcdutl") from error
+        if self._store.revision > self._revision_max:
+            raise _RevisionExceededError
         if entry.index % COMPACT_EVERY == 0:
             self.flush()
         elif self._write_buffer.is_full:
@@ -163,3 +195,4 @@ class ReplayStateMachine:
         if (batch := self._write_buffer.seal()) is not None:
             self._backend.write(batch)
             self._write_buffer.drop_committed_batch()
+        self.committed_index = self._last_applied_entry.index

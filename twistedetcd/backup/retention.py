@@ -1,5 +1,5 @@
 """
-Decides which files of a timeline have expired.
+Decides which files of a timeline, and which abandoned timelines, have expired.
 
 Snapshots that are an interval apart make up the retention window.  Gaps in the archive and ``backup now``
 add snapshots between those.  These extra ones are limited separately, so that they neither shorten the
@@ -8,16 +8,20 @@ window nor fill the target.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import NamedTuple
 
 from twistedetcd.backup.catalog import Timeline
+from twistedetcd.backup.coverage import Coverage
+from twistedetcd.backup.histories import BackupHistory
 from twistedetcd.backup.names import (
     CHECKSUM_SUFFIX,
     FORMAT_1_POINTER_FILE,
+    FORMAT_MARKER_FILE,
     SnapshotFile,
     parse_snapshot_names,
 )
+from twistedetcd.backup.targets import PARTIAL_SUFFIX
 
 EXTRA_SNAPSHOTS_MAX = 3
 _INTERVAL_JITTER = 0.05  # Snapshots are dated when they are ready, which is not exactly on schedule.
@@ -28,6 +32,11 @@ class RetentionPolicy(NamedTuple):
 
     interval_seconds: float
     snapshot_count: int
+
+    @property
+    def window_seconds(self) -> float:
+        """How far back a restore is meant to reach."""
+        return self.interval_seconds * self.snapshot_count
 
     def select_snapshots(self, timeline: Timeline, snapshots: Sequence[SnapshotFile]) -> list[SnapshotFile]:
         """Return those of a timeline's usable ``snapshots`` that stay.  The newest one always does."""
@@ -74,6 +83,51 @@ def expired_file_names(timeline: Timeline, kept: Sequence[SnapshotFile]) -> Iter
             yield file.name
     if first_needed.sequence and FORMAT_1_POINTER_FILE in timeline.file_names:
         yield FORMAT_1_POINTER_FILE
+
+
+def expired_timelines(
+    history: BackupHistory, own: Coverage, is_removed: Callable[[str], bool], now_ms: int
+) -> Iterator[Timeline]:
+    """
+    Yield the timelines of a member's history that have no writer any more, and are older than the window.
+
+    Args:
+        history: The backups of the history.
+        own: The member's own timeline among them, which has just received a snapshot.
+        is_removed: Returns whether the member with a hexadecimal ID was removed from the cluster.
+        now_ms: The member's wall clock.
+    """
+    for coverage in history.timelines:
+        timeline = coverage.timeline
+        is_in_place = timeline.directory.count("/") == own.timeline.directory.count("/")
+        if timeline.directory == own.timeline.directory or timeline.is_copy or not is_in_place:
+            continue
+        window_ms = 1000 * max(own.window_seconds, coverage.window_seconds)
+        is_old = (
+            own.window_seconds and coverage.window_seconds and coverage.last_activity_ms < now_ms - window_ms
+        )
+        has_successor = any(
+            one.timeline.member_id == timeline.member_id and one.last_activity_ms > coverage.last_activity_ms
+            for one in history.timelines
+        )
+        is_passed = timeline.last_index <= own.timeline.last_index
+        if is_old and is_passed and (has_successor or is_removed(timeline.member_id)):
+            yield timeline
+
+
+def timeline_file_names(timeline: Timeline) -> Iterator[str]:
+    """
+    Yield the files that a member wrote to a timeline, in the order in which to delete them.
+
+    Snapshots come first, so that no shortened backup is left, and records last, so that retention can resume.
+    """
+    names = timeline.file_names
+    yield from filter(names.__contains__, snapshot_file_names(parse_snapshot_names(names)))
+    partial_suffixes = tuple(one + PARTIAL_SUFFIX for one in (".db", CHECKSUM_SUFFIX, ".log", ".json"))
+    yield from sorted(name for name in names if name.endswith(partial_suffixes))
+    yield from (name for name in (FORMAT_1_POINTER_FILE, FORMAT_MARKER_FILE) if name in names)
+    yield from (file.name for file in timeline.all_segments)
+    yield from timeline.record_names
 
 
 def abandoned_snapshots(timeline: Timeline) -> list[SnapshotFile]:

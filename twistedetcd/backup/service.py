@@ -15,17 +15,19 @@ from twisted.python.failure import Failure
 
 from twistedetcd.backup.confirmation import QuorumConfirmation
 from twistedetcd.backup.environment import BackupEnvironment
+from twistedetcd.backup.history_recorder import HistoryRecorder
 from twistedetcd.backup.jobs import RetryingJob
 from twistedetcd.backup.recorder import QUEUE_BYTES_MAX, EntryRecorder
 from twistedetcd.backup.snapshots import SnapshotScheduler
 from twistedetcd.backup.targets import DirectoryTarget
 from twistedetcd.backup.time_spans import STALENESS_MS_MAX
-from twistedetcd.backup.writer import TimelineWriter
+from twistedetcd.backup.writer import LogPosition, TimelineWriter
 from twistedetcd.config import Config
 from twistedetcd.errors import BackupError, EtcdError, MemberError, StoppedError
 from twistedetcd.files.data_directory import DataDirectory
 from twistedetcd.raft.storage import MemoryStorage
 from twistedetcd.raft.types import NO_LIMIT, Entry
+from twistedetcd.server.coordination.history_names import HistoryNamer
 from twistedetcd.server.member import EtcdServer
 from twistedetcd.server.warnings.warning_list import MemberWarning, WarningKind
 from twistedetcd.util.log_events import log_event
@@ -65,12 +67,18 @@ class BackupService(Service):
         log: Its raft log, as recovered from the WAL.
         config: Its configuration.
         environment: The target and other resources.
+        namer: Knows the ID of its history.
     """
 
     _log = Logger()
 
     def __init__(
-        self, member: EtcdServer, log: MemoryStorage, config: Config, environment: BackupEnvironment
+        self,
+        member: EtcdServer,
+        log: MemoryStorage,
+        config: Config,
+        environment: BackupEnvironment,
+        namer: HistoryNamer,
     ) -> None:
         self._member, self._config, self._environment = member, config, environment
         self._clock = member.clock
@@ -83,9 +91,11 @@ class BackupService(Service):
             f"{member.cluster_id:x}/{member.identity.id:x}",
             environment.files,
             directory.backup_timeline_path,
-            log.last_index(),
+            LogPosition(namer.history, log.last_index()),
             environment.randrange,
         )
+        self._history_recorder = HistoryRecorder(namer, config, environment, writer)
+        self._history_recorder.report_divergence()
         recovered = self._recover_unarchived_entries(log, directory.wal)
         self._recorder = EntryRecorder(
             member, environment.wall_clock, config.lease_ttl_min_seconds, recovered
@@ -98,7 +108,7 @@ class BackupService(Service):
             self._archive_segments, partial(self._report_failure, "archive"), now, ARCHIVE_INTERVAL_SECONDS
         )
         self._snapshot_scheduler = SnapshotScheduler(
-            member, config, environment, writer, self._report_failure
+            member, config, environment, self._history_recorder, self._report_failure
         )
         self._snapshot_scheduler.on_snapshot_taken = self._archive_now
         self._recorder.on_full = self._archive_job.start
@@ -257,7 +267,7 @@ class BackupService(Service):
         if (has_old_entries or has_old_spans) and not recorder.queued_segments:
             recorder.cut_segment()
             self._next_idle_archive_time = now + IDLE_ARCHIVE_INTERVAL_SECONDS
-        if recorder.queued_segments or not self._is_timeline_open:
+        if recorder.queued_segments or not self._is_timeline_open or self._history_recorder.is_due:
             self._archive_job.start()
         if not self._has_archive_gap:
             self._gap_start_time = None
@@ -296,6 +306,7 @@ class BackupService(Service):
     async def _archive_segments(self) -> None:
         if not self._is_timeline_open:
             await self._open_timeline()
+        await self._history_recorder.update()
         await self._upload_queued_segments()
         is_check_due = self._clock.seconds() >= self._next_chain_check_time
         if self.running and is_check_due and not self._has_archive_gap:

@@ -14,10 +14,10 @@ from twisted.python.failure import Failure
 
 from twistedetcd.backup.catalog import find_timelines
 from twistedetcd.backup.environment import BackupEnvironment
+from twistedetcd.backup.history_recorder import HistoryRecorder
 from twistedetcd.backup.jobs import RetryingJob
 from twistedetcd.backup.names import SnapshotFile
 from twistedetcd.backup.retention import RetentionPolicy
-from twistedetcd.backup.writer import TimelineWriter
 from twistedetcd.config import Config
 from twistedetcd.errors import MemberError, StoppedError
 from twistedetcd.interfaces import IImage
@@ -40,7 +40,7 @@ class SnapshotScheduler:
         member: The member.
         config: Its configuration.
         environment: The resources of its backups.
-        writer: Writes to its timeline.
+        history_recorder: Records its history, and has the writer of its timeline.
         report_failure: Called with the name of a step that failed, and the failure.
     """
 
@@ -51,9 +51,10 @@ class SnapshotScheduler:
         member: EtcdServer,
         config: Config,
         environment: BackupEnvironment,
-        writer: TimelineWriter,
+        history_recorder: HistoryRecorder,
         report_failure: Callable[[str, Failure], None],
     ) -> None:
+        self._history_recorder, writer = history_recorder, history_recorder.writer
         self._member, self._environment, self._timeline_writer = member, environment, writer
         self._data_dir = config.data_dir
         self._retention_policy = RetentionPolicy(config.backup_interval_seconds, config.backup_keep)
@@ -130,15 +131,30 @@ class SnapshotScheduler:
             await self._environment.run_in_thread(
                 partial(self._timeline_writer.apply_retention, self._retention_policy, verified)
             )
+            if verified is not None:
+                await self._delete_expired_timelines(verified.time_ms)
         except (OSError, MemberError):
             # A bucket may forbid deletions, which must not stop the backups.
             self._report_failure("retention", Failure())
+
+    async def _delete_expired_timelines(self, now_ms: int) -> None:
+        removed_ids = {f"{one:x}" for one in self._member.cluster.removed}
+        delete = partial(self._timeline_writer.delete_expired_timelines, removed_ids.__contains__, now_ms)
+        try:
+            directories = await self._environment.run_in_thread(delete)
+        except OSError as error:
+            # The member may be allowed to use only its own directory.
+            log_event(self._log.warn, "cannot delete expired timelines of other members", error=str(error))
+            return
+        for directory in directories:
+            log_event(self._log.info, "deleted expired backup timeline", timeline=directory)
 
     async def _take_snapshot(self) -> SnapshotFile:
         member, writer, run_in_thread = self._member, self._timeline_writer, self._environment.run_in_thread
         started_at, interval = member.clock.seconds(), self._retention_policy.interval_seconds
         other_revision = await self._highest_revision_of_other_timelines()
         await member.intake.wait_for_read_index(for_learners=True)
+        await self._history_recorder.update()
         chain_break_count = writer.chain_break_count
         state, db_snapshot = await member.create_db_snapshot()
         time_ms = ceil(self._environment.wall_clock() * 1000)
@@ -154,6 +170,7 @@ class SnapshotScheduler:
             )
         with closing(db_snapshot):
             database = await self._stage_snapshot(db_snapshot)
+        await self._history_recorder.update()  # The leader may have named the history meanwhile.
         file: SnapshotFile = await run_in_thread(
             partial(writer.add_snapshot, database, state.index, time_ms, chain_break_count)
         )

@@ -22,6 +22,7 @@ class TimelineState(NamedTuple):
         reserved_index: The highest index in any file whose upload has begun.
         last_segment: The end of the chain; ``None`` before the first segment of format 2.
         unconfirmed_segments: Successors of that segment whose uploads have begun, and may yet complete.
+        history_id: The history that the timeline belongs to; empty if that is unknown.
     """
 
     timeline_id: str
@@ -29,6 +30,7 @@ class TimelineState(NamedTuple):
     reserved_index: int = 0
     last_segment: SegmentFile | None = None
     unconfirmed_segments: tuple[SegmentFile, ...] = ()
+    history_id: str = ""
 
     def encode(self) -> bytes:
         """Return the file's content."""
@@ -38,6 +40,7 @@ class TimelineState(NamedTuple):
             "reserved": self.reserved_index,
             "last": self.last_segment.name if self.last_segment else "",
             "unconfirmed": [file.name for file in self.unconfirmed_segments],
+            "history": self.history_id,
         }
         return json.dumps(fields).encode() + b"\n"
 
@@ -54,6 +57,7 @@ class TimelineState(NamedTuple):
                 int(fields["reserved"]),
                 next(iter(parse_segment_names([fields["last"]])), None),
                 tuple(parse_segment_names(fields["unconfirmed"])),
+                fields.get("history", ""),
             )
             return state if _match_timeline_id(state.timeline_id) else None
         except (ValueError, KeyError, TypeError):

@@ -10,17 +10,23 @@ show that the log continues the archive.  The `TimelineState` in the data direct
 
 In both cases, and without a state, the member starts a new timeline.  A state that could not be saved is
 safe for the same reason: the next start takes the segments that it does not name for another copy's.
+
+A timeline belongs to one history, so a member also starts a new one when its history is replaced.
 """
 
 from __future__ import annotations
 
-from collections import deque
+from collections import Counter, deque
 from collections.abc import Callable, Iterable
+from contextlib import suppress
 from hashlib import file_digest, sha256
 from io import BufferedRandom, BytesIO
 from threading import Lock
+from typing import NamedTuple
 
-from twistedetcd.backup.catalog import Timeline
+from twistedetcd.backup.catalog import Timeline, find_timelines
+from twistedetcd.backup.coverage import Coverage
+from twistedetcd.backup.histories import group_by_history
 from twistedetcd.backup.names import (
     CHECKSUM_SUFFIX,
     DIGEST_LENGTH,
@@ -28,19 +34,24 @@ from twistedetcd.backup.names import (
     NO_PREDECESSOR,
     SegmentFile,
     SnapshotFile,
+    next_record_name_prefix,
     parse_segment_names,
     segment_name_prefix,
 )
+from twistedetcd.backup.records import HistoryRecord, write_record
 from twistedetcd.backup.retention import (
     RetentionPolicy,
     abandoned_snapshots,
     expired_file_names,
+    expired_timelines,
     snapshot_file_names,
+    timeline_file_names,
 )
 from twistedetcd.backup.segments import Segment, encode_segment
 from twistedetcd.backup.state import TimelineState
 from twistedetcd.backup.targets import PARTIAL_SUFFIX, Target
 from twistedetcd.backup.time_spans import TimeSpan
+from twistedetcd.conventions.history import History
 from twistedetcd.errors import BackupError, StoppedError
 from twistedetcd.files.local import LocalFile
 from twistedetcd.files.small import read_file, replace_file
@@ -52,6 +63,13 @@ from twistedetcd.snap.bbolt.reading import DBSnapshotReader
 UNCONFIRMED_SEGMENTS_MAX = 64
 
 
+class LogPosition(NamedTuple):
+    """A member's history, and the last index in its log."""
+
+    history: History
+    last_index: int
+
+
 class TimelineWriter:
     """
     Uploads files.  All methods block; after `open`, one thread may add segments and another snapshots.
@@ -61,7 +79,7 @@ class TimelineWriter:
         member_directory: The member's directory in the target.
         files: The file system of the data directory.
         state_path: The state file.
-        log_end: The last index in the member's log at startup.
+        log_end: The end of the member's log at startup.
         randrange: Draws timeline IDs.
 
     Attributes:
@@ -69,6 +87,8 @@ class TimelineWriter:
         chain_break_count: How often the segments written so far have become useless for later snapshots.
         previous_run_end_ms: After `open`, a time up to which earlier runs confirmed the archive, or 0.
         is_new_timeline: Whether the data directory had no timeline to continue at startup.
+        has_diverged: Whether the archive has entries that the log may lack.  The caller resets it.
+        record: The history record that the timeline is known to end with, without its time.
         incidents: Problems that did not stop the backup but need an operator.  The caller removes them.
         is_closed: Set by the caller, so that abandoned work does not overwrite the next run's state.
     """
@@ -79,7 +99,7 @@ class TimelineWriter:
         member_directory: str,
         files: IFiles,
         state_path: str,
-        log_end: int,
+        log_end: LogPosition,
         randrange: Callable[[int], int],
     ) -> None:
         self._backup_target = target
@@ -96,14 +116,18 @@ class TimelineWriter:
         self.chain_break_count = self.previous_run_end_ms = 0
         self.incidents: deque[str] = deque()
         state = TimelineState.decode(read_file(files, state_path))
-        self.is_new_timeline = state is None or state.reserved_index > log_end
+        self.record: HistoryRecord | None = None
+        if state is not None and _is_of_replaced_history(state, log_end.history):
+            state = None
+        self.has_diverged = state is not None and state.reserved_index > log_end.last_index
+        self.is_new_timeline = state is None or self.has_diverged
         if state is None or self.is_new_timeline:
-            state = self._new_state()
+            state = self._new_state(log_end.history.id)
             replace_file(files, state_path, state.encode())  # before the log grows past the old reservation
         self._state = state
 
-    def _new_state(self) -> TimelineState:
-        return TimelineState(f"{self._randrange(1 << 64):016x}")
+    def _new_state(self, history_id: str) -> TimelineState:
+        return TimelineState(f"{self._randrange(1 << 64):016x}", history_id=history_id)
 
     @property
     def archived_index(self) -> int:
@@ -170,22 +194,46 @@ class TimelineWriter:
         )
 
     def _leave_timeline_to_other_writer(self) -> None:
-        shared_directory, self._state = self.directory, self._new_state()
-        self._break_chain(
+        shared_directory, self._state = self.directory, self._new_state(self._state.history_id)
+        self.has_diverged = True
+        self._break_chain()
+        self.incidents.append(
             f"another copy of this member's data directory has written to {shared_directory}; continuing in "
             f"{self.directory}; unless the data directory was rolled back, find and stop the copy"
         )
 
     def _report_lost_files(self) -> None:
-        self._break_chain(
+        self._break_chain()
+        self.incidents.append(
             f"backup files in {self.directory} have disappeared; check that the target is mounted and that "
             "nothing else deletes files in it; a new snapshot will be written there"
         )
 
-    def _break_chain(self, incident: str) -> None:
-        self.snapshot, self._has_format_marker = None, False
+    def _break_chain(self) -> None:
+        self.snapshot, self.record, self._has_format_marker = None, None, False
         self.chain_break_count += 1
-        self.incidents.append(incident)
+
+    def add_record(self, record: HistoryRecord) -> None:
+        """Make the timeline end with a history record, unless `has_diverged` has made that obsolete."""
+        with self._chain_lock:
+            self._find_end_of_chain()
+            if self.has_diverged:
+                return
+            timeline, timeless = self._list_timeline(), record._replace(time_ms=0)
+            if self._state.history_id in record.ancestor_ids and timeline.record_names:
+                self._state = self._new_state(record.history_id)
+                self._break_chain()
+                timeline = self._list_timeline()
+            self._state = self._state._replace(history_id=record.history_id)
+            self._save_state()
+            last = None
+            with suppress(BackupError):  # A new record takes its place, and ``backup verify`` reports it.
+                for name in timeline.record_names[-1:]:
+                    last = timeline.read_record(name)._replace(time_ms=0)
+            if last != timeless:
+                prefix = next_record_name_prefix(timeline.file_names)
+                write_record(self._backup_target, self.directory + prefix, record)
+            self.record = timeless
 
     def add_segment(self, segment: Segment) -> None:
         """Upload what is not archived yet of a segment.  After a failure, repeat with the same segment."""
@@ -259,6 +307,8 @@ class TimelineWriter:
                 timeline = self._list_timeline()
                 if snapshot not in timeline.present_snapshots or not timeline.is_linked_to_end(snapshot):
                     self._report_lost_files()
+                elif not timeline.record_names:
+                    self.record = None
 
     def add_snapshot(
         self, database: BufferedRandom, index: int, time_ms: int, chain_break_count: int
@@ -322,6 +372,26 @@ class TimelineWriter:
                 break
             unusable.append(snapshots.pop())
 
+    def delete_expired_timelines(self, is_removed: Callable[[str], bool], now_ms: int) -> list[str]:
+        """Delete the `expired_timelines` after a new snapshot, and return their directories."""
+        directory = self.directory
+        timelines = find_timelines(self._backup_target, directory.partition("/")[0] + "/")
+        # A damaged file keeps a timeline from expiring at most, and ``backup verify`` reports it.
+        coverages = [Coverage(one, lambda _: None) for one in timelines]
+        # The branches of two writers share their files, and may belong to different histories.
+        directory_counts = Counter(one.directory for one in timelines)
+        expired = [
+            timeline
+            for history in (group_by_history(coverages) if len(coverages) > 1 else ())
+            for own in history.timelines
+            if own.timeline.directory == directory and own.ranges
+            for timeline in expired_timelines(history, own, is_removed, now_ms)
+            if directory_counts[timeline.directory] == directory_counts[directory] == 1
+        ]
+        for timeline in expired:
+            self._delete_files(timeline, timeline_file_names(timeline))
+        return [timeline.directory for timeline in expired]
+
     def _is_intact(self, timeline: Timeline, snapshot: SnapshotFile) -> bool:
         try:
             deque(timeline.read_snapshot(snapshot), maxlen=0)
@@ -341,6 +411,12 @@ class TimelineWriter:
 
     def _upload_file(self, path: str, content: bytes) -> None:
         self._backup_target.write(path, BytesIO(content))
+
+
+def _is_of_replaced_history(state: TimelineState, history: History) -> bool:
+    """Return whether the data directory was recovered after it wrote to a timeline."""
+    has_begun_here = history.is_new and not history.name and bool(history.id)
+    return state.history_id in history.ancestor_ids or (has_begun_here and state.history_id != history.id)
 
 
 def _time_span_for_name(segment: Segment) -> tuple[int, int] | None:

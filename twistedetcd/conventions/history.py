@@ -15,6 +15,8 @@ from typing import NamedTuple
 
 ANCESTORS_MAX = 64
 ORIGIN_PATTERN = re.compile("[a-z]{1,16}-[0-9a-f]{16,64}")
+_RANDOM_DIGITS = 16
+"""The length of the number in a random origin.  One that several restores can share must be longer."""
 
 
 class Beginning(StrEnum):
@@ -39,16 +41,43 @@ class History(NamedTuple):
     """Whether ``--restore-if-empty`` began it."""
     first_revision: int = 0
     """The revision at which a restored history began; 0 if it is unknown."""
+    name: str = ""
+    """Takes the place of an origin that is empty, or that another history may have too."""
+
+    @property
+    def unique_origin(self) -> str:
+        """The origin if it is random; empty if it is unknown or a digest of a restored state."""
+        return self.origin if len(self.origin.partition("-")[2]) == _RANDOM_DIGITS else ""
 
     @property
     def id(self) -> str:
         """Names the history in a backup target; empty if it is unknown."""
-        return self.origin
+        return self.name or self.unique_origin
+
+    @property
+    def lineage_ids(self) -> tuple[str, ...]:
+        """The `ancestor_ids` of a history that replaces this one."""
+        return tuple(filter(None, (self.id, *self.ancestor_ids)))[:ANCESTORS_MAX]
 
 
 def new_history(cluster_id: int, beginning: Beginning, randrange: Callable[[int], int]) -> History:
     """Return a history that one member begins; ``randrange`` behaves like `random.randrange`."""
-    return History(cluster_id, f"{beginning}-{randrange(1 << 64):016x}", is_new=True)
+    return History(cluster_id, _draw_id(beginning, randrange), is_new=True)
+
+
+def recovered_history(parent: History, randrange: Callable[[int], int]) -> History:
+    """Return the history that a recovery from quorum loss begins."""
+    history = new_history(parent.cluster_id, Beginning.RECOVERED, randrange)
+    return history._replace(ancestor_ids=parent.lineage_ids)
+
+
+def draw_history_name(randrange: Callable[[int], int]) -> str:
+    """Return a new `History.name`."""
+    return _draw_id("named", randrange)
+
+
+def _draw_id(prefix: str, randrange: Callable[[int], int]) -> str:
+    return f"{prefix}-{randrange(16**_RANDOM_DIGITS):0{_RANDOM_DIGITS}x}"
 
 
 def is_fork(origin: str) -> bool:

@@ -25,6 +25,7 @@ def read_history(directory: DataDirectory, cluster_id: int, identity: IdentityRe
             tuple(fields["ancestor_ids"]),
             fields["is_automatic"],
             fields["first_revision"],
+            fields.get("name", ""),
         )
     if identity is not None and identity.initial_members:
         # The ID of a cluster that formed itself is random, so its initial members need no record.

@@ -60,6 +60,7 @@ from twistedetcd.server.consensus.log_trimmer import LogTrimmer
 from twistedetcd.server.consensus.proposals import Proposals
 from twistedetcd.server.consensus.raftnode import RaftLog, RaftNode
 from twistedetcd.server.consensus.readindex import ReadIndex
+from twistedetcd.server.coordination.history_names import HistoryNamer
 from twistedetcd.server.coordination.local_role import LocalRole
 from twistedetcd.server.coordination.records import PeerRecords
 from twistedetcd.server.corruption import CorruptionChecker
@@ -126,6 +127,7 @@ class MemberAssembly:
         log_trimmer: Decides which applied entries are kept.
         backups: The continuous backups, if enabled.  `start` starts them; stop them after the member.
         auto_membership: Its part in ``--initial-cluster-state=auto``, if it runs in that mode.
+        history_namer: Knows the ID of its history.
         has_interceptors: Whether any call interceptor is installed.
 
     Raises:
@@ -198,6 +200,7 @@ class MemberAssembly:
             slow_request_log=slow_log,
             output=self.turn,
         )
+        self.history_namer = HistoryNamer(host.clock, local.origins, node, clustering, host.randrange)
         self.auto_membership = self._build_auto_membership(consensus, records)
         controllers = self._build_background_controllers(state, storage, consensus)
         self.member: EtcdServer = EtcdServer(host.clock, state, storage, consensus, controllers)
@@ -208,7 +211,9 @@ class MemberAssembly:
         self.has_interceptors = bool(links)
         self.client_traffic = ClientTraffic(identity)
         self.backups = (
-            None if host.backups is None else BackupService(self.member, self.raft_log, config, host.backups)
+            None
+            if host.backups is None
+            else BackupService(self.member, self.raft_log, config, host.backups, self.history_namer)
         )
         if self.backups is not None:
             self.member.warnings.sources.append(self.backups.warnings)
@@ -441,7 +446,7 @@ class MemberAssembly:
         sampler = RevisionSampler(
             clock, self._load_revision_times(), consensus.node, clustering.peers, election_seconds
         )
-        periodic: list[PeriodicTask] = [sampler]
+        periodic: list[PeriodicTask] = [sampler, self.history_namer]
         if self.auto_membership is not None:
             identity = self._local_records.identity.identity
             volume = VolumeMonitor(

@@ -9,7 +9,7 @@ from typing import TypeVar
 from twisted.internet.defer import Deferred
 
 from twistedetcd.cluster.member import Member
-from twistedetcd.conventions.history import Beginning, new_history
+from twistedetcd.conventions.history import recovered_history
 from twistedetcd.files.data_directory import DataDirectory
 from twistedetcd.files.history import (
     read_history,
@@ -49,11 +49,11 @@ class LocalRecords:
         has_run = listed is not None and bool(listed.client_urls)
         self.identity = record = bind_identity(directory, disk.identity, host.randrange, has_run)
         self.formed_with = tuple(Member.from_json(one.encode()) for one in record.initial_members)
+        history = read_history(directory, cluster_id, record)
         if disk.has_forced_new_cluster:
-            write_history(directory, new_history(cluster_id, Beginning.RECOVERED, host.randrange))
-        self.origins = PeerOrigins(
-            read_history(directory, cluster_id, record), partial(self._save, write_history)
-        )
+            history = recovered_history(history, host.randrange)
+            write_history(directory, history)
+        self.origins = PeerOrigins(history, partial(self._save, write_history))
         self._directories = PeerDirectories(
             member_id,
             record.identity,

@@ -7,10 +7,10 @@ from itertools import pairwise
 from typing import NamedTuple
 
 from twistedetcd.backup.coverage import Coverage, RestorableRange, format_time
-from twistedetcd.backup.histories import group_by_history
+from twistedetcd.backup.histories import BackupHistory
 from twistedetcd.backup.planning import no_snapshot_message
 from twistedetcd.cli.printing import format_table
-from twistedetcd.cli.utl.backup_source import BackupSource, format_timeline_ids
+from twistedetcd.cli.utl.backup_source import BackupSource
 from twistedetcd.errors import BackupError
 
 _UNKNOWN_PERIODS_SHOWN_MAX = 5
@@ -21,7 +21,7 @@ class RangeRow(NamedTuple):
     A restorable range as ``backup list`` prints it.
 
     Attributes:
-        recommended: Whether this timeline has every write that the others have.
+        recommended: Whether this is the most complete timeline of the only history.
         unknown_times: The first and last time of each period in the range that cannot be restored by time.
     """
 
@@ -38,9 +38,9 @@ class RangeRow(NamedTuple):
 
 
 def list_ranges(source: BackupSource) -> list[RangeRow]:
-    """Return the rows of the selected timelines, and print which timeline to restore."""
-    histories = group_by_history(source.all_timelines)
-    recommended = histories[0][0] if len(histories) == 1 else None
+    """Return the rows of the selected timelines, and print whether they belong to one history."""
+    histories = [one for one in source.histories if one.timelines[0].ranges]
+    recommended = histories[0].timelines[0] if len(histories) == 1 else None
     rows = []
     for coverage in source.selected_timelines:
         if not coverage.ranges:
@@ -49,11 +49,16 @@ def list_ranges(source: BackupSource) -> list[RangeRow]:
             coverage.timeline.check_no_later_snapshot()
         except BackupError as error:
             source.warn(str(error))
+        if coverage.timeline.is_copy:
+            source.print_notice(f"{coverage.timeline.directory} is a copy of timeline {coverage.timeline.id}")
         rows += [_build_row(coverage, one, coverage is recommended) for one in coverage.ranges]
     if len(histories) > 1:
         source.warn(describe_histories(histories))
-    elif histories and len(histories[0]) > 1:
-        source.print_notice(describe_histories(histories))
+    elif recommended is not None and len(histories[0].timelines) > 1:
+        source.print_notice(
+            "the timelines belong to one history, so a restore needs no --timeline; "
+            f"the most complete is {describe_end(recommended)}"
+        )
     return rows
 
 
@@ -77,13 +82,12 @@ def _build_row(coverage: Coverage, restorable: RestorableRange, is_recommended: 
     )
 
 
-def describe_histories(histories: Sequence[Sequence[Coverage]]) -> str:
-    """Say which timeline to restore and why, given the result of `group_by_history`."""
-    if len(histories) == 1:
-        best, *others = histories[0]
-        reason = f", and has every write of {format_timeline_ids(others)}" if others else ""
-        return f"use --timeline={_describe_end(best)}{reason}"
-    choices = "".join(f"\n  --timeline={_describe_end(best)}" for best, *_ in histories)
+def describe_histories(histories: Sequence[BackupHistory]) -> str:
+    """Ask the user to choose one of several histories."""
+    choices = "".join(
+        f"\n  --timeline={describe_end(one.timelines[0])}{_describe_descent(one, histories)}"
+        for one in histories
+    )
     return (
         "the histories of the timelines differ, or have too little in common to be compared. The newest is "
         "not always the right one: a member that lost its data starts an empty history. "
@@ -91,7 +95,18 @@ def describe_histories(histories: Sequence[Sequence[Coverage]]) -> str:
     )
 
 
-def _describe_end(coverage: Coverage) -> str:
+def _describe_descent(history: BackupHistory, histories: Sequence[BackupHistory]) -> str:
+    ancestor_ids = {name for record in history.records for name in record.ancestor_ids}
+    ancestors = [one for one in histories if any(record.history_id in ancestor_ids for record in one.records)]
+    return (
+        f"; it replaced {', '.join(one.timelines[0].timeline.id for one in ancestors)}" if ancestors else ""
+    )
+
+
+def describe_end(coverage: Coverage) -> str:
+    """Return a timeline's ID and its last restorable point."""
+    if not coverage.ranges:
+        return f"{coverage.timeline.id}, whose snapshots are missing"
     revision, time = coverage.ranges[-1].last_revision, format_time(coverage.end_ms)
     return f"{coverage.timeline.id}, which reaches revision {revision} at {time}"
 

@@ -2,25 +2,20 @@
 
 from __future__ import annotations
 
+import time
 from collections import deque
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Sequence
 from functools import cache, partial
 
 from twistedetcd.backup.catalog import Timeline
-from twistedetcd.backup.coverage import Coverage, format_time
-from twistedetcd.backup.histories import group_by_history
-from twistedetcd.backup.names import (
-    FORMAT_1_POINTER_FILE,
-    FORMAT_MARKER_FILE,
-    parse_snapshot_names,
-)
-from twistedetcd.backup.retention import snapshot_file_names
-from twistedetcd.backup.targets import PARTIAL_SUFFIX
+from twistedetcd.backup.coverage import Coverage, Interval, format_time, subtract_intervals
+from twistedetcd.backup.retention import timeline_file_names
 from twistedetcd.cli.utl.backup_source import BackupSource
 from twistedetcd.errors import BackupError
 
 NAMED_TIMELINE_DEAD_AFTER_SECONDS = 120.0
 """A running member writes several times in this period, unless it is idle and runs release 0.2.0."""
+_INTERVALS_SHOWN_MAX = 5
 
 
 def prune_timelines(
@@ -41,15 +36,20 @@ def prune_timelines(
     """
     # The branches that two copies of a member wrote share their files, so they are deleted together.
     live_directories = {
-        one.timeline.directory for one in source.all_timelines if _last_activity_ms(one) > cutoff_ms
+        one.timeline.directory for one in source.all_timelines if one.last_activity_ms > cutoff_ms
     }
-    live = [one for one in source.all_timelines if one.timeline.directory in live_directories and one.ranges]
+    # A copy is the operator's: it is not deleted, and does not justify deleting anything.
+    originals = [one for one in source.all_timelines if not one.timeline.is_copy]
+    live = [one for one in originals if one.timeline.directory in live_directories and one.ranges]
     is_restorable = cache(partial(_has_intact_snapshot, warn=source.warn))
     doomed: dict[str, Timeline] = {}
     for coverage in source.selected_timelines:
         timeline = coverage.timeline
+        if timeline.is_copy:
+            report(f"keep {timeline.directory}: it is a copy of timeline {timeline.id}")
+            continue
         if is_named:
-            survivors = [one for one in source.all_timelines if one.timeline.directory != timeline.directory]
+            survivors = [one for one in originals if one.timeline.directory != timeline.directory]
         else:
             survivors = [one for one in live if one.timeline.cluster_id == timeline.cluster_id]
         if timeline.directory in live_directories:
@@ -58,6 +58,11 @@ def prune_timelines(
             reason = "no timeline of its cluster is in use; name it with --timeline to delete it"
         elif not is_named and coverage.highest_revision > max(one.highest_revision for one in survivors):
             reason = "it has later revisions than the timelines in use; name it with --timeline to delete it"
+        elif not is_named and (needed := _describe_needed_points(source, coverage, live)):
+            reason = (
+                f"it is within its retention window, and no timeline in use can restore {needed}; "
+                "name it with --timeline to delete it"
+            )
         elif not any(map(is_restorable, survivors)):
             reason = "no other timeline has an intact snapshot"
         else:
@@ -66,16 +71,19 @@ def prune_timelines(
         if is_named:
             raise BackupError(f"timeline {timeline.id} cannot be deleted: {reason}")
         report(f"keep timeline {timeline.id}: {reason}")
-    continued = [
-        one
-        for best, *others in group_by_history(source.all_timelines)
-        for one in others
-        if best.timeline.directory not in doomed
-    ]
     for coverage in source.all_timelines:
         if coverage.timeline.directory in doomed:
-            end = f"revision {coverage.highest_revision} at {format_time(_last_activity_ms(coverage))}"
-            loss = "" if coverage in continued else "; NO OTHER TIMELINE IS KNOWN TO HAVE ITS WRITES"
+            history = source.history_of(coverage)
+            remaining = [
+                one for one in history.timelines if one.timeline.directory not in doomed and one.ranges
+            ]
+            end = f"revision {coverage.highest_revision} at {format_time(coverage.last_activity_ms)}"
+            lost = _describe_lost_points(coverage, remaining)
+            loss = f"; {lost} can then no longer be restored" if lost else ""
+            if coverage.ranges and not any(
+                one.highest_revision >= coverage.highest_revision for one in remaining
+            ):
+                loss += "; NO OTHER TIMELINE IS KNOWN TO HAVE ITS WRITES"
             report(f"delete timeline {coverage.timeline.id}: it ends with {end}{loss}")
     if not doomed:
         report("Nothing to delete.")
@@ -83,7 +91,7 @@ def prune_timelines(
         report("Nothing was deleted. To confirm, run the command again with --yes.")
     else:
         for timeline in doomed.values():
-            for name in _backup_file_names(timeline):
+            for name in timeline_file_names(timeline):
                 source.target.delete(timeline.directory + name)
             report(f"deleted {timeline.directory}")
 
@@ -99,18 +107,36 @@ def _has_intact_snapshot(coverage: Coverage, warn: Callable[[str], None]) -> boo
     return False
 
 
-def _last_activity_ms(coverage: Coverage) -> int:
-    times_ms = [one.end_ms for one in coverage.periods] + [one.time_ms for one in coverage.timeline.snapshots]
-    return max(times_ms, default=0)
-
-
-def _backup_file_names(timeline: Timeline) -> Iterator[str]:
-    """Yield the files that a member wrote.  Snapshots come first, so that no shortened backup is left."""
-    yield from snapshot_file_names(parse_snapshot_names(timeline.file_names))
-    yield from (
-        name
-        for name in timeline.file_names
-        if name.endswith((".db" + PARTIAL_SUFFIX, ".log" + PARTIAL_SUFFIX))
+def _describe_needed_points(source: BackupSource, coverage: Coverage, live: Sequence[Coverage]) -> str:
+    """Return the points that only an unused timeline can restore, unless its recorded window has passed."""
+    if (
+        not coverage.window_seconds
+        or coverage.last_activity_ms / 1000 + coverage.window_seconds < time.time()
+    ):
+        return ""
+    return _describe_lost_points(
+        coverage, [one for one in source.history_of(coverage).timelines if one in live]
     )
-    yield from (name for name in (FORMAT_1_POINTER_FILE, FORMAT_MARKER_FILE) if name in timeline.file_names)
-    yield from (file.name for file in timeline.all_segments)
+
+
+def _describe_lost_points(coverage: Coverage, remaining: Sequence[Coverage]) -> str:
+    """Return the points that a timeline can restore and the remaining ones of its history cannot, if any."""
+    others = [restorable for one in remaining for restorable in one.ranges]
+    revisions = subtract_intervals(
+        ((one.first_revision, one.last_revision) for one in coverage.ranges),
+        ((one.first_revision, one.last_revision) for one in others),
+    )
+    times = subtract_intervals(
+        (interval for one in coverage.ranges for interval in one.times),
+        (interval for one in others for interval in one.times),
+    )
+    parts = [f"revisions {_format_intervals(revisions, str)}"] if revisions else []
+    parts += [f"times {_format_intervals(times, format_time)}"] if times else []
+    return " and ".join(parts)
+
+
+def _format_intervals(intervals: Sequence[Interval], format_value: Callable[[int], str]) -> str:
+    if len(intervals) > _INTERVALS_SHOWN_MAX:
+        first, last = format_value(intervals[0][0]), format_value(intervals[-1][1])
+        return f"in {len(intervals)} ranges between {first} and {last}"
+    return ", ".join(f"{format_value(first)} to {format_value(last)}" for first, last in intervals)

@@ -7,28 +7,27 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing, contextmanager
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
-from itertools import zip_longest
 from tempfile import TemporaryDirectory
 
 from twistedetcd.apply.chain import ApplierWrapper
 from twistedetcd.backup.catalog import Timeline
 from twistedetcd.backup.coverage import MILLISECOND, UNIX_EPOCH, Coverage, format_time
-from twistedetcd.backup.histories import group_by_history
-from twistedetcd.backup.names import SnapshotFile
+from twistedetcd.backup.histories import BackupHistory
+from twistedetcd.backup.names import CHECKSUM_SUFFIX, SnapshotFile
 from twistedetcd.backup.planning import (
     RestorePlan,
     RestorePoint,
     no_snapshot_message,
-    offers_point,
-    plan_restore,
+    plan_restores,
 )
 from twistedetcd.backup.replay import Replay, ReplayGoal
 from twistedetcd.backup.targets import create_private_file
 from twistedetcd.cli.errors import bad_arguments_error
 from twistedetcd.cli.moments import parse_revision_or_time
 from twistedetcd.cli.progress import ProgressCallback
-from twistedetcd.cli.utl.backup_list import describe_histories
-from twistedetcd.cli.utl.backup_source import BackupSource, format_timeline_ids
+from twistedetcd.cli.utl.backup_choice import choose_history, plan_attempts
+from twistedetcd.cli.utl.backup_list import describe_end
+from twistedetcd.cli.utl.backup_source import BackupSource
 from twistedetcd.cli.utl.convert import write_bbolt_file
 from twistedetcd.cli.utl.members import stage_member_data_dir
 from twistedetcd.cli.utl.restore import RestoreOptions, membership_from_options, restore_into_staging_dir
@@ -42,6 +41,8 @@ from twistedetcd.startup.applier_plugins import ApplierPlugins
 from twistedetcd.startup.conversion.etcd_data import copy_bbolt_to_backend, open_bbolt_file
 
 SUGGESTED_REVISION_BUMP = 1_000_000_000
+EXPIRED_SNAPSHOTS_MAX = 10
+"""How often ``verify`` starts over with a timeline whose retention outpaces it."""
 
 
 def parse_restore_point(text: str) -> RestorePoint:
@@ -72,19 +73,64 @@ class BackupArchive:
 
     def verify(self, report: Callable[[str], None], age_seconds_max: float | None = None) -> None:
         """Replay from each snapshot to the next one and compare their hashes; report each span."""
-        timelines = [one.timeline for one in self._source.selected_timelines]
-        problems = [no_snapshot_message(one.id) for one in timelines if not one.snapshots]
-        if age_seconds_max is not None:
-            problems += self._age_problems(age_seconds_max)
-        for timeline in timelines:
-            replayed: dict[int, tuple[int, int, int]] = {}  # hashes by log index
-            for start, following in zip_longest(timeline.snapshots, timeline.snapshots[1:]):
-                try:
-                    report(self._verify_replay_from_snapshot(timeline, start, following, replayed))
-                except BackupError as error:
-                    problems.append(str(error))
+        problems = [] if age_seconds_max is None else list(self._age_problems(age_seconds_max))
+        has_backups = False
+        for coverage in self._source.selected_timelines:
+            has_backups |= self._verify_timeline(coverage, report, problems)
+        if not (problems or has_backups):
+            problems.append("the backups were deleted while they were being verified")
         if problems:
             raise BackupError("\n".join(dict.fromkeys(problems)))
+
+    def _verify_timeline(
+        self, coverage: Coverage, report: Callable[[str], None], problems: list[str]
+    ) -> bool:
+        """Add a timeline's problems to a list, and return whether any of it could be replayed."""
+        timeline = coverage.timeline
+        # A member that has just joined, or was removed at a bad moment, does not spoil its history's backup.
+        report_incomplete = self._source.warn if self._is_covered_by_others(coverage) else problems.append
+        if not timeline.snapshots:
+            report_incomplete(no_snapshot_message(timeline.id))
+        for name in timeline.record_names:
+            try:
+                timeline.read_record(name)
+            except BackupError as error:
+                if name in timeline.list_again().record_names:
+                    problems.append(str(error))
+        replayed: dict[int, tuple[int, int, int]] = {}  # hashes by log index
+        remaining, expired_count = timeline.snapshots, 0
+        while remaining:
+            start, *remaining = remaining
+            following = remaining[0] if remaining else None
+            try:
+                report(
+                    self._verify_replay_from_snapshot(timeline, start, following, replayed, report_incomplete)
+                )
+            except BackupError as error:
+                # Retention deletes a snapshot's checksum before the snapshot and the segments after it.
+                current = timeline.list_again()
+                if start.name + CHECKSUM_SUFFIX in current.file_names:
+                    problems.append(str(error))
+                elif (expired_count := expired_count + 1) > EXPIRED_SNAPSHOTS_MAX and not replayed:
+                    problems.append(
+                        f"the snapshots of timeline {timeline.id} expire before they are verified"
+                    )
+                    break
+                else:
+                    self._source.print_notice(f"{timeline.directory}{start.name} has expired meanwhile")
+                    done = timeline.snapshots[: timeline.snapshots.index(start)]
+                    timeline, remaining = current, [one for one in current.snapshots if one not in done]
+        return bool(replayed)
+
+    def _is_covered_by_others(self, coverage: Coverage) -> bool:
+        """Return whether another timeline can restore the latest state of a timeline's history."""
+        if self._source.is_timeline_named:
+            return False
+        try:
+            plans = plan_restores(self._source.history_of(coverage), RestorePoint(), lambda _: None)
+        except BackupError:
+            return False
+        return any(other is not coverage for other, _ in plans)
 
     def _age_problems(self, age_seconds_max: float) -> Iterator[str]:
         """Yield a problem for each cluster none of whose timelines is recent."""
@@ -110,6 +156,7 @@ class BackupArchive:
         start: SnapshotFile,
         following: SnapshotFile | None,
         replayed: dict[int, tuple[int, int, int]],
+        report_incomplete: Callable[[str], None],
     ) -> str:
         reach = timeline.last_reachable_index(start)
         limit = following.last_index if following else timeline.last_index
@@ -129,79 +176,79 @@ class BackupArchive:
         if reach < limit:
             gap = f"timeline {timeline.id} has a gap after revision {replay.revision}"
             if following is None:
-                raise BackupError(f"{gap}, and no snapshot after it")
-            self._source.warn(gap)
+                report_incomplete(f"{gap}, and no snapshot after it")
+            else:
+                self._source.warn(gap)
         span = f"{start.revision} to {replay.revision}"
         return f"timeline {timeline.id}: replayed revisions {span}, hash {hashes[0]}"
 
     def restore(self, point: RestorePoint, options: RestoreOptions) -> None:
         """Restore the state at a point into a data directory for a member of a new cluster."""
         membership_from_options(options)  # Bad flags are reported before the download.
-        coverage, plan = self._plan_restore(point)
-        timeline = coverage.timeline
-        if point.revision is not None:  # before the download, so that the user need not wait twice
-            self._warn_of_reused_revisions(point.revision + options.bump_revision, "restore again with")
-        with stage_member_data_dir(options.data_dir, options.wal_dir) as member:
-            path = os.path.join(member.directory, "snapshot.db")
-            start = self._download_snapshot(timeline, plan.snapshots, path, not options.skip_hash_check)
-            replay = Replay(timeline, start, plan.goal, _load_applier_plugins)
-            checked = replace(options, skip_hash_check=True)
-            restore_into_staging_dir(
-                member,
-                path,
-                checked,
-                self._report_progress,
-                lambda backend: self._replay_log_segments(replay, backend),
-            )
-            os.remove(path)
-        self._warn_of_reused_revisions(replay.revision + options.bump_revision, "restore again with")
-        self._print_restored_revision(coverage, plan, replay, options.data_dir)
+        history = choose_history(self._source)
+
+        def restore_from(coverage: Coverage, plan: RestorePlan) -> None:
+            if point.revision is not None:  # before the download, so that the user need not wait twice
+                self._warn_of_reused_revisions(point.revision + options.bump_revision, "restore again with")
+            with stage_member_data_dir(options.data_dir, options.wal_dir) as member:
+                path, timeline = os.path.join(member.directory, "snapshot.db"), coverage.timeline
+                start = self._download_snapshot(timeline, plan.snapshots, path, not options.skip_hash_check)
+                replay = Replay(timeline, start, plan.goal, _load_applier_plugins)
+                restore_into_staging_dir(
+                    member,
+                    path,
+                    replace(options, skip_hash_check=True),
+                    self._report_progress,
+                    lambda backend: self._replay_log_segments(replay, backend),
+                    ancestor_ids=history.lineage_ids,
+                )
+                os.remove(path)
+            self._warn_of_reused_revisions(replay.revision + options.bump_revision, "restore again with")
+            self._print_restored_revision(coverage, plan, replay, options.data_dir)
+
+        self._try_timelines(history, point, restore_from)
 
     def export_snapshot(self, point: RestorePoint, output: str, check: bool) -> None:
         """Restore the state at a point into a new snapshot file."""
-        coverage, plan = self._plan_restore(point)
+        history = choose_history(self._source)
         parent = os.path.dirname(os.path.abspath(output))
         require_path_exists(parent)
         if os.path.lexists(output):
             raise BackupError(f"{output} exists; remove it or choose another --output")
-        with self._temporary_backend(coverage.timeline, plan.snapshots, parent, check) as (
-            start,
-            backend,
-            path,
-        ):
-            replay = Replay(coverage.timeline, start, plan.goal, _load_applier_plugins)
-            self._replay_log_segments(replay, backend)
-            self._source.print_notice(f"writing {output}")
-            with closing(backend.read()) as view:
-                write_bbolt_file(view, path, self._report_progress)
-            os.rename(path, output)
-        LocalFiles().sync_directory(parent)
-        self._warn_of_reused_revisions(replay.revision, "run `snapshot restore` with")
-        self._print_restored_revision(coverage, plan, replay, output)
 
-    def _plan_restore(self, point: RestorePoint) -> tuple[Coverage, RestorePlan]:
-        source = self._source
-        coverage, *others = source.selected_timelines
-        histories = group_by_history(source.all_timelines)
-        if others:
-            advice = describe_histories(histories) if histories else "see `backup list`"
-            raise BackupError(
-                f"the source has several timelines ({format_timeline_ids([coverage, *others])}); {advice}"
-            )
-        try:
-            plan = plan_restore(coverage, point, source.warn)
-        except BackupError as error:
-            for other in (one for group in histories if coverage in group for one in group):
-                if other is not coverage and offers_point(other, point):
-                    raise BackupError(
-                        f"{error}; --timeline={other.timeline.id} has the requested point"
-                    ) from error
-            raise
-        if plan.goal.last_index >= coverage.timeline.last_index and point.revision is None:
-            for best, *rest in histories:
-                if coverage in rest and best.ranges[-1].last_revision > coverage.ranges[-1].last_revision:
-                    source.warn(f"this timeline lacks later writes; {describe_histories([[best]])}")
-        return coverage, plan
+        def export_from(coverage: Coverage, plan: RestorePlan) -> None:
+            timeline = coverage.timeline
+            with self._temporary_backend(timeline, plan.snapshots, parent, check) as (start, backend, path):
+                replay = Replay(timeline, start, plan.goal, _load_applier_plugins)
+                self._replay_log_segments(replay, backend)
+                self._source.print_notice(f"writing {output}")
+                with closing(backend.read()) as view:
+                    write_bbolt_file(view, path, self._report_progress)
+                os.rename(path, output)
+            LocalFiles().sync_directory(parent)
+            self._warn_of_reused_revisions(replay.revision, "run `snapshot restore` with")
+            self._print_restored_revision(coverage, plan, replay, output)
+
+        self._try_timelines(history, point, export_from)
+
+    def _try_timelines(
+        self, history: BackupHistory, point: RestorePoint, restore: Callable[[Coverage, RestorePlan], None]
+    ) -> None:
+        """Call ``restore`` with each way to reach a point, until one has intact files."""
+        untried, last_error = list(history.timelines), ""
+        for coverage, plan in plan_attempts(self._source, history, point):
+            if last_error:
+                self._source.warn(f"{last_error}; trying timeline {coverage.timeline.id}")
+            try:
+                return restore(coverage, plan)
+            except BackupError as error:
+                untried.remove(coverage)
+                last_error = str(error)
+        others = "".join(f"\n  --timeline={describe_end(one)}" for one in untried if one.ranges)
+        advice = (
+            f"; the other timelines of this history cannot give exactly that point:{others}" if others else ""
+        )
+        raise BackupError(last_error + advice)
 
     def _warn_of_reused_revisions(self, revision: int, action: str) -> None:
         issued = max(one.highest_revision for one in self._source.all_timelines)

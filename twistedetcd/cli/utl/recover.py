@@ -12,7 +12,7 @@ from twistedetcd.cli.utl.logs import read_wal
 from twistedetcd.cli.utl.members import open_member_data_dir
 from twistedetcd.cli.utl.stores import require_twistedetcd_store, verify_backend
 from twistedetcd.cluster.members import Cluster, Member
-from twistedetcd.conventions.history import Beginning, new_history
+from twistedetcd.conventions.history import recovered_history
 from twistedetcd.errors import MemberError
 from twistedetcd.files.data_directory import DataDirectory
 from twistedetcd.files.history import read_history, read_membership_notes, write_history
@@ -161,6 +161,6 @@ def _force_new_cluster(survivor: SurvivingMember) -> None:
         "--force-new-cluster",
     ]
     with open_member_data_dir(location.name, flags) as disk:
-        history = new_history(survivor.cluster_id, Beginning.RECOVERED, random.SystemRandom().randrange)
-        write_history(disk.directory, history)
+        parent = read_history(disk.directory, survivor.cluster_id, read_identity(disk.directory))
+        write_history(disk.directory, recovered_history(parent, random.SystemRandom().randrange))
         discard_damage(disk.directory)

@@ -61,7 +61,7 @@ class PeerOrigins:
         origin = self._origins_by_peer.get(leader)
         if leader == NO_MEMBER or self.history.origin or not origin:
             return
-        self._update(self.history._replace(origin=origin))
+        self.update(self.history._replace(origin=origin))
         # Their connections were accepted while this member had nothing to compare.
         for peer, presented in self._origins_by_peer.items():
             if presented not in ("", origin):
@@ -71,9 +71,10 @@ class PeerOrigins:
 
     def mark_established(self) -> Deferred[None]:
         """Record that this member has looked for rivals, so that later starts do not wait for one."""
-        return self._update(self.history._replace(is_new=False))
+        return self.update(self.history._replace(is_new=False))
 
-    def _update(self, history: History) -> Deferred[None]:
+    def update(self, history: History) -> Deferred[None]:
+        """Replace this member's history, and save it."""
         self.history = history
         return self._save(history).addErrback(self._on_save_failed)
 

@@ -81,9 +81,10 @@ class RestoreChecker:
                 self._check_point(coverage, point, is_offered=True)
             for point in self._arbitrary_points(coverage):
                 self._check_point(coverage, point, is_offered=False)
-        for best, *others in group_by_history(coverages):
+        for history in group_by_history(coverages):
+            best, *others = history.timelines
             try:
-                self._check_continues(best, others)
+                self._check_continues(best, [one for one in others if one.ranges])
             except BackupError as error:
                 self._report_problem(f"restoring the ends of the history of {best.timeline.id}: {error}")
 

@@ -1,0 +1,60 @@
+"""Keeps the history record of a member's timeline current."""
+
+from __future__ import annotations
+
+from functools import partial
+from math import ceil
+
+from twistedetcd.backup.environment import BackupEnvironment
+from twistedetcd.backup.records import HistoryRecord
+from twistedetcd.backup.retention import RetentionPolicy
+from twistedetcd.backup.writer import TimelineWriter
+from twistedetcd.config import Config
+from twistedetcd.server.coordination.history_names import HistoryNamer
+
+
+class HistoryRecorder:
+    """
+    Writes a record whenever the member's history, token, seeds or retention window differ from the last.
+
+    Attributes:
+        writer: Writes to the member's timeline.
+    """
+
+    def __init__(
+        self, namer: HistoryNamer, config: Config, environment: BackupEnvironment, writer: TimelineWriter
+    ) -> None:
+        self._namer, self._environment, self.writer = namer, environment, writer
+        self._settings = HistoryRecord(
+            "",
+            config.initial_cluster_token,
+            tuple(sorted(url for urls in config.initial_cluster.values() for url in urls)),
+            window_seconds=RetentionPolicy(config.backup_interval_seconds, config.backup_keep).window_seconds,
+        )
+
+    @property
+    def is_due(self) -> bool:
+        """Whether `update` has anything to do."""
+        return self.writer.has_diverged or self._build_record() not in (None, self.writer.record)
+
+    def report_divergence(self) -> None:
+        """Report to the member if the writer has found that its directory was rolled back or copied."""
+        if self.writer.has_diverged:
+            self._namer.report_rollback()
+            self.writer.has_diverged = False
+
+    async def update(self) -> None:
+        """Write the record if it is due.  The timeline must be open."""
+        while self.is_due:
+            self.report_divergence()
+            if (record := self._build_record()) is not None:
+                record = record._replace(time_ms=ceil(self._environment.wall_clock() * 1000))
+                await self._environment.run_in_thread(partial(self.writer.add_record, record))
+
+    def _build_record(self) -> HistoryRecord | None:
+        history = self._namer.history
+        if not history.id:
+            return None
+        return self._settings._replace(
+            history_id=history.id, ancestor_ids=history.ancestor_ids, first_revision=history.first_revision
+        )

@@ -1,0 +1,60 @@
+"""Chooses the timelines from which ``backup restore`` takes a point."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from twistedetcd.backup.coverage import Coverage
+from twistedetcd.backup.histories import BackupHistory
+from twistedetcd.backup.planning import (
+    RestorePlan,
+    RestorePoint,
+    no_snapshot_message,
+    plan_restores,
+)
+from twistedetcd.cli.utl.backup_list import describe_end, describe_histories
+from twistedetcd.cli.utl.backup_source import BackupSource
+from twistedetcd.errors import BackupError
+
+
+def choose_history(source: BackupSource) -> BackupHistory:
+    """Return the history of ``--timeline`` or the only one, or raise `BackupError`."""
+    histories = [one for one in source.histories if set(one.timelines) & set(source.selected_timelines)]
+    usable = [one for one in histories if any(coverage.timeline.snapshots for coverage in one.timelines)]
+    if len(usable) > 1 and source.is_timeline_named:
+        directories = ", ".join(one.timeline.directory for one in source.selected_timelines)
+        raise BackupError(f"{directories} have one ID, but differ; give one of them as the source")
+    if len(usable) > 1:
+        raise BackupError(f"the source has several timelines; {describe_histories(usable)}")
+    for history in histories:
+        if usable and history not in usable:
+            source.warn(f"{no_snapshot_message(history.timelines[0].timeline.id)}, and may be newer")
+    return (usable or histories)[0]
+
+
+def plan_attempts(
+    source: BackupSource, history: BackupHistory, point: RestorePoint
+) -> Iterator[tuple[Coverage, RestorePlan]]:
+    """Yield the ways to reach a point, ``--timeline`` first; raise `BackupError` if there is none."""
+    if not source.is_timeline_named or len(history.timelines) == 1:
+        yield from plan_restores(history, point, source.warn)
+        return
+    best = history.timelines[0]
+    named = next(one for one in history.timelines if one in source.selected_timelines)
+    # The end of a timeline that stopped early is a point of its own, which the others must not replace.
+    has_alternatives = point != RestorePoint() or named.timeline.last_index >= best.timeline.last_index
+    try:
+        [(_, plan)] = plan_restores(history._replace(timelines=[named]), point, source.warn)
+    except BackupError as error:
+        if not has_alternatives:
+            raise BackupError(f"{error}; without --timeline, the others of its history are used") from error
+        source.warn(f"{error}; trying the other timelines of its history")
+    else:
+        if plan.is_open_ended and best.timeline.last_index > named.timeline.last_index:
+            if point.revision is not None:
+                source.warn("this timeline ends at that revision, and may lack changes to users and leases")
+            elif best.highest_revision > named.highest_revision:
+                source.warn(f"this timeline lacks later writes; use --timeline={describe_end(best)}")
+        yield named, plan
+    if has_alternatives:
+        yield from (one for one in plan_restores(history, point, source.warn) if one[0] is not named)
