@@ -56,6 +56,9 @@ from twistedetcd.startup.initial_cluster import JoinInfo
 from twistedetcd.startup.joining import first_start_needs_network, prepare_first_start
 from twistedetcd.startup.open_member import MemberOwner, OpenMember, Resources
 from twistedetcd.startup.paths import with_absolute_paths
+from twistedetcd.startup.restoring.environment import open_restore_environment
+from twistedetcd.startup.restoring.probes import WaitingProbes
+from twistedetcd.startup.restoring.single_member import restore_single_member
 from twistedetcd.startup.v3_discovery import discovery_dialer, register
 from twistedetcd.util.log_events import log_event
 from twistedetcd.util.monotonic import monotonic_reactor
@@ -107,8 +110,8 @@ class EtcdService(MultiService):
         keeps_relative_paths: Set by a program that never changes its working directory, so that logs and
             errors show paths as they were typed.  Otherwise the first start makes them absolute.
         on_waiting: Called before each startup step that can wait indefinitely, with what it waits for:
-            ``"discovery"``, ``"seeds"``, ``"lock"``, ``"quorum"``, ``"rivals"`` or ``"promotion"``.  Only
-            before the last has the member opened its client ports.
+            ``"discovery"``, ``"seeds"``, ``"backup"``, ``"lock"``, ``"quorum"``, ``"rivals"`` or
+            ``"promotion"``.  Only before the last has the member opened its client ports.
     """
 
     _log = Logger()
@@ -250,8 +253,10 @@ class EtcdService(MultiService):
         except OSError as error:
             raise MemberError(str(error)) from error
         self._automatic_actions = AutomaticActions()
-        needs_network = self._is_auto_mode or (
-            self._join_info is None and first_start_needs_network(self._config, LocalFiles())
+        needs_network = (
+            self._is_auto_mode
+            or self._config.restore_if_empty
+            or (self._join_info is None and first_start_needs_network(self._config, LocalFiles()))
         )
         self._reactor, self._release_monotonic_reactor = monotonic_reactor(self._unwrapped_reactor)
         try:
@@ -333,8 +338,8 @@ class EtcdService(MultiService):
         """Wait for discovery, the data directory's lock and a quorum, then open the client ports."""
         if opened is not None:
             member_ready = await self._wait_for_data_lock(self._join_info, opened)
-        elif self._is_auto_mode:
-            member_ready = await self._open_in_auto_mode(last_run)
+        elif self._is_auto_mode or self._config.restore_if_empty:
+            member_ready = await self._open_unattended(last_run)
         else:
             member_ready = await self._open_when_unlocked(await self._discover_cluster())
         quorum: Deferred[None] = Deferred()  # shields the member from cancellation
@@ -363,26 +368,43 @@ class EtcdService(MultiService):
     def _is_auto_mode(self) -> bool:
         return self._config.initial_cluster_state == "auto"
 
-    async def _open_in_auto_mode(self, last_run: LastRun | None) -> Deferred[None]:
+    async def _open_unattended(self, last_run: LastRun | None) -> Deferred[None]:
+        """Open a self-managing member, or a single one with ``--restore-if-empty``."""
         if is_first_start(self._config, LocalFiles()):
             self._config = with_advertise_address(self._config, default_route_address)
-        network = AutoNetwork(self._config, self._reactor)
-        randrange = random.SystemRandom().randrange
+        config, network = self._config, AutoNetwork(self._config, self._reactor)
+        probes = WaitingProbes(config, self._reactor)
+
+        async def open_member(joined: JoinInfo | None) -> Deferred[None]:
+            await probes.close()
+            return await self._open_when_unlocked(joined)
+
+        def on_waiting(step: str) -> None:
+            self.on_waiting(step)
+            if config.restore_if_empty and step != "lock":  # The lock's holder probably holds the ports.
+                probes.open()
+
         environment = AutoEnvironment(
             self._reactor,
             LocalFiles(),
-            randrange,
+            random.SystemRandom().randrange,
             network.send,
             network.listen,
             self._automatic_actions,
-            self.on_waiting,
+            on_waiting,
+            open_restore_environment(config, self._reactor),
         )
         try:
-            return await open_in_auto_mode(self._config, environment, self._open_when_unlocked, last_run)
+            if self._is_auto_mode:
+                return await open_in_auto_mode(config, environment, open_member, last_run)
+            await restore_single_member(config, environment)
+            return await open_member(self._join_info)
         except OSError as error:
             if is_system_error(error):
                 raise MemberError(str(error)) from error
             raise
+        finally:
+            await probes.close()
 
     async def _open_when_unlocked(self, joined: JoinInfo | None) -> Deferred[None]:
         self._raise_if_start_cancelled()

@@ -236,8 +236,9 @@ class DirectoryTests(AnyTarget, ClusterCase):
         utl("backup", "verify", self.source)
 
 
-@if_long
-class S3Tests(AnyTarget, SynchronousTestCase):
+class SeaweedFSMixin:
+    """Starts an S3 server for each test."""
+
     source = "s3://backups/some/prefix"
 
     def setUp(self):
@@ -295,6 +296,9 @@ class S3Tests(AnyTarget, SynchronousTestCase):
         self.weed.kill()
         self.weed.wait()
 
+
+@if_long
+class S3Tests(SeaweedFSMixin, AnyTarget, SynchronousTestCase):
     def test_writes_during_an_s3_outage_are_archived_afterwards(self):
         """The log contains no credentials."""
         server = self.server().start(f"--backup-to={self.source}", "--log-level=debug")

@@ -20,6 +20,7 @@ from twistedetcd.failures import is_system_error
 _ADVICE_BY_STARTUP_STEP = {
     "discovery": "waiting for the discovery service; check that it is reachable and that all members started",
     "seeds": "waiting for the seeds to form a cluster or to admit it; start them all, and see its log",
+    "backup": "it is restoring a backup, or waiting because of what its backup target holds; see its log",
     "lock": "another member uses its data directory; stop that one, or choose another data_dir",
     "quorum": "waiting for a quorum; start the other members, and check that their peer URLs are reachable",
     "rivals": "its data was restored or recovered, and another member serves other data; see its log",

@@ -1,12 +1,15 @@
-"""The syntax of backup locations."""
+"""The syntax of backup locations, and of the point for ``--restore-if-empty``."""
 
 from __future__ import annotations
 
 import re
+from contextlib import suppress
+from datetime import datetime
 
 from twistedetcd.errors import ConfigError
 
 _S3_URL_PATTERN = re.compile(r"s3://([a-z0-9][a-z0-9._-]{1,61}[a-z0-9])((?:/[^/?#@]+)*)/?")
+_DATED_TIME_PATTERN = re.compile(r"\d{4}-\d\d-\d\d[T ]\d\d:\d\d.*", re.ASCII)
 _URL_SCHEME_PATTERN = re.compile(r"\s*(s3:|s3//|[a-z0-9+.-]*:/)", re.IGNORECASE)
 
 
@@ -24,4 +27,39 @@ def parse_backup_location(text: str, what: str) -> tuple[str, str]:
             return match[1], f"{match[2]}/".lstrip("/")
     raise ConfigError(
         f"{what} must be a directory or s3://bucket/prefix; set credentials and endpoints in AWS_* variables"
+    )
+
+
+def normalize_restore_point(text: str) -> str:
+    """
+    Return a value of ``--restore-if-empty`` as ``latest``, a revision, a time with its zone, or empty for
+    off.
+
+    Raises:
+        ValueError: It is none of these.  An age or a time of day would mean another point at each disaster.
+    """
+    word = text.lower()
+    if word in ("", "0", "false", "no", "off"):
+        return ""
+    if word in ("latest", "true", "yes", "on"):
+        return "latest"
+    if word == "1":
+        raise ValueError("could mean true or revision 1; write latest, or the revision")
+    if re.fullmatch("[1-9][0-9]{0,17}", word):
+        return word
+    if _DATED_TIME_PATTERN.fullmatch(time := re.sub(" *UTC$", "Z", text.upper())):
+        with suppress(ValueError, OverflowError):
+            moment = datetime.fromisoformat(re.sub(r" +(?=[+-]\d|Z)", "", time))
+            return (moment if moment.tzinfo else moment.astimezone()).isoformat()
+    raise ValueError("must be latest, a revision, or a time with its date, such as 2026-03-01T12:00:00Z")
+
+
+def parse_restore_point(point: str) -> tuple[int | None, int | None]:
+    """Return the revision or the Unix time in milliseconds of a normalized point; neither for the latest."""
+    if point == "latest":
+        return None, None
+    return (
+        (int(point), None)
+        if point.isdecimal()
+        else (None, round(1000 * datetime.fromisoformat(point).timestamp()))
     )

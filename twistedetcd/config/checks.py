@@ -70,6 +70,8 @@ def validate_config_fields(fields: dict[str, Any], warnings: list[str]) -> None:
     if fields["initial_cluster_state"] == "auto":
         _check_auto_cluster_flags(fields, warnings)
     fields["initial_cluster"] = MappingProxyType(_initial_peer_urls_by_name(fields, warnings))
+    if fields["restore_if_empty"]:
+        _check_automatic_restore(fields)
 
 
 _CORS_ORIGIN_PATTERN = re.compile(r"[a-z][a-z0-9+.-]*://[^/\s]+", re.IGNORECASE)
@@ -102,6 +104,20 @@ def _check_backup_flags(fields: Mapping[str, Any]) -> None:
         raise ConfigError("--backup-interval must be at least 1s")
     if fields["backup_keep"] < 1:
         raise ConfigError("--backup-keep must be at least 1")
+
+
+def _check_automatic_restore(fields: Mapping[str, Any]) -> None:
+    if not fields["backup_to"]:
+        raise ConfigError("--restore-if-empty needs --backup-to")
+    is_single = fields["initial_cluster_state"] == "new" and len(fields["initial_cluster"]) == 1
+    uses_discovery = fields["discovery_srv"] or fields["discovery_token"]
+    if uses_discovery or not (is_single or fields["initial_cluster_state"] == "auto"):
+        raise ConfigError(
+            "--restore-if-empty needs a single member or --initial-cluster-state=auto: the members of "
+            "another cluster would each restore a state of their own"
+        )
+    if fields["wal"] != "segments":
+        raise ConfigError("--restore-if-empty writes a WAL in the default format; remove --wal")
 
 
 def _check_log_flags(fields: Mapping[str, Any]) -> None:

@@ -13,6 +13,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from types import MappingProxyType
 
+from twistedetcd.config.backup import normalize_restore_point
 from twistedetcd.config.gates import FEATURE_GATES_TYPE
 from twistedetcd.config.kinds import (
     BOOL_TYPE,
@@ -733,6 +734,18 @@ SUPPORTED_FLAGS: Mapping[str, tuple[Flag, ...]] = MappingProxyType(
                 UINT_TYPE,
                 "8",
                 "Number of backup snapshots to keep, with the entries after them.",
+            ),
+            Flag(
+                "restore-if-empty",
+                ValueType(
+                    "latest|TIME|REVISION",
+                    normalize_restore_point,
+                    is_switch=True,
+                    annotation="bool | int | str",
+                ),
+                "",
+                "Restore from --backup-to where a single member, or the seeds of a self-managing cluster, "
+                "would form an empty cluster. Without a value, restore the latest state.",
             ),
         ),
         "Features": (

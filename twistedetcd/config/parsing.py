@@ -207,6 +207,7 @@ class Config:
     backup_to: str = ""
     backup_interval_seconds: float = 6 * 3600.0
     backup_keep: int = 8
+    restore_if_empty: str = ""
     bootstrap_defrag_threshold_megabytes: int = 0
     corrupt_check_time_seconds: float = 0.0
     compact_hash_check_time_seconds: float = 60.0

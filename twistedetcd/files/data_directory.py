@@ -26,6 +26,8 @@ _DAMAGED_PREFIX = ".damaged-"
 _REPLACED_PREFIX = ".replaced-"
 STAGING_DIRECTORY_NAME = "member.unfinished"
 """Where restore and import build a member inside the data directory, until they rename it to ``member``."""
+_RESTORING_DIRECTORY_NAME = "member.restoring"
+"""The same for ``--restore-if-empty``, which discards what it finds there and starts over."""
 STAGING_MARKER_FILE_NAME = "unfinished.tmp"
 """Marks a separate WAL directory during a restore or import.  Opening a WAL removes all ``*.tmp`` files."""
 
@@ -47,6 +49,7 @@ class DataDirectory:
         identity_path: The identities of this directory and of its peers' directories.
         history_path: The origin of the history that the data belongs to.
         membership_notes_path: What a self-managing member knows beyond the member list.
+        unrecorded_restore_path: Exists until the backup target has the record of an automatic restore.
         damage_path: Exists if the member's data is damaged, and it is to replace itself.
         enrollment_lock_path: Locked while a member without usable data waits for a place in its cluster.
         capabilities_path: The cache of the peers' capabilities.
@@ -73,6 +76,7 @@ class DataDirectory:
         self.identity_path = os.path.join(member, "identity")
         self.history_path = os.path.join(member, "history")
         self.membership_notes_path = os.path.join(member, "membership-notes")
+        self.unrecorded_restore_path = os.path.join(member, "unrecorded-restore")
         self.damage_path = os.path.join(member, "damage")
         self.enrollment_lock_path = os.path.join(member, "enrollment.lock")
         self.capabilities_path = os.path.join(member, "capabilities")
@@ -97,13 +101,61 @@ class DataDirectory:
         for path in (self.store.path, self.wal_parent_directory):
             make_directory(self.files, path)
 
-    def reject_unfinished_restore(self, has_wal: bool) -> None:
-        """Raise `MemberError` for a partly restored member, so that no empty one takes its place."""
+    def reject_unfinished_restore(self, has_wal: bool, is_resuming: bool = False) -> None:
+        """
+        Raise `MemberError` for a partly restored member, so that no empty one takes its place.
+
+        ``is_resuming`` says that the caller is about to repeat an automatic restore.
+        """
         paths = [os.path.join(self.path, STAGING_DIRECTORY_NAME)]
-        if not has_wal:
+        is_automatic = self.has_automatic_restore and not self.files.list(self.store.path)
+        if is_automatic and not is_resuming:
+            raise MemberError(
+                f"an automatic restore of {self.path} has not finished: start with --restore-if-empty again, "
+                f"or empty the data and WAL directories"
+            )
+        if not (has_wal or is_automatic):
             paths.append(os.path.join(self.wal, STAGING_MARKER_FILE_NAME))
         for path in filter(self.files.exists, paths):
             raise MemberError(f"a restore or import has not finished: run it again, or remove {path}")
+
+    @property
+    def automatic_restore_staging(self) -> DataDirectory:
+        """The layout in which ``--restore-if-empty`` builds a member."""
+        staged = DataDirectory(self.path, None, self.files, _RESTORING_DIRECTORY_NAME)
+        is_inside = Path(self.wal).is_relative_to(self.member)
+        wal = os.path.join(staged.member, os.path.relpath(self.wal, self.member)) if is_inside else self.wal
+        return DataDirectory(self.path, wal, self.files, _RESTORING_DIRECTORY_NAME)
+
+    @property
+    def has_automatic_restore(self) -> bool:
+        """Whether ``--restore-if-empty`` has begun to build a member, and has not committed it."""
+        return self.files.exists(self.automatic_restore_staging.member)
+
+    def discard_automatic_restore(self) -> None:
+        """Remove what ``--restore-if-empty`` has not committed."""
+        if self.has_automatic_restore:
+            self.automatic_restore_staging._discard_staged_member()
+            self.files.sync_directory(self.path)
+
+    @contextmanager
+    def replacing_unused_member(self) -> Iterator[None]:
+        """Commit `automatic_restore_staging` in place of an unused member, once the context has its WAL."""
+        files, staged = self.files, self.automatic_restore_staging
+        marker = os.path.join(staged.wal, STAGING_MARKER_FILE_NAME)
+        files.sync_directory(self.path)
+        if staged.wal == self.wal:
+            make_directory(files, self.wal)
+            replace_file(files, marker, b"")
+        if files.exists(self.peer_address_check_marker):
+            replace_file(files, staged.peer_address_check_marker, b"")
+        yield
+        sync_directory_tree(files, staged.member)
+        files.remove_directory(self.member)
+        rename_durably(files, staged.member, self.member)
+        if staged.wal == self.wal:
+            files.remove(marker)
+            files.sync_directory(self.wal)
 
     def set_member_aside(self, label: str, is_intact: bool = False) -> str:
         """

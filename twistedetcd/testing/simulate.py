@@ -12,7 +12,7 @@ from concurrent.futures import ProcessPoolExecutor
 from functools import partial
 from math import nan
 
-from twistedetcd.testing.simulation.auto.scenario import run_in_auto_mode
+from twistedetcd.testing.simulation.auto.scenario import run_in_auto_mode, run_with_total_losses
 from twistedetcd.testing.simulation.backups.scenario import run_with_backups
 from twistedetcd.testing.simulation.nemesis import FAULT_KINDS, parse_fault_kinds
 from twistedetcd.testing.simulation.run import DEFAULT_DURATION_SECONDS, SimulationResult, run
@@ -63,18 +63,18 @@ def parser() -> argparse.ArgumentParser:
         metavar="KIND,...",
         help=f"faults to inject: all (the default), none, or any of {', '.join(FAULT_KINDS)}",
     )
-    scenarios = options.add_mutually_exclusive_group()
-    scenarios.add_argument(
+    options.add_argument(
         "--backups",
         action="store_true",
-        help="also back up every member to a faulty target, start clones, and verify restores",
+        help="also back up every member to a faulty target, start clones, and verify restores; "
+        "with --auto, lose all volumes instead, and verify --restore-if-empty",
     )
-    scenarios.add_argument(
+    options.add_argument(
         "--auto",
         action="store_true",
         help="use --initial-cluster-state=auto, and also wipe, damage and duplicate members",
     )
-    scenarios.add_argument(
+    options.add_argument(
         "--year",
         type=_make_bounded_int_parser(1, 10 * DAYS_PER_YEAR),
         nargs="?",
@@ -161,7 +161,10 @@ def _reduce_garbage_collection() -> None:
 def _run_seed(options: argparse.Namespace, seed: int, transcript: bool = False) -> SimulationResult:
     if options.year:
         return YearSimulation(seed, options.members, transcript).run(options.year)
-    scenario = run_with_backups if options.backups else run_in_auto_mode if options.auto else run
+    if options.auto:
+        scenario = run_with_total_losses if options.backups else run_in_auto_mode
+    else:
+        scenario = run_with_backups if options.backups else run
     return scenario(seed, options.seconds, options.members, options.nemesis, transcript=transcript)
 
 
@@ -184,7 +187,7 @@ def run_all(options: argparse.Namespace) -> int:
                 failed += 1
                 replay_options = f"--seconds {options.seconds:g} --members {options.members}"
                 replay_options += f" --nemesis {','.join(options.nemesis) or 'none'}"
-                replay_options += " --backups" if options.backups else " --auto" if options.auto else ""
+                replay_options += " --backups" * options.backups + " --auto" * options.auto
                 replay_options += f" --year {options.year}" if options.year else ""
                 print(
                     f"again: python -m twistedetcd.testing.simulate --seed {seed} {replay_options}",
@@ -200,6 +203,8 @@ def run_all(options: argparse.Namespace) -> int:
 def main(arguments: Sequence[str] | None = None) -> int:
     """Run the simulations selected on the command line and return the exit status."""
     options = parser().parse_args(arguments)
+    if options.year and (options.auto or options.backups):
+        parser().error("--year already has self-management and backups")
     if options.seeds is not None:
         return run_all(options)
     outcome = _run_seed(options, options.seed, transcript=True)

@@ -59,6 +59,8 @@ class State(StrEnum):
     STARTING = "starting"
     """Empty, but such a member has not had the time to try."""
     EMPTY = "empty"
+    RESTORABLE = "restorable"
+    """Empty, with ``--restore-if-empty``.  No seed without that flag counts it as empty."""
 
 
 class Action(StrEnum):

@@ -49,6 +49,7 @@ from twistedetcd.startup.auto.waiting import (
     running_members,
 )
 from twistedetcd.startup.initial_cluster import JoinInfo
+from twistedetcd.startup.restoring.automatic import AutomaticRestore
 
 DIAL_WAIT_SECONDS = 4.0
 """How long a seed listens before it counts as empty.  A member's failed dial and backoff take three."""
@@ -80,11 +81,15 @@ class Enrollment:
         self._announced_at: dict[PeerURLs, float] = {}
         """The members of a cluster with these seeds that have asked for this member's status."""
         self._has_place = False
+        self._restore = (
+            AutomaticRestore(config, environment, directory, watch) if config.restore_if_empty else None
+        )
+        self._empty_states = (State.EMPTY, State.RESTORABLE) if self._restore else (State.EMPTY,)
         self._save(read_identity(directory) or new_identity(environment.randrange))
 
-    async def run(self) -> JoinInfo:
+    async def run(self) -> JoinInfo | None:
         """
-        Wait until this member has a place in a cluster.
+        Wait until this member has a place in a cluster; return ``None`` if it has restored a backup instead.
 
         Raises:
             DirectoryChangedError: The data directory is no longer empty, or is another one.
@@ -93,13 +98,20 @@ class Enrollment:
             OSError: Disk I/O failed.
         """
         async with self._client.listening(self):
-            while True:
-                try:
-                    statuses = await self._ask_seeds()
-                    members = self._select_members(statuses)
-                    return await (self._join(members) if members else self._form(statuses))
-                except MustWait as wait:
-                    await self._client.wait("form or join a cluster", str(wait))
+            try:
+                return await self._find_place()
+            finally:
+                if self._restore is not None:
+                    self._restore.discard()
+
+    async def _find_place(self) -> JoinInfo | None:
+        while True:
+            try:
+                statuses = await self._ask_seeds()
+                members = self._select_members(statuses)
+                return await (self._join(members) if members else self._form(statuses))
+            except MustWait as wait:
+                await self._client.wait("form or join a cluster", str(wait))
 
     async def _ask_seeds(self, reserve: bool = False) -> Statuses:
         since = self._environment.clock.seconds() - DIAL_MEMORY_SECONDS
@@ -131,7 +143,7 @@ class Enrollment:
             # The leader asks just before it removes this member's predecessor, and the first seed before it
             # forms.
             self._watch.require_unchanged()
-            if self._status.state == State.EMPTY and asker.identity not in ("", record.reserved_by):
+            if self._status.state in self._empty_states and asker.identity not in ("", record.reserved_by):
                 if record.reserved_by:
                     record = new_identity(self._environment.randrange)
                 self._save(record._replace(reserved_by=asker.identity))
@@ -151,7 +163,7 @@ class Enrollment:
 
     @property
     def _status(self) -> Status:
-        now, state = self._environment.clock.seconds(), State.EMPTY
+        now, state = self._environment.clock.seconds(), self._empty_states[-1]
         if now - self._dialed_at < DIAL_MEMORY_SECONDS:
             state = State.DIALED
         elif self._has_place or now - self._started_at < DIAL_WAIT_SECONDS:
@@ -162,7 +174,7 @@ class Enrollment:
         self._watch.write(lambda: write_identity(self._directory, record))
         self._record = record
 
-    async def _form(self, statuses: Statuses) -> JoinInfo:
+    async def _form(self, statuses: Statuses) -> JoinInfo | None:
         client = self._client
         if not client.seeds.is_seed(client.local_urls):
             raise MustWait(
@@ -170,9 +182,16 @@ class Enrollment:
                 f"cluster: {describe_seeds(statuses)}"
             )
         self._require_all_empty(statuses)
-        first = client.seeds.peer_urls[0]
+        # If any seed would restore, the first of those decides whether there is a backup.
+        first = next(
+            urls
+            for urls in client.seeds.peer_urls
+            if getattr(statuses.get(urls), "state", self._empty_states[-1]) == self._empty_states[-1]
+        )
         if not are_equivalent_urls(first, client.local_urls):
             raise MustWait(f"all seeds are empty; the first seed, {first[0]}, forms the cluster")
+        if self._restore is not None and await self._restore_backup(self._restore):
+            return None
         reserved = self._require_all_empty(await self._ask_seeds(reserve=True))
         if reserved != self._require_all_empty(await self._ask_seeds(reserve=True)):
             raise MustWait(
@@ -195,6 +214,19 @@ class Enrollment:
         )
         return place
 
+    async def _restore_backup(self, restore: AutomaticRestore) -> bool:
+        """Restore this member as a cluster of one; return false if the target has no backup at all."""
+        identity = self._record.identity
+        local = Member(derive_member_id(identity), self._client.local_urls, name=self._config.name)
+        if not await restore.prepare(JoinInfo(local, (local,), cluster_id([local.id]))):
+            return False
+        self._require_all_empty(await self._ask_seeds())  # A late volume may have arrived meanwhile.
+        if identity != self._record.identity:
+            raise MustWait("this member's identity has changed during the restore")
+        restore.commit()
+        self._has_place = True
+        return True
+
     def _require_all_empty(self, statuses: Statuses) -> dict[PeerURLs, str]:
         """Return the identities of all seeds; raise `MustWait` unless each has said that it is empty."""
         local = self._status
@@ -203,7 +235,7 @@ class Enrollment:
         empty = {
             urls: status
             for urls, status in everyone.items()
-            if isinstance(status, Status) and status.state == State.EMPTY
+            if isinstance(status, Status) and status.state in self._empty_states
         }
         if len(empty) < len(everyone):
             raise MustWait(describe_seeds({urls: one for urls, one in everyone.items() if urls not in empty}))

@@ -3,27 +3,26 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
-from contextlib import closing, suppress
+from contextlib import closing
 from typing import NamedTuple, TypeVar
 
-from twisted.internet.task import deferLater
 from twisted.logger import Logger
 
 from twistedetcd.config import Config
 from twistedetcd.config.plugins import select_plugin
 from twistedetcd.errors import DataDamagedError, DataMissingError, MemberRemovedError
 from twistedetcd.files.data_directory import DataDirectory
-from twistedetcd.files.directories import make_directory
-from twistedetcd.interfaces import IFile, IFiles
+from twistedetcd.interfaces import IFiles
 from twistedetcd.server.auto.messages import Status
 from twistedetcd.startup.auto.damage import describe_damage, discard_damage, read_damage, write_damage
 from twistedetcd.startup.auto.enrollment import Enrollment
 from twistedetcd.startup.auto.inspection import DirectoryInspection
 from twistedetcd.startup.auto.replacement import Replacement
 from twistedetcd.startup.auto.volume import DirectoryChangedError, DirectoryWatch, wait_until_settled
-from twistedetcd.startup.auto.waiting import RETRY_SECONDS, AutoEnvironment
+from twistedetcd.startup.auto.waiting import AutoEnvironment, lock_directory
 from twistedetcd.startup.initial_cluster import JoinInfo, check_seeds
 from twistedetcd.startup.nearby_data import check_nearby_data
+from twistedetcd.startup.restoring.succession import wait_until_history_is_current
 from twistedetcd.startup.wal_selection import select_configured_wal
 
 _OpenedT = TypeVar("_OpenedT")
@@ -85,7 +84,9 @@ async def open_in_auto_mode(
         if isinstance(error, DirectoryChangedError):
             await wait_until_settled(environment.clock, directory)
             error = status = None
-        if error is None and inspection.may_be_usable():
+        if error is None and not directory.has_automatic_restore and inspection.may_be_usable():
+            if await wait_until_history_is_current(config, environment, directory):
+                continue  # The operator may have moved the data aside.
             try:
                 return await open_member(None)
             except (DataDamagedError, MemberRemovedError) as raised:
@@ -96,9 +97,10 @@ async def open_in_auto_mode(
                     _record_damage(directory, error)
         check_seeds(config)
         _check_plugins(config)
-        directory.reject_unfinished_restore(has_wal=wal.exists())
-        lock, has_waited = await _lock(directory, environment)
+        directory.reject_unfinished_restore(has_wal=wal.exists(), is_resuming=bool(config.restore_if_empty))
+        lock, has_waited = await lock_directory(directory, environment)
         with closing(lock):
+            directory.discard_automatic_restore()
             try:
                 watch = DirectoryWatch(config, directory)
                 # Another process may have finished these steps meanwhile.
@@ -106,7 +108,9 @@ async def open_in_auto_mode(
                 if unusable is not None:
                     await Replacement(config, environment, directory, watch, unusable).run()
                 elif not wal.exists():
-                    return await open_member(await Enrollment(config, environment, directory, watch).run())
+                    place = await Enrollment(config, environment, directory, watch).run()
+                    if place is not None:
+                        return await open_member(place)
             except DirectoryChangedError as changed:
                 _log.warn("looking at the data directory again: {reason}", reason=str(changed))
                 error = changed
@@ -137,24 +141,3 @@ def _check_plugins(config: Config) -> None:
     """Raise `ConfigError` for a mistyped plugin now, not after the cluster has made room for this member."""
     select_plugin("--backend", config.backend)
     select_plugin("--peer-transport", config.peer_transport)
-
-
-async def _lock(directory: DataDirectory, environment: AutoEnvironment) -> tuple[IFile, bool]:
-    """Take the lock that protects a directory while it has no open WAL.  Return whether that had to wait."""
-    files, has_waited = directory.files, False
-    while True:
-        make_directory(files, directory.member)
-        with suppress(FileExistsError):
-            files.open(directory.enrollment_lock_path, create=True).close()
-        file = files.open(directory.enrollment_lock_path)
-        try:
-            file.lock()
-        except BlockingIOError:
-            file.close()
-        else:
-            return file, has_waited
-        if not has_waited:
-            has_waited = True
-            _log.warn("data directory {path} is in use by another process; waiting", path=directory.path)
-            environment.on_waiting("lock")
-        await deferLater(environment.clock, RETRY_SECONDS)

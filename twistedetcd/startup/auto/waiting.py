@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Callable, Iterable, Mapping
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from itertools import combinations
 from typing import NamedTuple, Protocol
 
@@ -14,7 +14,9 @@ from twisted.logger import Logger
 
 from twistedetcd.cluster.urls import are_equivalent_urls
 from twistedetcd.config import Config
-from twistedetcd.interfaces import IFiles
+from twistedetcd.files.data_directory import DataDirectory
+from twistedetcd.files.directories import make_directory
+from twistedetcd.interfaces import IFile, IFiles
 from twistedetcd.server.auto.leader import MustWait
 from twistedetcd.server.auto.messages import (
     ChangeRequest,
@@ -38,10 +40,12 @@ from twistedetcd.server.auto.recognition import (
 )
 from twistedetcd.server.auto.seeds import Seeds
 from twistedetcd.server.automation import AutomaticActions
+from twistedetcd.startup.restoring.environment import RestoreEnvironment
 
 RETRY_SECONDS = 0.5
 REPEAT_LOG_SECONDS = 60.0
 """How often an unchanged reason for waiting is logged again."""
+_log = Logger()
 
 
 class WaitingResponder(Responder, Protocol):
@@ -62,7 +66,51 @@ class AutoEnvironment(NamedTuple):
     """Serves the peer URLs, or raises `MemberError`.  Returns a function that closes them again."""
     actions: AutomaticActions
     on_waiting: Callable[[str], None] = lambda step: None
-    """Called with ``"lock"`` or ``"seeds"`` before the member waits for them."""
+    """Called with ``"lock"``, ``"seeds"`` or ``"backup"`` before the member waits for them."""
+    backups: RestoreEnvironment | None = None
+
+
+class WaitLog:
+    """Logs why a member waits, unless it has just done so."""
+
+    def __init__(self, clock: IReactorTime) -> None:
+        self._clock = clock
+        self._logged_at: dict[str, float] = {}
+
+    @property
+    def has_waited(self) -> bool:
+        """Whether `wait` was called."""
+        return bool(self._logged_at)
+
+    async def wait(self, goal: str, reason: str, seconds: float = RETRY_SECONDS) -> None:
+        """Log the reason, and pause before the next attempt."""
+        now = self._clock.seconds()
+        self._logged_at = {text: at for text, at in self._logged_at.items() if now - at < REPEAT_LOG_SECONDS}
+        if reason not in self._logged_at:
+            self._logged_at[reason] = now
+            _log.warn("waiting to {goal}: {reason}", goal=goal, reason=reason)
+        await deferLater(self._clock, seconds)
+
+
+async def lock_directory(directory: DataDirectory, environment: AutoEnvironment) -> tuple[IFile, bool]:
+    """Take the lock that protects a directory while it has no open WAL.  Return whether that had to wait."""
+    files, has_waited = directory.files, False
+    while True:
+        make_directory(files, directory.member)
+        with suppress(FileExistsError):
+            files.open(directory.enrollment_lock_path, create=True).close()
+        file = files.open(directory.enrollment_lock_path)
+        try:
+            file.lock()
+        except BlockingIOError:
+            file.close()
+        else:
+            return file, has_waited
+        if not has_waited:
+            has_waited = True
+            _log.warn("data directory {path} is in use by another process; waiting", path=directory.path)
+            environment.on_waiting("lock")
+        await deferLater(environment.clock, RETRY_SECONDS)
 
 
 class SeedClient:
@@ -75,15 +123,13 @@ class SeedClient:
         requester: Sends single requests.
     """
 
-    _log = Logger()
-
     def __init__(self, config: Config, environment: AutoEnvironment) -> None:
         self.seeds = Seeds(config.initial_cluster.values())
         self.local_urls = config.initial_advertise_peer_urls
         self._token = config.initial_cluster_token
         self._environment = environment
         self.requester = Requester(environment.clock, environment.send)
-        self._logged_at: dict[str, float] = {}
+        self._wait_log = WaitLog(environment.clock)
         self._attempts = 0
 
     @asynccontextmanager
@@ -159,14 +205,8 @@ class SeedClient:
         return response
 
     async def wait(self, goal: str, reason: str) -> None:
-        """Log why this member waits, unless it has just done so, and pause before the next attempt."""
-        clock = self._environment.clock
-        now = clock.seconds()
-        self._logged_at = {text: at for text, at in self._logged_at.items() if now - at < REPEAT_LOG_SECONDS}
-        if reason not in self._logged_at:
-            self._logged_at[reason] = now
-            self._log.warn("waiting to {goal}: {reason}", goal=goal, reason=reason)
-        await deferLater(clock, RETRY_SECONDS)
+        """Log why this member waits, and pause before the next attempt."""
+        await self._wait_log.wait(goal, reason)
 
 
 def running_members(statuses: Statuses) -> dict[PeerURLs, Status]:
@@ -185,6 +225,7 @@ _STATE_DESCRIPTIONS: Mapping[str, str] = {
     State.DIALED: "is being dialed by a member of an existing cluster",
     State.STARTING: "is waiting to see whether a member of an existing cluster dials it",
     State.EMPTY: "is empty",
+    State.RESTORABLE: "is empty, and has --restore-if-empty",
 }
 
 

@@ -31,6 +31,7 @@ from twistedetcd.startup.auto.opening import (
 from twistedetcd.startup.auto.waiting import AutoEnvironment, WaitingResponder
 from twistedetcd.startup.host import HostEnvironment
 from twistedetcd.startup.initial_cluster import JoinInfo
+from twistedetcd.startup.restoring.environment import RestoreEnvironment
 from twistedetcd.testing.network import HeldPacketQueue
 from twistedetcd.testing.simulated_files import SimulatedFiles
 from twistedetcd.testing.simulation.cluster import Cluster, build_member_config
@@ -65,6 +66,7 @@ class AutoCluster(Cluster):
     Attributes:
         machines_by_url: The machines that each peer URL leads to, at random if there are several.
         action_counts: How often the processes have taken each automatic action.
+        create_restore_environment: Returns a process's access to its backup target, if it has one.
     """
 
     def __init__(self, world: World, configs: Sequence[Config], flags: Sequence[str] = ()) -> None:
@@ -73,6 +75,7 @@ class AutoCluster(Cluster):
         self._chronicles: dict[str, RevisionHistory] = {}
         self._histories_by_added_id: dict[int, str] = {}
         self._duplicate_count = 0
+        self.create_restore_environment: Callable[[AutoProcess], RestoreEnvironment | None] = lambda _: None
         super().__init__(world, configs, flags)
 
     def _new_machine(self, config: Config, number: int | None = None) -> Machine:
@@ -273,7 +276,13 @@ class AutoProcess(MemberProcess):
     def _start_member(self, last_run: LastRun | None = None) -> None:
         machine = self.machine
         environment = AutoEnvironment(
-            self.clock, machine.files, self._random.randrange, self._send, self._listen, self._actions
+            self.clock,
+            machine.files,
+            self._random.randrange,
+            self._send,
+            self._listen,
+            self._actions,
+            backups=machine.cluster.create_restore_environment(self),
         )
         opening = Deferred.fromCoroutine(open_in_auto_mode(machine.config, environment, self._open, last_run))
         opening.addErrback(self._on_startup_failure)

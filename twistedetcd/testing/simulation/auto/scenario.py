@@ -20,12 +20,15 @@ from twistedetcd.testing.simulation.auto.disasters import FULL_STRENGTH_TIMEOUT_
 from twistedetcd.testing.simulation.auto.forks import take_backup
 from twistedetcd.testing.simulation.auto.losses import DataLedger, DataLosses
 from twistedetcd.testing.simulation.auto.members import AutoCluster, AutoMachine, auto_configs
+from twistedetcd.testing.simulation.auto.total_losses import RESTORE_FLAGS, SimulatedBackups, TotalLosses
 from twistedetcd.testing.simulation.nemesis import FAULT_KINDS, Nemesis
 from twistedetcd.testing.simulation.run import DEFAULT_DURATION_SECONDS, Simulation, SimulationResult
+from twistedetcd.testing.simulation.world import World
 
 FORMING_FAULTS = ("crash", "away", "crash-all", "kill", "pause", "partition", "network", "bad-disk")
 FORMING_SECONDS_MAX = 25.0
 WRITE_INTERVAL_SECONDS = 0.5
+TOTAL_LOSS_COUNT = 2
 
 
 class AutoSimulation(Simulation):
@@ -34,9 +37,11 @@ class AutoSimulation(Simulation):
     cluster: AutoCluster
     has_membership_operator = False
 
-    def __init__(self, seed: int, members: int, kinds: Sequence[str], transcript: bool) -> None:
+    def __init__(
+        self, seed: int, members: int, kinds: Sequence[str], transcript: bool, extra_flags: Sequence[str] = ()
+    ) -> None:
         self._fault_kinds = [kind for kind in kinds if kind != "members"]
-        super().__init__(seed, members, self._fault_kinds, transcript)
+        super().__init__(seed, members, self._fault_kinds, transcript, extra_flags)
         self._ledger = DataLedger(self.cluster)
         self._losses = DataLosses(self.cluster, self._ledger)
         self._random = self.world.random("phases")
@@ -86,12 +91,15 @@ class AutoSimulation(Simulation):
     def _run_workload_and_verify(self, seconds: float) -> SimulationResult:
         result = super()._run_workload_and_verify(seconds)
         if result.passed:
-            with self._ledger.suspended():
-                self._run_disaster()
-        if result.passed:
-            self._lose_anything(seconds)
+            self._run_last_phases(seconds)
         result.counts.update(self.cluster.action_counts, losses=self._losses.count)
         return result
+
+    def _run_last_phases(self, seconds: float) -> None:
+        with self._ledger.suspended():
+            self._run_disaster()
+        if not self.world.problems:
+            self._lose_anything(seconds)
 
     def _run_disaster(self) -> None:
         writer, values = self._new_caller("end"), count()
@@ -117,6 +125,35 @@ class AutoSimulation(Simulation):
         for number in range(int(seconds / WRITE_INTERVAL_SECONDS)):
             writer.ask(random.choice(cluster.machines), PutRequest(key=b"late", value=b"%d" % number))
             self.world.clock.advance(WRITE_INTERVAL_SECONDS)
+
+
+class RestoringSimulation(AutoSimulation):
+    """An `AutoSimulation` with backups, in which `total_losses` take the place of the last two phases."""
+
+    def __init__(self, seed: int, members: int, kinds: Sequence[str], transcript: bool) -> None:
+        interval = World(seed).random("backup flags").choice(("7s", "20s", "6h"))
+        flags = (*RESTORE_FLAGS, f"--backup-interval={interval}", "--backup-keep=2")
+        super().__init__(seed, members, kinds, transcript, flags)
+        self._backups = SimulatedBackups(self.cluster)
+
+    def _run_last_phases(self, seconds: float) -> None:
+        losses = TotalLosses(self.cluster, self._backups)
+        with self._ledger.suspended():
+            for _ in range(TOTAL_LOSS_COUNT):
+                if not self.world.problems:
+                    losses.run_one()
+
+
+def run_with_total_losses(
+    seed: int,
+    seconds: float = DEFAULT_DURATION_SECONDS,
+    members: int = 3,
+    kinds: Sequence[str] = tuple(FAULT_KINDS),
+    *,
+    transcript: bool = False,
+) -> SimulationResult:
+    """Run one seed as `run_in_auto_mode` does, with backups from which the cluster restores itself."""
+    return RestoringSimulation(seed, members, kinds, transcript).run(seconds)
 
 
 def run_in_auto_mode(

@@ -1,0 +1,251 @@
+"""``--restore-if-empty`` on simulated machines."""
+
+from dataclasses import replace
+
+from twisted.trial.unittest import SynchronousTestCase
+
+from tests.interop.servers import if_long
+from tests.simulation.test_auto_cluster import AutoScenario
+from twistedetcd.backup.coverage import format_time
+from twistedetcd.config import parse
+from twistedetcd.errors import ConfigError
+from twistedetcd.pb.rpc_pb2 import DeleteRangeRequest, PutRequest
+from twistedetcd.startup.auto import opening
+from twistedetcd.startup.restoring import automatic
+from twistedetcd.testing.simulate import describe
+from twistedetcd.testing.simulation.auto.forks import recover
+from twistedetcd.testing.simulation.auto.scenario import run_with_total_losses
+from twistedetcd.testing.simulation.auto.total_losses import RESTORE_FLAGS, SimulatedBackups
+
+
+class RestoreScenario(AutoScenario):
+    def create(self, *flags):
+        super().create(*RESTORE_FLAGS, *flags)
+        self.backups = SimulatedBackups(self.cluster)
+        self.files = self.backups.storage.content_by_name
+
+    def form(self):
+        super().form()
+        self.wait_for_backups()
+
+    def wait_for_backups(self):
+        self.run_for(7)
+        self.wait_until(self.backups.is_complete, 60)
+
+    def configure(self, machines=None, **changes):
+        for machine in machines or self.machines:
+            machine.config = replace(machine.config, **changes)
+
+    def lose_all(self):
+        for machine in self.machines:
+            machine.wipe()
+
+    def assert_restored(self, keys=(b"kept",)):
+        self.wait_until(lambda: any(one.is_serving for one in self.machines), 60)
+        self.assertEqual(list(keys), self.keys(next(one for one in self.machines if one.is_serving)))
+
+    def assert_waits(self, text):
+        self.run_for(20)
+        self.assertEqual([], [one for one in self.machines if one.is_serving])
+        self.assert_logged(text)
+
+
+class RestoreTests(RestoreScenario):
+    def test_one_seed_restores_above_every_revision_and_the_others_join(self):
+        self.form()
+        for round_number in (1, 2):
+            self.lose_all()
+            self.assert_restored()
+            self.wait_for_voters(3)
+            store = self.assembly(self.machines[2]).member.store
+            self.assertGreater(store.compact_revision, round_number * automatic.REVISION_BUMP)
+            self.wait_for_backups()
+        self.assertEqual((1, 2), (self.counts["form_cluster"], self.counts["restore_backup"]))
+        self.assert_logged("restored revision 2 as of")
+        self.assert_logged("any write after")
+
+    def test_seed_with_the_flag_restores_in_place_of_a_first_seed_without_it(self):
+        self.form()
+        self.configure(self.machines[:2], restore_if_empty="")
+        self.lose_all()
+        self.assert_restored()
+        self.assertEqual(1, self.counts["form_cluster"])
+
+    def test_chosen_point_is_restored_once_and_refused_at_the_next_disaster(self):
+        for is_time in (False, True):
+            self.create()
+            self.form()
+            point = format_time(round(1000 * self.machine.read_wall_clock())) if is_time else "2"
+            self.run_for(5)
+            self.request_and_wait(DeleteRangeRequest(key=b"kept"), self.leader)
+            self.wait_for_backups()
+            self.configure(restore_if_empty=point)
+            self.lose_all()
+            self.assert_restored()
+            self.assert_logged("are left out as requested")
+            self.wait_for_voters(3)
+            self.wait_for_backups()
+            self.lose_all()
+            self.assert_waits("cannot be restored from the newest history")
+
+    @if_long
+    def test_restore_survives_a_power_cut_at_every_step(self):
+        for flags in ((), ("--wal-dir=/wal",)):
+            for step in range(110):
+                self.create(*flags)
+                self.form()
+                self.lose_all()
+                self.machine.cut_power_after(step)
+                self.run_for(9)
+                self.machine.cancel_power_cut()
+                self.assert_restored()
+                self.assertEqual([], self.world.problems)
+
+
+class WaitingTests(RestoreScenario):
+    def test_unreachable_target_prevents_an_empty_cluster(self):
+        self.backups.faults.failure_probability = 1.0
+        self.start()
+        self.assert_waits("cannot restore from /backups")
+        self.backups.faults.failure_probability = 0.0
+        self.wait_for_voters(3)
+
+    def test_backup_of_other_seeds_or_without_a_record_is_not_restored(self):
+        self.form()
+        self.configure(initial_cluster_token="other")
+        self.lose_all()
+        self.assert_waits("none that records this --initial-cluster-token")
+        self.assert_logged("twistedetcdutl backup restore /backups --timeline=ID --name=m1")
+        self.configure(initial_cluster_token="etcd-cluster")
+        self.lose_all()
+        for name in [name for name in self.files if name.endswith(".json")]:
+            del self.files[name]
+        self.assert_waits("release 0.3.0 recorded neither")
+
+    def test_damaged_timeline_is_skipped_and_a_damaged_backup_means_waiting(self):
+        self.form()
+        self.lose_all()
+        snapshots = {name: content for name, content in self.files.items() if name.endswith(".db")}
+        self.files.update({name: content[::-1] for name, content in snapshots.items()})
+        self.assert_waits("the backup cannot be restored")
+        self.files.update([snapshots.popitem()])
+        self.assert_restored()
+
+    def test_newest_history_that_has_lost_its_snapshots_does_not_select_its_parent(self):
+        self.form()
+        older = set(self.files)
+        self.lose_all()
+        self.wait_until(lambda: self.counts["promote"] == 2, 90)
+        self.wait_for_backups()
+        self.lose_all()
+        for name in [name for name in self.files if ".db" in name and name not in older]:
+            del self.files[name]
+        self.assert_waits("has no verified snapshot")
+
+    def test_history_that_continued_beside_its_child_gives_two_candidates(self):
+        self.form()
+        self.world.on_ready.remove(self.backups._check_one_history_serves)
+        drill = self.followers[0]
+        drill.is_cut_off = True
+        recover(drill)
+        self.run_for(25)
+        self.request_and_wait(
+            PutRequest(key=b"later"), next(one for one in self.machines if one is not drill)
+        )
+        self.run_for(10)
+        drill.is_cut_off = False
+        self.lose_all()
+        self.assert_waits("several histories of this cluster")
+        [reason] = {line for line in self.log if "several histories" in line}
+        self.assertEqual(2, reason.count("twistedetcdutl backup restore"))
+
+
+class LateVolumeTests(RestoreScenario):
+    def restore_beside_late_volumes(self):
+        self.form()
+        volumes = []
+        for machine in self.machines:
+            machine.crash(1.0)
+            volumes.append((machine.files, machine.cluster_id))
+            machine.wipe()
+        self.assert_restored()
+        for machine, (files, cluster_id) in zip(self.machines, volumes, strict=True):
+            machine.wipe()
+            machine.files.mount(files)
+            machine.cluster_id = cluster_id
+
+    def test_replaced_history_waits_and_names_both_until_an_operator_recovers_it(self):
+        self.restore_beside_late_volumes()
+        self.assert_waits("belongs to history formed-")
+        self.assert_logged("which the seeds replaced with restored-")
+        self.backups.faults.failure_probability = 1.0
+        self.assert_waits("belongs to history formed-")
+        recover(self.machine)
+        self.assert_restored()
+
+    def test_unreachable_target_does_not_hold_a_member_with_data_back(self):
+        self.restore_beside_late_volumes()
+        self.backups.faults.failure_probability = 1.0
+        self.assert_restored()
+        self.assert_logged("cannot check in the backup target")
+
+
+class FlagTests(SynchronousTestCase):
+    def parse(self, *flags):
+        return parse(["--backup-to=/backups", *flags], {}, open).restore_if_empty
+
+    def test_value_is_latest_a_revision_or_a_time_with_its_date(self):
+        self.assertEqual("", self.parse())
+        self.assertEqual("latest", self.parse("--restore-if-empty"))
+        for text, point in (
+            ("false", ""),
+            (" Latest", "latest"),
+            ("42", "42"),
+            ("2026-03-01 12:00 UTC", "2026-03-01T12:00:00+00:00"),
+            ("2026-03-01T12:00:00.5+02:00", "2026-03-01T12:00:00.500000+02:00"),
+        ):
+            self.assertEqual(point, self.parse(f"--restore-if-empty={text}"))
+        for text in ("5m", "14:30", "2026-03-01", "-3", "1", "2026-13-01T00:00"):
+            self.assertRaises(ConfigError, self.parse, f"--restore-if-empty={text}")
+
+    def test_flag_is_refused_for_other_clusters_and_without_a_target(self):
+        static = "--initial-cluster=default=http://localhost:2380,b=http://b:2380"
+        for flag in (
+            static,
+            "--initial-cluster-state=existing",
+            "--discovery-srv=example.com",
+            "--backup-to=",
+        ):
+            error = self.assertRaises(ConfigError, self.parse, "--restore-if-empty", flag)
+            self.assertIn("--restore-if-empty needs", str(error))
+
+
+class RandomHistoryTests(SynchronousTestCase):
+    """`make simulate ARGS='--auto --backups'` runs more seeds."""
+
+    def find_broken(self, seeds):
+        results = (run_with_total_losses(seed, 5, 3, ("away",)) for seed in seeds)
+        return next((describe(result) for result in results if not result.passed), "")
+
+    def test_cluster_restores_a_true_and_recent_state_by_itself(self):
+        self.assertEqual("", self.find_broken([1]))
+
+    @if_long
+    def test_taking_an_unreachable_target_for_an_empty_one_is_detected(self):
+        def select(restore):
+            try:
+                return original(restore)
+            except OSError:
+                return None
+
+        original = automatic.AutomaticRestore._select
+        self.patch(automatic.AutomaticRestore, "_select", select)
+        self.assertIn("formed an empty cluster beside a backup", self.find_broken(range(1, 15)))
+
+    @if_long
+    def test_serving_a_replaced_history_is_detected(self):
+        async def proceed(config, environment, directory):
+            return False
+
+        self.patch(opening, "wait_until_history_is_current", proceed)
+        self.assertIn("that an automatic restore has replaced", self.find_broken(range(1, 15)))

@@ -1,0 +1,62 @@
+"""What a member needs to read its backup target before it has opened: real, or simulated."""
+
+from __future__ import annotations
+
+import errno
+import os
+import time
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from functools import partial
+from typing import Any
+
+from twisted.internet.defer import execute
+
+from twistedetcd.backup.targets import RetryingTarget, Target, open_target
+from twistedetcd.config import Config
+from twistedetcd.config.backup import parse_backup_location
+from twistedetcd.interfaces import IBackend, RunInThread
+from twistedetcd.snap.bbolt.reading import DBSnapshotReader
+from twistedetcd.startup.conversion.etcd_data import check_database_version, copy_bbolt_to_backend
+from twistedetcd.startup.services import run_in_daemon_thread
+from twistedetcd.wal.opening import LogOptions
+
+SnapshotLoader = Callable[[DBSnapshotReader, str, Callable[[float], None]], IBackend]
+"""Creates a backend from a snapshot in a directory, and reports the completed fraction.  Blocks."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RestoreEnvironment:
+    """The backup target, and the means to turn one of its snapshots into a member."""
+
+    target: Target
+    run_in_thread: RunInThread
+    """Runs blocking work concurrently.  Cancelling the result must abandon the work."""
+    load_snapshot: SnapshotLoader
+    require_target: Callable[[], None] = lambda: None
+    """Raises `OSError` if the target does not exist, although it lists as empty.  Blocks."""
+    wall_clock: Callable[[], float] = time.time
+    wal_options: LogOptions = field(default_factory=lambda: LogOptions(run_in_worker=execute))
+
+
+def open_restore_environment(config: Config, reactor: Any) -> RestoreEnvironment | None:
+    """Return the real environment, if the member has a backup target."""
+    if not config.backup_to:
+        return None
+    bucket, path = parse_backup_location(config.backup_to, "--backup-to")
+
+    def require_directory() -> None:
+        if not bucket and not os.path.isdir(path):
+            reason = "the directory does not exist; mount its volume, or for a new cluster, create it"
+            raise FileNotFoundError(errno.ENOENT, reason, path)
+
+    def load_snapshot(image: DBSnapshotReader, directory: str, progress: Callable[[float], None]) -> IBackend:
+        check_database_version(image.pairs, "the backup")
+        return copy_bbolt_to_backend(image, config.backend, directory, progress)
+
+    return RestoreEnvironment(
+        target=RetryingTarget(open_target(config.backup_to)),
+        run_in_thread=partial(run_in_daemon_thread, reactor),
+        load_snapshot=load_snapshot,
+        require_target=require_directory,
+    )

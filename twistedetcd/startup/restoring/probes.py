@@ -1,0 +1,69 @@
+"""The health endpoints of a member that waits for a restore, so that no liveness probe ends a long one."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from twisted.internet.defer import Deferred, gatherResults, maybeDeferred
+from twisted.internet.interfaces import IListeningPort
+from twisted.logger import Logger
+from twisted.protocols.policies import WrappingFactory
+from twisted.web.http import Request
+from twisted.web.resource import Resource
+from twisted.web.server import Site
+
+from twistedetcd.api.http.page import error, text
+from twistedetcd.config import Config
+from twistedetcd.sockets.listening import listen, wrap_in_tls
+from twistedetcd.sockets.security import client_tls_options
+from twistedetcd.util.log_events import log_event
+
+LISTEN_BACKLOG = 50
+IDLE_CONNECTION_SECONDS = 5
+
+
+class WaitingProbes:
+    """Serves ``--listen-metrics-urls`` until the member opens: it is alive, but neither ready nor healthy."""
+
+    _log = Logger()
+
+    def __init__(self, config: Config, reactor: Any) -> None:
+        self._config, self._reactor = config, reactor
+        self._factory = WrappingFactory(
+            _QuietSite(_ProbeResource(), timeout=IDLE_CONNECTION_SECONDS, reactor=reactor)
+        )
+        self._factory.noisy = False
+        self._ports: list[IListeningPort] = []
+
+    def open(self) -> None:
+        """Listen, unless that is already so; raise `MemberError` if a URL cannot be bound."""
+        config, reactor = self._config, self._reactor
+        if config.listen_metrics_urls and not self._ports:
+            secure = wrap_in_tls(reactor, self._factory, client_tls_options(config), self._log_rejection)
+            self._ports = listen(reactor, config.metrics_addresses, self._factory, secure, LISTEN_BACKLOG)
+
+    def _log_rejection(self, address: str, reason: str) -> None:
+        log_event(self._log.warn, "rejected connection on client endpoint", remote_addr=address, error=reason)
+
+    def close(self) -> Deferred[Any]:
+        """Stop listening, and close the connections.  May be called more than once."""
+        ports, self._ports = self._ports, []
+        for connection in list(self._factory.protocols):
+            connection.transport.abortConnection()
+        return gatherResults([maybeDeferred(port.stopListening) for port in ports], consumeErrors=True)
+
+
+class _QuietSite(Site):
+    noisy = False
+
+    def log(self, request: Request) -> None:
+        """Write no access log: a probe is no event."""
+
+
+class _ProbeResource(Resource):
+    isLeaf = True
+
+    def render(self, request: Request) -> bytes:
+        if request.path == b"/livez" or request.path.startswith(b"/livez/"):
+            return text(request, b"ok\n")
+        return error(request, 503, b"the member is waiting to restore a backup, or to join its cluster\n")

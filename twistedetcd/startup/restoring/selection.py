@@ -1,0 +1,166 @@
+"""Chooses the backup for ``--restore-if-empty``, or says why only an operator can.  All of this blocks."""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Callable, Sequence
+from typing import NamedTuple
+
+from twistedetcd.backup.coverage import Coverage, format_time
+from twistedetcd.backup.histories import BackupHistory, find_histories
+from twistedetcd.backup.planning import RestorePlan, RestorePoint, plan_restores
+from twistedetcd.backup.records import HistoryRecord, read_restore_records
+from twistedetcd.backup.targets import Target
+from twistedetcd.config import Config
+from twistedetcd.config.backup import parse_restore_point
+from twistedetcd.conventions.history import ANCESTORS_MAX
+from twistedetcd.errors import BackupError
+from twistedetcd.server.auto.seeds import Seeds
+
+REVISION_BUMP = 1_000_000_000
+"""More revisions than the lost cluster can have issued after its last upload."""
+CLOCK_TOLERANCE_MS = 1000
+
+
+class Selection(NamedTuple):
+    """
+    What to restore.
+
+    Attributes:
+        plans: The ways to reach the point, best first.
+        ancestor_ids: The histories that the new one replaces, beginning with the restored one.
+        highest_revision: The highest revision that anything in the target has issued.
+        history: The restored history.
+    """
+
+    plans: Sequence[tuple[Coverage, RestorePlan]]
+    ancestor_ids: tuple[str, ...]
+    highest_revision: int
+    history: BackupHistory
+
+    @property
+    def fingerprint(self) -> object:
+        """Changes if the target has received something since, which a restore would have to include."""
+        return self.ancestor_ids, self.highest_revision, _last_index(self.history)
+
+
+def select_backup(config: Config, target: Target, warn: Callable[[str], None]) -> Selection | None:
+    """
+    Return what to restore, or ``None`` if the target has no backup at all.
+
+    Raises:
+        BackupError: It is not certain what to restore.  The message has the command for an operator.
+        OSError: The target is unreachable.
+    """
+    damage: list[str] = []
+    histories, restores = find_histories(target, damage.append), read_restore_records(target)
+    if damage:  # A history whose record is unreadable may be the newest.
+        raise BackupError(f"{damage[0]}; {describe_manual_restore(config)}")
+    ours = [one for one in histories if any(is_our_record(config, record) for record in one.records)]
+    our_restores = [record for record in restores if is_our_record(config, record)]
+    restorable = [one for one in ours if _has_had_snapshot(one)]
+    if not restorable:
+        if restores or any(one not in ours or _highest_revision(one) > 1 for one in histories):
+            raise BackupError(f"{_describe_other_backups(config, ours)}; {describe_manual_restore(config)}")
+        return None
+    newest = [
+        one for one in restorable if not any(_replaces(other, one, our_restores) for other in restorable)
+    ]
+    if len(newest) != 1:
+        commands = "; or ".join(_describe_candidate(config, one) for one in newest or restorable)
+        raise BackupError(
+            f"the target has several histories of this cluster, and none replaces the others: {commands}. "
+            "Prune the unwanted ones with `twistedetcdutl backup prune --timeline=ID`, and no command is "
+            "needed"
+        )
+    [history] = newest
+    try:
+        plans = plan_restores(history, RestorePoint(*parse_restore_point(config.restore_if_empty)), warn)
+    except BackupError as error:
+        raise BackupError(
+            f"--restore-if-empty={config.restore_if_empty} cannot be restored from the newest history: "
+            f"{error}; change the flag, or {describe_manual_restore(config)}"
+        ) from error
+    # A restore that was lost before its first snapshot, or was pruned, is replaced too.
+    latest_first = sorted(our_restores, key=lambda record: record.first_revision, reverse=True)
+    lineage = history.lineage_ids
+    ancestor_ids = dict.fromkeys((lineage[0], *(record.history_id for record in latest_first), *lineage))
+    revisions = [*map(_highest_revision, histories), *(record.first_revision for record in restores)]
+    return Selection(plans, tuple(ancestor_ids)[:ANCESTORS_MAX], max(revisions), history)
+
+
+def is_our_record(config: Config, record: HistoryRecord) -> bool:
+    """Return whether a member with this one's token and seeds wrote a record."""
+    return record.belongs_to(config.initial_cluster_token, Seeds(config.initial_cluster.values()).all_urls)
+
+
+def describe_manual_restore(config: Config, timeline_id: str = "") -> str:
+    """Return the step that restores this member by hand, as a cluster of one."""
+    urls = config.initial_advertise_peer_urls
+    flags = {
+        "timeline": timeline_id or "ID",
+        "name": config.name,
+        "data-dir": config.data_dir,
+        "wal-dir": config.wal_dir,
+        "initial-cluster": ",".join(f"{config.name}={url}" for url in urls),
+        "initial-advertise-peer-urls": ",".join(urls),
+        "bump-revision": REVISION_BUMP,
+    }
+    words = ["twistedetcdutl", "backup", "restore", config.backup_to]
+    command = shlex.join(
+        [*words, *(f"--{name}={value}" for name, value in flags.items() if value), "--mark-compacted"]
+    )
+    if timeline_id:
+        return f"run `{command}`"
+    return (
+        f"to restore by hand, stop this member, remove {config.data_dir}, choose a timeline with "
+        f"`{shlex.join([*words[:2], 'list', config.backup_to])}`, and run `{command}`"
+    )
+
+
+def end_ms(history: BackupHistory) -> int:
+    """Return the last time at which a history's backup was known to be complete."""
+    return max(timeline.end_ms for timeline in history.timelines)
+
+
+def _replaces(child: BackupHistory, parent: BackupHistory, restores: Sequence[HistoryRecord]) -> bool:
+    """Return whether a history descends from another that has not continued beside it, as after a drill."""
+    child_ids = {record.history_id for record in child.records}
+    # The first seed's record allows for a clock that is behind that of the lost members.
+    own_restores = [record for record in restores if record.history_id in child_ids]
+    ancestor_ids = {one for record in (*own_restores, *child.records) for one in record.ancestor_ids}
+    if child is parent or not ancestor_ids & {record.history_id for record in parent.records}:
+        return False
+    began_ms = min(record.time_ms for record in own_restores or child.records)
+    return end_ms(parent) <= began_ms + CLOCK_TOLERANCE_MS
+
+
+def _has_had_snapshot(history: BackupHistory) -> bool:
+    """Return whether a history is restorable unless files were lost, which must not select its parent."""
+    timelines = (one.timeline for one in history.timelines)
+    return any(one.snapshots or any(file.snapshot_digest for file in one.segments) for one in timelines)
+
+
+def _highest_revision(history: BackupHistory) -> int:
+    return max(timeline.highest_revision for timeline in history.timelines)
+
+
+def _last_index(history: BackupHistory) -> int:
+    return max(one.timeline.last_index for one in history.timelines)
+
+
+def _describe_other_backups(config: Config, ours: Sequence[BackupHistory]) -> str:
+    if ours:
+        return f"this cluster's backup in {config.backup_to} has no verified snapshot"
+    return (
+        f"{config.backup_to} has backups, but none that records this --initial-cluster-token and these seeds "
+        "(release 0.3.0 recorded neither); for an empty cluster, start once without --restore-if-empty"
+    )
+
+
+def _describe_candidate(config: Config, history: BackupHistory) -> str:
+    command = describe_manual_restore(config, history.timelines[0].timeline.id)
+    return (
+        f"for the one that reaches revision {_highest_revision(history)} at {format_time(end_ms(history))}, "
+        f"stop this member, remove {config.data_dir} and {command}"
+    )
