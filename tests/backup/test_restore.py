@@ -14,8 +14,11 @@ from tests.backup.case import BackupCase, ranges, utl
 from twistedetcd.apply.alarmed import NoSpaceApplier
 from twistedetcd.backup import segments
 from twistedetcd.backup.names import NO_PREDECESSOR, parse_segment_names
+from twistedetcd.cli.utl.backup_source import BackupSource
+from twistedetcd.cli.utl.backups import BackupArchive
 from twistedetcd.cluster.member import Member
-from twistedetcd.errors import NoLeaderError
+from twistedetcd.errors import BackupError, NoLeaderError
+from twistedetcd.mvcc.write_buffer import WriteBuffer
 from twistedetcd.pb import rpc_pb2 as pb
 from twistedetcd.raft.types import ConfChange, ConfChangeType
 from twistedetcd.startup import applier_plugins
@@ -71,14 +74,50 @@ class RestoreTests(BackupCase):
         self.assertEqual(self.restored_state(), self.restored_state("--to=5m"))
         utl("backup", "verify", self.source)
 
-    def test_restore_to_a_revision_excludes_later_auth_changes(self):
-        """This holds even if a later snapshot has the same revision."""
-        self.start(backup_interval_seconds=15)
-        self.put()
-        state = self.member_state()
-        self.propose("auth_role_add", pb.AuthRoleAddRequest(name="later"))
-        self.advance(10)
-        self.assertEqual(state, self.restored_state("--to=2"))
+    def test_restore_to_a_revision_gives_the_last_state_before_the_next_one(self):
+        """This holds for each kind of request that can write the next revision, and any batch size."""
+        self.start(backup_interval_seconds=25)
+        self.propose("lease_grant", pb.LeaseGrantRequest(ID=1, TTL=1000))
+        states = {}
+        for revision, (kind, request) in enumerate(
+            [
+                ("put", pb.PutRequest(key=b"leased", lease=1)),
+                ("txn", pb.TxnRequest(success=[{"request_put": {"key": b"key"}}])),
+                ("lease_revoke", pb.LeaseRevokeRequest(ID=1)),
+                ("delete_range", pb.DeleteRangeRequest(key=b"key")),
+            ],
+            1,
+        ):
+            self.propose("delete_range", pb.DeleteRangeRequest(key=b"missing"))
+            self.advance(6)
+            self.propose("auth_role_add", pb.AuthRoleAddRequest(name=f"role{revision}"))
+            states[revision] = self.member_state()
+            self.propose(kind, request)
+            self.advance(6)
+        self.propose("auth_role_add", pb.AuthRoleAddRequest(name="last"))
+        states[5] = self.member_state()
+        self.stop()
+        for is_full in (False, True):
+            with patch.object(WriteBuffer, "is_full", is_full):
+                self.assertEqual(states, {one: self.restored_state(f"--to={one}") for one in states})
+
+    def test_restore_to_a_revision_warns_if_damage_hides_its_last_state(self):
+        self.start()
+        self.put(2)
+        self.assertNotIn("may be missing", self.restore_notices("--to=2"))
+        flip_one_bit(self.entry_segments()[-1])
+        self.assertIn("changes to users, roles and leases", self.restore_notices("--to=2"))
+
+    def test_verify_tolerates_retention_that_runs_beside_it(self):
+        self.start(backup_interval_seconds=15, backup_keep=1)
+        self.put(2)
+        source = BackupSource(str(self.source), "", lambda _: None)
+        self.put(4)
+        spans = []
+        BackupArchive(source, lambda _: None).verify(spans.append)
+        self.assertRegex("".join(spans), "replayed revisions . to 7,")
+        shutil.rmtree(self.source)
+        self.assertRaises(BackupError, BackupArchive(source, lambda _: None).verify, spans.append)
 
     def test_bump_revision_is_applied_after_the_replay(self):
         self.start()
@@ -236,7 +275,7 @@ class TimeTests(BackupCase):
         self.stop()
         self.assertIn("is unknown", self.failed_restore_errors("--to", self.now(5)))
 
-    def test_downtime_before_a_forced_membership_change_is_unknown(self):
+    def test_downtime_before_a_forced_membership_change_is_not_part_of_the_new_history(self):
         """The members that ``--force-new-cluster`` removes may have had later writes."""
         self.start()
         self.put()
@@ -250,7 +289,8 @@ class TimeTests(BackupCase):
         self.wall_clock.advance(200)
         self.start(force_new_cluster=True)
         self.put()
-        self.assertIn("is unknown", self.failed_restore_errors("--to", moment))
+        recovered = ranges(self.source)[-1]["timeline"]
+        self.assertIn("begins after", self.failed_restore_errors("--to", moment, "--timeline", recovered))
 
     def test_verify_fails_if_the_backup_is_older_than_max_age(self):
         self.start()
@@ -273,7 +313,7 @@ class SeveralTimelinesTests(BackupCase):
         self.stop()
         self.disk.remove(self.state_path)
         self.wall_clock.rightNow = time.time() - 100
-        self.start()
+        self.start(backup_interval_seconds=1e9)  # so that retention leaves the old timeline
         self.put()
         self.old, self.new = (row["timeline"] for row in ranges(self.source))
 
@@ -282,13 +322,51 @@ class SeveralTimelinesTests(BackupCase):
 
     def test_list_recommends_the_timeline_that_has_every_write(self):
         self.assertEqual([False, True], [row["recommended"] for row in ranges(self.source)])
-        self.assertRegex(
-            self.failed_restore_errors(), f"use --timeline={self.new}.* every write of {self.old}"
-        )
-        self.assertIn(
-            f"--timeline={self.old} has the", self.failed_restore_errors("--timeline", self.new, "--to=1")
-        )
         self.assertIn("lacks later writes", self.restore_notices("--timeline", self.old))
+
+    def test_restore_takes_each_point_from_the_timeline_that_has_it(self):
+        self.assertEqual(self.member_state(), self.restored_state())
+        for flags in ((), ("--timeline", self.new)):
+            self.assertEqual(1, self.restored_state("--to=1", *flags)[0].revision)
+
+    def test_restore_tries_another_timeline_if_a_file_is_damaged(self):
+        [directory] = self.files(self.new)
+        shutil.copytree(directory, directory.with_name("0" * 16))
+        best = next(row["timeline"] for row in ranges(self.source) if row["recommended"])
+        flip_one_bit(self.files(f"{best}/log-*-r3-*")[0])
+        for flags in ((), ("--timeline", best)):
+            command = "backup", "restore", self.source, f"--data-dir={self.mktemp()}", *flags
+            self.assertRegex(
+                utl(*command, stderr=True), "(?s)is damaged.*trying timeline.*restored revision 3"
+            )
+
+    def test_latest_state_is_not_taken_from_a_timeline_that_ended_earlier(self):
+        flip_one_bit(*self.files(f"{self.new}/*.db"))
+        self.assertRegex(self.failed_restore_errors(), f"(?s)is damaged.*--timeline={self.old}")
+        self.files(f"{self.new}/*.sha256")[0].unlink()
+        for flags in ((), ("--to", self.now(-5))):
+            self.assertIn(f"--timeline={self.old} restores its last", self.failed_restore_errors(*flags))
+        self.assertIn("no verified snapshot", utl("backup", "verify", self.source, succeeds=False))
+
+    def test_prune_names_the_lost_points_without_an_alarm(self):
+        self.assertRegex(
+            self.prune(), r"revisions 1 to 1 and times 2023\S* to \S* can then no longer be restored\n"
+        )
+
+    def test_prune_keeps_the_only_timeline_with_points_in_its_window(self):
+        with patch.object(time, "time", return_value=1_700_000_000 + 47 * 3600):
+            self.assertIn(f"keep timeline {self.old}: it is within", self.prune("--older-than=1h", "--yes"))
+
+    def test_prune_neither_deletes_a_copy_nor_counts_on_it(self):
+        shutil.copytree(self.source, self.data_dir / "copy")
+        (self.data_dir / "copy").rename(self.source / "keep")
+        copied = self.files("keep/**/*")
+        self.assertEqual(self.member_state(), self.restored_state("--timeline", self.new))
+        self.prune("--yes")
+        self.assertIn(
+            "no other", self.prune("--yes", "--older-than=0s", "--timeline", self.new, succeeds=False)
+        )
+        self.assertEqual(copied, self.files("keep/**/*"))
 
     def test_prune_deletes_a_dead_timeline_only_when_confirmed(self):
         files = self.files("*")

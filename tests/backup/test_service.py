@@ -139,6 +139,7 @@ class ArchiveTests(BackupCase):
             self.put()
             self.stop(flush=False)
         self.disk = copy
+        self.wall_clock.advance(3)
         self.disk.remove(self.state_path)  # so that it archives the entries that both copies have
         self.start()
         self.put(3)
@@ -204,7 +205,7 @@ class ArchiveTests(BackupCase):
         )
         self.assertEqual((b"", b"\xa2\x3f"), (login.data, put.data[-2:]))
 
-    def test_retention_keeps_the_newest_snapshots_and_ignores_other_timelines(self):
+    def test_retention_keeps_the_newest_snapshots_and_another_timeline_within_its_window(self):
         self.start()
         self.put()
         self.stop()
@@ -237,9 +238,9 @@ class ArchiveTests(BackupCase):
         [new] = set(self.files("*.sha256")) - {old}
         new.unlink()
         problem = f"timeline {new.parent.name} has no verified snapshot"
-        self.assertIn("several timelines", self.failed_restore_errors())
+        self.assertIn("up to revision 3, are only in a timeline that cannot", self.restore_notices())
         self.assertIn(problem, self.failed_restore_errors("--timeline", new.parent.name))
-        self.assertIn(problem, utl("backup", "verify", self.source, succeeds=False))
+        self.assertIn(problem, utl("backup", "verify", self.source, stderr=True))
         self.assertEqual([(1, 2)], self.revision_ranges())
         self.assertEqual(before, self.restored_state("--timeline", old.parent.name))
 

@@ -1,5 +1,8 @@
 """Dumps, and reverts to them."""
 
+import gzip
+import json
+import lzma
 from dataclasses import replace
 
 from tests.client.test_inspection import ALL_KEYS, InspectionCase
@@ -43,6 +46,20 @@ class DumpTests(InspectionCase):
             error = self.assertRaises(DumpError, parse_dump, data.decode(code_page).encode("utf-16"))
             self.assertIn("PowerShell", str(error))
         self.assertEqual(parse_dump(data), parse_dump(data.decode().encode("utf-16")))
+
+    def test_reformatted_dump_is_refused_with_advice(self):
+        self.wait(self.client.put("a", "Größe"))
+        data = self.dump(*ALL_KEYS)
+        objects = list(map(json.loads, data.splitlines()))
+        for changed, advice in [
+            ("\n".join(json.dumps(one, indent=2) for one in objects).encode(), "jq -c '.' FILE"),
+            (json.dumps(objects, indent=2).encode(), "jq -c '.[]' FILE"),
+            (gzip.compress(data), "gzip -dc"),
+            (lzma.compress(data), "xz -dc"),
+            (data.decode().encode("cp1252"), "save it as UTF-8"),
+            (b"\x1b[1;39m" + data, "color codes"),
+        ]:
+            self.assertIn(advice, str(self.assertRaises(DumpError, parse_dump, changed)))
 
     def test_error_does_not_pass_control_characters_to_the_terminal(self):
         header, end = self.dump(*ALL_KEYS).splitlines()

@@ -47,7 +47,7 @@ class Timeline:
         segments: The segments of this path, oldest first, beginning with those of format 1.
         last_index: The highest log index in any of them.
         record_names: The files with history records, oldest first.
-        is_copy: Whether `find_timelines` found the same timeline nearer to the root of the target.
+        is_copy: Whether `find_timelines` found its ID elsewhere, or its cluster nearer to the root.
     """
 
     def __init__(
@@ -239,10 +239,17 @@ def find_timelines(target: Target, below: str = "") -> list[Timeline]:
             timeline = Timeline(target, directory, target.names(directory))
         if timeline.snapshots or timeline.segments:
             timelines += [timeline, *_other_writers_branches(target, timeline)]
-    original_directories: dict[str, str] = {}
-    for one in sorted(timelines, key=lambda one: (one.directory.count("/"), -one.last_index)):
-        one.is_copy = original_directories.setdefault(one.id, one.directory) != one.directory
+    _mark_copies(timelines)
     return sorted(timelines, key=lambda one: one.snapshots[-1].time_ms if one.snapshots else 0)
+
+
+def _mark_copies(timelines: Sequence[Timeline]) -> None:
+    directory_by_id: dict[str, str] = {}
+    depth_by_cluster: dict[str, int] = {}
+    for one in sorted(timelines, key=lambda one: (one.directory.count("/"), -one.last_index)):
+        depth = one.directory.count("/")
+        is_nested = depth_by_cluster.setdefault(one.cluster_id, depth) < depth
+        one.is_copy = directory_by_id.setdefault(one.id, one.directory) != one.directory or is_nested
 
 
 def _other_writers_branches(target: Target, main: Timeline) -> Iterator[Timeline]:

@@ -18,6 +18,7 @@ from twistedetcd.backup.coverage import Coverage
 from twistedetcd.backup.records import HistoryRecord
 from twistedetcd.backup.segments import RequestFingerprint, last_request_fingerprint
 from twistedetcd.backup.targets import Target
+from twistedetcd.backup.time_spans import STALENESS_MS_MAX
 from twistedetcd.conventions.history import ANCESTORS_MAX
 from twistedetcd.errors import BackupError
 
@@ -94,7 +95,7 @@ class _Candidate:
         for other in group:
             shorter, longer = sorted((self, other), key=lambda one: one.timeline.last_index)
             is_continued = shorter._is_continued_by(longer)
-            if is_continued is False or (is_continued is None and shorter._has_outlived(longer)):
+            if is_continued is False or (is_continued is None and shorter._contradicts(longer)):
                 return False
             is_same_timeline = self.timeline.id == other.timeline.id
             is_related = is_related or bool(is_continued or self.ids & other.ids or is_same_timeline)
@@ -102,41 +103,54 @@ class _Candidate:
 
     def _is_continued_by(self, longer: _Candidate) -> bool | None:
         """Return whether another timeline has this one's last request, or ``None`` if that is unknown."""
-        if (request := self._last_request) is None:
+        request, is_last = self._newest_request
+        if request is None:
             return None
-        if request == longer._last_request:
-            return True
-        try:
-            found = list(longer.timeline.read_entries(request.log_index - 1, request.log_index))
-        except BackupError:
-            return None  # A damaged file proves nothing, and ``backup verify`` reports it.
-        return request == last_request_fingerprint([found[0][0]]) if found else None
+        if request != longer._newest_request[0]:
+            try:
+                found = list(longer.timeline.read_entries(request.log_index - 1, request.log_index))
+            except BackupError:
+                return None  # A damaged file proves nothing, and ``backup verify`` reports it.
+            if not found:
+                return None
+            if request != last_request_fingerprint([entry for entry, _ in found]):
+                return False
+        return True if is_last else None
 
-    def _has_outlived(self, longer: _Candidate) -> bool:
-        """Return whether this timeline has a later revision or confirmed time, but at a lower index."""
+    def _contradicts(self, longer: _Candidate) -> bool:
+        """Return whether one of two timelines has a later revision or confirmed time at a lower index."""
         if self.timeline.highest_revision > longer.timeline.highest_revision and longer.coverage.records:
             return True
+        # The periods of this timeline's end, and of the other's start, are those most likely to show that.
         return any(
-            later.end_index > last.end_index and later.end_ms + CLOCK_SKEW_MS_MAX < last.end_ms
-            for last in self.coverage.periods[-1:]
-            if last.is_confirmed
-            for later in longer.coverage.periods
+            longer._had_passed(one.end_index, one.end_ms - CLOCK_SKEW_MS_MAX)
+            for one in self.coverage.periods[-1:]
+            if one.is_confirmed
+        ) or any(
+            self._had_passed(one.start_index, one.start_ms - STALENESS_MS_MAX)
+            for one in longer.coverage.periods[:1]
+            if one.is_confirmed and self.timeline.member_id == longer.timeline.member_id
         )
 
+    def _had_passed(self, index: int, time_ms: int) -> bool:
+        """Return whether the log was longer than ``index`` before a time."""
+        positions = [(one.end_index, one.end_ms) for one in self.coverage.periods]
+        positions += [(one.last_index, one.time_ms) for one in self.timeline.snapshots]
+        return any(reached > index and at_ms < time_ms for reached, at_ms in positions)
+
     @cached_property
-    def _last_request(self) -> RequestFingerprint | None:
-        """The newest request, unless a snapshot, a gap or a damaged file may hide a later one."""
-        index = self.timeline.last_index
+    def _newest_request(self) -> tuple[RequestFingerprint | None, bool]:
+        """The newest archived request, and whether no snapshot or gap can hide a later one."""
+        index, is_last = self.timeline.last_index, True
         for file in reversed(self.timeline.segments):
             if file.snapshot_digest:
                 continue
-            if file.last_index < index:
-                break
+            is_last = is_last and file.last_index >= index
             try:
                 segment = self.timeline.read_segment(file)
             except BackupError:
                 break
             if request := segment.last_request or last_request_fingerprint(segment.entries):
-                return request
+                return request, is_last
             index = file.first_index - 1
-        return None
+        return None, False

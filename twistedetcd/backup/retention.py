@@ -99,8 +99,7 @@ def expired_timelines(
     """
     for coverage in history.timelines:
         timeline = coverage.timeline
-        is_in_place = timeline.directory.count("/") == own.timeline.directory.count("/")
-        if timeline.directory == own.timeline.directory or timeline.is_copy or not is_in_place:
+        if timeline.directory == own.timeline.directory or timeline.is_copy:
             continue
         window_ms = 1000 * max(own.window_seconds, coverage.window_seconds)
         is_old = (

@@ -42,12 +42,15 @@ def plan_attempts(
     best = history.timelines[0]
     named = next(one for one in history.timelines if one in source.selected_timelines)
     # The end of a timeline that stopped early is a point of its own, which the others must not replace.
-    has_alternatives = point != RestorePoint() or named.timeline.last_index >= best.timeline.last_index
+    has_alternatives = point != RestorePoint() or (
+        named.timeline.last_index >= best.timeline.last_index
+        and named.highest_revision <= best.highest_revision
+    )
     try:
         [(_, plan)] = plan_restores(history._replace(timelines=[named]), point, source.warn)
     except BackupError as error:
         if not has_alternatives:
-            raise BackupError(f"{error}; without --timeline, the others of its history are used") from error
+            raise BackupError(f"{error}; omit --timeline to use the others of its history") from error
         source.warn(f"{error}; trying the other timelines of its history")
     else:
         if plan.is_open_ended and best.timeline.last_index > named.timeline.last_index:

@@ -22,6 +22,13 @@ _encode_json = json.JSONEncoder(ensure_ascii=False, separators=(",", ":")).encod
 # JSON allows these in strings, but editors and terminals act on them.
 _UNSAFE_CHARACTERS = re.compile("[\x7f-\x9f\u2028\u2029\ufeff]")
 _WINDOWS_CODE_PAGES = ("cp437", "cp850", "cp852", "cp866", "cp1252")
+_DECOMPRESSORS_BY_MAGIC = {
+    b"\x1f\x8b": "gzip -dc",
+    b"BZh": "bzip2 -dc",
+    b"\xfd7zXZ\0": "xz -dc",
+    b"\x28\xb5\x2f\xfd": "zstd -dc",
+    b"PK\x03\x04": "unzip -p",
+}
 
 
 class DumpError(ValueError):
@@ -118,6 +125,9 @@ def parse_dump(data: bytes) -> Dump:
     Raises:
         DumpError: The dump is truncated, or the line that the message names is malformed.
     """
+    for magic, command in _DECOMPRESSORS_BY_MAGIC.items():
+        if data.startswith(magic):
+            raise DumpError(f"the dump is compressed; decompress it first, for example with `{command} FILE`")
     if data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):  # as Windows PowerShell redirects
         data = _utf16_to_utf8(data)
     dump, has_ended = None, False
@@ -163,8 +173,19 @@ def _utf16_to_utf8(data: bytes) -> bytes:
 
 
 def _parse_json_object(line: bytes) -> dict[str, Any]:
+    if b"\x1b[" in line:
+        raise ValueError("it has terminal color codes; dump the keys again without coloring the output")
+    if line.strip() in (b"{", b"["):
+        raise ValueError(
+            "it is pretty-printed, but a dump has one JSON object per line; "
+            f"convert it with `jq -c '{'.[]' if b'[' in line else '.'}' FILE`"
+        )
     try:
         fields = json.loads(line.decode())
+    except UnicodeDecodeError as error:
+        raise ValueError(
+            "it is not UTF-8; if an editor saved the file as ANSI or in another encoding, save it as UTF-8"
+        ) from error
     except json.JSONDecodeError as error:
         raise ValueError(f"it is truncated or not JSON ({error.msg}: column {error.colno})") from error
     except RecursionError:

@@ -15,9 +15,9 @@ from typing import NamedTuple
 from twistedetcd.backends.memory import MemoryBackend
 from twistedetcd.backup.catalog import find_timelines
 from twistedetcd.backup.coverage import Coverage
-from twistedetcd.backup.histories import group_by_history
-from twistedetcd.backup.planning import RestorePlan, RestorePoint, plan_restore
-from twistedetcd.backup.replay import Replay
+from twistedetcd.backup.histories import BackupHistory, group_by_history
+from twistedetcd.backup.planning import RestorePlan, RestorePoint, plan_restore, plan_restores
+from twistedetcd.backup.replay import Replay, ReplayGoal
 from twistedetcd.backup.targets import Target
 from twistedetcd.errors import BackupError
 from twistedetcd.mvcc.store import Store
@@ -85,6 +85,7 @@ class RestoreChecker:
             best, *others = history.timelines
             try:
                 self._check_continues(best, [one for one in others if one.ranges])
+                self._check_history(history)
             except BackupError as error:
                 self._report_problem(f"restoring the ends of the history of {best.timeline.id}: {error}")
 
@@ -95,6 +96,28 @@ class RestoreChecker:
             end = self._restore_end(other)
             if not any(one.has_keys(end.revision, end.records) for one in lineages):
                 self._report_problem(f"{best.timeline.id} is said to continue {other.timeline.id}")
+
+    def _check_history(self, history: BackupHistory) -> None:
+        """Check that a history gives a revision of any of its timelines, and never an early end silently."""
+        ranges = [restorable for one in history.timelines for restorable in one.ranges]
+        if not ranges:
+            return
+        restorable = self._random.choice(ranges)
+        revision = self._draw_from(restorable.first_revision, restorable.last_revision)
+        plans = plan_restores(history, RestorePoint(revision), lambda _: None)
+        if self._restore(*self._random.choice(plans)).revision != revision:
+            self._report_problem(
+                f"the history of {plans[0][0].timeline.id} does not give revision {revision}"
+            )
+        warnings: list[str] = []
+        try:
+            plans = plan_restores(history, RestorePoint(), warnings.append)
+        except BackupError:
+            self.counts["refusals"] += 1
+            return
+        highest = max(one.highest_revision for one in history.timelines)
+        if not warnings and self._restore(*plans[-1]).revision < highest:
+            self._report_problem(f"the latest state of {plans[-1][0].timeline.id} lacks revision {highest}")
 
     def _offered_points(self, coverage: Coverage) -> Iterator[RestorePoint]:
         for restorable in coverage.ranges:
@@ -134,10 +157,18 @@ class RestoreChecker:
             self._report_problem(f"{subject} gave a state that never existed")
         elif point.revision not in (None, state.revision):
             self._report_problem(f"{subject} gave revision {state.revision}")
+        elif point.revision is not None and not (plan.is_open_ended or self._precedes_write(coverage, state)):
+            self._report_problem(f"{subject} did not give the last state at that revision")
         elif point.time_ms is not None and not self._was_current_at(coverage, plan, state, point.time_ms):
             is_announced = any("not covered" in text for text in warnings)
             if is_offered or not is_announced:
                 self._report_problem(f"{subject} gave revision {state.revision}, which is of another time")
+
+    def _precedes_write(self, coverage: Coverage, state: RestoredState) -> bool:
+        """Return whether the entry after a state writes the next revision."""
+        snapshots = [one for one in coverage.timeline.present_snapshots if one.last_index <= state.last_index]
+        plan = RestorePlan(snapshots[-1:], ReplayGoal(state.last_index + 1))
+        return self._restore(coverage, plan).revision > state.revision
 
     def _was_current_at(
         self, coverage: Coverage, plan: RestorePlan, state: RestoredState, time_ms: int

@@ -13,6 +13,8 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from contextlib import ExitStack
+from functools import partial
+from math import ceil
 from tempfile import TemporaryFile
 from types import ModuleType
 from unittest.mock import patch
@@ -21,6 +23,7 @@ from google.protobuf.message import Message
 from twisted.logger import globalLogPublisher
 
 from twistedetcd.backup.environment import BackupEnvironment
+from twistedetcd.backup.histories import find_histories
 from twistedetcd.errors import NoSpaceError
 from twistedetcd.pb.rpc_pb2 import (
     DeleteRangeRequest,
@@ -81,8 +84,11 @@ LIMITS: Mapping[str, int] = {
     "other_file_bytes": 5000,
     "files": 50,
     "memory_bytes": 1_000_000,
+    "backup_timelines": 3,
+    "backup_files": 150,
+    "backup_bytes": 20 * QUOTA_BYTES,
 }
-"""What one member may occupy at any time. A year writes about 25 times the quota."""
+"""What one member may occupy, and its share of the backup target. A year writes about 25 times the quota."""
 
 
 class YearSimulation:
@@ -231,6 +237,15 @@ class YearSimulation:
             if machine.process is not None and machine.process.assembly is not None:
                 sizes["memory_bytes"] = measure_memory(machine.process.assembly)
             self._check_limits(machine.name, sizes)
+        files = self._backup_target.content_by_name
+        totals = {
+            "backup_timelines": len({path.rpartition("/")[0] for path in files}),
+            "backup_files": len(files),
+            "backup_bytes": sum(map(len, files.values())),
+        }
+        self._check_limits(
+            "backup", {name: ceil(total / len(self._cluster.machines)) for name, total in totals.items()}
+        )
 
     def _check_limits(self, machine_name: str, sizes: Mapping[str, int]) -> None:
         for name, size in sizes.items():
@@ -256,6 +271,10 @@ class YearSimulation:
             world.problem("", f"only {self._counts['puts']} puts succeeded")
         if not self._cluster.wait_until(self._is_backed_up_with_users, RECOVERY_TIMEOUT_SECONDS):
             world.problem("", "a member's backup is behind, or authentication is not enabled")
+        histories = find_histories(self._backup_target, partial(world.problem, "backup"))
+        self._counts["backup_timelines"] = sum(len(one.timelines) for one in histories)
+        if len(histories) != 1:
+            world.problem("backup", f"the target has {len(histories)} histories")
 
     def _is_backed_up_with_users(self) -> bool:
         assemblies = [machine.process and machine.process.assembly for machine in self._cluster.machines]
