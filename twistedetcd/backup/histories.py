@@ -121,15 +121,16 @@ class _Candidate:
         """Return whether one of two timelines has a later revision or confirmed time at a lower index."""
         if self.timeline.highest_revision > longer.timeline.highest_revision and longer.coverage.records:
             return True
-        # The periods of this timeline's end, and of the other's start, are those most likely to show that.
-        return any(
-            longer._had_passed(one.end_index, one.end_ms - CLOCK_SKEW_MS_MAX)
-            for one in self.coverage.periods[-1:]
-            if one.is_confirmed
-        ) or any(
-            self._had_passed(one.start_index, one.start_ms - STALENESS_MS_MAX)
-            for one in longer.coverage.periods[:1]
-            if one.is_confirmed and self.timeline.member_id == longer.timeline.member_id
+        # Comparing only the ends lets a timeline whose clock was ahead rejoin once the others pass its time.
+        for last in self.coverage.periods[-1:]:
+            is_later = last.end_ms - CLOCK_SKEW_MS_MAX > longer.coverage.last_activity_ms > 0
+            if last.is_confirmed and is_later and last.end_index < longer.timeline.last_index:
+                return True
+        # The same member has the same clock, so the order of its two timelines is reliable.
+        return self.timeline.member_id == longer.timeline.member_id and any(
+            self._had_passed(first.start_index, first.start_ms - STALENESS_MS_MAX)
+            for first in longer.coverage.periods[:1]
+            if first.is_confirmed
         )
 
     def _had_passed(self, index: int, time_ms: int) -> bool:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from contextlib import ExitStack
 from dataclasses import replace
 from tempfile import TemporaryFile
 from unittest.mock import patch
@@ -10,8 +11,8 @@ from unittest.mock import patch
 from twistedetcd.apply import request as kinds
 from twistedetcd.backup.environment import BackupEnvironment
 from twistedetcd.backup.histories import group_by_history
+from twistedetcd.backup.history_recorder import HistoryRecorder
 from twistedetcd.backup.names import parse_segment_names, parse_snapshot_names
-from twistedetcd.conventions.history import History, recovered_history
 from twistedetcd.pb.rpc_pb2 import PutRequest
 from twistedetcd.startup import local_records
 from twistedetcd.testing.simulation.backups.lineage import Lineage
@@ -31,8 +32,8 @@ LAG_ERROR_SECONDS_MAX = 2.5
 CATCH_UP_TIMEOUT_SECONDS = 400.0
 """Longer than the longest pause between attempts to take a snapshot."""
 CLONE_PROBABILITY = 0.5
-UNRECORDED_CLONE_PROBABILITY = 0.75
-"""That a clone keeps its history, as after an earlier release's recovery, and continues the timeline."""
+NO_RECORDS_PROBABILITY = 0.5
+"""That members record no history, like those of release 0.3.0.  A clone then continues its timeline."""
 
 
 class BackupScenario:
@@ -110,11 +111,6 @@ class BackupScenario:
         clone.start()
         self._write_in_clone(clone, self._random.randrange(5, 25))
 
-    def choose_clone_history(self, parent: History, randrange: Callable[[int], int]) -> History:
-        """Stand in for `recovered_history`."""
-        is_recorded = self._random.random() >= UNRECORDED_CLONE_PROBABILITY
-        return recovered_history(parent, randrange) if is_recorded else parent
-
     def _write_in_clone(self, clone: Machine, remaining_count: int) -> None:
         if not remaining_count:
             clone.kill()
@@ -167,7 +163,8 @@ class BackupScenario:
                 for one in coverages
             ):
                 self._world.problem(machine.name, "the last revision cannot be restored from its backup")
-        if len(self._lineages) == 1 and not self._has_clock_steps() and len(group_by_history(coverages)) > 1:
+        histories = [one for one in group_by_history(coverages) if one.records]
+        if len(histories) > len(self._lineages) and not self._has_clock_steps():
             self._world.problem("backup", "the timelines of one cluster are said to have different histories")
         self.checker.check_all_timelines()
 
@@ -193,7 +190,10 @@ def run_with_backups(
     flags = [f"--backup-interval={choose(('7s', '20s', '6h'))}", f"--backup-keep={choose(('1', '3', '20'))}"]
     simulation = Simulation(seed, members, kinds, transcript, flags)
     scenario = BackupScenario(simulation, seconds)
-    with patch.object(local_records, "recovered_history", scenario.choose_clone_history):
+    with ExitStack() as stack:
+        if World(seed).random("backup records").random() < NO_RECORDS_PROBABILITY:
+            stack.enter_context(patch.object(local_records, "recovered_history", lambda parent, _: parent))
+            stack.enter_context(patch.object(HistoryRecorder, "_build_record", lambda _: None))
         result = simulation.run(seconds)
         if result.passed:
             scenario.check_final_backups()

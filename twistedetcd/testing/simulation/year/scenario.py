@@ -41,6 +41,7 @@ from twistedetcd.testing.simulation.auto.members import AutoCluster, AutoMachine
 from twistedetcd.testing.simulation.backups.target import FaultyTarget, MemoryTarget, TargetFaults
 from twistedetcd.testing.simulation.caller import Caller, CallOutcome, Record
 from twistedetcd.testing.simulation.calls import NetworkConditions
+from twistedetcd.testing.simulation.machine import Machine
 from twistedetcd.testing.simulation.process import MemberProcess
 from twistedetcd.testing.simulation.run import CLOCK_DRIFT_MAX, LogObserver, SimulationResult
 from twistedetcd.testing.simulation.scale import choose_catch_up_limits, small_constants
@@ -53,6 +54,8 @@ DAY_SECONDS = 3.0
 WRITES_PER_DAY = 8
 MEAN_DAYS_BETWEEN_RESTARTS, MEAN_DAYS_BETWEEN_LOSSES, MEAN_DAYS_BETWEEN_CLOCK_STEPS = 7, 25, 40
 DAYS_BETWEEN_MEASUREMENTS = 10
+BACKUP_EXPIRY_DAYS = 70
+"""Time enough to replace a member, and for its timeline to leave the retention window."""
 RECOVERY_TIMEOUT_SECONDS = 180.0
 QUOTA_BYTES = 150_000
 KEEP_SECONDS = 3.0
@@ -85,8 +88,8 @@ LIMITS: Mapping[str, int] = {
     "files": 50,
     "memory_bytes": 1_000_000,
     "backup_timelines": 3,
-    "backup_files": 150,
-    "backup_bytes": 20 * QUOTA_BYTES,
+    "backup_files": 100,
+    "backup_bytes": 12 * QUOTA_BYTES,
 }
 """What one member may occupy, and its share of the backup target. A year writes about 25 times the quota."""
 
@@ -133,7 +136,7 @@ class YearSimulation:
             target=FaultyTarget(self._backup_target, faults, lambda: process.has_exited),
             run_in_thread=SimulatedThreads(process.clock, machine.files, random, 2),
             files=machine.files,
-            wall_clock=machine.read_wall_clock,
+            wall_clock=partial(_read_scaled_wall_clock, machine),
             randrange=random.randrange,
             create_staging_file=lambda directory, size_bytes: TemporaryFile(),
         )
@@ -272,7 +275,9 @@ class YearSimulation:
         if not self._cluster.wait_until(self._is_backed_up_with_users, RECOVERY_TIMEOUT_SECONDS):
             world.problem("", "a member's backup is behind, or authentication is not enabled")
         histories = find_histories(self._backup_target, partial(world.problem, "backup"))
-        self._counts["backup_timelines"] = sum(len(one.timelines) for one in histories)
+        timeline_count = sum(len(one.timelines) for one in histories)
+        if days >= 3 * BACKUP_EXPIRY_DAYS and timeline_count > len(self._cluster.machines):
+            world.problem("backup", f"the target still has {timeline_count} timelines")
         if len(histories) != 1:
             world.problem("backup", f"the target has {len(histories)} histories")
 
@@ -282,3 +287,9 @@ class YearSimulation:
             one and one.member.auth.enabled and one.backups and not one.backups.status().lag_seconds
             for one in assemblies
         )
+
+
+def _read_scaled_wall_clock(machine: Machine) -> float:
+    """Return a machine's time with its steps scaled like the retention window, to a day at most."""
+    shift_seconds = machine.wall_clock_offsets[-1][1] - machine.wall_clock_offsets[0][1]
+    return machine.read_wall_clock() - shift_seconds * (1 - DAY_SECONDS / 86_400)
