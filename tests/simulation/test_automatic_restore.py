@@ -6,16 +6,21 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.interop.servers import if_long
 from tests.simulation.test_auto_cluster import AutoScenario
+from twistedetcd.backup.catalog import find_timelines
 from twistedetcd.backup.coverage import format_time
+from twistedetcd.backup.records import write_restore_record
 from twistedetcd.config import parse
 from twistedetcd.errors import ConfigError
+from twistedetcd.files.directories import make_directory
+from twistedetcd.files.small import read_file, replace_file
 from twistedetcd.pb.rpc_pb2 import DeleteRangeRequest, PutRequest
 from twistedetcd.startup.auto import opening
-from twistedetcd.startup.restoring import automatic
+from twistedetcd.startup.restoring import automatic, selection
 from twistedetcd.testing.simulate import describe
 from twistedetcd.testing.simulation.auto.forks import recover
 from twistedetcd.testing.simulation.auto.scenario import run_with_total_losses
 from twistedetcd.testing.simulation.auto.total_losses import RESTORE_FLAGS, SimulatedBackups
+from twistedetcd.testing.simulation.backups.target import MemoryTarget
 
 
 class RestoreScenario(AutoScenario):
@@ -70,6 +75,19 @@ class RestoreTests(RestoreScenario):
         self.lose_all()
         self.assert_restored()
         self.assertEqual(1, self.counts["form_cluster"])
+
+    def test_seed_whose_target_has_the_backup_restores_in_place_of_those_with_an_empty_target(self):
+        self.form()
+        create = self.cluster.create_restore_environment
+
+        def create_with_own_target(process):
+            environment = create(process)
+            is_last = process.machine is self.machines[2]
+            return environment if is_last else replace(environment, target=MemoryTarget())
+
+        self.cluster.create_restore_environment = create_with_own_target
+        self.lose_all()
+        self.assert_restored()
 
     def test_chosen_point_is_restored_once_and_refused_at_the_next_disaster(self):
         for is_time in (False, True):
@@ -142,6 +160,48 @@ class WaitingTests(RestoreScenario):
             del self.files[name]
         self.assert_waits("has no verified snapshot")
 
+    def test_time_after_the_end_of_the_backup_is_refused(self):
+        self.form()
+        self.configure(restore_if_empty=format_time(round(1000 * (self.machine.read_wall_clock() + 3600))))
+        self.lose_all()
+        self.assert_waits("the backup ends at")
+
+    def test_history_that_was_continued_with_another_token_is_not_restored(self):
+        self.form()
+        self.configure(initial_cluster_token="other")
+        for machine in self.followers:
+            machine.wipe()
+        recover(next(one for one in self.machines if one.process))
+        self.wait_for_voters(3)
+        self.wait_for_backups()
+        self.configure(initial_cluster_token="etcd-cluster")
+        self.lose_all()
+        self.assert_waits("with another token or other seeds")
+
+    def test_history_that_ran_for_long_without_a_snapshot_does_not_select_its_parent(self):
+        self.patch(selection, "FIRST_SNAPSHOT_MS_MAX", 10_000)
+        self.form()
+        write = self.backups.storage.write
+
+        def refuse_snapshots(name, content):
+            if name.endswith(".db"):
+                raise OSError("the file is too large")
+            write(name, content)
+
+        self.patch(self.backups.storage, "write", refuse_snapshots)
+        self.lose_all()
+        self.wait_until(lambda: self.counts["promote"] == 2, 90)
+        self.request_and_wait(PutRequest(key=b"later"), self.leader)
+        self.run_for(10)
+        self.lose_all()
+        self.assert_waits("but has no verified snapshot")
+
+    def test_backup_that_keeps_growing_is_not_downloaded_without_a_pause(self):
+        self.form()
+        self.patch(selection.Selection, "fingerprint", property(lambda _: object()))
+        self.lose_all()
+        self.assert_waits("a member is still writing")
+
     def test_history_that_continued_beside_its_child_gives_two_candidates(self):
         self.form()
         self.world.on_ready.remove(self.backups._check_one_history_serves)
@@ -158,6 +218,8 @@ class WaitingTests(RestoreScenario):
         self.assert_waits("several histories of this cluster")
         [reason] = {line for line in self.log if "several histories" in line}
         self.assertEqual(2, reason.count("twistedetcdutl backup restore"))
+        for timeline in find_timelines(self.backups.storage):
+            self.assertIn(f"twistedetcdutl backup prune /backups --timeline={timeline.id}", reason)
 
 
 class LateVolumeTests(RestoreScenario):
@@ -182,6 +244,37 @@ class LateVolumeTests(RestoreScenario):
         self.assert_waits("belongs to history formed-")
         recover(self.machine)
         self.assert_restored()
+
+    def test_drill_beside_a_running_cluster_does_not_hold_its_members_back(self):
+        self.form()
+        [timeline, *_] = find_timelines(self.backups.storage)
+        record = timeline.read_record(timeline.record_names[-1])
+        drill = record._replace(
+            history_id="restored-" + 16 * "d",
+            ancestor_ids=(record.history_id,),
+            time_ms=round(1000 * self.machine.read_wall_clock()),
+        )
+        write_restore_record(self.backups.storage, drill)
+        self.run_for(90)
+        for machine in self.machines:
+            machine.crash(1.0)
+        self.assert_restored()
+        self.assert_logged("has continued since")
+
+    def test_data_that_is_copied_into_place_while_the_restore_is_committed_stays(self):
+        self.form()
+        self.lose_all()
+        directory, write_first_wal = self.directory(self.machine), automatic.write_first_wal
+
+        def write_and_copy(*arguments):
+            write_first_wal(*arguments)
+            make_directory(directory.files, directory.store.path)
+            replace_file(directory.files, directory.store.database, b"copied")
+
+        self.patch(automatic, "write_first_wal", write_and_copy)
+        self.run_for(10)
+        self.assertEqual(b"copied", read_file(directory.files, directory.store.database))
+        self.assertEqual(0, self.counts["restore_backup"])
 
     def test_unreachable_target_does_not_hold_a_member_with_data_back(self):
         self.restore_beside_late_volumes()

@@ -8,7 +8,7 @@ in the directory that they are given.
 from __future__ import annotations
 
 import os
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, ExitStack, contextmanager
 from itertools import chain, count
 from pathlib import Path
@@ -139,8 +139,12 @@ class DataDirectory:
             self.files.sync_directory(self.path)
 
     @contextmanager
-    def replacing_unused_member(self) -> Iterator[None]:
-        """Commit `automatic_restore_staging` in place of an unused member, once the context has its WAL."""
+    def replacing_unused_member(self, require_unused: Callable[[], None]) -> Iterator[None]:
+        """
+        Commit `automatic_restore_staging` in place of an unused member, once the context has its WAL.
+
+        ``require_unused`` is called just before the member is deleted, since a volume may arrive at any time.
+        """
         files, staged = self.files, self.automatic_restore_staging
         marker = os.path.join(staged.wal, STAGING_MARKER_FILE_NAME)
         files.sync_directory(self.path)
@@ -151,6 +155,7 @@ class DataDirectory:
             replace_file(files, staged.peer_address_check_marker, b"")
         yield
         sync_directory_tree(files, staged.member)
+        require_unused()
         files.remove_directory(self.member)
         rename_durably(files, staged.member, self.member)
         if staged.wal == self.wal:

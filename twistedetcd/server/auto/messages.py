@@ -61,6 +61,8 @@ class State(StrEnum):
     EMPTY = "empty"
     RESTORABLE = "restorable"
     """Empty, with ``--restore-if-empty``.  No seed without that flag counts it as empty."""
+    NO_BACKUP = "no-backup"
+    """The same, after it has found no backup at all in its target."""
 
 
 class Action(StrEnum):

@@ -84,7 +84,10 @@ class Enrollment:
         self._restore = (
             AutomaticRestore(config, environment, directory, watch) if config.restore_if_empty else None
         )
-        self._empty_states = (State.EMPTY, State.RESTORABLE) if self._restore else (State.EMPTY,)
+        self._empty_states = (
+            (State.RESTORABLE, State.NO_BACKUP, State.EMPTY) if self._restore else (State.EMPTY,)
+        )
+        """In the order in which seeds get their turn to begin the cluster."""
         self._save(read_identity(directory) or new_identity(environment.randrange))
 
     async def run(self) -> JoinInfo | None:
@@ -163,7 +166,9 @@ class Enrollment:
 
     @property
     def _status(self) -> Status:
-        now, state = self._environment.clock.seconds(), self._empty_states[-1]
+        now, state = self._environment.clock.seconds(), State.EMPTY
+        if self._restore is not None:
+            state = State.NO_BACKUP if self._restore.is_target_empty else State.RESTORABLE
         if now - self._dialed_at < DIAL_MEMORY_SECONDS:
             state = State.DIALED
         elif self._has_place or now - self._started_at < DIAL_WAIT_SECONDS:
@@ -181,17 +186,11 @@ class Enrollment:
                 f"this member, {client.local_urls[0]}, is not one of the seeds, and they have not formed a "
                 f"cluster: {describe_seeds(statuses)}"
             )
-        self._require_all_empty(statuses)
-        # If any seed would restore, the first of those decides whether there is a backup.
-        first = next(
-            urls
-            for urls in client.seeds.peer_urls
-            if getattr(statuses.get(urls), "state", self._empty_states[-1]) == self._empty_states[-1]
-        )
-        if not are_equivalent_urls(first, client.local_urls):
-            raise MustWait(f"all seeds are empty; the first seed, {first[0]}, forms the cluster")
-        if self._restore is not None and await self._restore_backup(self._restore):
-            return None
+        self._require_turn(statuses)
+        if self._restore is not None:
+            if await self._restore_backup(self._restore):
+                return None
+            self._require_turn(statuses)  # Another seed's target may have the backup.
         reserved = self._require_all_empty(await self._ask_seeds(reserve=True))
         if reserved != self._require_all_empty(await self._ask_seeds(reserve=True)):
             raise MustWait(
@@ -220,12 +219,25 @@ class Enrollment:
         local = Member(derive_member_id(identity), self._client.local_urls, name=self._config.name)
         if not await restore.prepare(JoinInfo(local, (local,), cluster_id([local.id]))):
             return False
-        self._require_all_empty(await self._ask_seeds())  # A late volume may have arrived meanwhile.
+        self._require_turn(await self._ask_seeds())  # A late volume may have arrived meanwhile.
         if identity != self._record.identity:
             raise MustWait("this member's identity has changed during the restore")
         restore.commit()
         self._has_place = True
         return True
+
+    def _require_turn(self, statuses: Statuses) -> None:
+        """Raise `MustWait` unless all seeds are empty, and this one is to restore or form the cluster."""
+        self._require_all_empty(statuses)
+        seeds, local = self._client.seeds.peer_urls, self._status
+        states = [getattr(statuses.get(urls), "state", local.state) for urls in seeds]
+        state = min(states, key=self._empty_states.index)
+        first = seeds[states.index(state)]
+        if are_equivalent_urls(first, self._client.local_urls):
+            return
+        if state == State.RESTORABLE:
+            raise MustWait(f"all seeds are empty; seed {first[0]} is to restore a backup; see its log")
+        raise MustWait(f"all seeds are empty; the first seed, {first[0]}, forms the cluster")
 
     def _require_all_empty(self, statuses: Statuses) -> dict[PeerURLs, str]:
         """Return the identities of all seeds; raise `MustWait` unless each has said that it is empty."""

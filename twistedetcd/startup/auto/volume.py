@@ -47,6 +47,11 @@ class DirectoryWatch:
         if self.has_changed:
             raise DirectoryChangedError(f"the content of {self._directory.path} has changed")
 
+    def require_no_store(self) -> None:
+        """Raise `DirectoryChangedError` if a store has appeared.  This member may have written a WAL."""
+        if self._directory.files.list(self._directory.store.path):
+            raise DirectoryChangedError(f"a member's data has appeared in {self._directory.path}")
+
     def write(self, change: Callable[[], None]) -> None:
         """Make a change of this member's own, unless it would go to other directories than it has seen."""
         self.require_unchanged()

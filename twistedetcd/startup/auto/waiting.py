@@ -226,6 +226,7 @@ _STATE_DESCRIPTIONS: Mapping[str, str] = {
     State.STARTING: "is waiting to see whether a member of an existing cluster dials it",
     State.EMPTY: "is empty",
     State.RESTORABLE: "is empty, and has --restore-if-empty",
+    State.NO_BACKUP: "is empty, has --restore-if-empty, and has found no backup",
 }
 
 

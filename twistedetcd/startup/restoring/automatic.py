@@ -50,6 +50,8 @@ from twistedetcd.startup.restoring.succession import mark_unrecorded
 
 RETRY_SECONDS_MIN, RETRY_SECONDS_MAX = 3.0, 300.0
 LOOK_SECONDS = 0.5
+BUILDS_MAX = 2
+"""One more upload of the lost cluster may arrive during a restore.  Further ones are a running cluster's."""
 _ResultT = TypeVar("_ResultT")
 
 
@@ -63,7 +65,12 @@ class _Prepared(NamedTuple):
 
 
 class AutomaticRestore:
-    """The restore of an unused directory, whose lock the caller holds."""
+    """
+    The restore of an unused directory, whose lock the caller holds.
+
+    Attributes:
+        is_target_empty: Whether the last look at the target found no backup at all.
+    """
 
     _log = Logger()
 
@@ -77,6 +84,7 @@ class AutomaticRestore:
         self._prepared: _Prepared | None = None
         self._obstacle, self._retry_at = "", 0.0
         self._is_abandoned = Event()
+        self.is_target_empty = False
 
     async def prepare(self, membership: JoinInfo) -> bool:
         """
@@ -90,14 +98,20 @@ class AutomaticRestore:
         started_at = clock.seconds()
         if self._obstacle and started_at < self._retry_at:
             raise MustWait(self._obstacle)
+        build_count = 0
         try:
             while (selection := await self._run(self._select)) is not None:
-                prepared = self._prepared
+                prepared, self.is_target_empty = self._prepared, False
                 if prepared and (prepared.selection.fingerprint, prepared.membership) == (
                     selection.fingerprint,
                     membership,
                 ):
                     return True
+                if (build_count := build_count + 1) > BUILDS_MAX:
+                    raise BackupError(
+                        f"a member is still writing to this cluster's backup in {self._config.backup_to}; "
+                        "stop it, or for a drill, use a copy of the target"
+                    )
                 self._prepared = None
                 self._log.warn(
                     "the cluster is empty; restoring it from {target}", target=self._config.backup_to
@@ -108,7 +122,9 @@ class AutomaticRestore:
         except OSError as error:
             self._obstacle = f"cannot restore from {self._config.backup_to}: {error}"
         else:
+            self.is_target_empty = True
             return False
+        self.is_target_empty = False
         # Downloading a damaged backup again and again must not keep the target busy.
         pause_seconds = max(RETRY_SECONDS_MIN, min(3 * (clock.seconds() - started_at), RETRY_SECONDS_MAX))
         self._retry_at = clock.seconds() + pause_seconds
@@ -131,7 +147,7 @@ class AutomaticRestore:
         # With a clock that is behind, the restored history would seem to have continued after its restore.
         time_ms = max(round(1000 * self._backups.wall_clock()), end_ms(selection.history))
         mark_unrecorded(self._staged, membership.cluster_id, time_ms)
-        with self._directory.replacing_unused_member():
+        with self._directory.replacing_unused_member(self._watch.require_no_store):
             write_first_wal(self._staged, self._backups.wal_options, membership, store.cluster_version)
         self._prepared = None
         self._environment.actions.record(

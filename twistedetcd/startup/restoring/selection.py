@@ -20,6 +20,8 @@ from twistedetcd.server.auto.seeds import Seeds
 REVISION_BUMP = 1_000_000_000
 """More revisions than the lost cluster can have issued after its last upload."""
 CLOCK_TOLERANCE_MS = 1000
+FIRST_SNAPSHOT_MS_MAX = 600_000
+"""A history that has taken writes for longer without a snapshot has a broken backup, not a young one."""
 
 
 class Selection(NamedTuple):
@@ -70,12 +72,22 @@ def select_backup(config: Config, target: Target, warn: Callable[[str], None]) -
         commands = "; or ".join(_describe_candidate(config, one) for one in newest or restorable)
         raise BackupError(
             f"the target has several histories of this cluster, and none replaces the others: {commands}. "
-            "Prune the unwanted ones with `twistedetcdutl backup prune --timeline=ID`, and no command is "
-            "needed"
+            "When only one is left, this member restores it"
         )
     [history] = newest
+    for other in histories:
+        if other is not history and (reason := _describe_successor(other, history, other in ours, restores)):
+            timeline_id = other.timelines[0].timeline.id
+            raise BackupError(
+                f"this cluster's newest backup, which ends at {format_time(end_ms(history))}, may be stale: "
+                f"timeline {timeline_id} {reason}; {describe_manual_restore(config)}"
+            )
+    point = RestorePoint(*parse_restore_point(config.restore_if_empty))
     try:
-        plans = plan_restores(history, RestorePoint(*parse_restore_point(config.restore_if_empty)), warn)
+        # The restored cluster could reach a later time, and would return to it at the next disaster.
+        if point.time_ms is not None and point.time_ms > end_ms(history):
+            raise BackupError(f"the backup ends at {format_time(end_ms(history))}")
+        plans = plan_restores(history, point, warn)
     except BackupError as error:
         raise BackupError(
             f"--restore-if-empty={config.restore_if_empty} cannot be restored from the newest history: "
@@ -84,7 +96,8 @@ def select_backup(config: Config, target: Target, warn: Callable[[str], None]) -
     # A restore that was lost before its first snapshot, or was pruned, is replaced too.
     latest_first = sorted(our_restores, key=lambda record: record.first_revision, reverse=True)
     lineage = history.lineage_ids
-    ancestor_ids = dict.fromkeys((lineage[0], *(record.history_id for record in latest_first), *lineage))
+    lost = [*latest_first, *(record for one in ours if one not in restorable for record in one.records)]
+    ancestor_ids = dict.fromkeys((lineage[0], *(record.history_id for record in lost), *lineage))
     revisions = [*map(_highest_revision, histories), *(record.first_revision for record in restores)]
     return Selection(plans, tuple(ancestor_ids)[:ANCESTORS_MAX], max(revisions), history)
 
@@ -135,6 +148,21 @@ def _replaces(child: BackupHistory, parent: BackupHistory, restores: Sequence[Hi
     return end_ms(parent) <= began_ms + CLOCK_TOLERANCE_MS
 
 
+def _describe_successor(
+    other: BackupHistory, history: BackupHistory, is_ours: bool, restores: Sequence[HistoryRecord]
+) -> str:
+    """Return why a history that is no candidate may have later writes of the chosen one's cluster, if so."""
+    if not is_ours:
+        is_moved = _replaces(other, history, restores)
+        return "has continued it with another token or other seeds" if is_moved else ""
+    last_ms = max(one.last_activity_ms for one in other.timelines)
+    began_ms = max(end_ms(history), min(record.time_ms for record in other.records))
+    has_writes = _highest_revision(other) > max(1, *(record.first_revision for record in other.records))
+    if has_writes and not _has_had_snapshot(other) and last_ms > began_ms + FIRST_SNAPSHOT_MS_MAX:
+        return f"ran until {format_time(last_ms)}, but has no verified snapshot"
+    return ""
+
+
 def _has_had_snapshot(history: BackupHistory) -> bool:
     """Return whether a history is restorable unless files were lost, which must not select its parent."""
     timelines = (one.timeline for one in history.timelines)
@@ -160,7 +188,9 @@ def _describe_other_backups(config: Config, ours: Sequence[BackupHistory]) -> st
 
 def _describe_candidate(config: Config, history: BackupHistory) -> str:
     command = describe_manual_restore(config, history.timelines[0].timeline.id)
+    prune = ["twistedetcdutl", "backup", "prune", config.backup_to]
+    prunes = " && ".join(shlex.join([*prune, f"--timeline={one.timeline.id}"]) for one in history.timelines)
     return (
         f"for the one that reaches revision {_highest_revision(history)} at {format_time(end_ms(history))}, "
-        f"stop this member, remove {config.data_dir} and {command}"
+        f"stop this member, remove {config.data_dir} and {command} (or discard it with `{prunes}`)"
     )

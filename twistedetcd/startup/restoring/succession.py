@@ -2,17 +2,21 @@
 Keeps a member from serving a history that an automatic restore has replaced, or is in doubt about.
 
 The restored member records its history and its ancestors in the target before it opens.  A member that still
-has data of an ancestor, because its volume was only late, finds that record.
+has data of an ancestor, because its volume was only late, finds that record.  A history whose
+backup has continued after the restore was not lost, as in a drill beside it, and its members start.
 """
 
 from __future__ import annotations
 
 from contextlib import suppress
+from math import inf
 
 from twisted.internet.defer import TimeoutError
 from twisted.logger import Logger
 
-from twistedetcd.backup.coverage import format_time
+from twistedetcd.backup.catalog import find_timelines
+from twistedetcd.backup.coverage import Coverage, format_time
+from twistedetcd.backup.histories import CLOCK_SKEW_MS_MAX
 from twistedetcd.backup.records import HistoryRecord, read_restore_records, write_restore_record
 from twistedetcd.config import Config
 from twistedetcd.conventions.history import Beginning, History
@@ -24,12 +28,12 @@ from twistedetcd.files.small import read_checked_json, replace_checked_json
 from twistedetcd.server.auto.leader import MustWait
 from twistedetcd.server.auto.seeds import Seeds
 from twistedetcd.startup.auto.waiting import AutoEnvironment, WaitLog
-from twistedetcd.startup.restoring.environment import RestoreEnvironment
 from twistedetcd.startup.restoring.selection import is_our_record
 
 TARGET_TIMEOUT_SECONDS = 5.0
 RECORD_TIMEOUT_SECONDS = 120.0
 RETRY_SECONDS = 3.0
+LISTING_INTERVAL_SECONDS = 60.0
 _log = Logger()
 
 
@@ -64,12 +68,13 @@ async def wait_until_history_is_current(
         OSError: Disk I/O failed.
     """
     backups, waits, known_reason = environment.backups, WaitLog(environment.clock), ""
+    ends = _BackupEnds(environment)
     while backups is not None:
         history, restored_at_ms = _read_history(directory)
         if not history.id:
             break
         try:
-            await _check(config, environment, backups, history, restored_at_ms)
+            await _check(config, environment, ends, history, restored_at_ms)
         except MustWait as wait:
             reason = known_reason = str(wait)
         except (OSError, BackupError, TimeoutError) as error:
@@ -91,13 +96,41 @@ async def wait_until_history_is_current(
     return waits.has_waited
 
 
+class _BackupEnds:
+    """Finds out until when a history has run.  That lists all its files, so the result is cached."""
+
+    def __init__(self, environment: AutoEnvironment) -> None:
+        self._environment = environment
+        self._history_id, self._end_ms, self._expires_at = "", 0, -inf
+
+    async def end_ms(self, history: History) -> int:
+        """Return the last time at which a quorum confirmed a history's backup; 0 if that is unknown."""
+        clock, backups = self._environment.clock, self._environment.backups
+        assert backups is not None, "a record was found in the target"
+
+        def read() -> int:
+            timelines = find_timelines(backups.target, f"{history.cluster_id:x}/")
+            # A damaged file makes the backup end earlier at most, and ``backup verify`` reports it.
+            coverages = [Coverage(one, lambda _: None) for one in timelines]
+            own = (one for one in coverages if any(record.history_id == history.id for record in one.records))
+            return max((period.end_ms for one in own for period in one.periods), default=0)
+
+        if history.id != self._history_id or clock.seconds() >= self._expires_at:
+            self._history_id, self._end_ms = history.id, 0
+            try:
+                self._end_ms = await backups.run_in_thread(read).addTimeout(RECORD_TIMEOUT_SECONDS, clock)
+            except (OSError, BackupError, TimeoutError) as error:
+                _log.warn("cannot list the backups of {id}: {error!r}", id=history.id, error=error)
+            self._expires_at = clock.seconds() + LISTING_INTERVAL_SECONDS
+        return self._end_ms
+
+
 async def _check(
-    config: Config,
-    environment: AutoEnvironment,
-    backups: RestoreEnvironment,
-    history: History,
-    restored_at_ms: int,
+    config: Config, environment: AutoEnvironment, ends: _BackupEnds, history: History, restored_at_ms: int
 ) -> None:
+    backups = environment.backups
+    assert backups is not None, "only a member with a target is checked"
+
     def read_records() -> list[HistoryRecord]:
         if restored_at_ms:
             backups.require_target()
@@ -114,6 +147,13 @@ async def _check(
             f"{history.id} instead, stop all members and run `twistedetcdutl recover` on one that has it"
         )
         if history.id in record.ancestor_ids:
+            if await ends.end_ms(history) > record.time_ms + CLOCK_SKEW_MS_MAX:
+                _log.warn(
+                    "{restored} was restored from this history, which has continued since; while the target "
+                    "has backups of both, an automatic restore waits for an operator",
+                    restored=record.history_id,
+                )
+                continue
             raise MustWait(
                 f"its data belongs to history {history.id}, which the seeds replaced with "
                 f"{record.history_id} by an automatic restore at {format_time(record.time_ms)}; {remedy}"
