@@ -134,6 +134,7 @@ class WaitingTests(RestoreScenario):
         self.lose_all()
         self.assert_waits("none that records this --initial-cluster-token")
         self.assert_logged("twistedetcdutl backup restore /backups --timeline=ID --name=m1")
+        self.assert_logged(f"--backend={self.machine.config.backend} ")
         self.configure(initial_cluster_token="etcd-cluster")
         self.lose_all()
         for name in [name for name in self.files if name.endswith(".json")]:

@@ -115,7 +115,9 @@ def describe_manual_restore(config: Config, timeline_id: str = "") -> str:
         "name": config.name,
         "data-dir": config.data_dir,
         "wal-dir": config.wal_dir,
+        "backend": config.backend,
         "initial-cluster": ",".join(f"{config.name}={url}" for url in urls),
+        "initial-cluster-token": config.initial_cluster_token,
         "initial-advertise-peer-urls": ",".join(urls),
         "bump-revision": REVISION_BUMP,
     }
@@ -182,7 +184,8 @@ def _describe_other_backups(config: Config, ours: Sequence[BackupHistory]) -> st
         return f"this cluster's backup in {config.backup_to} has no verified snapshot"
     return (
         f"{config.backup_to} has backups, but none that records this --initial-cluster-token and these seeds "
-        "(release 0.3.0 recorded neither); for an empty cluster, start once without --restore-if-empty"
+        "(release 0.3.0 recorded neither); for an empty cluster, start all seeds once without "
+        "--restore-if-empty"
     )
 
 
