@@ -50,7 +50,7 @@ class RestoreTests(HistoryCase):
     @inlineCallbacks
     def test_equal_states_have_one_origin_whatever_the_file_and_the_backend(self):
         first = origin_of(self.restore_member(1))
-        self.assertRegex(first, "^restored-[0-9a-f]{16}$")
+        self.assertRegex(first, "^restored-[0-9a-f]{32}$")
         etcd = yield self.started()
         lease = yield etcd.client.lease(60)
         yield lease.revoke()  # The log has advanced, but the state is as before.

@@ -125,7 +125,7 @@ def _restored_history(backend: IBackend, membership: JoinInfo) -> History:
     with closing(backend.read()) as view:
         is_auth_enabled = view.get(AUTH, AUTH_ENABLED) == b"\1"
     digest = sha256(repr((*compute_store_hashes(backend), is_auth_enabled)).encode()).hexdigest()
-    return History(membership.cluster_id, f"{Beginning.RESTORED}-{digest[:16]}", is_new=True)
+    return History(membership.cluster_id, f"{Beginning.RESTORED}-{digest[:32]}", is_new=True)
 
 
 def has_sha256_trailer(path: str) -> bool:
