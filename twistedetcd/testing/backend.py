@@ -20,7 +20,7 @@ import os
 import random
 from hashlib import shake_128
 from threading import Thread
-from typing import TYPE_CHECKING, ClassVar
+from typing import TYPE_CHECKING, Any, ClassVar
 
 from zope.interface.verify import verifyObject
 
@@ -52,7 +52,8 @@ class BackendKit(_TestCaseBase):
         directory: The backend's data directory.
     """
 
-    factory: ClassVar[IBackendFactory]
+    # An IBackendFactory.  Type checkers need a plugin to see that an object provides a zope interface.
+    factory: ClassVar[Any]
     durable: ClassVar[bool] = True
     cache_bytes: ClassVar[int] = 1 << 20
 
