@@ -23,7 +23,7 @@ async def main(reactor: Any, worker: str, *endpoints: str) -> None:
     """Wait to be elected leader, then process existing and newly submitted jobs."""
     client = connect(endpoints or ["127.0.0.1:2379"])
     reactor.addSystemEventTrigger("before", "shutdown", client.close)  # resigns, for immediate failover
-    async with await client.election(b"jobs-leader", ttl_seconds=5).campaign(worker.encode()) as leading:
+    async with client.election(b"jobs-leader", ttl_seconds=5).campaign(worker.encode()) as leading:
         print(f"{worker} leads", flush=True)
         jobs = client.mirror(*prefix(b"jobs/"))
         leading.lease.ended.addCallback(lambda _: jobs.cancel())

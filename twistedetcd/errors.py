@@ -125,6 +125,7 @@ __all__ = [
     "WALDamagedError",
     "WALError",
     "WALSnapshotError",
+    "WaitTimeoutError",
     "WrongDowngradeVersionFormatError",
     "WrongThreadError",
 ]
@@ -752,6 +753,10 @@ class CallTimeoutError(UnansweredError, builtins.TimeoutError):
     """The deadline of a call or a wait elapsed.  A write may or may not have been applied."""
 
     code = Code.DEADLINE_EXCEEDED
+
+
+class WaitTimeoutError(CallTimeoutError):
+    """A wait timed out, and a quorum confirmed that no job, lock or semaphore slot was available."""
 
 
 class LockLostError(SessionExpiredError):

@@ -9,10 +9,12 @@ from tests.client.test_simulation import FAULTS, FIRST_SEED, Run
 from tests.interop.servers import if_long
 from twistedetcd import prefix, txn
 from twistedetcd.client.recipes import job_queue, semaphore
+from twistedetcd.client.recipes.waiting_place import RESERVATION_SECONDS
 from twistedetcd.errors import EtcdError, JobLostError
 from twistedetcd.pb.rpc_pb2 import RequestOp, TxnRequest
 
 LIMIT = 2
+CROWD_SEED_INTERVAL, CROWD_CONSUMERS = 20, 50
 
 
 class RecipeRun(Run):
@@ -21,6 +23,7 @@ class RecipeRun(Run):
     def __init__(self, seed):
         super().__init__(seed)
         self.submitted, self.acknowledged, self.slots, self.violations = 0, set(), [], []
+        self.is_crowded = seed % CROWD_SEED_INTERVAL == 0
         self.finished, self.refused = [], []
         """The result keys of the claims for which finish() returned, and raised JobLostError."""
 
@@ -68,7 +71,11 @@ class RecipeRun(Run):
             cluster.result(client.register(f"workers/{number}", "", 3))
             shared = client.semaphore("S", LIMIT, 3)
             steps += [self.repeat(client, self.hold_slot, shared) for _ in range(2)]
-            steps += [self.repeat(client, step) for step in (self.produce, self.consume, self.consume)]
+            steps.append(self.repeat(client, self.produce))
+            consumers = CROWD_CONSUMERS // len(self.clients) if self.is_crowded else 2
+            steps += [self.repeat(client, self.consume) for _ in range(consumers)]
+        for _ in range(2 * CROWD_CONSUMERS if self.is_crowded else 0):
+            cluster.result(self.produce(self.clients[0]))
         workers = [Deferred.fromCoroutine(step) for step in steps]
         cluster.advance(3)
         for fault in self.random.sample(FAULTS, 4):
@@ -76,7 +83,7 @@ class RecipeRun(Run):
         self.is_stopping = True
         for worker in workers:
             cluster.result(worker, 120)
-        cluster.advance(20)  # a keepalive ping may be needed to notice a dead connection
+        cluster.advance(RESERVATION_SECONDS + 5)  # also lets a keepalive ping notice a dead connection
         for _ in self.keys("Q/.queue/jobs/"):
             cluster.result(self.consume(self.clients[0], is_draining=True))
 

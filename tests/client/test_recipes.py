@@ -1,6 +1,10 @@
-"""The recipes' rules for lost responses, waiting, long queues and closing."""
+"""The recipes' rules for lost responses, waiting, outages, crowds, long queues and closing."""
 
-from twisted.internet.defer import Deferred
+import gc
+from contextlib import AsyncExitStack
+
+from twisted.internet.defer import Deferred, gatherResults
+from twisted.internet.task import deferLater
 from twisted.trial.unittest import SynchronousTestCase
 
 from twistedetcd import errors, prefix, txn
@@ -63,6 +67,166 @@ class RecipeTests(ClusterMixin, SynchronousTestCase):
         key = self.result(self.jobs.put("a"))
         self.result(consume())
         self.assertEqual(key, self.result(self.jobs.take(timeout=1)).key)
+
+    def test_rejected_finish_outside_a_block_returns_the_job(self):
+        self.result(self.jobs.put("a"))
+        job = self.result(self.jobs.take())
+        self.assertRaises(errors.DuplicateKeyError, self.result, job.finish([txn.put("a", "")] * 2))
+        self.assertEqual(2, self.result(self.jobs.take(timeout=1)).attempts)
+
+    def test_job_that_kills_its_consumers_is_moved_after_max_attempts(self):
+        key, _ = (self.result(self.jobs.put(value)) for value in "ab")
+        for attempts in (1, 2):
+            job = self.result(self.client.queue("Q", 3, max_attempts=2).take())
+            self.assertEqual((key, attempts), (job.key, job.attempts))
+            job.lease.stop()
+            self.cluster.advance(5)
+        self.assertEqual(b"b", self.result(self.client.queue("Q", max_attempts=2).take()).value)
+        self.assertEqual(b"a", self.result(self.client.get(key.replace(b"jobs", b"failed"))).value)
+        self.assertEqual(1, self.result(self.jobs.size()))
+
+    def test_only_a_dropped_job_that_is_still_claimed_warns(self):
+        gc.collect()
+        self.flushWarnings()
+        _, key = (self.result(self.jobs.put(value)) for value in "ab")
+        self.result(self.result(self.jobs.take()).finish())
+        self.result(self.jobs.take())
+        self.cluster.advance(1)
+        gc.collect()
+        [warning] = self.flushWarnings()
+        self.assertIs(ResourceWarning, warning["category"])
+        self.assertIn(repr(key), warning["message"])
+
+    def test_polling_writes_once_and_a_reserved_place_neither_delays_a_job_nor_stays(self):
+        revisions = set()
+        for _ in range(5):
+            self.assertRaises(errors.WaitTimeoutError, self.result, self.client.queue("Q").take(timeout=2))
+            revisions.add(self.result(self.client.range("a")).header.revision)
+            self.cluster.advance(5)
+        self.assertEqual(1, len(revisions))
+        behind = self.cluster.client().queue("Q").take()
+        self.cluster.advance(1)
+        self.result(self.jobs.put("a"))
+        self.result(self.result(behind, 1).finish())
+        self.assertRaises(errors.WaitTimeoutError, self.result, self.jobs.take(timeout=1))
+        self.cluster.advance(31)
+        self.assertEqual([], self.keys())
+
+    def test_take_behind_a_dead_consumer_claims_a_free_job_at_its_timeout(self):
+        self.result(self.client.put("Q/.queue/waiting/1", ""))
+        taking = self.jobs.take(timeout=2)
+        self.cluster.advance(1)
+        self.result(self.jobs.put("a"))
+        self.assertEqual(b"a", self.result(taking).value)
+
+    def test_timeout_during_a_successful_attempt_does_not_report_it_as_unavailable(self):
+        send = self.client.txn
+
+        def delay_writes(conditions, *branches):
+            def delay(response):
+                return deferLater(self.cluster.clock, 0.5 if conditions else 0, lambda: response)
+
+            return send(conditions, *branches).addCallback(delay)
+
+        self.result(self.jobs.put("a"))
+        self.patch(self.client, "txn", delay_writes)
+        for wait in (self.jobs.take, self.client.lock("L").acquire, self.client.semaphore("S", 1).acquire):
+            self.assertFalse(self.result(wait(timeout=0.1)).is_lost)
+
+    def test_wait_that_ends_in_an_outage_names_the_outage(self):
+        lock, slots = self.client.lock("L"), self.client.semaphore("S", 1)
+        self.result(gatherResults([lock.acquire(), slots.acquire()]))
+        waits = (self.jobs.take, lock.acquire, self.client.lock("L").acquire, slots.acquire)
+        started = [wait(timeout=3) for wait in waits]
+        self.cluster.advance(1)
+        self.cluster.crash("m1")
+        started += [wait(timeout=seconds) for wait in waits for seconds in (0, 3)]
+        self.cluster.advance(13)
+        for waiting in started:
+            error = self.failureResultOf(waiting, TimeoutError).value
+            self.assertNotIsInstance(error, errors.WaitTimeoutError)
+            self.assertRegex(str(error), "no quorum|cannot connect")
+
+    def test_release_that_failed_in_an_outage_is_retried_until_the_client_closes(self):
+        closing = self.cluster.client()
+        held = [
+            self.result(client.lock(name).acquire()) for client, name in ((self.client, "A"), (closing, "B"))
+        ]
+        keys = [one.key for one in held]
+        self.cluster.crash("m1")
+        releases = [one.release() for one in held]
+        self.cluster.advance(20)
+        for release in releases:
+            self.failureResultOf(release, errors.EtcdError)
+        self.result(closing.close())
+        self.cluster.heal()
+        self.cluster.advance(15)
+        self.assertEqual(keys[1:], self.keys())
+
+    def test_callback_that_timed_out_does_not_release_the_holders_lock(self):
+        lock = self.client.lock("L")
+        held = self.result(lock.acquire())
+        for delay in (lambda _: None, lambda _: deferLater(self.cluster.clock, 1)):
+            impatient = lock.acquire(timeout=1).addBoth(delay).addBoth(lambda _: lock.release())
+            self.assertRaises(RuntimeError, self.result, impatient)
+            self.assertEqual([held.key], self.keys())
+        self.assertRaises(errors.WaitTimeoutError, self.result, lock.acquire(timeout=1))
+        self.result(lock.release())
+        self.assertEqual([], self.keys())
+
+    def test_callback_that_lost_the_lock_does_not_release_the_next_holders(self):
+        for starts_after_loss in (False, True):
+            lock, work = self.client.lock("L"), Deferred()
+            first = lock.acquire().addCallback(lambda _, work=work: work)
+            first.addBoth(lambda _, lock=lock: lock.release())
+            self.cluster.advance(1)
+            lease = lock.lease
+            second = None if starts_after_loss else lock.acquire()
+            self.result(lease.revoke())
+            held = self.result(second or lock.acquire())
+            work.callback(None)
+            self.failureResultOf(first, RuntimeError)
+            self.assertEqual([held.key], self.keys())
+            self.result(lock.release())
+            self.assertEqual([], self.keys())
+
+    def test_crowd_of_consumers_costs_few_more_raft_entries_per_job_than_one(self):
+        async def consume(jobs):
+            for _ in range(4):
+                await (await jobs.take()).finish()
+
+        self.result(gatherResults([self.jobs.put("") for _ in range(200)]))
+        before = self.result(self.client.status()).raftIndex
+        self.result(gatherResults([Deferred.fromCoroutine(consume(self.jobs)) for _ in range(50)]))
+        self.assertLessEqual(self.result(self.client.status()).raftIndex - before, 6 * 200)
+
+    def test_semaphore_waiter_reads_only_its_neighbors_and_passes_a_long_holder(self):
+        semaphore, responses = self.client.semaphore("S", 2), self.record_calls(self.client, "txn")
+        self.result(semaphore.acquire())
+        self.result(
+            gatherResults([semaphore.acquire().addCallback(lambda held: held.release()) for _ in range(20)])
+        )
+        self.assertEqual(5, max(len(one.responses[-1].response_range.kvs) for one in responses))
+
+    def test_block_that_moved_to_another_exit_stack_releases_its_own_slot(self):
+        semaphore = self.client.semaphore("S", 2)
+
+        async def enter():
+            async with AsyncExitStack() as stack:
+                return await stack.enter_async_context(semaphore), stack.pop_all()
+
+        (_, first), (second, _) = self.result(enter()), self.result(enter())
+        self.result(first.aclose())
+        self.assertEqual([second.key], self.keys())
+
+    def test_registration_restores_the_value_of_an_update_that_found_it_replaced(self):
+        first, second = (self.result(self.client.register("a", value)) for value in "12")
+        self.assertFalse(self.result(first.update("3")))
+        self.assertEqual(b"2", self.result(self.client.get("a")).value)
+        self.result(second.close())
+        self.cluster.advance(1)
+        self.assertEqual(b"3", self.result(self.client.get("a")).value)
+        self.assertRaises(RuntimeError, self.result, second.update("4"))
 
     def test_closing_client_claims_no_job_with_a_lease_that_it_will_not_revoke(self):
         self.result(self.jobs.put("a"))

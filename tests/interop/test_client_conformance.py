@@ -4,6 +4,7 @@ import asyncio
 import inspect
 from contextlib import asynccontextmanager
 from functools import wraps
+from itertools import product
 from pathlib import Path
 
 from twisted.internet.defer import Deferred
@@ -142,12 +143,12 @@ class ClientSuite:
     @on_all_clients
     async def test_context_manager_exit_revokes_the_lease_or_resigns_leadership(self, client):
         """Observers also see what a leader proclaims."""
-        async with using(await done(client.lease(60))) as lease:
+        async with using(client.lease(60)) as lease:
             await done(client.put("a", "", lease.id))
         self.assertEqual((True, None), (lease.is_over, await done(client.get("a"))))
         election = client.election("E")
         observed = reader(election.observe())
-        async with using(await done(election.campaign("one"))) as leading:
+        async with using(election.campaign("one")) as leading:
             self.assertEqual(b"one", (await observed()).value)
             await done(leading.proclaim("two"))
             self.assertEqual(b"two", (await observed()).value)
@@ -227,8 +228,10 @@ class ClientSuite:
             using(client.register("a", "1")) as registration,
             using(client.watch("a", only="put")) as watch,
         ):
+            self.assertTrue(await done(registration.update("2")))
             await revoke(client, registration.lease)
-            self.assertEqual(b"1", (await reader(watch)()).kv.value)
+            values = [(await reader(watch)()).kv.value for _ in range(2)]
+            self.assertEqual([b"2"] * 3, [*values, registration.value])
         self.assertEqual((None, False), (await done(client.get("a")), registration.is_registered))
 
     @on_all_clients
@@ -237,7 +240,7 @@ class ClientSuite:
         async with using(semaphore) as first:
             async with using(semaphore) as second:
                 self.assertIsNone(await done(client.semaphore("S", limit=5).try_acquire()))
-                with self.assertRaises(TimeoutError):
+                with self.assertRaises(errors.WaitTimeoutError):
                     await done(semaphore.acquire(timeout=0.02))
                 await done((await done(client.semaphore("S/other", limit=1).acquire(timeout=0))).release())
             for held in (first, second):
@@ -259,12 +262,39 @@ class ClientSuite:
             await done(job.finish(txn.put("done", job.value)))
         async with using(jobs.take()) as job:
             self.assertEqual(b"c", job.value)
-        with self.assertRaises(TimeoutError):
+        with self.assertRaises(errors.WaitTimeoutError):
             await done(jobs.take(timeout=0))
         left = (await done(client.range(*prefix("")))).kvs
         self.assertEqual([(b"done", b"a")], [(one.key, one.value) for one in left])
-        with self.assertRaises(TimeoutError):
+        with self.assertRaises(errors.WaitTimeoutError):
             await done(jobs.take(timeout=0.02))
+
+    @on_all_clients
+    async def test_lock_runs_a_function_and_its_timeout_reports_a_holder(self, client):
+        lock = client.lock("L")
+        async with using(lock.acquire(timeout=5)):
+            for waiter, timeout in product((lock, client.lock("L")), (0, 0.02)):
+                with self.assertRaises(errors.WaitTimeoutError):
+                    await done(waiter.acquire(timeout=timeout))
+        with self.assertRaises(ZeroDivisionError):
+            await done(lock.run(divmod, 1, 0))
+        self.assertEqual(1, (await done(lock.run(client.range, "L/", end="L0"))).count)
+        self.assertTrue(await done(lock.try_acquire()))
+
+    @on_all_clients
+    async def test_job_adds_successors_after_a_rejected_finish_and_attempts_are_limited(self, client):
+        jobs = client.queue("Q", max_attempts=1)
+        await done(jobs.put("a"))
+        async with using(jobs.take()) as job:
+            with self.assertRaises(errors.TooManyOpsError):
+                await done(job.finish(txn.put(str(number), "") for number in range(200)))
+            await done(job.finish([await done(jobs.prepare_put(value)) for value in "bc"]))
+        self.assertEqual(2, await done(jobs.size()))
+        await done((await done(jobs.take())).release())
+        async with using(jobs.take()) as job:
+            self.assertEqual((b"c", 1), (job.value, job.attempts))
+        [failed] = (await done(client.range(*prefix("Q/")))).kvs
+        self.assertEqual((True, b"b"), (failed.key.startswith(b"Q/.queue/failed/"), failed.value))
 
 
 class OurMemberTests(ClientSuite, ServerMixin, TestCase):

@@ -206,10 +206,26 @@ class Lock(handles.BaseLock):
         """The lease attached to the lock holder's key. The lock is lost if this lease expires."""
         return held.lease if (held := self.held) else None
 
-    def acquire(self) -> Coroutine[Any, Any, HeldLock]:
-        """Wait until the lock is acquired, and return a ``HeldLock`` with its key and fencing token."""
+    def acquire(self, timeout: float | None = None) -> EnterableCoroutine[HeldLock]:
+        """
+        Wait until the lock is acquired, and return a ``HeldLock`` with its key and fencing token.
+
+        Args:
+            timeout: The longest wait in seconds.  0 waits for the cluster's response, but not for a holder.
+
+        Raises:
+            WaitTimeoutError: The timeout elapsed, and a quorum confirmed that the lock is taken.
+            CallTimeoutError: The timeout elapsed without that confirmation.  The message has the cause.
+        """
         # The attempt belongs to the calling task, even if asyncio.wait_for runs it in another one.
-        return await_job_and_convert(self._acquire(), partial(HeldLock, self._get_client_session().thread))
+        job = self._acquire(timeout)
+        return EnterableCoroutine(await_job_and_convert(job, partial(HeldLock, job.thread)))
+
+    async def run(self, function: Callable[..., Awaitable[T] | T], /, *arguments: Any, **keywords: Any) -> T:
+        """Call ``function`` and await its result while holding the lock, as in an ``async with`` block."""
+        async with self.acquire():
+            result = function(*arguments, **keywords)
+            return await result if isinstance(result, Awaitable) else result
 
     def try_acquire(self) -> Coroutine[Any, Any, bool]:
         """Acquire the lock only if it has no holder and no waiters, and return whether that succeeded."""
@@ -217,13 +233,19 @@ class Lock(handles.BaseLock):
 
     async def release(self) -> None:
         """
-        Release the caller's acquisition or, if it has not tried to acquire the lock, the current holder's.
+        Release the calling task's acquisition.  Prefer a block, `run` or ``held.release()``, which are exact.
 
-        Does nothing if the lock is not held, or if the caller's own attempt failed or its lock was lost.
+        The lock recognizes a task by its `contextvars` context:
+
+        - If the task's attempt failed or is still waiting, or its lock was lost, this does nothing.
+        - A task that made no attempt acts for the one that started it or, if that made none either, releases
+          the current holder's acquisition.  So does `asyncio.to_thread`, which copies the context each time.
+        - If the call could mean either a lost acquisition or the current one, it releases nothing and
+          raises.  The last of the outstanding releases then frees the lock.
 
         Raises:
-            RuntimeError: The call could also be meant for an earlier acquisition that was lost.
-            EtcdError: The request failed.  The lock is released when its lease expires.
+            RuntimeError: The call is ambiguous.
+            EtcdError: The request failed.  After an outage, the client retries it in the background.
         """
         if held := self._get_reactor_lock()._ownership.choose_for_release():
             await HeldLock(self._get_client_session().thread, held).release()
@@ -241,11 +263,10 @@ class Lock(handles.BaseLock):
 class Election(handles.BaseElection):
     """A named leader election, which a client can campaign in or observe."""
 
-    async def campaign(self, value: str | bytes) -> Leadership:
+    def campaign(self, value: str | bytes) -> EnterableCoroutine[Leadership]:
         """Become a candidate that publishes ``value``, and wait to be elected."""
-        return Leadership(
-            self._get_client_session().thread, await await_reactor_job(self._make_campaign_job(value))
-        )
+        job = self._make_campaign_job(value)
+        return EnterableCoroutine(await_job_and_convert(job, partial(Leadership, job.thread)))
 
     async def leader(self) -> KeyValue | None:
         """Return the current leader's key and value, or ``None`` if there is no leader."""
@@ -265,15 +286,19 @@ class HeldSemaphore(_LockOrLeadership[semaphore.HeldSemaphore]):
 class Semaphore(recipes.BaseSemaphore):
     """A limit on concurrent holders, in order of arrival.  Leaving a lost slot raises `LockLostError`."""
 
-    async def acquire(self, timeout: float | None = None) -> HeldSemaphore:
+    def acquire(self, timeout: float | None = None) -> EnterableCoroutine[HeldSemaphore]:
         """
-        Wait for a slot and return it, or raise `CallTimeoutError` after ``timeout`` seconds.
+        Wait for a slot and return it.
 
-        A ``timeout`` of 0 waits for the cluster's response, but not for another holder.
+        Args:
+            timeout: The longest wait in seconds.  0 waits for the cluster's response, but not for a holder.
+
+        Raises:
+            WaitTimeoutError: The timeout elapsed, and a quorum confirmed that no slot is free.
+            CallTimeoutError: The timeout elapsed without that confirmation.  The message has the cause.
         """
-        return HeldSemaphore(
-            self._get_client_session().thread, await await_reactor_job(self._acquire(timeout))
-        )
+        job = self._acquire(timeout)
+        return EnterableCoroutine(await_job_and_convert(job, partial(HeldSemaphore, job.thread)))
 
     async def try_acquire(self) -> HeldSemaphore | None:
         """Return a slot if one is free, or else ``None``."""
@@ -292,7 +317,7 @@ class Semaphore(recipes.BaseSemaphore):
 
 class Job(recipes.BaseJob, _LockOrLeadership[job_queue.Job]):
     """
-    A claimed job, with its ``key`` and ``value``, and the ``guard`` and ``token`` of the claim.
+    A claimed job, with its ``key``, ``value`` and ``attempts``, and the claim's ``guard`` and ``token``.
 
     Leaving its block finishes it.  An exception, or ``release()``, returns it to the queue.
     """
@@ -301,7 +326,8 @@ class Job(recipes.BaseJob, _LockOrLeadership[job_queue.Job]):
         """
         Remove the job and execute ``operations`` in one transaction, provided that the claim still holds.
 
-        The claim ends in any case, so a job that was not finished returns to the queue.
+        If this fails, the job returns to the queue.  Inside the job's block, a rejected transaction keeps the
+        claim until the block ends, so that another ``finish`` can record the failure.
 
         Raises:
             JobLostError: Nothing was written: the claim had ended, or the job was deleted.
@@ -311,6 +337,10 @@ class Job(recipes.BaseJob, _LockOrLeadership[job_queue.Job]):
         # The block must know of this call even if the coroutine never runs.
         return await_reactor_job(self._finish(operations))
 
+    async def __aenter__(self) -> Self:
+        self._enter_block()
+        return self
+
 
 class JobQueue(recipes.BaseJobQueue):
     """A distributed work queue for any number of producers and consumers."""
@@ -319,11 +349,28 @@ class JobQueue(recipes.BaseJobQueue):
         """Add a job and return its key.  After a timeout or a lost connection, it may have been added."""
         return await await_reactor_job(self._put(value))
 
+    async def prepare_put(self, value: str | bytes) -> RequestOp:
+        """
+        Return an operation that adds a job, for one ``finish`` or ``txn`` of the same client.
+
+        The job's place in the queue is that of this call.  Nothing is written until the transaction runs.
+        """
+        return await await_reactor_job(self._prepare_put(value))
+
+    async def size(self) -> int:
+        """Return the number of unfinished jobs, including those that are claimed."""
+        return await await_reactor_job(self._size())
+
     def take(self, timeout: float | None = None) -> EnterableCoroutine[Job]:
         """
-        Claim the oldest free job, or raise `CallTimeoutError` after waiting ``timeout`` seconds for one.
+        Claim the oldest free job, waiting for one if necessary, also through outages.
 
-        A ``timeout`` of 0 waits for the cluster's response, but not for a job.
+        Args:
+            timeout: The longest wait in seconds.  0 waits for the cluster's response, but not for a job.
+
+        Raises:
+            WaitTimeoutError: The timeout elapsed, and a quorum confirmed that no job is free.
+            CallTimeoutError: The timeout elapsed without that confirmation.  The message has the cause.
         """
         job = self._take(timeout)
         return EnterableCoroutine(await_job_and_convert(job, partial(Job, job.thread)))
@@ -336,6 +383,19 @@ class Registration(recipes.BaseRegistration):
     def lease(self) -> Lease:
         """The current lease, which is replaced after it is lost."""
         return Lease(self._reactor_thread, self._registration.lease)
+
+    async def update(self, value: str | bytes) -> bool:
+        """
+        Change the value, which is also the one that the client restores from now on.
+
+        Returns:
+            Whether it is stored.  If the key is lost or overwritten, it gets this value when it is restored.
+
+        Raises:
+            RuntimeError: The registration is closed.
+            EtcdError: The cluster rejected the value, or the client is closed.
+        """
+        return await await_reactor_job(self._update(value))
 
     async def close(self) -> None:
         """Remove the key, unless another client has overwritten it."""
@@ -406,11 +466,11 @@ class Client(handles.BaseClient, wrap=_wrap_as_asyncio_method):
         """Return a local copy of a key, or of the range [``key``, ``end``), that stays up to date."""
         return Mirror(self._get_client_session, key, end)
 
-    async def lease(self, ttl_seconds: int) -> Lease:
-        """Grant a lease and keep it alive in the background."""
+    def lease(self, ttl_seconds: int) -> EnterableCoroutine[Lease]:
+        """Grant a lease and keep it alive in the background.  An ``async with`` block revokes it."""
         thread, client, _ = self._get_client_session()
         granting = ReactorJob(thread, partial(client.lease, ttl_seconds), lambda lease: lease.give_up())
-        return Lease(thread, await await_reactor_job(granting))
+        return EnterableCoroutine(await_job_and_convert(granting, partial(Lease, thread)))
 
     def lock(self, name: str | bytes, ttl_seconds: int = DEFAULT_LEASE_TTL_SECONDS) -> Lock:
         """Return a distributed `Lock`, not yet acquired, that is backed by a lease of ``ttl_seconds``."""
@@ -426,9 +486,22 @@ class Client(handles.BaseClient, wrap=_wrap_as_asyncio_method):
         """Return a distributed `Semaphore` with ``limit`` slots, each held by a lease of ``ttl_seconds``."""
         return Semaphore(self._get_client_session, name, limit, ttl_seconds)
 
-    def queue(self, name: str | bytes, ttl_seconds: int = DEFAULT_LEASE_TTL_SECONDS) -> JobQueue:
-        """Return a `JobQueue`.  The job of a dead consumer returns to it after ``ttl_seconds``."""
-        return JobQueue(self._get_client_session, name, ttl_seconds)
+    def queue(
+        self,
+        name: str | bytes,
+        ttl_seconds: int = DEFAULT_LEASE_TTL_SECONDS,
+        *,
+        max_attempts: int | None = None,
+    ) -> JobQueue:
+        """
+        Return a `JobQueue`.
+
+        Args:
+            name: The queue's name.
+            ttl_seconds: The time after which the job of a dead consumer returns to the queue.
+            max_attempts: ``take`` moves a job that was taken this often to ``NAME/.queue/failed/``.
+        """
+        return JobQueue(self._get_client_session, name, ttl_seconds, max_attempts)
 
     def register(
         self, key: str | bytes, value: str | bytes, ttl_seconds: int = REGISTRATION_TTL_SECONDS

@@ -332,12 +332,12 @@ class BaseLock:
         """The etcd key that represents ownership of the lock; empty while the lock is not held."""
         return self._get_reactor_lock().key
 
-    def _acquire(self) -> ReactorJob[HeldLock]:
+    def _acquire(self, timeout: float | None) -> ReactorJob[HeldLock]:
         lock = self._get_reactor_lock()
         attempt = lock._ownership.begin_attempt()
         return ReactorJob(
             self._get_client_session().thread,
-            lambda: lock._wait_until_held(attempt),
+            lambda: lock._wait_until_held(attempt, timeout),
             partial(_undo_lock_attempt, attempt),
         )
 

@@ -22,6 +22,10 @@ class BaseJob(BaseLockOrLeadershipHandle[Job]):
     def __init__(self, thread: ReactorThread, job: Job) -> None:
         super().__init__(thread, job)
         self.value = job.value
+        self.attempts = job.attempts
+
+    def _enter_block(self) -> None:
+        self._lock_or_leadership._is_in_block = True
 
     def _finish(self, operations: Iterable[RequestOp | Iterable[RequestOp]]) -> ReactorJob[None]:
         job = self._lock_or_leadership
@@ -34,12 +38,27 @@ class BaseJob(BaseLockOrLeadershipHandle[Job]):
 class BaseJobQueue:
     """Base class of the asyncio and blocking queue handles."""
 
-    def __init__(self, session: PerProcessValue[ClientSession], name: str | bytes, ttl_seconds: int) -> None:
+    def __init__(
+        self,
+        session: PerProcessValue[ClientSession],
+        name: str | bytes,
+        ttl_seconds: int,
+        max_attempts: int | None = None,
+    ) -> None:
         self._get_client_session = session
-        self._get_reactor_queue = PerProcessValue(lambda: session().client.queue(name, ttl_seconds))
+        self._get_reactor_queue = PerProcessValue(
+            lambda: session().client.queue(name, ttl_seconds, max_attempts=max_attempts)
+        )
 
     def _put(self, value: str | bytes) -> ReactorJob[bytes]:
         return ReactorJob(self._get_client_session().thread, partial(self._get_reactor_queue().put, value))
+
+    def _prepare_put(self, value: str | bytes) -> ReactorJob[RequestOp]:
+        prepare = partial(self._get_reactor_queue().prepare_put, value)
+        return ReactorJob(self._get_client_session().thread, prepare)
+
+    def _size(self) -> ReactorJob[int]:
+        return ReactorJob(self._get_client_session().thread, self._get_reactor_queue().size)
 
     def _take(self, timeout: float | None) -> ReactorJob[Job]:
         take = partial(self._get_reactor_queue().take, timeout)
@@ -80,14 +99,22 @@ class BaseRegistration:
     """Base class of the asyncio and blocking registration handles."""
 
     def __init__(self, thread: ReactorThread, registration: Registration) -> None:
-        self.key, self.value = registration.key, registration.value
+        self.key = registration.key
         self._reactor_thread = thread
         self._registration = registration
+
+    @property
+    def value(self) -> bytes:
+        """The value that the key has, or gets when it is restored."""
+        return self._registration.value
 
     @property
     def is_registered(self) -> bool:
         """Whether, as far as the client knows, the key exists and belongs to this registration."""
         return self._registration.is_registered
+
+    def _update(self, value: str | bytes) -> ReactorJob[bool]:
+        return ReactorJob(self._reactor_thread, partial(self._registration.update, value))
 
     def _close_after_error(self) -> ReactorJob[None]:
         """Return a job that closes the registration, without letting an outage delay an exception."""

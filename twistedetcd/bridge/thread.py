@@ -289,8 +289,10 @@ class ReactorJob(Generic[ResultT]):
         """Return the result of the finished call, or raise its error."""
         outcome = self._result_or_failure
         if isinstance(outcome, Failure):
-            if isinstance(outcome.value, EtcdError) and outcome.value.code is Code.DEADLINE_EXCEEDED:
-                raise CallTimeoutError(outcome.value.message) from outcome.value
+            error = outcome.value
+            is_deadline = isinstance(error, EtcdError) and error.code is Code.DEADLINE_EXCEEDED
+            if is_deadline and not isinstance(error, CallTimeoutError):
+                raise CallTimeoutError(str(error)) from error
             outcome.raiseException()
         return outcome
 

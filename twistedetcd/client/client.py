@@ -20,10 +20,10 @@ from twistedetcd.client.lock import Lock
 from twistedetcd.client.mirror import Mirror, MirrorReplica
 from twistedetcd.client.prefixed import PrefixedChannel
 from twistedetcd.client.queue import DEFAULT_LEASE_TTL_SECONDS
-from twistedetcd.client.recipes.common import EnterableDeferred
 from twistedetcd.client.recipes.job_queue import JobQueue
 from twistedetcd.client.recipes.registration import REGISTRATION_TTL_SECONDS, Registration
 from twistedetcd.client.recipes.semaphore import Semaphore
+from twistedetcd.client.recipes.waiting_place import WaitingPlace
 from twistedetcd.client.stm import Transaction
 from twistedetcd.client.txn import (
     EventKind,
@@ -36,7 +36,7 @@ from twistedetcd.client.txn import (
     read_request,
     watch_filters,
 )
-from twistedetcd.client.waiting import closed_channel_error, require_reactor_thread
+from twistedetcd.client.waiting import EnterableDeferred, closed_channel_error, require_reactor_thread
 from twistedetcd.client.watch import Watch, WatchStream
 from twistedetcd.interfaces import IChannel, IEtcdClient
 from twistedetcd.pb.kv_pb2 import KeyValue
@@ -88,6 +88,8 @@ class EtcdClient(InspectionClient):
         """Fast paths for single-key requests, which only the in-process channel provides."""
         self.jitter: Callable[[], float] = getattr(channel, "jitter", random.random)
         self._resources_to_close: dict[Lease | WatchStream | MirrorReplica, None] = {}
+        self._reserved_places: dict[WaitingPlace, Deferred[None]] = {}
+        """The places in work queues that are kept for the next take, and their reservations."""
         self._parent_client: EtcdClient | None = None
         """The client from which `prefixed` created this one."""
         self._was_close_called = False
@@ -107,7 +109,8 @@ class EtcdClient(InspectionClient):
 
     def _unregister_from_close(self, resource: Lease | WatchStream | MirrorReplica) -> None:
         if isinstance(resource, Lease) and resource.is_revoking:
-            resource.revoke().addCallback(lambda _: self._resources_to_close.pop(resource, None))
+            revoked = resource._revocation_ended_signal.wait()
+            revoked.addCallback(lambda _: self._resources_to_close.pop(resource, None))
         else:
             self._resources_to_close.pop(resource, None)
 
@@ -320,10 +323,12 @@ class EtcdClient(InspectionClient):
         require_reactor_thread(self.clock)
         return Mirror(self, as_bytes(key, "a key"), None if end is None else as_bytes(end, "a key"))
 
-    def lease(self, ttl_seconds: int) -> Deferred[Lease]:
-        """Grant a lease and keep it alive in the background."""
+    def lease(self, ttl_seconds: int) -> EnterableDeferred[Lease]:
+        """Grant a lease and keep it alive in the background.  An ``async with`` block revokes it."""
         require_reactor_thread(self.clock)
-        return Deferred.fromCoroutine(self._grant_lease(LeaseGrantRequest(TTL=ttl_seconds)))
+        return EnterableDeferred(
+            Deferred.fromCoroutine(self._grant_lease(LeaseGrantRequest(TTL=ttl_seconds)))
+        )
 
     async def _grant_lease(self, request: LeaseGrantRequest) -> Lease:
         path, requested_at = LEASE_GRANT_PATH, self.clock.seconds()
@@ -355,9 +360,22 @@ class EtcdClient(InspectionClient):
         """Return a distributed `Semaphore` with ``limit`` slots, each held by a lease of ``ttl_seconds``."""
         return Semaphore(self, name, limit, ttl_seconds)
 
-    def queue(self, name: str | bytes, ttl_seconds: int = DEFAULT_LEASE_TTL_SECONDS) -> JobQueue:
-        """Return a `JobQueue`.  The job of a dead consumer returns to it after ``ttl_seconds``."""
-        return JobQueue(self, name, ttl_seconds)
+    def queue(
+        self,
+        name: str | bytes,
+        ttl_seconds: int = DEFAULT_LEASE_TTL_SECONDS,
+        *,
+        max_attempts: int | None = None,
+    ) -> JobQueue:
+        """
+        Return a `JobQueue`.
+
+        Args:
+            name: The queue's name.
+            ttl_seconds: The time after which the job of a dead consumer returns to the queue.
+            max_attempts: ``take`` moves a job that was taken this often to ``NAME/.queue/failed/``.
+        """
+        return JobQueue(self, name, ttl_seconds, max_attempts)
 
     def register(
         self, key: str | bytes, value: str | bytes, ttl_seconds: int = REGISTRATION_TTL_SECONDS
@@ -405,6 +423,8 @@ class EtcdClient(InspectionClient):
         closing = self.channel.close()
         for resource in list(self._resources_to_close):
             resource.stop()
+            if isinstance(resource, Lease):
+                resource._cancel_background_revocation()
         await closing
 
 

@@ -16,6 +16,7 @@ from twistedetcd.client.queue import (
     enqueue_and_wait_until_first,
 )
 from twistedetcd.client.txn import as_bytes, put
+from twistedetcd.client.waiting import EnterableDeferred
 from twistedetcd.errors import CompactedError, ElectionNotLeaderError
 from twistedetcd.pb.kv_pb2 import KeyValue
 from twistedetcd.pb.queues import (
@@ -68,7 +69,7 @@ class Election:
         self._election_name = name
         self._lease_ttl_seconds = ttl_seconds
 
-    def campaign(self, value: str | bytes) -> Deferred[Leadership]:
+    def campaign(self, value: str | bytes) -> EnterableDeferred[Leadership]:
         """
         Become a candidate and wait to be elected.  Cancel the Deferred to withdraw.
 
@@ -76,7 +77,8 @@ class Election:
             SessionExpiredError: The candidate's lease expired while it was waiting.
             EtcdError: A request failed.
         """
-        return Deferred.fromCoroutine(self._campaign_until_elected(as_bytes(value, "a value")))
+        campaigning = self._campaign_until_elected(as_bytes(value, "a value"))
+        return EnterableDeferred(Deferred.fromCoroutine(campaigning))
 
     async def _campaign_until_elected(self, value: bytes) -> Leadership:
         lease = await self._client.lease(self._lease_ttl_seconds)

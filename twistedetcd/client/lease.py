@@ -8,6 +8,7 @@ from typing import Any, TypeVar
 
 from twisted.internet.defer import CancelledError, Deferred, succeed
 from twisted.internet.interfaces import IReactorTime
+from twisted.internet.task import deferLater
 from twisted.python.failure import Failure
 
 from twistedetcd.client.retry import is_transient_error
@@ -24,6 +25,8 @@ CLIENT_STALL_THRESHOLD_SECONDS = 0.25
 """A retry timer that fires later than this shows that the client, not the member, is behind."""
 REVOKE_RETRY_WINDOW_SECONDS = 5.0
 """A revocation that is interrupted within this time is retried once, with this timeout."""
+REVOKE_RETRY_PAUSE_SECONDS = 1.0
+"""The pause between the background retries of a revocation that failed in an outage."""
 LEASE_KEEPALIVE_RPC_PATH = "/etcdserverpb.Lease/LeaseKeepAlive"
 LEASE_REVOKE_RPC_PATH = "/etcdserverpb.Lease/LeaseRevoke"
 ResultT = TypeVar("ResultT")
@@ -76,6 +79,9 @@ class Lease:
         self._tasks_to_cancel_on_loss: list[Deferred[Any]] = []
         self.is_revoking = False
         self._revoke_waiters: Waiters[None] = Waiters()
+        self._background_revocation: Deferred[None] | None = None
+        self._revocation_ended_signal = OneShotSignal()
+        """Fires once a revocation, with its background retries, has succeeded or was abandoned."""
         self._send_keepalive()
 
     @property
@@ -195,7 +201,8 @@ class Lease:
         Revoke the lease, which deletes all keys attached to it.  Cancelling only stops the wait.
 
         Raises:
-            EtcdError: The request failed.  The lease is no longer renewed and will expire.
+            EtcdError: The request failed.  The lease is no longer renewed.  After an outage, the client
+                retries in the background until it is closed.
         """
         require_reactor_thread(self._clock)
         if self.is_revoking:
@@ -229,10 +236,36 @@ class Lease:
     def _on_revoke_finished(self, result: object) -> None:
         failure = result if isinstance(result, Failure) else None
         self.is_revoking = False
+        if failure is not None and self._should_retry_revocation(failure.value):
+            self._background_revocation = Deferred.fromCoroutine(self._revoke_after_outage())
+            self._background_revocation.addErrback(lambda failure: failure.trap(CancelledError))
+        else:
+            self._revocation_ended_signal.fire()
         self._revoke_waiters.notify(None if failure is None or failure.check(LeaseNotFoundError) else failure)
 
+    def _should_retry_revocation(self, error: BaseException | None) -> bool:
+        return isinstance(error, EtcdError) and is_transient_error(error) and not self._channel.closed
+
+    async def _revoke_after_outage(self) -> None:
+        """Retry without a deadline, because a new leader gives every lease its full TTL again."""
+        try:
+            while True:
+                await deferLater(self._clock, REVOKE_RETRY_PAUSE_SECONDS)
+                try:
+                    await self._channel.call(LEASE_REVOKE_RPC_PATH, LeaseRevokeRequest(ID=self.id))
+                    return
+                except EtcdError as error:
+                    if not self._should_retry_revocation(error):
+                        return  # the lease is gone, or is left to expire
+        finally:
+            self._revocation_ended_signal.fire()
+
+    def _cancel_background_revocation(self) -> None:
+        if self._background_revocation is not None:
+            self._background_revocation.cancel()
+
     def give_up(self) -> None:
-        """Revoke the lease in the background.  If that fails, the lease is left to expire."""
+        """Revoke the lease in the background.  If the cluster rejects that, the lease is left to expire."""
         self.revoke().addErrback(_ignore_etcd_error)
 
     async def __aenter__(self) -> Lease:

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import sys
+from collections.abc import Awaitable, Callable
 from types import TracebackType
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any, TypeVar, cast
 
-from twisted.internet.defer import Deferred, DeferredLock, succeed
+from twisted.internet.defer import Deferred, DeferredLock, maybeDeferred, succeed
 
 from twistedetcd.client.lease import Lease
 from twistedetcd.client.ownership import AcquireAttempt, LockOwnership
@@ -17,10 +18,14 @@ from twistedetcd.client.queue import (
     acquire_lock_if_free,
     enqueue_and_wait_until_first,
 )
-from twistedetcd.client.waiting import require_reactor_thread
+from twistedetcd.client.timed_wait import TimedWait
+from twistedetcd.client.waiting import EnterableDeferred, require_reactor_thread
+from twistedetcd.pb.queues import first_candidate_request
 
 if TYPE_CHECKING:
     from twistedetcd.client.client import EtcdClient
+
+ResultT = TypeVar("ResultT")
 
 
 class HeldLock(Holder):
@@ -107,16 +112,39 @@ class Lock:
         """The lease attached to the lock holder's key. The lock is lost if this lease expires."""
         return self.held.lease if self.held else None
 
-    def acquire(self) -> Deferred[HeldLock]:
+    def acquire(self, timeout: float | None = None) -> EnterableDeferred[HeldLock]:
         """
         Wait until the lock is acquired, and return the acquisition.  Cancel the Deferred to stop waiting.
 
+        Args:
+            timeout: The longest wait in seconds.  0 waits for the cluster's response, but not for a holder.
+
         Raises:
+            WaitTimeoutError: The timeout elapsed, and a quorum confirmed that the lock is taken.
+            CallTimeoutError: The timeout elapsed without that confirmation.  The message has the cause.
             SessionExpiredError: The lease expired while waiting.
             EtcdError: A request failed.
         """
         require_reactor_thread(self._client.clock)
-        return Deferred.fromCoroutine(self._wait_until_held(self._ownership.begin_attempt()))
+        attempt = self._ownership.begin_attempt()
+        return self._ownership.track_callbacks(attempt, self._wait_until_held(attempt, timeout))
+
+    def run(
+        self, function: Callable[..., Awaitable[ResultT] | ResultT], /, *arguments: Any, **keywords: Any
+    ) -> Deferred[ResultT]:
+        """
+        Acquire the lock, call ``function``, wait for its result, and release exactly that acquisition.
+
+        As with `twisted.internet.defer.DeferredLock.run`, the function may return a Deferred or a coroutine.
+        """
+
+        async def call_while_held() -> ResultT:
+            async with self.acquire():
+                result: Any = await maybeDeferred(function, *arguments, **keywords)
+            return cast(ResultT, result)
+
+        require_reactor_thread(self._client.clock)
+        return Deferred.fromCoroutine(call_while_held())
 
     def try_acquire(self) -> Deferred[bool]:
         """Acquire the lock only if it has no holder and no waiters, and return whether that succeeded."""
@@ -125,10 +153,8 @@ class Lock:
             bool
         )
 
-    async def _wait_until_held(self, attempt: AcquireAttempt) -> HeldLock:
-        held = await self._acquire(attempt, wait=True)
-        assert held is not None, "waiting ends with the lock or an error"
-        return held
+    def _wait_until_held(self, attempt: AcquireAttempt, timeout: float | None) -> Deferred[HeldLock]:
+        return _LockWait(self, attempt).start(timeout)
 
     async def _acquire(self, attempt: AcquireAttempt, wait: bool) -> HeldLock | None:
         if self._in_process_lock.locked and not wait:
@@ -140,6 +166,7 @@ class Lock:
         except BaseException:
             self._wake_next_local_waiter()
             raise
+        attempt.lease_id = lease.id
         lease.ended.addCallback(self._wake_next_local_waiter)
         try:
             position = await lease.during(
@@ -166,13 +193,20 @@ class Lock:
 
     def release(self) -> Deferred[None]:
         """
-        Release the caller's acquisition or, if it has not tried to acquire the lock, the current holder's.
+        Release the calling task's acquisition.  Prefer a block, `run` or ``held.release()``, which are exact.
 
-        Does nothing if the lock is not held, or if the caller's own attempt failed or its lock was lost.
+        The lock recognizes a task by its `contextvars` context:
+
+        - If the task's attempt failed or is still waiting, or its lock was lost, this does nothing.
+        - A task that made no attempt acts for the one that started it or, if that made none either, releases
+          the current holder's acquisition.  So does `asyncio.to_thread`, which copies the context each time.
+        - If the call could mean either a lost acquisition or the current one, it releases nothing and
+          raises.  The last of the outstanding releases then frees the lock.
+        - Plain Deferred callbacks share one context, so among them a failed attempt is ambiguous too.
 
         Raises:
-            RuntimeError: The call could also be meant for an earlier acquisition that was lost.
-            EtcdError: The request failed.  The lock is released when its lease expires.
+            RuntimeError: The call is ambiguous.
+            EtcdError: The request failed.  After an outage, the client retries it in the background.
         """
         require_reactor_thread(self._client.clock)
         held = self._ownership.choose_for_release()
@@ -188,3 +222,20 @@ class Lock:
     ) -> None:
         if held := self._ownership.leave_block(sys._getframe(1), kind is not None):
             await held.__aexit__(kind, error, trace)
+
+
+class _LockWait(TimedWait[HeldLock]):
+    def __init__(self, lock: Lock, attempt: AcquireAttempt) -> None:
+        self._holder_request = first_candidate_request(lock._lock_name)
+        super().__init__(lock._client, f"the lock {lock._lock_name!r}", self._holder_request.key)
+        self._lock = lock
+        self._attempt = attempt
+
+    async def _acquire(self, wait: bool) -> HeldLock | None:
+        if not wait and self._lock._in_process_lock.locked:
+            await self._is_blocked()  # raises if the other task is only waiting out an outage
+        return await self._lock._acquire(self._attempt, wait)
+
+    async def _is_blocked(self) -> bool:
+        holders = (await self._client.call("/etcdserverpb.KV/Range", self._holder_request)).kvs
+        return bool(holders) and holders[0].lease != self._attempt.lease_id

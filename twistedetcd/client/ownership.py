@@ -18,12 +18,16 @@ from types import FrameType
 from typing import TYPE_CHECKING, Generic, TypeVar
 from weakref import WeakKeyDictionary
 
+from twisted.internet.defer import Deferred
+
+from twistedetcd.client.waiting import EnterableDeferred
+
 if TYPE_CHECKING:
     from twistedetcd.client.lock import HeldLock
 
 AMBIGUOUS_OWNER_MESSAGE = (
-    "cannot tell which acquisition of the lock {name!r} to release, because an earlier one was lost or its "
-    "block is still open; nothing was released: use the HeldLock that acquire() returns"
+    "cannot tell which acquisition of the lock {name!r} to release, because another one was lost, has failed "
+    "or is still in its block; nothing was released: use run(), or the HeldLock that acquire() returns"
 )
 SlotT = TypeVar("SlotT")
 _CONTEXT_MANAGER_METHODS = ("__enter__", "__exit__", "__aenter__", "__aexit__")
@@ -49,6 +53,8 @@ class AcquireAttempt:
         held: The acquisition; ``None`` while the attempt is pending, and if it failed.
         block: The block that made the attempt, or whose released acquisition it replaces.
         is_inside_block: Whether the body of ``block`` made the attempt, which then replaces a lost one too.
+        lease_id: The lease of its key in the wait queue, once it has one.
+        replaced: The caller's earlier acquisitions that this one replaces; ``None`` for all of them.
     """
 
     caller: object
@@ -56,6 +62,8 @@ class AcquireAttempt:
     held: HeldLock | None = None
     block: _Block | None = None
     is_inside_block: bool = False
+    lease_id: int | None = None
+    replaced: list[HeldLock] | None = None
 
 
 _context_probe: ContextVar[None] = ContextVar("probe")
@@ -79,7 +87,8 @@ def _block_runner(frame: FrameType) -> tuple[object, int | None]:
         if frame.f_code.co_name not in _CONTEXT_MANAGER_METHODS or frame.f_back is None:
             return frame, frame.f_lasti
         frame = frame.f_back
-    return frame.f_locals.get("self", frame), None
+    stack = frame.f_locals.get("self", frame)
+    return getattr(stack, "_exit_callbacks", stack), None  # pop_all() moves this object to the new stack
 
 
 class LockOwnership:
@@ -91,6 +100,8 @@ class LockOwnership:
         self._blocks: list[_Block] = []
         self._acquisitions: list[tuple[object, HeldLock]] = []
         """Callers and their acquisitions: those that were lost but never released, then the latest."""
+        self._attempts_in_callbacks: list[AcquireAttempt] = []
+        """The attempts whose Deferred has fired and has callbacks left, which may call ``release()``."""
 
     def _own_attempt(self) -> AcquireAttempt | None:
         attempts = _latest_attempts.get(None)
@@ -110,13 +121,46 @@ class LockOwnership:
         _latest_attempts.set(attempts)
         return attempt
 
+    def track_callbacks(
+        self, attempt: AcquireAttempt, acquiring: Deferred[HeldLock]
+    ) -> EnterableDeferred[HeldLock]:
+        """
+        Return the application's Deferred for an attempt, which is outstanding until its callbacks have run.
+
+        Plain callbacks all share one context, so a new attempt does not replace an outstanding one.
+        """
+        if not attempt.is_inside_block:
+            in_callbacks = [other.held for other in self._attempts_in_callbacks]
+            attempt.replaced = [
+                held for _, held in self._acquisitions if held.is_lost and held not in in_callbacks
+            ]
+
+        def start_callbacks(result: object) -> object:
+            self._attempts_in_callbacks.append(attempt)
+            return result
+
+        def end_callbacks(result: object) -> object:
+            if attempt in self._attempts_in_callbacks:
+                self._attempts_in_callbacks.remove(attempt)
+            return result
+
+        def append_last_callback(_: object) -> None:
+            outcome.addBoth(end_callbacks)
+
+        acquiring.addBoth(start_callbacks)
+        outcome = EnterableDeferred(acquiring)
+        acquiring.addCallback(append_last_callback)
+        return outcome
+
     def record_acquisition(self, attempt: AcquireAttempt, held: HeldLock) -> None:
         """Record that an attempt succeeded.  Any thread may call this."""
         with self._mutex:
+            replaced, attempt.replaced = attempt.replaced, None
             self._acquisitions = [
                 (caller, earlier)
                 for caller, earlier in self._acquisitions
-                if not earlier.is_released and caller is not attempt.caller
+                if not earlier.is_released
+                and (caller is not attempt.caller or (replaced is not None and earlier not in replaced))
             ]
             self._acquisitions.append((attempt.caller, held))
             attempt.held = held
@@ -127,7 +171,8 @@ class LockOwnership:
         if attempt is None:
             return False, None
         if attempt.held is None:  # the caller may still hold the lock from an earlier attempt
-            return True, next((held for caller, held in self._acquisitions if caller is attempt.caller), None)
+            own = [held for caller, held in self._acquisitions if caller is attempt.caller]
+            return True, own[-1] if own else None
         if attempt.held.is_lost or not attempt.held.is_released:
             return True, attempt.held
         # A second release must not end the block that another task has entered since.
@@ -150,7 +195,23 @@ class LockOwnership:
                     # Count this call against a lost acquisition, so that the last release frees the lock.
                     self._acquisitions.remove(outstanding[0])
                     raise RuntimeError(AMBIGUOUS_OWNER_MESSAGE.format(name=self._lock_name))
-            return self.current()
+            held = self.current()
+            if held is not None and self._discard_rival_in_same_context(held):
+                raise RuntimeError(AMBIGUOUS_OWNER_MESSAGE.format(name=self._lock_name))
+            return held
+
+    def _discard_rival_in_same_context(self, held: HeldLock) -> bool:
+        """Count a release against a failed or lost attempt in the context of ``held``, if there is one."""
+        caller = next((caller for caller, other in self._acquisitions if other is held), None)
+        for attempt in self._attempts_in_callbacks:
+            if attempt.caller is caller and attempt.held is None:
+                self._attempts_in_callbacks.remove(attempt)
+                return True
+        for entry in self._acquisitions:
+            if entry[0] is caller and entry[1] is not held and not entry[1].is_released:
+                self._acquisitions.remove(entry)
+                return True
+        return False
 
     def enter_block(self, frame: FrameType, held: HeldLock) -> None:
         """Record that ``frame`` entered a block that acquired ``held``."""

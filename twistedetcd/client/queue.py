@@ -84,13 +84,13 @@ class Holder:
             raise LockLostError
 
     def release(self) -> Deferred[None]:
-        """Release the lock or leadership by revoking its lease. May fail with ``EtcdError``."""
+        """Revoke its lease.  In an outage this raises ``EtcdError``, and is retried in the background."""
         require_reactor_thread(self._client.clock)
         self._mark_released()
         return self.lease.revoke()
 
     def release_in_background(self) -> None:
-        """Start to release it.  If that fails, the lease is left to expire."""
+        """Start to release it, without waiting for the result."""
         self._mark_released()
         self.lease.give_up()
 

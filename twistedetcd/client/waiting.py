@@ -1,14 +1,15 @@
-"""Helpers for waiting on the reactor: notifications, finalizers and the thread check."""
+"""Helpers for waiting on the reactor: notifications, Deferreds, finalizers and the thread check."""
 
 from __future__ import annotations
 
 import weakref
 from collections.abc import Callable
+from contextlib import AbstractAsyncContextManager
 from functools import partial
 from threading import get_ident
 from typing import Any, Generic, TypeVar
 
-from twisted.internet.defer import Deferred
+from twisted.internet.defer import Deferred, DeferredList, FirstError
 from twisted.python import threadable
 from twisted.python.failure import Failure
 
@@ -16,6 +17,7 @@ from twistedetcd.errors import ClientClosedError, StoppedError, WrongThreadError
 from twistedetcd.failures import stopped_error
 
 ResultT = TypeVar("ResultT")
+ManagerT = TypeVar("ManagerT", bound=AbstractAsyncContextManager[Any, None])
 current_thread_id = get_ident
 """The source of a reactor's ``thread_id``.  gevent replaces `threading.get_ident`, so it is bound once."""
 
@@ -82,6 +84,36 @@ class OneShotSignal(Waiters[None]):
             self._drop_unreferenced_waiter()  # it would log the failure as unhandled
             self.has_fired, self._fired_with_failure = True, failure
             self.notify(failure)
+
+
+class EnterableDeferred(Deferred[ManagerT]):
+    """A Deferred of a context manager, which ``async with`` accepts with or without ``await``."""
+
+    def __init__(self, source: Deferred[ManagerT]) -> None:
+        super().__init__(lambda _: source.cancel())
+        source.chainDeferred(self)
+
+    async def __aenter__(self) -> ManagerT:
+        self._entered_manager = await self
+        await self._entered_manager.__aenter__()
+        return self._entered_manager
+
+    async def __aexit__(self, *exception: Any) -> None:
+        await self._entered_manager.__aexit__(*exception)
+
+
+async def wait_for_first(*deferreds: Deferred[Any]) -> None:
+    """Wait until one of the Deferreds fires, cancel the others, and raise its error if it failed."""
+    first = DeferredList(deferreds, fireOnOneCallback=True, fireOnOneErrback=True, consumeErrors=True)
+    try:
+        await first
+        return
+    except FirstError as error:
+        failure = error.subFailure
+    finally:
+        for deferred in deferreds:
+            deferred.cancel()
+    failure.raiseException()
 
 
 def member_failure(channel: object) -> BaseException | None:

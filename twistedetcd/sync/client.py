@@ -188,14 +188,19 @@ class Lock(handles.BaseLock):
         """
         Wait until the lock is acquired, and return a ``HeldLock`` with its key and fencing token.
 
-        A ``timeout`` of 0 waits for the cluster's response, but not for another holder.
+        Args:
+            timeout: The longest wait in seconds.  0 waits for the cluster's response, but not for a holder.
+
+        Raises:
+            WaitTimeoutError: The timeout elapsed, and a quorum confirmed that the lock is taken.
+            CallTimeoutError: The timeout elapsed without that confirmation.  The message has the cause.
         """
-        thread = self._get_client_session().thread
-        if timeout is None or timeout > 0:
-            return HeldLock(thread, wait_for_reactor_job(self._acquire(), timeout))
-        if held := wait_for_reactor_job(self._try_acquire()):
-            return HeldLock(thread, held)
-        raise CallTimeoutError("the lock is not free, and the timeout is 0")
+        return HeldLock(self._get_client_session().thread, wait_for_reactor_job(self._acquire(timeout)))
+
+    def run(self, function: Callable[..., T], /, *arguments: Any, **keywords: Any) -> T:
+        """Call ``function`` while holding the lock, as in a ``with`` block, and return its result."""
+        with self.acquire():
+            return function(*arguments, **keywords)
 
     def try_acquire(self) -> bool:
         """Acquire the lock only if it has no holder and no waiters, and return whether that succeeded."""
@@ -203,13 +208,19 @@ class Lock(handles.BaseLock):
 
     def release(self) -> None:
         """
-        Release the caller's acquisition or, if it has not tried to acquire the lock, the current holder's.
+        Release the calling thread's acquisition.  A block, `run` and ``held.release()`` are more exact.
 
-        Does nothing if the lock is not held, or if the caller's own attempt failed or its lock was lost.
+        The lock recognizes a thread by its `contextvars` context:
+
+        - If the thread's attempt failed or is still waiting, or its lock was lost, this does nothing.
+        - A call from a context that made no attempt releases the current holder's acquisition.  That
+          includes `asyncio.to_thread`, which copies the context each time.
+        - If the call could mean either a lost acquisition or the current one, it releases nothing and
+          raises.  The last of the outstanding releases then frees the lock.
 
         Raises:
-            RuntimeError: The call could also be meant for an earlier acquisition that was lost.
-            EtcdError: The request failed.  The lock is released when its lease expires.
+            RuntimeError: The call is ambiguous.
+            EtcdError: The request failed.  After an outage, the client retries it in the background.
         """
         if held := self._get_reactor_lock()._ownership.choose_for_release():
             HeldLock(self._get_client_session().thread, held).release()
@@ -260,9 +271,14 @@ class Semaphore(recipes.BaseSemaphore):
 
     def acquire(self, timeout: float | None = None) -> HeldSemaphore:
         """
-        Wait for a slot and return it, or raise `CallTimeoutError` after ``timeout`` seconds.
+        Wait for a slot and return it.
 
-        A ``timeout`` of 0 waits for the cluster's response, but not for another holder.
+        Args:
+            timeout: The longest wait in seconds.  0 waits for the cluster's response, but not for a holder.
+
+        Raises:
+            WaitTimeoutError: The timeout elapsed, and a quorum confirmed that no slot is free.
+            CallTimeoutError: The timeout elapsed without that confirmation.  The message has the cause.
         """
         return HeldSemaphore(self._get_client_session().thread, wait_for_reactor_job(self._acquire(timeout)))
 
@@ -283,7 +299,7 @@ class Semaphore(recipes.BaseSemaphore):
 
 class Job(recipes.BaseJob, _LockOrLeadership[job_queue.Job]):
     """
-    A claimed job, with its ``key`` and ``value``, and the ``guard`` and ``token`` of the claim.
+    A claimed job, with its ``key``, ``value`` and ``attempts``, and the claim's ``guard`` and ``token``.
 
     Leaving its block finishes it.  An exception, or ``release()``, returns it to the queue.
     """
@@ -292,7 +308,8 @@ class Job(recipes.BaseJob, _LockOrLeadership[job_queue.Job]):
         """
         Remove the job and execute ``operations`` in one transaction, provided that the claim still holds.
 
-        The claim ends in any case, so a job that was not finished returns to the queue.
+        If this fails, the job returns to the queue.  Inside the job's block, a rejected transaction keeps the
+        claim until the block ends, so that another ``finish`` can record the failure.
 
         Raises:
             JobLostError: Nothing was written: the claim had ended, or the job was deleted.
@@ -300,6 +317,10 @@ class Job(recipes.BaseJob, _LockOrLeadership[job_queue.Job]):
             EtcdError: The cluster rejected the transaction.
         """
         wait_for_reactor_job(self._finish(operations))
+
+    def __enter__(self) -> Self:
+        self._enter_block()
+        return self
 
 
 class JobQueue(recipes.BaseJobQueue):
@@ -309,11 +330,28 @@ class JobQueue(recipes.BaseJobQueue):
         """Add a job and return its key.  After a timeout or a lost connection, it may have been added."""
         return wait_for_reactor_job(self._put(value))
 
+    def prepare_put(self, value: str | bytes) -> RequestOp:
+        """
+        Return an operation that adds a job, for one ``finish`` or ``txn`` of the same client.
+
+        The job's place in the queue is that of this call.  Nothing is written until the transaction runs.
+        """
+        return wait_for_reactor_job(self._prepare_put(value))
+
+    def size(self) -> int:
+        """Return the number of unfinished jobs, including those that are claimed."""
+        return wait_for_reactor_job(self._size())
+
     def take(self, timeout: float | None = None) -> Job:
         """
-        Claim the oldest free job, or raise `CallTimeoutError` after waiting ``timeout`` seconds for one.
+        Claim the oldest free job, waiting for one if necessary, also through outages.
 
-        A ``timeout`` of 0 waits for the cluster's response, but not for a job.
+        Args:
+            timeout: The longest wait in seconds.  0 waits for the cluster's response, but not for a job.
+
+        Raises:
+            WaitTimeoutError: The timeout elapsed, and a quorum confirmed that no job is free.
+            CallTimeoutError: The timeout elapsed without that confirmation.  The message has the cause.
         """
         return Job(self._get_client_session().thread, wait_for_reactor_job(self._take(timeout)))
 
@@ -325,6 +363,19 @@ class Registration(recipes.BaseRegistration):
     def lease(self) -> Lease:
         """The current lease, which is replaced after it is lost."""
         return Lease(self._reactor_thread, self._registration.lease)
+
+    def update(self, value: str | bytes) -> bool:
+        """
+        Change the value, which is also the one that the client restores from now on.
+
+        Returns:
+            Whether it is stored.  If the key is lost or overwritten, it gets this value when it is restored.
+
+        Raises:
+            RuntimeError: The registration is closed.
+            EtcdError: The cluster rejected the value, or the client is closed.
+        """
+        return wait_for_reactor_job(self._update(value))
 
     def close(self) -> None:
         """Remove the key, unless another client has overwritten it."""
@@ -415,9 +466,22 @@ class Client(handles.BaseClient, wrap=_wrap_as_blocking_method):
         """Return a distributed `Semaphore` with ``limit`` slots, each held by a lease of ``ttl_seconds``."""
         return Semaphore(self._get_client_session, name, limit, ttl_seconds)
 
-    def queue(self, name: str | bytes, ttl_seconds: int = DEFAULT_LEASE_TTL_SECONDS) -> JobQueue:
-        """Return a `JobQueue`.  The job of a dead consumer returns to it after ``ttl_seconds``."""
-        return JobQueue(self._get_client_session, name, ttl_seconds)
+    def queue(
+        self,
+        name: str | bytes,
+        ttl_seconds: int = DEFAULT_LEASE_TTL_SECONDS,
+        *,
+        max_attempts: int | None = None,
+    ) -> JobQueue:
+        """
+        Return a `JobQueue`.
+
+        Args:
+            name: The queue's name.
+            ttl_seconds: The time after which the job of a dead consumer returns to the queue.
+            max_attempts: ``take`` moves a job that was taken this often to ``NAME/.queue/failed/``.
+        """
+        return JobQueue(self._get_client_session, name, ttl_seconds, max_attempts)
 
     def register(
         self, key: str | bytes, value: str | bytes, ttl_seconds: int = REGISTRATION_TTL_SECONDS

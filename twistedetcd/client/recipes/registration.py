@@ -6,7 +6,7 @@ from contextlib import suppress
 from types import TracebackType
 from typing import TYPE_CHECKING
 
-from twisted.internet.defer import CancelledError, Deferred
+from twisted.internet.defer import CancelledError, Deferred, DeferredLock
 from twisted.internet.task import deferLater
 from twisted.logger import Logger
 from twisted.python.failure import Failure
@@ -14,8 +14,8 @@ from twisted.python.failure import Failure
 from twistedetcd.client.lease import Lease
 from twistedetcd.client.queue import call_with_retries
 from twistedetcd.client.retry import is_transient_error
-from twistedetcd.client.txn import Key, get, put
-from twistedetcd.client.waiting import require_reactor_thread
+from twistedetcd.client.txn import Key, as_bytes, get, put
+from twistedetcd.client.waiting import closed_channel_error, require_reactor_thread
 from twistedetcd.errors import CompactedError, EtcdError, LeaseNotFoundError, SessionExpiredError
 from twistedetcd.pb.rpc_pb2 import RequestOp, TxnRequest
 
@@ -45,6 +45,9 @@ class Registration:
         self._attached_lease_id = lease.id
         """The lease that this registration last saw on the key as its own, or 0."""
         self._is_closed = False
+        self._update_lock = DeferredLock()
+        self._is_update_pending = False
+        """Whether the key may have this registration's lease and an earlier value."""
         self._task = Deferred.fromCoroutine(self._keep_registered(revision))
         self._task.addErrback(self._on_task_failure)
 
@@ -63,6 +66,39 @@ class Registration:
     def is_registered(self) -> bool:
         """Whether, as far as the client knows, the key exists and belongs to this registration."""
         return self._attached_lease_id == self.lease.id and not self.lease.is_over
+
+    def update(self, value: str | bytes) -> Deferred[bool]:
+        """
+        Change the value, which is also the one that the client restores from now on.
+
+        Returns:
+            Whether it is stored.  If the key is lost or overwritten, it gets this value when it is restored.
+
+        Raises:
+            RuntimeError: The registration is closed.
+            EtcdError: The cluster rejected the value, or the client is closed.
+        """
+        require_reactor_thread(self._client.clock)
+        return self._update_lock.run(self._update, as_bytes(value, "a value"))
+
+    async def _update(self, value: bytes) -> bool:
+        if self._is_closed:
+            raise RuntimeError(f"cannot update the registration {self.key!r}, because it is closed")
+        client, lease, previous = self._client, self.lease, self.value
+        self.value, self._is_update_pending = value, True
+        is_own, write = Key(self.key).lease == lease.id, put(self.key, value, lease.id)
+        try:
+            response = await lease.during(call_with_retries(client, lambda: client.txn([is_own], [write])))
+        except (SessionExpiredError, LeaseNotFoundError):
+            if client._is_closing or client.channel.closed:
+                raise closed_channel_error(client.channel)  # noqa: B904 (it has its own cause)
+            return False
+        except EtcdError:
+            self.value = previous
+            raise
+        if response.succeeded:
+            self._is_update_pending = False
+        return response.succeeded
 
     def _should_stop(self) -> bool:
         return self._is_closed or self._client._is_closing or self._client.channel.closed
@@ -90,15 +126,26 @@ class Registration:
                 await deferLater(client.clock, ttl_seconds / 3)
 
     async def _restore_and_wait_for_change(self) -> None:
-        key, write = Key(self.key), put(self.key, self.value, self.lease.id)
-        otherwise = [get(self.key, keys_only=True)]
-        if self._attached_lease_id not in (0, self.lease.id):  # the cluster may still have the old lease
-            move = TxnRequest(compare=[key.lease == self._attached_lease_id], success=[write])
-            otherwise.insert(0, RequestOp(request_txn=move))
-        response = await self._client.txn([key.version == 0], [write], otherwise)
+        key, value = Key(self.key), self.value
+        write = put(self.key, value, self.lease.id)
+        own_lease_ids = {self._attached_lease_id} - {
+            0,
+            self.lease.id,
+        }  # the cluster may still have the old one
+        if self._is_update_pending:
+            own_lease_ids.add(self.lease.id)
+        rewrite: list[RequestOp] = []
+        for lease_id in sorted(own_lease_ids):
+            if_own = TxnRequest(compare=[key.lease == lease_id], success=[write], failure=rewrite)
+            rewrite = [RequestOp(request_txn=if_own)]
+        response = await self._client.txn(
+            [key.version == 0], [write], [*rewrite, get(self.key, keys_only=True)]
+        )
         is_own = response.succeeded or response.responses[-1].response_range.kvs[0].lease == self.lease.id
         self._attached_lease_id = self.lease.id if is_own else 0
-        await self._wait_for_change(response.header.revision)
+        self._is_update_pending = value != self.value  # an update overtook this transaction: write again
+        if not self._is_update_pending:
+            await self._wait_for_change(response.header.revision)
 
     async def _wait_for_change(self, revision: int) -> None:
         watch = self._client.watch(self.key, revision=revision + 1)
@@ -123,7 +170,7 @@ class Registration:
         Remove the key, unless another client has overwritten it.
 
         Raises:
-            EtcdError: The request failed.  The key disappears when its lease expires.
+            EtcdError: The request failed.  After an outage, the client retries it in the background.
         """
         require_reactor_thread(self._client.clock)
         self._stop_maintaining()

@@ -4,12 +4,16 @@ A distributed semaphore that admits its candidates in order of arrival.
 Each candidate creates ``NAME/.semaphore/LEASE``, attached to its lease, with its limit as the value.  It is
 admitted once there are fewer older keys than the lowest limit among those keys and its own.  Older keys can
 only disappear, so an admission stays valid, and no holder ever sees its own limit exceeded.
+
+A waiter reads and watches only the keys just ahead of it: twice its limit.  If those alone block it, so do
+all older keys together, and its traffic does not depend on the length of the line.
 """
 
 from __future__ import annotations
 
 import sys
-from collections import Counter
+from collections import Counter, defaultdict
+from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from types import TracebackType
 from typing import TYPE_CHECKING
@@ -19,14 +23,19 @@ from twisted.internet.defer import Deferred
 from twistedetcd.client.lease import Lease
 from twistedetcd.client.ownership import SemaphoreBlocks
 from twistedetcd.client.queue import CandidateQueuePosition, Holder, call_with_retries
-from twistedetcd.client.recipes.common import SEMAPHORE_SEGMENT, recipe_key_prefix, start_with_timeout
+from twistedetcd.client.recipes.common import SEMAPHORE_SEGMENT, recipe_key_prefix
+from twistedetcd.client.timed_wait import TimedWait
 from twistedetcd.client.txn import Key, as_positive_number, get, prefix, put
-from twistedetcd.client.waiting import require_reactor_thread
+from twistedetcd.client.waiting import EnterableDeferred, require_reactor_thread, wait_for_first
 from twistedetcd.errors import CompactedError, EtcdError, SessionExpiredError
 from twistedetcd.pb.kv_pb2 import KeyValue
+from twistedetcd.pb.rpc_pb2 import RequestOp
 
 if TYPE_CHECKING:
     from twistedetcd.client.client import EtcdClient
+
+LEASE_COUNTER_DIGITS = 12
+"""The last hexadecimal digits of a lease ID, which count up.  Those before them identify the member."""
 
 
 class HeldSemaphore(Holder):
@@ -57,7 +66,7 @@ class Semaphore:
         self._ttl_seconds = as_positive_number(ttl_seconds, "ttl_seconds")
         self._blocks: SemaphoreBlocks[HeldSemaphore] = SemaphoreBlocks(name)
 
-    def acquire(self, timeout: float | None = None) -> Deferred[HeldSemaphore]:
+    def acquire(self, timeout: float | None = None) -> EnterableDeferred[HeldSemaphore]:
         """
         Wait for a slot and return it.  Cancel the Deferred to stop waiting.
 
@@ -65,63 +74,17 @@ class Semaphore:
             timeout: The longest wait in seconds.  0 waits for the cluster's response, but not for a holder.
 
         Raises:
-            CallTimeoutError: No slot became free in time.
+            WaitTimeoutError: The timeout elapsed, and a quorum confirmed that no slot is free.
+            CallTimeoutError: The timeout elapsed without that confirmation.  The message has the cause.
             SessionExpiredError: The lease expired while waiting.
             EtcdError: A request failed.
         """
-        what = f"a slot of the semaphore {self._name!r}"
-        return start_with_timeout(self._client.clock, self._acquire, timeout, what)
+        return EnterableDeferred(_SlotWait(self).start(timeout))
 
     def try_acquire(self) -> Deferred[HeldSemaphore | None]:
         """Return a slot if one is free, or else ``None``."""
         require_reactor_thread(self._client.clock)
-        return Deferred.fromCoroutine(self._acquire(wait=False))
-
-    async def _acquire(self, wait: bool) -> HeldSemaphore | None:
-        lease, position = await self._client.lease(self._ttl_seconds), None
-        try:
-            position = await lease.during(self._join(lease, wait))
-        finally:
-            if position is None:
-                lease.give_up()
-        return None if position is None else HeldSemaphore(self._client, position, lease)
-
-    async def _join(self, lease: Lease, wait: bool) -> CandidateQueuePosition | None:
-        client, key = self._client, self._key_prefix + b"%x" % lease.id
-        keys = prefix(self._key_prefix)
-        joined = await call_with_retries(
-            client,
-            lambda: client.txn(
-                [Key(key).version == 0], [put(key, b"%d" % self._limit, lease.id), get(*keys)], [get(*keys)]
-            ),
-        )
-        candidates, revision = joined.responses[-1].response_range.kvs, joined.header.revision
-        while own := next((one for one in candidates if one.key == key), None):
-            limits = {
-                one.key: _limit_of(one) for one in candidates if one.create_revision <= own.create_revision
-            }
-            if len(limits) <= min(limits.values()):
-                return CandidateQueuePosition(key, own.create_revision)
-            if not wait:
-                return None
-            await self._wait_for_departures(key, limits, revision)
-            response = await call_with_retries(client, lambda: client.range(*keys))
-            candidates, revision = response.kvs, response.header.revision
-        raise SessionExpiredError
-
-    async def _wait_for_departures(self, own_key: bytes, limits: dict[bytes, int], revision: int) -> None:
-        """Wait until enough of the keys in ``limits`` are deleted, or ``own_key`` is, or for a compaction."""
-        counts = Counter(limits.values())
-        watch = self._client.watch(*prefix(self._key_prefix), revision + 1, only="delete")
-        try:
-            with suppress(CompactedError):
-                async for event in watch:
-                    if event.kv.key in limits:
-                        counts -= Counter([limits.pop(event.kv.key)])
-                        if event.kv.key == own_key or len(limits) <= min(counts):
-                            return
-        finally:
-            watch.cancel()
+        return Deferred.fromCoroutine(_SlotWait(self)._acquire(wait=False))
 
     async def __aenter__(self) -> HeldSemaphore:
         held = await self.acquire()
@@ -136,6 +99,98 @@ class Semaphore:
             other.release_in_background()
         if slots:
             await slots[0].__aexit__(kind, error, trace)
+
+
+class _SlotWait(TimedWait[HeldSemaphore]):
+    def __init__(self, semaphore: Semaphore) -> None:
+        self._key_prefix, self._limit = semaphore._key_prefix, semaphore._limit
+        super().__init__(semaphore._client, f"a slot of the semaphore {semaphore._name!r}", self._key_prefix)
+        self._ttl_seconds = semaphore._ttl_seconds
+        self._position: CandidateQueuePosition | None = None
+
+    async def _acquire(self, wait: bool) -> HeldSemaphore | None:
+        lease, position = await self._client.lease(self._ttl_seconds), None
+        try:
+            position = await lease.during(self._join(lease, wait))
+        finally:
+            if position is None:
+                lease.give_up()
+        return None if position is None else HeldSemaphore(self._client, position, lease)
+
+    async def _is_blocked(self) -> bool:
+        if self._position is None:
+            return False
+        candidates, _ = await self._read_candidates(self._position)
+        return not _admits_all(Counter(map(_limit_of, candidates)))
+
+    async def _join(self, lease: Lease, wait: bool) -> CandidateQueuePosition | None:
+        client, key = self._client, self._key_prefix + b"%x" % lease.id
+        join = [put(key, b"%d" % self._limit, lease.id), self._get_newest_candidates()]
+        joined = await call_with_retries(
+            client, lambda: client.txn([Key(key).version == 0], join, [get(key)])
+        )
+        candidates: Sequence[KeyValue] = joined.responses[-1].response_range.kvs
+        revision = joined.header.revision
+        position = self._position = CandidateQueuePosition(key, candidates[0].create_revision)
+        if not joined.succeeded:
+            candidates, revision = await self._read_candidates(position)
+        while not _admits_all(Counter(map(_limit_of, candidates))):
+            if not wait:
+                return None
+            await self._wait_for_departures(key, candidates, revision)
+            candidates, revision = await self._read_candidates(position)
+        return position
+
+    def _get_newest_candidates(self, max_create_revision: int = 0) -> RequestOp:
+        count = min(2 * self._limit + 1, sys.maxsize)
+        operation = get(*prefix(self._key_prefix), count, sort_by="create_revision", descending=True)
+        operation.request_range.max_create_revision = max_create_revision
+        return operation
+
+    async def _read_candidates(self, own: CandidateQueuePosition) -> tuple[Sequence[KeyValue], int]:
+        """Return this candidate and those just ahead of it, and the revision of the read."""
+        exists, read = Key(own.key).create_revision == own.revision, self._get_newest_candidates(own.revision)
+        response = await call_with_retries(self._client, lambda: self._client.txn([exists], [read]))
+        if not response.succeeded:
+            raise SessionExpiredError
+        return response.responses[0].response_range.kvs, response.header.revision
+
+    async def _wait_for_departures(
+        self, own_key: bytes, candidates: Iterable[KeyValue], revision: int
+    ) -> None:
+        """Wait until enough of the candidates are deleted, or ``own_key`` is, or for a compaction."""
+        limits = {candidate.key: _limit_of(candidate) for candidate in candidates}
+        counts = Counter(limits.values())
+
+        async def count_departures(start: bytes, end: bytes) -> None:
+            nonlocal counts
+            watch = self._client.watch(start, end, revision + 1, only="delete")
+            try:
+                with suppress(CompactedError):
+                    async for event in watch:
+                        if event.kv.key in limits:
+                            counts -= Counter([limits.pop(event.kv.key)])
+                            if event.kv.key == own_key or _admits_all(counts):
+                                return
+            finally:
+                watch.cancel()
+
+        await wait_for_first(
+            *(Deferred.fromCoroutine(count_departures(*keys)) for keys in _covering_ranges(limits))
+        )
+
+
+def _admits_all(counts_by_limit: Counter[int]) -> bool:
+    """Return whether these candidates may all hold a slot at once."""
+    return counts_by_limit.total() <= min(counts_by_limit)
+
+
+def _covering_ranges(keys: Iterable[bytes]) -> list[tuple[bytes, bytes]]:
+    """Return ranges that contain neighboring candidates and few others: one per granting member."""
+    keys_by_member = defaultdict(list)
+    for key in keys:
+        keys_by_member[key[:-LEASE_COUNTER_DIGITS]].append(key)
+    return [(min(group), max(group) + b"\0") for group in keys_by_member.values()]
 
 
 def _limit_of(candidate: KeyValue) -> int:

@@ -1,0 +1,86 @@
+"""Workers of release 0.3.0 and of this one share a queue, a semaphore and a lock."""
+
+import os
+import subprocess
+import sys
+from collections import Counter
+from pathlib import Path
+
+from twisted.trial.unittest import TestCase
+
+from tests.interop.servers import if_long
+from tests.interop.test_upgrade import FOURTH_RELEASE, ROOT, unpack_release
+from twistedetcd import prefix
+from twistedetcd.testing.server import ServerMixin
+
+JOBS = 300
+WORKER = """
+import random, sys, threading
+import twistedetcd
+from twistedetcd import Key, sync, txn
+
+url, release, source = sys.argv[1:]
+assert twistedetcd.__file__.startswith(source)
+
+
+def work(chance):
+    while client.get("stop") is None:
+        try:
+            job = client.queue("Q").take(timeout=0.5)
+        except TimeoutError:
+            continue
+        with job, client.semaphore("S", 3) as slot, client.lease(60) as lease:
+            enter = txn.put(f"inside/{slot.token}", "", lease.id)
+            inside = client.txn([], [enter, txn.get("inside/", "inside0")])
+            assert inside.responses[1].response_range.count <= 3, "too many holders"
+            with client.lock("L"):
+                assert client.txn([Key("locked").version == 0], [txn.put("locked", "")]).succeeded
+                client.delete("locked")
+            if chance.random() < 0.2:
+                job.release()
+            else:
+                job.finish(txn.put(b"done/%s/%d" % (job.value, job.token), release))
+
+
+with sync.connect(url) as client:
+    threads = [threading.Thread(target=work, args=[random.Random(seed)]) for seed in range(8)]
+    for thread in threads:
+        thread.start()
+    client.put("ready/" + release, "")
+    for thread in threads:
+        thread.join()
+"""
+
+
+class MixedWorkerTests(ServerMixin, TestCase):
+    def start_worker(self, release, source):
+        worker = subprocess.Popen(
+            [sys.executable, "-c", WORKER, self.etcd_server.url, release, str(source)],
+            cwd=source,
+            env={**os.environ, "PYTHONPATH": str(source)},
+            stderr=subprocess.PIPE,
+            text=True,
+        )
+        self.addCleanup(worker.wait)
+        self.addCleanup(worker.kill)
+        return worker
+
+    def wait_for_keys(self, start, count):
+        with self.etcd_server.client.watch(*prefix(start), revision=1) as watch:
+            for _ in range(count):
+                watch.next(timeout=60)
+
+    @if_long
+    def test_no_job_is_lost_or_finished_twice_and_no_limit_is_exceeded(self):
+        client, old = self.etcd_server.client, unpack_release(Path(self.mktemp()).resolve(), FOURTH_RELEASE)
+        workers = [self.start_worker("old", old), self.start_worker("new", Path(ROOT).resolve())]
+        self.wait_for_keys("ready/", len(workers))
+        for number in range(JOBS):
+            client.queue("Q").put(str(number))
+        self.wait_for_keys("done/", JOBS)
+        client.put("stop", "")
+        self.assertEqual(["", ""], [worker.communicate(timeout=60)[1] for worker in workers])
+        results = client.range(*prefix("done/")).kvs
+        self.assertEqual(Counter(range(JOBS)), Counter(int(one.key.split(b"/")[1]) for one in results))
+        self.assertEqual({b"old", b"new"}, {one.value for one in results})
+        self.assertEqual(0, client.queue("Q").size())

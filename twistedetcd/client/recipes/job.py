@@ -1,0 +1,147 @@
+"""A job that a consumer has claimed from a work queue."""
+
+from __future__ import annotations
+
+import os
+import warnings
+import weakref
+from collections.abc import Iterable
+from contextlib import suppress
+from types import TracebackType
+from typing import TYPE_CHECKING
+
+from twisted.internet.defer import Deferred
+
+from twistedetcd.client.lease import Lease
+from twistedetcd.client.queue import CandidateQueuePosition, Holder
+from twistedetcd.client.retry import is_transient_error
+from twistedetcd.client.txn import Key, check_parts, delete, get, put
+from twistedetcd.client.waiting import require_reactor_thread
+from twistedetcd.errors import EtcdError, JobLostError, UnansweredError
+from twistedetcd.pb.kv_pb2 import KeyValue
+from twistedetcd.pb.rpc_pb2 import RequestOp
+
+if TYPE_CHECKING:
+    from twistedetcd.client.client import EtcdClient
+
+FINISHED_CLAIM_VALUE = b"finished"
+
+
+class Job(Holder):
+    """
+    A claimed job.  Leaving its ``async with`` block finishes it; an exception returns it to the queue.
+
+    Attributes:
+        key: The job's key, as `JobQueue.put` returned it.
+        value: The job's content.
+        attempts: How often the job has been claimed, including this time and by consumers that crashed.
+        guard: A transaction condition that holds only while this claim does and the job is unfinished.
+        token: The fencing token, which is higher for every later claim.
+        lease: The claim's lease.  Once it ends, another consumer may take the job.
+    """
+
+    def __init__(self, client: EtcdClient, job: KeyValue, claim: KeyValue, lease: Lease) -> None:
+        super().__init__(client, CandidateQueuePosition(job.key, claim.create_revision), lease)
+        self.value = job.value
+        self.attempts = job.version - 1
+        self.guard = Key(claim.key).mod_revision == self.token
+        self._claim_key = claim.key
+        self._was_finish_called = self._has_finish_started = self._is_in_block = False
+        weakref.finalize(self, _warn_if_still_claimed, job.key, lease, os.getpid()).atexit = False
+
+    def finish(self, *operations: RequestOp | Iterable[RequestOp]) -> Deferred[None]:
+        """
+        Remove the job and execute ``operations`` in one transaction, provided that the claim still holds.
+
+        If this fails, the job returns to the queue.  Inside the job's block, a rejected transaction keeps the
+        claim until the block ends, so that another ``finish`` can record the failure.
+
+        Raises:
+            JobLostError: Nothing was written: the claim had ended, or the job was deleted.
+            UnansweredError: The cluster was unreachable until the claim ended, so the outcome is unknown.
+            EtcdError: The cluster rejected the transaction.
+        """
+        require_reactor_thread(self._client.clock)
+        return Deferred.fromCoroutine(self._finish(self._prepare_finish(operations)))
+
+    def _prepare_finish(self, operations: Iterable[RequestOp | Iterable[RequestOp]]) -> list[RequestOp]:
+        """Return the arguments of `finish` as one list, or raise `TypeError`.  Any thread may call this."""
+        self._was_finish_called = True
+        groups = (each if isinstance(each, Iterable) else [each] for each in operations)
+        return check_parts([], [operation for group in groups for operation in group], [])[1]
+
+    async def _finish(self, operations: list[RequestOp]) -> None:
+        if self._has_finish_started or self.is_released:
+            raise JobLostError(f"the job {self.key!r} was already finished or released; nothing was written")
+        self._has_finish_started = True
+        try:
+            if self.lease.is_over or not await self._commit(operations):
+                self._was_ownership_lost = True
+                raise self.lease._lost_error(JobLostError)
+        except BaseException as error:
+            was_rejected = isinstance(error, EtcdError) and not is_transient_error(error)
+            if was_rejected and self._is_in_block and not self.is_lost:
+                self._has_finish_started = False
+            else:
+                self.release_in_background()
+            raise
+        self.is_released = True
+        with suppress(EtcdError):  # the job is finished, and a claim without a job blocks nothing
+            await self.lease.revoke()
+
+    async def _commit(self, operations: list[RequestOp]) -> bool:
+        """Return whether the job was finished under this claim; raise if that cannot be known."""
+        client, is_retry = self._client, False
+        # Marking the claim invalidates the guard, and shows a retry that an earlier attempt was applied.
+        writes = [delete(self.key), put(self._claim_key, FINISHED_CLAIM_VALUE, self.lease.id), *operations]
+        conditions = [self.guard, Key(self.key).version > 0]
+        reads = [get(self._claim_key), get(self.key, count_only=True)]
+        while not self.lease.is_over:
+            try:
+                response = await client.txn(conditions, writes, reads)
+            except EtcdError as error:
+                if not is_transient_error(error) or client.channel.closed:
+                    if is_retry:
+                        break  # this error says nothing about the earlier attempt
+                    raise
+                is_retry = True
+                await client.pause()
+                continue
+            if response.succeeded or not is_retry:
+                return response.succeeded
+            claims, jobs = (part.response_range for part in response.responses)
+            if claims.kvs and claims.kvs[0].create_revision == self.token:
+                return claims.kvs[0].value == FINISHED_CLAIM_VALUE
+            if jobs.count:
+                return False
+            break
+        raise UnansweredError(
+            f"it is unknown whether the job {self.key!r} was finished; if not, it returns to the queue"
+        )
+
+    async def _finish_unless_ended(self) -> None:
+        self._is_in_block = False
+        if self._has_finish_started or self.is_released:
+            return
+        if self._was_finish_called:  # it failed, and finishing here would drop the job's results
+            await self.release()
+        else:
+            await self._finish([])
+
+    async def __aenter__(self) -> Job:
+        self._is_in_block = True
+        return self
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        if kind is None:
+            await self._finish_unless_ended()
+        else:
+            await super().__aexit__(kind, error, trace)
+
+
+def _warn_if_still_claimed(key: bytes, lease: Lease, pid: int) -> None:
+    if os.getpid() == pid and not lease.is_over:
+        message = f"unfinished job {key!r} stays claimed: call finish() or release(), or use a with block"
+        warnings.warn(message, ResourceWarning, stacklevel=3)
