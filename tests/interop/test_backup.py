@@ -125,10 +125,12 @@ class AnyTarget:
                 wait_for_log(server, "saved backup snapshot")
             for step in range(60):
                 revision, _, leases, users = state = served_state(server)
-                states.setdefault(revision, state)
+                states[revision] = state
                 call(server, *random_change(random, leases, users))
                 if step == 30:
                     call(server, "KV/Compact", pb.CompactionRequest(revision=revision - random.randrange(5)))
+            state = served_state(server)
+            states[state[0]] = state
             server.stop(signal)
             self.assertNotRegex(server.log.read_text(), "Traceback|backup failed")
         self.assertEqual(1, len(ranges(self.source)))
