@@ -16,6 +16,8 @@ from zope.interface.verify import verifyObject
 
 from twistedetcd.backends.memory import MemoryBackend
 from twistedetcd.cluster.members import Cluster, Member
+from twistedetcd.conventions.history import History
+from twistedetcd.conventions.membership_notes import MembershipNotes
 from twistedetcd.errors import (
     BackendError,
     BadAnswerError,
@@ -43,6 +45,9 @@ from twistedetcd.raft.types import (
 )
 from twistedetcd.server.consensus.log_holds import LogHolds
 from twistedetcd.server.coordination.directories import PeerDirectories
+from twistedetcd.server.coordination.notes import NoteKeeper
+from twistedetcd.server.coordination.origins import PeerOrigins
+from twistedetcd.server.coordination.records import PeerRecords
 from twistedetcd.server.messaging import rpc, snapshot_sender
 from twistedetcd.server.messaging.peers import SHUTDOWN_NOTICE_RPC, Peers
 from twistedetcd.server.messaging.receiver import PeerReceiver, ReceiverHooks
@@ -183,13 +188,20 @@ class PeersCase(SynchronousTestCase):
             self.log_holds,
             hooks.flush_now,
         )
-        self.sender = MessageSender(self.transport, self.cluster, self.peers, guard, self.snapshots)
+        records = PeerRecords(
+            PeerDirectories(SELF, "0" * 32, {}, self.cluster, lambda peers: succeed(None)),
+            PeerOrigins(History(CLUSTER), lambda history: succeed(None)),
+            NoteKeeper(MembershipNotes(), lambda notes: succeed(None), self.cluster, self.node, 0),
+        )
+        self.sender = MessageSender(
+            self.transport, self.cluster, self.peers, guard, self.snapshots, records.origins.refused_peer_ids
+        )
         self.receiver = PeerReceiver(
             cluster=self.cluster,
             peers=self.peers,
             node=self.node,
             guard=guard,
-            directories=PeerDirectories(SELF, "0" * 32, {}, self.cluster, lambda peers: succeed(None)),
+            records=records,
             snapshot_transfer=self.snapshot_transfer,
             snapshot_sender=self.snapshots,
             hooks=hooks,
