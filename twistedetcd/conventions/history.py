@@ -37,8 +37,6 @@ class History(NamedTuple):
     """Whether this directory was restored or recovered, and has not looked for rivals since."""
     ancestor_ids: tuple[str, ...] = ()
     """The IDs of the histories that this one is known to replace, the latest first."""
-    is_automatic: bool = False
-    """Whether ``--restore-if-empty`` began it."""
     first_revision: int = 0
     """The revision at which a restored history began; 0 if it is unknown."""
     name: str = ""

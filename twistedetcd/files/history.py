@@ -23,7 +23,6 @@ def read_history(directory: DataDirectory, cluster_id: int, identity: IdentityRe
             fields["origin"],
             fields["is_new"],
             tuple(fields["ancestor_ids"]),
-            fields["is_automatic"],
             fields["first_revision"],
             fields.get("name", ""),
         )
