@@ -127,6 +127,7 @@ class DefaultsTests(SynchronousTestCase):
             "config_file",
             "has_explicit_catchup_entries",
             "explicit_flags",
+            "has_detected_peer_url",
         }
         self.assertEqual(fields, {flag.config_field for flags in SUPPORTED_FLAGS.values() for flag in flags})
 

@@ -54,6 +54,11 @@ class AdvertisingTests(SynchronousTestCase):
         self.assertEqual(("https://10.9.8.7:2380",), self.advertised(*tls))
         self.assertEqual(("http://10.9.8.7:2380",), self.advertised(LISTEN_ON_ALL, "--discovery-srv=etcd"))
 
+    def test_seeds_that_identify_a_backup_do_not_depend_on_the_host_address(self) -> None:
+        restarted = config(LISTEN_ON_ALL)
+        new = with_advertise_address(restarted, lambda: "10.9.8.7")
+        self.assertEqual(restarted.configured_seed_urls, new.configured_seed_urls)
+
     def test_host_address_is_not_advertised_if_a_url_or_specific_listener_is_set(self) -> None:
         default = "http://localhost:2380"
         others = "m1=http://10.9.8.8:2380"

@@ -28,7 +28,7 @@ class HistoryRecorder:
         self._settings = HistoryRecord(
             "",
             config.initial_cluster_token,
-            tuple(sorted(url for urls in config.initial_cluster.values() for url in urls)),
+            config.configured_seed_urls,
             window_seconds=RetentionPolicy(config.backup_interval_seconds, config.backup_keep).window_seconds,
         )
 

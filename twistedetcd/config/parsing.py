@@ -16,6 +16,7 @@ from twistedetcd.config.checks import validate_config_fields
 from twistedetcd.config.file import FILE_KEYS, ReadFileFunction, read_file_settings
 from twistedetcd.config.flagtable import (
     DEFAULT_LOG_ROTATION_JSON,
+    DEFAULT_PEER_URL,
     FLAG_BY_NAME,
     SUPPORTED_FLAGS,
     Flag,
@@ -95,6 +96,7 @@ class Config:
     - ``has_explicit_catchup_entries`` is whether ``--snapshot-catchup-entries`` was set, to other than 0.
     - ``quota_auto_compact_seconds`` and ``checksum_verify_interval_seconds`` are 0 for ``off``.
     - ``explicit_flags`` names the flags that were set, because some defaults depend on other flags.
+    - ``has_detected_peer_url`` is whether the machine's address has replaced the default ``initial_cluster``.
     - ``config_file`` is the path of the configuration file, if any; ``warnings`` are to be logged at startup.
     """
 
@@ -226,6 +228,7 @@ class Config:
     warnings: tuple[str, ...]
     config_file: str = field(default="", compare=False)
     explicit_flags: frozenset[str] = field(default=frozenset(), compare=False, repr=False)
+    has_detected_peer_url: bool = field(default=False, compare=False, repr=False)
 
     @staticmethod
     def from_options(**options: Unpack[Options]) -> Config:
@@ -283,6 +286,13 @@ class Config:
 
     def _follows_quota_auto_compact(self, flag_name: str) -> bool:
         return self.quota_auto_compact_seconds > 0 and flag_name not in self.explicit_flags
+
+    @property
+    def configured_seed_urls(self) -> tuple[str, ...]:
+        """The URLs of ``--initial-cluster``.  Unlike a detected address, they are the same at every start."""
+        if self.has_detected_peer_url:
+            return (DEFAULT_PEER_URL,)
+        return tuple(sorted(url for urls in self.initial_cluster.values() for url in urls))
 
     @property
     def tick_seconds(self) -> float:

@@ -58,7 +58,12 @@ def with_advertise_address(config: Config, detect_host: Callable[[], str]) -> Co
     listening = address(config.listen_peer_urls[0])
     urls = (f"{'https' if listening.tls else 'http'}://{host}:{listening.port}",)
     cluster = MappingProxyType({config.name: urls}) if listed_urls else config.initial_cluster
-    return dataclasses.replace(config, initial_advertise_peer_urls=urls, initial_cluster=cluster)
+    return dataclasses.replace(
+        config,
+        initial_advertise_peer_urls=urls,
+        initial_cluster=cluster,
+        has_detected_peer_url=bool(listed_urls),
+    )
 
 
 def default_route_address() -> str:

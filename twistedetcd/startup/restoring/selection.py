@@ -15,7 +15,6 @@ from twistedetcd.config import Config
 from twistedetcd.config.backup import parse_restore_point
 from twistedetcd.conventions.history import ANCESTORS_MAX
 from twistedetcd.errors import BackupError
-from twistedetcd.server.auto.seeds import Seeds
 
 REVISION_BUMP = 1_000_000_000
 """More revisions than the lost cluster can have issued after its last upload."""
@@ -104,7 +103,7 @@ def select_backup(config: Config, target: Target, warn: Callable[[str], None]) -
 
 def is_our_record(config: Config, record: HistoryRecord) -> bool:
     """Return whether a member with this one's token and seeds wrote a record."""
-    return record.belongs_to(config.initial_cluster_token, Seeds(config.initial_cluster.values()).all_urls)
+    return record.belongs_to(config.initial_cluster_token, config.configured_seed_urls)
 
 
 def describe_manual_restore(config: Config, timeline_id: str = "") -> str:

@@ -26,7 +26,6 @@ from twistedetcd.files.history import read_history
 from twistedetcd.files.identity import read_identity
 from twistedetcd.files.small import read_checked_json, replace_checked_json
 from twistedetcd.server.auto.leader import MustWait
-from twistedetcd.server.auto.seeds import Seeds
 from twistedetcd.startup.auto.waiting import AutoEnvironment, WaitLog
 from twistedetcd.startup.restoring.selection import is_our_record
 
@@ -171,7 +170,7 @@ def _build_record(config: Config, history: History, restored_at_ms: int) -> Hist
     return HistoryRecord(
         history_id=history.id,
         token=config.initial_cluster_token,
-        seed_urls=Seeds(config.initial_cluster.values()).all_urls,
+        seed_urls=config.configured_seed_urls,
         ancestor_ids=history.ancestor_ids,
         first_revision=history.first_revision,
         time_ms=restored_at_ms,
