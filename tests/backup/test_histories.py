@@ -1,5 +1,6 @@
 """The history records of timelines, and what depends on them."""
 
+import time
 from random import Random
 
 from tests.backup.case import BackupCase, ranges, utl
@@ -87,6 +88,17 @@ class HistoryTests(BackupCase):
             [(len(one.timelines), one.lineage_ids) for one in self.histories()],
         )
         self.assertIn("; it replaced", self.failed_restore_errors())
+
+    def test_max_age_does_not_apply_to_a_cluster_that_was_replaced(self):
+        self.start()
+        self.put()
+        self.stop()
+        [cluster_directory] = self.source.iterdir()
+        cluster_directory.rename(self.source / "lost")
+        self.wall_clock.rightNow = time.time() - 100
+        self.start(force_new_cluster=True)
+        self.put()
+        self.assertIn("replayed revisions", utl("backup", "verify", self.source, "--max-age=1h"))
 
     def test_restore_records_its_ancestors(self):
         self.start()

@@ -24,6 +24,8 @@ from twistedetcd.errors import BackupError
 
 CLOCK_SKEW_MS_MAX = 60_000
 """How far the clocks of two members may differ before their timelines seem to contradict each other."""
+SUCCESSION_TOLERANCE_MS = 1000
+"""How long a history may seem to have run beside the one that replaced it."""
 
 
 class BackupHistory(NamedTuple):
@@ -44,6 +46,25 @@ class BackupHistory(NamedTuple):
         records = sorted(self.records, key=lambda one: one.time_ms, reverse=True)
         ids = [one.history_id for one in records] + [name for one in records for name in one.ancestor_ids]
         return tuple(dict.fromkeys(ids))[:ANCESTORS_MAX]
+
+    @property
+    def end_ms(self) -> int:
+        """The last time at which the backup was known to be complete."""
+        return max(timeline.end_ms for timeline in self.timelines)
+
+    def replaces(self, parent: BackupHistory, restores: Sequence[HistoryRecord] = ()) -> bool:
+        """
+        Return whether this history descends from another that has not continued beside it, as after a drill.
+
+        The records of automatic ``restores`` allow for a clock that is behind that of the lost members.
+        """
+        ids = {record.history_id for record in self.records}
+        own_restores = [record for record in restores if record.history_id in ids]
+        ancestor_ids = {one for record in (*own_restores, *self.records) for one in record.ancestor_ids}
+        if self is parent or not ancestor_ids & {record.history_id for record in parent.records}:
+            return False
+        began_ms = min(record.time_ms for record in own_restores or self.records)
+        return parent.end_ms <= began_ms + SUCCESSION_TOLERANCE_MS
 
 
 def find_histories(target: Target, warn: Callable[[str], None]) -> list[BackupHistory]:

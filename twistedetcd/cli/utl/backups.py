@@ -133,10 +133,18 @@ class BackupArchive:
         return any(other is not coverage for other, _ in plans)
 
     def _age_problems(self, age_seconds_max: float) -> Iterator[str]:
-        """Yield a problem for each cluster none of whose timelines is recent."""
+        """Yield a problem for each cluster none of whose timelines is recent, unless it was replaced."""
         ends_ms: dict[str, int] = {}
+        histories = [] if self._source.is_timeline_named else self._source.histories
+        successors = [one for one in histories if one.timelines[0].ranges]
+        replaced = [
+            timeline
+            for history in histories
+            if any(one.replaces(history) for one in successors)
+            for timeline in history.timelines
+        ]
         for one in self._source.selected_timelines:
-            if one.ranges:
+            if one.ranges and one not in replaced:
                 cluster = one.timeline.cluster_id
                 ends_ms[cluster] = max(one.end_ms, ends_ms.get(cluster, 0))
         for cluster, end_ms in ends_ms.items():

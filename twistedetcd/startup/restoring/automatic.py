@@ -43,7 +43,6 @@ from twistedetcd.startup.restoring.selection import (
     REVISION_BUMP,
     Selection,
     describe_manual_restore,
-    end_ms,
     select_backup,
 )
 from twistedetcd.startup.restoring.succession import mark_unrecorded
@@ -145,7 +144,7 @@ class AutomaticRestore:
             write_identity(self._staged, identity._replace(reserved_by="", initial_members=()))
         write_history(self._staged, history)
         # With a clock that is behind, the restored history would seem to have continued after its restore.
-        time_ms = max(round(1000 * self._backups.wall_clock()), end_ms(selection.history))
+        time_ms = max(round(1000 * self._backups.wall_clock()), selection.history.end_ms)
         mark_unrecorded(self._staged, membership.cluster_id, time_ms)
         with self._directory.replacing_unused_member(self._watch.require_no_store):
             write_first_wal(self._staged, self._backups.wal_options, membership, store.cluster_version)
@@ -234,7 +233,7 @@ class AutomaticRestore:
 
     def _describe(self, selection: Selection, replay: Replay, time_ms: int) -> str:
         """Say which point is restored, and what may have been lost."""
-        complete_until = format_time(end_ms(selection.history))
+        complete_until = format_time(selection.history.end_ms)
         point = f"revision {replay.revision}" + (f" as of {format_time(time_ms)}" if time_ms else "")
         last_revision = max(one.highest_revision for one in selection.history.timelines)
         if replay.revision < last_revision:

@@ -18,7 +18,6 @@ from twistedetcd.errors import BackupError
 
 REVISION_BUMP = 1_000_000_000
 """More revisions than the lost cluster can have issued after its last upload."""
-CLOCK_TOLERANCE_MS = 1000
 FIRST_SNAPSHOT_MS_MAX = 600_000
 """A history that has taken writes for longer without a snapshot has a broken backup, not a young one."""
 
@@ -64,9 +63,7 @@ def select_backup(config: Config, target: Target, warn: Callable[[str], None]) -
         if restores or any(one not in ours or _highest_revision(one) > 1 for one in histories):
             raise BackupError(f"{_describe_other_backups(config, ours)}; {describe_manual_restore(config)}")
         return None
-    newest = [
-        one for one in restorable if not any(_replaces(other, one, our_restores) for other in restorable)
-    ]
+    newest = [one for one in restorable if not any(other.replaces(one, our_restores) for other in restorable)]
     if len(newest) != 1:
         commands = "; or ".join(_describe_candidate(config, one) for one in newest or restorable)
         raise BackupError(
@@ -78,14 +75,14 @@ def select_backup(config: Config, target: Target, warn: Callable[[str], None]) -
         if other is not history and (reason := _describe_successor(other, history, other in ours, restores)):
             timeline_id = other.timelines[0].timeline.id
             raise BackupError(
-                f"this cluster's newest backup, which ends at {format_time(end_ms(history))}, may be stale: "
+                f"this cluster's newest backup, which ends at {format_time(history.end_ms)}, may be stale: "
                 f"timeline {timeline_id} {reason}; {describe_manual_restore(config)}"
             )
     point = RestorePoint(*parse_restore_point(config.restore_if_empty))
     try:
         # The restored cluster could reach a later time, and would return to it at the next disaster.
-        if point.time_ms is not None and point.time_ms > end_ms(history):
-            raise BackupError(f"the backup ends at {format_time(end_ms(history))}")
+        if point.time_ms is not None and point.time_ms > history.end_ms:
+            raise BackupError(f"the backup ends at {format_time(history.end_ms)}")
         plans = plan_restores(history, point, warn)
     except BackupError as error:
         raise BackupError(
@@ -132,32 +129,15 @@ def describe_manual_restore(config: Config, timeline_id: str = "") -> str:
     )
 
 
-def end_ms(history: BackupHistory) -> int:
-    """Return the last time at which a history's backup was known to be complete."""
-    return max(timeline.end_ms for timeline in history.timelines)
-
-
-def _replaces(child: BackupHistory, parent: BackupHistory, restores: Sequence[HistoryRecord]) -> bool:
-    """Return whether a history descends from another that has not continued beside it, as after a drill."""
-    child_ids = {record.history_id for record in child.records}
-    # The first seed's record allows for a clock that is behind that of the lost members.
-    own_restores = [record for record in restores if record.history_id in child_ids]
-    ancestor_ids = {one for record in (*own_restores, *child.records) for one in record.ancestor_ids}
-    if child is parent or not ancestor_ids & {record.history_id for record in parent.records}:
-        return False
-    began_ms = min(record.time_ms for record in own_restores or child.records)
-    return end_ms(parent) <= began_ms + CLOCK_TOLERANCE_MS
-
-
 def _describe_successor(
     other: BackupHistory, history: BackupHistory, is_ours: bool, restores: Sequence[HistoryRecord]
 ) -> str:
     """Return why a history that is no candidate may have later writes of the chosen one's cluster, if so."""
     if not is_ours:
-        is_moved = _replaces(other, history, restores)
+        is_moved = other.replaces(history, restores)
         return "has continued it with another token or other seeds" if is_moved else ""
     last_ms = max(one.last_activity_ms for one in other.timelines)
-    began_ms = max(end_ms(history), min(record.time_ms for record in other.records))
+    began_ms = max(history.end_ms, min(record.time_ms for record in other.records))
     has_writes = _highest_revision(other) > max(1, *(record.first_revision for record in other.records))
     if has_writes and not _has_had_snapshot(other) and last_ms > began_ms + FIRST_SNAPSHOT_MS_MAX:
         return f"ran until {format_time(last_ms)}, but has no verified snapshot"
@@ -193,6 +173,6 @@ def _describe_candidate(config: Config, history: BackupHistory) -> str:
     prune = ["twistedetcdutl", "backup", "prune", config.backup_to]
     prunes = " && ".join(shlex.join([*prune, f"--timeline={one.timeline.id}"]) for one in history.timelines)
     return (
-        f"for the one that reaches revision {_highest_revision(history)} at {format_time(end_ms(history))}, "
+        f"for the one that reaches revision {_highest_revision(history)} at {format_time(history.end_ms)}, "
         f"stop this member, remove {config.data_dir} and {command} (or discard it with `{prunes}`)"
     )
