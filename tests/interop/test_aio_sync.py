@@ -258,6 +258,15 @@ class ProcessTests(SynchronousTestCase):
             "-Wignore::DeprecationWarning",
         )
 
+    def test_importing_a_client_loads_neither_tls_nor_yaml_nor_bcrypt(self):
+        self.python("""
+            import sys
+            from twistedetcd import aio, sync
+            assert not {"OpenSSL", "cryptography", "yaml", "bcrypt"} & set(sys.modules)
+            sync.connect().close()
+            assert "yaml" not in sys.modules
+        """)
+
     def test_importing_the_package_or_a_client_does_not_load_the_server(self):
         self.python("""
             import sys, twistedetcd

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import select
 import sys
 import threading  # not its names, which gevent and eventlet may replace later
 import time
@@ -12,14 +11,13 @@ from collections import deque
 from collections.abc import Awaitable, Callable
 from concurrent.futures import Future
 from functools import partial
-from typing import TYPE_CHECKING, Any, Generic, TypeVar
+from typing import Any, Generic, TypeVar
 
 from twisted.internet.defer import Deferred, maybeDeferred
-from twisted.internet.posixbase import PosixReactorBase
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
-from twistedetcd.bridge.green import NEEDS_REAL_THREADS_MESSAGE, GreenReactor, green_thread_library
+from twistedetcd.bridge.green import NEEDS_REAL_THREADS_MESSAGE, green_thread_library
 from twistedetcd.bridge.logs import forward_logs_to_logging, is_background_thread
 from twistedetcd.client.waiting import current_thread_id
 from twistedetcd.errors import (
@@ -30,52 +28,11 @@ from twistedetcd.errors import (
     UnansweredError,
     UnsentError,
 )
-from twistedetcd.util.twisted_private import skip_io_thread_registration
-
-if TYPE_CHECKING or hasattr(select, "poll"):  # unlike epoll, poll shares no state with a forked child
-    from twisted.internet.pollreactor import PollReactor as _Base
-else:
-    from twisted.internet.selectreactor import SelectReactor as _Base
 
 ResultT = TypeVar("ResultT")
 USED_AFTER_FORK_MESSAGE = "this object belongs to the parent process: create a new one after the fork"
 USED_AT_EXIT_MESSAGE = "the interpreter is exiting and has stopped the client's thread: use atexit instead"
 CANNOT_WAIT_MESSAGE = "a finalizer or log handler cannot wait for etcd in one of twistedetcd's own threads"
-
-
-class _IsolatedReactor(PosixReactorBase):
-    """A reactor on the monotonic clock that leaves the process's global state alone."""
-
-    seconds = staticmethod(time.monotonic)
-    thread_id: int | None = None
-
-    def __init__(self) -> None:
-        super().__init__()
-        skip_io_thread_registration(self)
-        self.pending_callback_batches: dict[tuple[Callable[..., None], object], list[Any]] = {}
-
-    def runUntilCurrent(self) -> None:
-        super().runUntilCurrent()
-        self.run_batched_callbacks()
-
-    def run_batched_callbacks(self) -> None:
-        """
-        Pass the items that ``ReactorThread.add_to_callback_batch`` batched in this iteration to their
-        callbacks.
-
-        Doing so just before the reactor sleeps avoids contention for the GIL.
-        """
-        while self.pending_callback_batches:
-            (deliver, target), items = self.pending_callback_batches.popitem()
-            deliver(target, items)
-
-
-class _NativeReactor(_IsolatedReactor, _Base):
-    """The reactor of a real thread."""
-
-
-class _GreenletReactor(_IsolatedReactor, GreenReactor):
-    """The reactor of a greenlet."""
 
 
 class _Waker:
@@ -108,10 +65,14 @@ class ReactorThread:
     _log = Logger()
 
     def __init__(self, runs_member: bool = False) -> None:
+        if sys.is_finalizing():  # neither an import nor the start of a thread would work
+            raise ClientClosedError(USED_AT_EXIT_MESSAGE)
+        from twistedetcd.bridge import reactors  # importing any of Twisted's reactors loads TLS
+
         self._runs_member = runs_member
         forward_logs_to_logging()
         self.is_greenlet = green_thread_library() is not None
-        self.reactor: Any = _GreenletReactor() if self.is_greenlet else _NativeReactor()
+        self.reactor: Any = reactors.GreenReactor() if self.is_greenlet else reactors.NativeReactor()
         self.running_jobs: set[ReactorJob[Any]] = set()
         self.finished: Future[None] = Future()
         self.finished.set_running_or_notify_cancel()  # a waiter that is cancelled must not cancel it
@@ -123,8 +84,7 @@ class ReactorThread:
         self._is_stopping = False
         self._cleanup_failure: Failure | None = None
         self._os_thread = threading.Thread(target=self._run_reactor, name="twistedetcd reactor", daemon=True)
-        if not sys.is_finalizing():  # the start would never return
-            self._os_thread.start()
+        self._os_thread.start()
 
     @property
     def is_in_forked_child(self) -> bool:

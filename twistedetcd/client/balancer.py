@@ -8,7 +8,7 @@ the same time.
 from __future__ import annotations
 
 from collections.abc import Callable, Container, Iterable
-from typing import Protocol
+from typing import TYPE_CHECKING, Protocol
 
 from twisted.internet.defer import CancelledError, Deferred
 from twisted.internet.error import ConnectingCancelledError
@@ -17,10 +17,12 @@ from twisted.internet.task import deferLater
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
-from twistedetcd.client.connection import Connection
-from twistedetcd.client.dialing import EndpointAddress
+from twistedetcd.client.addresses import EndpointAddress
 from twistedetcd.client.waiting import Waiters
 from twistedetcd.errors import EtcdError
+
+if TYPE_CHECKING:
+    from twistedetcd.client.connection import Connection
 
 REDIAL_INTERVAL_SECONDS = 1.0
 """Interval between connection attempts, and therefore the delay in noticing that a member is back."""

@@ -13,7 +13,7 @@ import warnings
 import weakref
 from collections.abc import Callable, Coroutine, Iterable, Sequence
 from functools import partial
-from typing import Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from twisted.internet.defer import CancelledError, Deferred, fail
 from twisted.internet.interfaces import IReactorTime
@@ -22,9 +22,8 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 from zope.interface import implementer
 
+from twistedetcd.client.addresses import EndpointAddress, parse_tcp_or_unix_endpoint
 from twistedetcd.client.balancer import Balancer, DialFunction, add_jitter
-from twistedetcd.client.connection import MESSAGE_BYTES_MAX, Call, Connection
-from twistedetcd.client.dialing import Dialer, EndpointAddress, parse_tcp_or_unix_endpoint
 from twistedetcd.client.login import PasswordAuthenticator
 from twistedetcd.client.retry import (
     NOT_EXECUTED_ERROR_ACTIONS,
@@ -45,9 +44,12 @@ from twistedetcd.errors import (
 from twistedetcd.interfaces import IChannel, IOpenCall
 from twistedetcd.pb.rpc_pb2 import MemberListRequest
 from twistedetcd.pb.services import METHODS
-from twistedetcd.protocols.http2.hpack import Header
-from twistedetcd.protocols.tls import TLSOptions
 from twistedetcd.util.monotonic import monotonic_reactor, seconds_since_boot
+
+if TYPE_CHECKING:
+    from twistedetcd.client.connection import Call, Connection
+    from twistedetcd.protocols.http2.hpack import Header
+    from twistedetcd.protocols.tls import TLSOptions
 
 __all__ = ["ChannelDependencies", "NetworkChannel", "RpcAttemptFunction", "connect", "validate_rpc"]
 
@@ -65,7 +67,7 @@ DIAL_TIMEOUT_SECONDS = 5.0
 MEMBER_LIST_PATH = "/etcdserverpb.Cluster/MemberList"
 WATCH_PATH = "/etcdserverpb.Watch/Watch"
 REQUIRE_LEADER_HEADER: Header = (b"hasleader", b"true")
-RpcAttemptFunction = Callable[[Connection, list[Header]], Coroutine[Any, Any, Any]]
+RpcAttemptFunction = Callable[["Connection", list["Header"]], Coroutine[Any, Any, Any]]
 
 
 def validate_rpc(path: str, request: Any = None) -> None:
@@ -446,7 +448,7 @@ def connect(
     reactor: Any,
     endpoints: Iterable[str],
     tls: TLSOptions | None = None,
-    message_bytes_max: int = MESSAGE_BYTES_MAX,
+    message_bytes_max: int | None = None,
     on_dropped: Callable[[], object] = lambda: None,
     **options: Any,
 ) -> NetworkChannel:
@@ -461,7 +463,7 @@ def connect(
             during system suspend, because leases continue to expire on the servers.
         endpoints: A list of ``HOST:PORT``, ``http://HOST:PORT``, ``https://HOST:PORT``, ``unix://PATH``.
         tls: Certificate files and TLS settings.  If given, endpoints without a scheme also use TLS.
-        message_bytes_max: Maximum size of a response message.
+        message_bytes_max: Maximum size of a response message; by default 2 GiB, as in etcd's clients.
         on_dropped: Called in the reactor's thread after such a channel has been closed.
         options: Keyword arguments of `NetworkChannel`, such as ``user``, ``password`` and ``call_seconds``.
 
@@ -469,13 +471,17 @@ def connect(
         ValueError: ``endpoints`` is empty or contains an invalid endpoint.
         TLSFileError: A certificate or key file cannot be loaded.
     """
+    # These load TLS and HTTP/2, which a program that only imports the client does not need.
+    from twistedetcd.client.connection import MESSAGE_BYTES_MAX
+    from twistedetcd.client.dialing import Dialer
+
     monotonic, release_clock_callback = monotonic_reactor(reactor, seconds_since_boot)
     try:
         dialer = Dialer(
             monotonic,
             tls and tls.with_absolute_paths(),
             DIAL_TIMEOUT_SECONDS,
-            message_bytes_max=message_bytes_max,
+            message_bytes_max=MESSAGE_BYTES_MAX if message_bytes_max is None else message_bytes_max,
         )
         channel = NetworkChannel(
             endpoints, ChannelDependencies(dialer.connect, monotonic, random.random), **options

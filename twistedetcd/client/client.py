@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import random
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
-from typing import Any, TypedDict, TypeVar, Unpack
+from typing import TYPE_CHECKING, Any, TypedDict, TypeVar, Unpack
 
 from twisted.internet.defer import Deferred, DeferredList
 from twisted.internet.interfaces import IReactorTime
@@ -53,7 +53,9 @@ from twistedetcd.pb.rpc_pb2 import (
     TxnResponse,
     WatchCreateRequest,
 )
-from twistedetcd.protocols.tls import TLSOptions
+
+if TYPE_CHECKING:
+    from twistedetcd.protocols.tls import TLSOptions
 
 __all__ = ["ConnectOptions", "EtcdClient", "connect"]
 

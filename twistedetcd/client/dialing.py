@@ -1,8 +1,8 @@
-"""Endpoint parsing and connection establishment for the client."""
+"""Connection establishment for the client."""
 
 from __future__ import annotations
 
-from typing import Any, NamedTuple
+from typing import Any
 
 from twisted.internet.defer import CancelledError, Deferred
 from twisted.internet.endpoints import UNIXClientEndpoint
@@ -11,6 +11,10 @@ from twisted.internet.interfaces import IAddress, IStreamClientEndpoint
 from twisted.internet.protocol import Factory
 from twisted.python.failure import Failure
 
+from twistedetcd.client.addresses import UNIX_SCHEMES
+from twistedetcd.client.addresses import EndpointAddress as EndpointAddress
+from twistedetcd.client.addresses import parse_endpoint as parse_endpoint
+from twistedetcd.client.addresses import parse_tcp_or_unix_endpoint as parse_tcp_or_unix_endpoint
 from twistedetcd.client.connection import MESSAGE_BYTES_MAX, PING_INTERVAL_SECONDS_MIN, Connection
 from twistedetcd.client.retry import UnsentError
 from twistedetcd.protocols.http2.keepalive import KeepalivePolicy
@@ -18,65 +22,6 @@ from twistedetcd.protocols.tls import ClientTLS, TLSOptions
 from twistedetcd.sockets.endpoints import TLSClientEndpoint
 from twistedetcd.sockets.resolver import HostResolver, ResolvingEndpoint
 from twistedetcd.sockets.reuse import CancellableEndpoint
-
-
-class EndpointAddress(NamedTuple):
-    """
-    A parsed endpoint address.
-
-    Attributes:
-        scheme: ``http``, ``https``, ``unix`` or ``unixs``.  If empty, the TLS options decide on TLS.
-        host: The hostname or IP address, or the path of a Unix socket.
-        port: The TCP port; 0 for a Unix socket.
-    """
-
-    scheme: str
-    host: str
-    port: int
-
-    @property
-    def authority(self) -> str:
-        """The value of the HTTP/2 ``:authority`` header for this endpoint."""
-        if self.scheme in _UNIX_SCHEMES:
-            return "localhost"
-        return f"[{self.host}]:{self.port}" if ":" in self.host else f"{self.host}:{self.port}"
-
-    def __str__(self) -> str:
-        return f"{self.scheme}://{self.host}" if self.scheme in _UNIX_SCHEMES else self.authority
-
-
-_UNIX_SCHEMES = ("unix", "unixs")
-
-
-def parse_endpoint(text: str) -> EndpointAddress:
-    """
-    Parse an endpoint of the form ``HOST:PORT``, ``http://HOST:PORT`` or ``https://HOST:PORT``.
-
-    Raises:
-        ValueError: The endpoint is malformed.
-    """
-    scheme, _, address = text.strip().rpartition("://")
-    host, _, port = address.removesuffix("/").rpartition(":")
-    if (
-        scheme not in ("", "http", "https")
-        or not host.strip("[]")
-        or not (port.isascii() and port.isdecimal() and len(port) <= 5 and int(port) <= 65535)
-    ):
-        raise ValueError(f"invalid endpoint {text!r}: expected HOST:PORT")
-    return EndpointAddress(scheme, host.removeprefix("[").removesuffix("]"), int(port))
-
-
-def parse_tcp_or_unix_endpoint(text: str) -> EndpointAddress:
-    """
-    Parse a TCP endpoint like `parse_endpoint`, or a Unix socket: ``unix://PATH`` or ``unixs://PATH`` (TLS).
-
-    Raises:
-        ValueError: The endpoint is malformed.
-    """
-    scheme, separator, path = text.strip().partition("://")
-    if separator and path and scheme in _UNIX_SCHEMES:
-        return EndpointAddress(scheme, path, 0)
-    return parse_endpoint(text)
 
 
 class Dialer:
@@ -160,7 +105,7 @@ class Dialer:
         if not is_secure:
             return self._plaintext_endpoint(target)
         name = target.host
-        if target.scheme in _UNIX_SCHEMES:
+        if target.scheme in UNIX_SCHEMES:
             # Like etcd's clients, use the socket's file name as the server name.
             name = name.rpartition("/")[2].partition(":")[0]
         return TLSClientEndpoint(
@@ -169,7 +114,7 @@ class Dialer:
 
     def _plaintext_endpoint(self, target: EndpointAddress) -> IStreamClientEndpoint:
         """Return the plaintext Twisted endpoint for a target."""
-        if target.scheme in _UNIX_SCHEMES:
+        if target.scheme in UNIX_SCHEMES:
             unix = UNIXClientEndpoint(self._reactor, target.host, self._dial_timeout_seconds)
             return CancellableEndpoint(self._reactor, unix)
         return ResolvingEndpoint(

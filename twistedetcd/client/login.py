@@ -2,17 +2,19 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IReactorTime
 from twisted.python.failure import Failure
 
-from twistedetcd.client.connection import Connection
 from twistedetcd.client.retry import UnsentError
 from twistedetcd.client.waiting import Waiters
 from twistedetcd.errors import AuthNotEnabledError, Code, EtcdError
 from twistedetcd.pb.rpc_pb2 import AuthenticateRequest, AuthenticateResponse
+
+if TYPE_CHECKING:
+    from twistedetcd.client.connection import Connection
 
 AUTHENTICATE_RPC_PATH = "/etcdserverpb.Auth/Authenticate"
 _NO_RESPONSE_STATUS_CODES = (Code.UNAVAILABLE, Code.DEADLINE_EXCEEDED)

@@ -7,15 +7,17 @@ from collections.abc import (
     Iterable,
 )
 from contextlib import contextmanager
-from typing import NamedTuple, Unpack
+from typing import TYPE_CHECKING, NamedTuple, Unpack
 
-from twistedetcd.bridge.member import EmbeddedMember
 from twistedetcd.bridge.session import open_session_per_process
 from twistedetcd.client.client import ConnectOptions
-from twistedetcd.config import Config
-from twistedetcd.config.options import Options
 from twistedetcd.sync.client import Client
 from twistedetcd.sync.jobs import join_thread, wait_for_reactor_job
+
+if TYPE_CHECKING:
+    from twistedetcd.bridge.member import EmbeddedMember
+    from twistedetcd.config import Config
+    from twistedetcd.config.options import Options
 
 
 def connect(endpoints: str | Iterable[str] = "127.0.0.1:2379", **options: Unpack[ConnectOptions]) -> Client:
@@ -84,6 +86,8 @@ def serve(
         MemberError: The member could not start, or had to stop during the block.  After ``timeout``, the
             error is also a `TimeoutError`.
     """
+    from twistedetcd.bridge.member import EmbeddedMember  # it loads the configuration parser and YAML
+
     embedded = EmbeddedMember(config, options)
     try:
         wait_for_reactor_job(embedded.start(timeout))

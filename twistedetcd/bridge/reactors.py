@@ -1,0 +1,116 @@
+"""The reactors that run a client in a background thread or greenlet."""
+
+from __future__ import annotations
+
+import os
+import select
+import threading
+import time
+from collections.abc import Callable, Sequence
+from importlib import import_module
+from typing import TYPE_CHECKING, Any
+
+from twisted.internet.posixbase import PosixReactorBase
+from twisted.internet.selectreactor import SelectReactor
+from twisted.logger import Logger
+from twisted.python.failure import Failure
+
+from twistedetcd.bridge.green import green_thread_library
+from twistedetcd.util.twisted_private import skip_io_thread_registration
+
+if TYPE_CHECKING or hasattr(select, "poll"):  # unlike epoll, poll shares no state with a forked child
+    from twisted.internet.pollreactor import PollReactor as _Base
+else:
+    from twisted.internet.selectreactor import SelectReactor as _Base
+
+_reactor_log = Logger()
+_WAIT_SECONDS_MAX = 0.5
+"""Under eventlet, a forked child shares its parent's epoll object, and can remove a socket from it."""
+
+
+class _IsolatedReactor(PosixReactorBase):
+    """A reactor on the monotonic clock that leaves the process's global state alone."""
+
+    seconds = staticmethod(time.monotonic)
+    thread_id: int | None = None
+
+    def __init__(self) -> None:
+        super().__init__()
+        skip_io_thread_registration(self)
+        self.pending_callback_batches: dict[tuple[Callable[..., None], object], list[Any]] = {}
+
+    def runUntilCurrent(self) -> None:
+        super().runUntilCurrent()
+        self.run_batched_callbacks()
+
+    def run_batched_callbacks(self) -> None:
+        """
+        Pass the items that ``ReactorThread.add_to_callback_batch`` batched in this iteration to their
+        callbacks.
+
+        Doing so just before the reactor sleeps avoids contention for the GIL.
+        """
+        while self.pending_callback_batches:
+            (deliver, target), items = self.pending_callback_batches.popitem()
+            deliver(target, items)
+
+
+class NativeReactor(_IsolatedReactor, _Base):
+    """The reactor of a real thread."""
+
+
+def _wait_until_ready(
+    readers: Sequence[Any], writers: Sequence[Any], seconds: float
+) -> tuple[Sequence[Any], Sequence[Any]]:
+    """Let other greenlets run until one of the files is ready, and return the readable and writable ones."""
+    if green_thread_library() == "eventlet":
+        readable, writable, _ = import_module("eventlet.green.select").select(readers, writers, [], seconds)
+        return readable, writable
+    poller = import_module("gevent.select").poll()  # gevent's select rejects descriptors above 1023
+    for file in {*readers, *writers}:
+        poller.register(
+            file, (select.POLLIN if file in readers else 0) | (select.POLLOUT if file in writers else 0)
+        )
+    events = dict.fromkeys((file.fileno() for file in (*readers, *writers)), 0)
+    for descriptor, event in poller.poll(seconds * 1000):
+        events[descriptor] |= event
+    return (
+        [file for file in readers if events[file.fileno()] & ~select.POLLOUT],
+        [file for file in writers if events[file.fileno()] & ~select.POLLIN],
+    )
+
+
+class GreenReactor(_IsolatedReactor, SelectReactor):
+    """
+    The reactor of a greenlet.
+
+    It must yield while it waits, although Twisted may have imported ``poll`` before the patch, and it
+    survives a fork, after which it must leave the parent's sockets alone.
+    """
+
+    def __init__(self) -> None:
+        super().__init__()
+        self._owner_pid = os.getpid()
+
+    def doIteration(self, delay: float | None) -> None:
+        seconds = _WAIT_SECONDS_MAX if delay is None else min(delay, _WAIT_SECONDS_MAX)
+        readable, writable = _wait_until_ready(self.getReaders(), self.getWriters(), seconds)
+        if os.getpid() != self._owner_pid:
+            threading.Event().wait()  # for ever, because the reactor's loop catches every exception
+        for file in readable:
+            if file in self.getReaders():  # an earlier callback may have removed it
+                self._handle_ready_file(file, file.doRead)
+        for file in writable:
+            if file in self.getWriters():
+                self._handle_ready_file(file, file.doWrite)
+
+    def _handle_ready_file(self, file: Any, handle: Any) -> None:
+        try:
+            error = handle()
+        except Exception as unexpected:
+            _reactor_log.failure("unexpected error on a connection of the etcd client")
+            error = unexpected
+        if error:
+            self.removeReader(file)
+            self.removeWriter(file)
+            file.connectionLost(Failure(error))
