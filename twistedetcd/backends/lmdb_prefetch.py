@@ -116,6 +116,8 @@ class Prefetcher:
 
     def _request(self, batch: list[_Extent]) -> None:
         """Start reading a batch in file order, merging neighbors, without waiting for the disk."""
+        if not hasattr(os, "posix_fadvise"):
+            return
         runs: list[list[int]] = []
         for first, count in sorted(map(_pages_of, batch)):
             if runs and first <= runs[-1][1] + _GAP_PAGES_MAX:
