@@ -69,7 +69,7 @@ class BackendKit(_TestCaseBase):
 
     def open(self) -> IBackend:
         """Open the backend in `directory`; it is closed when the test ends."""
-        backend = self.factory.open(self.directory)
+        backend: IBackend = self.factory.open(self.directory)
         self._open_backends.append(backend)
         return backend
 
