@@ -60,7 +60,8 @@ WAITING_TTL_SECONDS_MAX = 10
 """The longest time for which a dead idle consumer holds up those behind it."""
 BACKOFF_ROUND_TRIPS_MAX = 256
 """The range of the random pause after a lost race.  It spreads hundreds of consumers, so few lose again."""
-BACKOFF_SECONDS_MAX = 2.0
+FIRST_BACKOFF_SECONDS_MAX, BACKOFF_SECONDS_MAX = 2.0, 16.0
+"""The range doubles with each lost race, so that the retries of a crowd do not overload a slow cluster."""
 
 
 class JobQueue:
@@ -270,6 +271,7 @@ class _JobWait(TimedWait[Job]):
         """Return the oldest free job, or ``None`` if there is none."""
         client, queue = self._client, self._queue
         lease: Lease | None = None
+        backoff_seconds = 0.0
         try:
             while job_ids := (await queue._find_free_jobs())[0]:
                 if lease is None or lease.is_over:
@@ -280,9 +282,10 @@ class _JobWait(TimedWait[Job]):
                     return job
                 # Other consumers took all candidates of a backlog, so they keep the cluster busy already.
                 if len(job_ids) == CLAIM_CANDIDATES_MAX and not lease.is_over:
-                    round_trip = client.clock.seconds() - started_at
-                    seconds = min(round_trip * BACKOFF_ROUND_TRIPS_MAX, BACKOFF_SECONDS_MAX)
-                    pause: Deferred[None] = deferLater(client.clock, seconds * client.jitter())
+                    first_backoff = (client.clock.seconds() - started_at) * BACKOFF_ROUND_TRIPS_MAX
+                    first_backoff = min(first_backoff, FIRST_BACKOFF_SECONDS_MAX)
+                    backoff_seconds = min(2 * backoff_seconds or first_backoff, BACKOFF_SECONDS_MAX)
+                    pause: Deferred[None] = deferLater(client.clock, backoff_seconds * client.jitter())
                     await lease.during(wait_for_first(pause, self._last_chance.wait()))
             return None
         finally:
