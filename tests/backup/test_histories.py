@@ -134,6 +134,15 @@ class HistoryTests(BackupCase):
         self.start()
         self.assertEqual([(self.history().id,)] * 2, [one.lineage_ids for one in self.histories()])
 
+    def test_later_time_of_another_member_is_no_contradiction_because_clocks_are_set_back(self):
+        self.roll_back(9)
+        self.disk.remove(self.state_path)
+        [member_directory] = self.source.glob("*/*")
+        member_directory.rename(member_directory.with_name("1"))
+        self.wall_clock.advance(100)
+        self.start()
+        self.assertEqual(1, len(self.histories()))
+
     def test_abandoned_timeline_expires_with_the_longer_of_the_two_windows(self):
         for old_keep, new_keep in ((2, 5), (5, 2)):
             self.setUp()

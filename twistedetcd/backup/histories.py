@@ -23,7 +23,7 @@ from twistedetcd.conventions.history import ANCESTORS_MAX
 from twistedetcd.errors import BackupError
 
 CLOCK_SKEW_MS_MAX = 60_000
-"""How far the clocks of two members may differ before their timelines seem to contradict each other."""
+"""How far a member's clock may be set back before two of its timelines seem to contradict each other."""
 SUCCESSION_TOLERANCE_MS = 1000
 """How long a history may seem to have run beside the one that replaced it."""
 
@@ -142,13 +142,15 @@ class _Candidate:
         """Return whether one of two timelines has a later revision or confirmed time at a lower index."""
         if self.timeline.highest_revision > longer.timeline.highest_revision and longer.coverage.records:
             return True
-        # Comparing only the ends lets a timeline whose clock was ahead rejoin once the others pass its time.
+        # A rollback keeps the member's ID.  The timeline of a replaced member can look later too, if the
+        # clocks were set back since, and must not become a second candidate for a restore.
+        if self.timeline.member_id != longer.timeline.member_id:
+            return False
         for last in self.coverage.periods[-1:]:
             is_later = last.end_ms - CLOCK_SKEW_MS_MAX > longer.coverage.last_activity_ms > 0
             if last.is_confirmed and is_later and last.end_index < longer.timeline.last_index:
                 return True
-        # The same member has the same clock, so the order of its two timelines is reliable.
-        return self.timeline.member_id == longer.timeline.member_id and any(
+        return any(
             self._had_passed(first.start_index, first.start_ms - STALENESS_MS_MAX)
             for first in longer.coverage.periods[:1]
             if first.is_confirmed
