@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from tests.simulation.members import MembershipScenario
 from twistedetcd.cluster.reconfig import PEER_CONNECTED_SECONDS_MIN
-from twistedetcd.errors import ConnectionLostError, TimeoutError
+from twistedetcd.errors import ConnectionLostError, LeaderFailedError, TimeoutError
 from twistedetcd.pb.rpc_pb2 import (
     MemberAddRequest,
     MemberPromoteRequest,
@@ -96,24 +96,29 @@ class ThreeMemberTests(ConnectedScenario):
         self.remove(other)
 
     def test_forwarded_writes_apply_once_during_leadership_transfer(self) -> None:
-        """Only clients that require a leader are refused, by a member that briefly knows none."""
         one, other = self.followers
-        done = 0
+        responses = []
         for successor in (one, other, one, other):
             moved = self.send_request(MoveLeaderRequest(targetID=successor.member_id), self.leader)
-            done += self.put_burst(*self.cluster.machines)
+            responses += self.put_burst(*self.cluster.machines)
             self.assertTrue(moved)
-        self.assertEqual(done + 1, self.request_and_wait(RangeRequest(key=b"0"), one).header.revision)
+        self.assert_applied_once(responses, one)
 
     def test_forwarded_writes_apply_once_while_the_leader_stops(self) -> None:
         others = self.followers
         self.leader.is_restart_disabled = True
         self.leader.stop()
-        done = self.put_burst(*others)
-        self.assertEqual(done + 1, self.request_and_wait(RangeRequest(key=b"0"), others[0]).header.revision)
+        self.assert_applied_once(self.put_burst(*others), others[0])
 
-    def put_burst(self, *machines: Machine) -> int:
-        """Send many puts in quick succession, and return how many were applied."""
+    def assert_applied_once(self, responses: list[object], machine: Machine) -> None:
+        """A write that is forwarded just as the term changes has an unknown outcome."""
+        done = sum(isinstance(response, PutResponse) for response in responses)
+        unknown = sum(LeaderFailedError.message in str(response) for response in responses)
+        applied = self.request_and_wait(RangeRequest(key=b"0"), machine).header.revision - 1
+        self.assertIn(applied, range(done, done + unknown + 1))
+
+    def put_burst(self, *machines: Machine) -> list[object]:
+        """Send many puts in quick succession, and return their responses."""
         puts = []
         for _ in range(60):
             puts += [self.send_request(PutRequest(key=b"k"), machine) for machine in machines]
@@ -121,8 +126,9 @@ class ThreeMemberTests(ConnectedScenario):
         self.wait_until(lambda: all(puts), 1.0)
         refused = [response for [response] in puts if not isinstance(response, PutResponse)]
         self.assertLess(len(refused), 20)
-        self.assertTrue(all("no leader" in str(response) for response in refused), refused)
-        return len(puts) - len(refused)
+        reasons = "no leader", LeaderFailedError.message
+        self.assertTrue(all(any(one in str(response) for one in reasons) for response in refused), refused)
+        return [response for [response] in puts]
 
     def test_restarted_member_counts_towards_quorum_only_after_a_delay(self) -> None:
         one, other = self.followers

@@ -93,6 +93,7 @@ class HistoryTests(QuotaScenario):
             self.assertEqual({type(outcome) for [outcome] in outcomes}, {pb.PutResponse})
         self.assertEqual(alarms, [])
         self.assertLessEqual(max(filter(None, written_at.values())), -1.98)
+        self.run_for(5.0)  # A compaction between two members' responses would make them differ.
         self.assertEqual(len(self.kv_hashes()), 1)
 
     def test_a_large_write_gets_more_space_than_the_target_leaves(self):
@@ -173,9 +174,10 @@ class FullestMemberTests(QuotaScenario):
     def test_the_alarm_of_an_earlier_release_is_cleared_for_it(self):
         old = self.followers[0]
         self.make_earlier_release(old, QUOTA_BYTES // 2)
+        alarms = self.record_alarms()
         for _ in range(60):
             self.send_request(self.put_request(), old)
-        self.wait_until(lambda: self.member().alarms.active())
+        self.wait_until(lambda: alarms)
         self.run_for(5.0)
         self.overwrite(1, old)
 
