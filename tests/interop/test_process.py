@@ -223,10 +223,9 @@ class Other(Service):
         raise RuntimeError("the application's own")
 
 flags = ["--data-dir=" + os.environ["ETCD_DATA_DIR"], "--fsync-in=thread", "--peer-transport=none"]
+flags += [f"--{name}-client-urls=http://127.0.0.1:0" for name in ("listen", "advertise")]
 etcd = EtcdService(parse(flags, {}, open))
-async def listen():
-    reactor.stop()  # no port is needed
-etcd._listen_for_clients = listen
+etcd.ready.addCallback(lambda _: reactor.callLater(0, reactor.stop))
 if __name__ == "__main__":
     reactor.callWhenRunning(etcd.startService)
     reactor.run()
