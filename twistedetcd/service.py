@@ -7,7 +7,6 @@ wiring.  Nothing is opened before `EtcdService.startService`, because twistd for
 
 from __future__ import annotations
 
-import random
 from collections.abc import Callable, Mapping, Sequence
 from datetime import UTC, datetime
 from enum import Enum, auto
@@ -43,22 +42,17 @@ from twistedetcd.server.member import EtcdServer
 from twistedetcd.sockets.discovery import discover, system_resolver
 from twistedetcd.sockets.security import ensure_auto_tls_certificates
 from twistedetcd.startup.advertising import default_route_address, with_advertise_address
-from twistedetcd.startup.auto.network import AutoNetwork
 from twistedetcd.startup.auto.opening import (
     LastRun,
     may_reopen,
-    open_in_auto_mode,
     record_damage_for_next_start,
 )
-from twistedetcd.startup.auto.waiting import AutoEnvironment
 from twistedetcd.startup.disk import is_data_locked_error, is_first_start
 from twistedetcd.startup.initial_cluster import JoinInfo
 from twistedetcd.startup.joining import first_start_needs_network, prepare_first_start
 from twistedetcd.startup.open_member import MemberOwner, OpenMember, Resources
 from twistedetcd.startup.paths import with_absolute_paths
-from twistedetcd.startup.restoring.environment import open_restore_environment
-from twistedetcd.startup.restoring.probes import WaitingProbes
-from twistedetcd.startup.restoring.single_member import restore_single_member
+from twistedetcd.startup.unattended import Starter, open_unattended
 from twistedetcd.startup.v3_discovery import discovery_dialer, register
 from twistedetcd.util.log_events import log_event
 from twistedetcd.util.monotonic import monotonic_reactor
@@ -372,39 +366,8 @@ class EtcdService(MultiService):
         """Open a self-managing member, or a single one with ``--restore-if-empty``."""
         if is_first_start(self._config, LocalFiles()):
             self._config = with_advertise_address(self._config, default_route_address)
-        config, network = self._config, AutoNetwork(self._config, self._reactor)
-        probes = WaitingProbes(config, self._reactor)
-
-        async def open_member(joined: JoinInfo | None) -> Deferred[None]:
-            await probes.close()
-            return await self._open_when_unlocked(joined)
-
-        def on_waiting(step: str) -> None:
-            self.on_waiting(step)
-            if config.restore_if_empty and step != "lock":  # The lock's holder probably holds the ports.
-                probes.open()
-
-        environment = AutoEnvironment(
-            self._reactor,
-            LocalFiles(),
-            random.SystemRandom().randrange,
-            network.send,
-            network.listen,
-            self._automatic_actions,
-            on_waiting,
-            open_restore_environment(config, self._reactor),
-        )
-        try:
-            if self._is_auto_mode:
-                return await open_in_auto_mode(config, environment, open_member, last_run)
-            await restore_single_member(config, environment)
-            return await open_member(self._join_info)
-        except OSError as error:
-            if is_system_error(error):
-                raise MemberError(str(error)) from error
-            raise
-        finally:
-            await probes.close()
+        starter = Starter(self._reactor, self._automatic_actions, self.on_waiting, self._open_when_unlocked)
+        return await open_unattended(self._config, starter, last_run, self._join_info)
 
     async def _open_when_unlocked(self, joined: JoinInfo | None) -> Deferred[None]:
         self._raise_if_start_cancelled()

@@ -1,0 +1,82 @@
+"""Opens a self-managing member, or a single one with ``--restore-if-empty``, on the real machine."""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Awaitable, Callable
+from typing import Any, NamedTuple
+
+from twisted.internet.defer import Deferred
+
+from twistedetcd.config import Config
+from twistedetcd.errors import MemberError
+from twistedetcd.failures import is_system_error
+from twistedetcd.files.local import LocalFiles
+from twistedetcd.server.automation import AutomaticActions
+from twistedetcd.startup.auto.network import AutoNetwork
+from twistedetcd.startup.auto.opening import LastRun, open_in_auto_mode
+from twistedetcd.startup.auto.waiting import AutoEnvironment
+from twistedetcd.startup.initial_cluster import JoinInfo
+from twistedetcd.startup.restoring.environment import open_restore_environment
+from twistedetcd.startup.restoring.probes import WaitingProbes
+from twistedetcd.startup.restoring.single_member import restore_single_member
+
+
+class Starter(NamedTuple):
+    """The service that starts the member."""
+
+    reactor: Any
+    actions: AutomaticActions
+    on_waiting: Callable[[str], None]
+    open_member: Callable[[JoinInfo | None], Awaitable[Deferred[None]]]
+    """Opens the data directory, and returns a Deferred of the member's readiness."""
+
+
+async def open_unattended(
+    config: Config, starter: Starter, last_run: LastRun | None, joined: JoinInfo | None
+) -> Deferred[None]:
+    """
+    Find the member its data or its place, and return the result of ``starter.open_member``.
+
+    Args:
+        config: The member's configuration.
+        starter: The service.
+        last_run: How a self-managing member has just stopped in this process, if it has.
+        joined: What the application has passed for a single member.
+
+    Raises:
+        MemberRemovedError: An operator has removed this member.
+        MemberError: The member cannot start.
+    """
+    network, probes = AutoNetwork(config, starter.reactor), WaitingProbes(config, starter.reactor)
+
+    async def open_member(place: JoinInfo | None) -> Deferred[None]:
+        await probes.close()
+        return await starter.open_member(place)
+
+    def on_waiting(step: str) -> None:
+        starter.on_waiting(step)
+        if config.restore_if_empty and step != "lock":  # The lock's holder probably holds the ports.
+            probes.open()
+
+    environment = AutoEnvironment(
+        starter.reactor,
+        LocalFiles(),
+        random.SystemRandom().randrange,
+        network.send,
+        network.listen,
+        starter.actions,
+        on_waiting,
+        open_restore_environment(config, starter.reactor),
+    )
+    try:
+        if config.initial_cluster_state == "auto":
+            return await open_in_auto_mode(config, environment, open_member, last_run)
+        await restore_single_member(config, environment)
+        return await open_member(joined)
+    except OSError as error:
+        if is_system_error(error):
+            raise MemberError(str(error)) from error
+        raise
+    finally:
+        await probes.close()
