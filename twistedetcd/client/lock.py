@@ -203,6 +203,7 @@ class Lock:
         - If the call could mean either a lost acquisition or the current one, it releases nothing and
           raises.  The last of the outstanding releases then frees the lock.
         - Plain Deferred callbacks share one context, so among them a failed attempt is ambiguous too.
+          The lock cannot distinguish the attempts of one ``inlineCallbacks`` task from such callbacks.
 
         Raises:
             RuntimeError: The call is ambiguous.

@@ -10,13 +10,15 @@ from __future__ import annotations
 
 import contextlib
 import sys
+from collections.abc import Callable, Generator
 from contextvars import ContextVar, Token
 from dataclasses import dataclass
+from functools import partial
 from threading import RLock
 from traceback import walk_stack
 from types import FrameType
-from typing import TYPE_CHECKING, Generic, TypeVar
-from weakref import WeakKeyDictionary
+from typing import TYPE_CHECKING, Any, Generic, TypeVar
+from weakref import WeakKeyDictionary, WeakSet
 
 from twisted.internet.defer import Deferred
 
@@ -91,6 +93,27 @@ def _block_runner(frame: FrameType) -> tuple[object, int | None]:
     return getattr(stack, "_exit_callbacks", stack), None  # pop_all() moves this object to the new stack
 
 
+class _AttemptDeferred(EnterableDeferred["HeldLock"]):
+    """The application's Deferred for an attempt.  It reports when a task that awaits it resumes."""
+
+    def __init__(self, source: Deferred[HeldLock], on_task_resumed: Callable[[], None]) -> None:
+        super().__init__(source)
+        self._on_task_resumed = on_task_resumed
+
+    def __await__(self) -> Generator[Any, None, HeldLock]:
+        try:
+            return (yield from super().__await__())
+        finally:
+            self._on_task_resumed()
+
+    def is_chained_to(self, other: Deferred[HeldLock]) -> bool:
+        """Return whether the remaining callbacks wait for the result of ``other``."""
+        result: object = self
+        while isinstance(result, Deferred) and result is not other:
+            result = getattr(result, "result", None)
+        return result is other
+
+
 class LockOwnership:
     """The attempts and open blocks of one `Lock`.  Call its methods in the application's task or thread."""
 
@@ -100,8 +123,9 @@ class LockOwnership:
         self._blocks: list[_Block] = []
         self._acquisitions: list[tuple[object, HeldLock]] = []
         """Callers and their acquisitions: those that were lost but never released, then the latest."""
-        self._attempts_in_callbacks: list[AcquireAttempt] = []
+        self._attempts_in_callbacks: dict[AcquireAttempt, _AttemptDeferred] = {}
         """The attempts whose Deferred has fired and has callbacks left, which may call ``release()``."""
+        self._awaited_acquisitions: WeakSet[HeldLock] = WeakSet()
 
     def _own_attempt(self) -> AcquireAttempt | None:
         attempts = _latest_attempts.get(None)
@@ -127,7 +151,8 @@ class LockOwnership:
         """
         Return the application's Deferred for an attempt, which is outstanding until its callbacks have run.
 
-        Plain callbacks all share one context, so a new attempt does not replace an outstanding one.
+        Plain callbacks all share one context, so a new attempt does not replace an outstanding one, unless
+        the two are known to be sequential: one task awaited both, or a failed one waits for its retry.
         """
         if not attempt.is_inside_block:
             in_callbacks = [other.held for other in self._attempts_in_callbacks]
@@ -136,21 +161,37 @@ class LockOwnership:
             ]
 
         def start_callbacks(result: object) -> object:
-            self._attempts_in_callbacks.append(attempt)
+            if attempt.held is not None:
+                for other, deferred in list(self._attempts_in_callbacks.items()):
+                    if other.held is None and deferred.is_chained_to(outcome):
+                        del self._attempts_in_callbacks[other]
+            self._attempts_in_callbacks[attempt] = outcome
             return result
 
         def end_callbacks(result: object) -> object:
-            if attempt in self._attempts_in_callbacks:
-                self._attempts_in_callbacks.remove(attempt)
+            self._attempts_in_callbacks.pop(attempt, None)
             return result
 
         def append_last_callback(_: object) -> None:
             outcome.addBoth(end_callbacks)
 
-        acquiring.addBoth(start_callbacks)
-        outcome = EnterableDeferred(acquiring)
-        acquiring.addCallback(append_last_callback)
+        started: Deferred[Any] = Deferred(lambda _: acquiring.cancel())
+        outcome = _AttemptDeferred(started, partial(self._end_awaited_attempt, attempt))
+        acquiring.addBoth(start_callbacks).chainDeferred(started).addCallback(append_last_callback)
         return outcome
+
+    def _end_awaited_attempt(self, attempt: AcquireAttempt) -> None:
+        self._attempts_in_callbacks.pop(attempt, None)
+        if attempt.held is not None:
+            with self._mutex:
+                self._acquisitions = [
+                    (caller, held)
+                    for caller, held in self._acquisitions
+                    if caller is not attempt.caller
+                    or held is attempt.held
+                    or not (held.is_lost and held in self._awaited_acquisitions)
+                ]
+                self._awaited_acquisitions.add(attempt.held)
 
     def record_acquisition(self, attempt: AcquireAttempt, held: HeldLock) -> None:
         """Record that an attempt succeeded.  Any thread may call this."""
@@ -205,7 +246,7 @@ class LockOwnership:
         caller = next((caller for caller, other in self._acquisitions if other is held), None)
         for attempt in self._attempts_in_callbacks:
             if attempt.caller is caller and attempt.held is None:
-                self._attempts_in_callbacks.remove(attempt)
+                del self._attempts_in_callbacks[attempt]
                 return True
         for entry in self._acquisitions:
             if entry[0] is caller and entry[1] is not held and not entry[1].is_released:
