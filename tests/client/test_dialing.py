@@ -94,6 +94,11 @@ class DialerTests(SynchronousTestCase):
                 (scheme, tls),
             )
 
+    def test_tls_handshake_offers_http2_even_if_the_options_name_no_protocol(self) -> None:
+        alpn_extension = b"\x00\x10\x00\x05\x00\x03\x02h2"
+        for tls in (None, TLSOptions(), TLS_OPTIONS):
+            self.assertIn(alpn_extension, self.first_bytes_sent(EndpointAddress("https", "m6", 1), tls))
+
     def test_refused_connection_or_unknown_host_fails_as_unsent(self) -> None:
         dialing = self.dial(EndpointAddress("", "m6", 2379))
         self.reactor.tcpClients[0][2].clientConnectionFailed(None, Failure(ConnectionRefusedError()))

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from typing import Any
 
 from twisted.internet.defer import CancelledError, Deferred
@@ -54,9 +55,9 @@ class Dialer:
         self._reactor = reactor
         self._hostname_resolver = HostResolver(reactor)
         self._uses_tls_by_default = tls is not None
-        self._client_tls_contexts = ClientTLS(
-            tls or TLSOptions(cert_file="", key_file="", protocols=(b"h2",))
-        )
+        options = tls or TLSOptions()
+        # Go etcd serves HTTP/1.1 to a client that does not ask for HTTP/2 by ALPN.
+        self._client_tls_contexts = ClientTLS(replace(options, protocols=options.protocols or (b"h2",)))
         if tls is not None:
             self._client_tls_contexts.load()
         self._dial_timeout_seconds = dial_seconds
