@@ -44,7 +44,7 @@ RETRY_SECONDS = 600.0
 
 class ChecksumScan:
     """
-    One pass over a store.
+    One verification of a store.
 
     Args:
         view: Shows the store at the start; it is not kept.
