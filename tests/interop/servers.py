@@ -194,7 +194,7 @@ class Server:
         return call(self.channel, path, request, seconds_max)
 
 
-def open_channel(endpoint: str) -> grpc.Channel:
+def open_channel(endpoint: str, *options: tuple[str, int]) -> grpc.Channel:
     """Open a channel that shares no connection and reconnects quickly."""
     return grpc.insecure_channel(
         endpoint,
@@ -205,6 +205,7 @@ def open_channel(endpoint: str) -> grpc.Channel:
             ("grpc.use_local_subchannel_pool", 1),
             ("grpc.initial_reconnect_backoff_ms", RECONNECT_MILLISECONDS),
             ("grpc.max_reconnect_backoff_ms", RECONNECT_MILLISECONDS),
+            *options,
         ],
     )
 

@@ -14,6 +14,7 @@ from twisted.trial.unittest import SkipTest, SynchronousTestCase
 from tests.interop.servers import (
     Server,
     etcdctls,
+    open_channel,
     our_server,
     reference_server,
     reference_tool,
@@ -152,18 +153,18 @@ class InterruptedSnapshotTests(SynchronousTestCase):
         for number in range(30):
             self.server.call(f"{KV}Put", PutRequest(key=b"%d" % number, value=VALUE))
 
-    def snapshot(self) -> Any:
+    def snapshot(self, channel: grpc.Channel | None = None) -> Any:
         """Start a snapshot call."""
-        begin = self.server.channel.unary_stream(
+        begin = (channel or self.server.channel).unary_stream(
             SNAPSHOT,
             request_serializer=SnapshotRequest.SerializeToString,
             response_deserializer=SnapshotResponse.FromString,
         )
         return begin(SnapshotRequest())
 
-    def partly_read_snapshot(self) -> Any:
+    def partly_read_snapshot(self, channel: grpc.Channel | None = None) -> Any:
         """Start a snapshot call and read its first chunk."""
-        call = self.snapshot()
+        call = self.snapshot(channel)
         self.assertTrue(next(call).blob)
         return call
 
@@ -179,12 +180,13 @@ class InterruptedSnapshotTests(SynchronousTestCase):
 
     def assert_signal_fails_snapshot(self, number: int) -> None:
         """Assert that a signal to the member fails a snapshot in flight with UNAVAILABLE."""
-        in_flight = self.partly_read_snapshot()
-        assert self.server.process is not None, "it runs"
-        self.server.process.send_signal(number)
+        # A window that grows could hold the whole snapshot, and the call would end before the signal.
+        channel = open_channel(self.server.endpoint, ("grpc.http2.bdp_probe", 0))
+        self.addCleanup(channel.close)
+        in_flight = self.partly_read_snapshot(channel)
+        self.assertEqual(-number, self.server.stop(number))
         error = self.assertRaises(grpc.RpcError, list, in_flight)
         self.assertEqual(grpc.StatusCode.UNAVAILABLE, error.code())
-        self.assertEqual(-number, self.server.stop(number))
 
     def test_member_killed_during_a_snapshot_fails_the_call_and_keeps_its_data(self) -> None:
         self.assert_signal_fails_snapshot(SIGKILL)
