@@ -10,6 +10,7 @@ from __future__ import annotations
 import os.path
 import re
 from collections.abc import Callable, Iterable
+from contextlib import suppress
 from itertools import pairwise
 from typing import Final, NamedTuple
 
@@ -150,6 +151,8 @@ class SegmentPreallocator:
         self._preallocated_segment_count = 0
         self._preallocation_result: IFile | Failure | None = None
         self._preallocation_waiter: Deferred[IFile] | None = None
+        self._undelivered_files: list[IFile] = []
+        """The file that the worker has finished, until the reactor receives it."""
         # The worker checks this between writes.
         self._is_closed = False
         self.is_idle = True
@@ -190,6 +193,7 @@ class SegmentPreallocator:
     def close(self) -> None:
         """Stop preallocating.  The temporary file is deleted when the WAL is next opened."""
         self._is_closed = True
+        self._close_undelivered_file()
         result, self._preallocation_result = self._preallocation_result, None
         if isinstance(result, Failure) or result is None:
             self._notify_preallocation_waiter(
@@ -218,12 +222,21 @@ class SegmentPreallocator:
             file.close()
             self._file_system.remove(path)
             raise
+        self._undelivered_files.append(file)
+        if self._is_closed:
+            self._close_undelivered_file()
         return file
+
+    def _close_undelivered_file(self) -> None:
+        """Both threads may call this.  The pop is atomic, so only one of them closes the file."""
+        with suppress(IndexError):
+            self._undelivered_files.pop().close()
 
     def _on_preallocated(self, file: IFile) -> None:
         if self._is_closed:
-            file.close()
-        elif self._preallocation_waiter is None:
+            return
+        self._undelivered_files.clear()
+        if self._preallocation_waiter is None:
             self._preallocation_result = file
         else:
             self.is_idle = True
