@@ -69,7 +69,7 @@ help:
 	@echo "make flags                        regenerate docs/flags.md and twistedetcd/config/options.py"
 	@echo "make errors                       regenerate docs/errors.md"
 	@echo "make metrics                      regenerate docs/metrics.md"
-	@echo "make json-routes                  regenerate docs/json-routes.md"
+	@echo "make json-routes                  regenerate the routes in docs/json-api.md"
 	@echo "make docs                         build the manual and API reference in build/docs"
 	@echo "make proto                        regenerate *_pb2.py and *_pb2.pyi from twistedetcd/pb/*.proto"
 
@@ -193,7 +193,7 @@ metrics: $(VENV)/dev.stamp
 	$(BIN)/python -m docs._tools.metrics_page > docs/metrics.md
 
 json-routes: $(VENV)/dev.stamp
-	$(BIN)/python -m docs._tools.json_routes_page > docs/json-routes.md
+	$(BIN)/python -m docs._tools.json_api_page
 
 # Sphinx and pydoctor warnings are errors.
 docs: $(VENV)/docs.stamp

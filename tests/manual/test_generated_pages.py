@@ -13,16 +13,16 @@ METRIC_NAME = re.compile(r'"((?:twistedetcd|etcd|grpc_server|process|promhttp|os
 
 
 class GeneratedPageTests(SynchronousTestCase):
-    def assert_current(self, page: str) -> None:
+    def assert_current(self, page: str, make_target: str = "") -> None:
         name = f"{page.replace('-', '_')}_page"
         generated = runpy.run_path(str(DOCS / "_tools" / f"{name}.py"))[name]()
-        self.assertEqual(generated, (DOCS / f"{page}.md").read_text(), f"call `make {page}`")
+        self.assertEqual(generated, (DOCS / f"{page}.md").read_text(), f"call `make {make_target or page}`")
 
     def test_errors_page_matches_the_error_classes(self) -> None:
         self.assert_current("errors")
 
-    def test_json_routes_page_matches_the_route_table(self) -> None:
-        self.assert_current("json-routes")
+    def test_json_api_page_matches_the_route_table(self) -> None:
+        self.assert_current("json-api", make_target="json-routes")
 
     def test_metrics_page_matches_a_scrape(self) -> None:
         self.assert_current("metrics")

@@ -1,25 +1,17 @@
-"""Print docs/json-routes.md, the reference of the JSON API's routes.  Run by ``make json-routes``."""
+"""Rewrite the route tables at the end of docs/json-api.md.  Run by ``make json-routes``."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
+from pathlib import Path
 
 from google.protobuf.message import Message
 
 from twistedetcd.api.http.gateway.routes import GRPC_METHOD_BY_URL
 from twistedetcd.pb.services import METHODS
 
-HEAD = """\
-# JSON routes
-
-These are the routes of the [JSON API](json-api.md). Each takes a POST request, and is also served under
-`/v3beta/`. `make json-routes` generates this page.
-
-The tables list the top-level fields of each body; the `.proto` files in `twistedetcd/pb` define their types.
-Byte strings, such as keys and values, are base64-encoded. Responses have 64-bit integers as strings, and omit
-fields that have their default value. A *stream* is a sequence of JSON objects, and each response in one is
-wrapped as `{"result": ...}`. The `twistedetcdpb` services are extensions that etcd does not have.
-"""
+PAGE = Path(__file__).parents[1] / "json-api.md"
+MARKER = "<!-- `make json-routes` generates the rest of this page. -->\n"
 
 
 def fields(message: type[Message], is_stream: bool) -> str:
@@ -32,7 +24,7 @@ def lines() -> Iterator[str]:
     """Yield a table of routes for each gRPC service."""
     methods = {url: METHODS[path] for url, path in GRPC_METHOD_BY_URL.items()}
     for service in dict.fromkeys(method.service for method in methods.values()):
-        yield f"\n## {service}\n"
+        yield f"\n### {service}\n"
         yield "| Route | gRPC method | Request fields | Response fields |\n| --- | --- | --- | --- |"
         for url, method in methods.items():
             if method.service == service:
@@ -41,10 +33,11 @@ def lines() -> Iterator[str]:
                 yield f"| `/v3/{url}` | `{method.name}` | {request} | {response} |"
 
 
-def json_routes_page() -> str:
-    """Return the route reference as Markdown."""
-    return HEAD + "\n".join(lines()) + "\n"
+def json_api_page() -> str:
+    """Return the page with its text unchanged and its route tables up to date."""
+    text, _ = PAGE.read_text().split(MARKER)
+    return text + MARKER + "\n".join(lines()) + "\n"
 
 
 if __name__ == "__main__":
-    print(json_routes_page(), end="")
+    PAGE.write_text(json_api_page())
