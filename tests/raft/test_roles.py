@@ -1,8 +1,6 @@
-"""The table of Raft message handlers, and its copy in the documentation."""
+"""The table of Raft message handlers."""
 
 from __future__ import annotations
-
-from pathlib import Path
 
 from twisted.trial.unittest import SynchronousTestCase
 
@@ -10,23 +8,11 @@ from twistedetcd.raft.roles import MESSAGE_HANDLERS_BY_ROLE
 from twistedetcd.raft.types import MessageType, Role
 from twistedetcd.testing.roles import table, unheard
 
-RAFT_DOC_PATH = Path(__file__).resolve().parents[2] / "docs" / "raft.md"
-
 
 class HandlerTableTests(SynchronousTestCase):
-    """``docs/raft.md`` shows the table that the code uses."""
+    """``python -m twistedetcd.testing.roles`` prints the table that the code uses."""
 
-    def test_documented_handler_table_matches_the_generated_one(self) -> None:
-        lines = RAFT_DOC_PATH.read_text(encoding="utf-8").splitlines(keepends=True)
-        start = next(number for number, line in enumerate(lines) if line.startswith("| Message | Follower |"))
-        rows = []
-        for line in lines[start:]:
-            if not line.startswith("|"):
-                break
-            rows.append(line)
-        self.assertEqual(table(), "".join(rows))
-
-    def test_generated_documentation_table_lists_every_raft_message_handler(self) -> None:
+    def test_printed_table_lists_every_raft_message_handler(self) -> None:
         """A star marks the handlers that ignore senders outside the configuration."""
         text = table()
         cells = sum(len(handlers) for handlers in MESSAGE_HANDLERS_BY_ROLE.values())

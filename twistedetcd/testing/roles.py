@@ -1,4 +1,4 @@
-"""``python -m twistedetcd.testing.roles``: print the table of Raft message handlers in ``docs/raft.md``."""
+"""``python -m twistedetcd.testing.roles``: print the table of Raft message handlers."""
 
 from __future__ import annotations
 
