@@ -17,6 +17,7 @@ from twistedetcd.pb.rpc_pb2 import NOSPACE, AlarmRequest, MemberAddRequest
 
 RULES_FILE = DEPLOY / "alerts.yaml"
 RULES = [rule for group in yaml.safe_load(RULES_FILE.read_text())["groups"] for rule in group["rules"]]
+MISSING = "TwistedetcdMembersMissing"
 FSYNC, COMMIT = "etcd_disk_wal_fsync_duration_seconds", "etcd_disk_backend_commit_duration_seconds"
 SERIES = {
     "up{}": ("1+0x60", "0+0x60"),
@@ -114,7 +115,9 @@ class RuleTests(SynchronousTestCase):
             for job, values in zip(("etcd-healthy", "etcd-failing"), pair, strict=True)
         ]
         firing = [
-            {"labels": f'{{alertname="{rule["alert"]}",job="etcd-failing"}}', "value": 1} for rule in RULES
+            {"labels": f'{{alertname="{rule["alert"]}",job="etcd-failing"}}', "value": 1}
+            for rule in RULES
+            if rule["alert"] != MISSING
         ]
         query = {
             "expr": 'count by (alertname, job) (ALERTS{alertstate="firing"})',

@@ -1,4 +1,11 @@
 # docs/kubernetes.md explains these values.
+# `helm upgrade --reuse-values` omits keys that the installed chart lacked, so the templates repeat their defaults.
+
+# Fixed at installation. The objects are named after the release, RELEASE-nameOverride, or fullnameOverride.
+nameOverride: ""
+fullnameOverride: ""
+# For all objects and pods.
+commonLabels: {}
 
 image:
   # The name from `docker build -t twistedetcd:0.4.0 -f deploy/Dockerfile .`; push it where your nodes can pull it.
@@ -9,12 +16,18 @@ image:
   pullPolicy: ""
   pullSecrets: []
 
-# From 3 to 5. Before lowering it, remove the last members with `etcdctl member remove`.
+# From 3 to 5, or 1 for development. Before lowering it, remove the last members with `etcdctl member remove`.
 replicas: 3
+
+# How long cluster DNS may return a pod's old address. A new pod is not ready until then.
+dnsCacheSeconds: 30
+# An upgrade that restarts pods is refused while one is not ready, unless this names that pod.
+repairPod: ""
 
 # Fixed at installation.
 clusterDomain: cluster.local
 storage:
+  # Four times the quota of 2 GiB, plus 1 GB.
   size: 10Gi
   # The cluster's default class if empty.
   className: ""
@@ -27,6 +40,11 @@ tls:
   # Fixed at installation. Its CA must sign only member certificates.
   peerSecret: ""
 
+# An existing Secret. Whenever a pod starts and authentication is off, it sets root's password and enables it.
+auth:
+  rootPasswordSecret: ""
+  rootPasswordKey: password
+
 # Continuous backups, to either an S3 bucket or a volume.
 backup:
   # s3://bucket/prefix
@@ -37,6 +55,24 @@ backup:
   claim: ""
   interval: 6h
   keep: 8
+  # Whether to restore the backup if all volumes are empty: true, false, or the revision or time to restore.
+  # auto is true if backups are configured and the image tag is the chart's.
+  restoreIfEmpty: auto
+
+serviceAccount:
+  create: false
+  # If empty, the name of the other objects, or without create the namespace's default account.
+  name: ""
+  # Such as eks.amazonaws.com/role-arn, for access to S3.
+  annotations: {}
+
+# For the Prometheus Operator. The labels are those by which your Prometheus selects such objects.
+podMonitor:
+  enabled: false
+  labels: {}
+prometheusRule:
+  enabled: false
+  labels: {}
 
 console:
   enabled: false
@@ -47,9 +83,18 @@ networkPolicy:
 
 # Further flags, such as --auto-compaction-retention=8h. They override the chart's.
 extraArgs: []
+# Entries for the container's env and volumeMounts, and the pod's volumes.
+extraEnv: []
+extraVolumeMounts: []
+extraVolumes: []
 
 # Whether members must be on different nodes: preferred or required.
 antiAffinity: preferred
+# A podAntiAffinity in here replaces antiAffinity.
+affinity: {}
+# A constraint without a labelSelector selects the members.
+topologySpreadConstraints: []
+priorityClassName: ""
 nodeSelector: {}
 tolerations: []
 podAnnotations: {}
@@ -57,7 +102,8 @@ podAnnotations: {}
 resources:
   requests:
     cpu: 250m
-    memory: 512Mi
+    # 0.6 GB, plus 0.5 GB per million keys.
+    memory: 1Gi
 
 podSecurityContext:
   runAsNonRoot: true

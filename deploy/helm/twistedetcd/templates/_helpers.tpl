@@ -1,13 +1,21 @@
+{{- define "twistedetcd.name" -}}
+{{- $suffix := .Values.nameOverride | default "" }}
+{{- .Values.fullnameOverride | default (ternary .Release.Name (printf "%s-%s" .Release.Name $suffix) (contains $suffix .Release.Name)) }}
+{{- end }}
+
+{{/* The instance is the objects' name, so that two clusters in one release do not select each other's pods. */}}
 {{- define "twistedetcd.selector" -}}
 app.kubernetes.io/name: twistedetcd
-app.kubernetes.io/instance: {{ .Release.Name | quote }}
+app.kubernetes.io/instance: {{ include "twistedetcd.name" . | quote }}
+{{- end }}
+
+{{- define "twistedetcd.labels" -}}
+{{- include "twistedetcd.strings" (merge (include "twistedetcd.selector" . | fromYaml) (.Values.commonLabels | default dict)) }}
 {{- end }}
 
 {{- define "twistedetcd.metadata" -}}
 namespace: {{ .Release.Namespace | quote }}
-labels:
-  {{- include "twistedetcd.selector" . | nindent 2 }}
-  app.kubernetes.io/managed-by: {{ .Release.Service }}
+labels: {{ set (include "twistedetcd.labels" . | fromJson) "app.kubernetes.io/managed-by" .Release.Service | toJson }}
 {{- end }}
 
 {{/* A map whose values are all strings, although --set and YAML read 2381 and true as other types. */}}
@@ -19,22 +27,32 @@ labels:
 {{- toJson $strings }}
 {{- end }}
 
-{{/* Fails on values that contradict each other or the running cluster. */}}
-{{- define "twistedetcd.check" -}}
-{{- /* Kubernetes accepts a StatefulSet with a longer name, but then cannot label its pods. */}}
-{{- if not (regexMatch "^[a-z][-a-z0-9]{0,51}$" .Release.Name) }}
-  {{- fail (printf "the release name %q cannot name a service and its pods; use at most 52 letters, digits and hyphens, and begin with a letter" .Release.Name) }}
+{{- define "twistedetcd.domain" -}}
+{{ include "twistedetcd.name" . }}-peers.{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}
 {{- end }}
-{{- if and .Values.backup.s3 .Values.backup.claim }}
-  {{- fail "backup.s3 and backup.claim are both set, but a member has one backup target; unset one" }}
+
+{{/* The seeds are the same for three to five replicas, so scaling restarts no pod. */}}
+{{- define "twistedetcd.seeds" -}}
+{{- $scheme := ternary "http" "https" (empty .Values.tls.peerSecret) }}
+{{- range $ordinal := until (int (min 3 .Values.replicas)) }}
+  {{- $pod := printf "%s-%d" (include "twistedetcd.name" $) $ordinal }}
+  {{- if $ordinal }},{{ end }}{{ $pod }}={{ $scheme }}://{{ $pod }}.{{ include "twistedetcd.domain" $ }}:2380
 {{- end }}
-{{- /* A voter whose pod is deleted still counts towards the quorum. A removed member is not ready. */}}
-{{- range $ordinal := untilStep (int .Values.replicas) 5 1 }}
-  {{- $name := printf "%s-%d" $.Release.Name $ordinal }}
-  {{- range dig "status" "conditions" list (lookup "v1" "Pod" $.Release.Namespace $name) }}
-    {{- if and (eq .type "Ready") (eq .status "True") }}
-      {{- fail (printf "replicas=%d would stop the voter %s; run `etcdctl member remove` for it first, or raise replicas" (int $.Values.replicas) $name) }}
-    {{- end }}
-  {{- end }}
+{{- end }}
+
+{{/* The time for which other members may dial a new pod at its old address. */}}
+{{- define "twistedetcd.dnsCacheSeconds" -}}
+{{- if eq (int .Values.replicas) 1 }}0{{ else }}{{ dig "dnsCacheSeconds" 30 .Values.AsMap }}{{ end }}
+{{- end }}
+
+{{/* The value of --restore-if-empty, or nothing. An earlier image, or another WAL or mode, would refuse the flag. */}}
+{{- define "twistedetcd.restorePoint" -}}
+{{- $point := dig "restoreIfEmpty" "auto" .Values.backup | toJson | trimAll "\"" }}
+{{- if eq $point "auto" }}
+  {{- $isCurrent := eq (.Values.image.tag | default .Chart.AppVersion) .Chart.AppVersion }}
+  {{- $conflicts := regexMatch "-(wal|initial-cluster-state)[= ]" (join " " .Values.extraArgs) }}
+  {{- if and (or .Values.backup.s3 .Values.backup.claim) $isCurrent (not $conflicts) }}latest{{ end }}
+{{- else if ne $point "false" }}
+  {{- ternary "latest" $point (eq $point "true") }}
 {{- end }}
 {{- end }}

@@ -2,7 +2,7 @@
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
-  name: {{ .Release.Name | quote }}
+  name: {{ include "twistedetcd.name" . | quote }}
   {{- include "twistedetcd.metadata" . | nindent 2 }}
 spec:
   podSelector:

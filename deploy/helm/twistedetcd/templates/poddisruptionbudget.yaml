@@ -1,7 +1,7 @@
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
-  name: {{ .Release.Name | quote }}
+  name: {{ include "twistedetcd.name" . | quote }}
   {{- include "twistedetcd.metadata" . | nindent 2 }}
 spec:
   maxUnavailable: 1

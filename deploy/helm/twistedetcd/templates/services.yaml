@@ -1,7 +1,7 @@
 apiVersion: v1
 kind: Service
 metadata:
-  name: {{ .Release.Name | quote }}
+  name: {{ include "twistedetcd.name" . | quote }}
   {{- include "twistedetcd.metadata" . | nindent 2 }}
 spec:
   selector:
@@ -12,7 +12,7 @@ spec:
 apiVersion: v1
 kind: Service
 metadata:
-  name: {{ .Release.Name }}-peers
+  name: {{ include "twistedetcd.name" . }}-peers
   {{- include "twistedetcd.metadata" . | nindent 2 }}
 spec:
   clusterIP: None

@@ -1,172 +1,27 @@
-{{- include "twistedetcd.check" . }}
-{{- $name := .Release.Name }}
-{{- $tls := .Values.tls }}
-{{- $backup := .Values.backup }}
-{{- $domain := printf "%s-peers.%s.svc.%s" $name .Release.Namespace .Values.clusterDomain }}
-{{- $clientScheme := ternary "http" "https" (empty $tls.clientSecret) }}
-{{- $peerScheme := ternary "http" "https" (empty $tls.peerSecret) }}
-{{- /* The seeds do not depend on replicas, so scaling restarts no pod. */}}
-{{- $seeds := list }}
-{{- range until 3 }}
-  {{- $seeds = append $seeds (printf "%s-%d=%s://%s-%d.%s:2380" $name . $peerScheme $name . $domain) }}
-{{- end }}
+{{- include "twistedetcd.checkValues" . }}
+{{- include "twistedetcd.checkCluster" . }}
+{{- $name := include "twistedetcd.name" . }}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
   name: {{ $name | quote }}
   {{- include "twistedetcd.metadata" . | nindent 2 }}
+  # For the checks of the next upgrade.
+  annotations:
+    twistedetcd/chart: {{ .Chart.Name | quote }}
+    twistedetcd/pod-checksum: {{ include "twistedetcd.pod" . | sha256sum | quote }}
 spec:
   serviceName: {{ $name }}-peers
   replicas: {{ .Values.replicas }}
   # No member is ready until a quorum runs.
   podManagementPolicy: Parallel
+  # Allows for a second DNS cache, on the node. With Parallel, Kubernetes ignores this before 1.34.
+  minReadySeconds: {{ include "twistedetcd.dnsCacheSeconds" . }}
   selector:
     matchLabels:
       {{- include "twistedetcd.selector" . | nindent 6 }}
   template:
-    metadata:
-      labels:
-        {{- include "twistedetcd.selector" . | nindent 8 }}
-      {{- with .Values.podAnnotations }}
-      annotations: {{ include "twistedetcd.strings" . }}
-      {{- end }}
-    spec:
-      # A service named etcd would otherwise set ETCD_PORT and similar variables, which look like flags.
-      enableServiceLinks: false
-      automountServiceAccountToken: false
-      securityContext: {{ toJson .Values.podSecurityContext }}
-      {{- with .Values.image.pullSecrets }}
-      imagePullSecrets:
-        {{- range . }}
-        - name: {{ quote . }}
-        {{- end }}
-      {{- end }}
-      {{- with .Values.nodeSelector }}
-      nodeSelector: {{ include "twistedetcd.strings" . }}
-      {{- end }}
-      {{- with .Values.tolerations }}
-      tolerations: {{ toJson . }}
-      {{- end }}
-      affinity:
-        podAntiAffinity:
-          {{- $term := dict "topologyKey" "kubernetes.io/hostname" "labelSelector" (dict "matchLabels" (include "twistedetcd.selector" . | fromYaml)) }}
-          {{- if eq .Values.antiAffinity "required" }}
-          requiredDuringSchedulingIgnoredDuringExecution:
-            - {{ toJson $term }}
-          {{- else }}
-          preferredDuringSchedulingIgnoredDuringExecution:
-            - weight: 100
-              podAffinityTerm: {{ toJson $term }}
-          {{- end }}
-      containers:
-        - name: etcd
-          image: "{{ .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}"
-          imagePullPolicy: {{ .Values.image.pullPolicy | default (ternary "Never" "IfNotPresent" (eq .Values.image.repository "twistedetcd")) }}
-          command:
-            - etcd
-            - --name=$(POD_NAME)
-            - --data-dir=/var/lib/etcd/data
-            - --listen-client-urls={{ $clientScheme }}://0.0.0.0:2379
-            - --listen-peer-urls={{ $peerScheme }}://0.0.0.0:2380
-            - --listen-metrics-urls=http://0.0.0.0:2381
-            - --advertise-client-urls={{ $clientScheme }}://$(POD_NAME).{{ $domain }}:2379
-            - --initial-advertise-peer-urls={{ $peerScheme }}://$(POD_NAME).{{ $domain }}:2380
-            - --initial-cluster={{ join "," $seeds }}
-            - --initial-cluster-state=auto
-            - --initial-cluster-token={{ $name }}.{{ .Release.Namespace }}
-            {{- if $tls.clientSecret }}
-            - --cert-file=/etc/etcd/client/tls.crt
-            - --key-file=/etc/etcd/client/tls.key
-            {{- if $tls.clientCertAuth }}
-            - --trusted-ca-file=/etc/etcd/client/ca.crt
-            - --client-cert-auth=true
-            {{- end }}
-            {{- end }}
-            {{- if $tls.peerSecret }}
-            - --peer-cert-file=/etc/etcd/peer/tls.crt
-            - --peer-key-file=/etc/etcd/peer/tls.key
-            - --peer-trusted-ca-file=/etc/etcd/peer/ca.crt
-            - --peer-client-cert-auth=true
-            # A pod's address changes, and its DNS records lag or are bypassed by NAT.
-            - --peer-skip-client-san-verification=true
-            {{- end }}
-            {{- if or $backup.s3 $backup.claim }}
-            - {{ printf "--backup-to=%s" ($backup.s3 | default "/backups") | quote }}
-            - --backup-interval={{ $backup.interval }}
-            - --backup-keep={{ $backup.keep }}
-            {{- end }}
-            {{- if .Values.console.enabled }}
-            - --enable-console=true
-            # Keeps other web pages from using a forwarded port.
-            - --cors={{ $clientScheme }}://127.0.0.1:2379
-            {{- end }}
-            {{- range .Values.extraArgs | default list | compact }}
-            - {{ quote . }}
-            {{- end }}
-          env:
-            - name: POD_NAME
-              valueFrom:
-                fieldRef:
-                  fieldPath: metadata.name
-          {{- with $backup.environmentSecret }}
-          envFrom:
-            - secretRef:
-                name: {{ quote . }}
-          {{- end }}
-          ports:
-            - {name: client, containerPort: 2379}
-            - {name: peer, containerPort: 2380}
-            - {name: metrics, containerPort: 2381}
-          # A member may wait for the seeds, for a quorum or for a large snapshot, and a restart would not help. So
-          # this probe has no practical limit, and holds back the liveness probe until the member is first ready.
-          startupProbe:
-            httpGet: {path: /readyz, port: 2381}
-            periodSeconds: 5
-            timeoutSeconds: 15
-            failureThreshold: 1000000
-          livenessProbe:
-            httpGet: {path: /livez, port: 2381}
-            periodSeconds: 10
-            timeoutSeconds: 15
-            failureThreshold: 8
-          readinessProbe:
-            httpGet: {path: /readyz, port: 2381}
-            periodSeconds: 5
-            timeoutSeconds: 15
-          resources: {{ toJson .Values.resources }}
-          securityContext:
-            allowPrivilegeEscalation: false
-            readOnlyRootFilesystem: true
-            capabilities:
-              drop: [ALL]
-          volumeMounts:
-            - {name: data, mountPath: /var/lib/etcd}
-            - {name: tmp, mountPath: /tmp}
-            {{- if $tls.clientSecret }}
-            - {name: client-tls, mountPath: /etc/etcd/client, readOnly: true}
-            {{- end }}
-            {{- if $tls.peerSecret }}
-            - {name: peer-tls, mountPath: /etc/etcd/peer, readOnly: true}
-            {{- end }}
-            {{- if $backup.claim }}
-            - {name: backups, mountPath: /backups}
-            {{- end }}
-      volumes:
-        - name: tmp
-          emptyDir: {}
-        {{- range $volume, $secret := dict "client-tls" $tls.clientSecret "peer-tls" $tls.peerSecret }}
-        {{- if $secret }}
-        - name: {{ $volume }}
-          secret:
-            secretName: {{ quote $secret }}
-            defaultMode: 288  # 0440: the files belong to root and to fsGroup
-        {{- end }}
-        {{- end }}
-        {{- with $backup.claim }}
-        - name: backups
-          persistentVolumeClaim:
-            claimName: {{ quote . }}
-        {{- end }}
+    {{- include "twistedetcd.pod" . | nindent 4 }}
   volumeClaimTemplates:
     - metadata:
         name: data

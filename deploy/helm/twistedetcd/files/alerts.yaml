@@ -1,0 +1,185 @@
+# Prometheus alert rules; see docs/deployment.md. They expect one job per cluster, with "etcd" in its name.
+groups:
+  - name: twistedetcd-cluster
+    rules:
+      - alert: TwistedetcdMemberDown
+        expr: up{job=~".*etcd.*"} == 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} is down, or is waiting to join."
+          action: Read the member's log.
+      - alert: TwistedetcdQuorumLost
+        expr: sum by (job) (up{job=~".*etcd.*"}) <= count by (job) (up{job=~".*etcd.*"}) / 2
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: At least half of the members of {{ $labels.job }} are down.
+          action: Start them, or see "Recovering from quorum loss" in the manual.
+      - alert: TwistedetcdMembersMissing
+        # Pending and deleted pods are no scrape targets. The first part names the job, also if other clusters remain.
+        expr: >
+          (group by (job) (max_over_time(up{job=~".*etcd.*"}[1d])) unless on (job) up{job=~".*etcd.*"})
+          or on () absent(up{job=~".*etcd.*"})
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: Prometheus finds no member of {{ or $labels.job "any cluster" }}.
+          action: Check that the pods are scheduled and have their volumes, and the scrape configuration.
+      - alert: TwistedetcdNoLeader
+        expr: etcd_server_has_leader == 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} has no leader."
+          action: Check the other members, and the network between them.
+      - alert: TwistedetcdPeerUnreachable
+        # This also finds a voter that is no longer a scrape target, as after scaling down without removing it.
+        expr: >
+          sum by (job, instance) (etcd_network_active_peers) + 1
+          < sum by (job, instance) (etcd_network_known_peers)
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} cannot reach every member."
+          action: Start the missing member, or remove it with `etcdctl member remove`.
+      - alert: TwistedetcdFrequentElections
+        expr: increase(etcd_server_leader_changes_seen_total[15m]) > 4
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has seen more than four leader changes in 15 minutes."
+          action: Check disk latency, CPU limits and the network.
+      - alert: TwistedetcdOverloaded
+        expr: rate(twistedetcd_requests_refused_total[5m]) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} refuses requests at its {{ $labels.limit }} limit."
+          action: Find the busiest client with `twistedetcdctl top`.
+      - alert: TwistedetcdAutomaticActionPending
+        expr: twistedetcd_automatic_action_pending == 1
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has been waiting to take the action {{ $labels.action }}."
+          action: The member's log and the console say why.
+      - alert: TwistedetcdWarning
+        # The other kinds have rules of their own, which also cover members of earlier releases.
+        expr: twistedetcd_warnings{kind=~"fault_tolerance|file_descriptors|clock_drift|certificate|disk"} > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has a warning of the kind {{ $labels.kind }}."
+          action: Run `twistedetcdctl check cluster` for the cause and the next step.
+      - alert: TwistedetcdRivalCluster
+        expr: twistedetcd_warnings{kind="rival"} > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} has found another cluster with the same seeds."
+          action: Run `twistedetcdctl check cluster`. Clients may be writing to both clusters.
+      - alert: TwistedetcdCertificateExpiring
+        # The warning began earlier; its condition keeps certificates that live only for days from alerting.
+        expr: >
+          twistedetcd_certificate_expiry_timestamp_seconds - time() < 3 * 86400
+          and on (job, instance) twistedetcd_warnings{kind="certificate"} > 0
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: A certificate in --{{ $labels.flag }} of {{ $labels.instance }} has less than three days left.
+          action: Replace the file. No restart is needed.
+      - alert: TwistedetcdClusterFormed
+        # Fires for an hour. The member has either started within that hour, or was still waiting for the seeds before it.
+        expr: >
+          twistedetcd_automatic_actions_total{action="form_cluster"} > 0
+          and on (job, instance) (
+            time() - process_start_time_seconds < 3600
+            or up offset 1h unless on (job, instance)
+              max_over_time(twistedetcd_automatic_actions_total{action="form_cluster"}[1d] offset 1h) > 0
+          )
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has formed a new, empty cluster."
+          action: Unless this is a new installation, all seeds have lost their data. Restore a backup.
+
+  - name: twistedetcd-disk
+    rules:
+      - alert: TwistedetcdStorageStalled
+        expr: twistedetcd_storage_stalled == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: Writes to the {{ $labels.resource }} of {{ $labels.instance }} are stalled.
+          action: Check the disk. The member recovers when the disk does.
+      - alert: TwistedetcdSlowFsync
+        expr: histogram_quantile(0.99, rate(etcd_disk_wal_fsync_duration_seconds_bucket[5m])) > 0.25
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: The 99th percentile of WAL fsync latency on {{ $labels.instance }} is over 250 ms.
+          action: Give the member a faster disk, or one of its own.
+      - alert: TwistedetcdSlowCommits
+        expr: histogram_quantile(0.99, rate(etcd_disk_backend_commit_duration_seconds_bucket[5m])) > 1
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: The 99th percentile of backend commit latency on {{ $labels.instance }} is over 1 s.
+          action: Give the member a faster disk, or one of its own.
+      - alert: TwistedetcdQuotaNearlyFull
+        # Unlike etcd's, the quota excludes free pages. With --quota-auto-compact, history alone is no problem.
+        expr: >
+          etcd_mvcc_db_total_size_in_use_in_bytes / (etcd_server_quota_backend_bytes > 0) > 0.8
+          unless on (job, instance) twistedetcd_warnings{kind="quota"} == 0
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} uses {{ $value | humanizePercentage }} of its quota."
+          action: Compact, delete keys, or raise --quota-backend-bytes before writes fail with NOSPACE.
+      - alert: TwistedetcdDiskNearlyFull
+        # The disk warning begins much earlier, but only for the backend's disk.
+        expr: twistedetcd_disk_free_bytes < 128e6
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: The {{ $labels.resource }} disk of {{ $labels.instance }} has {{ $value | humanize }}B free.
+          action: Free space or enlarge the volume. A member stops when a write fails.
+      - alert: TwistedetcdStoreDamaged
+        # A self-managing member has usually replaced itself by then.
+        expr: twistedetcd_warnings{kind="damage"} > 0
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: The store of {{ $labels.instance }} is damaged or unreadable.
+          action: Check the disk, then replace the member or restore a backup.
+      - alert: TwistedetcdAlarm
+        expr: etcd_debugging_server_alarms > 0
+        labels: {severity: critical}
+        annotations:
+          summary: The {{ $labels.alarm_type }} alarm is active in {{ $labels.job }}, so writes fail.
+          action: See "Maintenance" in the manual.
+
+  # Only members with --backup-to export these metrics.
+  - name: twistedetcd-backup
+    rules:
+      - alert: TwistedetcdBackupLagging
+        expr: twistedetcd_backup_archive_lag_seconds > 60
+        for: 10m
+        labels: {severity: critical}
+        annotations:
+          summary: The backup of {{ $labels.instance }} is {{ $value | humanizeDuration }} behind.
+          action: Check the backup target, and that the member has a leader.
+      - alert: TwistedetcdBackupSnapshotOld
+        # Twice the default --backup-interval.
+        expr: time() - twistedetcd_backup_last_snapshot_timestamp_seconds > 2 * 6 * 3600
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has no verified snapshot from the last 12 hours."
+          action: Check the free space in the data directory and in the backup target.
+      - alert: TwistedetcdBackupFailing
+        expr: increase(twistedetcd_backup_failures_total[15m]) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: Backup operations of {{ $labels.instance }} are failing.
+          action: Search the member's log for "backup".
