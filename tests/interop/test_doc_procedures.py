@@ -9,7 +9,6 @@ import shutil
 import signal
 import subprocess
 import textwrap
-from itertools import takewhile
 from pathlib import Path
 
 from twisted.trial.unittest import SkipTest, SynchronousTestCase
@@ -17,7 +16,7 @@ from twisted.trial.unittest import SkipTest, SynchronousTestCase
 from tests.interop.servers import ENVIRONMENT, ID, free_ports, if_long, script
 
 DOCS = Path(__file__).parents[2] / "docs"
-SECONDS_MAX = 120.0
+SECONDS_MAX = 400.0
 PORTS = (
     *(f"{member}{base}" for base in (2379, 2380) for member in range(1, 4)),  # the Procfile's
     *(f"{base}{member}" for base in (2379, 2380) for member in range(1, 8)),
@@ -27,12 +26,30 @@ PORTS = (
 OMITTED = "...\n"
 """Output that a page leaves out: the command only has to succeed."""
 _END = "--- that was all ---"
+SYSTEMCTL = """systemctl() {
+    if [ $1 = stop ]; then kill ${pid[host]}; wait ${pid[host]} 2> /dev/null; return 0; fi
+    (set -a; ETCD_DATA_DIR=/var/lib/etcd; . /etc/default/etcd; exec twistedetcd) &> host$host.log &
+    pid[host]=$!
+    [[ $* = *--no-block* ]] || until sleep 0.5; grep -q 'ready to serve' host$host.log; do :; done
+}"""
+"""Starts and stops the member of ``$host`` as docs/examples/etcd.service does."""
+Step = tuple[str, str]
+"""A command and its output."""
 
 
-def transcript(path: Path) -> list[tuple[str, str]]:
-    """Return a page's commands in order, each on one line and paired with its output."""
-    found: list[tuple[str, str]] = []
-    for block in re.findall(r"^ *```console\n(.*?)^ *```$", path.read_text(), re.DOTALL | re.MULTILINE):
+def section(path: Path, heading: str = "") -> str:
+    """Return a page's text from a heading to the next one of any level, or else the whole page."""
+    text = path.read_text()
+    if heading:
+        _, text = re.split(rf"^#+ {heading}\n", text, flags=re.MULTILINE)
+        text = re.split(r"^#+ ", text, flags=re.MULTILINE)[0]
+    return text
+
+
+def transcript(path: Path, heading: str = "") -> list[Step]:
+    """Return the commands of a page or section in order, each on one line and paired with its output."""
+    found: list[Step] = []
+    for block in re.findall(r"^ *```console\n(.*?)^ *```$", section(path, heading), re.DOTALL | re.MULTILINE):
         joined = textwrap.dedent(block).replace("\\\n", "")
         for command in re.split(r"^\$ ", joined, flags=re.MULTILINE)[1:]:
             line, _, printed = command.partition("\n")
@@ -40,44 +57,161 @@ def transcript(path: Path) -> list[tuple[str, str]]:
     return found
 
 
+def steps_of(page: str, heading: str = "") -> list[Step]:
+    """Return the commands of a page or section of the manual, which must have some."""
+    steps = transcript(DOCS / page, heading)
+    assert steps, (page, heading)
+    return steps
+
+
+def quiet(*commands: str) -> list[Step]:
+    """Return steps that only have to succeed."""
+    return [(command, OMITTED) for command in commands]
+
+
 def normalised(text: str) -> list[str]:
-    """Mask the IDs and the order of members in a command's output."""
-    lines = re.sub(rf" *{ID}", " ID", text).splitlines()  # a short one has spaces before it
-    return sorted(
-        re.sub(r'(?<=CLUSTER=")[^"]*', lambda one: ",".join(sorted(one[0].split(","))), line)
-        for line in lines
+    """Mask the IDs, the times and the order of lines in a command's output."""
+    text = re.sub(rf" *{ID}", " ID", text)  # a short one has spaces before it
+    return sorted(re.sub(r"\d{4}-[\d-]+T[\d:.]+Z", "TIME", text).splitlines())
+
+
+def on_one_machine(text: str) -> str:
+    """Map the manual's three hosts to local ports, and the files of host N to the directory ``host$host``."""
+    for pattern, local in (
+        (r"10\.0\.0\.(\d):(23\d\d)", r"127.0.0.1:\g<2>\1"),
+        (r"10\.0\.0\.\$n", "127.0.0.1"),
+        ("sudo -u etcd /opt/twistedetcd/bin/|/etc/etcd/", ""),
+        ("/var/lib/|/etc/default/", r"host$host\g<0>"),
+        ("s3://bucket/etcd", "backups"),
+    ):
+        text = re.sub(pattern, local, text)
+    return text
+
+
+def on_host(number: int, steps: list[Step]) -> list[Step]:
+    """Return steps of the manual as they run on one of its three hosts."""
+    return [(f"host={number}", ""), *((on_one_machine(command), printed) for command, printed in steps)]
+
+
+def recommended_setup() -> list[Step]:
+    """Return the steps that set up the cluster of auto-cluster.md, with a function in place of systemd."""
+    [settings] = re.findall(r"```ini\n(.*?) *```", section(DOCS / "auto-cluster.md"), re.DOTALL)
+    own, shared = textwrap.dedent(settings).split("\n\n")
+    page = steps_of("auto-cluster.md", "Setting up")
+    start = next(index for index, (command, _) in enumerate(page) if command.startswith("systemctl"))
+    steps = [(on_one_machine(SYSTEMCTL), ""), ("mkdir backups", ""), *on_host(0, page[:start])]
+    for number in (1, 2, 3):
+        text = own.replace("m1", f"m{number}").replace("10.0.0.1", f"10.0.0.{number}") + "\n" + shared
+        install = quiet("mkdir -p /var/lib/etcd /etc/default/", f"echo '{text}' > /etc/default/etcd")
+        steps += on_host(number, [*install, page[start]])
+    checks = [
+        (f"until {command}; do sleep 0.5; done" if printed else command, printed)
+        for command, printed in page[start + 1 :]
+    ]
+    return steps + on_host(0, checks)
+
+
+def emergency(heading: str, *hosts: int) -> list[Step]:
+    """Return the commands of a section of emergencies.md, for each of these hosts in turn."""
+    return [step for host in hosts for step in on_host(host, steps_of("emergencies.md", heading))]
+
+
+def lose_volume(host: int) -> list[Step]:
+    """Return the steps that restart a host's member on an empty volume."""
+    return on_host(
+        host, quiet("systemctl stop etcd", "rm -r /var/lib/etcd/*", "systemctl start --no-block etcd")
     )
+
+
+def color_is(value: str, host: int) -> list[Step]:
+    """Return the steps that wait until a host serves, and check the key that the examples use."""
+    ctl = f"ETCDCTL_ENDPOINTS=https://10.0.0.{host}:2379 etcdctl"
+    wait = quiet(f"until {ctl} endpoint health; do sleep 0.5; done")
+    return on_host(host, [*wait, (f"{ctl} get /app/color --print-value-only", f"{value}\n")])
 
 
 class ProcedureTests(SynchronousTestCase):
     """Each test runs the commands of its pages in one shell."""
 
-    def page(self, name: str) -> list[tuple[str, str]]:
-        """Return the steps of a page, which must have some."""
-        steps = transcript(DOCS / name)
-        self.assertTrue(steps, name)
-        return steps
-
-    def test_clustering_page_commands_work_as_written(self) -> None:
-        self.check(self.page("clustering.md"))
+    @if_long
+    def test_tutorial_cluster_survives_its_four_emergencies(self) -> None:
+        self.check(
+            [*steps_of("tutorial.md", "Run a cluster"), *steps_of("tutorial.md", "Practice four emergencies")]
+        )
 
     @if_long
-    def test_self_managing_cluster_page_commands_work_as_written(self) -> None:
-        self.check(self.page("auto-cluster.md"))
-
-    def test_tls_page_commands_secure_a_cluster(self) -> None:
-        self.check(self.page("tls.md"))
-
-    def test_backup_page_drill_recovers_a_deleted_key(self) -> None:
-        """The page's later steps need other hosts."""
-        self.check(list(takewhile(lambda step: "10.0.0.1" not in step[0], self.page("backup.md"))))
+    def test_recommended_cluster_recovers_deleted_keys_and_a_lost_quorum(self) -> None:
+        history, undo, restore, dump, plan = steps_of("emergencies.md", "Keys were deleted or overwritten")
+        self.check(
+            [
+                *recommended_setup(),
+                ("curl --silent --cacert ca.pem https://127.0.0.1:23791/health || echo refused", "refused\n"),
+                *quiet("etcdctl put /app/color blue", "etcdctl del --prefix /app/"),
+                history,
+                undo,
+                *color_is("blue", 1),
+                *quiet("etcdctl del --prefix /app/", "etcdctl compact 5"),
+                *on_host(1, [*quiet(f"until {restore[0]}; do sleep 1; done"), dump]),
+                *quiet(f'eval "$({plan[0]} | tail -n 1)"'),
+                *color_is("blue", 1),
+                *lose_volume(1),
+                *lose_volume(3),
+                *emergency("The quorum is lost", 2),
+                *color_is("blue", 1),
+                *color_is("blue", 3),
+            ]
+        )
 
     @if_long
-    def test_inspecting_page_restores_one_prefix_from_a_backup(self) -> None:
-        self.check(self.page("inspecting.md"))
+    def test_recommended_cluster_restores_an_earlier_state_and_a_snapshot_file(self) -> None:
+        go_back = [
+            (re.sub(r"=\d{4}-\S+", "=$before", command), printed)
+            for command, printed in emergency("Restoring an earlier state", 1, 2, 3)
+        ]
+        self.check(
+            [
+                *recommended_setup(),
+                *quiet("etcdctl put /app/color blue", "sleep 3; before=$(date -u +%FT%TZ); sleep 2"),
+                *quiet("etcdctl put /app/color red"),
+                *on_host(1, steps_of("backup.md", "Saving a backup")),
+                *emergency("Moving data aside", 1, 2, 3),
+                *go_back,
+                *color_is("blue", 1),
+                *emergency("Moving data aside", 1, 2, 3),
+                *emergency("Restoring a snapshot file", 1),
+                *on_host(2, quiet("systemctl start etcd")),
+                *color_is("red", 2),
+            ]
+        )
+
+    def test_static_cluster_starts_replaces_a_member_and_serves_discovery(self) -> None:
+        replace = emergency("Replacing a member by hand", 3)
+        self.check(
+            [
+                *steps_of("clustering.md", "Bootstrapping a cluster"),
+                *quiet("kill -9 $!; wait $!; rm -r m3.etcd"),
+                *quiet("export ETCDCTL_ENDPOINTS=127.0.0.1:23791,127.0.0.1:23792"),
+                *quiet("until etcdctl put greeting 'hello again'; do sleep 0.2; done"),
+                *quiet(*(f"until {one.replace('https', 'http')}; do sleep 0.5; done" for one, _ in replace)),
+                ("member 3 --initial-cluster=$cluster --initial-cluster-state=existing &", ""),
+                ("export ETCDCTL_ENDPOINTS=127.0.0.1:23793", ""),
+                ("ready; etcdctl get greeting --print-value-only", "hello again\n"),
+                *steps_of("clustering.md", "etcd discovery"),
+            ]
+        )
+
+    def test_procfile_starts_a_cluster(self) -> None:
+        self.check(
+            [
+                ('cp "$DOCS/examples/Procfile" .', ""),
+                ("honcho start > honcho.log 2>&1 &", ""),
+                ("export ETCDCTL_ENDPOINTS=127.0.0.1:12379,127.0.0.1:22379,127.0.0.1:32379", ""),
+                *quiet("until etcdctl endpoint health; do sleep 0.2; done", "kill $!; wait"),
+            ]
+        )
 
     def test_tools_page_aliases_etcd_to_twistedetcd(self) -> None:
-        self.check(self.page("tools.md"))
+        self.check(steps_of("tools.md"))
 
     def test_json_api_and_nospace_recovery_commands_work_as_written(self) -> None:
         start = (
@@ -90,14 +224,16 @@ class ProcedureTests(SynchronousTestCase):
                 (start, ""),
                 ("export ETCDCTL_ENDPOINTS=127.0.0.1:2379", ""),
                 ("until etcdctl endpoint health; do sleep 0.2; done", OMITTED),
-                *self.page("json-api.md"),
+                *steps_of("json-api.md"),
                 ("while printf %0500000d 0 | etcdctl put /obsolete/key; do :; done", OMITTED),
                 ("until etcdctl alarm list | grep NOSPACE; do sleep 0.2; done", OMITTED),
-                *self.page("maintenance.md"),
+                *quiet("etcdctl del --prefix /obsolete/"),
+                *steps_of("emergencies.md", "The quota is full"),
+                ("etcdctl put greeting hello", "OK\n"),
             ]
         )
 
-    def check(self, steps: list[tuple[str, str]]) -> None:
+    def check(self, steps: list[Step]) -> None:
         """Assert that each command prints its expected output, or succeeds if that is omitted."""
         for tool in ("etcdctl", "openssl", "curl", "bash"):
             if shutil.which(tool) is None:
@@ -124,7 +260,7 @@ class ProcedureTests(SynchronousTestCase):
         for command in commands:
             lines += [command, f"echo '{_END}'"]
         program = "\n".join(lines)
-        program = re.sub(r"23(?:79|80)\$1", r"$(port_of \g<0>)", program)
+        program = re.sub(r"23(?:79|80)\$[1n]", r"$(port_of \g<0>)", program)
         table = "".join(f"{page}) echo {port};; " for page, port in ports.items())
         program = f"port_of() {{ case $1 in {table}esac; }}\n" + _replaced(program, ports)
         self.copy_procfile(ports)
@@ -159,7 +295,7 @@ class ProcedureTests(SynchronousTestCase):
 
     def logs(self) -> str:
         """The end of each log."""
-        return "\n".join(f"{path.name}: {path.read_text()[-600:]}" for path in self.home.glob("*.log"))
+        return "\n".join(f"{path.name}: {path.read_text()[-600:]}" for path in self.home.rglob("*.log"))
 
 
 def _replaced(text: str, ports: dict[str, str]) -> str:

@@ -22,17 +22,15 @@ class TutorialTests(SynchronousTestCase):
     """The program that follows a key."""
 
     def test_tutorial_program_prints_each_value_across_a_leader_crash(self) -> None:
-        follow, endpoints = programs("tutorial.md")
+        [follow] = programs("tutorial.md")
         cluster = SimulatedCluster(members=3)
         put = cluster.client().put
         printed: list[str] = []
         names: dict[str, Any] = {"print": lambda text, flush: printed.append(text)}
         with mock.patch("twisted.internet.task.react") as react:
             exec(compile(follow, "follow.py", "exec"), names)
-        exec(compile(endpoints, "follow.py", "exec"), names)
 
         def connect_in_memory(endpoints: list[str]) -> Any:
-            self.assertEqual(3, len(endpoints))
             connect(cluster.clock, endpoints)  # validates them; an unused channel opens no connection
             return cluster.client()
 

@@ -31,7 +31,8 @@ class BackupMetricsCollector(Collector):
         )
         yield gauge(
             "twistedetcd_backup_archive_lag_seconds",
-            "Age of the oldest committed entry that the backup does not cover yet.",
+            "Time since the last moment up to which the backup is known to be complete. It grows while "
+            "entries wait for their upload, and while no quorum confirms that the member is up to date.",
             status.lag_seconds,
         )
         yield counter(
