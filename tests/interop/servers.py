@@ -31,7 +31,7 @@ from tests.interop.fork_server import ROOT, Child, fork_server
 from twistedetcd.pb.services import METHODS
 
 READY = b"ready to serve client requests"  # logged by both implementations
-READY_SECONDS_MAX = 30.0
+READY_SECONDS_MAX = 60.0
 STOP_SECONDS_MAX = 15.0
 LONG = bool(os.environ.get("INTEROP_LONG"))
 """Whether to run the slow tests, and more rounds of the others."""

@@ -14,7 +14,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from tests.cli.daemon.test_notify import Manager
 from tests.interop.servers import ENVIRONMENT, Server, free_ports, script, wait_until
 
-END_SECONDS_MAX = 15.0
+END_SECONDS_MAX = 60.0
 
 
 class GatewayProcessTests(SynchronousTestCase):

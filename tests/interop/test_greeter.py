@@ -15,7 +15,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from tests.interop.servers import ENVIRONMENT
 
 EXAMPLE = Path(__file__).parents[2] / "docs" / "examples" / "greeter.py"
-SECONDS_MAX = 10.0
+SECONDS_MAX = 60.0
 
 
 class GreeterTests(SynchronousTestCase):

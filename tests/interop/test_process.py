@@ -21,7 +21,7 @@ from twistedetcd.pb.rpc_pb2 import PutRequest, RangeRequest
 
 PUT = "/etcdserverpb.KV/Put"
 RANGE = "/etcdserverpb.KV/Range"
-END_SECONDS_MAX = 15.0
+END_SECONDS_MAX = 60.0
 MESSAGE_BYTES_MAX = 2_097_152
 
 

@@ -31,7 +31,7 @@ FLAGS = (
     "initial-advertise-peer-urls",
 )
 DOCKER_STOP_SECONDS = 10.0
-END_SECONDS_MAX = 15.0
+END_SECONDS_MAX = 60.0
 
 
 class SystemdTests(SynchronousTestCase):

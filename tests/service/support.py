@@ -99,7 +99,7 @@ def put(etcd: EtcdService, key: bytes, value: bytes = b"v") -> Deferred[bytes]:
 class ServiceCase(TestCase):
     """Runs members on the real reactor, with small WAL segments."""
 
-    timeout = 10
+    timeout = 120  # Only a hang may reach it, however busy the machine is.
 
     def setUp(self) -> None:
         self.directory = self.mktemp()

@@ -69,6 +69,9 @@ class FsyncTests(ServiceCase):
     @inlineCallbacks
     def test_fsync_in_auto_uses_a_thread_if_the_disk_is_slow_or_busy(self) -> Any:
         thread, here = "a thread, while the disk is slow", "the reactor, unless the disk is busy"
+        # The WAL's clock stands still, so that the machine's real fsyncs never count as slow.
+        options = self._small_segment_options
+        self.patch(disk, "LogOptions", lambda **given: options(**{**given, "seconds": lambda: 0.0}))
         for seconds, place in ((0.0008, thread), (0.0006, here)):
             self.patch(disk, "measure_median_fsync_seconds", lambda *_, seconds=seconds: seconds)
             with capturedLogs() as events:

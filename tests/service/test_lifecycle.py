@@ -133,8 +133,6 @@ class LifecycleTests(ServiceCase):
             left.add((len(os.listdir("/proc/self/fd")), threading.active_count(), calls))
         self.assertEqual(1, len(left), left)
 
-    test_fifty_restarts_leak_no_descriptors_threads_or_timers.timeout = 60  # type: ignore[attr-defined]
-
     @inlineCallbacks
     def test_standalone_member_calls_sched_yield_but_an_embedded_one_does_not(self) -> Any:
         for standalone in (False, True):

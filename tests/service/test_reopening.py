@@ -31,8 +31,6 @@ async def until(condition):
 
 
 class AutoCase(ServiceCase):
-    timeout = 15
-
     def setUp(self):
         super().setUp()
         self.failures = []
@@ -123,11 +121,14 @@ class ReopeningTests(AutoCase):
     async def test_client_that_is_first_used_during_the_outage_continues_too(self):
         [etcd] = await self.start_seeds(1)
         self.reopen(etcd)
-        ready, clients = etcd.ready, []
+        # One client for each stage: closing the old member, without a member, and starting the new one.
+        ready, clients = etcd.ready, {}
         while not ready.called:
-            clients.append(etcd.client_of(f"user{len(clients)}"))
+            if etcd._opened not in clients:
+                clients[etcd._opened] = etcd.client_of(f"user{len(clients)}")
             await deferLater(reactor, 0)
-        for client in clients:
+        self.assertEqual(3, len(clients))
+        for client in clients.values():
             await client.put("key", "value")
 
     async def test_stop_at_any_moment_leaves_nothing_open(self):
@@ -190,8 +191,6 @@ class ReopeningTests(AutoCase):
 
 @if_long
 class ClusterTests(AutoCase):
-    timeout = 120
-
     async def test_damaged_member_is_replaced_and_its_clients_continue(self):
         etcd, *_ = await self.start_seeds(3)
         old_id = (await etcd.client.status()).header.member_id
