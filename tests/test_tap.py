@@ -19,12 +19,13 @@ from twisted.application.service import Application, IServiceMaker, MultiService
 from twisted.internet import reactor
 from twisted.internet.defer import Deferred, fail
 from twisted.internet.error import ReactorNotRunning
-from twisted.logger import ILogObserver, LogLevel, capturedLogs, formatEvent
+from twisted.logger import ILogObserver, LogLevel, formatEvent
 from twisted.plugin import getPlugins
 from twisted.python.failure import Failure
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.cli.daemon.test_notify import Manager
+from tests.logs import captured_logs
 from twistedetcd import tap
 from twistedetcd.errors import MemberError, MemberRemovedError
 from twistedetcd.interfaces import IBackendFactory
@@ -209,7 +210,7 @@ class ProcessTests(TapCase):
     def test_startup_failure_is_logged_after_warnings_and_exits_with_1(self) -> None:
         process, exit_actions = self.process("--backend=nosql")
         process._config = self.options("--max-request-bytes=99999999").config
-        with capturedLogs() as events:
+        with captured_logs() as events:
             self.assertEqual(1, self.assertRaises(SystemExit, process.startService).code)
         self.assertEqual(
             [LogLevel.warn, LogLevel.critical],
@@ -223,7 +224,7 @@ class ProcessTests(TapCase):
         with open(path, "w") as file:
             file.write(f"data-dir: {self.directory}\nbackend: nosql\n")
         process, _ = self.process(f"--config-file={path}")
-        with capturedLogs() as events:
+        with captured_logs() as events:
             self.assertRaises(SystemExit, process.startService)
         event = events[0]
         self.assertEqual((LogLevel.info, path), (event["log_level"], event["path"]))
@@ -248,7 +249,7 @@ class ProcessTests(TapCase):
     def test_member_removed_while_serving_logs_the_reason_and_exits_with_0(self) -> None:
         process, exit_actions = self.process()
         process._etcd_service._ready_signal.fire()
-        with capturedLogs() as logged:
+        with captured_logs() as logged:
             process._etcd_service._handle_fatal_error(Failure(MemberRemovedError()))
         self.assertEqual(["stop"], exit_actions)
         self.assertEqual(
@@ -263,7 +264,7 @@ class ProcessTests(TapCase):
             raise MemberRemovedError
 
         self.patch(process._etcd_service, "startService", start)
-        with capturedLogs() as logged:
+        with captured_logs() as logged:
             self.assertEqual(0, self.assertRaises(SystemExit, process.startService).code)
         self.assertIn("removed from the cluster", str(logged[-1]["reason"]))
         process, exit_actions = self.process()
@@ -273,7 +274,7 @@ class ProcessTests(TapCase):
     def test_backend_error_at_shutdown_logs_one_line_and_exits_with_1(self) -> None:
         process, exit_actions = self.process()
         self.patch(process._etcd_service, "stopService", lambda: fail(MemberError("the disk is full")))
-        with capturedLogs() as logged:
+        with captured_logs() as logged:
             self.successResultOf(process.stopService())
         self.assertEqual(["stopping the member: the disk is full"], [formatEvent(event) for event in logged])
         self.assertEqual([tap._flush_and_exit_with_failure, "stop"], exit_actions)
@@ -350,7 +351,7 @@ class ProcessTests(TapCase):
     def test_shutdown_logs_the_signal_by_its_go_name(self) -> None:
         process, _ = self.process()
         self.patch(reactor, "_exitSignal", signal.SIGTERM)
-        with capturedLogs() as events:
+        with captured_logs() as events:
             self.successResultOf(process.stopService())
         self.assertIn("received signal; shutting down signal=terminated", map(formatEvent, events))
 

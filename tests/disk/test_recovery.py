@@ -9,10 +9,10 @@ from random import Random
 from typing import Any
 
 from twisted.internet.defer import Deferred
-from twisted.logger import capturedLogs
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.disk.harness import CONFIG, DiskMember, RecordingClient
+from tests.logs import captured_logs
 from tests.server.harness import Client
 from twistedetcd.apply import request as kinds
 from twistedetcd.errors import Code, MemberError
@@ -149,7 +149,7 @@ class RestartTests(DiskCase):
     def test_snapshot_unknown_to_the_wal_is_skipped_but_not_deleted(self) -> None:
         self.run_and_crash(30)
         SnapshotFiles(self.files, SNAP).save(Snapshot(5000, 9, ConfState((1, 2))))
-        with capturedLogs() as events:
+        with captured_logs() as events:
             member = self.start()
         [event] = [event for event in events if event["log_format"].startswith("skipped snapshot")]
         self.assertEqual(("info", 5000), (event["log_level"].name, event["index"]))

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 from twisted.internet.error import ConnectionDone
-from twisted.logger import capturedLogs, formatEvent
+from twisted.logger import formatEvent
 from twisted.python.failure import Failure
 
+from tests.logs import captured_logs
 from tests.protocols.client import START
 from tests.protocols.portcase import Case
 from twistedetcd.protocols.http2.framing import PING, PREFACE, frame
@@ -74,7 +75,7 @@ class PortTests(Case):
     def test_connections_above_the_limit_are_refused_with_one_warning(self) -> None:
         self.factory.connections_max = 3
         opened = [self.connect(first)[0] for first in (b"", START, b"GET /")]
-        with capturedLogs() as events:
+        with captured_logs() as events:
             self.assertEqual([None, None], [self.factory.buildProtocol(None) for _ in range(2)])
         self.assertEqual(1, len(list(events)))
         for protocol in opened:
@@ -84,7 +85,7 @@ class PortTests(Case):
         self.assertEqual(3, self.factory.open_connections)
 
     def test_protocol_violation_is_logged_once_with_the_client_address(self) -> None:
-        with capturedLogs() as events:
+        with captured_logs() as events:
             for _ in range(2):
                 protocol, transport = self.connect()
                 protocol.dataReceived(frame(PING, 0, 1, bytes(8)))

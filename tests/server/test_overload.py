@@ -1,8 +1,9 @@
 """What a member refuses, and what it does not, when its queue of writes is full."""
 
-from twisted.logger import capturedLogs, formatEvent
+from twisted.logger import formatEvent
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.logs import captured_logs
 from tests.server.harness import MemberHarness
 from twistedetcd.apply import request as kinds
 from twistedetcd.errors import TooManyRequestsError
@@ -22,7 +23,7 @@ class OverloadTests(SynchronousTestCase):
         self.waiting = [running.put(b"b"), running.put(b"c")]
 
     def test_refusals_are_counted_and_logged_once_per_interval(self):
-        with capturedLogs() as events:
+        with captured_logs() as events:
             for _ in range(3):
                 self.assertRaises(TooManyRequestsError, self.running.put, b"d")
         self.assertEqual({"writes": 3}, self.running.member.overload_rejections.counts)

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from twisted.internet.task import Clock
-from twisted.logger import capturedLogs
 from twisted.python.failure import Failure
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.logs import captured_logs
 from twistedetcd.errors import StoppedError
 from twistedetcd.server.readiness import NOT_READY_WARNING_DELAY_SECONDS, Readiness
 
@@ -20,7 +20,7 @@ class ReadinessTests(SynchronousTestCase):
 
     def logged_reasons(self, seconds: float) -> list[str]:
         """Advance the clock and return the reasons that are logged meanwhile."""
-        with capturedLogs() as events:
+        with captured_logs() as events:
             self.clock.pump([1.0] * round(seconds))
         return [event["reason"] for event in events if "reason" in event]
 

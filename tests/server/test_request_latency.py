@@ -4,9 +4,10 @@ from __future__ import annotations
 
 from typing import Any
 
-from twisted.logger import capturedLogs, formatEvent
+from twisted.logger import formatEvent
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.logs import captured_logs
 from tests.server.harness import Client, HeldWAL, MemberHarness
 from twistedetcd.apply.request import TXN
 from twistedetcd.apply.txn import unpack_txn
@@ -22,7 +23,7 @@ class SlowRequestLogTests(SynchronousTestCase):
 
     def logged_lines(self, seconds: float, *read: Any) -> list[str]:
         """Return the slow request lines that are logged when two puts take ``seconds``."""
-        with capturedLogs() as events:
+        with captured_logs() as events:
             self.wal.holding = True
             for key in (b"a", b"b\n"):
                 self.running.put(key)
@@ -62,7 +63,7 @@ class SlowRequestLogTests(SynchronousTestCase):
         self.patch(reads, "_request_read_index", lambda context: None)
         self.running.member.intake.read(lambda call, request: None, Client(), RangeRequest(key=b"r"))
         self.wal.holding = True
-        with capturedLogs() as events:
+        with captured_logs() as events:
             self.running.put(b"p")
             self.running.end_turn()
             self.running.pump(8.0)

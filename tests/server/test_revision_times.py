@@ -3,9 +3,9 @@
 from pathlib import Path
 
 from twisted.internet.defer import execute
-from twisted.logger import capturedLogs
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.logs import captured_logs
 from twistedetcd.files.journal import RotatingRecordFile
 from twistedetcd.files.local import LocalFiles
 from twistedetcd.server import revision_times
@@ -68,6 +68,6 @@ class RevisionTimesTests(SynchronousTestCase):
 
     def test_write_error_is_logged_once_and_the_index_continues_in_memory(self):
         self.path.mkdir()
-        with capturedLogs() as events:
+        with captured_logs() as events:
             self.observe((100, 1), (101, 2))
         self.assertEqual((1, [101]), (len(events), self.seconds(2)))

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 from typing import Any
 
-from twisted.logger import capturedLogs, formatEvent
+from twisted.logger import formatEvent
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.logs import captured_logs
 from tests.server.harness import TIMEOUT_SECONDS, Client, MemberHarness
 from twistedetcd.apply import request as kinds
 from twistedetcd.cluster.members import Member
@@ -150,7 +151,7 @@ class DeleteTests(SlowApplyCase):
         self.assertEqual((self.before + 1, 0), (self.store.revision, self.store.count(b"k", b"l")))
 
     def test_slow_entries_and_reads_are_logged_with_their_keys(self) -> None:
-        with capturedLogs() as events:
+        with captured_logs() as events:
             self.delete_half()
             self.running.clock.rightNow += 0.2
             self.end_turns()

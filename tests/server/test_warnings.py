@@ -4,9 +4,9 @@ import resource
 
 from twisted.internet.defer import Deferred
 from twisted.internet.task import Clock
-from twisted.logger import capturedLogs
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.logs import captured_logs
 from twistedetcd.server.storage.usage import QuotaUsage
 from twistedetcd.server.warnings.conditions import descriptor_warnings, rival_warnings
 from twistedetcd.server.warnings.quota import quota_warnings
@@ -28,7 +28,7 @@ class WarningListTests(SynchronousTestCase):
         self.warnings.start()
 
     def logged_within(self, seconds):
-        with capturedLogs() as events:
+        with captured_logs() as events:
             self.clock.pump([POLL_SECONDS] * round(seconds / POLL_SECONDS))
         return [(event["etcd_message"], event["warning_kind"], event["detail"]) for event in events]
 
@@ -60,7 +60,7 @@ class WarningListTests(SynchronousTestCase):
 
     def test_condition_that_etcd_logs_keeps_its_message_and_fields(self):
         self.conditions = list(descriptor_warnings(800, 1000))
-        with capturedLogs() as events:
+        with captured_logs() as events:
             self.warnings.poll()
         [event] = events
         self.assertEqual("80% of file descriptors are used", event["etcd_message"])

@@ -11,9 +11,10 @@ from unittest import mock
 
 from twisted.internet.defer import Deferred, DeferredList, gatherResults, inlineCallbacks
 from twisted.internet.task import deferLater
-from twisted.logger import LogLevel, capturedLogs, formatEvent
+from twisted.logger import LogLevel, formatEvent
 from twisted.python.failure import Failure
 
+from tests.logs import captured_logs
 from tests.service.support import (
     ServiceCase,
     config_of,
@@ -42,7 +43,7 @@ class FailureTests(ServiceCase):
         def full(descriptor: int, data: bytes, offset: int) -> int:
             raise OSError(28, "No space left on device")
 
-        with capturedLogs() as events, mock.patch("os.pwrite", full):
+        with captured_logs() as events, mock.patch("os.pwrite", full):
             yield self.assertFailure(put(etcd, b"b"), RuntimeError)
             yield deferLater(reactor, 0)
         segment = Path(self.directory, "member/wal/0000000000000000-0000000000000000.wal").absolute()
@@ -115,7 +116,7 @@ class FailureTests(ServiceCase):
             raise OSError(28, "No space left on device")
 
         etcd.member.node.wal.save = full
-        with capturedLogs() as events:
+        with captured_logs() as events:
             yield self.assertFailure(put(etcd, b"a"), RuntimeError)
             yield deferLater(reactor, 0)
         [failure] = failures

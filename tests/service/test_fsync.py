@@ -9,9 +9,9 @@ from typing import Any
 from unittest import mock
 
 from twisted.internet.defer import Deferred, inlineCallbacks
-from twisted.logger import capturedLogs
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.logs import captured_logs
 from tests.service.support import (
     ServiceCase,
     put,
@@ -74,7 +74,7 @@ class FsyncTests(ServiceCase):
         self.patch(disk, "LogOptions", lambda **given: options(**{**given, "seconds": lambda: 0.0}))
         for seconds, place in ((0.0008, thread), (0.0006, here)):
             self.patch(disk, "measure_median_fsync_seconds", lambda *_, seconds=seconds: seconds)
-            with capturedLogs() as events:
+            with captured_logs() as events:
                 etcd = yield self.started()
             [event] = [event for event in events if "place" in event]
             self.assertEqual((place, round(seconds * 1000, 3)), (event["place"], event["milliseconds"]))
@@ -95,7 +95,7 @@ class FsyncTests(ServiceCase):
             wal: Any = etcd.member.node.wal
             self.assertEqual(time.monotonic, wal._monotonic_clock)
             wal._monotonic_clock = lambda times=times: float(next(times))
-            with capturedLogs() as events:
+            with captured_logs() as events:
                 yield put(etcd, b"a")
             [event] = [event for event in events if event.get("etcd_message") == "slow fdatasync"]
             self.assertEqual(("2s", "1s"), (event["took"], event["expected_duration"]))

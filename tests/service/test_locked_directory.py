@@ -8,9 +8,10 @@ from typing import Any
 
 from twisted.internet.defer import inlineCallbacks
 from twisted.internet.task import deferLater
-from twisted.logger import capturedLogs, formatEvent
+from twisted.logger import formatEvent
 from twisted.python.failure import Failure
 
+from tests.logs import captured_logs
 from tests.service.support import (
     ServiceCase,
     put,
@@ -35,7 +36,7 @@ class LockedDataDirectoryTests(ServiceCase):
     def start_waiting(self, *flags: str, **more: Any) -> Any:
         """Start a member, and check that it logs once that it is waiting for the data directory."""
         etcd = self.build(*flags, **more)
-        with capturedLogs() as events:
+        with captured_logs() as events:
             etcd.startService()
             yield deferLater(reactor, 0.05)
         self.assertFalse(etcd.ready.called)

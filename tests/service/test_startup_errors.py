@@ -7,8 +7,9 @@ import shutil
 from typing import Any
 
 from twisted.internet.defer import inlineCallbacks
-from twisted.logger import LogLevel, capturedLogs, formatEvent
+from twisted.logger import LogLevel, formatEvent
 
+from tests.logs import captured_logs
 from tests.service.support import (
     ServiceCase,
     config_of,
@@ -174,7 +175,7 @@ class StartupErrorTests(ServiceCase):
 
             self.patch(MemoryBackend, "close", refuse)
             etcd = yield self.started("--backend=memory")
-            with capturedLogs() as events:
+            with captured_logs() as events:
                 yield etcd.stopService()
             logged = [formatEvent(event) for event in events if event["log_level"] >= LogLevel.warn]
             reason = "" if faults else ": [Errno 5] Input/output error"

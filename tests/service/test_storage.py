@@ -11,8 +11,9 @@ from typing import Any
 
 from twisted.internet.defer import inlineCallbacks
 from twisted.internet.task import deferLater
-from twisted.logger import LogLevel, capturedLogs, formatEvent
+from twisted.logger import LogLevel, formatEvent
 
+from tests.logs import captured_logs
 from tests.service.support import (
     DeferredClient,
     ServiceCase,
@@ -41,7 +42,7 @@ class StorageTests(ServiceCase):
             yield propose(etcd, "put", PutRequest(key=b"k%d" % lease_id, lease=lease_id))
         etcd.member.pending.delete(LEASE, (8).to_bytes(8, "big"))  # no log entry can do this
         yield etcd.stopService()
-        with capturedLogs() as logs:
+        with captured_logs() as logs:
             etcd.startService()
             yield etcd.ready
         lessor = etcd.member.leases.lessor
@@ -82,7 +83,7 @@ class StorageTests(ServiceCase):
         segments = [name for name in os.listdir(wal) if name.endswith(".wal")]
         self.assertGreater(len(segments), 4)
         self.assertGreater(len([name for name in os.listdir(snap) if name.endswith(".snap")]), 3)
-        with capturedLogs() as events:
+        with captured_logs() as events:
             etcd = yield self.started(*flags)
         self.assertEqual(100, etcd.member.store.count(b"k", b"l"))
         self.assertGreater(etcd.member.node.raft.status().applied, 100)

@@ -5,9 +5,9 @@ from __future__ import annotations
 import errno
 from random import Random
 
-from twisted.logger import capturedLogs
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.logs import captured_logs
 from twistedetcd.files.local import LocalFiles
 from twistedetcd.interfaces import ISnapshotter
 from twistedetcd.raft.types import ConfState, Snapshot
@@ -81,7 +81,7 @@ class FileTests(SynchronousTestCase):
             file = self.files.open(PATH)
             file.truncate(0)
             file.write(0, content)
-            with capturedLogs() as events:
+            with captured_logs() as events:
                 self.assertEqual([older], list(self.snapshotter.load()), content)
             [event] = events
             self.assertEqual(("warn", PATH), (event["log_level"].name, event["path"]))
@@ -110,7 +110,7 @@ class FileTests(SynchronousTestCase):
                 except OSError:
                     expected = [[SNAPSHOT, older], [older]]
                 self.use_disk(self.files.crashed())
-                with capturedLogs() as events:
+                with captured_logs() as events:
                     self.assertIn(list(self.snapshotter.load()), expected)
                 self.assertEqual([], events, "nothing was damaged")
         self.assertTrue(finished)

@@ -6,10 +6,10 @@ import stat
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
-from twisted.logger import capturedLogs
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.config.test_parsing import parsed
+from tests.logs import captured_logs
 from twistedetcd.config import Config
 from twistedetcd.errors import UsageError
 from twistedetcd.protocols.tls.certificates import read_certificates, subject_alt_names
@@ -158,7 +158,7 @@ class SelfSignedCertificateTests(SynchronousTestCase):
 
     def setUp(self) -> None:
         self.data = Path(self.mktemp()).absolute()
-        self.logs = self.enterContext(capturedLogs())
+        self.logs = self.enterContext(captured_logs())
 
     def config(self, *flags: str) -> Config:
         """Return a configuration with both ``--auto-tls`` and ``--peer-auto-tls``."""

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from random import Random
 
-from twisted.logger import capturedLogs
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.logs import captured_logs
 from twistedetcd.config import Config, parse
 from twistedetcd.files.directories import make_directory
 from twistedetcd.startup.advertising import (
@@ -76,7 +76,7 @@ class AdvertisingTests(SynchronousTestCase):
         def no_default_route() -> str:
             raise OSError("could not find default route")
 
-        with capturedLogs() as events:
+        with captured_logs() as events:
             self.assertEqual(
                 config(LISTEN_ON_ALL), with_advertise_address(config(LISTEN_ON_ALL), no_default_route)
             )

@@ -15,9 +15,10 @@ from itertools import count
 from pathlib import Path
 from unittest import mock, skipIf
 
-from twisted.logger import capturedLogs, formatEvent
+from twisted.logger import formatEvent
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.logs import captured_logs
 from twistedetcd.apply.request import RequestEncoder
 from twistedetcd.backends import berkeleydb
 from twistedetcd.backends.lmdb import LMDBBackend, is_lmdb_file
@@ -379,7 +380,7 @@ class VoterTests(ConversionCase):
     def test_restored_member_warns_if_started_with_another_peer_url(self):
         self.restore(self.db)
         flags = [f"--data-dir={self.root / 'new'}", "--initial-advertise-peer-urls=http://m:2380"]
-        with capturedLogs() as events, members.open_member_data_dir("lmdb", flags):
+        with captured_logs() as events, members.open_member_data_dir("lmdb", flags):
             self.assertIn("--peer-urls=http://m:2380`", "".join(map(formatEvent, events)))
 
     def test_non_voter_in_the_members_bucket_is_dropped_unless_the_snapshot_lists_it(self):

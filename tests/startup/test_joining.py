@@ -9,9 +9,9 @@ from typing import Any
 
 from twisted.internet.defer import Deferred
 from twisted.internet.task import Clock
-from twisted.logger import capturedLogs
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.logs import captured_logs
 from twistedetcd.cluster.member import member_id
 from twistedetcd.config import Config, parse
 from twistedetcd.errors import ConfigError, MemberError
@@ -109,7 +109,7 @@ class BootstrapTests(FirstStartCase):
 
     def test_peer_of_another_cluster_causes_only_a_warning(self) -> None:
         others = {f"{URLS['b']}/members": [member_json("b", 2)]}
-        with capturedLogs() as events:
+        with captured_logs() as events:
             self.assertIsNone(self.prepare_first_start(config("a"), others))
         [warning] = [event for event in events if event["log_level"].name == "warn"]
         self.assertIn("cluster ID mismatch", warning["reason"])

@@ -1,7 +1,8 @@
 """What a whole member reports to supervisors and monitoring."""
 
-from twisted.logger import capturedLogs, formatEvent
+from twisted.logger import formatEvent
 
+from tests.logs import captured_logs
 from tests.service.support import ServiceCase
 from twistedetcd.api.metrics import Metrics
 
@@ -14,7 +15,7 @@ class ReportingTests(ServiceCase):
     async def test_every_start_logs_the_messages_that_announce_readiness_exactly_once(self):
         """Supervisors wait for these lines."""
         for _ in range(2):
-            with capturedLogs() as events:
+            with captured_logs() as events:
                 etcd = await self.started()
                 await etcd.stopService()
             log = "\n".join(map(formatEvent, events))

@@ -3,8 +3,9 @@
 from pathlib import Path
 
 from twisted.internet.defer import inlineCallbacks
-from twisted.logger import capturedLogs, formatEvent
+from twisted.logger import formatEvent
 
+from tests.logs import captured_logs
 from tests.service.support import ServiceCase
 from twistedetcd.cli.utl.members import open_member_data_dir
 from twistedetcd.errors import MemberError
@@ -40,7 +41,7 @@ class SetAsideSpaceTests(ServiceCase):
         self.assertTrue(self.damaged.exists())
 
     def test_damaged_copy_gives_way_to_a_snapshot_and_that_is_logged(self):
-        with capturedLogs() as events:
+        with captured_logs() as events:
             self.require_space(COPY_BYTES)
         self.assertFalse(self.damaged.exists())
         self.assertTrue(self.replaced.exists())

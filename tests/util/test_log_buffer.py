@@ -5,9 +5,10 @@ import os
 import time
 from threading import Event, Thread
 
-from twisted.logger import Logger, capturedLogs, formatEvent
+from twisted.logger import Logger, formatEvent
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.logs import captured_logs
 from twistedetcd.api.interceptors import audit
 from twistedetcd.api.metrics.logs import DroppedLogLinesCollector
 from twistedetcd.cli.daemon.logs import BufferedLogObserver, BufferedLogOutput
@@ -22,7 +23,7 @@ class BufferTests(SynchronousTestCase):
 
     def setUp(self):
         self.patch(log_buffer, "BUFFER_BYTES_MAX", 100)
-        self.events = self.enterContext(capturedLogs())
+        self.events = self.enterContext(captured_logs())
         self.written, self.error = [], None
         self.entered, self.released = Event(), Event()
         self.buffer = LogBuffer(self.id(), self.write, lambda count: f"gap of {count}")
@@ -133,7 +134,7 @@ class DestinationTests(SynchronousTestCase):
         self.patch(log_buffer, "BUFFER_BYTES_MAX", 10_000)
         self.patch(audit, "CLOSE_TIMEOUT_SECONDS", TIMEOUT_SECONDS)
         os.mkfifo(path := self.mktemp())
-        with open(os.open(path, os.O_RDONLY | os.O_NONBLOCK)) as reader, capturedLogs() as events:
+        with open(os.open(path, os.O_RDONLY | os.O_NONBLOCK)) as reader, captured_logs() as events:
             os.set_blocking(reader.fileno(), True)
             log = audit.AuditFile(path)
             for _ in range(300):

@@ -10,9 +10,9 @@ from random import Random
 from typing import Any
 
 from twisted.internet.defer import Deferred, execute
-from twisted.logger import capturedLogs
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.logs import captured_logs
 from twistedetcd.errors import WALClosedError, WALCorruptError, WALError, WALSnapshotError
 from twistedetcd.files.local import LocalFiles
 from twistedetcd.interfaces import Recovered, RunInThread
@@ -714,7 +714,7 @@ class SlowDiskTests(WALTestCase):
         )
         wal = self.create(options)
         self.disk.latency_function = lambda operation, path: seconds if operation == "sync" else 0.25
-        with capturedLogs() as events:
+        with captured_logs() as events:
             self.save(wal, entry(1))
             self.save(wal, state=HardState(3, 1, 0))
             self.save(wal, entry(2, size=5000))

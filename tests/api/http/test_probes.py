@@ -5,10 +5,11 @@ from __future__ import annotations
 from typing import Any
 
 from twisted.internet.defer import Deferred
-from twisted.logger import capturedLogs, formatEvent
+from twisted.logger import formatEvent
 
 from tests.api.http.test_routes import HTTPCase, Response
 from tests.api.test_metrics import samples
+from tests.logs import captured_logs
 from twistedetcd.errors import BackendError
 from twistedetcd.pb.rpc_pb2 import AlarmType
 from twistedetcd.server.member import EtcdServer
@@ -85,7 +86,7 @@ class HealthyProbeTests(ProbeCase):
         )
 
     def test_unknown_excluded_checks_are_ignored_and_logged(self) -> None:
-        with capturedLogs() as events:
+        with captured_logs() as events:
             response = self.fetch("/livez?exclude=non_learner&exclude=a%0Ab&exclude=%FF&verbose")
         self.assertEqual(b"[+]serializable_read ok\nok\n", response.body)
         [logged] = [formatEvent(event) for event in events]

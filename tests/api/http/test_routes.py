@@ -7,10 +7,10 @@ from typing import Any, NamedTuple
 
 from twisted.internet.error import ConnectionDone
 from twisted.internet.testing import StringTransport
-from twisted.logger import capturedLogs
 from twisted.python.failure import Failure
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.logs import captured_logs
 from tests.server.harness import MemberHarness
 from twistedetcd.api.http.routes import IGNORED_BODY_BYTES_MAX, site
 
@@ -159,7 +159,7 @@ class HTTPTests(HTTPCase):
 
     def test_head_response_has_headers_but_no_body_and_logs_nothing(self) -> None:
         for path, status in (("/health", 405), ("/nope", 404)):
-            with capturedLogs() as events:
+            with captured_logs() as events:
                 response = self.fetch(path, "HEAD")
             self.assertEqual((status, b""), (response.status, response.body))
             self.assertEqual(b"19", response.headers[b"Content-Length"])
@@ -171,7 +171,7 @@ class HTTPTests(HTTPCase):
             self.assertEqual((200, b""), (response.status, response.body), path)
 
     def test_health_probe_writes_no_access_log_line(self) -> None:
-        with capturedLogs() as events:
+        with captured_logs() as events:
             self.fetch("/health")
         self.assertEqual([], list(events))
 

@@ -5,11 +5,12 @@ from __future__ import annotations
 import json
 from typing import Any
 
-from twisted.logger import LogLevel, capturedLogs, formatEvent
+from twisted.logger import LogLevel, formatEvent
 from zope.interface import implementer
 from zope.interface.verify import verifyObject
 
 from tests.api.calls import APICase, FakeStream
+from tests.logs import captured_logs
 from twistedetcd.api.interceptors.audit import Audit, JSONLines, in_debug_log
 from twistedetcd.api.interceptors.rate_limit import UserLimits
 from twistedetcd.api.methods import methods
@@ -134,7 +135,7 @@ class AuditTests(InterceptorCase):
 
     def test_audit_records_can_go_to_the_debug_log(self) -> None:
         self.intercept_with(Audit(in_debug_log, self.identity, lambda: 0.0, self.running.clock.seconds))
-        with capturedLogs() as events:
+        with captured_logs() as events:
             self.call(KV + "Put", pb.PutRequest(key=b"k", value=b"hidden"), pb.PutResponse)
         [event] = [event for event in events if event["log_level"] is LogLevel.debug]
         self.assertEqual(

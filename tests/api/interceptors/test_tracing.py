@@ -13,11 +13,12 @@ from opentelemetry.sdk.trace.export import SimpleSpanProcessor
 from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
 from twisted.internet.defer import Deferred, execute
 from twisted.internet.task import Clock
-from twisted.logger import LogLevel, capturedLogs, formatEvent
+from twisted.logger import LogLevel, formatEvent
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.api.calls import FakeStream
 from tests.api.interceptors.test_interceptors import KV, WATCH, InterceptorCase
+from tests.logs import captured_logs
 from twistedetcd.api.interceptors import spans
 from twistedetcd.api.interceptors.spans import SpanQueue
 from twistedetcd.api.interceptors.tracing import SAMPLES_PER_MILLION_MAX, Tracing, build_tracer
@@ -199,7 +200,7 @@ class SpanQueueTests(SynchronousTestCase):
     def test_spans_queue_up_to_a_limit_while_the_collector_is_unavailable(self) -> None:
         """The warning is rate-limited."""
         self.failure = CollectorError(StatusCode.UNAVAILABLE)
-        with capturedLogs() as events:
+        with captured_logs() as events:
             for _ in range(3):
                 self.end_spans(spans.QUEUED_SPANS_MAX)
                 self.clock.advance(spans.EXPORT_INTERVAL_SECONDS)

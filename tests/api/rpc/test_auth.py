@@ -6,9 +6,10 @@ from typing import Any
 
 import bcrypt
 from twisted.internet.defer import Deferred, execute
-from twisted.logger import capturedLogs, formatEvent
+from twisted.logger import formatEvent
 
 from tests.api.calls import APICase, FakeCall, FakeStream
+from tests.logs import captured_logs
 from twistedetcd.api.methods import methods
 from twistedetcd.api.security import passwords as passwords_module
 from twistedetcd.api.security.identity import Identity
@@ -125,7 +126,7 @@ class LoginTests(LoginCase):
 
     def test_passwords_never_reach_the_wal_the_store_or_the_logs(self) -> None:
         """Tokens are not logged either."""
-        with capturedLogs() as events:
+        with captured_logs() as events:
             token = self.log_in()
             self.refused(AUTH + "Authenticate", pb.AuthenticateRequest(name="root", password="wrong-one"))
             change = pb.AuthUserChangePasswordRequest(name="root", password="other-one")

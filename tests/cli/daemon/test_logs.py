@@ -15,7 +15,7 @@ from twisted.logger import (
     Logger,
     LogLevel,
     LogPublisher,
-    capturedLogs,
+    captured_logs,
     formatEvent,
 )
 from twisted.logger._legacy import publishToNewObserver
@@ -69,7 +69,7 @@ class LogLineTests(SynchronousTestCase):
         plugins = import_module("plugins_of_others")
         self.addCleanup(sys.modules.pop, "plugins_of_others")
         observe = make_log_observer(self.out, "info", "json")
-        with capturedLogs() as events:
+        with captured_logs() as events:
             for _ in range(3):
                 self.assertEqual([], list(getPlugins(IBackendFactory, plugins)))
         self.flushLoggedErrors(ImportError)

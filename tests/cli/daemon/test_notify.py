@@ -6,9 +6,10 @@ import os
 import socket
 
 from twisted.internet.task import Clock
-from twisted.logger import capturedLogs, formatEvent
+from twisted.logger import formatEvent
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.logs import captured_logs
 from tests.unix_sockets import socket_path
 from twistedetcd.cli.daemon.notify import SEND_RETRY_DELAY_SECONDS, SystemdNotifier
 
@@ -79,13 +80,13 @@ class NotifyTests(NotifyCase):
             ("/" + "x" * 200, "AF_UNIX path too long"),
             ("vsock:2:1234", "No such file or directory"),
         ):
-            with capturedLogs() as events:
+            with captured_logs() as events:
                 notifier = self.notifier(NOTIFY_SOCKET=path)
                 notifier.notify("READY=1")
                 notifier.notify("STOPPING=1")
             expected = f"cannot send READY=1 to the service manager at {path}: {reason}"
             self.assertEqual([expected], [formatEvent(event) for event in events])
-        with capturedLogs() as events:
+        with captured_logs() as events:
             self.notifier().notify("READY=1")
             self.notifier(NOTIFY_SOCKET="").notify("READY=1")
         self.assertEqual([], list(events))

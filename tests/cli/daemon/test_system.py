@@ -6,9 +6,9 @@ from pathlib import Path
 from types import SimpleNamespace
 from unittest import mock, skipUnless
 
-from twisted.logger import capturedLogs
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.logs import captured_logs
 from twistedetcd.cli.daemon import system
 
 PRINT_PROCESS_NAME_SCRIPT = """
@@ -52,7 +52,7 @@ class SystemTests(SynchronousTestCase):
             resource.getrlimit.return_value = (256, 2**63 - 1)
             resource.setrlimit.side_effect = [ValueError, second]
             self.patch(system, "resource", resource)
-            with capturedLogs() as events:
+            with captured_logs() as events:
                 system.increase_descriptor_limit()
             resource.setrlimit.assert_called_with(resource.RLIMIT_NOFILE, (10240, 2**63 - 1))
             self.assertEqual(warnings, len(events))

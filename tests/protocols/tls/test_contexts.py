@@ -10,12 +10,13 @@ from typing import Any
 from cryptography.hazmat.primitives.serialization import Encoding
 from OpenSSL import SSL
 from twisted.internet.interfaces import IOpenSSLClientConnectionCreator
-from twisted.logger import capturedLogs, formatEvent
+from twisted.logger import formatEvent
 from twisted.protocols.tls import TLSMemoryBIOProtocol
 from twisted.trial.unittest import SynchronousTestCase
 from zope.interface import implementer
 
 from tests.certificates import CLIENT_ONLY, SERVER_ONLY, Authority
+from tests.logs import captured_logs
 from tests.protocols.tls.handshake import Side, TLSHarness
 from twistedetcd.protocols.tls import verification
 from twistedetcd.protocols.tls.contexts import ClientTLS, ServerTLS, TLSFileError, TLSOptions
@@ -475,7 +476,7 @@ class FilesTests(TLSCase):
         server.load()
         new_cert, new_key = self.authority.issue("new")
         os.replace(new_cert, self.server_files[0])
-        with capturedLogs() as logged:
+        with captured_logs() as logged:
             self.assertEqual(["CN=server"] * 2, [self._presented_subject(server) for _ in range(2)])
         [line] = [formatEvent(event) for event in logged]
         self.assertRegex(
@@ -488,7 +489,7 @@ class FilesTests(TLSCase):
         server = self.server()
         server.load()
         shutil.rmtree(self.authority.directory)
-        with capturedLogs() as logged:
+        with captured_logs() as logged:
             connection = server.serverConnectionForTLS(None)  # type: ignore[arg-type]
         self.assertIsNotNone(connection)
         [line] = [formatEvent(event) for event in logged]

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-from twisted.logger import capturedLogs, formatEvent
+from twisted.logger import formatEvent
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.logs import captured_logs
 from twistedetcd.raft.types import Role, SoftState
 from twistedetcd.server.consensus.leadership import LeaderChangeRecorder
 
@@ -15,7 +16,7 @@ class LeadershipTests(SynchronousTestCase):
     def log_lines(self, *states: tuple[int, Role]) -> list[str]:
         """Return the log lines for a sequence of states, starting at term 2."""
         self.leadership = LeaderChangeRecorder(0xA)
-        with capturedLogs() as events:
+        with captured_logs() as events:
             for term, (lead, role) in enumerate(states, 2):
                 self.leadership.record_soft_state(SoftState(lead, role), term)
         return [formatEvent(event) for event in events]

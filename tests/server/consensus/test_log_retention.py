@@ -3,9 +3,10 @@
 from random import Random
 
 from twisted.internet.task import Clock
-from twisted.logger import capturedLogs, formatEvent
+from twisted.logger import formatEvent
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.logs import captured_logs
 from tests.server.harness import Writer
 from twistedetcd.files.space import require_free_space
 from twistedetcd.raft.errors import LogCompactedError
@@ -161,7 +162,7 @@ class AbsentMemberTests(RetentionCase):
 
     def test_limit_counts_each_entrys_overhead_and_releases_everything_with_one_warning(self):
         self.stop_lagging_member()
-        with capturedLogs() as events:
+        with captured_logs() as events:
             self.write(ABSENT * ENTRY_BYTES // ENTRY_OVERHEAD_BYTES + 200, data_bytes=0)
         self.assertEqual(TAIL, self.kept)
         self.assertEqual([], self.files.list(DIRECTORY))
@@ -237,13 +238,13 @@ class DiskFaultTests(RetentionCase):
         self.write(300)
         for name in self.files.list(DIRECTORY):
             self.files.open(f"{DIRECTORY}/{name}").write(100, b"?")
-        with capturedLogs() as events:
+        with captured_logs() as events:
             self.assertRaises(LogCompactedError, self.read_after, self.lagging_match)
         self.assert_given_up(events, "does not match its checksum")
 
     def test_files_take_at_most_half_of_the_free_space(self):
         self.files.capacity_bytes = 300 * ENTRY_BYTES
-        with capturedLogs() as events:
+        with captured_logs() as events:
             self.write(ABSENT - 20)
         self.assert_given_up(events, "not enough free space")
 
@@ -256,7 +257,7 @@ class DiskFaultTests(RetentionCase):
 
     def test_stalled_disk_does_not_fill_the_memory(self):
         self.worker.holding = True
-        with capturedLogs() as events:
+        with captured_logs() as events:
             self.write(ABSENT - 20)
         self.assert_given_up(events, "too slow")
         while self.worker.held:

@@ -7,9 +7,9 @@ from typing import Any, cast
 
 from twisted.internet.defer import Deferred, fail
 from twisted.internet.task import Clock
-from twisted.logger import capturedLogs
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.logs import captured_logs
 from twistedetcd.errors import TimeoutError, UnsupportedError
 from twistedetcd.server.coordination.clocks import (
     DRIFT_CHECK_INTERVAL_SECONDS,
@@ -64,7 +64,7 @@ class ClocksTests(SynchronousTestCase):
     def drift_warnings(self, offset: float = 0.0, latency_seconds: float = 0.0) -> list[tuple[str, str, str]]:
         """Return the warnings that are logged when the peer's clock is ``offset`` seconds ahead."""
         self.offset, self.peers.latency_seconds = offset, latency_seconds
-        with capturedLogs() as events:
+        with captured_logs() as events:
             self.clocks.start()
             self.clock.advance(latency_seconds)
             self.clock.advance(latency_seconds)

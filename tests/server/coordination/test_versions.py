@@ -6,9 +6,10 @@ from typing import Any
 
 from twisted.internet.defer import Deferred, fail, succeed
 from twisted.internet.task import Clock
-from twisted.logger import capturedLogs, formatEvent
+from twisted.logger import formatEvent
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.logs import captured_logs
 from twistedetcd.apply import request as kinds
 from twistedetcd.backends.memory import MemoryBackend
 from twistedetcd.cluster.members import Cluster, Member
@@ -114,14 +115,14 @@ class VersionsTests(SynchronousTestCase):
 
     def test_known_cluster_version_is_logged_at_startup(self):
         self.cluster.set_version("3.6.0")
-        with capturedLogs() as events:
+        with captured_logs() as events:
             VersionMonitor(self.clock, self.cluster, 1, "3.6.0", self.versions._peers, lambda *_: None, bool)
         self.assertEqual(
             ["enabled capabilities for version cluster_version=3.6"], [*map(formatEvent, events)]
         )
 
     def test_each_version_or_downgrade_change_is_logged_once(self) -> None:
-        with capturedLogs() as events:
+        with captured_logs() as events:
             for version, target in (
                 ("3.5.0", ""),
                 ("3.5.0", ""),

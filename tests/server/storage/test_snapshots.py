@@ -6,9 +6,9 @@ import errno
 from typing import Any
 
 from twisted.internet.defer import Deferred
-from twisted.logger import capturedLogs
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.logs import captured_logs
 from tests.server.harness import HeldWAL, MemberHarness, RecordingBackend
 from tests.server.test_restart import CHANGES_NOTHING
 from twistedetcd.raft.types import ConfState
@@ -259,7 +259,7 @@ class PurgeTests(SnapshotCase):
             raise OSError(errno.EIO, "Input/output error", "0.wal")
 
         self.wal.purge = refuse  # type: ignore[method-assign]
-        with capturedLogs() as events:
+        with captured_logs() as events:
             self.running.clock.advance(PURGE_INTERVAL_SECONDS)
         [event] = [event for event in events if "error" in event]
         self.assertEqual("failed to purge old WAL segments or snapshots: {error}", event["log_format"])
