@@ -9,7 +9,8 @@ esac
 
 # A flag and its environment variable conflict, so the defaults are variables, and apply only without flags.
 if [ $# = 0 ]; then
-    export ETCD_DATA_DIR="${ETCD_DATA_DIR:-/var/lib/etcd/data}"
+    # A configuration file replaces all variables, so it keeps the order that the Dockerfile sets.
+    [ -n "${ETCD_CONFIG_FILE-}" ] || export TWISTEDETCD_DEFAULT_DATA_DIRS='/var/lib/etcd/data:{name}.etcd'
     if [ -z "${ETCD_LISTEN_CLIENT_URLS-}" ]; then
         export ETCD_LISTEN_CLIENT_URLS=http://0.0.0.0:2379
         export ETCD_ADVERTISE_CLIENT_URLS="${ETCD_ADVERTISE_CLIENT_URLS:-http://127.0.0.1:2379}"

@@ -91,7 +91,7 @@ class Options(TwistedOptions):
             elif command == "alias":
                 raise EarlyExit(aliases.create_aliases(arguments[1:], sys.argv[0]))
             else:
-                self.config = parse(arguments, os.environ, _read_config_file)
+                self.config = _with_image_defaults(parse(arguments, os.environ, _read_config_file))
                 self.has_log_flags = _has_log_flags(self.config, arguments)
         except EarlyExit as early_exit:
             sys.stdout.write(early_exit.text)
@@ -103,6 +103,16 @@ class Options(TwistedOptions):
         except ConfigError as error:
             sys.stderr.write(f"{error}\n")
             raise SystemExit(1) from None
+
+
+def _with_image_defaults(config: Config) -> Config:
+    """Choose among the data directories that the container image names, in ``deploy/Dockerfile``."""
+    if not (candidates := os.environ.get("TWISTEDETCD_DEFAULT_DATA_DIRS")):
+        return config
+    from twistedetcd.files.local import LocalFiles
+    from twistedetcd.startup.nearby_data import with_default_data_directory
+
+    return with_default_data_directory(config, candidates, LocalFiles())
 
 
 def _has_log_flags(config: Config, arguments: Sequence[str]) -> bool:

@@ -6,9 +6,12 @@ import sys
 from pathlib import Path
 
 from twisted.internet.defer import inlineCallbacks
-from twisted.logger import capturedLogs, formatEvent
+from twisted.logger import formatEvent
+from twisted.trial.unittest import SynchronousTestCase
 
-from tests.service.support import ServiceCase, config_of
+from tests.logs import captured_logs
+from tests.service.support import ServiceCase, config_of, no_file
+from twistedetcd.config import parse
 from twistedetcd.errors import MemberError
 from twistedetcd.files.local import LocalFiles
 from twistedetcd.startup import nearby_data
@@ -29,14 +32,14 @@ class NearbyDataTests(ServiceCase):
         return [text for text in map(formatEvent, events) if "empty data directory" in text]
 
     def check(self, name=""):
-        with capturedLogs() as events:
+        with captured_logs() as events:
             nearby_data.check_nearby_data(config_of(str(self.top / name)), LocalFiles())
         return self.warnings(events)
 
     @inlineCallbacks
     def test_only_the_first_start_warns_of_a_child(self):
         child = self.create_member("data")
-        with capturedLogs() as events:
+        with captured_logs() as events:
             for _ in range(2):
                 etcd = yield self.started()
                 yield etcd.stopService()
@@ -45,7 +48,8 @@ class NearbyDataTests(ServiceCase):
 
     def test_serve_warns_a_program_that_has_configured_no_logging(self):
         child = self.create_member("data")
-        program = f"from twistedetcd.sync import serve\nwith serve(data_dir={str(self.top)!r}): pass"
+        options = {"data_dir": str(self.top), "listen_peer_urls": "http://127.0.0.1:0"}
+        program = f"from twistedetcd.sync import serve\nwith serve(**{options!r}): pass"
         result = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True)
         self.assertIn(f"a member's data in {child}", result.stderr)
 
@@ -76,3 +80,59 @@ class NearbyDataTests(ServiceCase):
         self.assertEqual(1, len(self.check()))
         self.patch(nearby_data, "SYSTEMD_DATA_DIRECTORY", str(self.top))
         self.assertRaises(MemberError, self.check)
+
+
+class DefaultDirectoryTests(SynchronousTestCase):
+    """The container image's choice between ``data`` and ``NAME.etcd``."""
+
+    def setUp(self):
+        self.top = Path(self.mktemp()).absolute()
+        self.files = LocalFiles()
+
+    def create(self, name, file="wal/0.wal"):
+        path = self.top / name / "member" / file
+        path.parent.mkdir(parents=True)
+        path.touch()
+
+    def choose(self, *flags):
+        config = parse(["--name=m1", *flags], {}, no_file)
+        candidates = f"{self.top}/data:{self.top}/{{name}}.etcd"
+        chosen = nearby_data.with_default_data_directory(config, candidates, self.files)
+        return Path(chosen.data_dir).name, chosen.warnings[len(config.warnings) :]
+
+    def test_empty_volume_gets_the_first_candidate(self):
+        self.assertEqual(("data", ()), self.choose())
+
+    def test_data_wins_over_an_empty_directory(self):
+        (self.top / "data/member/wal").mkdir(parents=True)
+        self.create("m1.etcd")
+        self.assertEqual(("m1.etcd", ()), self.choose())
+
+    def test_store_counts_as_data_because_the_wal_may_be_elsewhere(self):
+        self.create("m1.etcd", "snap/db")
+        self.assertEqual(("m1.etcd", ()), self.choose())
+
+    def test_data_of_another_name_is_not_used(self):
+        self.create("m2.etcd")
+        self.assertEqual(("data", ()), self.choose())
+
+    def test_first_of_two_that_hold_data_is_used_with_a_warning(self):
+        self.create("data")
+        self.create("m1.etcd")
+        name, [warning] = self.choose()
+        self.assertEqual("data", name)
+        self.assertIn(f"both {self.top}/data and {self.top}/m1.etcd hold", warning)
+
+    def test_flag_wins_unless_it_is_empty(self):
+        self.create("data")
+        self.assertEqual(("m1.etcd", ()), self.choose("--data-dir=m1.etcd"))
+        self.assertEqual(("data", ()), self.choose("--data-dir="))
+
+    def test_unreadable_directory_is_not_taken_for_an_empty_one(self):
+        def list_directory(path):
+            if "m1.etcd" in path:
+                raise PermissionError(path)
+            return []
+
+        self.patch(self.files, "list", list_directory)
+        self.assertEqual(("m1.etcd", ()), self.choose())

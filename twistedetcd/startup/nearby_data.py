@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 from collections.abc import Iterator
 from contextlib import suppress
+from dataclasses import replace
 
 from twisted.logger import Logger
 
@@ -17,8 +18,38 @@ from twistedetcd.startup.store.detection import has_etcd_database
 SYSTEMD_DATA_DIRECTORY = "/var/lib/etcd"
 """The data directory of ``docs/examples/etcd.service``."""
 _DEBIAN_SUBDIRECTORY = "default"
+_IMAGE_DATA_DIRECTORY = "/var/lib/etcd/data"
 # A program that has configured no logging sees only the warnings of this namespace.
 _log = Logger(namespace="twistedetcd.service")
+
+
+def with_default_data_directory(config: Config, candidates: str, files: IFiles) -> Config:
+    """
+    Unless ``--data-dir`` is set, choose the first candidate that holds data, or else the first.  Blocks.
+
+    Args:
+        candidates: Paths separated by colons, in which ``{name}`` stands for the member's name.
+    """
+    if "data-dir" in config.explicit_flags:
+        return config
+    paths = [path.replace("{name}", config.name) for path in candidates.split(":")]
+    used = [path for path in paths if _may_hold_data(DataDirectory(path, files=files))]
+    chosen, *others = used or paths[:1]
+    warnings = [
+        f"both {chosen} and {other} hold a member's data; using {chosen}: pass --data-dir to choose, "
+        "or move the other one out of the volume"
+        for other in others
+    ]
+    return replace(config, data_dir=chosen, warnings=(*config.warnings, *warnings))
+
+
+def _may_hold_data(directory: DataDirectory) -> bool:
+    try:
+        return bool(directory.files.list(directory.store.path) or directory.files.list(directory.wal))
+    except NotADirectoryError:
+        return False
+    except OSError:  # Opening it will report the error, which is better than starting empty beside it.
+        return True
 
 
 def check_nearby_data(config: Config, files: IFiles) -> None:
@@ -39,7 +70,7 @@ def check_nearby_data(config: Config, files: IFiles) -> None:
             f"package: set ETCD_DATA_DIR={debian} (with systemd, in /etc/default/etcd) to use that data, "
             "or move it elsewhere to start empty"
         )
-    if os.path.basename(path) == f"{config.name}.etcd":
+    if os.path.basename(path) == f"{config.name}.etcd" or path == _IMAGE_DATA_DIRECTORY:
         found += [one for one in _find_data_directories(files, os.path.dirname(path)) if one != path]
     if found:
         _log.warn(
