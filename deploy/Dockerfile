@@ -8,6 +8,7 @@ FROM ${BASE} AS runtime
 RUN apt-get update \
     && DEBIAN_FRONTEND=noninteractive apt-get install --yes --no-install-recommends \
         ca-certificates libdb5.3 libstdc++6 python3 \
+    && apt-get clean \
     && rm -rf /var/lib/apt/lists/*
 
 FROM runtime AS build
@@ -15,12 +16,21 @@ RUN apt-get update \
     && DEBIAN_FRONTEND=noninteractive apt-get install --yes --no-install-recommends \
         gcc libc6-dev libdb5.3-dev python3-dev python3-venv
 ARG EXTRAS=berkeleydb,s3,tracing
+# Further packages to install, such as plugins.
+ARG PLUGINS
 # For a private package index.
 ARG PIP_INDEX_URL
 ARG PIP_CERT
 COPY . /src
-RUN /usr/bin/python3 -m venv /opt/twistedetcd \
-    && /opt/twistedetcd/bin/pip install --no-cache-dir "/src[${EXTRAS}]" \
+# pip stays outside the environment that is copied.
+RUN /usr/bin/python3 -m venv /opt/pip \
+    && /usr/bin/python3 -m venv --without-pip /opt/twistedetcd \
+    && /opt/pip/bin/pip --python /opt/twistedetcd/bin/python install --no-cache-dir "/src[${EXTRAS}]" ${PLUGINS}
+# The libraries' own tests go, and so do the AWS services other than S3 and those that issue its credentials.
+RUN cd /opt/twistedetcd/lib/python3*/site-packages \
+    && find twisted BTrees persistent zope -type d \( -name test -o -name tests \) -prune -exec rm -r {} + \
+    && if [ -d botocore ]; then find botocore/data -mindepth 1 -maxdepth 1 -type d \
+        ! -name s3 ! -name sts ! -name 'sso*' ! -name signin -exec rm -r {} +; fi \
     && chmod -R a+rX /opt/twistedetcd \
     && install -m 755 /src/deploy/entrypoint.sh /opt/twistedetcd/bin/entrypoint
 
@@ -36,6 +46,9 @@ RUN ln -s /opt/twistedetcd/bin/twistedetcd* /usr/local/bin/ \
 # There is no USER, because kubeadm's keys and data belong to root. There is no HEALTHCHECK, because the ports and
 # certificates are unknown here.
 WORKDIR /var/lib/etcd
+# Without --data-dir, a member uses the first of these that holds data, or else the first. The entry point reverses the
+# order if there are no arguments.
+ENV TWISTEDETCD_DEFAULT_DATA_DIRS={name}.etcd:/var/lib/etcd/data
 VOLUME /var/lib/etcd
 EXPOSE 2379 2380
 ENTRYPOINT ["/opt/twistedetcd/bin/entrypoint"]

@@ -1,6 +1,6 @@
 # docker build -t twistedetcd -f docs/examples/Dockerfile .
 # docker run -v etcd:/var/lib/etcd -p 2379:2379 twistedetcd
-# A minimal example; deploy/Dockerfile builds an image that replaces etcd's. See docs/deployment.md.
+# A minimal example; deploy/Dockerfile builds an image that replaces etcd's. Prefer that one.
 FROM python:3.11-slim
 COPY . /usr/src/twistedetcd
 RUN pip install --no-cache-dir /usr/src/twistedetcd \

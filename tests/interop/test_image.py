@@ -139,7 +139,16 @@ class EntryPointTests(ContainerCase):
         for arguments in ([], ["etcd"], ["/usr/local/bin/etcd"]):
             output = self.execute(sandbox, *self.image["Entrypoint"], *arguments, "--version")
             self.assertIn("etcd Version: 3.6", output)
-        self.execute(sandbox, "/opt/twistedetcd/bin/python", "-c", "import boto3, grpc, opentelemetry.sdk")
+
+    def test_image_keeps_what_tracing_and_s3_with_a_role_need(self) -> None:
+        program = """if True:
+            import boto3, twistedetcd.api.interceptors.spans
+            for service in ("s3", "sts", "sso", "sso-oidc"):
+                boto3.client(service, "us-east-1", aws_access_key_id="id", aws_secret_access_key="key")
+            print("loaded")
+        """
+        output = self.execute(Sandbox(self.add_host()[0]), "/opt/twistedetcd/bin/python", "-c", program)
+        self.assertEqual("loaded\n", output)
 
     def test_pid_1_exits_on_a_signal_that_arrives_before_the_reactor_runs(self) -> None:
         volume = self.image_volume("etcd")
@@ -149,6 +158,21 @@ class EntryPointTests(ContainerCase):
             container = self.start(sandbox, ["etcd", "--config-file=config"])
             with (volume / "config").open("w"):  # returns once the member is blocked in reading it
                 self.assertEqual(0, container.stop(number))
+
+    def test_data_is_found_however_the_container_is_started(self) -> None:
+        entry_point, host = self.image["Entrypoint"], self.add_host()[0]
+        commands = [entry_point, [*entry_point, "--log-level=info"], ["etcd"]]
+        for name, first in (("data", commands[0]), ("m1.etcd", commands[2])):
+            volume = self.image_volume(name)
+            sandbox = Sandbox(host, environment={"ETCD_NAME": "m1"}, mounts={DATA: volume})
+            for command in (first, *(other for other in commands if other != first)):
+                container = self.start(sandbox, command)
+                container.wait_for_probe(2379, "/readyz")
+                if command == first:
+                    self.execute(sandbox, "etcdctl", "put", "key", "value")
+                self.assertEqual("key\nvalue\n", self.execute(sandbox, "etcdctl", "get", "key"))
+                self.assertEqual(0, container.stop())
+            self.assertEqual([name], [path.name for path in volume.iterdir()])
 
     def test_volume_of_the_earlier_example_keeps_its_data_and_its_owner(self) -> None:
         volume = self.volume("etcd", 0o700, EXAMPLE_USER)
