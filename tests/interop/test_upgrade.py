@@ -64,12 +64,12 @@ main()
 NOT_IN_SYNC = "etcdserver: can only promote a learner member which is in sync with leader"
 
 
-def unpack_release(directory: Path, commit: str = FIRST_RELEASE) -> Path:
-    """Unpack a release from the git history; skip the test if the clone lacks it."""
+def unpack_release(directory: Path, commit: str = FIRST_RELEASE, *other_paths: str) -> Path:
+    """Unpack a release's code from the git history; skip the test if the clone lacks it."""
     if not (Path(ROOT) / ".git").exists() or not shutil.which("git"):
         raise SkipTest("cannot test upgrades without the git history: install git and use a clone")
     archive = subprocess.run(
-        ["git", "archive", commit, "twistedetcd", "twisted"], cwd=ROOT, capture_output=True
+        ["git", "archive", commit, "twistedetcd", "twisted", *other_paths], cwd=ROOT, capture_output=True
     )
     if archive.returncode:
         raise SkipTest(

@@ -1,0 +1,185 @@
+"""
+Helm installs the chart, and kube-controller-manager manages its pods, which run as processes.
+
+No kubelet is involved: `tests.interop.node` takes its place.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import shutil
+import sys
+from base64 import b64encode
+from concurrent.futures import ThreadPoolExecutor
+from itertools import count
+from pathlib import Path
+from threading import Event
+
+from twisted.trial.unittest import SkipTest, SynchronousTestCase
+
+from tests.interop.containers import DEPLOY, READY_SECONDS_MAX, require
+from tests.interop.control_plane import ControlPlane
+from tests.interop.fork_server import ROOT
+from tests.interop.node import Node
+from tests.interop.pods import Pod
+from tests.interop.servers import if_long, run, wait_until
+from tests.interop.test_upgrade import FOURTH_RELEASE, unpack_release
+from twistedetcd import __version__
+
+CHART = DEPLOY / "helm" / "twistedetcd"
+IMAGE, OLD_IMAGE = f"twistedetcd:{__version__}", "twistedetcd:0.3.0"
+MEMBERS = ("etcd-0", "etcd-1", "etcd-2")
+ROLLOUT_SECONDS_MAX = 600.0
+RESTARTS_MAX = 10
+DNS_LAG_SECONDS = 30.0  # how long CoreDNS caches a record in a kubeadm cluster
+NO_DNS_CACHE = "dnsCacheSeconds=0"  # for tests in which DNS does not lag
+PUT_SECONDS_MAX = 8.0
+PAUSE_SECONDS = 0.1
+LOG_CHARACTERS_MAX = 3000
+BACKUP_CLAIM = """
+apiVersion: v1
+kind: PersistentVolumeClaim
+metadata: {name: backups}
+spec: {accessModes: [ReadWriteMany], resources: {requests: {storage: 1Gi}}}
+"""
+
+
+class Load:
+    """One client per member, each of which keeps putting new keys through that member's current pod."""
+
+    def __init__(self, node: Node) -> None:
+        self.acknowledged: list[str] = []
+        self._node = node
+        self._stopped = Event()
+        self._threads = ThreadPoolExecutor(len(MEMBERS))
+        self._writers = [self._threads.submit(self._write, name) for name in MEMBERS]
+
+    def _write(self, name: str) -> None:
+        for number in count():
+            if self._stopped.wait(PAUSE_SECONDS):
+                return
+            if pod := self._node.pods.get(name):
+                key = f"load/{name}/{number}"
+                body = json.dumps({"key": b64encode(key.encode()).decode()}).encode()
+                if self._node.network.fetch(f"http://{pod.address}:2379/v3/kv/put", PUT_SECONDS_MAX, body):
+                    self.acknowledged.append(key)
+
+    def wait_for_more(self) -> None:
+        """Wait for more puts than can be in flight now."""
+        goal = len(self.acknowledged) + 3 * len(MEMBERS)
+        wait_until(lambda: len(self.acknowledged) >= goal, "a quorum", seconds_max=READY_SECONDS_MAX)
+
+    def stop(self) -> None:
+        self._stopped.set()
+        self._threads.shutdown()
+        for writer in self._writers:
+            writer.result()
+
+
+@if_long
+class ControllerTests(SynchronousTestCase):
+    def setUp(self) -> None:
+        require("kube-controller-manager", "bwrap", "ip")
+        if os.geteuid() != 0:
+            raise SkipTest("needs root, to create network namespaces")
+        self.api = ControlPlane(self)
+        self.api.start_controllers()
+        self.home = Path(self.mktemp()).absolute()
+        self.home.mkdir()
+        self.addCleanup(shutil.rmtree, self.home)
+        self.node = Node(self.api, self.home, {IMAGE: ROOT, OLD_IMAGE: self.home / "old"})
+        self.addCleanup(self.node.close)
+
+    def install_old_release(self, *values: str) -> None:
+        """Install 0.3.0, from the git history."""
+        old = unpack_release(self.home / "old", FOURTH_RELEASE, "deploy/helm")
+        run(sys.executable, "-m", "compileall", "-q", str(old))  # a pod cannot write the bytecode
+        self.deploy("install", *values, chart=old / CHART.relative_to(ROOT))
+
+    def deploy(self, command: str, *values: str, chart: Path = CHART) -> None:
+        """Run ``helm install`` or ``helm upgrade`` with ``NAME=VALUE`` settings, and wait for the pods."""
+        self.api.helm(*command.split(), "etcd", str(chart), *(f"--set={value}" for value in values))
+        self.wait_for_rollout()
+
+    def wait_for_rollout(self, replaced: tuple[Pod, ...] = ()) -> None:
+        """Wait until all pods are up to date and ready, and none of ``replaced`` is left."""
+
+        def is_complete() -> bool:
+            pods = self.node.pods
+            found = self.api.request("GET", "statefulsets/etcd", group="apis/apps/v1")
+            size, status = found["spec"]["replicas"], found["status"]
+            members = [pods.get(f"etcd-{ordinal}") for ordinal in range(size)]
+            assert all(pod.restarts < RESTARTS_MAX for pod in members if pod), "a member keeps exiting"
+            return (
+                status.get("observedGeneration") == found["metadata"]["generation"]
+                and status.get("updatedReplicas") == status.get("readyReplicas") == size
+                and all(pod and pod.ready and pod not in replaced for pod in members)
+            )
+
+        try:
+            wait_until(is_complete, "the rollout", seconds_max=ROLLOUT_SECONDS_MAX, poll_seconds=1)
+        except AssertionError as error:
+            for pod in self.node.history:
+                error.add_note(f"{pod.name} at {pod.address}: {pod.log.read_text()[-LOG_CHARACTERS_MAX:]}")
+            raise
+
+    def lose_volumes(self, *names: str) -> None:
+        """Kill pods and delete their claims, and wait for their successors."""
+        pods = tuple(self.node.pods[name] for name in names)
+        self.api.kubectl("delete", "pvc", "--wait=false", *(f"data-{name}" for name in names))
+        self.api.kubectl("delete", "pod", "--force", "--wait=false", *names)
+        self.wait_for_rollout(replaced=pods)
+
+    def write(self) -> Load:
+        load = Load(self.node)
+        self.addCleanup(load.stop)
+        load.wait_for_more()
+        return load
+
+    def etcdctl(self, name: str, *arguments: str) -> str:
+        return self.node.pods[name].execute(
+            "etcdctl", "--command-timeout=60s", "--dial-timeout=60s", *arguments
+        )
+
+    def voters(self, *flags: str) -> dict[str, int]:
+        members = json.loads(self.etcdctl("etcd-0", "member", "list", "--write-out=json", *flags))["members"]
+        return {member["name"]: member["ID"] for member in members if not member.get("isLearner")}
+
+    def assert_all_members_have(self, keys: list[str]) -> None:
+        for name in MEMBERS:
+            stored = self.etcdctl(name, "get", "load/", "--prefix", "--keys-only").split()
+            self.assertEqual(set(), set(keys) - set(stored), name)
+
+    def test_upgrade_from_0_3_0_keeps_the_quorum_and_all_writes_although_dns_lags(self) -> None:
+        self.install_old_release()
+        before, load = self.voters(), self.write()
+        self.node.network.dns_lag_seconds = DNS_LAG_SECONDS
+        # The node stands still during this call, so neither a new pod nor DNS can bring a lost quorum back.
+        self.node.after_stop = lambda pod: load.wait_for_more()
+        self.deploy("upgrade --reuse-values")
+        load.wait_for_more()
+        load.stop()
+        self.assertEqual(
+            [(OLD_IMAGE, 0)] * 3 + [(IMAGE, 0)] * 3, [(pod.image, pod.restarts) for pod in self.node.history]
+        )
+        self.assertEqual(before, self.voters())
+        self.assert_all_members_have(load.acknowledged)
+
+    def test_cluster_replaces_one_lost_volume_and_restores_its_backup_when_all_are_lost(self) -> None:
+        self.api.create(BACKUP_CLAIM)
+        self.deploy("install", "backup.claim=backups", NO_DNS_CACHE)
+        before, load = self.voters(), self.write()
+
+        self.node.after_stop = lambda pod: load.wait_for_more()
+        self.lose_volumes("etcd-0")
+        load.stop()
+        after = self.voters()
+        self.assertEqual({"etcd-0"}, {name for name in MEMBERS if before[name] != after[name]})
+        self.assert_all_members_have(load.acknowledged)
+
+        self.node.after_stop = lambda pod: None
+        self.etcdctl("etcd-1", "backup", "now")  # a backup may lack the last seconds
+        self.lose_volumes(*MEMBERS)
+        self.assertEqual(set(MEMBERS), set(self.voters()))
+        self.assert_all_members_have(load.acknowledged)
