@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import shutil
 import sys
 from base64 import b64encode
@@ -18,10 +19,12 @@ from threading import Event
 
 from twisted.trial.unittest import SkipTest, SynchronousTestCase
 
+from tests.certificates import Authority
 from tests.interop.containers import DEPLOY, READY_SECONDS_MAX, require
 from tests.interop.control_plane import ControlPlane
 from tests.interop.fork_server import ROOT
 from tests.interop.node import Node
+from tests.interop.pod_network import DOMAIN
 from tests.interop.pods import Pod
 from tests.interop.servers import if_long, run, wait_until
 from tests.interop.test_upgrade import FOURTH_RELEASE, unpack_release
@@ -146,9 +149,24 @@ class ControllerTests(SynchronousTestCase):
         members = json.loads(self.etcdctl("etcd-0", "member", "list", "--write-out=json", *flags))["members"]
         return {member["name"]: member["ID"] for member in members if not member.get("isLearner")}
 
-    def assert_all_members_have(self, keys: list[str]) -> None:
+    def remove_member(self, name: str, *flags: str) -> None:
+        """Remove a member, which is refused until the others have been connected for some seconds."""
+        member_id = f"{self.voters(*flags)[name]:x}"
+
+        def is_removed() -> bool:
+            try:
+                self.etcdctl("etcd-0", "member", "remove", member_id, *flags)
+            except AssertionError as error:
+                if "unhealthy cluster" not in str(error):
+                    raise
+                return False
+            return True
+
+        wait_until(is_removed, f"the removal of {name}", seconds_max=READY_SECONDS_MAX, poll_seconds=1)
+
+    def assert_all_members_have(self, keys: list[str], *flags: str) -> None:
         for name in MEMBERS:
-            stored = self.etcdctl(name, "get", "load/", "--prefix", "--keys-only").split()
+            stored = self.etcdctl(name, "get", "load/", "--prefix", "--keys-only", *flags).split()
             self.assertEqual(set(), set(keys) - set(stored), name)
 
     def test_upgrade_from_0_3_0_keeps_the_quorum_and_all_writes_although_dns_lags(self) -> None:
@@ -183,3 +201,36 @@ class ControllerTests(SynchronousTestCase):
         self.lose_volumes(*MEMBERS)
         self.assertEqual(set(MEMBERS), set(self.voters()))
         self.assert_all_members_have(load.acknowledged)
+
+    def test_one_replica_with_a_root_password_grows_to_three_and_adds_peer_tls(self) -> None:
+        def restart_from_the_first_volume(value: str) -> None:
+            self.api.kubectl("delete", "statefulset", "etcd", "--cascade=foreground")
+            self.api.kubectl("delete", "pvc", "--ignore-not-found", "data-etcd-1", "data-etcd-2")
+            self.deploy("upgrade --reuse-values", value)
+            self.assertEqual(set(MEMBERS), set(self.voters(root)))
+            self.assert_all_members_have(["load/1"], root)
+
+        root = "--user=root:pa$$word"
+        self.api.kubectl("create", "secret", "generic", "root", "--from-literal=password=pa$$word")
+        self.deploy("install", "replicas=1", "auth.rootPasswordSecret=root", NO_DNS_CACHE)
+        error = self.assertRaises(AssertionError, self.etcdctl, "etcd-0", "put", "load/1", "value")
+        self.assertIn("user name is empty", str(error))
+        self.etcdctl("etcd-0", root, "put", "load/1", "value")
+
+        restart_from_the_first_volume("replicas=3")
+
+        authority = Authority(self.home / "peer")
+        cert, key = authority.issue("peer", [f"*.etcd-peers.{DOMAIN}"])
+        files = {"tls.crt": cert, "tls.key": key, "ca.crt": authority.ca_file}
+        self.api.kubectl(
+            "create", "secret", "generic", "peer", *(f"--from-file={name}={files[name]}" for name in files)
+        )
+        for name in MEMBERS[1:]:
+            self.remove_member(name, root)
+        url = f"https://etcd-0.etcd-peers.{DOMAIN}:2380"
+        self.etcdctl(
+            "etcd-0", root, "member", "update", f"{self.voters(root)['etcd-0']:x}", f"--peer-urls={url}"
+        )
+        restart_from_the_first_volume("tls.peerSecret=peer")
+        listing = self.etcdctl("etcd-0", root, "member", "list")
+        self.assertEqual(["https"] * 3, re.findall(r"(\w+)://\S+:2380", listing))
