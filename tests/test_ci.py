@@ -28,6 +28,13 @@ class CIScriptTests(SynchronousTestCase):
         )
         return result.returncode, result.stdout.decode().splitlines()
 
+    def test_each_allowed_skip_is_one_that_a_test_can_report(self):
+        top = Path(__file__).parents[1]
+        sources = "".join(path.read_text() for path in top.glob("tests/*/**/*.py"))
+        lines = (top / ".ci" / "allowed-skips").read_text().splitlines()
+        starts = [line.partition("*")[0] for line in lines if not line.startswith("#")]
+        self.assertEqual([], [start for start in starts if start not in sources])
+
     def test_run_without_skips_passes(self):
         status, lines = self.run_ci([])
         self.assertEqual((0, "1 passed, 0 failed"), (status, lines[-1]))

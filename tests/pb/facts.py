@@ -2,7 +2,7 @@
 List etcd's API as lines of text, from our descriptors and from an independent description.
 
 Each line is one fact, such as ``message number name type label`` for a field.  ``api_table.txt`` is the
-committed copy; ``python -m tests.pb.facts`` regenerates it from the description that ``ETCD_API`` names.
+committed copy; ``python -m tests.pb.facts`` regenerates it from the file that ``API_DESCRIPTION`` names.
 
 The description is a JSON object with these members, all with fully qualified type names::
 
@@ -25,7 +25,6 @@ from google.protobuf.descriptor_pb2 import DescriptorProto, EnumDescriptorProto,
 from google.protobuf.descriptor_pb2 import FileDescriptorProto as FileProto
 
 TABLE = Path(__file__).with_name("api_table.txt")
-DESCRIPTION = Path(os.environ.get("ETCD_API") or Path(__file__).parents[3] / "shared/reference/etcd-api.json")
 
 
 def lines_of_description(api: dict[str, Any]) -> list[str]:
@@ -137,4 +136,4 @@ def _rpc(
 
 
 if __name__ == "__main__":
-    print("\n".join(lines_of_description(json.loads(DESCRIPTION.read_text()))))
+    print("\n".join(lines_of_description(json.loads(Path(os.environ["API_DESCRIPTION"]).read_text()))))

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import os
 import re
+from pathlib import Path
 
 from google.protobuf.descriptor_pb2 import FieldDescriptorProto, FileDescriptorProto
 from google.protobuf.descriptor_pool import Default, DescriptorPool
@@ -12,7 +13,7 @@ from google.protobuf.internal import api_implementation
 from google.protobuf.message_factory import GetMessageClass
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.pb.facts import DESCRIPTION, TABLE, lines_of_description, lines_of_descriptors
+from tests.pb.facts import TABLE, lines_of_description, lines_of_descriptors
 from twistedetcd.pb import (
     auth_pb2,
     etcdserver_pb2,
@@ -62,9 +63,9 @@ class WireFormatTests(SynchronousTestCase):
         self.assertEqual(TABLE.read_text().splitlines(), ours)
 
     def test_checked_in_protobuf_api_table_matches_etcds_upstream_api_description(self) -> None:
-        if not (os.environ.get("ETCD_API") or DESCRIPTION.exists()):
-            self.skipTest(f"needs etcd's API description: put it at {DESCRIPTION}, or set ETCD_API")
-        described = lines_of_description(json.loads(DESCRIPTION.read_text()))
+        if not (path := os.environ.get("API_DESCRIPTION")):
+            self.skipTest("needs etcd's API description: set API_DESCRIPTION to its path")
+        described = lines_of_description(json.loads(Path(path).read_text()))
         self.assertEqual(described, TABLE.read_text().splitlines())
 
     def test_repeated_numbers_of_proto2_are_not_packed(self) -> None:

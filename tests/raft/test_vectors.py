@@ -24,7 +24,6 @@ from twistedetcd.testing.vectors.syntax import (
 
 ROOT = Path(__file__).resolve().parents[2]
 PROJECT_VECTORS = ROOT / "tests" / "vectors"
-UPSTREAM_VECTORS = Path(os.environ.get("RAFT_VECTORS") or ROOT.parent / "shared" / "raft-vectors")
 
 
 class VectorsTests(SynchronousTestCase):
@@ -41,14 +40,11 @@ class VectorsTests(SynchronousTestCase):
         )
 
     def test_raft_output_matches_the_upstream_etcd_vectors(self) -> None:
-        if not UPSTREAM_VECTORS.is_dir():
-            raise SkipTest(
-                f"no raft vectors in {UPSTREAM_VECTORS}: the variable RAFT_VECTORS says where they are"
-            )
-        self.assertEqual(
-            [],
-            [problem for path in find_test_files([UPSTREAM_VECTORS]) if (problem := check_vector_file(path))],
-        )
+        if not (directory := os.environ.get("RAFT_VECTORS")):
+            raise SkipTest("needs the raft vectors: set RAFT_VECTORS to their directory")
+        paths = list(find_test_files([Path(directory)]))
+        self.assertNotEqual([], paths)
+        self.assertEqual([], [problem for path in paths if (problem := check_vector_file(path))])
 
 
 class SyntaxTests(SynchronousTestCase):
