@@ -15,7 +15,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: At least half of the members of {{ $labels.job }} are down.
-          action: Start them, or see "Recovering from quorum loss" in the manual.
+          action: Start them, or see "Emergencies" in the manual.
       - alert: TwistedetcdMembersMissing
         # Pending and deleted pods are no scrape targets. The first part names the job, also if other clusters remain.
         expr: >
@@ -156,7 +156,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: The {{ $labels.alarm_type }} alarm is active in {{ $labels.job }}, so writes fail.
-          action: See "Maintenance" in the manual.
+          action: See "Emergencies" in the manual.
 
   # Only members with --backup-to export these metrics.
   - name: twistedetcd-backup

@@ -4,7 +4,7 @@ status=$(etcdctl auth status 2>&1) || true
 case $status in
     *'Status: false'*) ;;
     # Once it is enabled, only root may ask. Not logging in keeps the pods starting after root's password has changed.
-    *'Status: true'* | *'etcdserver: user name'* | *'etcdserver: permission denied'*) exit 0 ;;
+    *'Status: true'* | *'etcdserver: user name'* | *'etcdserver: permission denied'* | *'etcdserver: authentication failed'*) exit 0 ;;
     *) echo "$status"; exit 1 ;;
 esac
 case $ROOT_PASSWORD in

@@ -56,3 +56,13 @@ labels: {{ set (include "twistedetcd.labels" . | fromJson) "app.kubernetes.io/ma
   {{- ternary "latest" $point (eq $point "true") }}
 {{- end }}
 {{- end }}
+
+{{/* Kubernetes creates no pod whose request exceeds its limit, so the default request of 1Gi yields to a lower limit. */}}
+{{- define "twistedetcd.resources" -}}
+{{- $resources := deepCopy (.Values.resources | default dict) }}
+{{- $limit := toString ($resources.limits).memory }}
+{{- if and (eq (toString ($resources.requests).memory) "1Gi") (regexMatch `^(([0-9]{3}|10[01][0-9])Mi?|1G|0\.[0-9]+Gi?)$` $limit) }}
+  {{- $_ := set $resources.requests "memory" $limit }}
+{{- end }}
+{{- toJson $resources }}
+{{- end }}

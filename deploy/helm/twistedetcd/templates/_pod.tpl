@@ -164,7 +164,7 @@ spec:
         initialDelaySeconds: {{ include "twistedetcd.dnsCacheSeconds" . | add 5 }}
         periodSeconds: 5
         timeoutSeconds: 15
-      resources: {{ toJson .Values.resources }}
+      resources: {{ include "twistedetcd.resources" . }}
       securityContext:
         allowPrivilegeEscalation: false
         readOnlyRootFilesystem: true
