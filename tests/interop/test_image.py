@@ -100,7 +100,7 @@ class KubeadmTests(ContainerCase):
         self.assertEqual(0, container.stop())
 
         # The manual's init container runs again whenever the pod is recreated.
-        [converter] = manifests("kubernetes.md")[1]["initContainers"]
+        [converter] = manifests("kubernetes.md")[0]["initContainers"]
         self.assertIn(converter["volumeMounts"][0], self.spec["volumeMounts"])
         for _ in range(2):
             self.execute(self.sandbox, *converter["command"])
