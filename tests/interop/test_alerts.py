@@ -11,6 +11,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.interop.containers import DEPLOY, require
 from tests.interop.servers import free_ports, if_long, our_server, run
+from tests.interop.test_chart import MONITORING, render_object
 from tests.server.harness import MemberHarness
 from twistedetcd.api.metrics import Metrics
 from twistedetcd.pb.rpc_pb2 import NOSPACE, AlarmRequest, MemberAddRequest
@@ -18,6 +19,8 @@ from twistedetcd.pb.rpc_pb2 import NOSPACE, AlarmRequest, MemberAddRequest
 RULES_FILE = DEPLOY / "alerts.yaml"
 RULES = [rule for group in yaml.safe_load(RULES_FILE.read_text())["groups"] for rule in group["rules"]]
 MISSING = "TwistedetcdMembersMissing"
+MEMBER_ALERTS = [rule["alert"] for rule in RULES if rule["alert"] != MISSING]
+FIRING = 'count by (alertname, job) (ALERTS{alertstate="firing"})'
 FSYNC, COMMIT = "etcd_disk_wal_fsync_duration_seconds", "etcd_disk_backend_commit_duration_seconds"
 SERIES = {
     "up{}": ("1+0x60", "0+0x60"),
@@ -81,10 +84,12 @@ class MetricNameTests(SynchronousTestCase):
 
 
 class RuleTests(SynchronousTestCase):
-    def check(self, inputs: list[dict[str, str]], queries: list[dict[str, object]]) -> None:
+    def check(
+        self, inputs: list[dict[str, str]], queries: list[dict[str, object]], rules_file: Path = RULES_FILE
+    ) -> None:
         test = {"interval": "1m", "input_series": inputs, "promql_expr_test": queries}
         path = Path(self.mktemp())
-        path.write_text(yaml.safe_dump({"rule_files": [str(RULES_FILE)], "tests": [test]}))
+        path.write_text(yaml.safe_dump({"rule_files": [str(rules_file)], "tests": [test]}))
         self.assertIn("SUCCESS", run("promtool", "test", "rules", str(path)))
 
     @if_long
@@ -105,23 +110,48 @@ class RuleTests(SynchronousTestCase):
         ]
         self.check(inputs, queries)
 
+    def check_two_jobs(self, healthy: str, failing: str, firing: list[str], rules_file: Path) -> None:
+        inputs = [
+            {"series": series.replace("{", f'{{job="{job}",instance="m1",'), "values": values}
+            for series, pair in SERIES.items()
+            for job, values in zip((healthy, failing), pair, strict=True)
+        ]
+        samples = [{"labels": f'{{alertname="{name}",job="{failing}"}}', "value": 1} for name in firing]
+        self.check(inputs, [{"expr": FIRING, "eval_time": "45m", "exp_samples": samples}], rules_file)
+
     @if_long
     def test_every_rule_fires_for_a_failing_member_and_none_for_a_healthy_one(self) -> None:
         require("promtool")
         run("promtool", "check", "rules", str(RULES_FILE))
+        self.check_two_jobs("etcd-healthy", "etcd-failing", MEMBER_ALERTS, RULES_FILE)
+
+    @if_long
+    def test_cluster_whose_members_all_vanish_alerts_also_beside_another_cluster(self) -> None:
+        require("promtool")
         inputs = [
-            {"series": series.replace("{", f'{{job="{job}",instance="m1",'), "values": values}
-            for series, pair in SERIES.items()
-            for job, values in zip(("etcd-healthy", "etcd-failing"), pair, strict=True)
+            {"series": 'up{job="etcd-a",instance="m1"}', "values": "1x10 stale"},
+            {"series": 'up{job="etcd-b",instance="m1"}', "values": "1x30 stale"},
         ]
-        firing = [
-            {"labels": f'{{alertname="{rule["alert"]}",job="etcd-failing"}}', "value": 1}
-            for rule in RULES
-            if rule["alert"] != MISSING
+        queries = [
+            {
+                "expr": FIRING,
+                "eval_time": time,
+                "exp_samples": [
+                    {"labels": f'{{alertname="{MISSING}",job="{job}"}}', "value": 1} for job in jobs
+                ],
+            }
+            for time, jobs in (("10m", []), ("20m", ["etcd-a"]), ("40m", ["etcd-a", "etcd-b"]))
         ]
-        query = {
-            "expr": 'count by (alertname, job) (ALERTS{alertstate="firing"})',
-            "eval_time": "45m",
-            "exp_samples": firing,
-        }
-        self.check(inputs, [query])
+        self.check(inputs, queries)
+
+    @if_long
+    def test_rules_of_a_helm_release_fire_only_for_the_job_of_its_pod_monitor(self) -> None:
+        require("promtool", "helm")
+        [endpoint] = render_object("PodMonitor", *MONITORING)["spec"]["podMetricsEndpoints"]
+        [job] = [one["replacement"] for one in endpoint["relabelings"] if one["targetLabel"] == "job"]
+        rules_file = Path(self.mktemp()).absolute()
+        rules_file.write_text(yaml.safe_dump(render_object("PrometheusRule", *MONITORING)["spec"]))
+        self.check_two_jobs("etcd-other", job, MEMBER_ALERTS, rules_file)
+        self.check_two_jobs(job, "etcd-other", [], rules_file)
+        missing = [{"labels": f'{{alertname="{MISSING}",job="{job}"}}', "value": 1}]
+        self.check([], [{"expr": FIRING, "eval_time": "10m", "exp_samples": missing}], rules_file)

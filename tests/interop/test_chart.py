@@ -6,7 +6,6 @@ import json
 import re
 import shutil
 import signal
-import subprocess
 from pathlib import Path
 from typing import Any
 
@@ -15,8 +14,9 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.certificates import Authority
 from tests.interop.containers import DEPLOY, READY_SECONDS_MAX, Container, ContainerCase, Sandbox, require
-from tests.interop.servers import Server, free_ports, if_long, our_server, run, wait_until
-from tests.manual import manifests
+from tests.interop.control_plane import ControlPlane
+from tests.interop.servers import if_long, run, wait_until
+from tests.interop.test_upgrade import FOURTH_RELEASE, unpack_release
 from twistedetcd import __version__
 from twistedetcd.pb.rpc_pb2 import RangeRequest
 
@@ -29,7 +29,17 @@ OTHER_VALUES = (
     *("backup.s3=s3://bucket/prefix", "backup.environmentSecret=aws", "extraArgs={--log-level=warn}"),
     *("image.pullSecrets={registry}", "nodeSelector.disk=ssd", "tolerations[0].operator=Exists"),
     *("podAnnotations.team=storage", "tls.clientSecret=client", "tls.clientCertAuth=false"),
+    *("auth.rootPasswordSecret=root", "commonLabels.tier=1", "extraEnv[0].name=A", "extraEnv[0].value=1"),
+    *("extraVolumes[0].name=keys", "extraVolumes[0].secret.secretName=keys"),
+    *("extraVolumeMounts[0].name=keys", "extraVolumeMounts[0].mountPath=/keys"),
+    *("serviceAccount.create=true", "serviceAccount.name=s3", "serviceAccount.annotations.role=arn"),
+    "topologySpreadConstraints[0].maxSkew=1",
+    "topologySpreadConstraints[0].topologyKey=zone",
+    "topologySpreadConstraints[0].whenUnsatisfiable=DoNotSchedule",
 )
+ROOT_PASSWORD = "$ecret\\n'%s"
+MONITORING = ("podMonitor.enabled=true", "prometheusRule.enabled=true")
+SELECTOR = {"app.kubernetes.io/name": "twistedetcd", "app.kubernetes.io/instance": "etcd"}
 
 
 def render(*values: str) -> str:
@@ -37,11 +47,17 @@ def render(*values: str) -> str:
     return run("helm", "template", *RELEASE, *(f"--set={value}" for value in values))
 
 
+def render_object(kind: str, *values: str) -> dict[str, Any]:
+    [found] = [one for one in yaml.safe_load_all(render(*values)) if one["kind"] == kind]
+    return found
+
+
 def pod_template(*values: str) -> dict[str, Any]:
-    [template] = [
-        one["spec"]["template"] for one in yaml.safe_load_all(render(*values)) if one["kind"] == "StatefulSet"
-    ]
-    return template
+    return render_object("StatefulSet", *values)["spec"]["template"]
+
+
+def container(*values: str) -> dict[str, Any]:
+    return pod_template(*values)["spec"]["containers"][0]
 
 
 class VersionTests(SynchronousTestCase):
@@ -69,6 +85,12 @@ class ValueTests(SynchronousTestCase):
             ["backup.interval=5min"],
             ["backup.s3=/var/backups"],
             ["backup.s3=s3://bucket", "backup.claim=backups"],
+            ["backup.restoreIfEmpty=true"],
+            ["backup.restoreIfEmpty=5m", "backup.claim=backups"],
+            ["backup.restoreIfEmpty=", "backup.claim=backups"],
+            ["fullnameOverride=my.etcd"],
+            ["serviceAccount.annotations=role"],
+            ["prometheusRule.enabled=true"],
         ):
             error = self.assertRaises(AssertionError, render, *values)
             name = values[0].partition("=")[0].rpartition(".")[2]
@@ -92,68 +114,75 @@ class ValueTests(SynchronousTestCase):
     def test_scaling_restarts_no_pod(self) -> None:
         self.assertEqual(pod_template(), pod_template("replicas=5"))
 
+    def test_new_pod_is_not_ready_while_dns_may_return_its_old_address(self) -> None:
+        for values, seconds in (((), 30), (("dnsCacheSeconds=null",), 30), (("dnsCacheSeconds=90",), 90)):
+            self.assertGreater(container(*values)["readinessProbe"]["initialDelaySeconds"], seconds)
+            self.assertEqual(seconds, render_object("StatefulSet", *values)["spec"]["minReadySeconds"])
+
+    def test_backups_are_restored_by_default_only_if_the_member_would_accept_the_flag(self) -> None:
+        for values, points in (
+            ([], ["latest"]),
+            (["backup.claim="], []),
+            (["backup.restoreIfEmpty=null"], ["latest"]),
+            (["backup.restoreIfEmpty=false"], []),
+            (["backup.restoreIfEmpty=1000000042"], ["1000000042"]),
+            (["backup.restoreIfEmpty=2026-03-01T12:00:00Z"], ["2026-03-01T12:00:00Z"]),
+            ([f"image.tag={__version__}"], ["latest"]),
+            (["image.tag=0.3.0"], []),
+            (["image.tag=custom", "backup.restoreIfEmpty=true"], ["latest"]),
+            (["extraArgs={--wal=other}"], []),
+        ):
+            command = container("backup.claim=backups", *values)["command"]
+            flags = [word for word in command if word.startswith("--restore-if-empty")]
+            self.assertEqual([f"--restore-if-empty={point}" for point in points], flags, values)
+
+    def test_default_memory_request_never_exceeds_the_limit(self) -> None:
+        for limit, request in (("512Mi", "512Mi"), ("1000Mi", "1000Mi"), ("1G", "1G"), ("2048Mi", "1Gi")):
+            resources = container(f"resources.limits.memory={limit}")["resources"]
+            self.assertEqual(request, resources["requests"]["memory"])
+        self.assertEqual({}, container("resources=null")["resources"])
+
+    def test_overrides_rename_every_object_and_selector(self) -> None:
+        for value, name in (("nameOverride=db", "etcd-db"), ("fullnameOverride=db", "db")):
+            text = render(value, "serviceAccount.create=true", *MONITORING)
+            names = {one["metadata"]["name"] for one in yaml.safe_load_all(text)}
+            self.assertEqual({name, f"{name}-peers"}, names)
+            self.assertEqual({name}, set(re.findall(r'instance"?: ?"(.*?)"', text)))
+
+    def test_common_labels_reach_objects_and_pods_but_no_immutable_field(self) -> None:
+        values = ("commonLabels.tier=1", r"commonLabels.app\.kubernetes\.io/name=other", *MONITORING)
+        for one in (*yaml.safe_load_all(render(*values)), pod_template(*values)):
+            self.assertLessEqual({**SELECTOR, "tier": "1"}.items(), one["metadata"]["labels"].items())
+        plain, labeled = render_object("StatefulSet"), render_object("StatefulSet", *values)
+        for field in ("selector", "volumeClaimTemplates"):
+            self.assertEqual(plain["spec"][field], labeled["spec"][field])
+
+    def test_scheduling_values_keep_the_members_apart_unless_they_say_otherwise(self) -> None:
+        spec = pod_template(*OTHER_VALUES, "priorityClassName=high", "affinity.nodeAffinity.own=1")["spec"]
+        self.assertEqual("high", spec["priorityClassName"])
+        self.assertEqual({"nodeAffinity", "podAntiAffinity"}, set(spec["affinity"]))
+        self.assertEqual({"matchLabels": SELECTOR}, spec["topologySpreadConstraints"][0]["labelSelector"])
+        spec = pod_template("affinity.podAntiAffinity.own=1")["spec"]
+        self.assertEqual({"podAntiAffinity": {"own": 1}}, spec["affinity"])
+
 
 @if_long
 class APIServerTests(SynchronousTestCase):
-    """Uses a kube-apiserver on the loopback interface, which stores its data in a member."""
+    """No controller runs, so each test creates the pods and claims that the chart looks up."""
 
     def setUp(self) -> None:
-        require("helm", "kubectl", "kube-apiserver")
-        self.store = our_server(self.mktemp())
-        self.addCleanup(self.store.clean_up)
-        self.store.start()
-        self.home = Path(self.mktemp()).absolute()
-        authority = Authority(self.home)
-        cert, key = authority.issue("apiserver", ["127.0.0.1"])
-        (self.home / "tokens").write_text("secret,admin,1,system:masters\n")
-        [port] = free_ports(1)
-        flags = {
-            "etcd-servers": f"http://{self.store.endpoint}",
-            "bind-address": "127.0.0.1",
-            "advertise-address": "127.0.0.1",
-            "endpoint-reconciler-type": "none",
-            "secure-port": port,
-            "tls-cert-file": cert,
-            "tls-private-key-file": key,
-            "token-auth-file": "tokens",
-            "service-account-issuer": "test",
-            "service-account-key-file": key,
-            "service-account-signing-key-file": key,
-            "service-cluster-ip-range": "192.0.2.0/24",
-        }
-        command = ["kube-apiserver", *(f"--{name}={value}" for name, value in flags.items())]
-        apiserver = Server(self.home, command, port)
-        self.addCleanup(apiserver.clean_up)
-        apiserver.run()
-        cluster = {"server": f"https://127.0.0.1:{port}", "certificate-authority": authority.ca_file}
-        settings = {
-            "clusters": [{"name": "test", "cluster": cluster}],
-            "users": [{"name": "test", "user": {"token": "secret"}}],
-            "contexts": [
-                {"name": "test", "context": {"cluster": "test", "user": "test", "namespace": "store"}}
-            ],
-            "current-context": "test",
-        }
-        (self.home / "kubeconfig").write_text(yaml.safe_dump(settings))
-        self.kubeconfig = f"--kubeconfig={self.home / 'kubeconfig'}"
+        self.cluster = ControlPlane(self)
 
-        def is_ready() -> bool:
-            command = ["kubectl", self.kubeconfig, "get", "--raw=/readyz"]
-            return subprocess.run(command, capture_output=True).returncode == 0
+    def upgrade(self, *values: str, chart: Path = CHART, reuse: bool = False) -> None:
+        flags = ("--namespace=store", f"--reuse-values={reuse}", *(f"--set={value}" for value in values))
+        self.cluster.helm("upgrade", "--install", "etcd", str(chart), *flags)
 
-        wait_until(is_ready, "kube-apiserver", apiserver.log, READY_SECONDS_MAX, poll_seconds=1)
-        self.kubectl("create", "namespace", "store")
-        self.kubectl("label", "namespace", "store", "pod-security.kubernetes.io/enforce=restricted")
-        self.kubectl("create", "serviceaccount", "default")
+    def assert_refused(self, reason: str, *values: str, chart: Path = CHART) -> None:
+        error = self.assertRaises(AssertionError, self.upgrade, *values, chart=chart)
+        self.assertIn(reason, str(error).partition("Error:")[2])
 
-    def kubectl(self, *arguments: str) -> str:
-        return run("kubectl", self.kubeconfig, f"--cache-dir={self.home}", "--warnings-as-errors", *arguments)
-
-    def create(self, manifests: str, *flags: str) -> str:
-        (self.home / "manifests.yaml").write_text(manifests)
-        return self.kubectl(
-            "create", "--validate=strict", f"--filename={self.home / 'manifests.yaml'}", *flags
-        )
+    def installed(self) -> dict[str, Any]:
+        return self.cluster.request("GET", "statefulsets/etcd", group="apis/apps/v1")
 
     def pod(self, name: str, *values: str) -> str:
         """Return the pod that the StatefulSet controller would create."""
@@ -162,35 +191,131 @@ class APIServerTests(SynchronousTestCase):
         template["spec"]["volumes"].append({"name": "data", "persistentVolumeClaim": {"claimName": name}})
         return yaml.safe_dump({"apiVersion": "v1", "kind": "Pod", **template})
 
+    def set_ready(self, name: str, is_ready: bool) -> None:
+        status = {"conditions": [{"type": "Ready", "status": str(is_ready)}]}
+        self.cluster.request("PATCH", f"pods/{name}/status", {"status": status})
+
+    def create_ready_pods(self, *names: str) -> None:
+        for name in names:
+            self.cluster.create(self.pod(name))
+            self.set_ready(name, True)
+
+    def parent_chart(self, chart: Path, *aliases: str) -> Path:
+        parent = Path(self.mktemp()).absolute()
+        shutil.copytree(chart, parent / "charts" / "twistedetcd")
+        dependencies = [{"name": "twistedetcd", "version": "*", "alias": alias} for alias in aliases]
+        metadata = {"apiVersion": "v2", "name": "app", "version": "1.0.0", "dependencies": dependencies}
+        (parent / "Chart.yaml").write_text(yaml.safe_dump(metadata))
+        return parent
+
+    def released_chart(self) -> Path:
+        path = "deploy/helm/twistedetcd"
+        return unpack_release(Path(self.mktemp()).absolute(), FOURTH_RELEASE, path) / path
+
     def test_chart_passes_a_strict_server_side_dry_run_in_a_restricted_namespace(self) -> None:
-        for values in ((), SECURE, OTHER_VALUES):
-            self.assertIn("statefulset.apps/etcd created", self.create(render(*values), "--dry-run=server"))
-            self.create(self.pod("etcd-0", *values), "--dry-run=server")
-        recovery_pod = yaml.safe_dump(manifests("kubernetes.md")[0])
-        self.create(recovery_pod, "--dry-run=server")
+        self.cluster.kubectl("create", "serviceaccount", "existing")
+        for values in ((), SECURE, OTHER_VALUES, ("replicas=1",)):
+            created = self.cluster.create(render(*values), "--dry-run=server")
+            self.assertIn("statefulset.apps/etcd created", created)
+            pod = self.pod("etcd-0", *values, "serviceAccount.name=existing")
+            self.cluster.create(pod, "--dry-run=server")
         misspelled = render().replace("enableServiceLinks", "serviceLinks")
-        error = self.assertRaises(AssertionError, self.create, misspelled, "--dry-run=server")
+        error = self.assertRaises(AssertionError, self.cluster.create, misspelled, "--dry-run=server")
         self.assertIn("unknown field", str(error))
-        stored = self.store.call("/etcdserverpb.KV/Range", RangeRequest(key=b"/registry/namespaces/store"))
-        self.assertEqual(1, stored.count)
+        request = RangeRequest(key=b"/registry/namespaces/store")
+        self.assertEqual(1, self.cluster.store.call("/etcdserverpb.KV/Range", request).count)
+
+    def test_copy_of_a_pod_for_recovery_has_its_volumes_but_no_labels_or_probes(self) -> None:
+        self.create_ready_pods("etcd-0")
+        flags = ("--copy-to=recovery", "--container=etcd", "--same-node", "--profile=restricted")
+        self.cluster.kubectl("debug", "etcd-0", *flags, "--", "sleep", "infinity")
+        pod, copy = (self.cluster.request("GET", f"pods/{name}") for name in ("etcd-0", "recovery"))
+        self.assertNotIn("labels", copy["metadata"])
+        for field in ("volumes", "securityContext"):
+            self.assertEqual(pod["spec"][field], copy["spec"][field])
+        [shell] = copy["spec"]["containers"]
+        self.assertEqual(["sleep", "infinity"], shell["command"])
+        self.assertEqual([], [field for field in shell if field.endswith("Probe")])
 
     def test_upgrade_refuses_to_scale_down_over_a_ready_member(self) -> None:
-        def set_ready(status: str) -> None:
-            patch = json.dumps({"status": {"conditions": [{"type": "Ready", "status": status}]}})
-            self.kubectl("patch", "pod", "etcd-4", "--subresource=status", f"--patch={patch}")
+        self.upgrade("replicas=5")
+        self.create_ready_pods("etcd-4")
+        self.upgrade("replicas=5")
+        self.assert_refused("would stop the voter etcd-4", "replicas=3")
+        self.set_ready("etcd-4", False)
+        self.upgrade("replicas=3")
+        self.assertEqual(3, self.installed()["spec"]["replicas"])
 
-        helm = ("helm", self.kubeconfig, "upgrade", "--install", *RELEASE)
-        run(*helm, "--set=replicas=5")
-        self.create(self.pod("etcd-4"))
-        set_ready("True")
-        run(*helm, "--set=replicas=5")
-        error = self.assertRaises(AssertionError, run, *helm, "--set=replicas=3")
-        self.assertIn("would stop the voter etcd-4", str(error))
-        set_ready("False")
-        run(*helm, "--set=replicas=3")
-        self.assertEqual(
-            "3", self.kubectl("get", "statefulset", "etcd", "--output=jsonpath={.spec.replicas}")
+    def test_upgrade_restarts_no_member_while_another_is_down_unless_it_repairs_that_one(self) -> None:
+        self.upgrade()
+        self.upgrade("podAnnotations.change=1")  # no pod is ready, so there is no quorum to lose
+        self.create_ready_pods("etcd-1", "etcd-2")
+        self.upgrade("podAnnotations.change=1", "networkPolicy.enabled=false")  # restarts nothing
+        self.assert_refused("not ready: etcd-0;", "podAnnotations.change=2")
+        self.assert_refused("not ready: etcd-0;", "podAnnotations.change=2", "repairPod=etcd-1")
+        self.upgrade("podAnnotations.change=2", "repairPod=etcd-0")
+        self.create_ready_pods("etcd-0")
+        self.upgrade("podAnnotations.change=3", "replicas=5")
+        self.assertEqual({"change": "3"}, self.installed()["spec"]["template"]["metadata"]["annotations"])
+
+    def test_upgrade_refuses_to_change_what_is_fixed_at_installation(self) -> None:
+        self.upgrade(chart=self.released_chart())
+        for value, subject in (
+            ("tls.peerSecret=peer", "the seeds are"),
+            ("clusterDomain=example.org", "the seeds are"),
+            ("replicas=1", "the seeds are"),
+            ("fullnameOverride=db", "the name is"),
+            ("nameOverride=db", "the name is"),
+            ("storage.size=20Gi", "storage is"),
+            ("storage.className=fast", "storage is"),
+        ):
+            self.assert_refused(f"{subject} fixed at installation", value)
+        self.upgrade("fullnameOverride=etcd", "storage.size=10240Mi")
+        self.cluster.kubectl("delete", "statefulset", "etcd")
+        self.upgrade("tls.peerSecret=peer")
+        self.upgrade("tls.peerSecret=renamed")
+        self.assert_refused("the seeds are fixed at installation", "tls.peerSecret=")
+
+    def test_installation_refuses_to_leave_the_claim_of_a_member_unused(self) -> None:
+        [claim] = render_object("StatefulSet")["spec"]["volumeClaimTemplates"]
+        self.cluster.request("POST", "persistentvolumeclaims", {**claim, "metadata": {"name": "data-etcd-4"}})
+        self.assert_refused("would not start the member on the claim data-etcd-4")
+        self.upgrade("replicas=5")
+        self.upgrade("replicas=3")  # the claims are deleted after scaling down
+
+    def test_release_of_0_3_0_upgrades_in_place_with_its_values(self) -> None:
+        self.upgrade(*SECURE, "storage.size=1.5Gi", chart=self.released_chart())
+        before = self.installed()
+        self.upgrade("image.tag=0.3.0", reuse=True)
+        [old], [pinned] = (
+            one["spec"]["template"]["spec"]["containers"] for one in (before, self.installed())
         )
+        self.assertEqual(old["command"], pinned["command"])
+        self.upgrade("image.tag=", reuse=True)
+        after = self.installed()
+        self.assertEqual(before["metadata"]["uid"], after["metadata"]["uid"])
+        self.assertEqual(30, after["spec"]["minReadySeconds"])
+        [new] = after["spec"]["template"]["spec"]["containers"]
+        self.assertEqual({"--restore-if-empty=latest"}, set(new["command"]) ^ set(old["command"]))
+        self.upgrade("serviceAccount.create=true", "auth.rootPasswordSecret=root", reuse=True)
+        self.assertEqual("etcd", self.installed()["spec"]["template"]["spec"]["serviceAccountName"])
+
+    def test_rendered_manifests_of_0_3_0_upgrade_in_place(self) -> None:
+        path = self.cluster.home / "rendered.yaml"
+        for chart in (self.released_chart(), CHART):
+            path.write_text(run("helm", "template", "etcd", str(chart), "--namespace=store"))
+            applied = self.cluster.kubectl("apply", f"--filename={path}")
+        self.assertIn("statefulset.apps/etcd configured", applied)
+        self.assertNotIn("created", applied)
+
+    def test_subchart_of_0_3_0_keeps_its_name_and_can_get_a_sibling(self) -> None:
+        self.upgrade(chart=self.parent_chart(self.released_chart(), "first"))
+        uid = self.installed()["metadata"]["uid"]
+        self.upgrade(chart=self.parent_chart(CHART, "first"), reuse=True)
+        parent = self.parent_chart(CHART, "first", "second")
+        self.upgrade("second.nameOverride=two", chart=parent)
+        self.assertEqual(uid, self.installed()["metadata"]["uid"])
+        self.assert_refused("from etcd-two to etcd-other", "second.nameOverride=other", chart=parent)
 
 
 @if_long
@@ -231,10 +356,10 @@ class PodTests(ContainerCase):
         mounts = {
             one["mountPath"]: self.mount_source(name, one["name"]) for one in self.container["volumeMounts"]
         }
-        [variable] = self.container["env"]
-        self.assertEqual("metadata.name", variable["valueFrom"]["fieldRef"]["fieldPath"])
+        sources = {"fieldRef": name, "secretKeyRef": ROOT_PASSWORD}
+        environment = {one["name"]: sources[next(iter(one["valueFrom"]))] for one in self.container["env"]}
         user = (self.spec["securityContext"]["runAsUser"], self.group)
-        return Sandbox(host, user, {variable["name"]: name}, mounts), address
+        return Sandbox(host, user, environment, mounts), address
 
     def create(self, *ordinals: int) -> None:
         """Start pods at new addresses, which are published only after they have begun to wait."""
@@ -309,28 +434,24 @@ class PodTests(ContainerCase):
         self.wait_until_ready()
         self.assertEqual(after, self.voters())
 
-    def test_pods_with_tls_share_a_backup_volume_from_which_one_seed_restores_the_cluster(self) -> None:
-        self.install(*SECURE)
+    def test_pods_with_tls_restore_their_backup_and_start_only_with_authentication(self) -> None:
+        def enable_authentication() -> None:
+            for pod in self.pods.values():
+                pod.wait_for_probe(**self.container["readinessProbe"]["httpGet"])
+                self.execute(pod.sandbox, *self.container["startupProbe"]["exec"]["command"])
+
+        login = (f"--user=root:{ROOT_PASSWORD}",)
+        self.install(*SECURE, "auth.rootPasswordSecret=root")
         self.create(0, 1, 2)
-        self.wait_until_ready()
-        self.etcdctl(0, "put", "key", "value")
+        enable_authentication()
+        self.etcdctl(0, *login, "put", "key", "value")
         for ordinal in self.pods:
-            self.etcdctl(ordinal, "backup", "now")
+            self.etcdctl(ordinal, *login, "backup", "now")
         for ordinal in range(3):
             self.lose_volume(ordinal)
 
-        sandbox, _ = self.sandbox(0)
-        self.execute(sandbox, "etcdutl", "backup", "verify", "/backups", "--max-age=10m")
-        listing = self.execute(sandbox, "etcdutl", "backup", "list", "/backups", "--write-out=json")
-        [timeline] = {f"--timeline={row['timeline']}" for row in json.loads(listing) if row["recommended"]}
-        url = f"https://etcd-0.{DOMAIN}:2380"
-        self.execute(
-            sandbox,
-            *("etcdutl", "backup", "restore", "/backups", timeline, "--data-dir=/var/lib/etcd/data"),
-            *("--name=etcd-0", f"--initial-cluster=etcd-0={url}", f"--initial-advertise-peer-urls={url}"),
-            *("--bump-revision=1000000000", "--mark-compacted"),
-        )
         self.create(0, 1, 2)
-        self.wait_until_ready()
-        self.assertEqual(3, len(self.voters()))
-        self.assertEqual("key\nvalue\n", self.etcdctl(2, "get", "key"))
+        enable_authentication()
+        self.assertEqual("key\nvalue\n", self.etcdctl(2, *login, "get", "key"))
+        error = self.assertRaises(AssertionError, self.etcdctl, 2, "get", "key")
+        self.assertIn("permission denied", str(error))
