@@ -95,7 +95,8 @@ class Node:
         if any(claim["claimName"] not in volumes for claim in claims if claim):
             return
         binding = {"metadata": {"name": metadata["name"], "uid": metadata["uid"]}, "target": {"name": NAME}}
-        if self._change("POST", f"pods/{metadata['name']}/binding", binding):
+        is_bound = "nodeName" in manifest["spec"]
+        if is_bound or self._change("POST", f"pods/{metadata['name']}/binding", binding):
             home = self._home / f"{metadata['name']}-{metadata['uid']}"
             pod = Pod(manifest, self._api, self.network, home, {**self._images, **volumes})
             self.history.append(pod)

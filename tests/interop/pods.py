@@ -39,7 +39,7 @@ def expand(text: str, variables: Mapping[str, str]) -> str:
 
 class Pod:
     """
-    A pod of one container, with all three probes, that is bound to the node.
+    A pod on the node.  It has one container, with either a readiness probe or no probes.
 
     Args:
         manifest: Its object in the API.
@@ -108,10 +108,10 @@ class Pod:
     # The life of a container.
 
     def _probe_until_exit(self, process: subprocess.Popen[bytes]) -> None:
-        probes = {kind: self._container[f"{kind}Probe"] for kind in ("startup", "liveness", "readiness")}
+        probes = {name.removesuffix("Probe"): one for name, one in self._container.items() if "Probe" in name}
         due = {kind: time.monotonic() + probes[kind].get("initialDelaySeconds", 0) for kind in probes}
         failures = dict.fromkeys(probes, 0)
-        self._report(ready=False)
+        self._report(ready=not probes)
         while process.poll() is None:
             # The startup probe holds back the others until it has succeeded once.
             for kind in ["startup"] if "startup" in due else list(due):

@@ -9,9 +9,11 @@ from __future__ import annotations
 import json
 import os
 import re
+import shlex
 import shutil
 import sys
 from base64 import b64encode
+from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from itertools import count
 from pathlib import Path
@@ -25,15 +27,15 @@ from tests.interop.control_plane import ControlPlane
 from tests.interop.fork_server import ROOT
 from tests.interop.node import Node
 from tests.interop.pod_network import DOMAIN
-from tests.interop.pods import Pod
 from tests.interop.servers import if_long, run, wait_until
 from tests.interop.test_upgrade import FOURTH_RELEASE, unpack_release
+from tests.manual import DOCS
 from twistedetcd import __version__
 
 CHART = DEPLOY / "helm" / "twistedetcd"
 IMAGE, OLD_IMAGE = f"twistedetcd:{__version__}", "twistedetcd:0.3.0"
 MEMBERS = ("etcd-0", "etcd-1", "etcd-2")
-ROLLOUT_SECONDS_MAX = 600.0
+WAIT_SECONDS_MAX = 600.0
 RESTARTS_MAX = 10
 DNS_LAG_SECONDS = 30.0  # how long CoreDNS caches a record in a kubeadm cluster
 NO_DNS_CACHE = "dnsCacheSeconds=0"  # for tests in which DNS does not lag
@@ -105,8 +107,8 @@ class ControllerTests(SynchronousTestCase):
         self.api.helm(*command.split(), "etcd", str(chart), *(f"--set={value}" for value in values))
         self.wait_for_rollout()
 
-    def wait_for_rollout(self, replaced: tuple[Pod, ...] = ()) -> None:
-        """Wait until all pods are up to date and ready, and none of ``replaced`` is left."""
+    def wait_for_rollout(self) -> None:
+        """Wait until all pods are up to date and ready."""
 
         def is_complete() -> bool:
             pods = self.node.pods
@@ -117,22 +119,47 @@ class ControllerTests(SynchronousTestCase):
             return (
                 status.get("observedGeneration") == found["metadata"]["generation"]
                 and status.get("updatedReplicas") == status.get("readyReplicas") == size
-                and all(pod and pod.ready and pod not in replaced for pod in members)
+                and all(pod and pod.ready for pod in members)
             )
 
+        self.wait_until(is_complete, "the rollout")
+
+    def wait_until(self, condition: Callable[[], bool], description: str) -> None:
+        """Poll a condition; a failure shows the end of each pod's log."""
         try:
-            wait_until(is_complete, "the rollout", seconds_max=ROLLOUT_SECONDS_MAX, poll_seconds=1)
+            wait_until(condition, description, seconds_max=WAIT_SECONDS_MAX, poll_seconds=0.5)
         except AssertionError as error:
             for pod in self.node.history:
                 error.add_note(f"{pod.name} at {pod.address}: {pod.log.read_text()[-LOG_CHARACTERS_MAX:]}")
             raise
 
     def lose_volumes(self, *names: str) -> None:
-        """Kill pods and delete their claims, and wait for their successors."""
-        pods = tuple(self.node.pods[name] for name in names)
+        """Kill pods and delete their claims, and wait until their successors have started."""
+        old = {self.node.pods[name] for name in names}
         self.api.kubectl("delete", "pvc", "--wait=false", *(f"data-{name}" for name in names))
         self.api.kubectl("delete", "pod", "--force", "--wait=false", *names)
-        self.wait_for_rollout(replaced=pods)
+        self.wait_until(lambda: old.isdisjoint(self.node.pods.values()), "the pods to stop")
+        self.wait_until(lambda: set(names) <= set(self.node.pods), "new pods")
+
+    def restart_without(self, names: Sequence[str], value: str) -> None:
+        """Stop all members, delete the claims of some, and start them with a changed value."""
+        self.api.kubectl("delete", "statefulset", "etcd", "--cascade=foreground")
+        for name in names:
+            self.api.kubectl("delete", "pvc", f"data-{name}")
+        self.deploy("upgrade --reuse-values", value)
+
+    def follow(self, command: str) -> None:
+        """Run a command line of the manual."""
+        match shlex.split(command):
+            case ["kubectl", "exec", name, "--", *words]:
+                self.wait_until(lambda: name in self.node.pods, f"the pod {name}")
+                self.node.pods[name].execute(*words)
+            case ["kubectl", *words]:
+                self.api.kubectl(*words)
+            case ["helm", *words]:
+                self.api.helm(*(str(CHART) if word == "CHART" else word for word in words))
+            case _:
+                self.fail(f"unknown command: {command}")
 
     def write(self) -> Load:
         load = Load(self.node)
@@ -162,9 +189,10 @@ class ControllerTests(SynchronousTestCase):
                 return False
             return True
 
-        wait_until(is_removed, f"the removal of {name}", seconds_max=READY_SECONDS_MAX, poll_seconds=1)
+        self.wait_until(is_removed, f"the removal of {name}")
 
     def assert_all_members_have(self, keys: list[str], *flags: str) -> None:
+        self.assertEqual(set(MEMBERS), set(self.voters(*flags)))
         for name in MEMBERS:
             stored = self.etcdctl(name, "get", "load/", "--prefix", "--keys-only", *flags).split()
             self.assertEqual(set(), set(keys) - set(stored), name)
@@ -184,13 +212,15 @@ class ControllerTests(SynchronousTestCase):
         self.assertEqual(before, self.voters())
         self.assert_all_members_have(load.acknowledged)
 
-    def test_cluster_replaces_one_lost_volume_and_restores_its_backup_when_all_are_lost(self) -> None:
+    def test_cluster_with_backups_survives_each_emergency_of_the_manual(self) -> None:
+        """One lost volume, all volumes lost, a lost quorum, and the return to an earlier state."""
         self.api.create(BACKUP_CLAIM)
         self.deploy("install", "backup.claim=backups", NO_DNS_CACHE)
         before, load = self.voters(), self.write()
 
         self.node.after_stop = lambda pod: load.wait_for_more()
         self.lose_volumes("etcd-0")
+        self.wait_for_rollout()
         load.stop()
         after = self.voters()
         self.assertEqual({"etcd-0"}, {name for name in MEMBERS if before[name] != after[name]})
@@ -199,17 +229,23 @@ class ControllerTests(SynchronousTestCase):
         self.node.after_stop = lambda pod: None
         self.etcdctl("etcd-1", "backup", "now")  # a backup may lack the last seconds
         self.lose_volumes(*MEMBERS)
-        self.assertEqual(set(MEMBERS), set(self.voters()))
+        self.wait_for_rollout()
         self.assert_all_members_have(load.acknowledged)
 
-    def test_one_replica_with_a_root_password_grows_to_three_and_adds_peer_tls(self) -> None:
-        def restart_from_the_first_volume(value: str) -> None:
-            self.api.kubectl("delete", "statefulset", "etcd", "--cascade=foreground")
-            self.api.kubectl("delete", "pvc", "--ignore-not-found", "data-etcd-1", "data-etcd-2")
-            self.deploy("upgrade --reuse-values", value)
-            self.assertEqual(set(MEMBERS), set(self.voters(root)))
-            self.assert_all_members_have(["load/1"], root)
+        self.lose_volumes("etcd-1", "etcd-2")
+        section = (DOCS / "emergencies.md").read_text().partition("## On Kubernetes")[2]
+        for command in re.findall(r"^\$ (.*)", section, re.MULTILINE):
+            self.follow(command)
+        self.wait_for_rollout()
+        self.assert_all_members_have(load.acknowledged)
 
+        put = json.loads(self.etcdctl("etcd-0", "put", "load/last", "value", "--write-out=json"))
+        self.etcdctl("etcd-0", "del", "load/", "--prefix")
+        self.etcdctl("etcd-0", "backup", "now")
+        self.restart_without(MEMBERS, f"backup.restoreIfEmpty={put['header']['revision']}")
+        self.assert_all_members_have([*load.acknowledged, "load/last"])
+
+    def test_one_replica_with_a_root_password_grows_to_three_and_adds_peer_tls(self) -> None:
         root = "--user=root:pa$$word"
         self.api.kubectl("create", "secret", "generic", "root", "--from-literal=password=pa$$word")
         self.deploy("install", "replicas=1", "auth.rootPasswordSecret=root", NO_DNS_CACHE)
@@ -217,7 +253,8 @@ class ControllerTests(SynchronousTestCase):
         self.assertIn("user name is empty", str(error))
         self.etcdctl("etcd-0", root, "put", "load/1", "value")
 
-        restart_from_the_first_volume("replicas=3")
+        self.restart_without((), "replicas=3")
+        self.assert_all_members_have(["load/1"], root)
 
         authority = Authority(self.home / "peer")
         cert, key = authority.issue("peer", [f"*.etcd-peers.{DOMAIN}"])
@@ -231,6 +268,7 @@ class ControllerTests(SynchronousTestCase):
         self.etcdctl(
             "etcd-0", root, "member", "update", f"{self.voters(root)['etcd-0']:x}", f"--peer-urls={url}"
         )
-        restart_from_the_first_volume("tls.peerSecret=peer")
+        self.restart_without(MEMBERS[1:], "tls.peerSecret=peer")
+        self.assert_all_members_have(["load/1"], root)
         listing = self.etcdctl("etcd-0", root, "member", "list")
         self.assertEqual(["https"] * 3, re.findall(r"(\w+)://\S+:2380", listing))
