@@ -28,8 +28,8 @@ from tests.interop.fork_server import ROOT
 from tests.interop.node import Node
 from tests.interop.pod_network import DOMAIN
 from tests.interop.servers import if_long, run, wait_until
+from tests.interop.test_doc_procedures import steps_of
 from tests.interop.test_upgrade import FOURTH_RELEASE, unpack_release
-from tests.manual import DOCS
 from twistedetcd import __version__
 
 CHART = DEPLOY / "helm" / "twistedetcd"
@@ -233,8 +233,7 @@ class ControllerTests(SynchronousTestCase):
         self.assert_all_members_have(load.acknowledged)
 
         self.lose_volumes("etcd-1", "etcd-2")
-        section = (DOCS / "emergencies.md").read_text().partition("## On Kubernetes")[2]
-        for command in re.findall(r"^\$ (.*)", section, re.MULTILINE):
+        for command, _ in steps_of("emergencies.md", "On Kubernetes"):
             self.follow(command)
         self.wait_for_rollout()
         self.assert_all_members_have(load.acknowledged)
