@@ -1,8 +1,8 @@
 """
 Raft snapshot files in etcd's format: ``%016x-%016x.snap``, named by term and index.
 
-A file holds {crc=1, data=2}: a raftpb.Snapshot and its CRC-32C.  etcd's legacy copy of the membership is
-omitted, because the backend stores the membership.
+A file holds {crc=1, data=2}: a raftpb.Snapshot and its CRC-32C.  Its data is the membership, which etcd 3.5
+reads from there; the keys are in the backend.
 """
 
 from __future__ import annotations
