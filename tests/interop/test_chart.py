@@ -252,11 +252,21 @@ class APIServerTests(SynchronousTestCase):
         self.create_ready_pods("etcd-1", "etcd-2")
         self.upgrade("podAnnotations.change=1", "networkPolicy.enabled=false")  # restarts nothing
         self.assert_refused("not ready: etcd-0;", "podAnnotations.change=2")
-        self.assert_refused("not ready: etcd-0;", "podAnnotations.change=2", "repairPod=etcd-1")
-        self.upgrade("podAnnotations.change=2", "repairPod=etcd-0")
+        self.assert_refused("set repairRevision=4", "podAnnotations.change=2", "repairRevision=3")
+        self.upgrade("podAnnotations.change=2", "repairRevision=4")
+        # The value stays in the release, but must not allow the next upgrade too.
+        error = self.assertRaises(AssertionError, self.upgrade, "podAnnotations.change=3", reuse=True)
+        self.assertIn("not ready: etcd-0;", str(error))
         self.create_ready_pods("etcd-0")
         self.upgrade("podAnnotations.change=3", "replicas=5")
         self.assertEqual({"change": "3"}, self.installed()["spec"]["template"]["metadata"]["annotations"])
+
+    def test_upgrade_can_repair_several_pods(self) -> None:
+        self.upgrade("replicas=5", "antiAffinity=required")
+        self.create_ready_pods("etcd-0", "etcd-1", "etcd-2")  # there are only three nodes
+        self.assert_refused("not ready: etcd-3, etcd-4;", "replicas=5")
+        self.upgrade("replicas=5", "repairRevision=2")
+        self.assertEqual(2, self.installed()["metadata"]["generation"])
 
     def test_upgrade_refuses_to_change_what_is_fixed_at_installation(self) -> None:
         self.upgrade(chart=self.released_chart())

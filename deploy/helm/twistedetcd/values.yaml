@@ -21,8 +21,8 @@ replicas: 3
 
 # How long cluster DNS may return a pod's old address. A new pod is not ready until then.
 dnsCacheSeconds: 30
-# An upgrade that restarts pods is refused while one is not ready, unless this names that pod.
-repairPod: ""
+# An upgrade that restarts pods is refused while one is not ready, unless this is the release's new revision.
+repairRevision: 0
 
 # Fixed at installation.
 clusterDomain: cluster.local

@@ -79,8 +79,7 @@
 
 {{- /* The controller stops the last pod even while another is down. If no pod is ready, there is no quorum to lose. */}}
 {{- $restarts := ne (dig "metadata" "annotations" "twistedetcd/pod-checksum" "" $installed) (include "twistedetcd.pod" . | sha256sum) }}
-{{- $unexpected := without $down (.Values.repairPod | default "") }}
-{{- if and $restarts $ready $unexpected }}
-  {{- fail (printf "the upgrade would stop another member while these pods are not ready: %s; wait for them, or if the upgrade repairs one, set repairPod=%s" (join ", " $down) (first $unexpected)) }}
+{{- if and $restarts $ready $down (ne (int .Values.repairRevision) .Release.Revision) }}
+  {{- fail (printf "the upgrade would stop another member while these pods are not ready: %s; wait for them, or if the upgrade repairs them, set repairRevision=%d" (join ", " $down) .Release.Revision) }}
 {{- end }}
 {{- end }}
