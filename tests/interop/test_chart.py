@@ -143,7 +143,11 @@ class ValueTests(SynchronousTestCase):
         self.assertEqual({}, container("resources=null")["resources"])
 
     def test_overrides_rename_every_object_and_selector(self) -> None:
-        for value, name in (("nameOverride=db", "etcd-db"), ("fullnameOverride=db", "db")):
+        for value, name in (
+            ("nameOverride=db", "etcd-db"),
+            ("nameOverride=etcd", "etcd-etcd"),  # the parent chart may use the release's name
+            ("fullnameOverride=db", "db"),
+        ):
             text = render(value, "serviceAccount.create=true", *MONITORING)
             names = {one["metadata"]["name"] for one in yaml.safe_load_all(text)}
             self.assertEqual({name, f"{name}-peers"}, names)

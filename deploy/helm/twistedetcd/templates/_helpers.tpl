@@ -1,6 +1,5 @@
 {{- define "twistedetcd.name" -}}
-{{- $suffix := .Values.nameOverride | default "" }}
-{{- .Values.fullnameOverride | default (ternary .Release.Name (printf "%s-%s" .Release.Name $suffix) (contains $suffix .Release.Name)) }}
+{{- .Values.fullnameOverride | default (list .Release.Name .Values.nameOverride | compact | join "-") }}
 {{- end }}
 
 {{/* The instance is the objects' name, so that two clusters in one release do not select each other's pods. */}}
