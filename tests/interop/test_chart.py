@@ -137,9 +137,10 @@ class ValueTests(SynchronousTestCase):
             self.assertEqual([f"--restore-if-empty={point}" for point in points], flags, values)
 
     def test_default_memory_request_never_exceeds_the_limit(self) -> None:
-        for limit, request in (("512Mi", "512Mi"), ("1000Mi", "1000Mi"), ("1G", "1G"), ("2048Mi", "1Gi")):
+        lower = ("512Mi", "1023Mi", "1024M", "1G", "0.5Gi", "800000Ki", 536870912)
+        for limit in (*lower, "2048Mi", "1.1G", "1Ti", 2147483648):
             resources = container(f"resources.limits.memory={limit}")["resources"]
-            self.assertEqual(request, resources["requests"]["memory"])
+            self.assertEqual(limit if limit in lower else "1Gi", resources["requests"]["memory"])
         self.assertEqual({}, container("resources=null")["resources"])
 
     def test_overrides_rename_every_object_and_selector(self) -> None:

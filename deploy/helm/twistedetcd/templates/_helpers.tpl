@@ -60,8 +60,11 @@ labels: {{ set (include "twistedetcd.labels" . | fromJson) "app.kubernetes.io/ma
 {{- define "twistedetcd.resources" -}}
 {{- $resources := deepCopy (.Values.resources | default dict) }}
 {{- $limit := toString ($resources.limits).memory }}
-{{- if and (eq (toString ($resources.requests).memory) "1Gi") (regexMatch `^(([0-9]{3}|10[01][0-9])Mi?|1G|0\.[0-9]+Gi?)$` $limit) }}
-  {{- $_ := set $resources.requests "memory" $limit }}
+{{- $unit := regexFind "[A-Za-z]*$" $limit }}
+{{- $gibibyte := get (dict "" 1073741824 "k" 1073741.824 "Ki" 1048576 "M" 1073.741824 "Mi" 1024 "G" 1.073741824 "Gi" 1) $unit }}
+{{- $number := trimSuffix $unit $limit | float64 }}
+{{- if and (eq (toString ($resources.requests).memory) "1Gi") $number (lt $number (float64 $gibibyte)) }}
+  {{- $_ := set $resources.requests "memory" $resources.limits.memory }}
 {{- end }}
 {{- toJson $resources }}
 {{- end }}
