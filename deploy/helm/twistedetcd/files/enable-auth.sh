@@ -8,7 +8,7 @@ case $status in
     *) echo "$status"; exit 1 ;;
 esac
 case $ROOT_PASSWORD in
-    '' | *[[:space:]]*) echo "the root password is empty or contains white space; correct the secret"; exit 1 ;;
+    '' | *[[:space:]]*) echo "the root password is empty or contains white space, such as a final newline; correct the secret, and delete the pod"; exit 1 ;;
 esac
 printf '%s\n' "$ROOT_PASSWORD" | etcdctl user add root --interactive=false ||
     printf '%s\n' "$ROOT_PASSWORD" | etcdctl user passwd root --interactive=false

@@ -40,7 +40,7 @@
 {{- if $installed }}
   {{- $seeds := regexFind "--initial-cluster=[^ ]+" (join " " (first $installed.spec.template.spec.containers).command) | trimPrefix "--initial-cluster=" }}
   {{- if ne $seeds (include "twistedetcd.seeds" .) }}
-    {{- fail (printf "the seeds are fixed at installation, but would change from %s to %s; restore tls.peerSecret, clusterDomain and replicas, or see \"Adding peer TLS later\" in docs/kubernetes.md" $seeds (include "twistedetcd.seeds" .)) }}
+    {{- fail (printf "the seeds are fixed at installation, but would change from %s to %s; restore tls.peerSecret, clusterDomain and replicas, or see docs/kubernetes.md for adding peer TLS and for correcting a reinstallation" $seeds (include "twistedetcd.seeds" .)) }}
   {{- end }}
   {{- /* Kubernetes refuses these too, but only halfway through the upgrade. It may rewrite sizes in other units. */}}
   {{- $claim := (first $installed.spec.volumeClaimTemplates).spec }}
