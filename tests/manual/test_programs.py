@@ -58,7 +58,7 @@ class EmbeddingTests(TestCase):
         [program] = programs("embedding.md")
         names: dict[str, Any] = {}
         config = config_of(self.mktemp())
-        with mock.patch("twistedetcd.config.parse", return_value=config):
+        with mock.patch("twistedetcd.Config.from_options", return_value=config):
             exec(compile(program, "visits.tac", "exec"), names)
         application = IService(names["application"])
         application.startService()

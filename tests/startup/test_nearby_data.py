@@ -48,7 +48,8 @@ class NearbyDataTests(ServiceCase):
 
     def test_serve_warns_a_program_that_has_configured_no_logging(self):
         child = self.create_member("data")
-        options = {"data_dir": str(self.top), "listen_peer_urls": "http://127.0.0.1:0"}
+        options = {"data_dir": str(self.top), "peer_transport": "none"}
+        options |= dict.fromkeys(("listen_client_urls", "advertise_client_urls"), "http://127.0.0.1:0")
         program = f"from twistedetcd.sync import serve\nwith serve(**{options!r}): pass"
         result = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True)
         self.assertIn(f"a member's data in {child}", result.stderr)

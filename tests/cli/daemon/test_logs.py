@@ -15,7 +15,6 @@ from twisted.logger import (
     Logger,
     LogLevel,
     LogPublisher,
-    captured_logs,
     formatEvent,
 )
 from twisted.logger._legacy import publishToNewObserver
@@ -24,6 +23,7 @@ from twisted.python.failure import Failure
 from twisted.python.log import textFromEventDict
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.logs import captured_logs
 from twistedetcd.cli.daemon.logs import as_json_line, make_log_observer
 from twistedetcd.interfaces import IBackendFactory
 from twistedetcd.util.log_events import log_event, seconds
