@@ -13,7 +13,7 @@ from collections.abc import (
 )
 from contextlib import suppress
 from functools import partial
-from typing import Any, Self, TypeVar
+from typing import Any, Self, TypeVar, overload
 
 from twistedetcd.aio.enterable import EnterableCoroutine
 from twistedetcd.aio.jobs import await_job_and_convert, await_reactor_job, close_session
@@ -221,7 +221,13 @@ class Lock(handles.BaseLock):
         job = self._acquire(timeout)
         return EnterableCoroutine(await_job_and_convert(job, partial(HeldLock, job.thread)))
 
-    async def run(self, function: Callable[..., Awaitable[T] | T], /, *arguments: Any, **keywords: Any) -> T:
+    @overload
+    async def run(self, function: Callable[..., Awaitable[T]], /, *arguments: Any, **keywords: Any) -> T: ...
+
+    @overload
+    async def run(self, function: Callable[..., T], /, *arguments: Any, **keywords: Any) -> T: ...
+
+    async def run(self, function: Callable[..., Any], /, *arguments: Any, **keywords: Any) -> Any:
         """Call ``function`` and await its result while holding the lock, as in an ``async with`` block."""
         async with self.acquire():
             result = function(*arguments, **keywords)

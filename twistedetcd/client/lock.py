@@ -5,7 +5,7 @@ from __future__ import annotations
 import sys
 from collections.abc import Awaitable, Callable
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, TypeVar, cast
+from typing import TYPE_CHECKING, Any, TypeVar, overload
 
 from twisted.internet.defer import Deferred, DeferredLock, maybeDeferred, succeed
 
@@ -129,19 +129,26 @@ class Lock:
         attempt = self._ownership.begin_attempt()
         return self._ownership.track_callbacks(attempt, self._wait_until_held(attempt, timeout))
 
+    @overload
     def run(
-        self, function: Callable[..., Awaitable[ResultT] | ResultT], /, *arguments: Any, **keywords: Any
-    ) -> Deferred[ResultT]:
+        self, function: Callable[..., Awaitable[ResultT]], /, *arguments: Any, **keywords: Any
+    ) -> Deferred[ResultT]: ...
+
+    @overload
+    def run(
+        self, function: Callable[..., ResultT], /, *arguments: Any, **keywords: Any
+    ) -> Deferred[ResultT]: ...
+
+    def run(self, function: Callable[..., Any], /, *arguments: Any, **keywords: Any) -> Deferred[Any]:
         """
         Acquire the lock, call ``function``, wait for its result, and release exactly that acquisition.
 
         As with `twisted.internet.defer.DeferredLock.run`, the function may return a Deferred or a coroutine.
         """
 
-        async def call_while_held() -> ResultT:
+        async def call_while_held() -> Any:
             async with self.acquire():
-                result: Any = await maybeDeferred(function, *arguments, **keywords)
-            return cast(ResultT, result)
+                return await maybeDeferred(function, *arguments, **keywords)
 
         require_reactor_thread(self._client.clock)
         return Deferred.fromCoroutine(call_while_held())
