@@ -1,5 +1,6 @@
 """``--restore-if-empty`` on simulated machines."""
 
+import re
 from dataclasses import replace
 
 from twisted.trial.unittest import SynchronousTestCase
@@ -16,6 +17,7 @@ from twistedetcd.files.small import read_file, replace_file
 from twistedetcd.pb.rpc_pb2 import DeleteRangeRequest, PutRequest
 from twistedetcd.startup.auto import opening
 from twistedetcd.startup.restoring import automatic, selection
+from twistedetcd.startup.restoring.selection import REVISION_BUMP
 from twistedetcd.testing.simulate import describe
 from twistedetcd.testing.simulation.auto.forks import recover
 from twistedetcd.testing.simulation.auto.scenario import run_with_total_losses
@@ -105,6 +107,10 @@ class RestoreTests(RestoreScenario):
             self.wait_for_backups()
             self.lose_all()
             self.assert_waits("cannot be restored from the newest history")
+            # The suggested command must not bring the mistake back, nor reuse the revisions of the restore.
+            reason = [line for line in self.log if "cannot be restored from" in line][-1]
+            self.assertIn(f" --to={point} ", reason)
+            self.assertGreater(int(re.search(r"--bump-revision=(\d+)", reason)[1]), 2 * REVISION_BUMP)
 
     @if_long
     def test_restore_survives_a_power_cut_at_every_step(self):
@@ -220,7 +226,7 @@ class WaitingTests(RestoreScenario):
         [reason] = {line for line in self.log if "several histories" in line}
         self.assertEqual(2, reason.count("twistedetcdutl backup restore"))
         for timeline in find_timelines(self.backups.storage):
-            self.assertIn(f"twistedetcdutl backup prune /backups --timeline={timeline.id}", reason)
+            self.assertIn(f"twistedetcdutl backup prune /backups --yes --timeline={timeline.id}", reason)
 
 
 class LateVolumeTests(RestoreScenario):

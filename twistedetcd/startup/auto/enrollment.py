@@ -236,7 +236,7 @@ class Enrollment:
         if are_equivalent_urls(first, self._client.local_urls):
             return
         if state == State.RESTORABLE:
-            raise MustWait(f"all seeds are empty; seed {first[0]} is to restore a backup; see its log")
+            raise MustWait(f"all seeds are empty; seed {first[0]} looks for a backup to restore; see its log")
         raise MustWait(f"all seeds are empty; the first seed, {first[0]}, forms the cluster")
 
     def _require_all_empty(self, statuses: Statuses) -> dict[PeerURLs, str]:

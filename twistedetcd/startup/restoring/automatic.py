@@ -195,9 +195,8 @@ class AutomaticRestore:
                     errors.append(str(error))
         self._check_progress()
         self._staged.files.remove_directory(self._staged.member)
-        raise BackupError(
-            f"the backup cannot be restored: {errors[0]}; {describe_manual_restore(self._config)}"
-        )
+        manual_restore = describe_manual_restore(self._config, selection.highest_revision)
+        raise BackupError(f"the backup cannot be restored: {errors[0]}; {manual_restore}")
 
     def _replay(
         self,

@@ -54,18 +54,23 @@ def select_backup(config: Config, target: Target, warn: Callable[[str], None]) -
     """
     damage: list[str] = []
     histories, restores = find_histories(target, damage.append), read_restore_records(target)
+    revisions = [*map(_highest_revision, histories), *(record.first_revision for record in restores)]
+    highest_revision = max(revisions, default=0)
+    manual_restore = describe_manual_restore(config, highest_revision)
     if damage:  # A history whose record is unreadable may be the newest.
-        raise BackupError(f"{damage[0]}; {describe_manual_restore(config)}")
+        raise BackupError(f"{damage[0]}; {manual_restore}")
     ours = [one for one in histories if any(is_our_record(config, record) for record in one.records)]
     our_restores = [record for record in restores if is_our_record(config, record)]
     restorable = [one for one in ours if _has_had_snapshot(one)]
     if not restorable:
         if restores or any(one not in ours or _highest_revision(one) > 1 for one in histories):
-            raise BackupError(f"{_describe_other_backups(config, ours)}; {describe_manual_restore(config)}")
+            raise BackupError(f"{_describe_other_backups(config, ours)}; {manual_restore}")
         return None
     newest = [one for one in restorable if not any(other.replaces(one, our_restores) for other in restorable)]
     if len(newest) != 1:
-        commands = "; or ".join(_describe_candidate(config, one) for one in newest or restorable)
+        commands = "; or ".join(
+            _describe_candidate(config, one, highest_revision) for one in newest or restorable
+        )
         raise BackupError(
             f"the target has several histories of this cluster, and none replaces the others: {commands}. "
             "When only one is left, this member restores it"
@@ -76,7 +81,7 @@ def select_backup(config: Config, target: Target, warn: Callable[[str], None]) -
             timeline_id = other.timelines[0].timeline.id
             raise BackupError(
                 f"this cluster's newest backup, which ends at {format_time(history.end_ms)}, may be stale: "
-                f"timeline {timeline_id} {reason}; {describe_manual_restore(config)}"
+                f"timeline {timeline_id} {reason}; {manual_restore}"
             )
     point = RestorePoint(*parse_restore_point(config.restore_if_empty))
     try:
@@ -87,15 +92,14 @@ def select_backup(config: Config, target: Target, warn: Callable[[str], None]) -
     except BackupError as error:
         raise BackupError(
             f"--restore-if-empty={config.restore_if_empty} cannot be restored from the newest history: "
-            f"{error}; change the flag, or {describe_manual_restore(config)}"
+            f"{error}; change the flag, or {manual_restore}"
         ) from error
     # A restore that was lost before its first snapshot, or was pruned, is replaced too.
     latest_first = sorted(our_restores, key=lambda record: record.first_revision, reverse=True)
     lineage = history.lineage_ids
     lost = [*latest_first, *(record for one in ours if one not in restorable for record in one.records)]
     ancestor_ids = dict.fromkeys((lineage[0], *(record.history_id for record in lost), *lineage))
-    revisions = [*map(_highest_revision, histories), *(record.first_revision for record in restores)]
-    return Selection(plans, tuple(ancestor_ids)[:ANCESTORS_MAX], max(revisions), history)
+    return Selection(plans, tuple(ancestor_ids)[:ANCESTORS_MAX], highest_revision, history)
 
 
 def is_our_record(config: Config, record: HistoryRecord) -> bool:
@@ -103,11 +107,12 @@ def is_our_record(config: Config, record: HistoryRecord) -> bool:
     return record.belongs_to(config.initial_cluster_token, config.configured_seed_urls)
 
 
-def describe_manual_restore(config: Config, timeline_id: str = "") -> str:
-    """Return the step that restores this member by hand, as a cluster of one."""
+def describe_manual_restore(config: Config, highest_revision: int, timeline_id: str = "") -> str:
+    """Return the step that restores this member by hand, as a cluster of one above ``highest_revision``."""
     urls = config.initial_advertise_peer_urls
     flags = {
         "timeline": timeline_id or "ID",
+        "to": "" if config.restore_if_empty == "latest" else config.restore_if_empty,
         "name": config.name,
         "data-dir": config.data_dir,
         "wal-dir": config.wal_dir,
@@ -115,7 +120,7 @@ def describe_manual_restore(config: Config, timeline_id: str = "") -> str:
         "initial-cluster": ",".join(f"{config.name}={url}" for url in urls),
         "initial-cluster-token": config.initial_cluster_token,
         "initial-advertise-peer-urls": ",".join(urls),
-        "bump-revision": REVISION_BUMP,
+        "bump-revision": highest_revision + REVISION_BUMP,
     }
     words = ["twistedetcdutl", "backup", "restore", config.backup_to]
     command = shlex.join(
@@ -168,9 +173,9 @@ def _describe_other_backups(config: Config, ours: Sequence[BackupHistory]) -> st
     )
 
 
-def _describe_candidate(config: Config, history: BackupHistory) -> str:
-    command = describe_manual_restore(config, history.timelines[0].timeline.id)
-    prune = ["twistedetcdutl", "backup", "prune", config.backup_to]
+def _describe_candidate(config: Config, history: BackupHistory, highest_revision: int) -> str:
+    command = describe_manual_restore(config, highest_revision, history.timelines[0].timeline.id)
+    prune = ["twistedetcdutl", "backup", "prune", config.backup_to, "--yes"]
     prunes = " && ".join(shlex.join([*prune, f"--timeline={one.timeline.id}"]) for one in history.timelines)
     return (
         f"for the one that reaches revision {_highest_revision(history)} at {format_time(history.end_ms)}, "
