@@ -93,6 +93,9 @@ def _format_report(ctl: Invocation, members: Sequence[MemberWarnings]) -> Iterat
     count = len({(warning.kind, warning.message) for member in members for warning in member.warnings})
     total = pluralize(count, "warning") if count else "No warnings"
     yield f"{total}; checked {checked} of {pluralize(len(members), 'member')}."
+    # The members' own warning of this takes half a minute to appear.
+    if 2 * sum(bool(member.error) for member in members) >= len(members):
+        yield "Half of the members or more are silent, so the quorum may be lost."
 
 
 CHECK_CLUSTER_COMMAND = Command(
