@@ -249,7 +249,7 @@ class FullDiskTests(SynchronousTestCase):
             self.write_error_message(lmdb.Error("mdb_txn_commit: Input/output error"), 10**9),
             self.write_error_message(lmdb.Error("mdb_put: MDB_BAD_VALSIZE"), 0),
         ):
-            self.assertNotIn("full", text.replace(self._testMethodName[:32], ""))  # it is in the path
+            self.assertNotIn("the disk may be full", text)
 
 
 class LargeBatchTests(SynchronousTestCase):
