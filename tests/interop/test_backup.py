@@ -30,7 +30,7 @@ from tests.interop.servers import (
     script,
     wait_until,
 )
-from tests.interop.test_upgrade import LINK, ROOT, RUN, THIRD_RELEASE, unpack_release
+from tests.interop.test_upgrade import FOURTH_RELEASE, LINK, ROOT, RUN, THIRD_RELEASE, unpack_release
 from twistedetcd.backup.targets import open_target
 from twistedetcd.cli.utl.stores import open_store_read_only
 from twistedetcd.mvcc.store import Store
@@ -176,9 +176,7 @@ class DirectoryTests(AnyTarget, ClusterCase):
         saved = re.fullmatch(r"Saved revision (\d+) as (.*)\n", ctl("--user=root:secret", "backup", "now"))
         self.assertEqual((revision, True), (int(saved[1]), Path(self.source, saved[2]).is_file()))
 
-    @if_long
-    def test_upgrade_from_0_2_0_keeps_its_history_restorable_and_0_2_0_refuses_the_result(self):
-        old = unpack_release(Path(self.mktemp()).absolute(), THIRD_RELEASE)
+    def assert_history_is_restorable_across_upgrade_from(self, old):
         server = self.server(lambda directory: our_server(directory, [sys.executable, "-c", RUN]))
         states = {}
         for release in (old, ROOT):
@@ -196,6 +194,16 @@ class DirectoryTests(AnyTarget, ClusterCase):
             )
             utl("backup", "verify", self.source)
             self.assertEqual(states, {one: stored_state(self.restore(f"--to={one}")) for one in states})
+
+    @if_long
+    def test_upgrade_from_0_3_0_keeps_its_history_restorable(self):
+        old = unpack_release(Path(self.mktemp()).absolute(), FOURTH_RELEASE)
+        self.assert_history_is_restorable_across_upgrade_from(old)
+
+    @if_long
+    def test_upgrade_from_0_2_0_keeps_its_history_restorable_and_0_2_0_refuses_the_result(self):
+        old = unpack_release(Path(self.mktemp()).absolute(), THIRD_RELEASE)
+        self.assert_history_is_restorable_across_upgrade_from(old)
         program = "from twistedetcd.cli.utl.main import main; main()"
         command = [sys.executable, "-c", program, "backup", "restore", self.source, "--output=stale.db"]
         self.assertIn(b"has a newer format", subprocess.run(command, cwd=old, capture_output=True).stderr)
