@@ -39,6 +39,26 @@ def _write_figures(writes: Writes) -> Figures:
     }
 
 
+def _read_metrics(member: Server, prefix: str) -> dict[str, float]:
+    with closing(HTTPConnection("127.0.0.1", member.port, timeout=60)) as connection:
+        connection.request("GET", "/metrics")
+        lines = connection.getresponse().read().decode().splitlines()
+    return {name: float(value) for name, value in (line.split() for line in lines if line.startswith(prefix))}
+
+
+def _wait_for_commit(cluster: Cluster, member: Server) -> None:
+    """Wait until the backend's size includes all writes so far: one commit may be in flight without them."""
+    name = "etcd_disk_backend_commit_duration_seconds_count"
+    wanted = _read_metrics(member, name)[name] + 2
+
+    def has_committed() -> bool:
+        member.displace_log(1)  # An idle backend does not commit.
+        cluster.count_writes(1)
+        return _read_metrics(member, name)[name] >= wanted
+
+    cluster.wait(has_committed, "a backend commit", METRICS_POLL_SECONDS)
+
+
 def _fill(cluster: Cluster) -> Figures:
     member, dataset = cluster.start(cluster.new_config("m1")), cluster.settings.dataset
     started = time.monotonic()
@@ -46,6 +66,7 @@ def _fill(cluster: Cluster) -> Figures:
     seconds = time.monotonic() - started
     member.displace_log(entries := min(dataset.keys, LOG_ENTRIES))
     cluster.count_writes(entries)
+    _wait_for_commit(cluster, member)
     return {"seconds": seconds, "store_mb": status(member).dbSizeInUse / 1e6}
 
 
@@ -87,13 +108,10 @@ def _restore(cluster: Cluster) -> Figures:
 
 
 def _has_verified_backup(member: Server) -> bool:
-    with closing(HTTPConnection("127.0.0.1", member.port, timeout=60)) as connection:
-        connection.request("GET", "/metrics")
-        lines = connection.getresponse().read().decode().splitlines()
-    metrics = dict(line.split() for line in lines if line.startswith("twistedetcd_backup_"))
-    if float(metrics["twistedetcd_backup_failures_total"]):
+    metrics = _read_metrics(member, "twistedetcd_backup_")
+    if metrics["twistedetcd_backup_failures_total"]:
         raise BenchError("the member counted a failed or overdue backup operation")
-    return float(metrics["twistedetcd_backup_last_snapshot_timestamp_seconds"]) > 0
+    return metrics["twistedetcd_backup_last_snapshot_timestamp_seconds"] > 0
 
 
 def _back_up(cluster: Cluster) -> Figures:
@@ -122,6 +140,7 @@ def _compact(cluster: Cluster) -> Figures:
     cluster.count_writes(dataset.put(member.port, range(0, dataset.keys, OVERWRITTEN_KEY_STRIDE)))
     member.displace_log(entries := min(dataset.keys, LOG_ENTRIES))
     cluster.count_writes(entries)
+    _wait_for_commit(cluster, member)
     request = CompactionRequest(revision=cluster.revisions[0], physical=True)
     with cluster.under_writes(PROBE_PUTS_PER_SECOND) as writes:
         started = time.monotonic()
