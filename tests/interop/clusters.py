@@ -322,27 +322,33 @@ class Members:
 
         wait_until(steady, "members to be steady")
 
-    def _change(self, path: str, request: Any) -> Any:
-        """Request a membership change, retrying while the cluster is reported as unhealthy."""
-        responses: list[Any] = []
+    def _change(self, path: str, request: Any, is_done: Callable[[], bool]) -> None:
+        """
+        Change the membership, retrying as the manual says.
+
+        As in etcd, a new leader drops a change until it has applied its log, and the request times out.
+        """
 
         def changed() -> bool:
-            name = self.leader()
             try:
-                responses.append(self.servers[name].call(path, request, CHANGE_SECONDS_MAX))
+                self.servers[self.leader()].call(path, request, CHANGE_SECONDS_MAX)
             except grpc.RpcError as error:
+                if error.details().startswith("etcdserver: request timed out"):
+                    return is_done()
                 if error.details() != "etcdserver: unhealthy cluster":
                     raise
                 return False
             return True
 
         wait_until(changed, f"{path} to be accepted")
-        return responses[0]
 
     def add(self, name: str, learner: bool = False) -> Server:
         """Add a member to the cluster, without starting it."""
         self._reserve_ports(name)
-        self._change(MEMBER_ADD, MemberAddRequest(peerURLs=[self.peer_url(name)], isLearner=learner))
+        url = self.peer_url(name)
+        self._change(
+            MEMBER_ADD, MemberAddRequest(peerURLs=[url], isLearner=learner), lambda: url in self.members()
+        )
         return self.make_joining(name)
 
     def make_unlisted(self, name: str) -> Server:
@@ -358,7 +364,10 @@ class Members:
 
     def remove(self, name: str) -> None:
         """Remove a member from the cluster, without stopping its process."""
-        self._change(MEMBER_REMOVE, MemberRemoveRequest(ID=self.id(name)))
+        request = MemberRemoveRequest(ID=self.id(name))
+        self._change(
+            MEMBER_REMOVE, request, lambda: all(one.ID != request.ID for one in self.members().values())
+        )
 
     def drop(self, name: str) -> Server:
         """Stop tracking a member that has exited; its files stay until cleanup."""
