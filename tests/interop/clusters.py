@@ -326,7 +326,7 @@ class Members:
         """
         Change the membership, retrying as the manual says.
 
-        As in etcd, a new leader drops a change until it has applied its log, and the request times out.
+        A change can be dropped while the leader changes, and the request then times out.
         """
 
         def changed() -> bool:

@@ -207,6 +207,44 @@ class MembershipChangeTests(MembershipScenario):
         self.assertEqual((initial_members, []), self.membership_views(leader)[0])
         self.assertEqual(20, len(self.assembly(leader).member.cluster.removed))
 
+    def send_to_new_leader(self, request: Any, inherited: Any) -> Any:
+        """Return the outcome of a request that reaches a leader before it has applied an inherited one."""
+        self.run_for(PEER_CONNECTED_SECONDS_MIN + 1.0)
+        old, followers = self.leader, self.followers
+        acknowledgments = self.world.network.hold(is_message(MessageType.APP_RESP))
+        self.send_request(inherited, old)
+        self.run_for(0.2)
+        self.crash_and_hold(old)
+        self.wait_until(lambda: any(map(self.is_leader, followers)))
+        outcome = self.send_request(request, next(filter(self.is_leader, followers)))
+        self.run_for(0.2)
+        acknowledgments.end()
+        self.wait_until(lambda: bool(outcome))
+        return outcome[0]
+
+    def test_new_leader_makes_a_change_once_it_has_applied_its_log(self) -> None:
+        request = MemberUpdateRequest(ID=self.leader.member_id, peerURLs=["http://10.0.0.9:2380"])
+        self.assertIsInstance(self.send_to_new_leader(request, PutRequest(key=b"k")), MemberUpdateResponse)
+
+    def test_new_leader_drops_a_change_that_was_checked_against_an_outdated_membership(self) -> None:
+        inherited = MemberAddRequest(peerURLs=["http://10.0.0.8:2380"], isLearner=True)
+        request = MemberUpdateRequest(ID=self.leader.member_id, peerURLs=["http://10.0.0.9:2380"])
+        self.assertIsInstance(self.send_to_new_leader(request, inherited), Unknown)
+        urls = {one.peerURLs[0] for one in self.member_list().members}
+        self.assertIn("http://10.0.0.8:2380", urls)
+        self.assertNotIn("http://10.0.0.9:2380", urls)
+
+    def test_change_that_timed_out_without_a_leader_is_not_made_later(self) -> None:
+        learner = self.add(learner=True).member
+        cut_off = self.followers[0]
+        self.isolate(cut_off)
+        self.wait_until(lambda: not self.node(cut_off).raft.lead)
+        self.assertIsInstance(self.request_and_wait(MemberRemoveRequest(ID=learner.ID), cut_off), Unknown)
+        self.run_for(10.0)
+        self.heal()
+        self.run_for(5.0)
+        self.assertIn(learner.ID, [one.ID for one in self.member_list(cut_off).members])
+
     def test_member_follows_a_leader_that_was_added_while_it_was_down(self) -> None:
         self.run_for(PEER_CONNECTED_SECONDS_MIN + 1.0)
         self.join(self.add())

@@ -64,6 +64,7 @@ class ProposalsTests(SynchronousTestCase):
 
     def test_leader_proposes_queued_requests_as_one_batch_before_conf_changes(self) -> None:
         change = ConfChange(1)
+        self.proposals.applied_term = self.raft.term
         self.add(b"a", b"b")
         self.proposals.add_conf_change(change)
         self.proposals.propose()

@@ -121,6 +121,15 @@ class Proposals:
         """Queue a membership change."""
         self.queued_conf_changes.append(change)
 
+    def withdraw_conf_change(self, change_id: int) -> None:
+        """Make sure that a membership change is not proposed, unless raft has it already."""
+        self.queued_conf_changes = [one for one in self.queued_conf_changes if one.id != change_id]
+
+    @property
+    def is_holding_conf_changes(self) -> bool:
+        """Whether raft would drop a change, because this new leader has not applied its log yet."""
+        return self._raft.role is Role.LEADER and self.applied_term < self._raft.term
+
     def propose(self, only_exempt: bool = False) -> None:
         """Pass the queued requests, or only the overload-exempt ones, to raft, which must know a leader."""
         if self._last_seen_term != self._raft.term:
@@ -266,6 +275,8 @@ class Proposals:
 
     def propose_conf_changes(self) -> None:
         """Pass the queued membership changes to raft, which must know a leader."""
+        if self.is_holding_conf_changes:
+            return
         changes, self.queued_conf_changes = self.queued_conf_changes, []
         for change in changes:
             try:

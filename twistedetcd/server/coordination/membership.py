@@ -234,6 +234,7 @@ class Membership:
         for change_id, (deadline, done) in list(self._conf_change_waiters.items()):
             if deadline <= now:
                 del self._conf_change_waiters[change_id]
+                self._intake.proposals.withdraw_conf_change(change_id)
                 done.errback(error_for_deadline(deadline))
 
     def fail_all(self) -> None:
@@ -256,6 +257,9 @@ class Membership:
             change if rejection is None else change._replace(node_id=NO_MEMBER)
         )
         if rejection is None:
+            if self._intake.proposals.is_holding_conf_changes:
+                for change_id in self._conf_change_waiters:  # They were checked without this change.
+                    self._intake.proposals.withdraw_conf_change(change_id)
             self._log_membership_change(change, before)
             for applied in self.on_applied:
                 applied(change)
