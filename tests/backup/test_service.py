@@ -112,6 +112,30 @@ class ArchiveTests(BackupCase):
         self.assertEqual([False, False], [row["recommended"] for row in ranges(self.source)])
         self.assertIn("histories of the timelines differ", utl("backup", "list", self.source, stderr=True))
 
+    def test_cluster_that_is_behind_its_backup_has_a_warning_for_a_while(self):
+        self.start()
+        self.put(2)
+        self.stop()
+        [row] = ranges(self.source)
+        self.disk = SimulatedFiles(Random(0))
+        self.start()
+        [warning] = self.backups.warnings()
+        self.assertIn("continued from revision 1, but its backup had reached 3", warning.message)
+        self.assertIn(f"--timeline={row['timeline']} ", warning.message)
+        self.advance(int(service.INCIDENT_REMINDER_SECONDS))
+        self.assertEqual([], list(self.backups.warnings()))
+
+    def test_later_revisions_of_another_cluster_in_the_target_are_no_warning(self):
+        self.start()
+        self.put(2)
+        self.stop()
+        [directory] = Path(self.source).iterdir()
+        directory.rename(directory.with_name("abc123"))
+        self.disk = SimulatedFiles(Random(0))
+        self.start()
+        self.assertIn("has later revisions than this cluster", "".join(self.warnings))
+        self.assertEqual([], list(self.backups.warnings()))
+
     def test_copy_of_a_member_leaves_the_timeline_and_its_writes_are_not_merged(self):
         self.start()
         self.put()

@@ -164,7 +164,7 @@ class BackupService(Service):
         )
 
     def warnings(self) -> Iterator[MemberWarning]:
-        """Warn while the backup is stale, and for a while after its files were found missing or changed."""
+        """Warn while the backup is stale, and for a while after an incident or a loss of writes."""
         status, now = self.status(), self._clock.seconds()
         snapshot_age = self._environment.wall_clock() - status.last_snapshot_time
         if self._is_lagging(status.lag_seconds):
@@ -188,6 +188,14 @@ class BackupService(Service):
         if now - self._incident_time < INCIDENT_REMINDER_SECONDS:
             message = f"The backup needs attention: {self._last_incident}. Check what else uses the target."
             yield MemberWarning(WarningKind.BACKUP, message, "incident")
+        missing = self._snapshot_scheduler.missing_writes
+        if missing is not None and now - missing.found_at < INCIDENT_REMINDER_SECONDS:
+            message = (
+                f"The cluster has lost writes: it continued from revision {missing.store_revision}, but its "
+                f"backup had reached {missing.backup_revision}. If you need them, get them with "
+                f"`twistedetcdutl backup restore --timeline={missing.timeline_id} --output=FILE SOURCE`."
+            )
+            yield MemberWarning(WarningKind.BACKUP, message, "missing_writes")
 
     def _is_lagging(self, lag_seconds: float) -> bool:
         is_closing_gap = self._has_archive_gap and self._snapshot_scheduler.is_snapshot_on_schedule

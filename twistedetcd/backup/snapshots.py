@@ -7,12 +7,13 @@ from contextlib import ExitStack, closing
 from functools import partial
 from io import BufferedRandom
 from math import ceil, inf
+from typing import NamedTuple
 
 from twisted.internet.defer import CancelledError, Deferred
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
-from twistedetcd.backup.catalog import find_timelines
+from twistedetcd.backup.catalog import Timeline, find_timelines
 from twistedetcd.backup.environment import BackupEnvironment
 from twistedetcd.backup.history_recorder import HistoryRecorder
 from twistedetcd.backup.jobs import RetryingJob
@@ -32,6 +33,15 @@ SNAPSHOT_BYTES_PER_SECOND_MIN = 10_000_000
 _STAGED_BYTES_PER_TURN_MAX = 8 * 1024 * 1024
 
 
+class MissingWrites(NamedTuple):
+    """An earlier timeline of a member's cluster that had later revisions than its store, at ``found_at``."""
+
+    timeline_id: str
+    backup_revision: int
+    store_revision: int
+    found_at: float
+
+
 class SnapshotScheduler:
     """
     Takes one snapshot at a time.  The timeline must be open before `poll` or `request_snapshot` is called.
@@ -42,6 +52,9 @@ class SnapshotScheduler:
         environment: The resources of its backups.
         history_recorder: Records its history, and has the writer of its timeline.
         report_failure: Called with the name of a step that failed, and the failure.
+
+    Attributes:
+        missing_writes: Set by a new timeline's first snapshot, if the cluster has lost writes.
     """
 
     _log = Logger()
@@ -71,6 +84,7 @@ class SnapshotScheduler:
         self._is_snapshot_due = False
         self._is_retention_due = True  # at startup too: a lower --backup-keep can free a full target
         self._must_compare_with_other_timelines = writer.is_new_timeline
+        self.missing_writes: MissingWrites | None = None
         self._requests: list[Deferred[SnapshotFile]] = []
 
     @property
@@ -152,7 +166,7 @@ class SnapshotScheduler:
     async def _take_snapshot(self) -> SnapshotFile:
         member, writer, run_in_thread = self._member, self._timeline_writer, self._environment.run_in_thread
         started_at, interval = member.clock.seconds(), self._retention_policy.interval_seconds
-        other_revision = await self._highest_revision_of_other_timelines()
+        other_timelines = await self._find_timelines_to_compare()
         await member.intake.wait_for_read_index(for_learners=True)
         await self._history_recorder.update()
         chain_break_count = writer.chain_break_count
@@ -160,14 +174,7 @@ class SnapshotScheduler:
         time_ms = ceil(self._environment.wall_clock() * 1000)
         self._overdue_time = member.clock.seconds() + db_snapshot.size_bytes / SNAPSHOT_BYTES_PER_SECOND_MIN
         self.on_snapshot_taken()
-        if other_revision > member.store.revision:
-            log_event(
-                self._log.warn,
-                "the backup target has later revisions than this cluster; if the cluster has lost its data, "
-                "stop it and restore a backup; see `twistedetcdutl backup list`",
-                backup_revision=other_revision,
-                revision=member.store.revision,
-            )
+        self._report_later_revisions(other_timelines)
         with closing(db_snapshot):
             database = await self._stage_snapshot(db_snapshot)
         await self._history_recorder.update()  # The leader may have named the history meanwhile.
@@ -179,20 +186,38 @@ class SnapshotScheduler:
         log_event(self._log.info, "saved backup snapshot", file=file.name, revision=file.revision)
         return file
 
-    async def _highest_revision_of_other_timelines(self) -> int:
-        """Return 0, except before the first snapshot of a new data directory."""
+    async def _find_timelines_to_compare(self) -> list[Timeline]:
+        """Return nothing, except before the first snapshot of a new timeline."""
         if not self._must_compare_with_other_timelines:
-            return 0
+            return []
         try:
-            timelines = await self._environment.run_in_thread(
+            timelines: list[Timeline] = await self._environment.run_in_thread(
                 partial(find_timelines, self._environment.target)
             )
         except OSError as error:
             # The member may be allowed to list only its own directory.
             log_event(self._log.warn, "cannot look for earlier backups in the target", error=str(error))
-            return 0
+            return []
         self._must_compare_with_other_timelines = False
-        return max((timeline.highest_revision for timeline in timelines), default=0)
+        return timelines
+
+    def _report_later_revisions(self, timelines: list[Timeline]) -> None:
+        member, revision = self._member, self._member.store.revision
+        later = [one for one in timelines if one.highest_revision > revision]
+        later.sort(key=lambda one: one.highest_revision, reverse=True)
+        if later:
+            log_event(
+                self._log.warn,
+                "the backup target has later revisions than this cluster; if the cluster has lost its data, "
+                "stop it and restore a backup; see `twistedetcdutl backup list`",
+                backup_revision=later[0].highest_revision,
+                revision=revision,
+            )
+        # Timelines with another cluster ID may belong to a cluster that only shares the target.
+        if own := next((one for one in later if one.cluster_id == f"{member.cluster_id:x}"), None):
+            self.missing_writes = MissingWrites(
+                own.id, own.highest_revision, revision, member.clock.seconds()
+            )
 
     async def _stage_snapshot(self, db_snapshot: IImage) -> BufferedRandom:
         """Copy a snapshot to a local file, so that a slow target cannot keep a read transaction open."""
