@@ -191,7 +191,7 @@ class BackupService(Service):
         missing = self._snapshot_scheduler.missing_writes
         if missing is not None and now - missing.found_at < INCIDENT_REMINDER_SECONDS:
             message = (
-                f"The cluster has lost writes: it continued from revision {missing.store_revision}, but its "
+                f"The cluster has lost writes: it continued from revision {missing.start_revision}, but its "
                 f"backup had reached {missing.backup_revision}. If you need them, get them with "
                 f"`twistedetcdutl backup restore --timeline={missing.timeline_id} --output=FILE SOURCE`."
             )

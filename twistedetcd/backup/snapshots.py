@@ -22,6 +22,7 @@ from twistedetcd.backup.retention import RetentionPolicy
 from twistedetcd.config import Config
 from twistedetcd.errors import MemberError, StoppedError
 from twistedetcd.interfaces import IImage
+from twistedetcd.raft.types import Entry
 from twistedetcd.server.member import EtcdServer
 from twistedetcd.util.log_events import log_event
 from twistedetcd.util.pacing import TimeBudget
@@ -34,11 +35,11 @@ _STAGED_BYTES_PER_TURN_MAX = 8 * 1024 * 1024
 
 
 class MissingWrites(NamedTuple):
-    """An earlier timeline of a member's cluster that had later revisions than its store, at ``found_at``."""
+    """An earlier timeline with later revisions than the one that a single member has continued from."""
 
     timeline_id: str
     backup_revision: int
-    store_revision: int
+    start_revision: int
     found_at: float
 
 
@@ -54,7 +55,7 @@ class SnapshotScheduler:
         report_failure: Called with the name of a step that failed, and the failure.
 
     Attributes:
-        missing_writes: Set by a new timeline's first snapshot, if the cluster has lost writes.
+        missing_writes: Set by a new timeline's first snapshot, if this member has continued from stale data.
     """
 
     _log = Logger()
@@ -85,7 +86,17 @@ class SnapshotScheduler:
         self._is_retention_due = True  # at startup too: a lower --backup-keep can free a full target
         self._must_compare_with_other_timelines = writer.is_new_timeline
         self.missing_writes: MissingWrites | None = None
+        self._start_revision: int | None = None
+        """The revision before any new write, if this member has started as the only voter."""
         self._requests: list[Deferred[SnapshotFile]] = []
+        member.apply_loop.on_raft_entry.append(self._record_start_revision)
+
+    def _record_start_revision(self, entry: Entry) -> None:
+        # Clients may write past the backup's revision while the target is being listed.
+        node = self._member.node
+        is_own_term = node.is_leader and entry.term == node.raft.term
+        if self._start_revision is None and is_own_term and not entry.type and node.raft.is_sole_voter:
+            self._start_revision = self._member.store.revision
 
     @property
     def is_snapshot_on_schedule(self) -> bool:
@@ -166,7 +177,7 @@ class SnapshotScheduler:
     async def _take_snapshot(self) -> SnapshotFile:
         member, writer, run_in_thread = self._member, self._timeline_writer, self._environment.run_in_thread
         started_at, interval = member.clock.seconds(), self._retention_policy.interval_seconds
-        other_timelines = await self._find_timelines_to_compare()
+        timelines = await self._find_timelines_to_compare()
         await member.intake.wait_for_read_index(for_learners=True)
         await self._history_recorder.update()
         chain_break_count = writer.chain_break_count
@@ -174,7 +185,8 @@ class SnapshotScheduler:
         time_ms = ceil(self._environment.wall_clock() * 1000)
         self._overdue_time = member.clock.seconds() + db_snapshot.size_bytes / SNAPSHOT_BYTES_PER_SECOND_MIN
         self.on_snapshot_taken()
-        self._report_later_revisions(other_timelines)
+        if timelines is not None:
+            self._compare_with_other_timelines(timelines)
         with closing(db_snapshot):
             database = await self._stage_snapshot(db_snapshot)
         await self._history_recorder.update()  # The leader may have named the history meanwhile.
@@ -186,10 +198,10 @@ class SnapshotScheduler:
         log_event(self._log.info, "saved backup snapshot", file=file.name, revision=file.revision)
         return file
 
-    async def _find_timelines_to_compare(self) -> list[Timeline]:
-        """Return nothing, except before the first snapshot of a new timeline."""
+    async def _find_timelines_to_compare(self) -> list[Timeline] | None:
+        """Return ``None``, except before the first snapshot of a new timeline."""
         if not self._must_compare_with_other_timelines:
-            return []
+            return None
         try:
             timelines: list[Timeline] = await self._environment.run_in_thread(
                 partial(find_timelines, self._environment.target)
@@ -197,27 +209,32 @@ class SnapshotScheduler:
         except OSError as error:
             # The member may be allowed to list only its own directory.
             log_event(self._log.warn, "cannot look for earlier backups in the target", error=str(error))
-            return []
-        self._must_compare_with_other_timelines = False
+            return None
         return timelines
 
-    def _report_later_revisions(self, timelines: list[Timeline]) -> None:
-        member, revision = self._member, self._member.store.revision
-        later = [one for one in timelines if one.highest_revision > revision]
-        later.sort(key=lambda one: one.highest_revision, reverse=True)
-        if later:
+    def _compare_with_other_timelines(self, timelines: list[Timeline]) -> None:
+        self._must_compare_with_other_timelines = False
+        member, peer_ids = self._member, {f"{one:x}" for one in self._member.clustering.peer_ids()}
+        others = [one for one in timelines if one.directory != self._timeline_writer.directory]
+        others.sort(key=lambda one: one.highest_revision, reverse=True)
+        if others and others[0].highest_revision > member.store.revision:
             log_event(
                 self._log.warn,
                 "the backup target has later revisions than this cluster; if the cluster has lost its data, "
-                "stop it and restore a backup; see `twistedetcdutl backup list`",
-                backup_revision=later[0].highest_revision,
-                revision=revision,
+                "stop it and restore that timeline; see `twistedetcdutl backup list`",
+                timeline=others[0].id,
+                backup_revision=others[0].highest_revision,
+                revision=member.store.revision,
             )
-        # Timelines with another cluster ID may belong to a cluster that only shares the target.
-        if own := next((one for one in later if one.cluster_id == f"{member.cluster_id:x}"), None):
-            self.missing_writes = MissingWrites(
-                own.id, own.highest_revision, revision, member.clock.seconds()
-            )
+        # Another cluster may share the target, and the current peers have joined since the start.
+        own = (one for one in others if one.cluster_id == f"{member.cluster_id:x}")
+        earlier, start = (
+            next((one for one in own if one.member_id not in peer_ids), None),
+            self._start_revision,
+        )
+        if earlier is not None and start is not None and earlier.highest_revision > start:
+            now = member.clock.seconds()
+            self.missing_writes = MissingWrites(earlier.id, earlier.highest_revision, start, now)
 
     async def _stage_snapshot(self, db_snapshot: IImage) -> BufferedRandom:
         """Copy a snapshot to a local file, so that a slow target cannot keep a read transaction open."""
