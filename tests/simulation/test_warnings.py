@@ -225,6 +225,11 @@ class ThreeMemberTests(WarningScenario):
         )
         self.resume_members(silent)
 
+    def test_report_marks_learners(self):
+        learner = self.add(learner=True).member
+        response = self.request_and_wait(inspect_pb2.WarningsRequest(), self.leader)
+        self.assertEqual([learner.ID], [row.ID for row in response.members if row.is_learner])
+
 
 class SelfManagingTests(WarningAssertions, AutoScenario):
     def test_forming_and_replacing_a_member_cause_no_warning(self):

@@ -233,18 +233,20 @@ class MemberWarning(_message.Message):
     def __init__(self, kind: _Optional[str] = ..., message: _Optional[str] = ...) -> None: ...
 
 class MemberWarnings(_message.Message):
-    __slots__ = ("ID", "name", "error", "is_unchecked", "warnings")
+    __slots__ = ("ID", "name", "error", "is_unchecked", "warnings", "is_learner")
     ID_FIELD_NUMBER: _ClassVar[int]
     NAME_FIELD_NUMBER: _ClassVar[int]
     ERROR_FIELD_NUMBER: _ClassVar[int]
     IS_UNCHECKED_FIELD_NUMBER: _ClassVar[int]
     WARNINGS_FIELD_NUMBER: _ClassVar[int]
+    IS_LEARNER_FIELD_NUMBER: _ClassVar[int]
     ID: int
     name: str
     error: str
     is_unchecked: bool
     warnings: _containers.RepeatedCompositeFieldContainer[MemberWarning]
-    def __init__(self, ID: _Optional[int] = ..., name: _Optional[str] = ..., error: _Optional[str] = ..., is_unchecked: _Optional[bool] = ..., warnings: _Optional[_Iterable[_Union[MemberWarning, _Mapping]]] = ...) -> None: ...
+    is_learner: bool
+    def __init__(self, ID: _Optional[int] = ..., name: _Optional[str] = ..., error: _Optional[str] = ..., is_unchecked: _Optional[bool] = ..., warnings: _Optional[_Iterable[_Union[MemberWarning, _Mapping]]] = ..., is_learner: _Optional[bool] = ...) -> None: ...
 
 class WarningsResponse(_message.Message):
     __slots__ = ("header", "members")

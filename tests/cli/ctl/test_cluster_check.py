@@ -64,11 +64,17 @@ class ClusterCheckTests(CtlCase):
         self.assertEqual(1, result.status)
         self.assertRegex(result.output, r"^ff: silent: .*timeout.*\n.*checked 1 of 2 members")
 
-    def test_silence_of_half_of_the_members_is_reported_as_a_possible_loss_of_the_quorum(self):
+    def test_silence_of_half_of_the_voters_is_reported_as_a_possible_loss_of_the_quorum(self):
         for silent, responding, is_reported in ((1, 2, False), (2, 2, True), (2, 1, True)):
             members = [MemberWarnings(error="timeout")] * silent + [MemberWarnings()] * responding
             self.process.channel = channel_that_reports(*members)
             self.assertEqual(is_reported, "quorum may be lost" in self.run_line("check cluster").output)
+
+    def test_learners_do_not_count_for_the_quorum(self):
+        for error, learner_error in (("", "timeout"), ("timeout", "")):
+            learners = [MemberWarnings(error=learner_error, is_learner=True)] * 2
+            self.process.channel = channel_that_reports(MemberWarnings(error=error), *learners)
+            self.assertEqual(bool(error), "quorum may be lost" in self.run_line("check cluster").output)
 
     def test_endpoint_that_runs_etcd_is_bypassed_and_listed_as_unchecked(self):
         new = channel_that_reports(MemberWarnings(name="new"), MemberWarnings(name="old", is_unchecked=True))

@@ -95,7 +95,7 @@ class ClusterInspectionAPI:
         for member, (responded, result) in await self._call_all_members(
             WARNINGS_RPC, PEER_RESPONSE_TIMEOUT_SECONDS
         ):
-            row = response.members.add(ID=member.id, name=member.name)
+            row = response.members.add(ID=member.id, name=member.name, is_learner=member.is_learner)
             if responded:
                 row.MergeFromString(result)
             else:

@@ -94,8 +94,9 @@ def _format_report(ctl: Invocation, members: Sequence[MemberWarnings]) -> Iterat
     total = pluralize(count, "warning") if count else "No warnings"
     yield f"{total}; checked {checked} of {pluralize(len(members), 'member')}."
     # The members' own warning of this takes half a minute to appear.
-    if 2 * sum(bool(member.error) for member in members) >= len(members):
-        yield "Half of the members or more are silent, so the quorum may be lost."
+    voters = [member for member in members if not member.is_learner]
+    if 2 * sum(bool(voter.error) for voter in voters) >= len(voters):
+        yield "Half of the voters or more are silent, so the quorum may be lost."
 
 
 CHECK_CLUSTER_COMMAND = Command(
