@@ -227,6 +227,43 @@ class WaitingTests(RestoreScenario):
         self.assertEqual(2, reason.count("twistedetcdutl backup restore"))
         for timeline in find_timelines(self.backups.storage):
             self.assertIn(f"twistedetcdutl backup prune /backups --yes --timeline={timeline.id}", reason)
+        self.assertNotIn("--to", reason)
+        self.configure(restore_if_empty="2")
+        self.lose_all()
+        self.assert_waits("Their --to is the value of --restore-if-empty")
+
+
+class RecoveryTests(RestoreScenario):
+    def warnings_after_recovery(self, lost_write_count):
+        """Return all members' warnings of lost writes.  Clients and peers come before the target does."""
+        self.form()
+        survivor, leader = self.followers[0], self.leader
+        self.crash_and_hold(survivor)
+        self.write_keys(lost_write_count, leader)
+        self.run_for(10)
+        for machine in self.machines:
+            if machine is not survivor:
+                machine.wipe()
+        self.backups.faults.failure_probability = 1.0
+        recover(survivor)
+        survivor.is_restart_disabled = False
+        self.wait_until(lambda: survivor.is_serving)
+        self.write_keys(10, survivor)
+        self.wait_for_voters(3)
+        self.backups.faults.failure_probability = 0.0
+        self.wait_for_backups()
+        self.run_for(10)
+        warnings = [
+            one for machine in self.machines for one in self.assembly(machine).member.warnings.current()
+        ]
+        return [one.message for one in warnings if one.subject == "missing_writes"]
+
+    def test_only_the_stale_survivor_warns_although_its_revision_has_passed_the_backups(self):
+        [message] = self.warnings_after_recovery(lost_write_count=3)
+        self.assertIn("continued from revision 2, but its backup had reached 5", message)
+
+    def test_survivor_that_has_every_write_does_not_warn(self):
+        self.assertEqual([], self.warnings_after_recovery(lost_write_count=0))
 
 
 class LateVolumeTests(RestoreScenario):

@@ -71,6 +71,8 @@ def select_backup(config: Config, target: Target, warn: Callable[[str], None]) -
         commands = "; or ".join(
             _describe_candidate(config, one, highest_revision) for one in newest or restorable
         )
+        if config.restore_if_empty != "latest":
+            commands += ". Their --to is the value of --restore-if-empty; omit it for the latest state"
         raise BackupError(
             f"the target has several histories of this cluster, and none replaces the others: {commands}. "
             "When only one is left, this member restores it"
