@@ -2,6 +2,11 @@
 
 from __future__ import annotations
 
+import os
+import signal
+from collections.abc import Iterator
+from contextlib import contextmanager
+
 EXIT_ERROR = 1
 EXIT_BAD_CONNECTION = 2
 EXIT_INVALID_INPUT = 3
@@ -28,3 +33,14 @@ class CommandError(Exception):
 def bad_arguments_error(message: str) -> CommandError:
     """Return a `CommandError` with the exit status for invalid arguments."""
     return CommandError(message, EXIT_BAD_ARGUMENTS)
+
+
+@contextmanager
+def exit_on_broken_pipe() -> Iterator[None]:
+    """Die from SIGPIPE like other Unix programs if the reader closes the output, as ``| head`` does."""
+    try:
+        yield
+    except BrokenPipeError:
+        signal.signal(signal.SIGPIPE, signal.SIG_DFL)
+        os.kill(os.getpid(), signal.SIGPIPE)
+        raise

@@ -14,7 +14,7 @@ from twistedetcd.cli.ctl.commands import CTL_TOOL
 from twistedetcd.cli.ctl.display import Output
 from twistedetcd.cli.ctl.invocation import CommandRuntime, Invocation
 from twistedetcd.cli.ctl.process import ProcessRuntime
-from twistedetcd.cli.errors import EXIT_ERROR, CommandError
+from twistedetcd.cli.errors import EXIT_ERROR, CommandError, exit_on_broken_pipe
 from twistedetcd.cli.flags import CommandLineError, parse_flags
 from twistedetcd.cli.usage import format_usage
 from twistedetcd.errors import EtcdError
@@ -30,13 +30,8 @@ def main() -> None:
     signal.signal(signal.SIGINT, signal.SIG_DFL)
     program = os.path.basename(sys.argv[0])
     output, errors = Output(_open_standard_stream(1)), Output(_open_standard_stream(2))
-    try:
+    with exit_on_broken_pipe():
         status = run(sys.argv[1:], program, os.environ, output, errors, ProcessRuntime())
-    except BrokenPipeError:
-        # The reader closed the pipe, as `| head` does: die from SIGPIPE like other Unix programs.
-        signal.signal(signal.SIGPIPE, signal.SIG_DFL)
-        os.kill(os.getpid(), signal.SIGPIPE)
-        raise
     # Output is already flushed.  Interpreter shutdown would take a fifth of most commands' run time.
     os._exit(status)
 

@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from functools import partial
 
 from twistedetcd.cli.commands import PROGRAM_PLACEHOLDER, find_command
-from twistedetcd.cli.errors import EXIT_ERROR, EXIT_UNSUPPORTED_OPTION, CommandError
+from twistedetcd.cli.errors import EXIT_ERROR, EXIT_UNSUPPORTED_OPTION, CommandError, exit_on_broken_pipe
 from twistedetcd.cli.flags import CommandLineError, normalize_long_flags, parse_flags
 from twistedetcd.cli.usage import format_usage
 from twistedetcd.cli.utl.commands import COMMANDS_WITH_WRITE_OUT, REQUIRED_FLAGS, UTL_TOOL, ParsedCommandLine
@@ -19,7 +19,8 @@ from twistedetcd.errors import EtcdError, MemberError
 
 def main() -> None:
     """Run the command in ``sys.argv`` and exit the process."""
-    sys.exit(run(sys.argv[1:], os.path.basename(sys.argv[0])))
+    with exit_on_broken_pipe():
+        sys.exit(run(sys.argv[1:], os.path.basename(sys.argv[0])))
 
 
 def run(argv: Sequence[str], program: str = "twistedetcdutl") -> int:
@@ -38,7 +39,7 @@ def run(argv: Sequence[str], program: str = "twistedetcdutl") -> int:
     except KeyboardInterrupt:
         return _print_error_message("interrupted; nothing has changed", 130)
     if text:
-        print(text)
+        print(text, flush=True)
     return 0
 
 
