@@ -188,14 +188,7 @@ class BackupService(Service):
         if now - self._incident_time < INCIDENT_REMINDER_SECONDS:
             message = f"The backup needs attention: {self._last_incident}. Check what else uses the target."
             yield MemberWarning(WarningKind.BACKUP, message, "incident")
-        missing = self._snapshot_scheduler.missing_writes
-        if missing is not None and now - missing.found_at < INCIDENT_REMINDER_SECONDS:
-            message = (
-                f"The cluster has lost writes: it continued from revision {missing.start_revision}, but its "
-                f"backup had reached {missing.backup_revision}. If you need them, get them with "
-                f"`twistedetcdutl backup restore --timeline={missing.timeline_id} --output=FILE SOURCE`."
-            )
-            yield MemberWarning(WarningKind.BACKUP, message, "missing_writes")
+        yield from self._snapshot_scheduler.missing_writes.warnings(INCIDENT_REMINDER_SECONDS)
 
     def _is_lagging(self, lag_seconds: float) -> bool:
         is_closing_gap = self._has_archive_gap and self._snapshot_scheduler.is_snapshot_on_schedule

@@ -7,7 +7,6 @@ from contextlib import ExitStack, closing
 from functools import partial
 from io import BufferedRandom
 from math import ceil, inf
-from typing import NamedTuple
 
 from twisted.internet.defer import CancelledError, Deferred
 from twisted.logger import Logger
@@ -17,12 +16,12 @@ from twistedetcd.backup.catalog import Timeline, find_timelines
 from twistedetcd.backup.environment import BackupEnvironment
 from twistedetcd.backup.history_recorder import HistoryRecorder
 from twistedetcd.backup.jobs import RetryingJob
+from twistedetcd.backup.missing_writes import MissingWritesCheck
 from twistedetcd.backup.names import SnapshotFile
 from twistedetcd.backup.retention import RetentionPolicy
 from twistedetcd.config import Config
 from twistedetcd.errors import MemberError, StoppedError
 from twistedetcd.interfaces import IImage
-from twistedetcd.raft.types import Entry
 from twistedetcd.server.member import EtcdServer
 from twistedetcd.util.log_events import log_event
 from twistedetcd.util.pacing import TimeBudget
@@ -32,15 +31,6 @@ SNAPSHOT_RETRY_SECONDS_MAX = 300.0
 SNAPSHOT_BYTES_PER_SECOND_MIN = 10_000_000
 """A snapshot that is copied, uploaded and verified more slowly than this is overdue."""
 _STAGED_BYTES_PER_TURN_MAX = 8 * 1024 * 1024
-
-
-class MissingWrites(NamedTuple):
-    """An earlier timeline with later revisions than the one that a single member has continued from."""
-
-    timeline_id: str
-    backup_revision: int
-    start_revision: int
-    found_at: float
 
 
 class SnapshotScheduler:
@@ -55,7 +45,7 @@ class SnapshotScheduler:
         report_failure: Called with the name of a step that failed, and the failure.
 
     Attributes:
-        missing_writes: Set by a new timeline's first snapshot, if this member has continued from stale data.
+        missing_writes: Runs at the first snapshot of a new timeline.
     """
 
     _log = Logger()
@@ -85,18 +75,8 @@ class SnapshotScheduler:
         self._is_snapshot_due = False
         self._is_retention_due = True  # at startup too: a lower --backup-keep can free a full target
         self._must_compare_with_other_timelines = writer.is_new_timeline
-        self.missing_writes: MissingWrites | None = None
-        self._start_revision: int | None = None
-        """The revision before any new write, if this member has started as the only voter."""
+        self.missing_writes = MissingWritesCheck(member)
         self._requests: list[Deferred[SnapshotFile]] = []
-        member.apply_loop.on_raft_entry.append(self._record_start_revision)
-
-    def _record_start_revision(self, entry: Entry) -> None:
-        # Clients may write past the backup's revision while the target is being listed.
-        node = self._member.node
-        is_own_term = node.is_leader and entry.term == node.raft.term
-        if self._start_revision is None and is_own_term and not entry.type and node.raft.is_sole_voter:
-            self._start_revision = self._member.store.revision
 
     @property
     def is_snapshot_on_schedule(self) -> bool:
@@ -186,7 +166,8 @@ class SnapshotScheduler:
         self._overdue_time = member.clock.seconds() + db_snapshot.size_bytes / SNAPSHOT_BYTES_PER_SECOND_MIN
         self.on_snapshot_taken()
         if timelines is not None:
-            self._compare_with_other_timelines(timelines)
+            self._must_compare_with_other_timelines = False
+            self.missing_writes.compare([one for one in timelines if one.directory != writer.directory])
         with closing(db_snapshot):
             database = await self._stage_snapshot(db_snapshot)
         await self._history_recorder.update()  # The leader may have named the history meanwhile.
@@ -211,30 +192,6 @@ class SnapshotScheduler:
             log_event(self._log.warn, "cannot look for earlier backups in the target", error=str(error))
             return None
         return timelines
-
-    def _compare_with_other_timelines(self, timelines: list[Timeline]) -> None:
-        self._must_compare_with_other_timelines = False
-        member, peer_ids = self._member, {f"{one:x}" for one in self._member.clustering.peer_ids()}
-        others = [one for one in timelines if one.directory != self._timeline_writer.directory]
-        others.sort(key=lambda one: one.highest_revision, reverse=True)
-        if others and others[0].highest_revision > member.store.revision:
-            log_event(
-                self._log.warn,
-                "the backup target has later revisions than this cluster; if the cluster has lost its data, "
-                "stop it and restore that timeline; see `twistedetcdutl backup list`",
-                timeline=others[0].id,
-                backup_revision=others[0].highest_revision,
-                revision=member.store.revision,
-            )
-        # Another cluster may share the target, and the current peers have joined since the start.
-        own = (one for one in others if one.cluster_id == f"{member.cluster_id:x}")
-        earlier, start = (
-            next((one for one in own if one.member_id not in peer_ids), None),
-            self._start_revision,
-        )
-        if earlier is not None and start is not None and earlier.highest_revision > start:
-            now = member.clock.seconds()
-            self.missing_writes = MissingWrites(earlier.id, earlier.highest_revision, start, now)
 
     async def _stage_snapshot(self, db_snapshot: IImage) -> BufferedRandom:
         """Copy a snapshot to a local file, so that a slow target cannot keep a read transaction open."""

@@ -1,0 +1,64 @@
+"""Notices that the target has later revisions than a member that begins a new timeline."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from math import inf
+
+from twisted.logger import Logger
+
+from twistedetcd.backup.catalog import Timeline
+from twistedetcd.raft.types import Entry
+from twistedetcd.server.member import EtcdServer
+from twistedetcd.server.warnings.warning_list import MemberWarning, WarningKind
+from twistedetcd.util.log_events import log_event
+
+
+class MissingWritesCheck:
+    """Compares a member's revision with other timelines.  Create it before the member starts."""
+
+    _log = Logger()
+
+    def __init__(self, member: EtcdServer) -> None:
+        self._member = member
+        self._start_revision: int | None = None
+        """The revision before any new write, if this member has started as the only voter."""
+        self._message, self._found_at = "", -inf
+        member.apply_loop.on_raft_entry.append(self._record_start_revision)
+
+    def _record_start_revision(self, entry: Entry) -> None:
+        # Clients may write past the backup's revision while the target is being listed.
+        node = self._member.node
+        is_own_term = node.is_leader and entry.term == node.raft.term
+        if self._start_revision is None and is_own_term and not entry.type and node.raft.is_sole_voter:
+            self._start_revision = self._member.store.revision
+
+    def compare(self, timelines: Sequence[Timeline]) -> None:
+        """Compare with the target's other timelines.  The member must have caught up since their listing."""
+        member, start = self._member, self._start_revision
+        latest_first = sorted(timelines, key=lambda one: one.highest_revision, reverse=True)
+        if latest_first and latest_first[0].highest_revision > member.store.revision:
+            log_event(
+                self._log.warn,
+                "the backup target has later revisions than this cluster; if the cluster has lost its data, "
+                "stop it and restore that timeline; see `twistedetcdutl backup list`",
+                timeline=latest_first[0].id,
+                backup_revision=latest_first[0].highest_revision,
+                revision=member.store.revision,
+            )
+        # Another cluster may share the target, and the current peers have joined since the start.
+        peer_ids = {f"{one:x}" for one in member.clustering.peer_ids()}
+        own = (one for one in latest_first if one.cluster_id == f"{member.cluster_id:x}")
+        earlier = next((one for one in own if one.member_id not in peer_ids), None)
+        if earlier is not None and start is not None and earlier.highest_revision > start:
+            self._found_at = member.clock.seconds()
+            self._message = (
+                f"The cluster has lost writes: it continued from revision {start}, but its backup had "
+                f"reached {earlier.highest_revision}. If you need them, get them with "
+                f"`twistedetcdutl backup restore --timeline={earlier.id} --output=FILE SOURCE`."
+            )
+
+    def warnings(self, age_seconds_max: float) -> Iterator[MemberWarning]:
+        """Yield a warning if `compare` has recently found that this member continued from stale data."""
+        if self._member.clock.seconds() - self._found_at < age_seconds_max:
+            yield MemberWarning(WarningKind.BACKUP, self._message, "missing_writes")
