@@ -40,6 +40,7 @@ from twistedetcd.pb.rpc_pb2 import (
 )
 
 FIRST_RELEASE, SECOND_RELEASE, THIRD_RELEASE, FOURTH_RELEASE = "afc3bad", "aa6e551", "fc8cc14", "b5affc40"
+FIFTH_RELEASE = "819faa84"
 NO_SPACE = NoSpaceError.message
 AUTH = "/etcdserverpb.Auth/"
 ALARM = "/etcdserverpb.Maintenance/Alarm"
@@ -356,7 +357,14 @@ class ThirdReleaseTests(SecureUpgradeMixin, UpgradeCase):
         self.stop_load_and_verify(load)
 
 
+@if_long
 class FourthReleaseTests(ThirdReleaseTests):
     """The same upgrades and rollbacks from 0.3.0."""
 
     release = FOURTH_RELEASE
+
+
+class FifthReleaseTests(ThirdReleaseTests):
+    """The same upgrades and rollbacks from 0.4.0."""
+
+    release = FIFTH_RELEASE
