@@ -62,6 +62,7 @@ __all__ = [
     "LeaseProvidedError",
     "LeaseTTLTooLargeError",
     "LockLostError",
+    "LongReadEndedError",
     "MemberBadURLsError",
     "MemberError",
     "MemberExistError",
@@ -798,6 +799,12 @@ class SnapshotBrokenOffError(EtcdError):
 
     code = Code.INTERNAL
     message = "twistedetcd: the snapshot broke off, since the store could not be read"
+
+
+class LongReadEndedError(EtcdError):
+    """The member ended a snapshot or hash that had stalled or would have filled its disk.  Try again."""
+
+    code = Code.ABORTED
 
 
 class UnknownTimeError(EtcdError):

@@ -24,7 +24,7 @@ from twistedetcd.backends.berkeleydb_damage import FILE_BYTES_MIN, has_lost_page
 from twistedetcd.backends.berkeleydb_file import DATABASE_FILE_NAME, PAGE_BYTES, RecordFile
 from twistedetcd.backends.damage import store_damaged_error
 from twistedetcd.backends.locking import LOCK_FILE, FairLock, locked
-from twistedetcd.backends.undo import UndoLog
+from twistedetcd.backends.undo import IUndoReadTransaction, UndoLog
 from twistedetcd.errors import BackendError, StoreDamagedError
 from twistedetcd.interfaces import (
     Batch,
@@ -52,7 +52,7 @@ BERKELEYDB_FILE_NAME = os.path.join(_ENVIRONMENT_DIRECTORY, DATABASE_FILE_NAME)
 """The file that holds the records, relative to the backend's directory."""
 
 
-@implementer(IReadTransaction)
+@implementer(IReadTransaction, IUndoReadTransaction)
 class BerkeleyDBView:
     """A Berkeley DB read transaction, isolated from later writes by an undo log of the old values."""
 
@@ -110,6 +110,9 @@ class BerkeleyDBView:
 
     def buckets(self) -> list[bytes]:
         return sorted(self._undo_log.bucket_key_bounds)
+
+    def undo_bytes(self) -> int:
+        return self._undo_log.file_bytes
 
     def renew(self) -> None:
         self.close()

@@ -11,19 +11,21 @@ from weakref import WeakSet
 from twisted.plugin import IPlugin
 from zope.interface import implementer
 
+from twistedetcd.backends.undo import IUndoReadTransaction
 from twistedetcd.interfaces import Batch, IBackend, IBackendFactory, IReadTransaction, PluginOption
 from twistedetcd.util.trees import OOBTree
 
 _PAIRS_PER_CHUNK = 1000  # pairs taken from a tree at a time, under the lock
 
 
-@implementer(IReadTransaction)
+@implementer(IReadTransaction, IUndoReadTransaction)
 class MemoryView:
     """A read transaction that stays isolated by keeping the old value of every key written since it began."""
 
     def __init__(self, backend: MemoryBackend) -> None:
         self._backend = backend
         self._overwritten_values: dict[bytes, dict[bytes, bytes | None]] = {}
+        self._undo_bytes = 0
         self._bucket_names = sorted(backend.buckets)
         backend.open_views.add(self)
 
@@ -34,7 +36,8 @@ class MemoryView:
         before = self._overwritten_values.setdefault(bucket, {})
         for key in keys:
             if key not in before:
-                before[key] = tree.get(key)
+                before[key] = old = tree.get(key)
+                self._undo_bytes += len(key) + len(old or b"")
 
     def get(self, bucket: bytes, key: bytes) -> bytes | None:
         with self._backend.lock:
@@ -78,9 +81,13 @@ class MemoryView:
     def buckets(self) -> list[bytes]:
         return list(self._bucket_names)
 
+    def undo_bytes(self) -> int:
+        return self._undo_bytes
+
     def renew(self) -> None:
         with self._backend.lock:
             self._overwritten_values.clear()
+            self._undo_bytes = 0
             self._bucket_names = sorted(self._backend.buckets)
 
     def close(self) -> None:

@@ -4,15 +4,26 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Callable, Iterator, Sequence
+from typing import NoReturn
 
 from zope.interface import implementer
 
+from twistedetcd.backends.undo import IUndoReadTransaction
+from twistedetcd.errors import EtcdError, LongReadEndedError
 from twistedetcd.interfaces import Batch, IBackend, IBoundedBatches, IReadTransaction
 
 
 @implementer(IReadTransaction)
 class ReplaceableView:
-    """A read transaction on the backend that was current when it was opened or last renewed."""
+    """
+    A read transaction on the backend that was current when it was opened or last renewed.
+
+    Until it is renewed, it counts as a long read, which the member may `end`.
+
+    Attributes:
+        scanned_count: The records that ``range`` has returned during the long read.
+        on_ended: Called by `end`, with the error that the reader gets.
+    """
 
     get: Callable[[bytes, bytes], bytes | None]
     get_many: Callable[[bytes, Sequence[bytes]], list[bytes]]
@@ -22,7 +33,13 @@ class ReplaceableView:
     def __init__(self, backend: ReplaceableBackend) -> None:
         self._replaceable_backend = backend
         self._is_closed = False
+        self._end_message = ""
+        self.scanned_count = 0
+        self.on_ended: list[Callable[[EtcdError], None]] = []
+        self._initial_size_bytes = backend.size_bytes()
         self._open_target_view()
+        self.range = self._scan_until_ended
+        backend.long_reads[self] = None
 
     def _open_target_view(self) -> None:
         self._target_backend = self._replaceable_backend.target
@@ -31,12 +48,51 @@ class ReplaceableView:
         self.get, self.get_many, self.range, self.buckets = view.get, view.get_many, view.range, view.buckets
         self._replaceable_backend.on_view_opened(self._target_backend)
 
+    def _scan_until_ended(
+        self, bucket: bytes, start: bytes, end: bytes | None
+    ) -> Iterator[tuple[bytes, bytes]]:
+        # The iterator of a closed transaction must not be resumed: it could return newer records.
+        if self._end_message:
+            self._raise_ended()
+        for pair in self._target_view.range(bucket, start, end):
+            self.scanned_count += 1
+            yield pair
+            if self._end_message:
+                self._raise_ended()
+
+    def _raise_ended(self, *arguments: object) -> NoReturn:
+        raise LongReadEndedError(self._end_message)
+
+    @property
+    def is_store_replaced(self) -> bool:
+        """Whether another backend has replaced the one that this transaction reads."""
+        return self._target_backend is not self._replaceable_backend.target
+
+    def held_bytes(self) -> int:
+        """Return how much more the store occupies than when the transaction was opened."""
+        size_bytes = self._target_backend.size_bytes()
+        if IUndoReadTransaction.providedBy(self._target_view):
+            size_bytes += self._target_view.undo_bytes()
+        # A replaced backend is kept only for its readers.
+        return size_bytes if self.is_store_replaced else size_bytes - self._initial_size_bytes
+
+    def end(self, reason: str) -> None:
+        """Close the transaction, so that its reads and iterators raise `LongReadEndedError`."""
+        self._end_message = f"twistedetcd: the read was ended because {reason}"
+        listeners = self.on_ended
+        self.close()
+        self.get = self.get_many = self.range = self.buckets = self._raise_ended
+        for listener in listeners:
+            listener(LongReadEndedError(self._end_message))
+
     def renew(self) -> None:
-        if self._target_backend is self._replaceable_backend.target:
-            self._target_view.renew()
-        else:
+        self._replaceable_backend.long_reads.pop(self, None)
+        if self.is_store_replaced:
             self._close_target_view()
             self._open_target_view()
+        else:
+            self._target_view.renew()
+            self.range = self._target_view.range
 
     def _close_target_view(self) -> None:
         self._target_view.close()
@@ -45,6 +101,8 @@ class ReplaceableView:
     def close(self) -> None:
         if not self._is_closed:
             self._is_closed = True
+            self._replaceable_backend.long_reads.pop(self, None)
+            self.range, self.on_ended = self._target_view.range, []  # Both would form reference cycles.
             self._close_target_view()
 
 
@@ -59,6 +117,8 @@ class ReplaceableBackend:
         self.batch_operations_max = sys.maxsize if bounded is None else bounded.batch_operations_max
         self._open_view_counts: dict[int, int] = {}  # number of open views, by id() of their backend
         self._on_unused_by_backend: dict[int, Callable[[], None]] = {}
+        self.long_reads: dict[ReplaceableView, None] = {}
+        """The open views that were never renewed, oldest first."""
         self.on_written: list[Callable[[Batch], None]] = []
         """Called in the writer thread with each batch that ``target`` has committed."""
 

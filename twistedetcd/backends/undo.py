@@ -7,9 +7,18 @@ from collections.abc import Mapping
 from contextlib import suppress
 from tempfile import SpooledTemporaryFile
 
+from zope.interface import Interface
+
 from twistedetcd.util.trees import OOBTree
 
 SPILL_TO_FILE_BYTES = 4 << 20
+
+
+class IUndoReadTransaction(Interface):
+    """A read transaction whose old values are kept outside the backend's ``size_bytes``."""
+
+    def undo_bytes() -> int:
+        """Return the size of those values."""
 
 
 class UndoLog:
@@ -25,11 +34,13 @@ class UndoLog:
     Attributes:
         bucket_key_bounds: Readers ignore keys from these bounds on, so an appended record is not logged.
         open_views: The open read transactions at that commit.
+        file_bytes: The disk space that the old values take.
     """
 
     def __init__(self, directory: str, ends: Mapping[bytes, bytes]) -> None:
         self.bucket_key_bounds = ends
         self.open_views: set[object] = set()
+        self.file_bytes = 0
         self._file_extents_by_key: OOBTree[bytes, tuple[int, int] | None] = OOBTree()
         self._old_values_file = SpooledTemporaryFile(SPILL_TO_FILE_BYTES, dir=directory)  # noqa: SIM115
 
@@ -51,10 +62,10 @@ class UndoLog:
         if value is None:
             self._file_extents_by_key[key] = None
         else:
-            self._file_extents_by_key[key] = (
-                self._old_values_file.seek(0, os.SEEK_END),
-                self._old_values_file.write(value),
-            )
+            offset = self._old_values_file.seek(0, os.SEEK_END)
+            self._file_extents_by_key[key] = offset, self._old_values_file.write(value)
+            if offset + len(value) > SPILL_TO_FILE_BYTES:
+                self.file_bytes = offset + len(value)
 
     def next_changed_key(self, start: bytes, end: bytes) -> bytes:
         """Return the first changed key in [``start``, ``end``), or ``end`` if there is none."""

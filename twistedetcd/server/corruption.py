@@ -19,7 +19,7 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from twistedetcd.cluster.alarms import CORRUPT
-from twistedetcd.errors import BadAnswerError, EtcdError, MemberError
+from twistedetcd.errors import BadAnswerError, EtcdError, LongReadEndedError, MemberError
 from twistedetcd.mvcc.hash import KeyValueHash
 from twistedetcd.pb.rpc_pb2 import HashKVResponse
 from twistedetcd.server.consensus.intake import RequestIntake
@@ -121,7 +121,11 @@ class CorruptionChecker:
             MemberError: This member's hash differs from a peer's and is not shared by a majority.
         """
         log_event(self._log.info, "starting initial corruption check", local_member_id=f"{self._local_id:x}")
-        local_hash, others = await self._collect_peer_hashes(0)
+        try:
+            local_hash, others = await self._collect_peer_hashes(0)
+        except LongReadEndedError as error:  # A nearly full disk is no evidence of corruption.
+            log_event(self._log.warn, "skipped the initial corruption check", error=error.message)
+            return
         matching = [member for member, peer_hash in others.items() if peer_hash.hash == local_hash.hash]
         if len(matching) < len(others) and 2 * (1 + len(matching)) <= 1 + len(list(self._get_peer_ids())):
             raise MemberError(

@@ -14,7 +14,14 @@ from twistedetcd.apply.responses import Header
 from twistedetcd.auth.store import AuthStore
 from twistedetcd.cluster.alarms import Alarms
 from twistedetcd.cluster.members import Cluster, Member
-from twistedetcd.errors import LeaderChangedError, MemberError, NoLeaderError, StoppedError, TimeoutError
+from twistedetcd.errors import (
+    EtcdError,
+    LeaderChangedError,
+    MemberError,
+    NoLeaderError,
+    StoppedError,
+    TimeoutError,
+)
 from twistedetcd.interfaces import IImage, Work
 from twistedetcd.mvcc.store import Store
 from twistedetcd.mvcc.watch import Watches
@@ -349,9 +356,11 @@ class EtcdServer:
         """
         return self.committer.flush().addErrback(_raise_stopped_error)
 
-    def create_db_snapshot(self) -> Deferred[tuple[Snapshot, IImage]]:
+    def create_db_snapshot(
+        self, on_ended: Callable[[EtcdError], None] | None = None
+    ) -> Deferred[tuple[Snapshot, IImage]]:
         """
-        Take a database snapshot of this member's current state.
+        Take a database snapshot of this member's current state; see `SnapshotTransfer.create_db_snapshot`.
 
         Raises:
             StoppedError: The member is stopping.
@@ -359,7 +368,8 @@ class EtcdServer:
         """
         if self.intake.error_after_close is not None:
             return fail(self.intake.error_after_close)
-        return self.snapshot_transfer.create_db_snapshot().addErrback(drop_traceback_if_cancelled)
+        creating = self.snapshot_transfer.create_db_snapshot(on_ended=on_ended)
+        return creating.addErrback(drop_traceback_if_cancelled)
 
     def replace_store(self, activate: Callable[[], tuple[int, int]]) -> None:
         """

@@ -10,6 +10,8 @@ from twistedetcd.server.damage import DamageContext, DamageHandler
 from twistedetcd.server.failure_signal import FailureSignal
 from twistedetcd.server.member import ConsensusComponents, MemberState, PeriodicTask, StorageComponents
 from twistedetcd.server.stalls import StallMonitor
+from twistedetcd.server.storage.long_reads import LongReadMonitor, MonitoredStore
+from twistedetcd.server.storage.quota import DEFAULT_QUOTA_BYTES
 from twistedetcd.server.storage.verification import ChecksumVerifier, VerifiedStore, seconds_until_slot
 from twistedetcd.server.warnings import conditions
 from twistedetcd.server.warnings.quorum import FaultToleranceCheck
@@ -60,6 +62,20 @@ class Monitoring:
             clock_drift.warnings,
         ]
         self.periodic_tasks: list[PeriodicTask] = [clock_drift, self.free_space, self.warnings]
+        self.periodic_tasks.append(self._build_long_read_monitor())
+
+    def _build_long_read_monitor(self) -> LongReadMonitor:
+        host, disk, storage = self._host, self._disk, self._storage
+        directories = {BACKEND_DISK: disk.backend_directory} if disk.backend.durable else {}
+        store = MonitoredStore(
+            long_reads=disk.backend.long_reads,
+            committer=storage.committer,
+            measure_free_bytes=lambda: measure_free_space(host.files, directories).free_bytes.get(
+                BACKEND_DISK
+            ),
+            quota_bytes=storage.quota.bytes_max or DEFAULT_QUOTA_BYTES,
+        )
+        return LongReadMonitor(host.clock, store, host.automatic_actions)
 
     def watch_quota(self, config: Config, housekeeping: Housekeeping) -> None:
         """Warn before the quota stops writes."""

@@ -2,7 +2,8 @@
 Maintenance.Snapshot: streams a database snapshot that etcd's tools can verify and restore.
 
 A download shares the reactor with other clients by time, and pauses as soon as flow control queues a message.
-A stalled client therefore holds one chunk in memory and blocks no other client.
+A stalled client therefore holds one chunk in memory and blocks no other client. The old data that it holds on
+disk is limited by `twistedetcd.server.storage.long_reads`.
 """
 
 from __future__ import annotations
@@ -78,7 +79,7 @@ class SnapshotAPI:
         raise self._member.overload_rejections.refuse("snapshot_downloads")
 
     async def _stream_snapshot(self, call: LongRunningCall) -> bytes:
-        state, db_snapshot = await self._member.create_db_snapshot()
+        state, db_snapshot = await self._member.create_db_snapshot(on_ended=call.fail_with_error)
         start_time, version = self._member.clock.seconds(), self._member.cluster.storage_version
         try:
             self._log.info(

@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from functools import partial
-from typing import Any, NamedTuple, Protocol
+from typing import Any, NamedTuple, Protocol, cast
 
 from twisted.internet.defer import Deferred, DeferredLock
 from twisted.internet.interfaces import IReactorTime
@@ -23,6 +23,7 @@ from zope.interface import implementer
 
 from twistedetcd.errors import (
     DataDamagedError,
+    EtcdError,
     MemberError,
     StoppedError,
     StoreDamagedError,
@@ -47,7 +48,12 @@ from twistedetcd.server.storage.snapshot_sinks import (
     SnapshotFileSink,
 )
 from twistedetcd.server.storage.snapshot_stats import SnapshotStats
-from twistedetcd.server.storage.staged_store import ReplacementStore, StagedStore, SwappableBackend
+from twistedetcd.server.storage.staged_store import (
+    EndableView,
+    ReplacementStore,
+    StagedStore,
+    SwappableBackend,
+)
 from twistedetcd.util.log_events import log_event
 from twistedetcd.util.statistics import Histogram
 
@@ -189,25 +195,33 @@ class SnapshotTransfer:
         """The size of the store, without free pages."""
         return self._backend.size_in_use_bytes()
 
-    def create_db_snapshot(self, as_record_stream: bool = False) -> Deferred[tuple[Snapshot, IImage]]:
+    def create_db_snapshot(
+        self, as_record_stream: bool = False, on_ended: Callable[[EtcdError], None] | None = None
+    ) -> Deferred[tuple[Snapshot, IImage]]:
         """
         Return a cancellable Deferred of raft metadata and a database snapshot, which the caller closes.
 
-        The snapshot is a bbolt file, unless ``as_record_stream``.
+        The snapshot is a bbolt file, unless ``as_record_stream``. A caller that may wait indefinitely between
+        chunks passes ``on_ended``, to learn of a `LongReadEndedError` at once.
 
         Raises:
             StoppedError: The member is stopping.
             BackendError: The backend failed.
             StoreDamagedError: The store is damaged.  The snapshot's ``chunks`` may raise this too.
+            LongReadEndedError: The snapshot held too much old data.  Its ``chunks`` may raise this too.
         """
-        return Deferred.fromCoroutine(self._create_db_snapshot(as_record_stream))
+        return Deferred.fromCoroutine(self._create_db_snapshot(as_record_stream, on_ended))
 
-    async def _create_db_snapshot(self, as_record_stream: bool) -> tuple[Snapshot, IImage]:
+    async def _create_db_snapshot(
+        self, as_record_stream: bool, on_ended: Callable[[EtcdError], None] | None
+    ) -> tuple[Snapshot, IImage]:
         if self.known_damage:
             raise StoreDamagedError(self.known_damage)
         view: IReadTransaction = await self._snapshot_lock.run(
             self._flush_and_open_reader
         )  # not during an installation
+        if on_ended is not None:
+            cast(EndableView, view).on_ended.append(on_ended)
         try:
             if as_record_stream and (snapshot := self._try_build_raft_snapshot(view)) is not None:
                 image = self._db_snapshot_store.stream_records(view, self.store_bytes)

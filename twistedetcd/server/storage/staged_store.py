@@ -7,8 +7,15 @@ from typing import Protocol
 
 from twisted.logger import Logger
 
+from twistedetcd.errors import EtcdError
 from twistedetcd.interfaces import Batch, IBackend, IReadTransaction, RunInThread
 from twistedetcd.record_checksum import RecordChecksum
+
+
+class EndableView(Protocol):
+    """A read transaction that the member may end; see `twistedetcd.backends.replaceable.ReplaceableView`."""
+
+    on_ended: list[Callable[[EtcdError], None]]
 
 
 class SwappableBackend(Protocol):

@@ -85,6 +85,9 @@ class ClientCall:
         received: Called with each message that comes back.
         ended: Called once with the final status code and message.
         headers: Metadata that goes with every call of the client.
+
+    Attributes:
+        is_reading: While false, flow control holds the member's handler back, until `resume_reading`.
     """
 
     def __init__(
@@ -105,6 +108,7 @@ class ClientCall:
         self._request_headers = headers
         self._server_side_call: ServerSideCall | None = None
         self.has_ended = False
+        self.is_reading = True
 
     @property
     def process(self) -> MemberProcess | None:
@@ -148,6 +152,11 @@ class ClientCall:
         """Close the client's sending side of the stream."""
         self._channel_to_member.transmit_with_delay(self._send_event_to_member, "half_closed")
 
+    def resume_reading(self) -> None:
+        """Let a handler continue that waits because `is_reading` was false."""
+        self.is_reading = True
+        self._channel_to_member.transmit_with_delay(self._send_event_to_member, "writable")
+
     def cancel(self) -> None:
         """Cancel the call. The notification to the member may be lost."""
         if not self.has_ended:
@@ -183,7 +192,7 @@ class ServerSideCall(NonGRPCCall):
 
     Attributes:
         done: Whether the call has finished.
-        queue: Always ``None``, because flow control is not simulated.
+        queue: Always ``None``, because messages are delivered even to a client that has stopped reading.
         connection: A stub for the client's connection.
     """
 
@@ -244,10 +253,10 @@ class ServerSideCall(NonGRPCCall):
     # The interface used by RPC handlers.
 
     def send(self, message: bytes) -> int:
-        """Send a response message to the simulated client; return 0, as nothing is ever queued."""
+        """Send a response message to the simulated client; return its size if the client is not reading."""
         if not (self.done or self.process.has_exited):
             self._channel_to_client.transmit_with_delay(self._client_call.deliver_message, message)
-        return 0
+        return 0 if self._client_call.is_reading else len(message)
 
     def finish(self) -> None:
         self._send_final_status(Code.OK, "")
