@@ -228,6 +228,21 @@ class FlagAndEnvironmentTests(ConfigErrorCase):
             "unrecognized environment variable ETCD_DATADIR; did you mean ETCD_DATA_DIR?", warning
         )
 
+    def test_name_that_only_shares_a_word_or_a_namespace_gets_no_suggestion(self) -> None:
+        for name in ("ETCD_ROOT_PASSWORD", "ETCD_CLUSTER_DOMAIN", "ETCD_ENABLE_V2", "ETCD_PORT", "ETCD_HOME"):
+            warnings = parsed(environment={name: "x"}).warnings
+            self.assertEqual((f"unrecognized environment variable {name}",), warnings)
+        [warning] = parsed(file="client-transport-security: {password: x}").warnings
+        self.assertNotIn("did you mean", warning)
+
+    def test_misspelled_section_or_nested_key_gets_a_suggestion(self) -> None:
+        for text in (
+            "client-transport-security: {allowed-cns: a}",
+            "client-transport-securty: {allowed-cn: a}",
+        ):
+            [warning] = parsed(file=text).warnings
+            self.assertIn("did you mean client-transport-security.allowed-cn?", warning)
+
     def test_grpc_proxy_subcommand_is_rejected_as_unsupported(self) -> None:
         command = "grpc-proxy"
         for arguments in ([command], [command, "start", "--endpoints=a:1"], [command, "--help"]):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping
 from dataclasses import dataclass
 from difflib import get_close_matches
@@ -9,8 +10,10 @@ from difflib import get_close_matches
 from twistedetcd.config.flagtable import Flag
 from twistedetcd.config.kinds import FlagValue
 
-_SUGGESTION_SIMILARITY_MIN = 0.7
-"""The minimum similarity ratio for suggesting a flag name."""
+_SUGGESTION_SIMILARITY_MIN = 0.8
+"""The minimum similarity for a suggestion: a typo reaches it, but a name that shares one word does not."""
+_NAMESPACE_PATTERN = re.compile(r"etcd-|.*\.|")
+"""The prefix of a normalized environment variable, or the section of a configuration file key."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,13 +54,21 @@ def has_enclosing_quotes(text: str) -> bool:
 
 def did_you_mean_hint(name: str, known: Mapping[str, Flag], prefix: str = "") -> str:
     """Return a "did you mean" hint with the most similar supported flag, or an empty string."""
-    by_normalized_name = {
-        _normalize_flag_name(known_name): known_name for known_name, flag in known.items() if flag.help
+    name = _normalize_flag_name(name)
+    supported = {_normalize_flag_name(one): one for one, flag in known.items() if flag.help}
+    # A shared namespace would make any two names look similar, so only the rest is compared.
+    namespace = _NAMESPACE_PATTERN.findall(name)[0]
+    candidates = {
+        normalized.removeprefix(namespace): one
+        for normalized, one in supported.items()
+        if normalized.startswith(namespace)
     }
-    matches = get_close_matches(
-        _normalize_flag_name(name), list(by_normalized_name), 1, _SUGGESTION_SIMILARITY_MIN
-    )
-    return f"; did you mean {prefix}{by_normalized_name[matches[0]]}?" if matches else ""
+    if candidates:
+        name = name.removeprefix(namespace)
+    else:
+        candidates = supported
+    matches = get_close_matches(name, list(candidates), 1, _SUGGESTION_SIMILARITY_MIN)
+    return f"; did you mean {prefix}{candidates[matches[0]]}?" if matches else ""
 
 
 def _normalize_flag_name(name: str) -> str:
