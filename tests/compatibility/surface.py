@@ -59,8 +59,7 @@ SPECIAL_METHOD = re.compile(r"__(init|call|a?enter|a?exit|a?iter|a?next|await|le
 EXCEPTIONS = {
     **{
         f"twistedetcd.protocols.{module}.Call.__init__ stream_id request send_window remote_closed": (
-            "The last keyword is now is_remote_closed.  Only the HTTP/2 layer creates calls, and a wrapper "
-            "would slow down every request."
+            "It works, but is_remote_closed takes the position of remote_closed; test_surface covers both."
         )
         for module in ("calls", "grpc", "grpc.calls")
     },

@@ -99,6 +99,17 @@ class SurfaceTests(SynchronousTestCase):
         for new in (["x", "b="], ["b=", "a="], ["a", "b"], ["a", ":b="], ["a", "b=", ":c"], ["a"]):
             self.assertFalse(accepts(new, ["a", "b="]), new)
 
+    def test_call_takes_its_last_argument_by_position_or_under_either_name(self):
+        create = resolve("twistedetcd.protocols.grpc.Call")
+        for value in (True, False):
+            for call in (
+                create(1, None, 10, value),
+                create(1, None, 10, remote_closed=value),
+                create(1, None, 10, is_remote_closed=value),
+            ):
+                self.assertIs(value, call.is_remote_closed)
+                self.assertIs(value, call.remote_closed)
+
     def test_tls_handshake_refusal_can_be_reported_with_a_host_string_or_an_address(self):
         reported = []
         arguments = CertificateOptions(), Factory(), lambda *report: reported.append(report), Clock()

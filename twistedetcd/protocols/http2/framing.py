@@ -174,11 +174,19 @@ class Stream:
     consumed_since_window_update = 0
     queue: SendQueue | None = None
 
-    def __init__(self, stream_id: int, request: Any, send_window: int, is_remote_closed: bool) -> None:
+    def __init__(
+        self,
+        stream_id: int,
+        request: Any,
+        send_window: int,
+        is_remote_closed: bool = False,
+        remote_closed: bool = False,
+    ) -> None:
+        # remote_closed is the name in releases before 0.3.0.  A wrapper for it would slow down every request.
         self.id = stream_id
         self.request = request
         self.send_window = send_window
-        self.is_remote_closed = is_remote_closed
+        self.is_remote_closed = is_remote_closed or remote_closed
 
 
 class ResponseTemplate:
