@@ -1451,6 +1451,7 @@ class IStoreObservatory(Interface):
 
     ranges = Attribute("Number of range reads.")
     puts = Attribute("Number of keys written.")
+    put_bytes = Attribute("Total size of the keys and values written.")
     deletes = Attribute("Number of keys deleted.")
     transactions = Attribute("Number of transactions that made more than one change.")
     compacted = Attribute("Number of records removed by compaction.")

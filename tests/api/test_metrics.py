@@ -68,6 +68,16 @@ class MetricsTests(SynchronousTestCase):
         self.running.end_turn()
         self.assertEqual(3, samples(self.metrics.text())["etcd_debugging_mvcc_keys_total"])
 
+    def test_put_size_counts_only_keys_and_values_on_every_write_path(self):
+        store = self.running.member.store
+        store.put(b"a", b"12")
+        write = store.write()
+        write.put(b"bb", b"1234", 0)
+        write.put_many([b"c", b"d"], [b"1", b"12345678"])
+        write.delete(b"a")
+        write.end()
+        self.assertEqual(20, samples(self.metrics.text())["etcd_debugging_mvcc_total_put_size_in_bytes"])
+
     def test_integer_metric_values_are_printed_without_a_decimal_point(self):
         """Help texts, labels and other values are unchanged."""
         family = gauges("a", "Since 1.0", [({"v": "3.0"}, value) for value in (10, -1, 1.05, 2e6)])

@@ -63,7 +63,7 @@ class Store:
         self._has_open_write_transaction = False
         self.revision = 1
         self.compact_revision = -1
-        self.ranges = self.puts = self.deletes = self.transactions = self.compacted = 0
+        self.ranges = self.puts = self.put_bytes = self.deletes = self.transactions = self.compacted = 0
         self.changes: Changes | None = None
         """Committed changes that `Watches` has not yet collected; ``None`` while there are no watches."""
         self.on_large_revision_slice: Callable[[Changes], None] = _do_nothing
@@ -216,6 +216,7 @@ class Store:
         assert not self._has_open_write_transaction, "a write transaction is open"
         self.revision = revision = self.revision + 1
         self.puts += 1
+        self.put_bytes += len(key) + len(value)
         modified = varint(revision)
         record_key = _encode_record_key(revision, 0)
         created, version = self._index.put(key, record_key, modified)

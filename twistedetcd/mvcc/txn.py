@@ -127,6 +127,7 @@ class WriteTransaction:
         created, version = self._index.put(key, record_key, modified)
         record = _encode_record(key, created, modified, version, value, lease)
         self._write_buffer.put_record(record_key, record)
+        self._store.put_bytes += len(key) + len(value)
         self.changes += 1
         if self._changes_for_watches is not None:
             self._add_changes_for_watches([(revision, key, record)])
@@ -140,6 +141,7 @@ class WriteTransaction:
             created, version = index_put(key, record_key, modified)
             records.append(_encode_record(key, created, modified, version, value, 0))
         self._write_buffer.put_records(record_keys, records)
+        self._store.put_bytes += sum(map(len, keys)) + sum(map(len, values))
         self.changes += len(keys)
         if self._changes_for_watches is not None:
             self._add_changes_for_watches(list(zip(repeat(revision), keys, records)))

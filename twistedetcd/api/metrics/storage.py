@@ -33,9 +33,7 @@ def _key_metrics(member: EtcdServer) -> Iterator[Metric]:
         yield counter("etcd_mvcc_txn_total", "Transactions with multiple writes.", store.transactions)
         yield gauge("etcd_mvcc_db_open_read_transactions", "Open read transactions.", store.reading)
         yield counter("etcd_debugging_mvcc_db_compaction_keys_total", "Records compacted.", store.compacted)
-    yield gauge(
-        "etcd_debugging_mvcc_total_put_size_in_bytes", "Total bytes put.", member.pending.written_bytes
-    )
+        yield gauge("etcd_debugging_mvcc_total_put_size_in_bytes", "Total bytes put.", store.put_bytes)
     yield histogram(
         "etcd_mvcc_hash_rev_duration_seconds",
         "Time to hash the keys.",
