@@ -113,13 +113,7 @@ class ClientPorts(Service):
         message_bytes_max = config.max_request_bytes + GRPC_OVERHEAD_BYTES
         gateway = None
         if config.enable_grpc_gateway:
-            gateway = Gateway(
-                member,
-                assembly.methods,
-                message_bytes_max,
-                config.client_cert_auth,
-                assembly.client_traffic.traffic_of,
-            )
+            gateway = Gateway(member, assembly.methods, message_bytes_max, config.client_cert_auth, counters)
         self._is_web_console_enabled = config.enable_console and gateway is not None
         origin_policy = OriginPolicy(
             config.cors, config.host_whitelist, refuse_other_origins=self._is_web_console_enabled

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 from typing import Any
 
 from twisted.internet.error import ConnectionDone
@@ -11,6 +12,7 @@ from twisted.python.failure import Failure
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.api.http.test_routes import HTTPCase
+from tests.api.test_metrics import samples
 from twistedetcd.api.http.gateway.mapping import (
     JSON_SLICE_BYTES,
     JSONMappingError,
@@ -23,10 +25,13 @@ from twistedetcd.api.http.gateway.resource import Gateway
 from twistedetcd.api.http.gateway.routes import GRPC_METHOD_BY_URL
 from twistedetcd.api.http.routes import site
 from twistedetcd.api.methods import methods
+from twistedetcd.api.metrics import Metrics
+from twistedetcd.api.metrics.calls import label
 from twistedetcd.pb import rpc_pb2 as pb
 from twistedetcd.pb.kv_pb2 import KeyValue
 from twistedetcd.pb.rpc_pb2 import Member
 from twistedetcd.pb.services import METHODS
+from twistedetcd.protocols.grpc.counting import CallCounters
 
 MESSAGE_BYTES_MAX = 100_000
 
@@ -114,7 +119,8 @@ class GatewayCase(HTTPCase):
         super().setUp()
         self.site.doStop()
         member = self.running.member
-        gateway = Gateway(member, methods(member, 128), MESSAGE_BYTES_MAX)
+        self.counters = CallCounters(label)
+        gateway = Gateway(member, methods(member, 128), MESSAGE_BYTES_MAX, counters=self.counters)
         self.site = site(member, self.running.clock, gateway=gateway)
         self.site.doStart()
 
@@ -133,6 +139,46 @@ class GatewayCase(HTTPCase):
         head, _, response = transport.value().partition(b"\r\n\r\n")
         self.assertIn(b"Content-Type: application/json", head)
         return int(head.split()[1]), json.loads(response)
+
+
+class CallMetricsTests(GatewayCase):
+    """JSON calls are counted like gRPC calls."""
+
+    def total(self, name, *labels):
+        found = samples(Metrics(self.running.member, self.counters).text())
+        return sum(
+            value
+            for key, value in found.items()
+            if key.startswith(name + "{") and set(labels) <= set(re.findall(r"=([^,}]*)", key))
+        )
+
+    def test_unary_calls_are_counted_by_status_and_client_version(self):
+        for _ in range(3):  # later requests use the cached headers
+            self.post("/v3/kv/put", {"key": "YQ=="}, "Grpc-Metadata-Client-Api-Version: 3.6")
+        self.post("/v3/kv/range", {"key": "YQ==", "revision": 99})
+        for name in ("started", "handled", "msg_received", "msg_sent"):
+            self.assertEqual(3, self.total(f"grpc_server_{name}_total", "Put"), name)
+        self.assertEqual(0, self.total("grpc_server_handled_total", "Range", "OK"))
+        self.assertEqual(1, self.total("grpc_server_handled_total", "Range", "OutOfRange"))
+        self.assertEqual(3, self.total("etcd_server_client_requests_total", "unary", "3.6"))
+        self.assertEqual(1, self.total("etcd_server_client_requests_total", "unary", "unknown"))
+
+    def test_invalid_json_is_not_a_call(self):
+        self.assertEqual(400, self.post("/v3/kv/put", b"{")[0])
+        self.assertEqual(0, self.total("grpc_server_started_total"))
+        self.assertEqual(0, self.total("grpc_server_handled_total"))
+
+    def test_stream_is_handled_only_once_it_is_cancelled_or_times_out(self):
+        body = b'{"create_request":{"key":"YQ=="}}'
+        protocol, _ = self.begin("/v3/watch", body)
+        self.begin("/v3/watch", body, "Grpc-Timeout: 1S")
+        self.running.end_turn()
+        for name, count in {"started": 2, "msg_received": 2, "msg_sent": 2, "handled": 0}.items():
+            self.assertEqual(count, self.total(f"grpc_server_{name}_total", "Watch"), name)
+        protocol.connectionLost(Failure(ConnectionDone()))
+        self.running.clock.advance(1)
+        for code, count in {"OK": 0, "Canceled": 1, "DeadlineExceeded": 1}.items():
+            self.assertEqual(count, self.total("grpc_server_handled_total", "Watch", code), code)
 
 
 class GatewayTests(GatewayCase):

@@ -20,12 +20,16 @@ METRIC_LABELS_MAX = 1000
 
 
 class CallCountsForLabel:
-    """Counters for one label: calls started, stream messages received and sent, and failures by code."""
+    """
+    Counters for one label: calls started, stream messages received and sent, and failures by code.
 
-    __slots__ = ("received", "refused", "sent", "started")
+    ``running`` counts the calls in flight that no port lists in ``CallCounters.active_call_getters``.
+    """
+
+    __slots__ = ("received", "refused", "running", "sent", "started")
 
     def __init__(self) -> None:
-        self.started = self.received = self.sent = 0
+        self.started = self.running = self.received = self.sent = 0
         self.refused: Counter[Code] = Counter()
 
 
@@ -122,6 +126,6 @@ class CallCounters:
 
 
 def _compute_call_totals(calls: CallCountsForLabel, running: int) -> CallTotals:
-    served = calls.started - running - calls.refused.total()
+    served = calls.started - running - calls.running - calls.refused.total()
     handled = {Code.OK: served, **calls.refused}
     return CallTotals(calls.started, calls.received, calls.sent, handled)

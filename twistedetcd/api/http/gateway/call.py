@@ -20,7 +20,7 @@ from twistedetcd.api.http.gateway.mapping import (
 )
 from twistedetcd.errors import Code, EtcdError
 from twistedetcd.protocols.grpc.calls import UNREAD_LIMIT_ERROR_MESSAGE, Request
-from twistedetcd.protocols.grpc.counting import UNATTRIBUTED_TRAFFIC_COUNTERS
+from twistedetcd.protocols.grpc.counting import UNATTRIBUTED_TRAFFIC_COUNTERS, CallCounters
 from twistedetcd.protocols.http2.hpack import Header
 
 HTTP_STATUS_BY_GRPC_CODE = {
@@ -48,10 +48,10 @@ class _PausedWriteBacklog:
         self.bytes = 0
 
 
-def grpc_request_from_metadata(metadata: Sequence[Header]) -> Request:
+def grpc_request_from_metadata(metadata: Sequence[Header], counters: CallCounters) -> Request:
     """Build a gRPC ``Request`` (parsed request headers) from the metadata of a JSON gateway call."""
     request = Request(None, None, b"identity", tuple(metadata), None)
-    return request._replace(terms=parse_call_metadata(request))
+    return request._replace(terms=parse_call_metadata(request), calls=counters.counts_for_request(request))
 
 
 @implementer(IPushProducer)
@@ -65,6 +65,7 @@ class JSONCall(NonGRPCCall):
     queue: _PausedWriteBacklog | None = None
     traffic = UNATTRIBUTED_TRAFFIC_COUNTERS
     _deadline_timer: IDelayedCall | None = None
+    _is_counted_as_running = False
 
     def __init__(
         self,
@@ -83,6 +84,19 @@ class JSONCall(NonGRPCCall):
         self.request = request
         http_request.notifyFinish().addErrback(self._on_connection_lost)
 
+    def count_start(self) -> None:
+        """Count the call in the gRPC metrics.  As in etcd, a request with invalid JSON is not a call."""
+        self._is_counted_as_running = True
+        self.request.calls.started += 1
+        self.request.calls.running += 1
+
+    def _count_end(self, code: Code) -> None:
+        if self._is_counted_as_running:
+            self._is_counted_as_running = False
+            self.request.calls.running -= 1
+            if code != Code.OK:
+                self.request.calls.refused[code] += 1
+
     def set_timeout(self, clock: IReactorTime, seconds: float) -> None:
         """Cancel the call unless it ends within ``seconds``."""
         self._deadline_timer = clock.callLater(
@@ -96,6 +110,7 @@ class JSONCall(NonGRPCCall):
 
     def _on_connection_lost(self, reason: Failure) -> None:
         self._cancel_deadline_timer()
+        self._count_end(Code.CANCELLED)
         self._http_request = None  # it refers to this call
         self.abandon(reason)
 
@@ -136,6 +151,7 @@ class JSONCall(NonGRPCCall):
         if not self._is_server_streaming:
             self._held_unary_response = message
             return 0
+        self.request.calls.sent += 1
         return self._write_body_line(b'{"result":%b}\n' % encode(self._parse_protobuf_response(message)))
 
     def finish(self, trailers: Sequence[Header] = ()) -> None:
@@ -150,6 +166,7 @@ class JSONCall(NonGRPCCall):
     def fail(self, code: Code, message: str, *more: Any) -> None:
         if self.done:
             return
+        self._count_end(code)
         status = HTTP_STATUS_BY_GRPC_CODE.get(code, 500)
         # A 401 makes a browser forget the password of a proxy's Basic authentication.
         if status == 401 and self.request.metadata(b"no-challenge") == b"true":
@@ -204,6 +221,7 @@ class JSONCall(NonGRPCCall):
 
     def _finish_http_response(self) -> None:
         self.done = True
+        self._count_end(Code.OK)  # unless it has failed
         self._cancel_deadline_timer()
         # These refer to this call; the cycles would delay freeing the request and its connection.
         http_request = self._http_request

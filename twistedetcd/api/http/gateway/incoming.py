@@ -83,6 +83,7 @@ class RequestBodyDecoder:
         self._has_request_ended = False
         if client_streaming:
             assert method.stream is not None, "a client-streaming method needs a stream handler"
+            call.count_start()
             call.open_stream(method.stream)
 
     def data_received(self, data: bytes) -> int:
@@ -125,6 +126,10 @@ class RequestBodyDecoder:
             else:
                 self._json_call.fail(Code.INVALID_ARGUMENT, str(error))
             return
+        if self._is_client_streaming:
+            self._json_call.request.calls.received += 1
+        else:
+            self._json_call.count_start()
         message = request.SerializeToString()
         if len(message) > self._message_bytes_max:
             self._fail_resource_exhausted(

@@ -17,7 +17,7 @@ from twistedetcd.api.http.page import Page, error
 from twistedetcd.errors import Code
 from twistedetcd.pb.services import METHODS
 from twistedetcd.protocols.grpc.calls import Method
-from twistedetcd.protocols.grpc.counting import ClientTrafficLookup, get_unattributed_counters
+from twistedetcd.protocols.grpc.counting import CallCounters
 from twistedetcd.protocols.grpc.metadata import header_text, parse_grpc_timeout
 from twistedetcd.protocols.grpc.request_headers import TIMEOUT_HEADER
 from twistedetcd.protocols.http1.websocket import WebSocket, WebSocketHandshakeError, is_websocket_upgrade
@@ -36,7 +36,8 @@ class Gateway(Page):
     Serves the gRPC methods as JSON under ``/v3/`` and ``/v3beta/``.
 
     ``certificates`` says whether client certificate authentication is enabled. The body limit is twice the
-    protobuf limit ``message_bytes_max``, to allow for base64 and field names.
+    protobuf limit ``message_bytes_max``, to allow for base64 and field names.  ``counters`` counts the calls
+    together with those that arrive over gRPC.
     """
 
     methods = None
@@ -47,11 +48,11 @@ class Gateway(Page):
         methods: Mapping[bytes, Method],
         message_bytes_max: int,
         certificates: bool = False,
-        traffic_of: ClientTrafficLookup = get_unattributed_counters,
+        counters: CallCounters | None = None,
     ) -> None:
         super().__init__(member)
         self._grpc_methods = methods
-        self._get_traffic_counters = traffic_of
+        self._counters = counters or CallCounters()
         self._message_bytes_max = message_bytes_max
         self._uses_client_cert_auth = certificates
         self.body_bytes_max = 2 * message_bytes_max
@@ -94,7 +95,7 @@ class Gateway(Page):
 
     def _set_call_origin(self, call: JSONCall, peer: object) -> None:
         call.connection = NonGRPCClient(None, peer)
-        call.traffic = self._get_traffic_counters(call)
+        call.traffic = self._counters.traffic_of(call)
 
     def _dispatch_to_grpc_method(self, request: Any, peer: object) -> bytes | int:
         method_path = _grpc_path_for_url(request.path)
@@ -111,7 +112,7 @@ class Gateway(Page):
         spec, grpc_method = METHODS[method_path], self._grpc_methods[method_path.encode()]
         call = JSONCall(
             request,
-            grpc_request_from_metadata(_metadata_from_http_headers(request)),
+            grpc_request_from_metadata(_metadata_from_http_headers(request, method_path), self._counters),
             spec.response,
             spec.server_streaming,
             self._member.continue_long_read,
@@ -140,7 +141,7 @@ class Gateway(Page):
             return
         spec, grpc_request = (
             METHODS[method_path],
-            grpc_request_from_metadata(_metadata_from_http_headers(request)),
+            grpc_request_from_metadata(_metadata_from_http_headers(request, method_path), self._counters),
         )
 
         def serve(http_request: Any, body: bytes) -> None:
@@ -170,9 +171,9 @@ def _copy_websocket_token_header(headers: Headers, request: Any) -> None:
         headers.setRawHeaders(b"Authorization", [b"Bearer " + token.strip(b'"')])
 
 
-def _metadata_from_http_headers(request: Any) -> list[Header]:
+def _metadata_from_http_headers(request: Any, method_path: str) -> list[Header]:
     """Convert HTTP headers to gRPC metadata, marked so that the client certificate is ignored."""
-    metadata: list[Header] = [(b"grpcgateway-accept", b"*/*")]
+    metadata: list[Header] = [(b":path", method_path.encode()), (b"grpcgateway-accept", b"*/*")]
     for name, values in request.requestHeaders.getAllRawHeaders():
         name = name.lower()
         if name == b"authorization":
