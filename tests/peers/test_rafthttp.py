@@ -188,6 +188,21 @@ class BadInputTests(AutoCase):
         self.assert_logged_once("lost TCP streaming connection")
         self.assert_logged_once("snapshot to member 2222: peer has not read")
 
+    def test_streams_that_a_silent_peer_reads_are_reset_only_once_it_is_reachable_again(self):
+        """A reset during the partition would be lost, and etcd would not redial."""
+        self.serve(response(200, length=1 << 50))
+        self.transport.add_peer(THEIRS, URLS)
+        client = self.connect_and_send(request(STREAM))
+        self.assertIsNotNone(self.transport.active_since(THEIRS))
+        self.serve(b"")
+        self.clock.advance(20)
+        self.assertIsNone(self.transport.active_since(THEIRS))
+        self.assertIn(THEIRS, self.receiver.lost)
+        self.assertIsNone(client.ended)
+        self.serve(response(200, length=1 << 50))
+        self.clock.advance(8)
+        self.assertIsNotNone(client.ended)
+
     def test_data_after_a_stream_request_closes_the_connection(self):
         self.transport.add_peer(THEIRS, URLS)
         self.assertIsNotNone(self.connect_and_send(request(STREAM) + b"more").ended)

@@ -102,6 +102,8 @@ class Peer(PeerTraffic):
         self._member_id_hex = f"{member:x}"
         self._incoming_streams: set[ClientConnection] = set()
         self._outgoing_streams: dict[StreamType, ServerConnection] = {}
+        self._stale_outgoing_streams: list[ServerConnection] = []
+        """The outgoing streams that were open when the peer last fell silent."""
         self._post_queues_by_stream: dict[StreamType, Outbox] = {}
         self._redial_waits_by_stream: dict[StreamType, Deferred[None]] = {}
         self._background_tasks: dict[Deferred[Any], None] = {}
@@ -212,6 +214,7 @@ class Peer(PeerTraffic):
     async def _read_stream(self, connection: ClientConnection) -> None:
         """Track an incoming Raft stream until it closes. The peer is active while both streams are open."""
         self._incoming_streams.add(connection)
+        self._reset_stale_outgoing_streams()
         if self.set_active(
             len(self._incoming_streams) == len(StreamType), self._transport_context.clock.seconds()
         ):
@@ -229,10 +232,22 @@ class Peer(PeerTraffic):
         message = "peer became inactive (message send to peer failed)"
         self._log_unless_repeated(_log.warn, message, peer_id=self._member_id_hex, error=reason)
         if reason == PEER_TIMEOUT_MESSAGE:  # connections that only write cannot detect a partition themselves
-            for writer in self._outgoing_streams.values():
-                writer.close(reason)
+            self._stale_outgoing_streams = list(self._outgoing_streams.values())
+            self._report_dropped_messages()
             if self._snapshot_upload is not None:
                 self._snapshot_upload.cancel()
+
+    def _reset_stale_outgoing_streams(self) -> None:
+        """
+        Make a peer that is reachable again request new streams.
+
+        A reset sent during the partition would be lost, and etcd would keep reading the dead stream until its
+        TCP keepalive fails.  Without a reset, the stream would wait for TCP's next retransmission, whose
+        delay grows with the length of the partition.
+        """
+        writers, self._stale_outgoing_streams = self._stale_outgoing_streams, []
+        for writer in writers:
+            writer.close(PEER_TIMEOUT_MESSAGE)
 
     def _on_stream_data(
         self, connection: ClientConnection, decoder: codec.RaftStreamDecoder, data: bytes
