@@ -6,6 +6,7 @@ import os
 import shutil
 from pathlib import Path
 from typing import Any
+from unittest import mock
 
 from cryptography.hazmat.primitives.serialization import Encoding
 from OpenSSL import SSL
@@ -18,7 +19,7 @@ from zope.interface import implementer
 from tests.certificates import CLIENT_ONLY, SERVER_ONLY, Authority
 from tests.logs import captured_logs
 from tests.protocols.tls.handshake import Side, TLSHarness
-from twistedetcd.protocols.tls import verification
+from twistedetcd.protocols.tls import system_cas, verification
 from twistedetcd.protocols.tls.contexts import ClientTLS, ServerTLS, TLSFileError, TLSOptions
 
 FAILED = "tls: failed to verify certificate: x509: "
@@ -85,6 +86,38 @@ class SessionResumingCreator:
         connection = self._creator.clientConnectionForTLS(tlsProtocol)
         connection.set_session(self._session)
         return connection
+
+
+class SystemCATests(TLSCase):
+    """The CA is in a certificate directory, under a name that is not a hash."""
+
+    def setUp(self) -> None:
+        super().setUp()
+        self.directory = Path(self.mktemp())
+        (self.directory / "subdirectory").mkdir(parents=True)
+        (self.directory / "dangling").symlink_to("missing")
+        (self.directory / "binary").write_bytes(bytes(range(256)))
+        os.mkfifo(self.directory / "fifo")
+        malformed = b"-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n"
+        ca = Path(self.authority.ca_file).read_bytes()
+        (self.directory / "company").write_bytes(malformed + ca.replace(b"\n", b"\r\n"))
+        self.patch(system_cas, "SYSTEM_CA_DIRECTORIES", (str(self.directory),))
+        self.enterContext(mock.patch.dict(os.environ, SSL_CERT_DIR=""))
+
+    def test_both_sides_trust_it_despite_unusable_files_beside_it(self) -> None:
+        server = self.server(trusted_ca_file="", client_cert_auth=True)
+        self.assert_connected(TLSHarness(server).connect_client(self.client(trusted_ca_file="")))
+
+    def test_environment_variable_replaces_the_system_directories(self) -> None:
+        os.environ["SSL_CERT_DIR"] = "missing"
+        self.assert_server_rejected(unknown_ca_error("CN=server"), self.client(trusted_ca_file=""))
+        os.environ["SSL_CERT_DIR"] = f"missing::{self.directory}"
+        self.assert_connected(TLSHarness(self.server()).connect_client(self.client(trusted_ca_file="")))
+
+    def test_ca_file_excludes_it(self) -> None:
+        other = Authority(self.mktemp(), "other").ca_file
+        self.assert_server_rejected(unknown_ca_error("CN=server"), self.client(trusted_ca_file=other))
+        self.assert_client_rejected(unknown_ca_error("CN=client"), self.client(), trusted_ca_file=other)
 
 
 class HandshakeTests(TLSCase):

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import ssl
 from collections.abc import Iterator, Mapping, Sequence
+from contextlib import suppress
 from typing import Any
 from urllib.request import urlopen
 
@@ -77,6 +78,13 @@ def http_get(ctl: Invocation, endpoint: str, path: str) -> str:
     context = None
     if url.startswith("https://"):
         context = ssl.create_default_context(cafile=settings["cacert"] or None)
+        if not settings["cacert"]:
+            from twistedetcd.protocols.tls.system_cas import read_system_ca_directories
+
+            context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
+            for pem in read_system_ca_directories():
+                with suppress(ssl.SSLError):  # one malformed certificate must not disable the others
+                    context.load_verify_locations(cadata=pem.decode())
         if settings["cert"]:
             context.load_cert_chain(settings["cert"], settings["key"])
         if settings["insecure-skip-tls-verify"]:

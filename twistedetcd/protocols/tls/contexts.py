@@ -32,6 +32,7 @@ from twistedetcd.protocols.tls.certificates import (
     read_key,
     read_revoked_serials,
 )
+from twistedetcd.protocols.tls.system_cas import read_system_ca_directories
 from twistedetcd.protocols.tls.verification import (
     CertificateRules,
     VerifyingConnection,
@@ -187,7 +188,7 @@ class ServerTLS:
             for ca in trusted:
                 context.add_client_ca(ca)
         elif self._requires_client_certificate:
-            context.set_default_verify_paths()
+            _add_system_cas(context)
         # A resumed session would bypass the revocation check.
         context.set_session_cache_mode(SSL.SESS_CACHE_OFF)
         context.set_options(SSL.OP_NO_TICKET)
@@ -233,8 +234,8 @@ class ClientTLS:
         trusted = []
         if options.trusted_ca_file:
             trusted = _add_trusted_cas(context, options.trusted_ca_file)
-        else:
-            context.set_default_verify_paths()
+        elif not options.skip_verify:
+            _add_system_cas(context)
         if options.protocols:
             context.set_alpn_protos(list(options.protocols))
         return _LoadedTLSContext(context, stores_for_same_name_cas(trusted, verifies_clients=False))
@@ -310,11 +311,26 @@ def _load_key_pair(context: SSL.Context, cert_file: str, key_file: str) -> None:
 
 
 def _add_trusted_cas(context: SSL.Context, path: str) -> list[x509.Certificate]:
-    """Trust every certificate in the file as a CA, including intermediates."""
+    """Trust every certificate in the file as a CA."""
     ca_certificates = read_certificates(path)
-    store = context.get_cert_store()
-    assert store is not None
-    store.set_flags(crypto.X509StoreFlags.PARTIAL_CHAIN)
+    store = _prepare_trust_store(context)
     for ca in ca_certificates:
         store.add_cert(crypto.X509.from_cryptography(ca))
     return ca_certificates
+
+
+def _add_system_cas(context: SSL.Context) -> None:
+    """Trust the system's CA bundle, and every certificate in its directories."""
+    context.set_default_verify_paths()
+    store = _prepare_trust_store(context)
+    for pem in read_system_ca_directories():
+        with suppress(crypto.Error):  # one malformed certificate must not disable the others
+            store.add_cert(crypto.load_certificate(crypto.FILETYPE_PEM, pem))
+
+
+def _prepare_trust_store(context: SSL.Context) -> crypto.X509Store:
+    """Return the context's trust store, in which an intermediate CA ends a chain too, as in Go."""
+    store = context.get_cert_store()
+    assert store is not None
+    store.set_flags(crypto.X509StoreFlags.PARTIAL_CHAIN)
+    return store
