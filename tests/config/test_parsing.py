@@ -9,7 +9,7 @@ from pathlib import Path
 from twisted.trial.unittest import SynchronousTestCase
 
 from twistedetcd.config import FILE_KEYS, Config, EarlyExit, address, env_var_name, help_text, parse
-from twistedetcd.config.flagtable import FLAG_BY_NAME, SUPPORTED_FLAGS, parse_duration
+from twistedetcd.config.flagtable import FILE_ONLY_SETTINGS, FLAG_BY_NAME, SUPPORTED_FLAGS, parse_duration
 from twistedetcd.config.retention import parse_compaction_retention
 from twistedetcd.config.tokens import SignedTokenOptions
 from twistedetcd.errors import ConfigError, UsageError
@@ -129,7 +129,8 @@ class DefaultsTests(SynchronousTestCase):
             "explicit_flags",
             "has_detected_peer_url",
         }
-        self.assertEqual(fields, {flag.config_field for flags in SUPPORTED_FLAGS.values() for flag in flags})
+        groups = (*SUPPORTED_FLAGS.values(), FILE_ONLY_SETTINGS)
+        self.assertEqual(fields, {flag.config_field for flags in groups for flag in flags})
 
     def test_catchup_entries_are_explicit_if_either_flag_is_set_to_other_than_zero(self) -> None:
         for flag in ("--snapshot-catchup-entries", "--experimental-snapshot-catchup-entries"):

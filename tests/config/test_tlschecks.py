@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from tests.config.test_parsing import ConfigErrorCase, parsed
+from twistedetcd.errors import ConfigError
 
 CLIENT = ("--listen-client-urls=https://127.0.0.1:1", "--advertise-client-urls=https://a:1")
 FILES = ("--cert-file=c", "--key-file=k")
@@ -29,6 +30,23 @@ class FilesTests(ConfigErrorCase):
         )
         self.assertEqual(("a", "b"), config.peer_cert_allowed_cn)
         self.assertEqual(("TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256",), config.cipher_suites)
+
+    def test_listed_common_names_are_taken_literally(self) -> None:
+        for role in ("client", "peer"):
+            config = parsed(
+                file=f'{role}-transport-security: {{trusted-ca-file: t, allowed-cn: ["A, Inc", ""]}}'
+            )
+            self.assertEqual(("A, Inc", ""), getattr(config, f"{role}_cert_allowed_cn"))
+
+    def test_client_common_names_need_a_ca_and_exclude_hostnames(self) -> None:
+        for more, message in {
+            "": "client-transport-security.allowed-cn needs --trusted-ca-file",
+            "trusted-ca-file: t, allowed-hostname: [h]": "mutually exclusive",
+        }.items():
+            error = self.assertRaises(
+                ConfigError, parsed, file=f"client-transport-security: {{allowed-cn: [a], {more}}}"
+            )
+            self.assertIn(message, str(error))
 
     def test_certificate_and_key_must_be_set_together(self) -> None:
         for prefix in ("", "peer-"):

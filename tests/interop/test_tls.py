@@ -12,6 +12,8 @@ import urllib.error
 import urllib.request
 from http.client import HTTPSConnection
 from pathlib import Path
+from types import SimpleNamespace
+from unittest import mock
 
 import grpc  # type: ignore[import-untyped]
 from cryptography import x509
@@ -23,12 +25,14 @@ from tests.interop.servers import (
     ENVIRONMENT,
     Server,
     etcdctls,
+    free_ports,
     our_server,
     reference_server,
     run,
     wait_until,
 )
 from tests.protocols.tls.test_callbacks import hardened
+from twistedetcd.cli.ctl.endpoints import http_get
 from twistedetcd.pb.rpc_pb2 import PutRequest, PutResponse
 from twistedetcd.protocols.tls.certificates import common_name
 
@@ -297,6 +301,49 @@ class RefusedTests(TLSCase):
         self.assert_cannot_put(self.client_files)
         self.assert_rejected("^client certificate authentication failed .*CN=client")
         self.put(self.authority.issue("good", ["*.example.com"]))
+
+    def test_allowed_common_names_of_the_config_file_apply_to_every_client_port(self) -> None:
+        peer, *others = (f"127.0.0.1:{port}" for port in free_ports(3))
+        cert_file, key_file = self.server_files
+        settings = {
+            "data-dir": os.path.abspath(self.mktemp()),
+            "listen-peer-urls": f"http://{peer}",
+            "initial-advertise-peer-urls": f"http://{peer}",
+            "listen-client-urls": f"https://{self.server.endpoint}",
+            "advertise-client-urls": f"https://{self.server.endpoint}",
+            "listen-client-http-urls": f"https://{others[0]}",
+            "listen-metrics-urls": f"https://{others[1]}",
+            "log-format": "json",
+            "log-outputs": ["stderr"],
+            "client-transport-security": {
+                "cert-file": cert_file,
+                "key-file": key_file,
+                "trusted-ca-file": self.authority.ca_file,
+                "allowed-cn": ["client"],
+            },
+        }
+        file = Path(self.mktemp()).absolute()
+        file.write_text(json.dumps(settings))
+        self.server.start(f"--config-file={file}")
+        other = self.authority.issue("other")
+        self.put(self.client_files)
+        self.assert_cannot_put(other)
+        for endpoint in others:
+            url = f"https://{endpoint}/health"
+            with urllib.request.urlopen(url, context=self.context(self.client_files)) as response:
+                self.assertEqual(200, response.status)
+            self.assertRaises(OSError, urllib.request.urlopen, url, context=self.context(other))
+
+    def test_http_requests_of_twistedetcdctl_trust_the_system_directories(self) -> None:
+        self.start()
+        directory = Path(self.mktemp())
+        directory.mkdir()
+        flags = {"cacert": "", "cert": "", "insecure-skip-tls-verify": False, "command-timeout": 30}
+        arguments = SimpleNamespace(global_flag_values=flags), f"https://{self.server.endpoint}", "/version"
+        with mock.patch.dict(os.environ, SSL_CERT_DIR=str(directory)):
+            self.assertRaises(OSError, http_get, *arguments)
+            shutil.copy(self.authority.ca_file, directory)
+            self.assertIn("etcdserver", http_get(*arguments))
 
     def test_plaintext_on_a_tls_port_closes_only_that_connection(self) -> None:
         self.start()

@@ -14,7 +14,7 @@ from typing import IO, Any, NamedTuple
 
 import yaml
 
-from twistedetcd.config.flagtable import FLAG_BY_NAME, Flag
+from twistedetcd.config.flagtable import FILE_ONLY_SETTINGS, FLAG_BY_NAME, Flag
 from twistedetcd.config.kinds import DURATION_TYPE, FlagValue
 from twistedetcd.config.settings import FlagSetting, did_you_mean_hint, parse_flag_text
 from twistedetcd.errors import ConfigError
@@ -30,7 +30,7 @@ _FLAG_NAMES_BY_YAML_SECTION: Mapping[str, Mapping[str, str]] = {
     "client-transport-security": {
         key: key for key in (*_TRANSPORT_SECURITY_KEYS, "trusted-ca-file", "auto-tls")
     }
-    | {"allowed-hostname": "client-cert-allowed-hostname"},
+    | {"allowed-hostname": "client-cert-allowed-hostname", "allowed-cn": "client-cert-allowed-cn"},
     "peer-transport-security": {
         key: f"peer-{key}"
         for key in (*_TRANSPORT_SECURITY_KEYS, "trusted-ca-file", "auto-tls", "skip-client-san-verification")
@@ -63,6 +63,7 @@ _COMMAND_LINE_ONLY_FLAGS = {
     "discovery-fallback",
 }
 _COMMAND_LINE_ONLY_FLAGS |= {"version", "config-file", *_FLAG_BY_DOTTED_KEY.values()}
+_SETTING_BY_NAME = {**FLAG_BY_NAME, **{setting.name: setting for setting in FILE_ONLY_SETTINGS}}
 
 FILE_KEYS: Mapping[str, Flag] = MappingProxyType(
     {
@@ -70,7 +71,7 @@ FILE_KEYS: Mapping[str, Flag] = MappingProxyType(
         for name, flag in FLAG_BY_NAME.items()
         if name not in _COMMAND_LINE_ONLY_FLAGS and not flag.ignored
     }
-    | {path: FLAG_BY_NAME[name] for path, name in _FLAG_BY_DOTTED_KEY.items()}
+    | {path: _SETTING_BY_NAME[name] for path, name in _FLAG_BY_DOTTED_KEY.items()}
     | {"experimental-snapshot-catch-up-entries": FLAG_BY_NAME["experimental-snapshot-catchup-entries"]}
 )
 """The flag that each configuration file key sets.  Nested keys are joined with dots."""
@@ -229,7 +230,10 @@ def _parse_flag_value(flag: Flag, node: Any, source: str, warnings: list[str]) -
     if isinstance(node, yaml.SequenceNode):
         if not flag.kind.is_list or not all(isinstance(item, yaml.ScalarNode) for item in node.value):
             raise ValueError("must be a string" if flag.kind.is_text else "must be one value, not a list")
-        return parse_flag_text(flag, ",".join(item.value for item in node.value))
+        items = tuple(item.value for item in node.value)
+        if flag.name.endswith("-allowed-cn"):
+            return items  # a common name may be empty, or contain a comma
+        return parse_flag_text(flag, ",".join(items))
     text: str = node.value
     if flag.kind.is_text:
         return flag.kind.parse(_scalar_as_string(node, source, warnings))

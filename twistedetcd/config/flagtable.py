@@ -771,6 +771,11 @@ SUPPORTED_FLAGS: Mapping[str, tuple[Flag, ...]] = MappingProxyType(
 )
 """The flags that set a field of `Config`, grouped by their heading in the help text."""
 
+FILE_ONLY_SETTINGS = (
+    Flag("client-cert-allowed-cn", LIST_TYPE, "", "Accept only client certificates with these common names."),
+)
+"""Settings that, as in etcd, have a key in the configuration file but no flag or environment variable."""
+
 FLAGS_WITHOUT_CONFIG_FIELD = (
     Flag(
         "config-file",

@@ -17,6 +17,7 @@ from twistedetcd.config.file import FILE_KEYS, ReadFileFunction, read_file_setti
 from twistedetcd.config.flagtable import (
     DEFAULT_LOG_ROTATION_JSON,
     DEFAULT_PEER_URL,
+    FILE_ONLY_SETTINGS,
     FLAG_BY_NAME,
     SUPPORTED_FLAGS,
     Flag,
@@ -166,6 +167,7 @@ class Config:
     client_key_file: str
     client_cert_auth: bool
     client_crl_file: str
+    client_cert_allowed_cn: tuple[str, ...] = ()
     client_cert_allowed_hostname: tuple[str, ...]
     trusted_ca_file: str
     auto_tls: bool
@@ -484,7 +486,7 @@ def _settings_from_environment(
 
 def _build_config_fields(settings: _SettingsByFlag, warnings: list[str]) -> dict[str, Any]:
     """Convert settings to unvalidated `Config` fields, rejecting unsupported flags."""
-    flags = [flag for flags in SUPPORTED_FLAGS.values() for flag in flags]
+    flags = [flag for flags in (*SUPPORTED_FLAGS.values(), FILE_ONLY_SETTINGS) for flag in flags]
     values = {flag.name: flag.default_value for flag in flags}
     gates: tuple[str, ...] = ()
     for name, setting in settings.items():

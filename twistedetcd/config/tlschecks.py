@@ -80,7 +80,7 @@ def _require_trusted_ca(
     fields: dict[str, Any], role: str, prefix: str, get_flag: Callable[[str], Any]
 ) -> None:
     """Require a trusted CA for every flag that restricts the remote side's certificate."""
-    names = fields["peer_cert_allowed_cn"] if role == "peer" else ()
+    names = fields[f"{role}_cert_allowed_cn"]
     hosts = fields[f"{role}_cert_allowed_hostname"]
     if names and hosts:
         raise ConfigError(
@@ -88,14 +88,14 @@ def _require_trusted_ca(
             f"(cns={_format_quoted_list(names)}, hostnames={_format_quoted_list(hosts)})"
         )
     restrictions = {
-        f"{prefix}client-cert-auth": get_flag("client-cert-auth"),
-        f"{role}-crl-file": fields[f"{role}_crl_file"],
-        "peer-cert-allowed-cn": names,
-        f"{role}-cert-allowed-hostname": hosts,
+        f"--{prefix}client-cert-auth": get_flag("client-cert-auth"),
+        f"--{role}-crl-file": fields[f"{role}_crl_file"],
+        "--peer-cert-allowed-cn" if role == "peer" else "client-transport-security.allowed-cn": names,
+        f"--{role}-cert-allowed-hostname": hosts,
     }
     for name, value in restrictions.items():
         if value and not get_flag("trusted-ca-file"):
-            raise ConfigError(f"--{name} needs --{prefix}trusted-ca-file to verify certificates")
+            raise ConfigError(f"{name} needs --{prefix}trusted-ca-file to verify certificates")
     if get_flag("trusted-ca-file") and get_flag("auto-tls") and not get_flag("cert-file"):
         raise ConfigError(
             f"--{prefix}trusted-ca-file cannot be combined with --{prefix}auto-tls: "

@@ -47,6 +47,7 @@ def client_tls_options(config: Config) -> TLSOptions | None:
         client_key_file=config.client_key_file,
         trusted_ca_file=config.trusted_ca_file,
         client_cert_auth=config.client_cert_auth,
+        allowed_cns=config.client_cert_allowed_cn,
         allowed_hostnames=config.client_cert_allowed_hostname,
         crl_file=config.client_crl_file,
         min_version=config.tls_min_version,

@@ -1,0 +1,85 @@
+"""Every key of etcd's configuration file is honored, or listed in ``docs/differences.md``."""
+
+from twisted.trial.unittest import SynchronousTestCase
+
+from tests.config.test_parsing import parsed
+from tests.manual import DOCS
+from twistedetcd.config import FILE_KEYS, Config
+from twistedetcd.config.flagtable import FLAG_BY_NAME, FLAGS_WITHOUT_CONFIG_FIELD
+
+TRANSPORT_SECURITY_KEYS = """
+    allowed-cn allowed-hostname auto-tls cert-file client-cert-auth client-cert-file client-key-file key-file
+    skip-client-san-verification trusted-ca-file
+"""
+KEYS_BY_SECTION = {
+    "": """
+        advertise-client-urls auth-token auth-token-ttl auto-compaction-mode auto-compaction-retention
+        backend-batch-interval backend-batch-limit backend-bbolt-freelist-type bcrypt-cost
+        bootstrap-defrag-threshold-megabytes cipher-suites compact-hash-check-time compaction-batch-limit
+        compaction-sleep-interval corrupt-check-time cors data-dir discovery discovery-proxy discovery-srv
+        discovery-srv-name distributed-tracing-address distributed-tracing-instance-id
+        distributed-tracing-sampling-rate distributed-tracing-service-name downgrade-check-time
+        election-timeout enable-distributed-tracing enable-grpc-gateway enable-log-rotation enable-pprof
+        experimental-bootstrap-defrag-threshold-megabytes experimental-compact-hash-check-enabled
+        experimental-compact-hash-check-time experimental-compaction-batch-limit
+        experimental-compaction-sleep-interval experimental-corrupt-check-time
+        experimental-distributed-tracing-address experimental-distributed-tracing-instance-id
+        experimental-distributed-tracing-sampling-rate experimental-distributed-tracing-service-name
+        experimental-downgrade-check-time experimental-enable-distributed-tracing
+        experimental-enable-lease-checkpoint experimental-enable-lease-checkpoint-persist
+        experimental-initial-corrupt-check experimental-memory-mlock
+        experimental-peer-skip-client-san-verification experimental-snapshot-catch-up-entries
+        experimental-stop-grpc-service-on-defrag experimental-txn-mode-write-with-shared-buffer
+        experimental-warning-apply-duration experimental-warning-unary-request-duration
+        experimental-watch-progress-notify-interval feature-gates force-new-cluster
+        grpc-additional-server-options grpc-keepalive-interval grpc-keepalive-min-time grpc-keepalive-timeout
+        heartbeat-interval host-whitelist initial-advertise-peer-urls initial-cluster initial-cluster-state
+        initial-cluster-token initial-election-tick-advance listen-client-http-urls listen-client-urls
+        listen-metrics-urls listen-peer-urls log-format log-level log-outputs log-rotation-config-json logger
+        max-concurrent-streams max-learners max-request-bytes max-snapshots max-txn-ops max-wals memory-mlock
+        metrics name pre-vote quota-backend-bytes self-signed-cert-validity snapshot-catchup-entries
+        snapshot-count strict-reconfig-check tls-max-version tls-min-version unsafe-no-fsync v2-deprecation
+        wal-dir warning-apply-duration warning-unary-request-duration watch-progress-notify-interval
+    """,
+    "client-transport-security.": TRANSPORT_SECURITY_KEYS,
+    "peer-transport-security.": TRANSPORT_SECURITY_KEYS,
+    "socket-options.": "reuse-address reuse-port",
+    "discovery-config.": "token",
+    "discovery-config.client.": """
+        dial-timeout endpoints keepalive-time keepalive-timeout max-recv-bytes max-request-bytes
+        request-timeout
+    """,
+    "discovery-config.client.secure.": """
+        cacert cert insecure-skip-tls-verify insecure-transport key server-name
+    """,
+    "discovery-config.client.auth.": "password username",
+}
+"""The keys of etcd 3.6.17: the JSON names in ``embed.Config`` and in the structures that it contains."""
+ETCD_KEYS = [section + key for section, keys in KEYS_BY_SECTION.items() for key in keys.split()]
+
+
+def is_honored(key):
+    """Return whether a key sets a field of the configuration or a feature gate, or needs neither."""
+    if key not in FILE_KEYS:
+        return False
+    flag = FLAG_BY_NAME.get(FILE_KEYS[key].replacement_flag, FILE_KEYS[key])
+    return (
+        flag.config_field in Config.__dataclass_fields__
+        or flag.feature_gate
+        or flag in FLAGS_WITHOUT_CONFIG_FIELD
+    )
+
+
+class FileKeyTests(SynchronousTestCase):
+    def test_exactly_the_keys_that_are_not_honored_are_listed_as_differences(self):
+        lines = (DOCS / "differences.md").read_text().splitlines()
+        [row] = [line for line in lines if line.startswith("| Configuration file |")]
+        self.assertEqual(
+            [key for key in ETCD_KEYS if not is_honored(key)], [key for key in ETCD_KEYS if f"`{key}`" in row]
+        )
+
+    def test_key_that_is_not_read_is_named_in_a_warning(self):
+        for key in sorted({*ETCD_KEYS, "ClientTLSInfo.CRLFile"} - FILE_KEYS.keys()):
+            text = key.replace(".", ": {") + ": 1" + "}" * key.count(".")
+            [warning] = parsed(file=text).warnings
+            self.assertIn(f"{key} in line 1 of the config file is an unknown key", warning)
