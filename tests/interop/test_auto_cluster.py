@@ -15,6 +15,7 @@ from threading import Event, Thread
 from twisted.logger import formatEvent, globalLogPublisher
 
 from tests.interop.clusters import FAST_ELECTIONS, ClusterCase
+from tests.interop.fork_server import ROOT
 from tests.interop.servers import ENVIRONMENT, free_ports, if_long, wait_until
 from tests.interop.test_warnings import VALUE, flip_bit
 from twistedetcd import prefix, sync
@@ -24,7 +25,6 @@ from twistedetcd.files.local import LocalFiles
 
 AUTO = "--initial-cluster-state=auto"
 HEALING_SECONDS_MAX = 120.0
-EXAMPLE = Path(__file__).parents[2] / "examples" / "replicated_jobs.py"
 
 
 def eventually(condition, what):
@@ -195,8 +195,11 @@ class EmbeddedMemberTests(ClusterCase):
 
 
 class ExampleTests(ClusterCase):
+    root = ROOT
+
     def start(self, address):
-        command = [sys.executable, EXAMPLE, self.directory / address, address, ",".join(self.addresses)]
+        example = self.root / "examples" / "replicated_jobs.py"
+        command = [sys.executable, example, self.directory / address, address, ",".join(self.addresses)]
         with (self.directory / f"{address}.out").open("w") as output:
             process = subprocess.Popen(
                 command, stdin=subprocess.PIPE, stdout=output, stderr=output, env=ENVIRONMENT

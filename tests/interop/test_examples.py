@@ -16,6 +16,7 @@ from typing import Any
 
 from twisted.trial.unittest import SkipTest, SynchronousTestCase
 
+from tests.interop.fork_server import ROOT
 from tests.interop.servers import (
     ENVIRONMENT,
     READY_SECONDS_MAX,
@@ -27,7 +28,7 @@ from tests.interop.servers import (
 )
 from twistedetcd.pb.rpc_pb2 import DeleteRangeRequest, PutRequest, RangeRequest
 
-EXAMPLES = Path(__file__).parents[2] / "examples"
+EXAMPLES = ROOT / "examples"
 
 
 class Browser:
@@ -72,10 +73,12 @@ class Browser:
 class ProgramCase(SynchronousTestCase):
     """Starts examples, and reads what they print."""
 
+    root = ROOT
+
     def example(self, name: str, *words: str, **options: Any) -> subprocess.Popen[str]:
         """Start an example."""
         process = subprocess.Popen(
-            [sys.executable, str(EXAMPLES / name), *words],
+            [sys.executable, str(self.root / "examples" / name), *words],
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,
             text=True,
@@ -98,8 +101,8 @@ class ProgramCase(SynchronousTestCase):
         self.assertEqual("", process.communicate(timeout=STOP_SECONDS_MAX)[0])
 
 
-class ClusterTests(ProgramCase):
-    """The examples that connect to a cluster."""
+class ConnectedProgramCase(ProgramCase):
+    """Starts a member for the examples that connect to a cluster."""
 
     def setUp(self) -> None:
         self.server: Server = our_server(self.mktemp())
@@ -109,6 +112,8 @@ class ClusterTests(ProgramCase):
     def put(self, key: bytes, value: bytes) -> None:
         self.server.call("/etcdserverpb.KV/Put", PutRequest(key=key, value=value))
 
+
+class ClusterTests(ConnectedProgramCase):
     def test_jobs_example_fails_over_to_the_next_worker(self) -> None:
         self.put(b"jobs/1", b"one")
         first = self.example("jobs.py", "first", self.server.endpoint)
@@ -141,6 +146,17 @@ class ClusterTests(ProgramCase):
             self.assertEqual(3, program.returncode)
         self.assertEqual(["begin", "end"] * 3, log.read_text().split())
 
+    def test_services_example_lists_a_server_only_while_it_runs(self) -> None:
+        watching = self.example("services.py", "watch", "web", self.server.endpoint)
+        serving = self.example("services.py", "serve", "web", "10.0.0.1:80", self.server.endpoint)
+        self.expect(watching, "web: 10.0.0.1:80")
+        self.expect(serving, "10.0.0.1:80 serves web")
+        self.end(serving)
+        self.expect(watching, "web: nobody")
+        self.end(watching)
+
+
+class LockFailureTests(ConnectedProgramCase):
     def test_locked_example_fails_if_the_command_is_killed_or_the_lock_is_lost(self) -> None:
         environment = {**ENVIRONMENT, "ETCDCTL_ENDPOINTS": self.server.endpoint}
         killed = self.example("locked.py", "K", "sh", "-c", "kill -9 $$", env=environment)
@@ -151,15 +167,6 @@ class ClusterTests(ProgramCase):
         self.server.call("/etcdserverpb.KV/DeleteRange", DeleteRangeRequest(key=b"L/", range_end=b"L0"))
         self.assertIn("was lost", lost.communicate(timeout=STOP_SECONDS_MAX)[0])
         self.assertEqual((137, 1), (killed.wait(STOP_SECONDS_MAX), lost.returncode))
-
-    def test_services_example_lists_a_server_only_while_it_runs(self) -> None:
-        watching = self.example("services.py", "watch", "web", self.server.endpoint)
-        serving = self.example("services.py", "serve", "web", "10.0.0.1:80", self.server.endpoint)
-        self.expect(watching, "web: 10.0.0.1:80")
-        self.expect(serving, "10.0.0.1:80 serves web")
-        self.end(serving)
-        self.expect(watching, "web: nobody")
-        self.end(watching)
 
 
 class WebTests(ProgramCase):

@@ -6,27 +6,29 @@ import signal
 import subprocess
 import sys
 from importlib.util import module_from_spec, spec_from_file_location
-from pathlib import Path
 from typing import Any
 
 import grpc  # type: ignore[import-untyped]
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.interop.fork_server import ROOT
 from tests.interop.servers import ENVIRONMENT
 
-EXAMPLE = Path(__file__).parents[2] / "docs" / "examples" / "greeter.py"
 SECONDS_MAX = 60.0
 
 
 class GreeterTests(SynchronousTestCase):
+    root = ROOT
+
     def setUp(self) -> None:
-        spec = spec_from_file_location("greeter", EXAMPLE)
+        example = self.root / "docs" / "examples" / "greeter.py"
+        spec = spec_from_file_location("greeter", example)
         assert spec is not None and spec.loader is not None
         module: Any = module_from_spec(spec)
         spec.loader.exec_module(module)
         self.text = module.Text
         self.process = subprocess.Popen(
-            [sys.executable, str(EXAMPLE)], stdout=subprocess.PIPE, env=ENVIRONMENT, text=True
+            [sys.executable, str(example)], stdout=subprocess.PIPE, env=ENVIRONMENT, text=True
         )
         self.addCleanup(self.process.wait, SECONDS_MAX)
         self.addCleanup(self.process.kill)

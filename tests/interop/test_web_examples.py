@@ -9,8 +9,8 @@ from urllib.request import urlopen
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.interop.clusters import Members
+from tests.interop.fork_server import ROOT
 from tests.interop.servers import ENVIRONMENT, STOP_SECONDS_MAX, free_ports, wait_until
-from tests.interop.test_examples import EXAMPLES
 from twistedetcd import sync
 
 COMMANDS = (
@@ -20,6 +20,8 @@ COMMANDS = (
 
 
 class WebExampleTests(SynchronousTestCase):
+    root = ROOT
+
     def test_fastapi_and_flask_examples_keep_working_after_the_leader_is_killed(self):
         members = Members(self.mktemp(), tls=False)
         self.addCleanup(members.clean_up)
@@ -29,7 +31,7 @@ class WebExampleTests(SynchronousTestCase):
         ports, visits = free_ports(2), []
         for command, port in zip(COMMANDS, ports, strict=True):
             words = [sys.executable, "-m", *command.format(port).split()]
-            process = subprocess.Popen(words, cwd=EXAMPLES, env=environment)
+            process = subprocess.Popen(words, cwd=self.root / "examples", env=environment)
             self.addCleanup(process.wait, STOP_SECONDS_MAX)
             self.addCleanup(process.terminate)
 

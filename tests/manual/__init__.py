@@ -11,9 +11,9 @@ import yaml
 DOCS = Path(__file__).parents[2] / "docs"
 
 
-def programs(page: str) -> list[str]:
+def programs(page: str, docs: Path = DOCS) -> list[str]:
     """Return the Python code blocks of a page."""
-    return re.findall(r"```python\n(.*?)```", (DOCS / page).read_text(), re.DOTALL)
+    return re.findall(r"```python\n(.*?)```", (docs / page).read_text(), re.DOTALL)
 
 
 def manifests(page: str) -> list[Any]:
