@@ -1,4 +1,4 @@
-"""``check cluster`` against member processes whose files change under them."""
+"""``check cluster`` against member processes that are damaged or have lost their quorum."""
 
 import json
 import os
@@ -86,3 +86,23 @@ class DamageTests(SynchronousTestCase):
         with sync.connect(self.damaged.endpoint) as client:
             self.assertEqual(VALUE, client.get("key").value)
         wait_until(lambda: "a member was freed" in self.damaged.log.read_text(), "the closed member to go")
+
+
+class LostQuorumTests(SynchronousTestCase):
+    @if_long
+    def test_check_cluster_reports_the_lost_quorum_although_it_cannot_log_in(self):
+        members = Members(self.mktemp(), flags=["--bcrypt-cost=4"], tls=False)
+        self.addCleanup(members.clean_up)
+        members.start()
+        names = members.live
+        endpoints = ",".join(members[name].endpoint for name in names)
+        ctl = [script("twistedetcdctl"), f"--endpoints={endpoints}"]
+        run = partial(subprocess.run, capture_output=True, text=True, env=ENVIRONMENT)
+        for command in ("user add root:dummy", "auth enable"):
+            run([*ctl, *command.split()], check=True)
+        for name in names[1:]:
+            members.kill(name)
+        done = run([*ctl, "--user=root:dummy", "check", "cluster", "-w=json"])
+        statuses = [one["status"] for one in json.loads(done.stdout)["endpoints"]]
+        self.assertEqual(["no_leader", "silent", "silent"], statuses)
+        self.assertEqual(1, done.returncode)

@@ -1,12 +1,18 @@
 """The output and the exit status of ``check cluster``."""
 
 import json
-from unittest.mock import Mock
+from unittest.mock import ANY, Mock
 
-from twisted.internet.defer import fail, succeed
+from twisted.internet.defer import Deferred, fail, succeed
 
 from tests.cli.ctl import CtlCase
-from twistedetcd.errors import PermissionDeniedError, UnsupportedError
+from twistedetcd.errors import (
+    NoLeaderError,
+    NotSupportedForLearnerError,
+    PermissionDeniedError,
+    UnsentError,
+    UnsupportedError,
+)
 from twistedetcd.pb.inspect_pb2 import MemberWarnings, WarningsResponse
 from twistedetcd.pb.rpc_pb2 import Member, MemberListResponse
 from twistedetcd.server.warnings.warning_list import MemberWarning, WarningKind
@@ -90,3 +96,55 @@ class ClusterCheckTests(CtlCase):
     def test_refusal_is_an_error(self):
         self.process.channel = Mock(call=lambda *_: fail(PermissionDeniedError()))
         self.assertIn("permission denied", self.run_failing("check cluster", 1))
+
+
+class FailedLoginTests(CtlCase):
+    """The login times out, as it does without a quorum, unless it is sent to ``led`` alone."""
+
+    def setUp(self):
+        super().setUp()
+        self.led_channel, self.process.connect = self.process.channel, self.connect
+
+    def connect(self, settings, endpoints, requires_leader=False):
+        if settings["user"]:
+            no_login = Mock(call=lambda *_: fail(UnsentError("cannot log in")))
+            return self.led_channel if endpoints == ["led"] else no_login
+        self.assertTrue(requires_leader)
+        if endpoints[0] in ("led", "slow"):
+            return self.led_channel
+        errors = {
+            "lone": NoLeaderError(),
+            "learner": NotSupportedForLearnerError(),
+            "down": UnsentError("\x1b"),
+        }
+        ended = Deferred() if endpoints == ["frozen"] else fail(errors[endpoints[0]])
+        return Mock(open=lambda *_: Mock(ended=ended))
+
+    def check(self, endpoints, flags=""):
+        return self.run_line(f"--user=root:dummy --endpoints={endpoints} check cluster {flags}")
+
+    def test_each_endpoint_is_reported_with_what_it_shows_without_a_login(self):
+        result = self.check("lone,learner,down,frozen", "-w json")
+        report = json.loads(result.output)
+        self.assertEqual(1, result.status)
+        self.assertEqual(
+            {"healthy": False, "members": [], "error": "cannot log in", "endpoints": ANY}, report
+        )
+        self.assertEqual(
+            {"lone": "no_leader", "learner": "learner", "down": "silent", "frozen": "silent"},
+            {one["endpoint"]: one["status"] for one in report["endpoints"]},
+        )
+
+    def test_conclusion_claims_no_more_than_the_endpoints_show(self):
+        for endpoints, conclusion in (
+            ("lone,down", "the quorum is lost unless"),
+            ("lone,slow", "A member has a leader, so try again"),
+            ("down,learner", "Check the endpoints"),
+        ):
+            result = self.check(endpoints)
+            self.assertEqual(1, result.status)
+            self.assertIn(conclusion, result.output.splitlines()[-1])
+            self.assertNotIn("\x1b", result.output)
+
+    def test_endpoint_that_is_cut_off_does_not_hide_the_report_of_the_others(self):
+        self.assertIn("checked 1 of 1 member", self.check("lone,led").output)

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from typing import Any
 
 from twistedetcd.cli.commands import Command
 from twistedetcd.cli.ctl.inspection_common import format_table_or_columns, pluralize, print_json_or_lines
 from twistedetcd.cli.ctl.invocation import Invocation
+from twistedetcd.cli.ctl.leader_probe import Probe, Status, probe_endpoints
 from twistedetcd.cli.errors import CommandError, bad_arguments_error
 from twistedetcd.cli.numbers import quoted
 from twistedetcd.client.retry import UnsentError
@@ -19,12 +20,23 @@ WARNINGS_PATH = "/twistedetcdpb.Inspect/Warnings"
 _UNCHECKED_TEXT = "It runs Go etcd, or a release without warnings."
 
 
+class _NoResponseError(Exception):
+    """No endpoint sent a report in time. Without a quorum, even the login fails."""
+
+
 async def _check_cluster_command(ctl: Invocation) -> None:
     if ctl.positionals:
         raise bad_arguments_error("check cluster takes no arguments")
     if ctl.display.output_format not in ("simple", "table", "json"):
         raise ctl.display.unsupported_format_error()
-    members = await _fetch_reports(ctl)
+    try:
+        members = await _fetch_reports(ctl)
+    except _NoResponseError as error:
+        probes = await probe_endpoints(ctl)
+        if (reports := await _fetch_reports_from_led_endpoints(ctl, probes)) is None:
+            _print_probes(ctl, str(error), probes)
+            raise CommandError("") from error
+        members = reports
     is_healthy = not any(member.error or member.warnings for member in members)
     document = {"healthy": is_healthy, "members": [_as_json(member) for member in members]}
     print_json_or_lines(ctl, document, _format_report(ctl, members))
@@ -38,6 +50,8 @@ async def _fetch_reports(ctl: Invocation) -> Sequence[MemberWarnings]:
     try:
         return list((await (await ctl.channel()).call(WARNINGS_PATH, request, seconds)).members)
     except EtcdError as error:
+        if _is_no_response(error):
+            raise _NoResponseError(error.message) from error
         if error.code is not Code.UNIMPLEMENTED:
             raise ctl.to_command_error(error) from error
     listed = await ctl.call("Cluster/MemberList", MemberListRequest())
@@ -48,7 +62,7 @@ async def _fetch_reports(ctl: Invocation) -> Sequence[MemberWarnings]:
         try:
             return list((await channel.call(WARNINGS_PATH, request, seconds)).members)
         except EtcdError as error:
-            if isinstance(error, UnsentError) or error.code in (Code.UNAVAILABLE, Code.DEADLINE_EXCEEDED):
+            if _is_no_response(error):
                 unreachable.append(endpoint)
             elif error.code is not Code.UNIMPLEMENTED:
                 raise ctl.to_command_error(error) from error
@@ -57,6 +71,64 @@ async def _fetch_reports(ctl: Invocation) -> Sequence[MemberWarnings]:
         f"no member that responds has a list of warnings{silence}: they run Go etcd or an earlier release; "
         "use `endpoint health --cluster` and `alarm list` instead"
     )
+
+
+def _is_no_response(error: EtcdError) -> bool:
+    return isinstance(error, UnsentError) or error.code in (Code.UNAVAILABLE, Code.DEADLINE_EXCEEDED)
+
+
+async def _fetch_reports_from_led_endpoints(
+    ctl: Invocation, probes: Sequence[Probe]
+) -> Sequence[MemberWarnings] | None:
+    """Try again without the endpoints that have no leader, because one of them may have held up the login."""
+    endpoints = [probe.endpoint for probe in probes if probe.status is Status.HAS_LEADER]
+    if len(endpoints) in (0, len(probes)):
+        return None
+    channel = ctl.runtime.connect(ctl.global_flag_values, endpoints)
+    try:
+        response = await channel.call(
+            WARNINGS_PATH, WarningsRequest(), ctl.global_flag_values["command-timeout"]
+        )
+    except EtcdError as error:
+        if _is_no_response(error) or error.code is Code.UNIMPLEMENTED:
+            return None
+        raise ctl.to_command_error(error) from error
+    return list(response.members)
+
+
+def _print_probes(ctl: Invocation, error: str, probes: Sequence[Probe]) -> None:
+    statuses = {probe.status for probe in probes}
+    if Status.HAS_LEADER in statuses:
+        conclusion = "A member has a leader, so try again, perhaps with a longer --command-timeout."
+    elif Status.NO_LEADER in statuses:
+        conclusion = (
+            "No endpoint has a leader, so the quorum is lost unless members that are not listed have one. "
+            "Start a majority of the voters, or recover a survivor."
+        )
+    else:
+        conclusion = (
+            "Check the endpoints and the members' logs. "
+            "A member that was started without a quorum does not respond until it has one."
+        )
+    lines = [
+        *_format_rows(ctl, "ENDPOINT STATUS MESSAGE", probes),
+        f"No member reported its warnings: {_printable(error)}.",
+        conclusion,
+    ]
+    endpoints = [probe._asdict() for probe in probes]
+    print_json_or_lines(ctl, {"healthy": False, "members": [], "error": error, "endpoints": endpoints}, lines)
+
+
+def _printable(text: str) -> str:
+    """Escape control characters: messages quote other programs, such as a backup target."""
+    return text if text.isprintable() else quoted(text)
+
+
+def _format_rows(ctl: Invocation, headings: str, rows: Iterable[Sequence[str]]) -> Iterable[str]:
+    cells = [[_printable(cell) for cell in row] for row in rows]
+    if cells and ctl.display.output_format == "table":
+        return format_table_or_columns(ctl, headings, cells)
+    return [": ".join(row) for row in cells]
 
 
 def _as_json(member: MemberWarnings) -> dict[str, Any]:
@@ -80,15 +152,8 @@ def _format_report(ctl: Invocation, members: Sequence[MemberWarnings]) -> Iterat
             findings.append(("unchecked", _UNCHECKED_TEXT))
         for finding in findings:
             names_by_finding.setdefault(finding, []).append(member.name or f"{member.ID:x}")
-    # Messages quote other programs, such as a backup target or another cluster.
-    rows = [
-        [cell if cell.isprintable() else quoted(cell) for cell in (", ".join(names), *finding)]
-        for finding, names in names_by_finding.items()
-    ]
-    if rows and ctl.display.output_format == "table":
-        yield from format_table_or_columns(ctl, "MEMBERS KIND MESSAGE", rows)
-    else:
-        yield from (f"{names}: {kind}: {message}" for names, kind, message in rows)
+    rows = [(", ".join(names), *finding) for finding, names in names_by_finding.items()]
+    yield from _format_rows(ctl, "MEMBERS KIND MESSAGE", rows)
     checked = sum(not (member.error or member.is_unchecked) for member in members)
     count = len({(warning.kind, warning.message) for member in members for warning in member.warnings})
     total = pluralize(count, "warning") if count else "No warnings"
