@@ -2,12 +2,14 @@
 
 import errno
 
-from tests.simulation.members import MembershipScenario
+from tests.simulation.members import MembershipScenario, is_message
 from tests.simulation.test_auto_cluster import AutoScenario
 from twistedetcd.api.inspect.cluster import WARNINGS_RPC
 from twistedetcd.api.metrics import server as server_metrics
 from twistedetcd.pb import inspect_pb2
 from twistedetcd.pb import rpc_pb2 as pb
+from twistedetcd.raft.types import MessageType
+from twistedetcd.server.warnings.space import WAL_FREE_BYTES_MIN
 from twistedetcd.testing.simulation.machine import WALL_CLOCK_START_SECONDS
 
 QUOTA_BYTES = 1_000_000
@@ -73,6 +75,30 @@ class FaultToleranceTests(WarningScenario):
         self.assert_all_clear()
         self.assertEqual(0, self.metric(other, "twistedetcd_warnings", kind="fault_tolerance"))
 
+    def hold_appends(self, machine):
+        is_append = is_message(MessageType.APP)
+        return self.world.network.hold(lambda packet: packet.to == machine.member_id and is_append(packet))
+
+    def test_voter_that_is_connected_but_stays_behind_is_no_fault_tolerance(self):
+        behind = self.followers[0]
+        hold = self.hold_appends(behind)
+        self.write_keys(1)
+        self.assert_none_for(40)
+        self.assert_appears("fault_tolerance", "Only 2 of 3 voters can be reached and keep up", self.leader)
+        self.assert_appears("fault_tolerance", f"network of {behind.name}.", self.leader)
+        self.assertTrue(self.assembly(self.leader).member.clustering.peers.is_connected(behind.member_id))
+        hold.end()
+        self.write_keys(1)
+        self.assert_all_clear()
+
+    def test_voter_that_is_always_a_moment_behind_counts(self):
+        hold = self.hold_appends(self.followers[0])
+        for _ in range(60):
+            hold.release()
+            self.write_keys(1)
+            self.assert_none_for(1)
+        hold.end()
+
     def test_member_that_is_cut_off_says_that_it_has_no_quorum(self):
         cut_off = self.followers[0]
         self.isolate(cut_off)
@@ -113,12 +139,21 @@ class SingleMemberTests(WarningScenario):
     def test_disk_must_hold_the_growth_to_the_quota_and_a_copy(self):
         machine = self.leader
         self.run_for(1)
+        wal = self.assembly(machine).disk.directory.wal
         needed = 2 * QUOTA_BYTES - self.assembly(machine).disk.backend.size_bytes()
-        machine.files.free_space = lambda directory: needed
+        machine.files.free_space = lambda directory: WAL_FREE_BYTES_MIN if directory == wal else needed
         self.assert_none_for(60)
         self.assertEqual(needed, self.metric(machine, "twistedetcd_disk_free_bytes", resource="backend"))
-        machine.files.free_space = lambda directory: needed - 1
+        machine.files.free_space = lambda directory: WAL_FREE_BYTES_MIN if directory == wal else needed - 1
         self.assert_appears("disk", "grow to its quota of 1 MB and then be copied")
+        del machine.files.free_space
+        self.assert_all_clear()
+
+    def test_disk_of_the_wal_must_hold_its_growth_until_the_next_purge(self):
+        machine = self.leader
+        wal = self.assembly(machine).disk.directory.wal
+        machine.files.free_space = lambda directory: 99_000_000 if directory == wal else 10**12
+        self.assert_appears("disk", f"{wal} has 99 MB free, but the WAL")
         del machine.files.free_space
         self.assert_all_clear()
 

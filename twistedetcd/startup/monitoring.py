@@ -17,7 +17,13 @@ from twistedetcd.server.warnings import conditions
 from twistedetcd.server.warnings.quorum import FaultToleranceCheck
 from twistedetcd.server.warnings.quota import quota_warnings
 from twistedetcd.server.warnings.sampling import Sampler
-from twistedetcd.server.warnings.space import BACKEND_DISK, WAL_DISK, disk_warnings, measure_free_space
+from twistedetcd.server.warnings.space import (
+    BACKEND_DISK,
+    WAL_DISK,
+    disk_warnings,
+    measure_free_space,
+    wal_disk_warnings,
+)
 from twistedetcd.server.warnings.warning_list import WarningList
 from twistedetcd.startup.disk import MemberDisk
 from twistedetcd.startup.host import HostEnvironment
@@ -57,8 +63,9 @@ class Monitoring:
             partial(conditions.alarm_warnings, state.alarms),
             partial(conditions.stall_warnings, stalls),
             partial(conditions.pending_action_warnings, host.automatic_actions),
-            FaultToleranceCheck(clock.seconds, state.cluster, clustering.peers),
+            FaultToleranceCheck(clock.seconds, state.cluster, clustering.peers, consensus.node.raft),
             lambda: disk_warnings(free_space.latest, disk.backend, storage.quota),
+            lambda: wal_disk_warnings(free_space.latest),
             clock_drift.warnings,
         ]
         self.periodic_tasks: list[PeriodicTask] = [clock_drift, self.free_space, self.warnings]

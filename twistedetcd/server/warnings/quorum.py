@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 
+from twistedetcd.cluster.member import Member
 from twistedetcd.cluster.members import Cluster
+from twistedetcd.raft.node import RawNode
 from twistedetcd.server.messaging.peers import Peers
 from twistedetcd.server.warnings.warning_list import MemberWarning, WarningKind
 
@@ -15,21 +17,26 @@ FAULT_TOLERANT_VOTERS_MIN = 3
 
 class FaultToleranceCheck:
     """
-    A warning source that compares the reachable voters with the quorum.
+    A warning source that compares the voters that are connected and keep up with the quorum.
 
     Each voter's absence is timed separately, so that a rolling restart does not add up to one long absence.
+    A voter that lacks entries which were committed at the previous poll is absent too: if another one failed,
+    writes would wait for it. Only the leader knows which entries a voter has.
     """
 
-    def __init__(self, now: Callable[[], float], cluster: Cluster, peers: Peers) -> None:
-        self._now, self._cluster, self._peers = now, cluster, peers
+    def __init__(self, now: Callable[[], float], cluster: Cluster, peers: Peers, raft: RawNode) -> None:
+        self._now, self._cluster, self._peers, self._raft = now, cluster, peers, raft
+        self._previous_commit_index = 0
         self._absent_since: dict[int, float] = {}
 
     def __call__(self) -> Iterator[MemberWarning]:
         now, voters, peers = self._now(), self._cluster.voters, self._peers
+        disconnected = {
+            one.id for one in voters if one.id != peers.member_id and not peers.is_connected(one.id)
+        }
         self._absent_since = {
-            voter.id: self._absent_since.get(voter.id, now)
-            for voter in voters
-            if voter.id != peers.member_id and not peers.is_connected(voter.id)
+            member_id: self._absent_since.get(member_id, now)
+            for member_id in disconnected | self._poll_lagging_ids()
         }
         if len(self._cluster.members) < FAULT_TOLERANT_VOTERS_MIN:
             return
@@ -42,16 +49,27 @@ class FaultToleranceCheck:
                 delay_seconds=ABSENCE_SECONDS_MIN,
             )
             return
-        absent = sorted(
-            voter.name or f"{voter.id:x}"
-            for voter in voters
-            if now - self._absent_since.get(voter.id, now) >= ABSENCE_SECONDS_MIN
-        )
-        reachable, quorum = len(voters) - len(absent), len(voters) // 2 + 1
-        if reachable <= quorum:
-            effect = "one more failure would lose the quorum" if reachable == quorum else "there is no quorum"
-            yield MemberWarning(
-                WarningKind.FAULT_TOLERANCE,
-                f"Only {reachable} of {len(voters)} voters can be reached, so {effect}. "
-                f"Start, reconnect or replace {', '.join(absent)}.",
-            )
+        absent = [one for one in voters if now - self._absent_since.get(one.id, now) >= ABSENCE_SECONDS_MIN]
+        available, quorum = len(voters) - len(absent), len(voters) // 2 + 1
+        if available > quorum:
+            return
+        unreachable = _join_names(one for one in absent if one.id in disconnected)
+        lagging = _join_names(one for one in absent if one.id not in disconnected)
+        state = "can be reached and keep up with the leader" if lagging else "can be reached"
+        effect = "one more failure would lose the quorum" if available == quorum else "there is no quorum"
+        message = f"Only {available} of {len(voters)} voters {state}, so {effect}."
+        if unreachable:
+            message += f" Start, reconnect or replace {unreachable}."
+        if lagging:
+            message += f" If this lasts, check the disk, CPU and network of {lagging}."
+        yield MemberWarning(WarningKind.FAULT_TOLERANCE, message)
+
+    def _poll_lagging_ids(self) -> set[int]:
+        required_index, self._previous_commit_index = self._previous_commit_index, self._raft.committed
+        return {
+            member_id for member_id, one in self._raft.status().progress.items() if one.match < required_index
+        }
+
+
+def _join_names(members: Iterable[Member]) -> str:
+    return ", ".join(sorted(member.name or f"{member.id:x}" for member in members))

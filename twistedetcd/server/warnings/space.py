@@ -1,4 +1,4 @@
-"""The warning that the disk will fill up."""
+"""The warnings that a disk will fill up."""
 
 from __future__ import annotations
 
@@ -10,6 +10,8 @@ from twistedetcd.server.storage.quota import Quota
 from twistedetcd.server.warnings.warning_list import MemberWarning, WarningKind
 
 BACKEND_DISK, WAL_DISK = "backend", "wal"
+WAL_FREE_BYTES_MIN = 100_000_000
+"""The WAL grows by 64 MiB before a raft snapshot lets it release segments, and needs two more of 16 MB."""
 
 
 class FreeSpace(NamedTuple):
@@ -50,6 +52,19 @@ def disk_warnings(space: FreeSpace, backend: IBackend, quota: Quota) -> Iterator
             WarningKind.DISK,
             f"{directory} has {format_megabytes(free)} free, but the store needs "
             f"{format_megabytes(needed)} to {purpose}. Free disk space, enlarge the volume, or {remedy}.",
+        )
+
+
+def wal_disk_warnings(space: FreeSpace) -> Iterator[MemberWarning]:
+    """Warn unless the WAL can grow until it is next purged.  It may have its own disk, or share one."""
+    free = space.free_bytes.get(WAL_DISK)
+    if free is not None and free < WAL_FREE_BYTES_MIN:
+        yield MemberWarning(
+            WarningKind.DISK,
+            f"{space.directories[WAL_DISK]} has {format_megabytes(free)} free, but the WAL may need "
+            f"{format_megabytes(WAL_FREE_BYTES_MIN)} more, and the member stops if it cannot write. "
+            "Free disk space or enlarge the volume.",
+            subject=WAL_DISK,
         )
 
 
