@@ -137,7 +137,9 @@ class LongReadMonitor:
         self._timer.stop()
 
     def _measure_disk(self, batch: Batch) -> None:
-        self._free_bytes = self._store.measure_free_bytes() if self._store.long_reads else None
+        # Until the first check, the write buffer's own transaction is listed too.
+        is_needed = self._timer.is_pending and self._store.long_reads
+        self._free_bytes = self._store.measure_free_bytes() if is_needed else None
 
     def _check(self) -> None:
         if not self._is_running:
