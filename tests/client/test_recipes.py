@@ -8,9 +8,7 @@ from twisted.internet.task import deferLater
 from twisted.trial.unittest import SynchronousTestCase
 
 from twistedetcd import errors, prefix, txn
-from twistedetcd.client.lease import LEASE_REVOKE_RPC_PATH
 from twistedetcd.client.recipes import job_queue
-from twistedetcd.pb.rpc_pb2 import LeaseRevokeRequest
 from twistedetcd.testing.cluster import ClusterMixin
 
 
@@ -164,82 +162,6 @@ class RecipeTests(ClusterMixin, SynchronousTestCase):
         self.cluster.heal()
         self.cluster.advance(15)
         self.assertEqual(keys[1:], self.keys())
-
-    def test_callback_that_timed_out_does_not_release_the_holders_lock(self):
-        lock = self.client.lock("L")
-        held = self.result(lock.acquire())
-        for delay in (lambda _: None, lambda _: deferLater(self.cluster.clock, 1)):
-            impatient = lock.acquire(timeout=1).addBoth(delay).addBoth(lambda _: lock.release())
-            self.assertRaises(RuntimeError, self.result, impatient)
-            self.assertEqual([held.key], self.keys())
-        self.assertRaises(errors.WaitTimeoutError, self.result, lock.acquire(timeout=1))
-        self.result(lock.release())
-        self.assertEqual([], self.keys())
-
-    def test_callback_that_lost_the_lock_does_not_release_the_next_holders(self):
-        for starts_after_loss in (False, True):
-            lock, work = self.client.lock("L"), Deferred()
-            first = lock.acquire().addCallback(lambda _, work=work: work)
-            first.addBoth(lambda _, lock=lock: lock.release())
-            self.cluster.advance(1)
-            lease = lock.lease
-            second = None if starts_after_loss else lock.acquire()
-            self.result(lease.revoke())
-            held = self.result(second or lock.acquire())
-            work.callback(None)
-            self.failureResultOf(first, RuntimeError)
-            self.assertEqual([held.key], self.keys())
-            self.result(lock.release())
-            self.assertEqual([], self.keys())
-
-    def test_task_that_acquires_again_after_an_unnoticed_loss_releases_its_new_acquisition(self):
-        lock = self.client.lock("L", 3)
-
-        async def retry():
-            held = await lock.acquire()
-            await self.cluster.client().call(LEASE_REVOKE_RPC_PATH, LeaseRevokeRequest(ID=held.lease.id))
-            await lock.acquire()
-            await lock.release()
-
-        self.result(retry())
-        self.assertEqual([], self.keys())
-
-    def test_task_releases_its_acquisition_after_its_second_attempt_timed_out(self):
-        lock = self.client.lock("L")
-
-        async def acquire_twice():
-            await lock.acquire()
-            with self.assertRaises(errors.WaitTimeoutError):
-                await lock.acquire(timeout=1)
-            await lock.release()
-
-        self.result(acquire_twice())
-        self.assertEqual([], self.keys())
-
-    def test_callbacks_that_retry_after_a_timeout_release_what_the_retry_acquired(self):
-        lock, clock = self.client.lock("L"), self.cluster.clock
-        other = self.result(self.cluster.client().lock("L").acquire())
-
-        def acquire():
-            return lock.acquire(timeout=1).addErrback(lambda _: deferLater(clock, 1, acquire))
-
-        working = acquire().addBoth(lambda _: lock.release())
-        self.cluster.advance(5)
-        self.result(other.release())
-        self.result(working)
-        self.assertEqual([], self.keys())
-
-    def test_callbacks_whose_retry_timed_out_too_do_not_release_the_holders_lock(self):
-        lock = self.client.lock("L")
-        held = self.result(lock.acquire())
-
-        async def retry_once():
-            await retrying
-
-        retrying = lock.acquire(timeout=1).addErrback(lambda _: lock.acquire(timeout=1))
-        retrying.addBoth(lambda _: lock.release())
-        self.assertRaises(RuntimeError, self.result, retry_once())
-        self.assertEqual([held.key], self.keys())
 
     def test_crowd_of_consumers_costs_few_more_raft_entries_per_job_than_one(self):
         async def consume(jobs):

@@ -2,8 +2,8 @@
 An etcd client for Twisted applications, and its gRPC transport.
 
 - ``client``: the high-level API over any `IChannel`: keys, transactions (``txn``, ``stm``), watches
-  (``watch``, ``mirror``), leases, locks (``ownership``) and elections (``queue``), and key namespaces
-  (``prefixed``).
+  (``watch``, ``mirror``), leases, locks (``ownership``, ``lock_callbacks``) and elections (``queue``), and
+  key namespaces (``prefixed``).
 - ``recipes``: work queues, semaphores and registrations.  They share ``timed_wait`` with locks.
 - ``admin``: its methods for members, maintenance, users and roles.
 - ``channel``: the network channel, with load balancing (``balancer``), ``retry`` and ``login``.

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, TypeVar, overload
 from twisted.internet.defer import Deferred, DeferredLock, maybeDeferred, succeed
 
 from twistedetcd.client.lease import Lease
+from twistedetcd.client.lock_callbacks import AttemptDeferred, EnterableAttemptDeferred, LockCallbacks
 from twistedetcd.client.ownership import AcquireAttempt, LockOwnership
 from twistedetcd.client.queue import (
     DEFAULT_LEASE_TTL_SECONDS,
@@ -90,6 +91,7 @@ class Lock:
         self._lock_name = name
         self._lease_ttl_seconds = ttl_seconds
         self._ownership = LockOwnership(name)
+        self._callbacks = LockCallbacks()
         self._in_process_lock = DeferredLock()  # tasks queue here, so that only one of them needs a lease
 
     @property
@@ -100,7 +102,8 @@ class Lock:
         A task that has lost the lock still gets its own ``HeldLock``. A task whose attempt failed gets
         `None`, and one that made no attempt gets the most recent holder's.
         """
-        return self._ownership.current()
+        is_known, held = self._callbacks.own_acquisition()
+        return held if is_known else self._ownership.current()
 
     @property
     def key(self) -> bytes:
@@ -126,8 +129,8 @@ class Lock:
             EtcdError: A request failed.
         """
         require_reactor_thread(self._client.clock)
-        attempt = self._ownership.begin_attempt()
-        return self._ownership.track_callbacks(attempt, self._wait_until_held(attempt, timeout))
+        acquiring = self._wait_until_held(self._ownership.begin_attempt(), timeout)
+        return self._callbacks.track(acquiring, EnterableAttemptDeferred)
 
     @overload
     def run(
@@ -156,9 +159,8 @@ class Lock:
     def try_acquire(self) -> Deferred[bool]:
         """Acquire the lock only if it has no holder and no waiters, and return whether that succeeded."""
         require_reactor_thread(self._client.clock)
-        return Deferred.fromCoroutine(self._acquire(self._ownership.begin_attempt(), wait=False)).addCallback(
-            bool
-        )
+        acquiring = Deferred.fromCoroutine(self._acquire(self._ownership.begin_attempt(), wait=False))
+        return self._callbacks.track(acquiring, AttemptDeferred).addCallback(bool)
 
     def _wait_until_held(self, attempt: AcquireAttempt, timeout: float | None) -> Deferred[HeldLock]:
         return _LockWait(self, attempt).start(timeout)
@@ -209,15 +211,19 @@ class Lock:
           the current holder's acquisition.  So does `asyncio.to_thread`, which copies the context each time.
         - If the call could mean either a lost acquisition or the current one, it releases nothing and
           raises.  The last of the outstanding releases then frees the lock.
-        - Plain Deferred callbacks share one context, so among them a failed attempt is ambiguous too.
-          The lock cannot distinguish the attempts of one ``inlineCallbacks`` task from such callbacks.
+
+        Plain Deferred callbacks share one context, so they count as one task.  The exception is a callback
+        that was added to the Deferred of `acquire` or `try_acquire` itself.  It acts for that attempt, or for
+        a later one that may be its retry.
 
         Raises:
             RuntimeError: The call is ambiguous.
             EtcdError: The request failed.  After an outage, the client retries it in the background.
         """
         require_reactor_thread(self._client.clock)
-        held = self._ownership.choose_for_release()
+        is_known, held = self._callbacks.own_acquisition()
+        if not is_known:
+            held = self._ownership.choose_for_release()
         return held.release() if held else succeed(None)
 
     async def __aenter__(self) -> HeldLock:

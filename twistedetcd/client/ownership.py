@@ -10,26 +10,20 @@ from __future__ import annotations
 
 import contextlib
 import sys
-from collections.abc import Callable, Generator
 from contextvars import ContextVar, Token
 from dataclasses import dataclass
-from functools import partial
 from threading import RLock
 from traceback import walk_stack
 from types import FrameType
-from typing import TYPE_CHECKING, Any, Generic, TypeVar
-from weakref import WeakKeyDictionary, WeakSet
-
-from twisted.internet.defer import Deferred
-
-from twistedetcd.client.waiting import EnterableDeferred
+from typing import TYPE_CHECKING, Generic, TypeVar
+from weakref import WeakKeyDictionary
 
 if TYPE_CHECKING:
     from twistedetcd.client.lock import HeldLock
 
 AMBIGUOUS_OWNER_MESSAGE = (
-    "cannot tell which acquisition of the lock {name!r} to release, because another one was lost, has failed "
-    "or is still in its block; nothing was released: use run(), or the HeldLock that acquire() returns"
+    "cannot tell which acquisition of the lock {name!r} to release, because an earlier one was lost or its "
+    "block is still open; nothing was released: use run(), or the HeldLock that acquire() returns"
 )
 SlotT = TypeVar("SlotT")
 _CONTEXT_MANAGER_METHODS = ("__enter__", "__exit__", "__aenter__", "__aexit__")
@@ -56,7 +50,6 @@ class AcquireAttempt:
         block: The block that made the attempt, or whose released acquisition it replaces.
         is_inside_block: Whether the body of ``block`` made the attempt, which then replaces a lost one too.
         lease_id: The lease of its key in the wait queue, once it has one.
-        replaced: The caller's earlier acquisitions that this one replaces; ``None`` for all of them.
     """
 
     caller: object
@@ -65,7 +58,6 @@ class AcquireAttempt:
     block: _Block | None = None
     is_inside_block: bool = False
     lease_id: int | None = None
-    replaced: list[HeldLock] | None = None
 
 
 _context_probe: ContextVar[None] = ContextVar("probe")
@@ -93,27 +85,6 @@ def _block_runner(frame: FrameType) -> tuple[object, int | None]:
     return getattr(stack, "_exit_callbacks", stack), None  # pop_all() moves this object to the new stack
 
 
-class _AttemptDeferred(EnterableDeferred["HeldLock"]):
-    """The application's Deferred for an attempt.  It reports when a task that awaits it resumes."""
-
-    def __init__(self, source: Deferred[HeldLock], on_task_resumed: Callable[[], None]) -> None:
-        super().__init__(source)
-        self._on_task_resumed = on_task_resumed
-
-    def __await__(self) -> Generator[Any, None, HeldLock]:
-        try:
-            return (yield from super().__await__())
-        finally:
-            self._on_task_resumed()
-
-    def is_chained_to(self, other: Deferred[HeldLock]) -> bool:
-        """Return whether the remaining callbacks wait for the result of ``other``."""
-        result: object = self
-        while isinstance(result, Deferred) and result is not other:
-            result = getattr(result, "result", None)
-        return result is other
-
-
 class LockOwnership:
     """The attempts and open blocks of one `Lock`.  Call its methods in the application's task or thread."""
 
@@ -123,9 +94,6 @@ class LockOwnership:
         self._blocks: list[_Block] = []
         self._acquisitions: list[tuple[object, HeldLock]] = []
         """Callers and their acquisitions: those that were lost but never released, then the latest."""
-        self._attempts_in_callbacks: dict[AcquireAttempt, _AttemptDeferred] = {}
-        """The attempts whose Deferred has fired and has callbacks left, which may call ``release()``."""
-        self._awaited_acquisitions: WeakSet[HeldLock] = WeakSet()
 
     def _own_attempt(self) -> AcquireAttempt | None:
         attempts = _latest_attempts.get(None)
@@ -145,63 +113,13 @@ class LockOwnership:
         _latest_attempts.set(attempts)
         return attempt
 
-    def track_callbacks(
-        self, attempt: AcquireAttempt, acquiring: Deferred[HeldLock]
-    ) -> EnterableDeferred[HeldLock]:
-        """
-        Return the application's Deferred for an attempt, which is outstanding until its callbacks have run.
-
-        Plain callbacks all share one context, so a new attempt does not replace an outstanding one, unless
-        the two are known to be sequential: one task awaited both, or a failed one waits for its retry.
-        """
-        if not attempt.is_inside_block:
-            in_callbacks = [other.held for other in self._attempts_in_callbacks]
-            attempt.replaced = [
-                held for _, held in self._acquisitions if held.is_lost and held not in in_callbacks
-            ]
-
-        def start_callbacks(result: object) -> object:
-            if attempt.held is not None:
-                for other, deferred in list(self._attempts_in_callbacks.items()):
-                    if other.held is None and deferred.is_chained_to(outcome):
-                        del self._attempts_in_callbacks[other]
-            self._attempts_in_callbacks[attempt] = outcome
-            return result
-
-        def end_callbacks(result: object) -> object:
-            self._attempts_in_callbacks.pop(attempt, None)
-            return result
-
-        def append_last_callback(_: object) -> None:
-            outcome.addBoth(end_callbacks)
-
-        started: Deferred[Any] = Deferred(lambda _: acquiring.cancel())
-        outcome = _AttemptDeferred(started, partial(self._end_awaited_attempt, attempt))
-        acquiring.addBoth(start_callbacks).chainDeferred(started).addCallback(append_last_callback)
-        return outcome
-
-    def _end_awaited_attempt(self, attempt: AcquireAttempt) -> None:
-        self._attempts_in_callbacks.pop(attempt, None)
-        if attempt.held is not None:
-            with self._mutex:
-                self._acquisitions = [
-                    (caller, held)
-                    for caller, held in self._acquisitions
-                    if caller is not attempt.caller
-                    or held is attempt.held
-                    or not (held.is_lost and held in self._awaited_acquisitions)
-                ]
-                self._awaited_acquisitions.add(attempt.held)
-
     def record_acquisition(self, attempt: AcquireAttempt, held: HeldLock) -> None:
         """Record that an attempt succeeded.  Any thread may call this."""
         with self._mutex:
-            replaced, attempt.replaced = attempt.replaced, None
             self._acquisitions = [
                 (caller, earlier)
                 for caller, earlier in self._acquisitions
-                if not earlier.is_released
-                and (caller is not attempt.caller or (replaced is not None and earlier not in replaced))
+                if not earlier.is_released and caller is not attempt.caller
             ]
             self._acquisitions.append((attempt.caller, held))
             attempt.held = held
@@ -212,8 +130,7 @@ class LockOwnership:
         if attempt is None:
             return False, None
         if attempt.held is None:  # the caller may still hold the lock from an earlier attempt
-            own = [held for caller, held in self._acquisitions if caller is attempt.caller]
-            return True, own[-1] if own else None
+            return True, next((held for caller, held in self._acquisitions if caller is attempt.caller), None)
         if attempt.held.is_lost or not attempt.held.is_released:
             return True, attempt.held
         # A second release must not end the block that another task has entered since.
@@ -236,23 +153,7 @@ class LockOwnership:
                     # Count this call against a lost acquisition, so that the last release frees the lock.
                     self._acquisitions.remove(outstanding[0])
                     raise RuntimeError(AMBIGUOUS_OWNER_MESSAGE.format(name=self._lock_name))
-            held = self.current()
-            if held is not None and self._discard_rival_in_same_context(held):
-                raise RuntimeError(AMBIGUOUS_OWNER_MESSAGE.format(name=self._lock_name))
-            return held
-
-    def _discard_rival_in_same_context(self, held: HeldLock) -> bool:
-        """Count a release against a failed or lost attempt in the context of ``held``, if there is one."""
-        caller = next((caller for caller, other in self._acquisitions if other is held), None)
-        for attempt in self._attempts_in_callbacks:
-            if attempt.caller is caller and attempt.held is None:
-                del self._attempts_in_callbacks[attempt]
-                return True
-        for entry in self._acquisitions:
-            if entry[0] is caller and entry[1] is not held and not entry[1].is_released:
-                self._acquisitions.remove(entry)
-                return True
-        return False
+            return self.current()
 
     def enter_block(self, frame: FrameType, held: HeldLock) -> None:
         """Record that ``frame`` entered a block that acquired ``held``."""
