@@ -2,6 +2,8 @@
 
 import asyncio
 import inspect
+import shutil
+import signal
 from contextlib import asynccontextmanager
 from functools import wraps
 from itertools import product
@@ -12,6 +14,7 @@ from twisted.trial.unittest import TestCase
 
 from tests.interop.servers import our_server, reference_etcd
 from twistedetcd import Key, aio, connect, errors, prefix, sync, txn
+from twistedetcd.pb.kv_pb2 import Event
 from twistedetcd.pb.rpc_pb2 import AlarmRequest, LeaseRevokeRequest, LeaseTimeToLiveRequest
 from twistedetcd.testing.server import ServerMixin
 
@@ -305,8 +308,26 @@ class OurMemberTests(ClientSuite, ServerMixin, TestCase):
 
 class EtcdTests(ClientSuite, TestCase):
     def setUp(self):
-        server = our_server(self.mktemp(), program=[reference_etcd()])
-        self.addCleanup(server.clean_up)
-        self.url = server.start(
-            "--heartbeat-interval=10", "--election-timeout=100", "--bcrypt-cost=4"
-        ).endpoint
+        self.server = our_server(self.mktemp(), program=[reference_etcd()])
+        self.addCleanup(self.server.clean_up)
+        self.start()
+
+    def start(self):
+        flags = "--heartbeat-interval=10", "--election-timeout=100", "--bcrypt-cost=4"
+        self.url = self.server.start(*flags).endpoint
+
+    @on_all_clients
+    async def test_watch_raises_and_mirror_reloads_after_the_store_was_emptied(self, client):
+        for key in "abbbb":
+            await done(client.put(key, "old"))
+        async with using(client.watch("c")) as watch, using(client.mirror("a")) as mirror:
+            mirrored = reader(mirror)
+            self.assertEqual(b"old", (await mirrored()).kv.value)
+            self.server.stop(signal.SIGKILL)
+            shutil.rmtree(self.server.data)
+            self.start()
+            with self.assertRaises(errors.CompactedError):
+                await reader(watch)()
+            self.assertEqual(Event.DELETE, (await mirrored()).type)
+            await done(client.put("a", "new"))
+            self.assertEqual(b"new", (await mirrored()).kv.value)

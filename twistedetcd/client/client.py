@@ -320,6 +320,17 @@ class EtcdClient(InspectionClient):
         self._register_for_close(watch._watch_stream)
         return watch
 
+    def _watch_after(
+        self, revision: int, key: bytes, end: bytes | None = None, only: EventKind | None = None
+    ) -> Watch:
+        """Watch for changes after the ``revision`` of a read, noticing if the store has gone back since."""
+        request = WatchCreateRequest(
+            **range_of(key, end), start_revision=revision + 1, filters=watch_filters(only)
+        )
+        watch = Watch(self.channel, self.clock, request, reached_revision=revision)
+        self._register_for_close(watch._watch_stream)
+        return watch
+
     def mirror(self, key: str | bytes, end: str | bytes | None = None) -> Mirror:
         """Return a `Mirror` of a range: its current contents, then every change."""
         require_reactor_thread(self.clock)

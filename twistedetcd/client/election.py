@@ -120,8 +120,8 @@ class Election:
             if response.kvs and response.kvs[0] != last_leader:
                 last_leader = response.kvs[0]
                 yield last_leader
-            watch = self._client.watch(
-                *candidate_key_range(self._election_name), revision=response.header.revision + 1
+            watch = self._client._watch_after(
+                response.header.revision, *candidate_key_range(self._election_name)
             )
             try:
                 with suppress(CompactedError):  # the next read covers the missed events

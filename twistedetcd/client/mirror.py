@@ -37,8 +37,8 @@ class Mirror:
     A local copy of a key range, updated in the background until it is cancelled or no longer referenced.
 
     Iterating is optional.  It yields a PUT event for each existing key, then every later change.  Changes
-    that were compacted during an outage, or made while no loop ran, are yielded as differences.  An
-    application that applies every event to a copy therefore converges on the cluster's state.
+    that were compacted during an outage, undone by a restore, or made while no loop ran, are yielded as
+    differences.  An application that applies every event to a copy thus converges on the cluster's state.
 
     Args:
         client: The client used for RPCs.
@@ -180,7 +180,7 @@ class MirrorReplica:
                 await client.pause()
                 continue
             revision, current = response.header.revision, {record.key: record for record in response.kvs}
-            watch = client.watch(key, end, revision + 1)
+            watch = client._watch_after(revision, key, end)
             self.watch_stream = watch._watch_stream
             try:
                 await self._apply_events(
@@ -310,5 +310,5 @@ def _diff_records_as_events(old: RecordsByKey, new: RecordsByKey, revision: int)
         if key not in new:
             yield Event(type=Event.DELETE, kv=KeyValue(key=key, mod_revision=revision), prev_kv=record)
     for key, record in new.items():
-        if key not in old or old[key].mod_revision != record.mod_revision:
+        if key not in old or old[key] != record:  # after a restore, equal revisions prove nothing
             yield Event(type=Event.PUT, kv=record)

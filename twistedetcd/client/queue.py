@@ -158,7 +158,7 @@ async def call_with_retries(client: EtcdClient, make_request: Callable[[], Defer
 
 async def _wait_for_key_deletion(client: EtcdClient, key: bytes, revision: int) -> None:
     """Wait until a key is deleted after ``revision``, or a compaction may have hidden its deletion."""
-    watch = client.watch(key, revision=revision + 1)
+    watch = client._watch_after(revision, key)
     try:
         async for event in watch:
             if event.type == Event.DELETE:

@@ -3,6 +3,9 @@ Client-side watches that resume automatically.
 
 A watch tracks the last revision that it received and resumes from there after a lost connection.  If the
 application consumes events too slowly, the watch bounds memory by closing its stream and resuming later.
+
+A member that reports a lower revision than the watch has seen is either lagging, or has a store that was
+emptied or restored.  A linearizable read tells which, and the latter ends the watch like a compaction.
 """
 
 from __future__ import annotations
@@ -26,7 +29,13 @@ from twistedetcd.client.waiting import (
 from twistedetcd.errors import Code, CompactedError, EtcdError
 from twistedetcd.interfaces import IChannel, IOpenCall
 from twistedetcd.pb.kv_pb2 import Event
-from twistedetcd.pb.rpc_pb2 import WatchCreateRequest, WatchRequest, WatchResponse
+from twistedetcd.pb.rpc_pb2 import (
+    RangeRequest,
+    RangeResponse,
+    WatchCreateRequest,
+    WatchRequest,
+    WatchResponse,
+)
 from twistedetcd.util.timer import Timer
 
 WATCH_PATH = "/etcdserverpb.Watch/Watch"
@@ -55,12 +64,15 @@ class Watch:
         channel: The channel to the cluster.
         clock: Schedules reconnection attempts.
         request: The key range, start revision and options to watch with.
+        reached_revision: A revision that the store is known to have reached.
     """
 
-    def __init__(self, channel: IChannel, clock: IReactorTime, request: WatchCreateRequest) -> None:
+    def __init__(
+        self, channel: IChannel, clock: IReactorTime, request: WatchCreateRequest, reached_revision: int = 0
+    ) -> None:
         require_reactor_thread(clock)
         self._clock = clock
-        self._watch_stream = WatchStream(channel, clock, request)
+        self._watch_stream = WatchStream(channel, clock, request, reached_revision)
         finalizer = when_garbage_collected(self, clock, self._watch_stream.cancel)
         self.ended.addCallback(lambda _: finalizer.detach())
 
@@ -100,7 +112,8 @@ class Watch:
         Wait for the next event, or return ``None`` after `cancel`.  Only one call may be pending at a time.
 
         Raises:
-            CompactedError: The next revision was compacted.  Read the keys again and watch from there.
+            CompactedError: The next revision was compacted, or the store's revision has gone back.  Read
+                the keys again and watch from there.
             EtcdError: The cluster rejected the watch.
             RuntimeError: Another task is already waiting for the next event.
         """
@@ -142,7 +155,9 @@ class Watch:
 class WatchStream:
     """The RPC and the buffer of a `Watch`.  It has no reference to the watch, which can thus be collected."""
 
-    def __init__(self, channel: IChannel, clock: IReactorTime, request: WatchCreateRequest) -> None:
+    def __init__(
+        self, channel: IChannel, clock: IReactorTime, request: WatchCreateRequest, reached_revision: int
+    ) -> None:
         self._channel = channel
         self._clock = clock
         self._watch_create_request = request
@@ -160,8 +175,11 @@ class WatchStream:
         self._last_received_revision = request.start_revision - 1
         """The revision up to which all events have been received from the cluster."""
         self.revision = self._last_received_revision
+        self._reached_revision = reached_revision
+        """The highest revision that the store is known to have reached.  The start may be in the future."""
         self.begun = OneShotSignal()
         self._is_resuming = False
+        self._revision_check: Deferred[Any] | None = None
         self._open_stream()
 
     @property
@@ -172,7 +190,7 @@ class WatchStream:
     @property
     def is_connected(self) -> bool:
         """Whether a stream is open and, unless it is the first, a member has confirmed the watch on it."""
-        return self._watch_call is not None and not self._is_resuming
+        return self._watch_call is not None and not self._is_resuming and self._revision_check is None
 
     # The watch stream.
 
@@ -200,6 +218,12 @@ class WatchStream:
                 self._end_with_failure(Failure(EtcdError.told(Code.PERMISSION_DENIED, message)))
             return
         self._reopen_backoff_seconds = INITIAL_BACKOFF_SECONDS
+        if response.header.revision >= self._reached_revision:
+            self._reached_revision = response.header.revision
+        elif not response.events and self._revision_check is None:
+            self._check_revision(self._watch_call)
+            if self._watch_call is None:  # an embedded member responds at once
+                return
         if response.created:
             self._is_resuming = False
             if self._last_received_revision < 0:
@@ -227,8 +251,29 @@ class WatchStream:
             # A progress notification.
             self._last_received_revision = max(self._last_received_revision, response.header.revision)
 
+    def _check_revision(self, call: IOpenCall) -> None:
+        """End the watch if the store's revision has gone back.  If the read fails, so does the stream."""
+        reached = self._reached_revision
+
+        def on_result(result: RangeResponse | Failure) -> None:
+            self._revision_check = None
+            if isinstance(result, Failure):
+                self._on_stream_ended(call, result)
+            elif result.header.revision < reached:
+                text = (
+                    f"the store's revision went back from {reached} to {result.header.revision}, because it "
+                    "was emptied or restored: read the keys again and watch from there"
+                )
+                self._end_with_failure(Failure(CompactedError(text)))
+
+        request = RangeRequest(key=self._watch_create_request.key or b"\0", count_only=True)
+        self._revision_check = self._channel.call("/etcdserverpb.KV/Range", request)
+        self._revision_check.addBoth(on_result)
+
     def _close_stream(self) -> None:
         call, self._watch_call = self._watch_call, None
+        if self._revision_check is not None:
+            self._revision_check.cancel()
         if call is not None:
             call.ended.cancel()
 
@@ -236,7 +281,7 @@ class WatchStream:
         """Handle the end of the watch stream: reopen it after a backoff unless the error is permanent."""
         if self._has_ended or call is not self._watch_call:
             return
-        self._watch_call = None
+        self._close_stream()
         error = None if failure is None else failure.value
         if failure is not None and (
             not isinstance(error, EtcdError) or error.code in _NON_RETRYABLE_STATUS_CODES

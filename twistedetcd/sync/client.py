@@ -65,7 +65,7 @@ class Stream(handles.BaseStream[T]):
 
 class Watch(handles.BaseWatch, Stream[Event]):
     """
-    A watch that yields events once and in order.  Raises `CompactedError` if some were compacted.
+    A watch that yields events once and in order.  Raises `CompactedError` if some were compacted or undone.
 
     It ends with ``cancel()``, at the end of its ``with`` block, or once it is no longer referenced.
     """

@@ -155,7 +155,7 @@ class JobQueue:
 
     async def _wait_for_change(self, revision: int) -> None:
         """Wait until a job is added or a claim ends after ``revision``, or a compaction may hide that."""
-        watch = self._client.watch(self._claims_prefix, prefix(self._jobs_prefix)[1], revision + 1)
+        watch = self._client._watch_after(revision, self._claims_prefix, prefix(self._jobs_prefix)[1])
         try:
             with suppress(CompactedError):
                 async for event in watch:

@@ -148,7 +148,7 @@ class Registration:
             await self._wait_for_change(response.header.revision)
 
     async def _wait_for_change(self, revision: int) -> None:
-        watch = self._client.watch(self.key, revision=revision + 1)
+        watch = self._client._watch_after(revision, self.key)
         try:
             with suppress(CompactedError):  # the next transaction sees the current state
                 event = await watch.next()

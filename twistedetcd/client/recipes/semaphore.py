@@ -164,7 +164,7 @@ class _SlotWait(TimedWait[HeldSemaphore]):
 
         async def count_departures(start: bytes, end: bytes) -> None:
             nonlocal counts
-            watch = self._client.watch(start, end, revision + 1, only="delete")
+            watch = self._client._watch_after(revision, start, end, only="delete")
             try:
                 with suppress(CompactedError):
                     async for event in watch:

@@ -1,0 +1,126 @@
+"""Watches, mirrors and waiting recipes after the store's revision has gone back."""
+
+from twisted.internet.defer import Deferred
+from twisted.trial.unittest import SynchronousTestCase
+
+from twistedetcd import errors, prefix
+from twistedetcd.client.watch import WATCH_PATH
+from twistedetcd.pb.kv_pb2 import Event
+from twistedetcd.testing.cluster import SimulatedCluster
+
+
+class RestoreTests(SynchronousTestCase):
+    def setUp(self):
+        self.cluster = SimulatedCluster()  # not closed, because its invariants forbid a rollback
+        self.client, self.result = self.cluster.client(), self.cluster.result
+        self.machine = self.cluster._machine_named("m1")
+
+    def back_up(self):
+        """Copy the member's disk, then move the revision well past that of the copy."""
+        self.cluster.advance(1)
+        self.backup = self.machine.files.crashed(1.0)
+        for _ in range(20):
+            self.result(self.client.put("noise", ""))
+
+    def restore(self):
+        self.cluster.advance(1)
+        self.cluster.crash("m1")
+        self.machine.files = self.machine._install_disk_hooks(self.backup)
+        self.cluster.heal()
+
+    def test_watch_raises_and_names_the_cause(self):
+        self.back_up()
+        waiting = self.client.watch("a").next()
+        self.restore()
+        self.assertIn(
+            "went back from 21 to 1", str(self.assertRaises(errors.CompactedError, self.result, waiting))
+        )
+
+    def test_mirror_yields_the_differences_even_if_a_revision_was_used_again(self):
+        self.cluster.advance(1)
+        empty = self.machine.files.crashed(1.0)
+        for key in ("m/a", "m/b"):
+            self.result(self.client.put(key, "old"))
+        self.back_up()
+        self.backup, mirror = empty, self.client.mirror(*prefix("m/"))
+        events = aiter(mirror)
+        self.assertEqual([2, 3], [self.result(anext(events)).kv.mod_revision for _ in range(2)])
+        self.restore()
+        self.assertEqual(2, self.result(self.cluster.client().put("m/a", "new")))
+        deleted, changed = (self.result(anext(events)) for _ in range(2))
+        self.assertEqual((Event.DELETE, b"m/b", b"new"), (deleted.type, deleted.kv.key, changed.kv.value))
+        self.assertEqual(({b"m/a": changed.kv}, 2), (mirror.records, mirror.revision))
+
+    def test_restore_between_a_mirrors_read_and_its_watch_is_noticed(self):
+        self.back_up()
+        read, response = self.client.range, Deferred()
+        patch = self.patch(self.client, "range", lambda *_: response)
+        mirror, stale = self.client.mirror("noise"), self.result(read("noise"))
+        patch.restore()
+        self.restore()
+        response.callback(stale)
+        self.cluster.advance(10)
+        self.assertEqual(({}, True), (mirror.records, mirror.is_connected))
+
+    def test_waiters_whose_keys_were_restored_look_again(self):
+        client, other = self.client, self.cluster.client()
+        holders = [self.result(one.acquire()) for one in (other.lock("L"), other.semaphore("S", 1))]
+        registration = self.result(client.register("R", "here", 60))
+        waiting = [client.lock("L").acquire(), client.semaphore("S", 1).acquire(), client.queue("Q").take()]
+        self.back_up()
+        self.result(client.compact(self.result(client.put("noise", ""))))
+        self.cluster.crash("m1")  # the watches resume at the high revision, as those of an old process do
+        self.cluster.heal()
+        self.cluster.advance(6)
+        waiting.append(Deferred.fromCoroutine(self.first_leader()))
+        self.restore()
+        self.result(other.queue("Q").put("job"))
+        self.result(other.election("E").campaign("leader"))
+        self.result(other.delete(registration.key))
+        for holder in holders:
+            self.result(holder.release())
+        _, _, job, leader = (self.result(one, 8) for one in waiting)
+        self.cluster.advance(6)
+        self.assertEqual((b"job", b"leader"), (job.value, leader.value))
+        self.assertEqual(b"here", self.result(client.get("R")).value)
+        self.result(job.finish())
+
+    async def first_leader(self):
+        return await anext(self.client.election("E").observe())
+
+    def test_watch_that_starts_in_the_future_waits(self):
+        waiting = self.client.watch("a", revision=3).next()
+        self.cluster.advance(1)
+        self.cluster.crash("m1")
+        self.cluster.heal()
+        self.cluster.advance(6)
+        for value in "12":
+            self.result(self.client.put("a", value))
+        self.assertEqual(b"2", self.result(waiting).kv.value)
+
+    def test_lagging_member_ends_no_watch_even_if_the_read_fails_at_first(self):
+        channel, open_stream = self.client.channel, self.client.channel.open
+        self.back_up()
+        mirror, watch, reads = self.client.mirror("a"), self.client.watch("a"), []
+
+        def lag(received, response):
+            response.header.revision = 1
+            received(response)
+
+        def open_lagging(path, received):
+            return open_stream(path, (lambda one: lag(received, one)) if path == WATCH_PATH else received)
+
+        self.cluster.advance(1)
+        self.patch(channel, "open", open_lagging)
+        patch = self.patch(channel, "call", lambda *_: reads.append(Deferred()) or reads[-1])
+        self.cluster.crash("m1")
+        self.cluster.heal()
+        self.cluster.advance(6)
+        self.assertEqual((2, False), (len(reads), mirror.is_connected))
+        patch.restore()
+        for read in reads:
+            read.errback(errors.CallTimeoutError())
+        self.cluster.advance(6)
+        self.assertTrue(mirror.is_connected)
+        self.result(self.client.put("a", "1"))
+        self.assertEqual(b"1", self.result(watch.next()).kv.value)
