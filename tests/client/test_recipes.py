@@ -181,6 +181,21 @@ class RecipeTests(ClusterMixin, SynchronousTestCase):
         )
         self.assertEqual(5, max(len(one.responses[-1].response_range.kvs) for one in responses))
 
+    def test_try_acquire_on_a_full_semaphore_writes_nothing(self):
+        semaphore = self.client.semaphore("S", 2)
+        held = self.result(gatherResults([semaphore.try_acquire() for _ in range(2)]))
+        before = self.result(self.client.status()).raftIndex
+        self.assertEqual(
+            [None] * 50, self.result(gatherResults([semaphore.try_acquire() for _ in range(50)]))
+        )
+        self.assertRaises(
+            errors.WaitTimeoutError, self.result, self.client.semaphore("S", 9).acquire(timeout=0)
+        )
+        self.assertEqual(before, self.result(self.client.status()).raftIndex)
+        self.result(held[0].release())
+        crowd = self.result(gatherResults([semaphore.try_acquire() for _ in range(50)]))
+        self.assertEqual(1, len(list(filter(None, crowd))))
+
     def test_block_that_moved_to_another_exit_stack_releases_its_own_slot(self):
         semaphore = self.client.semaphore("S", 2)
 

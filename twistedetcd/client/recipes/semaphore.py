@@ -109,6 +109,9 @@ class _SlotWait(TimedWait[HeldSemaphore]):
         self._position: CandidateQueuePosition | None = None
 
     async def _acquire(self, wait: bool) -> HeldSemaphore | None:
+        # A key that is not admitted blocks others until it is revoked, so polling would keep the line full.
+        if not wait and not await self._has_free_slot():
+            return None
         lease, position = await self._client.lease(self._ttl_seconds), None
         try:
             position = await lease.during(self._join(lease, wait))
@@ -116,6 +119,10 @@ class _SlotWait(TimedWait[HeldSemaphore]):
             if position is None:
                 lease.give_up()
         return None if position is None else HeldSemaphore(self._client, position, lease)
+
+    async def _has_free_slot(self) -> bool:
+        response = await self._client.txn([], [self._get_newest_candidates()])
+        return _admits_all(Counter([self._limit, *map(_limit_of, response.responses[0].response_range.kvs)]))
 
     async def _is_blocked(self) -> bool:
         if self._position is None:
