@@ -1,6 +1,7 @@
 """Queues, semaphores and registrations under cancellation, stalls, compaction and outages."""
 
-from collections import Counter
+from collections import Counter, defaultdict
+from itertools import pairwise
 
 from twisted.internet.defer import Deferred
 from twisted.trial.unittest import SynchronousTestCase
@@ -26,6 +27,8 @@ class RecipeRun(Run):
         self.is_crowded = seed % CROWD_SEED_INTERVAL == 0
         self.finished, self.refused = [], []
         """The result keys of the claims for which finish() returned, and raised JobLostError."""
+        self.attempts = defaultdict(dict)
+        """For each job, the attempts that its takes reported, by token."""
 
     async def produce(self, client):
         self.submitted += 1
@@ -35,6 +38,7 @@ class RecipeRun(Run):
 
     async def consume(self, client, is_draining=False):
         async with client.queue("Q", 3).take(timeout=5) as job:
+            self.attempts[job.key][job.token] = job.attempts
             if not is_draining:
                 await self.sleep(client, self.random.choice([0.1, 0.1, 4]))
                 if self.random.random() < 0.2:
@@ -51,7 +55,8 @@ class RecipeRun(Run):
                 self.finished.append(result)
 
     async def hold_slot(self, client, shared):
-        async with shared as held:
+        held = await shared.try_acquire() if self.random.random() < 0.3 else None
+        async with held or shared as held:
             self.slots.append(held)
             # One transaction evaluates the recent guards at a single revision.
             checks = [RequestOp(request_txn=TxnRequest(compare=[slot.guard])) for slot in self.slots[-20:]]
@@ -94,6 +99,11 @@ class RecipeRun(Run):
             "a job finished twice": set(counts.values()) == {1},
             "a wrong outcome of finish": set(self.finished) <= set(results)
             and set(self.refused).isdisjoint(results),
+            "an uncounted attempt": all(
+                earlier < later
+                for by_token in self.attempts.values()
+                for (_, earlier), (_, later) in pairwise(sorted(by_token.items()))
+            ),
             "a leaked key": not self.keys("Q/") + self.keys("S/"),
             "a missing registration": len(self.keys("workers/")) == len(self.clients),
             "no semaphore holder": self.slots,
@@ -122,7 +132,7 @@ class RecipeSimulationTests(SynchronousTestCase):
 
     @if_long
     def test_deliberate_bugs_violate_the_invariants(self):
-        """The bugs are a finish without conditions, a finish after an exception, and a limit off by one."""
+        """The bugs: a finish without conditions or after an exception, no count, and a limit off by one."""
 
         async def commit_unconditionally(job, operations):
             return (await job._client.txn([], [txn.delete(job.key), *operations])).succeeded
@@ -130,6 +140,7 @@ class RecipeSimulationTests(SynchronousTestCase):
         async def always_finish(job, *exception):
             await job._finish_unless_ended()
 
+        self.patch(job_queue.Claim, "_count_operation", lambda claim, job_id: txn.get("nothing"))
         create = semaphore.Semaphore.__init__
         self.patch(job_queue.Job, "_commit", commit_unconditionally)
         self.patch(job_queue.Job, "__aexit__", always_finish)
@@ -138,7 +149,7 @@ class RecipeSimulationTests(SynchronousTestCase):
             "__init__",
             lambda self, client, name, limit, ttl: create(self, client, name, limit + 1, ttl),
         )
-        undetected = {"a lost job", "a job finished twice", "too many valid guards"}
+        undetected = {"a lost job", "a job finished twice", "an uncounted attempt", "too many valid guards"}
         for seed in range(1, 11):
             undetected -= set(RecipeRun(seed).simulate())
             if not undetected:

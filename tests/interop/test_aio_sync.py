@@ -53,6 +53,23 @@ class AsyncioTests(ServerMixin, SynchronousTestCase):
 
         asyncio.run(main())
 
+    def test_take_that_is_cancelled_after_its_claim_has_succeeded_counts_no_attempt(self):
+        jobs, observer = self.client.queue("Q"), self.etcd_server.client
+
+        async def main():
+            await jobs.put("a")
+            thread = self.client._get_client_session().thread
+            taking = asyncio.create_task(jobs.take())
+            await asyncio.sleep(0)
+            with observer.watch(*prefix("Q/.queue/claims/"), revision=1) as claims:
+                claims.next(timeout=30)  # this blocks the event loop, so the task cannot receive its job
+            wait_until(lambda: not thread.running_jobs, "the take to end")
+            taking.cancel()
+            async with jobs.take() as job:
+                self.assertEqual(1, job.attempts)
+
+        asyncio.run(main())
+
     def test_embedded_member_keeps_its_data_and_raises_if_it_cannot_start(self):
 
         async def put(**changes):

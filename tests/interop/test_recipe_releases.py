@@ -1,16 +1,19 @@
-"""Workers of release 0.3.0 and of this one share a queue, a semaphore and a lock."""
+"""Workers of releases 0.3.0 and 0.4.0 and of this one share a queue, a semaphore and a lock."""
 
+import asyncio
 import os
 import subprocess
 import sys
 from collections import Counter
+from contextlib import suppress
+from itertools import count
 from pathlib import Path
 
 from twisted.trial.unittest import TestCase
 
 from tests.interop.servers import if_long
-from tests.interop.test_upgrade import FOURTH_RELEASE, ROOT, unpack_release
-from twistedetcd import prefix
+from tests.interop.test_upgrade import FIFTH_RELEASE, FOURTH_RELEASE, ROOT, unpack_release
+from twistedetcd import aio, prefix
 from twistedetcd.testing.server import ServerMixin
 
 JOBS = 300
@@ -72,15 +75,43 @@ class MixedWorkerTests(ServerMixin, TestCase):
 
     @if_long
     def test_no_job_is_lost_or_finished_twice_and_no_limit_is_exceeded(self):
-        client, old = self.etcd_server.client, unpack_release(Path(self.mktemp()).resolve(), FOURTH_RELEASE)
-        workers = [self.start_worker("old", old), self.start_worker("new", Path(ROOT).resolve())]
+        client, sources = self.etcd_server.client, {"new": Path(ROOT).resolve()}
+        for release in (FOURTH_RELEASE, FIFTH_RELEASE):
+            sources[release] = unpack_release(Path(self.mktemp()).resolve(), release)
+        workers = [self.start_worker(*item) for item in sources.items()]
         self.wait_for_keys("ready/", len(workers))
         for number in range(JOBS):
             client.queue("Q").put(str(number))
         self.wait_for_keys("done/", JOBS)
         client.put("stop", "")
-        self.assertEqual(["", ""], [worker.communicate(timeout=60)[1] for worker in workers])
+        self.assertEqual([""] * len(workers), [worker.communicate(timeout=60)[1] for worker in workers])
         results = client.range(*prefix("done/")).kvs
         self.assertEqual(Counter(range(JOBS)), Counter(int(one.key.split(b"/")[1]) for one in results))
-        self.assertEqual({b"old", b"new"}, {one.value for one in results})
+        self.assertEqual(set(sources), {one.value.decode() for one in results})
         self.assertEqual(0, client.queue("Q").size())
+
+    @if_long
+    def test_consumer_of_the_last_release_sees_only_the_attempts_that_reached_a_caller(self):
+        url, jobs = self.etcd_server.url, self.etcd_server.client.queue("Q")
+        jobs.put("a")
+
+        async def take_with_longer_and_longer_timeouts():
+            for step in count():
+                async with aio.connect(url) as client:
+                    await client.get("connected")
+                    with suppress(TimeoutError):
+                        async with asyncio.timeout(step / 5000):
+                            job = await client.queue("Q").take()
+                        await job.release()
+                        return
+
+        asyncio.run(take_with_longer_and_longer_timeouts())
+        source = unpack_release(Path(self.mktemp()).resolve(), FIFTH_RELEASE)
+        program = f"""
+from twistedetcd import sync
+with sync.connect({url!r}) as client, client.queue("Q", max_attempts=2).take(timeout=30) as job:
+    print(job.attempts)
+"""
+        environment = {**os.environ, "PYTHONPATH": str(source)}
+        output = subprocess.check_output([sys.executable, "-c", program], cwd=source, env=environment)
+        self.assertEqual(b"2\n", output)

@@ -23,6 +23,7 @@ class BaseJob(BaseLockOrLeadershipHandle[Job]):
         super().__init__(thread, job)
         self.value = job.value
         self.attempts = job.attempts
+        job._mark_delivered(thread.submit)
 
     def _enter_block(self) -> None:
         self._lock_or_leadership._is_in_block = True
@@ -61,8 +62,8 @@ class BaseJobQueue:
         return ReactorJob(self._get_client_session().thread, self._get_reactor_queue().size)
 
     def _take(self, timeout: float | None) -> ReactorJob[Job]:
-        take = partial(self._get_reactor_queue().take, timeout)
-        return ReactorJob(self._get_client_session().thread, take, Job.release_in_background)
+        take = partial(self._get_reactor_queue()._take_undelivered, timeout)
+        return ReactorJob(self._get_client_session().thread, take, lambda job: job._claim.withdraw())
 
 
 class BaseSemaphore:

@@ -20,6 +20,7 @@ from twistedetcd.client.lock import Lock
 from twistedetcd.client.mirror import Mirror, MirrorReplica
 from twistedetcd.client.prefixed import PrefixedChannel
 from twistedetcd.client.queue import DEFAULT_LEASE_TTL_SECONDS
+from twistedetcd.client.recipes.claim import Claim
 from twistedetcd.client.recipes.job_queue import JobQueue
 from twistedetcd.client.recipes.registration import REGISTRATION_TTL_SECONDS, Registration
 from twistedetcd.client.recipes.semaphore import Semaphore
@@ -67,7 +68,8 @@ LEASE_REGRANT_TIMEOUT_SECONDS_MIN = 0.5
 LEASE_REVOKE_TIMEOUT_SECONDS = 1.0
 """Maximum time that closing a client waits for its leases to be revoked."""
 ResultT = TypeVar("ResultT")
-OpenResourceT = TypeVar("OpenResourceT", bound=Lease | WatchStream | MirrorReplica)
+OpenResource = Lease | WatchStream | MirrorReplica | Claim
+OpenResourceT = TypeVar("OpenResourceT", bound=OpenResource)
 
 
 @implementer(IEtcdClient)
@@ -89,7 +91,7 @@ class EtcdClient(InspectionClient):
         self._fast_path_put_function = getattr(channel, "put", None)
         """Fast paths for single-key requests, which only the in-process channel provides."""
         self.jitter: Callable[[], float] = getattr(channel, "jitter", random.random)
-        self._resources_to_close: dict[Lease | WatchStream | MirrorReplica, None] = {}
+        self._resources_to_close: dict[OpenResource, None] = {}
         self._reserved_places: dict[WaitingPlace, Deferred[None]] = {}
         """The places in work queues that are kept for the next take, and their reservations."""
         self._parent_client: EtcdClient | None = None
@@ -102,14 +104,14 @@ class EtcdClient(InspectionClient):
         return self._was_close_called or (self._parent_client is not None and self._parent_client._is_closing)
 
     def _register_for_close(self, resource: OpenResourceT) -> OpenResourceT:
-        """Register a lease, watch or mirror so that closing the client stops it."""
+        """Register a lease, watch, mirror or claim so that closing the client stops it."""
         self._resources_to_close[resource] = None
         resource.ended.addCallback(lambda _: self._unregister_from_close(resource))
         if self._parent_client is not None:
             self._parent_client._register_for_close(resource)
         return resource
 
-    def _unregister_from_close(self, resource: Lease | WatchStream | MirrorReplica) -> None:
+    def _unregister_from_close(self, resource: OpenResource) -> None:
         if isinstance(resource, Lease) and resource.is_revoking:
             revoked = resource._revocation_ended_signal.wait()
             revoked.addCallback(lambda _: self._resources_to_close.pop(resource, None))
@@ -428,10 +430,13 @@ class EtcdClient(InspectionClient):
 
     async def _release_resources_and_close(self) -> None:
         self._was_close_called = True
-        leases = [resource for resource in self._resources_to_close if isinstance(resource, Lease)]
-        if leases:
+        resources = list(self._resources_to_close)
+        claims = {one.lease: one for one in resources if isinstance(one, Claim)}  # each ends its own lease
+        ending = [one.revoke() for one in resources if isinstance(one, Lease) and one not in claims]
+        ending += [claim.withdraw() for claim in claims.values()]
+        if ending:
             # Leases that are not revoked in time expire on their own.
-            revoking = DeferredList([lease.revoke() for lease in leases], consumeErrors=True)
+            revoking = DeferredList(ending, consumeErrors=True)
             await revoking.addTimeout(LEASE_REVOKE_TIMEOUT_SECONDS, self.clock)
         closing = self.channel.close()
         for resource in list(self._resources_to_close):

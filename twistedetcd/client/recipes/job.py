@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+import operator
 import os
 import warnings
 import weakref
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from types import TracebackType
 from typing import TYPE_CHECKING
@@ -14,10 +15,11 @@ from twisted.internet.defer import Deferred
 
 from twistedetcd.client.lease import Lease
 from twistedetcd.client.queue import CandidateQueuePosition, Holder
+from twistedetcd.client.recipes.claim import Claim
 from twistedetcd.client.retry import is_transient_error
 from twistedetcd.client.txn import Key, check_parts, delete, get, put
 from twistedetcd.client.waiting import require_reactor_thread
-from twistedetcd.errors import EtcdError, JobLostError, UnansweredError
+from twistedetcd.errors import EtcdError, JobLostError, RequestTooLargeError, TooManyOpsError, UnansweredError
 from twistedetcd.pb.kv_pb2 import KeyValue
 from twistedetcd.pb.rpc_pb2 import RequestOp
 
@@ -34,20 +36,27 @@ class Job(Holder):
     Attributes:
         key: The job's key, as `JobQueue.put` returned it.
         value: The job's content.
-        attempts: How often the job has been claimed, including this time and by consumers that crashed.
+        attempts: How often the job has been taken, including this time and by consumers that crashed.
         guard: A transaction condition that holds only while this claim does and the job is unfinished.
         token: The fencing token, which is higher for every later claim.
         lease: The claim's lease.  Once it ends, another consumer may take the job.
     """
 
-    def __init__(self, client: EtcdClient, job: KeyValue, claim: KeyValue, lease: Lease) -> None:
-        super().__init__(client, CandidateQueuePosition(job.key, claim.create_revision), lease)
+    def __init__(self, client: EtcdClient, job: KeyValue, claim_record: KeyValue, claim: Claim) -> None:
+        super().__init__(client, CandidateQueuePosition(job.key, claim_record.create_revision), claim.lease)
         self.value = job.value
-        self.attempts = job.version - 1
-        self.guard = Key(claim.key).mod_revision == self.token
-        self._claim_key = claim.key
+        self.attempts = job.version
+        self.guard = Key(claim_record.key).mod_revision == self.token
+        self._claim = claim
+        self._claim_key = claim_record.key
+        self._cleanup = [delete(claim.uncounted_key)]
         self._was_finish_called = self._has_finish_started = self._is_in_block = False
-        weakref.finalize(self, _warn_if_still_claimed, job.key, lease, os.getpid()).atexit = False
+
+    def _mark_delivered(self, call_in_reactor: Callable[[Callable[[], None]], object] = operator.call) -> Job:
+        """Record, in the caller's thread, that ``take`` has returned this job."""
+        weakref.finalize(self, _warn_if_still_claimed, self.key, self.lease, os.getpid()).atexit = False
+        call_in_reactor(self._claim.confirm)
+        return self
 
     def finish(self, *operations: RequestOp | Iterable[RequestOp]) -> Deferred[None]:
         """
@@ -86,6 +95,8 @@ class Job(Holder):
                 self.release_in_background()
             raise
         self.is_released = True
+        if self._cleanup:
+            self._claim.mark_finished()
         with suppress(EtcdError):  # the job is finished, and a claim without a job blocks nothing
             await self.lease.revoke()
 
@@ -98,8 +109,11 @@ class Job(Holder):
         reads = [get(self._claim_key), get(self.key, count_only=True)]
         while not self.lease.is_over:
             try:
-                response = await client.txn(conditions, writes, reads)
+                response = await client.txn(conditions, [*writes, *self._cleanup], reads)
             except EtcdError as error:
+                if self._cleanup and isinstance(error, TooManyOpsError | RequestTooLargeError):
+                    self._cleanup = []  # the caller's operations need the space; the claim deletes it later
+                    continue
                 if not is_transient_error(error) or client.channel.closed:
                     if is_retry:
                         break  # this error says nothing about the earlier attempt

@@ -2,10 +2,11 @@
 A work queue with many producers and consumers.  Its keys are under ``NAME/.queue/``:
 
 - ``jobs/ID``: a job, until it is finished.  The ID starts with the revision that its producer read just
-  before the put, so key order is submission order and producers never conflict.  Each claim rewrites the
+  before the put, so key order is submission order and producers never conflict.  Each attempt rewrites the
   key with the same value, so its version counts the attempts, and the count cannot outlive the job.
 - ``claims/ID``: a consumer's claim on that job, attached to a lease that has no other key.  Revoking the
   lease therefore undoes a claim even if the outcome of its transaction is unknown.
+- ``uncounted/ID``: a claim that the job's version does not include yet; see ``claim.py``.
 - ``horizon``: in a long queue, the ID at which a search for free jobs ends.  etcd counts every key of a
   range whatever the limit, so searching all jobs would take time proportional to their number.  It is only
   a hint: every search starts at the oldest job, and looks further if it finds nothing.
@@ -16,7 +17,6 @@ A work queue with many producers and consumers.  Its keys are under ``NAME/.queu
 from __future__ import annotations
 
 import os
-from collections.abc import Sequence
 from contextlib import suppress
 from itertools import count
 from typing import TYPE_CHECKING
@@ -27,11 +27,12 @@ from twisted.logger import Logger
 
 from twistedetcd.client.lease import Lease
 from twistedetcd.client.queue import call_with_retries
+from twistedetcd.client.recipes.claim import CLAIMS_SEGMENT, JOBS_SEGMENT, UNCOUNTED_SEGMENT, Claim
 from twistedetcd.client.recipes.common import QUEUE_SEGMENT, recipe_key_prefix
 from twistedetcd.client.recipes.job import Job as Job
 from twistedetcd.client.recipes.waiting_place import WaitingPlace
 from twistedetcd.client.timed_wait import TimedWait
-from twistedetcd.client.txn import Key, as_bytes, as_positive_number, get, prefix, put
+from twistedetcd.client.txn import Key, as_bytes, as_positive_number, delete, get, prefix, put
 from twistedetcd.client.waiting import (
     EnterableDeferred,
     Waiters,
@@ -41,13 +42,12 @@ from twistedetcd.client.waiting import (
 )
 from twistedetcd.errors import (
     CompactedError,
-    JobLostError,
     LeaseNotFoundError,
     SessionExpiredError,
     UnansweredError,
 )
 from twistedetcd.pb.kv_pb2 import Event
-from twistedetcd.pb.rpc_pb2 import PutRequest, RangeResponse, RequestOp, TxnRequest
+from twistedetcd.pb.rpc_pb2 import RangeResponse, RequestOp
 
 if TYPE_CHECKING:
     from twistedetcd.client.client import EtcdClient
@@ -85,8 +85,9 @@ class JobQueue:
             None if max_attempts is None else as_positive_number(max_attempts, "max_attempts")
         )
         self._prepared_put_numbers = count()
-        start = recipe_key_prefix(name, QUEUE_SEGMENT)
-        self._jobs_prefix, self._claims_prefix = start + b"jobs/", start + b"claims/"
+        start = self._key_prefix = recipe_key_prefix(name, QUEUE_SEGMENT)
+        self._jobs_prefix, self._claims_prefix = start + JOBS_SEGMENT, start + CLAIMS_SEGMENT
+        self._uncounted_prefix = start + UNCOUNTED_SEGMENT
         self._horizon_key, self._waiting_name = start + b"horizon", start + b"waiting"
         self._failed_prefix = start + b"failed/"
 
@@ -141,7 +142,11 @@ class JobQueue:
             CallTimeoutError: The timeout elapsed without that confirmation.  The message has the cause.
             EtcdError: A request was rejected, or the client was closed.
         """
-        return EnterableDeferred(_JobWait(self).start(timeout))
+        return EnterableDeferred(self._take_undelivered(timeout).addCallback(Job._mark_delivered))
+
+    def _take_undelivered(self, timeout: float | None) -> Deferred[Job]:
+        """Return a job that the caller must either mark as delivered, or give back by its claim."""
+        return _JobWait(self).start(timeout)
 
     async def _grant_lease(self, ttl_seconds: int) -> Lease:
         return await call_with_retries(self._client, lambda: self._client.lease(ttl_seconds))
@@ -171,10 +176,13 @@ class JobQueue:
 
     async def _search(self) -> tuple[list[bytes], int]:
         client, (start, end) = self._client, prefix(self._jobs_prefix)
-        state = await client.txn(
-            [], [get(*prefix(self._claims_prefix), keys_only=True), get(self._horizon_key)]
-        )
-        claims, horizons = (part.response_range.kvs for part in state.responses)
+        reads = [
+            get(*prefix(self._claims_prefix), keys_only=True),
+            get(self._horizon_key),
+            get(*prefix(self._uncounted_prefix), 1, keys_only=True),
+        ]
+        state = await client.txn([], reads)
+        claims, horizons, uncounted = (part.response_range.kvs for part in state.responses)
         claimed = {claim.key.removeprefix(self._claims_prefix) for claim in claims}
 
         def read_jobs(end: bytes, free_count: int) -> Deferred[RangeResponse]:
@@ -184,6 +192,8 @@ class JobQueue:
             job_ids = (job.key.removeprefix(start) for job in jobs.kvs)
             return [job_id for job_id in job_ids if job_id not in claimed][:CLAIM_CANDIDATES_MAX]
 
+        if uncounted and (job_id := uncounted[0].key.removeprefix(self._uncounted_prefix)) not in claimed:
+            await self._delete_if_orphaned(job_id)
         if horizons and (free := free_ids(await read_jobs(start + horizons[0].value, CLAIM_CANDIDATES_MAX))):
             return free, state.header.revision
         jobs = await read_jobs(end, CLAIM_CANDIDATES_MAX)
@@ -193,34 +203,10 @@ class JobQueue:
             await client.delete(self._horizon_key)
         return free_ids(jobs), state.header.revision
 
-    async def _claim_first_free(self, job_ids: Sequence[bytes], lease: Lease) -> Job | None:
-        client = self._client
-        attempts: list[RequestOp] = []
-        for job_id in reversed(job_ids):
-            job_key, claim_key = self._jobs_prefix + job_id, self._claims_prefix + job_id
-            count_attempt = RequestOp(request_put=PutRequest(key=job_key, ignore_value=True))
-            attempt = TxnRequest(
-                compare=[Key(job_key).version > 0, Key(claim_key).version == 0],
-                success=[put(claim_key, b"", lease.id), count_attempt],
-                failure=attempts,
-            )
-            attempts = [RequestOp(request_txn=attempt)]
-        # The condition makes a retry harmless: it never claims a second job.
-        claims = self._claims_prefix + job_ids[0], self._claims_prefix + job_ids[-1] + b"\0"
-        response = await call_with_retries(
-            client,
-            lambda: client.txn([Key(*claims).lease != lease.id], [*attempts, get(*claims)], [get(*claims)]),
-        )
-        claim = next(
-            (one for one in response.responses[-1].response_range.kvs if one.lease == lease.id), None
-        )
-        if claim is None:
-            return None
-        job_key = self._jobs_prefix + claim.key.removeprefix(self._claims_prefix)
-        job = await call_with_retries(client, lambda: client.get(job_key))
-        if job is None:  # it was deleted: start again with a lease that has no claim
-            raise JobLostError
-        return Job(client, job, claim, lease)
+    async def _delete_if_orphaned(self, job_id: bytes) -> None:
+        """Delete an uncounted claim if its job was deleted, or was finished by an earlier release."""
+        is_gone = Key(self._jobs_prefix + job_id).version == 0
+        await self._client.txn([is_gone], [delete(self._uncounted_prefix + job_id)])
 
 
 class _JobWait(TimedWait[Job]):
@@ -232,6 +218,7 @@ class _JobWait(TimedWait[Job]):
         super().__init__(queue._client, f"a job in the queue {queue._name!r}", queue._horizon_key)
         self._queue = queue
         self._is_claiming = False
+        self._latest_claim: Claim | None = None
         self._last_chance: Waiters[None] = Waiters()
         """Ends a pause or a wait in line if a job is free at the timeout."""
 
@@ -243,6 +230,8 @@ class _JobWait(TimedWait[Job]):
             except (SessionExpiredError, LeaseNotFoundError):  # an outage outlasted a lease: start again
                 if self._client._is_closing or self._client.channel.closed:
                     raise closed_channel_error(self._client.channel)  # noqa: B904 (it has its own cause)
+                if self._latest_claim is not None:  # the next claim would count one that is not yet withdrawn
+                    await self._latest_claim.ended
 
     async def _is_blocked(self) -> bool:
         job_ids, _ = await self._queue._search()
@@ -277,9 +266,10 @@ class _JobWait(TimedWait[Job]):
                 if lease is None or lease.is_over:
                     lease = await queue._grant_lease(queue._ttl_seconds)
                 started_at = client.clock.seconds()
-                if (job := await self._claim(job_ids, lease)) is not None:
-                    lease = None
+                claim, lease = Claim(client, queue._key_prefix, job_ids, lease), None
+                if (job := await self._claim(claim)) is not None:
                     return job
+                lease = claim.lease
                 # Other consumers took all candidates of a backlog, so they keep the cluster busy already.
                 if len(job_ids) == CLAIM_CANDIDATES_MAX and not lease.is_over:
                     first_backoff = (client.clock.seconds() - started_at) * BACKOFF_ROUND_TRIPS_MAX
@@ -292,20 +282,35 @@ class _JobWait(TimedWait[Job]):
             if lease is not None:
                 lease.give_up()
 
-    async def _claim(self, job_ids: Sequence[bytes], lease: Lease) -> Job | None:
-        """Claim one of the jobs.  If it has used up its attempts, move it instead, which ends the lease."""
-        queue = self._queue
+    async def _claim(self, claim: Claim) -> Job | None:
+        """Return the claim's job, if any.  After an error, the claim withdraws itself and ends its lease."""
+        self._latest_claim = self._client._register_for_close(claim)
+        try:
+            job = await self._acquire_job(claim)
+            max_attempts = self._queue._max_attempts
+            if job is None or max_attempts is None or job.attempts <= max_attempts:
+                return job
+            await self._move_to_failed(job)
+        except BaseException:
+            claim.withdraw()
+            raise
+        claim.withdraw()  # needed only if the move has an unknown outcome
+        return None
+
+    async def _acquire_job(self, claim: Claim) -> Job | None:
         self._is_claiming = True
         try:
-            job = await lease.during(queue._claim_first_free(job_ids, lease))
+            records = await claim.lease.during(claim.acquire())
         finally:
             self._is_claiming = False
-        if job is None or queue._max_attempts is None or job.attempts <= queue._max_attempts:
-            return job
+        return None if records is None else Job(self._client, *records, claim)
+
+    async def _move_to_failed(self, job: Job) -> None:
+        """Move a job that has used up its attempts, which ends its lease."""
+        queue = self._queue
         failed_key = queue._failed_prefix + job.key.removeprefix(queue._jobs_prefix)
         with suppress(UnansweredError):  # if the job is still there, the next claim moves it
             await job.finish(put(failed_key, job.value))
             self._log.warn(
                 "moved a job to {key!r} after {count} attempts", key=failed_key, count=job.attempts - 1
             )
-        return None
