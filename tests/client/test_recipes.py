@@ -181,7 +181,7 @@ class RecipeTests(ClusterMixin, SynchronousTestCase):
         )
         self.assertEqual(5, max(len(one.responses[-1].response_range.kvs) for one in responses))
 
-    def test_try_acquire_on_a_full_semaphore_writes_nothing(self):
+    def test_only_as_many_tries_of_a_client_write_as_slots_are_free(self):
         semaphore = self.client.semaphore("S", 2)
         held = self.result(gatherResults([semaphore.try_acquire() for _ in range(2)]))
         before = self.result(self.client.status()).raftIndex
@@ -195,6 +195,15 @@ class RecipeTests(ClusterMixin, SynchronousTestCase):
         self.result(held[0].release())
         crowd = self.result(gatherResults([semaphore.try_acquire() for _ in range(50)]))
         self.assertEqual(1, len(list(filter(None, crowd))))
+        self.assertEqual(before + 3, self.result(self.client.status()).raftIndex)
+
+    def test_overlapping_tries_get_all_free_slots(self):
+        for step in range(20):
+            semaphore, tries = self.client.semaphore(f"S{step}", 3), []
+            for _ in range(3):
+                tries.append(semaphore.try_acquire())
+                self.cluster.advance(step / 2000)
+            self.assertNotIn(None, self.result(gatherResults(tries)))
 
     def test_block_that_moved_to_another_exit_stack_releases_its_own_slot(self):
         semaphore = self.client.semaphore("S", 2)

@@ -23,7 +23,7 @@ from twistedetcd.client.queue import DEFAULT_LEASE_TTL_SECONDS
 from twistedetcd.client.recipes.claim import Claim
 from twistedetcd.client.recipes.job_queue import JobQueue
 from twistedetcd.client.recipes.registration import REGISTRATION_TTL_SECONDS, Registration
-from twistedetcd.client.recipes.semaphore import Semaphore
+from twistedetcd.client.recipes.semaphore import Semaphore, _SlotWait
 from twistedetcd.client.recipes.waiting_place import WaitingPlace
 from twistedetcd.client.stm import Transaction
 from twistedetcd.client.txn import (
@@ -94,6 +94,8 @@ class EtcdClient(InspectionClient):
         self._resources_to_close: dict[OpenResource, None] = {}
         self._reserved_places: dict[WaitingPlace, Deferred[None]] = {}
         """The places in work queues that are kept for the next take, and their reservations."""
+        self._semaphore_tries: set[_SlotWait] = set()
+        """The calls of ``try_acquire`` that have found a free slot and are taking it."""
         self._parent_client: EtcdClient | None = None
         """The client from which `prefixed` created this one."""
         self._was_close_called = False

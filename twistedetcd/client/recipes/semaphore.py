@@ -106,12 +106,22 @@ class _SlotWait(TimedWait[HeldSemaphore]):
         self._key_prefix, self._limit = semaphore._key_prefix, semaphore._limit
         super().__init__(semaphore._client, f"a slot of the semaphore {semaphore._name!r}", self._key_prefix)
         self._ttl_seconds = semaphore._ttl_seconds
+        self._key = b""
         self._position: CandidateQueuePosition | None = None
 
     async def _acquire(self, wait: bool) -> HeldSemaphore | None:
+        if wait:
+            return await self._take_slot(wait)
         # A key that is not admitted blocks others until it is revoked, so polling would keep the line full.
-        if not wait and not await self._has_free_slot():
+        if not await self._has_free_slot():
             return None
+        self._client._semaphore_tries.add(self)
+        try:
+            return await self._take_slot(wait)
+        finally:
+            self._client._semaphore_tries.remove(self)
+
+    async def _take_slot(self, wait: bool) -> HeldSemaphore | None:
         lease, position = await self._client.lease(self._ttl_seconds), None
         try:
             position = await lease.during(self._join(lease, wait))
@@ -121,8 +131,12 @@ class _SlotWait(TimedWait[HeldSemaphore]):
         return None if position is None else HeldSemaphore(self._client, position, lease)
 
     async def _has_free_slot(self) -> bool:
+        """Return whether a slot is free that no other try of this client is already taking."""
         response = await self._client.txn([], [self._get_newest_candidates()])
-        return _admits_all(Counter([self._limit, *map(_limit_of, response.responses[0].response_range.kvs)]))
+        limits = {one.key: _limit_of(one) for one in response.responses[0].response_range.kvs}
+        tries = (one for one in self._client._semaphore_tries if one._key_prefix == self._key_prefix)
+        joining = [one._limit for one in tries if one._key not in limits]
+        return _admits_all(Counter([self._limit, *limits.values(), *joining]))
 
     async def _is_blocked(self) -> bool:
         if self._position is None:
@@ -131,7 +145,8 @@ class _SlotWait(TimedWait[HeldSemaphore]):
         return not _admits_all(Counter(map(_limit_of, candidates)))
 
     async def _join(self, lease: Lease, wait: bool) -> CandidateQueuePosition | None:
-        client, key = self._client, self._key_prefix + b"%x" % lease.id
+        client = self._client
+        key = self._key = self._key_prefix + b"%x" % lease.id
         join = [put(key, b"%d" % self._limit, lease.id), self._get_newest_candidates()]
         joined = await call_with_retries(
             client, lambda: client.txn([Key(key).version == 0], join, [get(key)])
