@@ -1,11 +1,11 @@
 """Workers of releases 0.3.0 and 0.4.0 and of this one share a queue, a semaphore and a lock."""
 
 import asyncio
+import contextlib
 import os
 import subprocess
 import sys
 from collections import Counter
-from contextlib import suppress
 from itertools import count
 from pathlib import Path
 
@@ -99,7 +99,7 @@ class MixedWorkerTests(ServerMixin, TestCase):
             for step in count():
                 async with aio.connect(url) as client:
                     await client.get("connected")
-                    with suppress(TimeoutError):
+                    with contextlib.suppress(TimeoutError):
                         async with asyncio.timeout(step / 5000):
                             job = await client.queue("Q").take()
                         await job.release()
