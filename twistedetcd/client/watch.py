@@ -259,6 +259,7 @@ class WatchStream:
             self._revision_check = None
             if isinstance(result, Failure):
                 self._on_stream_ended(call, result)
+                call.ended.cancel()
             elif result.header.revision < reached:
                 text = (
                     f"the store's revision went back from {reached} to {result.header.revision}, because it "
@@ -270,10 +271,13 @@ class WatchStream:
         self._revision_check = self._channel.call("/etcdserverpb.KV/Range", request)
         self._revision_check.addBoth(on_result)
 
-    def _close_stream(self) -> None:
-        call, self._watch_call = self._watch_call, None
+    def _cancel_revision_check(self) -> None:
         if self._revision_check is not None:
             self._revision_check.cancel()
+
+    def _close_stream(self) -> None:
+        call, self._watch_call = self._watch_call, None
+        self._cancel_revision_check()
         if call is not None:
             call.ended.cancel()
 
@@ -281,7 +285,8 @@ class WatchStream:
         """Handle the end of the watch stream: reopen it after a backoff unless the error is permanent."""
         if self._has_ended or call is not self._watch_call:
             return
-        self._close_stream()
+        self._watch_call = None
+        self._cancel_revision_check()
         error = None if failure is None else failure.value
         if failure is not None and (
             not isinstance(error, EtcdError) or error.code in _NON_RETRYABLE_STATUS_CODES
