@@ -29,6 +29,26 @@ def compact(index: KeyIndex, main: int, batch: int = 100) -> list[bytes]:
     return [key for slice_ in index.compact(main, batch) for key in slice_]
 
 
+class HistoryMemoryTests(SynchronousTestCase):
+    def test_the_count_equals_that_of_a_restored_index_and_compaction_returns_all_of_it(self) -> None:
+        random, index, records = Random(1), KeyIndex(), {}
+        for main in range(2, 400):
+            key = b"k" * random.randrange(1, 20)
+            if random.random() < 0.3 and delete(index, key, record_key(main, 0)):
+                records[record_key(main, 0) + TOMBSTONE_MARK] = b"\n" + varint(len(key)) + key
+            else:
+                created, version = put(index, key, main)
+                records[record_key(main, 0)] = record(key, created, varint(main), version, b"", 0)
+        for dropped in compact(index, 200, batch=7):
+            del records[dropped]
+        restored = KeyIndex()
+        restored.restore(records.items(), {})
+        self.assertGreater(index.history_bytes, 0)
+        self.assertEqual(index.history_bytes, restored.history_bytes)
+        compact(index, 400)
+        self.assertEqual(index.history_bytes, 0)
+
+
 class CurrentRevisionTests(SynchronousTestCase):
     """Reads at the current revision."""
 

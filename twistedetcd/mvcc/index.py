@@ -45,6 +45,7 @@ _pack_history_slot = Struct(f"{RECORD_KEY_BYTES}sx").pack
 _pack_slot_and_tombstone = Struct(f"{RECORD_KEY_BYTES}sx{_HISTORY_SLOT_BYTES}s").pack
 _record_key_of = Struct(f"{RECORD_KEY_BYTES}s").pack
 _RECORD_KEY_AND_VERSION = Struct(f">{RECORD_KEY_BYTES}sq")
+_HISTORY_KEY_BYTES = 150  # the objects for a key and its slots, and their place in the tree
 _CREATE_REVISION_OFFSET = RECORD_KEY_BYTES + 8
 _MAIN_REVISION_BYTES_MAX = 9  # a main revision has 63 bits
 _ENCODED_VERSION_ONE = b"\x20\x01*"
@@ -83,6 +84,8 @@ class KeyIndex:
         self._newest_restored_key = b""  # the newest record key loaded by restore()
         self.largest_restored_record_bytes = 0
         """The size of the largest record that `restore` was given."""
+        self.history_bytes = 0
+        """The memory that a compaction of all history would free."""
 
     # Writes.  Record keys must be strictly increasing.
 
@@ -104,6 +107,7 @@ class KeyIndex:
             cached = self._cache_overwritten_key(key, before)
         entry, slots, created = cached
         slots += _pack_history_slot(entry)
+        self.history_bytes += _HISTORY_SLOT_BYTES
         version = _INT64_STRUCT.unpack_from(entry, RECORD_KEY_BYTES)[0] + 1
         _RECORD_KEY_AND_VERSION.pack_into(entry, 0, record_key, version)
         return created, version
@@ -117,6 +121,7 @@ class KeyIndex:
         slots = self._history_by_key.get(key)
         if slots is None:
             slots = self._history_by_key[key] = bytearray()
+            self.history_bytes += _HISTORY_KEY_BYTES + len(key)
         if len(self._overwritten_keys) >= OVERWRITTEN_KEYS_CACHED_MAX:
             self._overwritten_keys.clear()
         cached = self._overwritten_keys[key] = entry, slots, bytes(entry[_CREATE_REVISION_OFFSET:])
@@ -135,10 +140,13 @@ class KeyIndex:
             entry = live.pop(key, None)
             if entry is not None:
                 slots = bytearray(_pack_slot_and_tombstone(entry, tombstone_keys[len(deleted)]))
-                if not history.insert(key, slots):
+                if history.insert(key, slots):
+                    self.history_bytes += _HISTORY_KEY_BYTES + len(key)
+                else:
                     history[key].extend(slots)
                     overwritten.pop(key, None)  # only a key with a history is cached
                 deleted.append(key)
+        self.history_bytes += 2 * _HISTORY_SLOT_BYTES * len(deleted)
         self._recent_key_count_deltas.extend(zip(tombstone_keys, deleted, repeat(-1)))
         return deleted
 
@@ -234,8 +242,10 @@ class KeyIndex:
 
     def _append_history_slot(self, key: bytes, slot: bytes) -> None:
         slots = self._history_by_key.get(key)
+        self.history_bytes += _HISTORY_SLOT_BYTES
         if slots is None:
             self._history_by_key[key] = bytearray(slot)
+            self.history_bytes += _HISTORY_KEY_BYTES + len(key)
         else:
             slots += slot
 
@@ -441,7 +451,9 @@ class KeyIndex:
                         (batch - len(dropped)) * _HISTORY_SLOT_BYTES,
                     )
                     dropped += _unpack_record_keys(slots[:size])
+                    self.history_bytes -= size
                     if size == len(slots):
+                        self.history_bytes -= _HISTORY_KEY_BYTES + len(name)
                         del self._history_by_key[name]
                         self._overwritten_keys.pop(name, None)
                     else:

@@ -44,6 +44,11 @@ class RecordSizes(NamedTuple):
         """The size of all records that are not live."""
         return self.freed_bytes[-1] if self.freed_bytes else 0
 
+    @property
+    def total_bytes(self) -> int:
+        """The size of all records."""
+        return self.live_bytes + self.history_bytes
+
     def bytes_freed_at(self, revision: int) -> int:
         """Return what a compaction at a revision deletes."""
         position = bisect_right(self.revisions, revision)

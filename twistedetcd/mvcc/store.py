@@ -115,6 +115,17 @@ class Store:
             return None
         return revisions.main_revision_of(scheduled)
 
+    @property
+    def is_freeing_space(self) -> bool:
+        """Whether the backend has yet to commit the end of the last compaction."""
+        scheduled = self._write_buffer.get(META, SCHEDULED_COMPACTION_KEY)
+        return scheduled not in (None, self._write_buffer.get_committed(META, FINISHED_COMPACTION_KEY))
+
+    @property
+    def index_history_bytes(self) -> int:
+        """The memory that history takes in the index, including deleted keys."""
+        return self._index.history_bytes
+
     # Reading.
 
     def range(
