@@ -81,6 +81,7 @@ def idle_intake(raft: RawNode) -> RequestIntake:
         overload_rejections=None,
         is_learner=bool,
         is_overloaded=bool,
+        is_catching_up=lambda: False,
         is_leader_lost=bool,
         deadline=float,
     )

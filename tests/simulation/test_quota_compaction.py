@@ -6,14 +6,18 @@ from dataclasses import replace
 
 from tests.simulation.test_alarm_regressions import AlarmScenario
 from twistedetcd.cluster.alarms import NOSPACE
-from twistedetcd.errors import NoSpaceError, StoppedError, TooManyRequestsError
+from twistedetcd.errors import MemberError, NoSpaceError, StoppedError, TooManyRequestsError
 from twistedetcd.pb import rpc_pb2 as pb
+from twistedetcd.server import apply_loop
 from twistedetcd.server.consensus import intake
+from twistedetcd.server.consensus.catch_up_log import CatchUpLimits
 from twistedetcd.server.coordination.capabilities import Capabilities
-from twistedetcd.server.storage import autodefrag, quota_compaction
+from twistedetcd.server.storage import space_policy
 from twistedetcd.server.storage.revision_ages import RevisionAges
-from twistedetcd.server.storage.space_reports import SPACE_REPORT_RPC
+from twistedetcd.server.storage.space_reports import SPACE_REPORT_RPC, SPACE_REPORT_STRUCT
 from twistedetcd.startup.housekeeping import Housekeeping
+from twistedetcd.testing.simulation.pages import PageLayout
+from twistedetcd.testing.simulation.replacement import JournalReplacementStore
 
 QUOTA_BYTES = 400_000
 VALUE_BYTES = 4000
@@ -76,7 +80,7 @@ class HistoryTests(QuotaScenario):
         counts = [
             self.member(one).automatic_actions.counts["compact_history"] for one in self.cluster.machines
         ]
-        self.assertEqual(sum(counts), 1)
+        self.assertGreater(sum(counts), 0)
 
     def test_bursts_wait_on_leaders_and_followers_without_an_alarm(self):
         alarms, written_at = self.record_alarms(), {}
@@ -132,6 +136,7 @@ class HistoryTests(QuotaScenario):
 
     def test_the_alarm_of_a_former_member_is_cleared(self):
         self.change_alarm(pb.AlarmRequest.ACTIVATE, NOSPACE, 5)
+        self.run_for(1.0)
         self.overwrite(1)
 
     def test_the_alarm_of_a_member_that_is_down_is_cleared_once_the_others_have_space(self):
@@ -147,39 +152,81 @@ class HistoryTests(QuotaScenario):
         self.overwrite(1, down)
 
 
-class FullestMemberTests(QuotaScenario):
-    def make_earlier_release(self, machine, quota_bytes):
+class DifferentMemberTests(QuotaScenario):
+    def remove_flag(self, machine, quota_bytes, is_earlier_release):
         self.reconfigure(machine, quota_auto_compact_seconds=0.0, quota_backend_bytes=quota_bytes)
-        self.assertNotIn(SPACE_REPORT_RPC, self.member(machine).clustering.peers.rpc.handlers)
+        if is_earlier_release:
+            del self.member(machine).clustering.peers.rpc.handlers[SPACE_REPORT_RPC]
 
-    def assert_follows(self, fullest, writer):
-        alarms = self.record_alarms()
-        self.overwrite(2 * PUTS_PER_QUOTA, writer, pause_seconds=0.1)
-        self.assertEqual(alarms, [])
-        self.assertTrue(0.6 < self.share(fullest) < 0.97, self.share(fullest))
-
-    def test_a_follower_with_a_smaller_quota_sets_the_pace(self):
+    def test_a_follower_with_a_smaller_quota_compacts_for_itself(self):
         small = self.followers[0]
         self.reconfigure(small, quota_backend_bytes=QUOTA_BYTES // 2)
-        self.assert_follows(small, self.leader)
+        alarms = self.record_alarms()
+        self.overwrite(2 * PUTS_PER_QUOTA, self.leader, pause_seconds=0.1)
+        self.assertEqual(alarms, [])
+        self.assertTrue(0.6 < self.share(small) < 0.97, self.share(small))
 
-    def test_one_upgraded_follower_compacts_for_a_fuller_leader_of_an_earlier_release(self):
+    def fill_follower_with_live_data(self):
+        small = self.followers[0]
+        self.reconfigure(small, quota_backend_bytes=QUOTA_BYTES // 2)
+        for number in range(PUTS_PER_QUOTA):
+            self.request_and_wait(self.put_request(b"live/%03d" % number), self.leader)
+            self.run_for(0.1)
+        self.assertEqual(self.alarms(), {((NOSPACE, small.member_id),)})
+        self.assertLess(self.share(small), 1.15)
+        self.assert_refused(NoSpaceError.message, self.put_request(), self.leader)
+        return small
+
+    def test_a_full_follower_clears_its_alarm_when_it_restarts_with_a_larger_quota(self):
+        self.reconfigure(self.fill_follower_with_live_data(), quota_backend_bytes=QUOTA_BYTES)
+        self.run_for(1.0)
+        self.overwrite(1)
+
+    def test_a_follower_that_gets_the_flag_clears_its_alarm_although_no_write_reaches_it(self):
+        small = self.followers[0]
+        self.reconfigure(small, quota_backend_bytes=QUOTA_BYTES // 2, quota_auto_compact_seconds=1000.0)
+        self.fill_until_refused()
+        self.reconfigure(small, quota_auto_compact_seconds=2.0)
+        self.run_for(5.0)
+        self.assertEqual(self.alarms(), {()})
+
+    def assert_alarm_is_cleared(self, machine):
+        alarms = self.record_alarms()
+        while not alarms:
+            self.request_and_wait(self.put_request(), machine)
+        self.run_for(5.0)
+        self.assertEqual(self.alarms(), {()})
+        self.overwrite(1, machine)
+
+    def test_the_others_compact_for_a_member_without_the_flag_and_clear_its_alarm(self):
+        machine = self.followers[0]
+        self.remove_flag(machine, QUOTA_BYTES // 2, is_earlier_release=False)
+        self.assert_alarm_is_cleared(machine)
+
+    def test_one_upgraded_follower_does_that_for_a_leader_of_an_earlier_release(self):
         old_leader, old_follower, _ = self.cluster.machines
-        self.make_earlier_release(old_follower, QUOTA_BYTES)
-        self.make_earlier_release(old_leader, QUOTA_BYTES // 2)
+        self.remove_flag(old_follower, QUOTA_BYTES, is_earlier_release=True)
+        self.remove_flag(old_leader, QUOTA_BYTES // 2, is_earlier_release=True)
         if self.leader is not old_leader:
             self.move_leader(old_leader)
-        self.assert_follows(old_leader, old_follower)
+        self.assert_alarm_is_cleared(old_leader)
 
-    def test_the_alarm_of_an_earlier_release_is_cleared_for_it(self):
-        old = self.followers[0]
-        self.make_earlier_release(old, QUOTA_BYTES // 2)
-        alarms = self.record_alarms()
-        for _ in range(60):
-            self.send_request(self.put_request(), old)
-        self.wait_until(lambda: alarms)
-        self.run_for(5.0)
-        self.overwrite(1, old)
+    def test_the_alarm_of_a_member_without_the_flag_stays_while_it_is_full(self):
+        self.remove_flag(self.followers[0], QUOTA_BYTES // 2, is_earlier_release=False)
+        self.fill_until_refused(lambda number: b"live/%03d" % number)
+        self.run_for(10.0)
+        self.assertNotEqual(self.alarms(), {()})
+
+    def test_the_report_keeps_the_format_that_release_0_4_0_reads(self):
+        self.overwrite(5)
+        self.run_for(3.0)
+        member, age_ms = self.member(), (2000).to_bytes(8, "big")
+        response = self.successResultOf(member.clustering.peers.rpc.answer("space-report", age_ms))
+        self.assertEqual(SPACE_REPORT_STRUCT.format, ">5q?")
+        used_bytes, revision = member.pending.size_in_use_bytes(), member.store.revision
+        self.assertEqual(
+            SPACE_REPORT_STRUCT.unpack(response), (used_bytes, QUOTA_BYTES, 0, revision, revision, False)
+        )
 
     def test_a_peer_whose_compaction_is_stuck_costs_no_further_history(self):
         view = self.member(self.followers[0]).store.read()
@@ -206,11 +253,13 @@ class FullestMemberTests(QuotaScenario):
 class SingleMemberTests(QuotaScenario):
     members = 1
 
-    def test_live_data_loses_no_history_and_a_deletion_restores_writes(self):
+    def test_live_data_is_refused_only_after_a_compaction_and_a_deletion_restores_writes(self):
         self.overwrite(5)
         self.fill_until_refused(lambda number: b"live/%03d" % number)
+        counts = self.member().automatic_actions.counts
+        self.assertEqual(counts, {"compact_history": 1, "defragment": 1})
         self.run_for(60.0)
-        self.assertEqual(self.compact_revision(), -1)
+        self.assertEqual(counts, {"compact_history": 1, "defragment": 1})
         self.assert_refused(NoSpaceError.message, self.put_request())
         deleted = self.request_ok(pb.DeleteRangeRequest(key=b"live/", range_end=b"live/020"))
         self.run_for(1.5)
@@ -294,17 +343,31 @@ class SingleMemberTests(QuotaScenario):
         self.assertIn(StoppedError.message, str(outcome))
         view.end()
 
-    def test_writes_stop_waiting_for_a_compaction_that_frees_nothing(self):
-        view = self.block_compaction_and_fill()
+    def test_a_slow_compaction_delays_writes_without_an_alarm(self):
+        alarms, view = self.record_alarms(), self.block_compaction_and_fill()
         outcomes = []
         for _ in range(5):
             self.caller.ask(self.machine, self.put_request(size=10_000), 20.0).addCallback(outcomes.append)
-            self.run_for(quota_compaction.NO_PROGRESS_SECONDS_MAX / 3)
-        self.assertIn("timed out", str(outcomes[0]))
-        self.assertIn(NoSpaceError.message, str(outcomes[-1]))
+            self.run_for(10.0)
+        self.assertIn("timed out", str(outcomes[-1]))
         view.end()
-        self.run_for(1.0)
         self.overwrite(1)
+        self.assertEqual(alarms, [])
+
+    def test_deleted_keys_are_compacted_for_memory_once_they_are_old(self):
+        self.patch(space_policy, "INDEX_BYTES_MIN", 0)
+        store = self.member().store
+        while store.index_history_bytes <= QUOTA_BYTES / 10:
+            puts = [{"request_put": {"key": b"lock/%d/%d" % (store.revision, n)}} for n in range(20)]
+            self.request_ok(pb.TxnRequest(success=puts))
+            self.request_ok(pb.DeleteRangeRequest(key=b"lock/", range_end=b"lock0"))
+        self.assertEqual(self.compact_revision(), -1)
+        self.run_for(3.0)
+        self.assertTrue(QUOTA_BYTES / 20 < store.index_history_bytes <= QUOTA_BYTES / 10)
+
+    def test_a_compaction_that_writes_wait_for_shortens_its_pauses(self):
+        self.reconfigure(self.machine, compaction_sleep_interval_seconds=1.0, compaction_batch_limit=1)
+        self.overwrite(2 * PUTS_PER_QUOTA)
 
     def test_periodic_retention_compacts_although_the_member_restarts_more_often(self):
         self.reconfigure(self.machine, quota_auto_compact_seconds=0.0, auto_compaction_retention="1m")
@@ -326,7 +389,7 @@ class SingleMemberTests(QuotaScenario):
             housekeeping.usage.estimate()
             self.run_for(1.0)
             usage = housekeeping.usage.estimate()
-            return usage and [round(10 * size / usage.quota_bytes) * 10 for size in usage[1:]]
+            return usage and [round(10 * size / usage.quota_bytes) * 10 for size in usage[1:3]]
 
         for number in range(50):
             self.request_ok(self.put_request(b"live/%03d" % number))
@@ -340,50 +403,179 @@ class SingleMemberTests(QuotaScenario):
         self.assertTrue(built[1].will_compact_history())
 
 
-class SparsePageTests(QuotaScenario):
-    """Live records are spread over all pages, so only a defragmentation lowers the size in use."""
-
-    members = 1
+class SparsePageScenario(QuotaScenario):
+    """A page holds four records, and stays in use until all of them are deleted."""
 
     def setUp(self):
-        self.patch(autodefrag, "PACKED_OVERHEAD", 1.0)  # that of the simulated backend
         super().setUp()
-        backend = self.assembly(self.machine).disk.backend.target
-        get_size, sizes = backend.size_in_use_bytes, [0, 0]
+        for machine in self.cluster.machines:
+            machine.page_layout = PageLayout(page_bytes=4096)
+            self.reconfigure(machine)
 
-        def size_with_gaps():
-            size = get_size()
-            sizes[:] = size, sizes[1] + max(0, size - sizes[0])
-            return sizes[1]
+    def put_tenants(self, number):
+        puts = [{"request_put": {"key": b"%d/%03d" % (n, number), "value": bytes(970)}} for n in range(4)]
+        return self.request_and_wait(pb.TxnRequest(success=puts), self.leader)
 
-        backend.size_in_use_bytes = size_with_gaps
-        self.counts = self.member().automatic_actions.counts
+    def fill_with_tenants(self, share=2.0):
+        for number in range(200):
+            if self.share() >= share or not isinstance(self.put_tenants(number), pb.TxnResponse):
+                break
+            self.run_for(0.15)
 
-    def test_pages_are_repacked_before_more_history_is_discarded(self):
-        while not self.counts["defragment"]:
-            self.overwrite(1, pause_seconds=0.5)
-        self.assertEqual(self.counts["compact_history"], 1)
-        self.assertGreater(self.share(), 0.68)
+    def delete_tenant(self):
+        return self.request_ok(pb.DeleteRangeRequest(key=b"0/", range_end=b"00")).header.revision
 
-    def test_pages_are_repacked_if_the_history_is_too_recent_to_be_discarded(self):
-        self.overwrite(50)
-        revision = self.member().store.revision
+    def count(self, action):
+        return self.member().automatic_actions.counts[action]
+
+
+class SparsePageTests(SparsePageScenario):
+    members = 1
+
+    def assert_recovers_from_alarm(self):
+        self.fill_with_tenants()
+        self.run_for(1.0)
+        self.assertNotEqual(self.alarms(), {()})
+        self.delete_tenant()
+        self.run_for(10.0)
+        self.assertEqual(self.alarms(), {()})
+
+    def test_a_scattered_deletion_ends_an_alarm(self):
+        self.assert_recovers_from_alarm()
+
+    def test_the_defragmentation_flag_does_not_prevent_that(self):
+        self.reconfigure(self.machine, auto_defrag_threshold=50)
+        self.assert_recovers_from_alarm()
+
+    def test_a_restart_does_not_forget_the_gaps(self):
+        self.fill_with_tenants(0.88)
+        self.request_ok(pb.CompactionRequest(revision=self.delete_tenant(), physical=True))
+        self.run_for(1.0)
+        self.reconfigure(self.machine)
+        self.request_ok(self.put_request(size=QUOTA_BYTES // 5))
+
+    def test_a_member_that_cannot_defragment_is_full_until_it_can(self):
+        def refuse(*arguments):
+            raise MemberError("not enough free space")
+
+        patch = self.patch(JournalReplacementStore, "require_space", refuse)
+        self.fill_with_tenants()
+        self.delete_tenant()
+        self.run_for(10.0)
+        self.assert_refused(NoSpaceError.message, self.put_request())
+        patch.restore()
+        self.run_for(60.0)
+        self.overwrite(1)
+
+    def test_gaps_are_closed_before_more_history_is_discarded(self):
+        self.fill_with_tenants(0.6)
+        revision = self.delete_tenant()
         self.request_ok(pb.CompactionRequest(revision=revision, physical=True))
+        self.fill_with_tenants(0.89)
+        self.overwrite(5, pause_seconds=0.5)
+        self.assertEqual((self.count("defragment"), self.compact_revision()), (1, revision))
+
+    def test_gaps_are_closed_if_the_history_is_too_recent_to_be_discarded(self):
         self.patch(RevisionAges, "revision_of_age", lambda self, seconds: 0)
-        self.overwrite(70, pause_seconds=0.05)
+        self.fill_with_tenants(0.85)
+        self.request_ok(pb.CompactionRequest(revision=self.delete_tenant(), physical=True))
+        self.overwrite(25)
+
+    def test_a_store_without_gaps_is_not_copied(self):
+        self.fill_with_tenants(0.85)
+        self.overwrite(2 * PUTS_PER_QUOTA)
+        self.assertEqual(self.count("defragment"), 0)
+
+    def test_gaps_are_not_live_data_in_the_warning(self):
+        self.reconfigure(self.machine, quota_auto_compact_seconds=0.0)
+        self.fill_with_tenants(0.88)
+        self.run_for(10.0)
+        self.assertIn("Live data", self.member().warnings.current()[0].message)
+        self.request_ok(pb.CompactionRequest(revision=self.delete_tenant(), physical=True))
+        self.run_for(15.0)
+        [warning] = self.member().warnings.current()
+        self.assertRegex(warning.message, "the unused parts of pages 2.%. Defragment")
+
+
+class SparseClusterTests(SparsePageScenario):
+    def test_members_take_turns_to_make_space(self):
+        self.fill_with_tenants()
+        for machine in self.cluster.machines:
+            machine.process.worker_threads.extra_delay_seconds = 0.5
+        self.delete_tenant()
+        for _ in range(300):
+            self.run_for(0.1)
+            running = sum(self.member(one).defragmentation.running for one in self.cluster.machines)
+            self.assertLessEqual(running, 1)
+        self.assertEqual(self.alarms(), {()})
+
+
+class CatchUpTests(QuotaScenario):
+    """Without the flag. Compactions are slow, so that a member replays writes faster than it deletes."""
+
+    flags = (f"--quota-backend-bytes={QUOTA_BYTES}", "--compaction-sleep-interval=100ms")
+
+    def catch_up(self):
+        """Return the alarms, and the largest share of its quota that the returning member has used."""
+        self.patch(apply_loop, "BACKLOG_SLICE_BYTES", QUOTA_BYTES // 10)
+        self.world.catch_up_limits = CatchUpLimits(
+            message_bytes=QUOTA_BYTES // 10, window_bytes=QUOTA_BYTES // 10
+        )
+        for machine in self.cluster.machines:
+            self.reconfigure(machine)
+        away = self.followers[0]
+        self.crash_and_hold(away)
+        for _ in range(12):
+            self.overwrite(PUTS_PER_QUOTA // 4)
+            self.request_ok(pb.CompactionRequest(revision=self.member().store.revision, physical=True))
+        away.config = replace(away.config, compaction_sleep_interval_seconds=0.5)
+        away.is_restart_disabled = False
+        peak = 0.0
+        while not away.is_serving or self.member(away).store.is_freeing_space:
+            self.run_for(0.02)
+            if away.process is not None and away.process.assembly is not None:
+                peak = max(peak, self.share(away))
+        self.run_for(1.0)
+        return self.alarms(), peak
+
+    def test_a_returning_member_raises_no_alarm_and_stays_near_its_quota(self):
+        alarms, peak = self.catch_up()
+        self.assertEqual(alarms, {()})
+        self.assertTrue(1.0 <= peak < 2.0, peak)
+
+    def test_a_member_with_a_smaller_quota_raises_no_alarm_for_what_was_compacted_while_it_was_away(self):
+        away = self.followers[0]
+        self.reconfigure(away, quota_backend_bytes=QUOTA_BYTES // 4)
+        self.isolate(away)
+        self.overwrite(PUTS_PER_QUOTA * 3 // 4)
+        self.request_ok(pb.CompactionRequest(revision=self.member().store.revision, physical=True))
+        self.heal()
+        self.run_for(10.0)
+        self.assertEqual(self.alarms(), {()})
+
+    def test_a_running_compaction_prevents_an_alarm_until_it_has_ended(self):
+        slow = self.followers[0]
+        view = self.member(slow).store.read()
+        self.overwrite(PUTS_PER_QUOTA * 3 // 4)
+        self.request_ok(pb.CompactionRequest(revision=self.member().store.revision, physical=True))
+        self.run_for(1.0)
+        self.overwrite(PUTS_PER_QUOTA // 2, pause_seconds=0.02)
+        self.assertGreater(self.share(slow), 1.1)
+        self.assertEqual(self.member().alarms.active(), [])
+        view.end()
 
 
 class DefragmentationTests(QuotaScenario):
     """The simulated backend has no free pages, so each test adds some until the member has defragmented."""
 
     def setUp(self):
-        self.patch(autodefrag, "UNUSED_SPACE_SECONDS", 30.0)
+        self.patch(space_policy, "SHRINK_SECONDS", 30.0)
         super().setUp()
         self.overwrite(10)
 
     def add_free_pages(self, machine):
         backend = self.assembly(machine).disk.backend.target
-        backend.size_bytes = lambda: autodefrag.DEFRAGMENT_DATABASE_BYTES_MIN
+        backend.size_bytes = lambda: space_policy.SHRINK_FILE_BYTES_MIN
         backend.size_in_use_bytes = lambda: 50_000
         return backend
 

@@ -3,8 +3,10 @@
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.interop.servers import if_long
+from twistedetcd.server.storage import long_reads, space_policy
 from twistedetcd.server.storage.revision_ages import RevisionAges
 from twistedetcd.testing.simulate import describe
+from twistedetcd.testing.simulation.year import scenario
 from twistedetcd.testing.simulation.year.scenario import YearSimulation
 
 
@@ -18,6 +20,21 @@ class YearTests(SynchronousTestCase):
     def test_writes_are_refused_without_quota_auto_compact(self):
         result = YearSimulation(1, extra_flags=["--quota-auto-compact=off"]).run()
         self.assertIn("refused a write for space", str(result.problems))
+
+    @if_long
+    def test_writes_are_refused_without_defragmentation(self):
+        result = YearSimulation(1, extra_flags=["--auto-defrag-threshold=0"]).run()
+        self.assertIn("refused a write for space", str(result.problems))
+
+    @if_long
+    def test_deleted_keys_that_stay_in_memory_are_detected(self):
+        self.patch(space_policy, "INDEX_SHARE", 100)
+        self.assertIn("index_history_bytes", str(YearSimulation(1).run().problems))
+
+    def test_a_reader_that_is_never_ended_is_detected(self):
+        self.patch(long_reads, "reason_to_end", lambda read: "")
+        self.patch(scenario, "MEAN_DAYS_BETWEEN_HUNG_READERS", 1)
+        self.assertIn("reader_days", str(YearSimulation(1).run(30).problems))
 
     def test_a_leak_of_memory_is_detected(self):
         def leak(ages):

@@ -648,7 +648,7 @@ SUPPORTED_FLAGS: Mapping[str, tuple[Flag, ...]] = MappingProxyType(
                 make_integer_type(0, 99),
                 "0",
                 "Defragment after a compaction if this percentage of the database is free; 0 disables it. "
-                "If it is not set, --quota-auto-compact defragments a database that has stayed half free.",
+                "Unless it is set to 0, --quota-auto-compact also defragments to make space.",
             ),
             Flag(
                 "checksum-verify-interval",

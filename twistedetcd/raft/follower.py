@@ -34,6 +34,8 @@ def _handle_append(raft: Raft, message: Message) -> None:
     if message.index < log.committed:
         raft.queue_append_response(message.sender, log.committed)
         return
+    if message.commit > log.last_index():
+        raft.catch_up_index = message.commit
     last = log.maybe_append(message.index, message.log_term, message.commit, message.entries)
     if last is not None:
         raft.queue_append_response(message.sender, last)

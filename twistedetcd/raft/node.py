@@ -120,6 +120,11 @@ class RawNode:
         return self._raft.log.committed
 
     @property
+    def catch_up_index(self) -> int:
+        """The leader's commit index when this member last lacked committed entries; 0 if it never has."""
+        return self._raft.catch_up_index
+
+    @property
     def has_unsaved_entries(self) -> bool:
         """Whether the next Ready has entries to save."""
         unstable = self._raft.log.unstable

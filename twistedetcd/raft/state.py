@@ -58,6 +58,8 @@ class Raft:
         self.pending_conf_index = 0
         """An upper bound on the last membership change's index; no other is accepted until it is applied."""
         self.uncommitted_bytes = 0
+        self.catch_up_index = 0
+        """The last commit index that a leader has sent and that was beyond the end of the log."""
         self.read_index_queue = ReadIndexQueue()
         self.deferred_reads: list[Message] = []
         """Reads that came before the leader had committed anything in its term."""

@@ -13,10 +13,8 @@ from twisted.python.failure import Failure
 from twistedetcd.apply import request as kinds
 from twistedetcd.cluster.alarms import CORRUPT, NOSPACE, Alarms, alarm_name
 from twistedetcd.errors import Code, EtcdError, NotCapableError
-from twistedetcd.mvcc.write_buffer import WriteBuffer
 from twistedetcd.pb.rpc_pb2 import AlarmRequest
 from twistedetcd.raft.types import NO_MEMBER
-from twistedetcd.schema import FINISHED_COMPACTION_KEY, META, SCHEDULED_COMPACTION_KEY
 from twistedetcd.server.coordination.clustering import Clustering
 from twistedetcd.server.coordination.etcd_members import QUOTA_HEADROOM_RPC
 from twistedetcd.server.storage.quota import Quota
@@ -45,6 +43,7 @@ class AlarmController:
     Proposes alarm changes for this member, and logs those that are applied.
 
     While ``auto_disarm()`` is true, the member's NOSPACE alarm is disarmed automatically once space is free.
+    While ``will_shrink()`` is true, the size of the store is out of date, and raises no alarm.
     """
 
     _log = Logger()
@@ -57,7 +56,7 @@ class AlarmController:
         clustering: Clustering,
         propose: Callable[[str, Any, Waiter | None], None],
         quota: Quota,
-        pending: WriteBuffer,
+        will_shrink: Callable[[], bool],
         auto_disarm: Callable[[], bool],
     ) -> None:
         self._now = now
@@ -68,9 +67,7 @@ class AlarmController:
         self._last_quota_warning_at = -inf
         self._propose_request = propose
         self._quota = quota
-        self._write_buffer = pending
-        self._compact_revision_at_disarm = b""
-        """The compact revision when NOSPACE was last disarmed, as stored: the encoding preserves order."""
+        self._will_shrink = will_shrink
         self.is_auto_disarm_enabled = auto_disarm
         self._last_logged_alarms = {(alarm.alarm, alarm.memberID) for alarm in alarms.active()}
         self._retry_at_by_alarm_change: dict[_AlarmChange, float] = {}
@@ -97,12 +94,7 @@ class AlarmController:
                     quota=self._quota.bytes_max,
                     remedy=_RAISE_QUOTA_ADVICE,
                 )
-            return
-        # Compact returns before the space is free.  A client that retries a write in that interval must not
-        # bring back the alarm that the operator has just disarmed.
-        if (
-            self._write_buffer.get_committed(META, FINISHED_COMPACTION_KEY) or b""
-        ) >= self._compact_revision_at_disarm:
+        elif not self._will_shrink():
             self.activate(NOSPACE, self._local_id)
 
     def activate(self, kind: int, member: int) -> None:
@@ -157,10 +149,6 @@ class AlarmController:
                 recovery=_recovery_advice(kind, member),
             )
         for kind, member in sorted(self._last_logged_alarms - active):
-            if kind == NOSPACE:
-                self._compact_revision_at_disarm = (
-                    self._write_buffer.get(META, SCHEDULED_COMPACTION_KEY) or b""
-                )
             log_event(self._log.info, "alarm disarmed", alarm=alarm_name(kind), member_id=f"{member:x}")
         self._last_logged_alarms = active
 

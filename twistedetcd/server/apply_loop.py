@@ -33,6 +33,7 @@ from twistedetcd.util.timer import Timer
 BACKLOG_ENTRIES_MAX = 5000  # committed entries that wait to be applied, beyond which proposals wait
 BACKLOG_BYTES_MAX = 64 * 1024 * 1024  # likewise
 BACKLOG_SLICE_BYTES = 1024 * 1024  # of the backlog, applied in one reactor turn
+HOLD_POLL_SECONDS = 0.02  # a fraction of the interval between two commits of the backend
 _REPLY_FAILED_MESSAGE = "failed to deliver the response to an applied request"
 
 
@@ -54,6 +55,7 @@ class ApplyLoop:
     Args:
         applied: Index and term of the last entry that the backend has applied.
         failed: Called when an entry cannot be applied; the member must stop.
+        must_hold: Given the applied index, returns whether further entries must wait in the backlog.
 
     Attributes:
         index: The index of the last applied entry.
@@ -76,7 +78,9 @@ class ApplyLoop:
         times: ApplyLatency,
         failed: Callable[[Failure], None],
         slow_log: SlowRequestLog,
+        must_hold: Callable[[int], bool],
     ) -> None:
+        self._must_hold = must_hold
         self._slow_request_log = slow_log
         self._request_durations = slow_log.durations
         self._proposals = proposals
@@ -88,7 +92,7 @@ class ApplyLoop:
         self._applier = applier
         self._scheduler = Scheduler(clock)
         self._unapplied_entries: deque[Entry] = deque()
-        """Committed entries that wait for a slow entry or a snapshot installation."""
+        """Committed entries that wait for a slow entry, a snapshot installation or ``must_hold``."""
         self.backlog_bytes = 0
         self._backlog_timer = Timer(clock)
         self._multi_turn_entry: _MultiTurnEntry | None = None
@@ -136,11 +140,14 @@ class ApplyLoop:
         """
         for committed in self.on_committed:
             committed(entries)
-        if self._multi_turn_entry is None and not (self._is_paused_for_snapshot or self._unapplied_entries):
+        if self._multi_turn_entry is not None or self._is_paused_for_snapshot or self._unapplied_entries:
+            self._add_to_backlog(entries)
+        elif self._must_hold(self.index):
+            self._add_to_backlog(entries)
+            self._backlog_timer.start(HOLD_POLL_SECONDS, self._continue_backlog)
+        else:
             self._check_no_index_gap(entries[0])
             self._apply_entries(iter(entries))
-        else:
-            self._add_to_backlog(entries)
         return self.index
 
     def _add_to_backlog(self, entries: Sequence[Entry]) -> None:
@@ -291,6 +298,9 @@ class ApplyLoop:
             self._on_fatal_error(failure)
 
     def _continue_backlog(self) -> None:
+        if self._must_hold(self.index):
+            self._backlog_timer.start(HOLD_POLL_SECONDS, self._continue_backlog)
+            return
         try:
             self._apply_backlog()
         except Exception:

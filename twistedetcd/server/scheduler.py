@@ -34,6 +34,7 @@ READS_PER_CONNECTION_MAX = 2
 TRIAL_SLICES_MAX = 8
 PAUSED_READS_MAX = 8  # waiting reads that keep their progress
 TURNS_PER_INSPECTION = 8  # while there is other work, inspection gets one in this many turns
+URGENT_PAUSE_SECONDS = 0.001  # not 0, because a compaction also yields to wait for a reader or a commit
 RUNNING_HASHES_MAX = (
     16  # the member's own hashes that hold a backend read transaction; further ones open it later
 )
@@ -136,7 +137,7 @@ class Scheduler:
 
     def __init__(self, clock: IReactorTime, pause_seconds: float = 0.0, running_max: int = 4) -> None:
         self._clock = clock
-        self._pause_seconds = pause_seconds
+        self.pause_seconds = pause_seconds
         self._internal_task_queue = _TaskQueue(running_max, running_max)
         self._read_queues = _TaskQueue(RUNNING_READS_MAX, READS_PER_CONNECTION_MAX), _TaskQueue(1, 1)
         self._inspection_queues = (
@@ -212,7 +213,7 @@ class Scheduler:
         if not self._next_slice_timer.is_pending and any(
             queue.running_by_connection for queue in self._all_task_queues
         ):
-            self._next_slice_timer.start(self._pause_seconds, self._run_next_slice)
+            self._next_slice_timer.start(self.pause_seconds, self._run_next_slice)
 
     def _choose_next_queue(self) -> _TaskQueue:
         busy = [queue for queue in self._all_task_queues if queue.running_by_connection]
@@ -357,7 +358,7 @@ class CompactionQueue:
     def __init__(
         self, slices: Scheduler, failed: Callable[[Failure], None], now: Callable[[], float]
     ) -> None:
-        self._scheduler = slices
+        self._scheduler, self._usual_pause_seconds = slices, slices.pause_seconds
         self._on_fatal_error = failed
         self._now = now
         self.slice_ms_histogram = Histogram(1, 2, 13)
@@ -373,6 +374,13 @@ class CompactionQueue:
         self._pending_compactions.append(self._run_timed_compaction(revision, work))
         if not self._is_compacting:
             self._start_next_compaction()
+
+    def set_urgent(self, is_urgent: bool) -> None:
+        """Shorten the pauses between slices, with which writes can outrun a compaction, or restore them."""
+        pause_seconds = self._usual_pause_seconds
+        self._scheduler.pause_seconds = (
+            min(pause_seconds, URGENT_PAUSE_SECONDS) if is_urgent else pause_seconds
+        )
 
     def _run_timed_compaction(self, revision: int, work: Work[None]) -> Work[None]:
         """Run a compaction's work, recording and logging its duration."""

@@ -56,6 +56,7 @@ from twistedetcd.server.auto.seeds import Seeds
 from twistedetcd.server.bootstrap import read_consistent_index
 from twistedetcd.server.consensus.catch_up_log import CatchUpDirectory, CatchUpLog
 from twistedetcd.server.consensus.intake import AdmissionConditions, RequestIntake
+from twistedetcd.server.consensus.lag import is_catching_up, is_replaying_leader_log
 from twistedetcd.server.consensus.log_trimmer import LogTrimmer
 from twistedetcd.server.consensus.proposals import Proposals
 from twistedetcd.server.consensus.raftnode import RaftLog, RaftNode
@@ -167,11 +168,11 @@ class MemberAssembly:
         )
         proposals = coordination.build_proposals(slow_log)
         apply_loop = self._build_apply_loop(
-            proposals, self._build_applier_chain(state, quota, compactions), slow_log
+            proposals, self._build_applier_chain(state, quota, compactions), slow_log, raft, quota
         )
         committer = self._build_backend_committer(apply_loop, role, activity)
         storage = self._build_storage_components(committer, apply_loop, quota, compactions)
-        conditions = self._build_admission_conditions(quota, coordination, apply_loop)
+        conditions = self._build_admission_conditions(quota, raft, coordination, apply_loop)
         intake = self._build_request_intake(raft, proposals, conditions, slow_log)
         self.log_trimmer = trimmer = coordination.build_log_trimmer(log)
         outgoing = coordination.build_senders(
@@ -272,12 +273,20 @@ class MemberAssembly:
         return CompactionQueue(slices, self._failure_signal, clock.seconds)
 
     def _build_apply_loop(
-        self, proposals: Proposals, chain: ApplierChain, slow_log: SlowRequestLog
+        self, proposals: Proposals, chain: ApplierChain, slow_log: SlowRequestLog, raft: RawNode, quota: Quota
     ) -> ApplyLoop:
+        def must_hold(applied_index: int) -> bool:
+            # Writes are replayed faster than compactions delete. Only one that is already applied can end.
+            return (
+                quota.is_exceeded
+                and is_replaying_leader_log(raft, applied_index)
+                and self.disk.store.is_freeing_space
+            )
+
         clock, mark = self._host_environment.clock, self.disk.consistent_index
         times = ApplyLatency(clock.seconds, self._config.warning_apply_duration_seconds)
         return ApplyLoop(
-            clock, proposals, chain, (mark.index, mark.term), times, self._failure_signal, slow_log
+            clock, proposals, chain, (mark.index, mark.term), times, self._failure_signal, slow_log, must_hold
         )
 
     def _build_backend_committer(
@@ -355,7 +364,7 @@ class MemberAssembly:
         return node
 
     def _build_admission_conditions(
-        self, quota: Quota, coordination: CoordinationAssembly, apply_loop: ApplyLoop
+        self, quota: Quota, raft: RawNode, coordination: CoordinationAssembly, apply_loop: ApplyLoop
     ) -> AdmissionConditions:
         now, timeout_seconds = self._host_environment.clock.seconds, request_timeout_seconds(self._config)
         pending, role = self.disk.pending, coordination.role
@@ -366,6 +375,7 @@ class MemberAssembly:
             is_learner=lambda: role.is_learner,
             is_overloaded=lambda: pending.is_full or apply_loop.is_backlog_full,
             is_leader_lost=coordination.leader_connection.is_lost,
+            is_catching_up=lambda: is_catching_up(raft, apply_loop.index, apply_loop.term),
             deadline=lambda: now() + timeout_seconds,
         )
 

@@ -14,14 +14,10 @@ from twistedetcd.server.alarms import AlarmController
 from twistedetcd.server.member import ConsensusComponents, MemberState, PeriodicTask, StorageComponents
 from twistedetcd.server.revision_times import RevisionSampler
 from twistedetcd.server.storage.autocompaction import AutoCompaction, CompactionRetention
-from twistedetcd.server.storage.autodefrag import (
-    AutoDefragmentation,
-    DefragmentationContext,
-    UnusedSpaceDefragmentation,
-)
+from twistedetcd.server.storage.autodefrag import AutoDefragmentation, DefragmentationContext
 from twistedetcd.server.storage.quota import DEFAULT_QUOTA_BYTES, Quota
-from twistedetcd.server.storage.quota_compaction import QuotaCompaction, QuotaCompactionHelpers
 from twistedetcd.server.storage.revision_ages import RevisionAges, SavedAges
+from twistedetcd.server.storage.space_manager import SpaceManager, SpaceTools
 from twistedetcd.server.storage.space_reports import SpaceReports
 from twistedetcd.server.storage.usage import UsageEstimator
 from twistedetcd.startup.disk import MemberDisk
@@ -49,8 +45,7 @@ class Housekeeping:
         consensus: ConsensusComponents,
         sampler: RevisionSampler,
     ) -> None:
-        self._config, self._host = config, host
-        self._state, self._storage, self._consensus = state, storage, consensus
+        self._config, self._host, self._clustering = config, host, consensus.clustering
         clock, intake, guard = host.clock, consensus.intake, consensus.clustering.go_etcd_guard
         self.alarm_controller = AlarmController(
             clock.seconds,
@@ -59,7 +54,7 @@ class Housekeeping:
             consensus.clustering,
             intake.propose_internal,
             storage.quota,
-            state.pending,
+            lambda: intake.is_catching_up() or state.store.is_freeing_space,
             lambda: config.quota_auto_disarm or (config.disarms_nospace and not guard.may_have_go_etcd),
         )
         storage.defragmentation.on_switched.append(storage.quota.refresh_free_bytes)
@@ -69,32 +64,46 @@ class Housekeeping:
             *parse_compaction_retention(config.auto_compaction_mode, config.auto_compaction_retention)
         )
         self._revision_times = sampler.revision_times
-        self._quota_compaction = self._build_quota_compaction() if config.quota_auto_compact_seconds else None
         if any(retention):
             revision_of_age = self._ages.revision_of_age if retention.seconds else lambda seconds: 0
             self.periodic_tasks.append(
                 AutoCompaction(clock, retention, state.store, revision_of_age, intake.propose_as_leader)
             )
-        if config.auto_defrag_threshold:
-            self.periodic_tasks.append(
-                AutoDefragmentation(clock, config.auto_defrag_threshold, state.pending, storage)
+        keep_seconds = config.quota_auto_compact_seconds
+        revision_of_age = self._ages.revision_of_age if keep_seconds else lambda seconds: 0
+        reports = SpaceReports(
+            state.pending, storage.quota, self._clustering.peers, revision_of_age, keep_seconds
+        )
+        defragmentation = self._space_manager = None
+        if config.auto_defrag_threshold or config.defragments_unused_space:
+            context = DefragmentationContext(
+                reports, lambda: guard.may_have_go_etcd, host.jitter, host.automatic_actions
             )
+            defragmentation = AutoDefragmentation(
+                clock, config.auto_defrag_threshold, state, storage.defragmentation, context
+            )
+            self.periodic_tasks.append(defragmentation)
+        if keep_seconds:
+            tools = SpaceTools(
+                self.usage, reports, self.alarm_controller, host.automatic_actions, defragmentation
+            )
+            self._space_manager = SpaceManager(clock, state, storage, consensus, tools)
+            storage.quota.on_space_changed.append(intake.admit_waiting_writes)
+            self.periodic_tasks.append(self._space_manager)
 
     def will_compact_history(self) -> bool:
         """Return whether this member compacts without a client's request."""
-        return any(self._retention) or (
-            self._quota_compaction is not None and self._quota_compaction.is_active
-        )
+        return any(self._retention) or (self._space_manager is not None and self._space_manager.is_active)
 
     def will_compact_at_first_write(self) -> bool:
         """Return whether ``--quota-auto-compact`` is idle only because nothing has been written yet."""
-        compaction = self._quota_compaction
-        return compaction is not None and compaction.is_active and not compaction.has_seen_write
+        manager = self._space_manager
+        return manager is not None and manager.is_active and manager.awaits_write
 
     @cached_property
     def _ages(self) -> RevisionAges:
         """The ages of the revisions, which are sampled only if a flag needs them."""
-        host, clustering = self._host, self._consensus.clustering
+        host, clustering = self._host, self._clustering
         path = DataDirectory(self._config.data_dir).revision_times_path + ".ages"
         saved = SavedAges(
             lambda: read_checked_json(host.files, path),
@@ -109,40 +118,6 @@ class Housekeeping:
         )
         self.periodic_tasks.append(ages)
         return ages
-
-    def _build_quota_compaction(self) -> QuotaCompaction:
-        config, host, state, storage = self._config, self._host, self._state, self._storage
-        clustering = self._consensus.clustering
-        reports = SpaceReports(
-            host.clock.seconds,
-            state,
-            storage.quota,
-            clustering.peers,
-            self._ages,
-            config.quota_auto_compact_seconds,
-        )
-        context = DefragmentationContext(
-            reports,
-            lambda: not clustering.go_etcd_guard.may_have_go_etcd,
-            host.jitter,
-            host.automatic_actions,
-        )
-        defragmentation = UnusedSpaceDefragmentation(
-            host.clock, state.pending, storage.defragmentation, context
-        )
-        if config.defragments_unused_space:
-            self.periodic_tasks.append(defragmentation)
-        helpers = QuotaCompactionHelpers(
-            self.usage,
-            reports,
-            self.alarm_controller,
-            host.automatic_actions,
-            lambda sizes: config.defragments_unused_space and defragmentation.repack(sizes),
-        )
-        compaction = QuotaCompaction(host.clock, state, storage, self._consensus, helpers)
-        storage.quota.on_space_changed.append(self._consensus.intake.admit_waiting_writes)
-        self.periodic_tasks.append(compaction)
-        return compaction
 
 
 def build_backend_quota(config: Config, disk: MemberDisk) -> Quota:

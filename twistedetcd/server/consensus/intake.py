@@ -43,6 +43,7 @@ class AdmissionConditions:
     """Whether the backend or the apply loop is too far behind."""
     is_leader_lost: Callable[[], bool]
     """Whether proposals should wait for the next leader."""
+    is_catching_up: Callable[[], bool]
     deadline: Callable[[], float]
     """Returns the deadline of a request that arrives now."""
 
@@ -61,6 +62,7 @@ class RequestIntake:
     Attributes:
         error_after_close: The error that all requests get once the member is stopping; ``None`` before.
         is_log_full: Set while further entries would only fill memory, whether they are this member's or not.
+        is_catching_up: Returns whether the member may lack committed entries.
     """
 
     def __init__(
@@ -78,7 +80,7 @@ class RequestIntake:
         self.is_log_full = False
         self._encoder = encoder
         self._admission_conditions = conditions
-        self._quota = conditions.quota
+        self._quota, self.is_catching_up = conditions.quota, conditions.is_catching_up
         self._queued_proposals_max = QUEUED_PROPOSALS_MAX
         self._stalled_sweep_count = 0
         self._may_have_overload_exempt = False
@@ -122,7 +124,7 @@ class RequestIntake:
         data = self._encoder.encode(kind, raw, caller)
         request = Request(kind, message) if caller is None else Request(kind, message, *caller)
         if len(data) > self._quota.entry_bytes_max or self._writes_waiting_for_space:
-            self._quota.check(kind, message, len(data))
+            self._quota.check(kind, message, len(data), self.is_catching_up)
             if self._wait_for_space_if_needed(data, request, waiter):
                 return
         queued = self.proposals.queued
@@ -166,7 +168,7 @@ class RequestIntake:
                 return
             data, request, waiter, _ = self._pop_waiting_write()
             try:
-                self._quota.check(request.kind, request.message, len(data))
+                self._quota.check(request.kind, request.message, len(data), self.is_catching_up)
             except EtcdError as error:
                 _fail_waiter(waiter, error)
             else:

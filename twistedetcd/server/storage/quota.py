@@ -8,6 +8,7 @@ from typing import Any
 from twistedetcd.apply import request as kinds
 from twistedetcd.apply.costs import QUOTA_COST_PER_BYTE_MAX, quota_cost_bytes
 from twistedetcd.errors import NoSpaceError, RequestTooLargeError
+from twistedetcd.server.storage.space_policy import START_SHARE
 
 DEFAULT_QUOTA_BYTES = 2 * 1024**3
 """The quota if ``--quota-backend-bytes`` is 0."""
@@ -31,7 +32,7 @@ class Quota:
         on_quota_exceeded: Called when a write does not fit or fills the store. As in etcd, size alone does
             not trigger it, so a disarmed alarm does not return without a write.
         on_quota_nearly_full: Called when `is_nearly_full` changes.
-        on_space_needed: Called instead of ``on_quota_exceeded`` while writes wait; see `set_wait_limit`.
+        on_space_needed: Called instead of ``on_quota_exceeded`` while writes wait; see `set_waiting`.
         on_space_changed: Called when a waiting write may fit, or must no longer wait.
         has_seen_write: Whether a client has sent a write to this member while it was nearly full.
     """
@@ -55,7 +56,7 @@ class Quota:
         self.on_space_needed: list[Callable[[], None]] = []
         self.on_space_changed: list[Callable[[], None]] = []
         self.has_seen_write = False
-        self._wait_limit_bytes: int | None = None
+        self._may_wait = self._waits_for_disarm = False
         self.refresh_free_bytes()
 
     @property
@@ -66,7 +67,13 @@ class Quota:
     @property
     def has_headroom(self) -> bool:
         """Whether at least a tenth of the quota is free."""
-        return self.bytes_max is None or 10 * self._estimated_free_bytes >= self.bytes_max
+        quota = self.bytes_max
+        return quota is None or quota - self._estimated_free_bytes < START_SHARE * quota
+
+    @property
+    def is_exceeded(self) -> bool:
+        """Whether no space is left."""
+        return self.bytes_max is not None and self._estimated_free_bytes <= 0
 
     def refresh_free_bytes(self) -> None:
         """Recompute the free space from the store's current size."""
@@ -76,17 +83,16 @@ class Quota:
             self._estimated_free_bytes = self.bytes_max - self._get_store_bytes() - self._uncommitted_bytes
             self._on_limits_changed()
 
-    def set_wait_limit(self, size_bytes: int | None) -> None:
-        """Make writes wait that would take the store beyond this size or the quota; ``None`` refuses them."""
-        if size_bytes != self._wait_limit_bytes:
-            self._wait_limit_bytes = size_bytes
+    def set_waiting(self, may_wait: bool, has_alarm: bool) -> None:
+        """Set whether writes wait instead of being refused: those that do not fit, or all during an alarm."""
+        waiting = may_wait, may_wait and has_alarm
+        if self.bytes_max is not None and waiting != (self._may_wait, self._waits_for_disarm):
+            self._may_wait, self._waits_for_disarm = waiting
             self._on_limits_changed()
 
     @property
     def _admissible_bytes(self) -> int:
-        if self.bytes_max is None or self._wait_limit_bytes is None:
-            return self._estimated_free_bytes
-        return self._estimated_free_bytes - max(0, self.bytes_max - self._wait_limit_bytes)
+        return 0 if self._waits_for_disarm else self._estimated_free_bytes
 
     def _on_limits_changed(self) -> None:
         was_near = self.is_nearly_full
@@ -99,25 +105,26 @@ class Quota:
         """Deduct a write's estimated size from the free space."""
         self._estimated_free_bytes -= added
         self._uncommitted_bytes += added
-        is_waiting = self._wait_limit_bytes is not None
-        if is_waiting:  # no alarm will stop the writes before the next commit, so the intake must
+        if self._may_wait:  # no alarm will stop the writes before the next commit, so the intake must
             self.entry_bytes_max = min(
                 self.entry_bytes_max, self._admissible_bytes // QUOTA_COST_PER_BYTE_MAX
             )
         if added and self._estimated_free_bytes <= 0:
-            _notify_quota_listeners(self.on_space_needed if is_waiting else self.on_quota_exceeded)
+            _notify_quota_listeners(self.on_space_needed if self._may_wait else self.on_quota_exceeded)
 
     def must_wait(self, added: int) -> bool:
         """Return whether writes of this estimated size must wait for space."""
-        return self._wait_limit_bytes is not None and added > 0 and added >= self._admissible_bytes
+        return self._may_wait and added > 0 and added >= self._admissible_bytes
 
     def request_space(self) -> None:
         """Report that a write has begun to wait."""
         _notify_quota_listeners(self.on_space_needed)
 
-    def check(self, kind: str, request: Any, length: int) -> None:
+    def check(self, kind: str, request: Any, length: int, is_catching_up: Callable[[], bool]) -> None:
         """
         Check that an entry longer than ``entry_bytes_max`` may be proposed.
+
+        A member that is catching up leaves the quota to its peers, because its own size is out of date.
 
         Raises:
             NoSpaceError: The request would exceed the quota, and cannot wait for space.
@@ -126,9 +133,10 @@ class Quota:
         self.has_seen_write = self.has_seen_write or kind in KEY_WRITE_KINDS or kind == kinds.LEASE_REVOKE
         if (
             self.is_nearly_full
-            and self._wait_limit_bytes is None
+            and not self._may_wait
             and (added := quota_cost_bytes(kind, request))
             and added >= self._estimated_free_bytes
+            and not is_catching_up()
         ):
             _notify_quota_listeners(self.on_quota_exceeded)
             raise NoSpaceError

@@ -1,4 +1,4 @@
-"""How much of the quota is live data, and how much is history."""
+"""How much of the quota is live data, how much is history, and how much is gaps in pages."""
 
 from __future__ import annotations
 
@@ -15,7 +15,9 @@ from twistedetcd.mvcc.sizes import RecordSizes
 from twistedetcd.server.member import MemberState, StorageComponents
 
 ESTIMATED_QUOTA_SHARE_MIN = 0.7
-"""A store that uses less of its quota is not measured."""
+"""A store that uses less of its quota causes no warning, so it is not measured for one."""
+PACKED_QUOTA_SHARE_MIN = 0.1
+"""In a smaller store, the fixed size of a backend would distort the overhead."""
 MEASUREMENT_PAUSE_SECONDS_MIN, MEASUREMENT_PAUSE_SECONDS_MAX = 5.0, 45.0
 PAUSE_PER_MEASUREMENT_TIME = 20
 BACKEND_OVERHEAD_MAX = 4.0
@@ -23,36 +25,31 @@ BACKEND_OVERHEAD_MAX = 4.0
 
 
 class QuotaUsage(NamedTuple):
-    """A member's quota, and the two parts of its size in use."""
+    """A member's quota, and the parts of its size in use."""
 
     quota_bytes: int
     live_bytes: int
     history_bytes: int
+    sparse_bytes: int = 0
 
 
 class Measurement(NamedTuple):
-    """The sizes of the records, and the state of the store in which they were measured."""
+    """
+    The sizes of the records.
+
+    Attributes:
+        packed_overhead: Stored bytes per byte of a record when the pages last had no gaps, which is before
+            the first compaction and after a defragmentation. It is 1 if this process has seen neither.
+        sparse_bytes: The size in use beyond that overhead.
+    """
 
     records: RecordSizes
     used_bytes: int
-    revision: int
-    compact_revision: int
-    compacted_count: int
+    packed_overhead: float
+    sparse_bytes: int
 
-    @property
-    def record_bytes(self) -> int:
-        """The size of all records."""
-        return self.records.live_bytes + self.records.history_bytes
 
-    @property
-    def overhead(self) -> float:
-        """Stored bytes per byte of a record."""
-        return min(BACKEND_OVERHEAD_MAX, max(1, self.used_bytes) / max(1, self.record_bytes))
-
-    @property
-    def history_bytes(self) -> int:
-        """The stored size of the history."""
-        return int(self.records.history_bytes * self.overhead)
+UNMEASURED = Measurement(RecordSizes(0, (), ()), 0, 1.0, 0)
 
 
 class UsageEstimator:
@@ -65,8 +62,18 @@ class UsageEstimator:
         self._store, self._write_buffer = state.store, state.pending
         self._storage = storage
         self._lock = DeferredLock()
-        self._latest: Measurement | None = None
+        self._latest = UNMEASURED
+        self._measured_revision = self._measured_compacted = 0
+        self._packed_overhead = 1.0
         self._pause_ends_at = -inf
+        storage.defragmentation.on_switched.append(self._on_defragmented)
+
+    def _uses_share(self, share: float) -> bool:
+        return self._write_buffer.size_in_use_bytes() >= share * (self._storage.quota.bytes_max or inf)
+
+    def _on_defragmented(self) -> None:
+        if self._uses_share(PACKED_QUOTA_SHARE_MIN):
+            self.measure(is_urgent=True, is_packed=True).addErrback(self._on_measurement_failed)
 
     def estimate(self) -> QuotaUsage | None:
         """
@@ -75,40 +82,46 @@ class UsageEstimator:
         Returns:
             ``None`` without a quota, below `ESTIMATED_QUOTA_SHARE_MIN` of it, or before the first result.
         """
-        quota_bytes, used_bytes = self._storage.quota.bytes_max, self._write_buffer.size_in_use_bytes()
-        if quota_bytes is None or used_bytes < ESTIMATED_QUOTA_SHARE_MIN * quota_bytes:
-            self._latest = None
-            return None
-        if not self._lock.locked:
+        if not self._uses_share(ESTIMATED_QUOTA_SHARE_MIN):
+            self._latest = UNMEASURED
+        elif not self._lock.locked and (self._latest is UNMEASURED or self._now() >= self._pause_ends_at):
             self.measure().addErrback(self._on_measurement_failed)
-        if self._latest is None:
+        if self._latest is UNMEASURED:
             return None
+        records, measured_bytes, overhead, sparse = self._latest
+        used = self._write_buffer.size_in_use_bytes()
         # What was written since then counts as history until the next measurement.
-        live_bytes = min(used_bytes, self._latest.used_bytes - self._latest.history_bytes)
-        return QuotaUsage(quota_bytes, live_bytes, used_bytes - live_bytes)
+        live = min(used, measured_bytes - sparse - int(records.history_bytes * overhead))
+        sparse = min(sparse, used - live)
+        return QuotaUsage(self._storage.quota.bytes_max or 0, live, used - live - sparse, sparse)
 
-    def measure(self, is_urgent: bool = False) -> Deferred[Measurement]:
+    def measure(self, is_urgent: bool = False, is_packed: bool = False) -> Deferred[Measurement]:
         """
-        Measure the store if it has changed. Unless ``is_urgent``, a recent result is returned instead.
+        Measure the store if it has changed. Unless ``is_urgent``, recent writes are no reason to.
 
         Raises:
             EtcdError: The member is stopping, or a snapshot has replaced the store.
         """
-        return self._lock.run(lambda: Deferred.fromCoroutine(self._measure(is_urgent)))
+        return self._lock.run(lambda: Deferred.fromCoroutine(self._measure(is_urgent, is_packed)))
 
-    async def _measure(self, is_urgent: bool) -> Measurement:
-        store, latest, began = self._store, self._latest, self._now()
-        state = store.revision, store.compact_revision, store.compacted
-        if latest is not None and (
-            (not is_urgent and began < self._pause_ends_at)
-            or latest[1:] == (self._write_buffer.size_in_use_bytes(), *state)
-        ):
-            return latest
+    async def _measure(self, is_urgent: bool, is_packed: bool) -> Measurement:
+        store, began, get_used_bytes = self._store, self._now(), self._write_buffer.size_in_use_bytes
+        is_current = (self._measured_revision, self._latest.used_bytes) == (store.revision, get_used_bytes())
+        is_recent = not is_urgent and began < self._pause_ends_at and self._latest is not UNMEASURED
+        if (is_current or is_recent) and self._measured_compacted == store.compacted and not is_packed:
+            return self._latest
+        revision, compacted = store.revision, store.compacted
         records = await self._storage.slow_read_scheduler.run(store.measure_records())
-        self._latest = latest = Measurement(records, self._write_buffer.size_in_use_bytes(), *state)
+        overhead = min(BACKEND_OVERHEAD_MAX, max(1, get_used_bytes()) / max(1, records.total_bytes))
+        if is_packed or store.compact_revision < 0:
+            self._packed_overhead = overhead
+        packed = min(overhead, self._packed_overhead)
+        sparse_bytes = int(records.total_bytes * (overhead - packed))
+        self._latest = Measurement(records, get_used_bytes(), packed, sparse_bytes)
+        self._measured_revision, self._measured_compacted = revision, compacted
         pause_seconds = max(MEASUREMENT_PAUSE_SECONDS_MIN, PAUSE_PER_MEASUREMENT_TIME * (self._now() - began))
         self._pause_ends_at = self._now() + min(pause_seconds, MEASUREMENT_PAUSE_SECONDS_MAX)
-        return latest
+        return self._latest
 
     def _on_measurement_failed(self, failure: Failure) -> None:
         if not failure.check(EtcdError):

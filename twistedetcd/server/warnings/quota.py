@@ -28,22 +28,20 @@ def quota_warnings(
     """
     if usage is None:
         return
-    quota_bytes, live_bytes, history_bytes = usage
-    live, used = live_bytes / quota_bytes, (live_bytes + history_bytes) / quota_bytes
-    of_quota = f"of the {format_megabytes(quota_bytes)} quota"
+    live, history, sparse = (size / usage.quota_bytes for size in usage[1:])
+    used, of_quota = live + history + sparse, f"of the {format_megabytes(usage.quota_bytes)} quota"
     is_auto_compacted = will_compact and compacts_for_quota
     used_share_max = AUTO_COMPACTED_QUOTA_WARNING_SHARE if is_auto_compacted else QUOTA_WARNING_SHARE
     if live > QUOTA_WARNING_SHARE:
         yield MemberWarning(
             WarningKind.QUOTA,
             f"Live data takes {live:.0%} {of_quota}, and writes fail when it is full. Delete keys, which "
-            "`twistedetcdctl du` helps to find; defragment, if it shows much less; or raise "
-            "--quota-backend-bytes.",
-            # The estimate includes the gaps that a compaction leaves in pages, until they are repacked.
-            delay_seconds=COMPACTION_WAIT_SECONDS if is_auto_compacted else 0.0,
+            "`twistedetcdctl du` helps to find, or raise --quota-backend-bytes.",
         )
     elif used > used_share_max and not awaits_write:
-        if is_auto_compacted:
+        if sparse > history:
+            cause, step = f"the unused parts of pages {sparse:.0%}", "Defragment, delete keys"
+        elif is_auto_compacted:
             cause, step = "it is too recent to be compacted", "Shorten --quota-auto-compact"
         elif will_compact:
             cause, step = "the retention keeps it", "Shorten --auto-compaction-retention"
@@ -54,6 +52,6 @@ def quota_warnings(
         yield MemberWarning(
             WarningKind.QUOTA,
             f"The store takes {used:.0%} {of_quota}, and writes fail when it is full. History takes "
-            f"{used - live:.0%}, and {cause}. {step}, or raise --quota-backend-bytes.",
+            f"{history:.0%}, and {cause}. {step}, or raise --quota-backend-bytes.",
             delay_seconds=COMPACTION_WAIT_SECONDS if will_compact else 0.0,
         )

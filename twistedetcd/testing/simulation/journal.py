@@ -9,6 +9,8 @@ from zope.interface import implementer
 
 from twistedetcd.backends.memory import MemoryBackend
 from twistedetcd.interfaces import Batch, IBackend, IFiles
+from twistedetcd.schema import KEY
+from twistedetcd.testing.simulation.pages import PageLayout, PageUsage
 
 JOURNAL_NAME = "journal"
 _RECORD_HEADER_BYTES = 12
@@ -26,17 +28,21 @@ class JournalBackend(MemoryBackend):
         files: The disk.
         directory: The directory of the journal.
         name: The journal's file name.
+        layout: Makes the size in use count the pages of the records, instead of their bytes.
     """
 
     durable = True
 
-    def __init__(self, files: IFiles, directory: str, name: str = JOURNAL_NAME) -> None:
+    def __init__(
+        self, files: IFiles, directory: str, name: str = JOURNAL_NAME, layout: PageLayout | None = None
+    ) -> None:
         super().__init__()
+        self._pages = layout and PageUsage(layout)
         path = f"{directory}/{name}"
         self._journal_file = files.open(path, create=not files.exists(path))
         self._file_offset = self._record_count = 0
         while (batch := self._read_next_batch()) is not None:
-            super().write(batch)
+            self._write_to_memory(batch)
         # Rewrite the journal: after a failed fsync, data can be readable yet skipped by later fsyncs.
         self._journal_file.write(0, self._journal_file.read(0, self._file_offset))
         self._journal_file.sync()
@@ -52,6 +58,10 @@ class JournalBackend(MemoryBackend):
         self._record_count += 1
         return _decode_batch(data)
 
+    def size_in_use_bytes(self) -> int:
+        unused_bytes = self._pages.used_bytes - self._pages.record_bytes if self._pages else 0
+        return super().size_in_use_bytes() + unused_bytes
+
     def size_bytes(self) -> int:
         """Return the size of the journal, in which every overwritten record counts as a free page."""
         return max(self._file_offset, self.size_in_use_bytes())
@@ -65,7 +75,12 @@ class JournalBackend(MemoryBackend):
         self._journal_file.sync()
         self._file_offset += _RECORD_HEADER_BYTES + len(data)
         self._record_count += 1
+        self._write_to_memory(batch)
+
+    def _write_to_memory(self, batch: Batch) -> None:
         super().write(batch)
+        if self._pages is not None:
+            self._pages.write(batch.get(KEY, {}))
 
 
 def _encode_batch(batch: Batch) -> bytes:

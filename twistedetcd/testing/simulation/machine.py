@@ -16,6 +16,7 @@ from twistedetcd.startup.disk import must_join_cluster
 from twistedetcd.startup.initial_cluster import JoinInfo
 from twistedetcd.testing.simulated_files import SimulatedFiles
 from twistedetcd.testing.simulation.journal import JournalBackend
+from twistedetcd.testing.simulation.pages import PageLayout
 from twistedetcd.testing.simulation.process import MemberProcess
 from twistedetcd.testing.simulation.world import World
 from twistedetcd.wal.record import CRC
@@ -68,6 +69,7 @@ class Machine:
         wall_clock_offsets: Each value that this offset has had, with the simulated time at which it was set.
         is_restart_disabled: Whether automatic restart is disabled.
         has_volatile_backend: Whether the backend is in memory only, so that recovery relies on the WAL.
+        page_layout: The pages of its backend, from the next start; ``None`` if records take only their size.
         stopped_after_removal: Whether the member stopped because peers reported its removal.
     """
 
@@ -100,6 +102,7 @@ class Machine:
         self.has_had_disk_error = False
         self.expected_failure_reason = self._damage_reason = ""
         self.is_restart_disabled = self.stopped_after_removal = self.has_volatile_backend = False
+        self.page_layout: PageLayout | None = None
         self._writes_until_power_cut: int | None = None
         self._power_cut_counts_only_syncs = self._is_only_fsync_failing = False
         self._disk_latency_factor = 1.0

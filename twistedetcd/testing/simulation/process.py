@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from typing import TYPE_CHECKING, Protocol
 
 from twisted.python.failure import Failure
@@ -104,7 +105,7 @@ class MemberProcess:
         assembly.start().addCallbacks(self._on_member_ready, self._on_startup_failure)
 
     def _build_member_host(self, joined: JoinInfo | None) -> HostEnvironment:
-        machine, files = self.machine, self.machine.files
+        machine, files, layout = self.machine, self.machine.files, self.machine.page_layout
         clock = self.clock if self.reactor is None else monotonic_timers(self.reactor, self.clock)
         # Seed each process separately, so that its randomness is independent of the previous one's.
         random = machine.world.random(f"life {self.number} of {machine.name}")
@@ -116,12 +117,14 @@ class MemberProcess:
             wall_clock=machine.read_wall_clock,
             files=files,
             open_backend=lambda directory: (
-                MemoryBackend() if machine.has_volatile_backend else JournalBackend(files, directory)
+                MemoryBackend()
+                if machine.has_volatile_backend
+                else JournalBackend(files, directory, layout=layout)
             ),
             create_replacement_store=lambda directory: JournalReplacementStore(
-                files, directory, machine.has_volatile_backend
+                files, directory, machine.has_volatile_backend, layout
             ),
-            find_received_store=JournalReplacementStore.find_snapshot,
+            find_received_store=partial(JournalReplacementStore.find_snapshot, layout=layout),
             build_wal_options=lambda directory, busy: LogOptions(
                 run_in_worker=worker,
                 run_sync=self.wal_thread,

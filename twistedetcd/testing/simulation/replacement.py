@@ -12,6 +12,7 @@ from twistedetcd.files.space import free_space_reserve_bytes, require_free_space
 from twistedetcd.files.store_directory import StoreDirectory
 from twistedetcd.interfaces import IBackend, IFiles
 from twistedetcd.testing.simulation.journal import JOURNAL_NAME, JournalBackend
+from twistedetcd.testing.simulation.pages import PageLayout
 
 _PREFIX = f"{JOURNAL_NAME}-"
 
@@ -24,20 +25,26 @@ class JournalReplacementStore:
         files: The disk.
         directory: The directory of the journals.
         is_volatile: Whether the backend is only in memory, so that there is no file.
+        layout: The pages of the new journal.
     """
 
-    def __init__(self, files: IFiles, directory: str, is_volatile: bool = False) -> None:
+    def __init__(
+        self, files: IFiles, directory: str, is_volatile: bool = False, layout: PageLayout | None = None
+    ) -> None:
+        self._layout = layout
         self._files = files
         self._directory = directory
         self._is_volatile = is_volatile
         self._name = ""
 
     @classmethod
-    def find_snapshot(cls, directory: StoreDirectory, index: int) -> JournalReplacementStore | None:
+    def find_snapshot(
+        cls, directory: StoreDirectory, index: int, layout: PageLayout | None = None
+    ) -> JournalReplacementStore | None:
         """Return the store that `keep_for_snapshot` has recorded for a raft index, if there is one."""
         for name in directory.files.list(directory.path):
             if name.startswith(_PREFIX) and name.endswith(f".{index}"):
-                store = cls(directory.files, directory.path)
+                store = cls(directory.files, directory.path, layout=layout)
                 store._name = name
                 return store
         return None
@@ -58,7 +65,7 @@ class JournalReplacementStore:
         if not self._name:
             taken = {name.partition(".")[0] for name in self._files.list(self._directory)}
             self._name = next(name for number in count(1) if (name := f"{_PREFIX}{number}") not in taken)
-        return JournalBackend(self._files, self._directory, self._name)
+        return JournalBackend(self._files, self._directory, self._name, self._layout)
 
     def keep_for_snapshot(self, index: int) -> None:
         """Add the snapshot's index to the journal's name."""

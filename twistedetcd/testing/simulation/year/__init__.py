@@ -2,5 +2,6 @@
 A year without an operator: self-management, backups, users and a small quota, with restarts and lost volumes.
 
 - ``scenario`` runs the days, and scales the timers to them.
+- ``workload`` chooses the writes.
 - ``footprint`` checks that the files and the memory of each member stay bounded.
 """

@@ -14,10 +14,12 @@ from collections import Counter
 from collections.abc import Mapping, Sequence
 from contextlib import ExitStack
 from functools import partial
+from itertools import cycle
 from math import ceil
 from tempfile import TemporaryFile
 from types import ModuleType
 from unittest.mock import patch
+from weakref import WeakKeyDictionary
 
 from google.protobuf.message import Message
 from twisted.logger import globalLogPublisher
@@ -25,41 +27,40 @@ from twisted.logger import globalLogPublisher
 from twistedetcd.backup.environment import BackupEnvironment
 from twistedetcd.backup.histories import find_histories
 from twistedetcd.errors import NoSpaceError
-from twistedetcd.pb.rpc_pb2 import (
-    DeleteRangeRequest,
-    LeaseGrantRequest,
-    LeaseGrantResponse,
-    PutRequest,
-    PutResponse,
-)
+from twistedetcd.mvcc import index
+from twistedetcd.pb.rpc_pb2 import LeaseGrantResponse, PutRequest, PutResponse
 from twistedetcd.server import revision_times
-from twistedetcd.server.storage import autodefrag, revision_ages
+from twistedetcd.server.storage import long_reads, revision_ages, space_policy
 from twistedetcd.startup import assembly
-from twistedetcd.testing.simulation.administrator import UNRESTRICTED_USER, Administrator
+from twistedetcd.testing.simulation.administrator import ROOT_USER, UNRESTRICTED_USER, Administrator
 from twistedetcd.testing.simulation.auto.losses import DataLedger, DataLosses
 from twistedetcd.testing.simulation.auto.members import AutoCluster, AutoMachine, auto_configs
 from twistedetcd.testing.simulation.backups.target import FaultyTarget, MemoryTarget, TargetFaults
 from twistedetcd.testing.simulation.caller import Caller, CallOutcome, Record
 from twistedetcd.testing.simulation.calls import NetworkConditions
 from twistedetcd.testing.simulation.machine import Machine
+from twistedetcd.testing.simulation.pages import PageLayout
 from twistedetcd.testing.simulation.process import MemberProcess
 from twistedetcd.testing.simulation.run import CLOCK_DRIFT_MAX, LogObserver, SimulationResult
 from twistedetcd.testing.simulation.scale import choose_catch_up_limits, small_constants
 from twistedetcd.testing.simulation.threads import SimulatedThreads
 from twistedetcd.testing.simulation.world import World
+from twistedetcd.testing.simulation.year import workload
 from twistedetcd.testing.simulation.year.footprint import measure_files, measure_memory
 
 DAYS_PER_YEAR = 365
 DAY_SECONDS = 3.0
 WRITES_PER_DAY = 8
 MEAN_DAYS_BETWEEN_RESTARTS, MEAN_DAYS_BETWEEN_LOSSES, MEAN_DAYS_BETWEEN_CLOCK_STEPS = 7, 25, 40
+MEAN_DAYS_BETWEEN_HUNG_READERS = 20
 DAYS_BETWEEN_MEASUREMENTS = 10
 BACKUP_EXPIRY_DAYS = 70
 """Time enough to replace a member, and for its timeline to leave the retention window."""
 RECOVERY_TIMEOUT_SECONDS = 180.0
 QUOTA_BYTES = 150_000
 KEEP_SECONDS = 3.0
-VALUE_BYTES_MAX = 3000
+PAGE_LAYOUTS = PageLayout(1024), PageLayout(1024, record_overhead_bytes=30), PageLayout(512)
+"""The members' backends need different sizes for the same records."""
 
 MEMBER_FLAGS = (
     f"--quota-backend-bytes={QUOTA_BYTES}",
@@ -72,26 +73,32 @@ MEMBER_FLAGS = (
     "--bcrypt-cost=4",
 )
 SCALED_CONSTANTS: Mapping[tuple[ModuleType, str], float] = {
-    (autodefrag, "DEFRAGMENT_DATABASE_BYTES_MIN"): QUOTA_BYTES,
-    (autodefrag, "UNUSED_SPACE_SECONDS"): 5 * DAY_SECONDS,
+    (space_policy, "SHRINK_FILE_BYTES_MIN"): QUOTA_BYTES,
+    (space_policy, "SHRINK_SECONDS"): 5 * DAY_SECONDS,
+    (space_policy, "INDEX_BYTES_MIN"): QUOTA_BYTES // 3,
+    (long_reads, "STALLED_SECONDS_MIN"): DAY_SECONDS,
+    (long_reads, "CHECK_SECONDS"): DAY_SECONDS / 3,
+    (index, "KEY_COUNT_DELTAS_MAX"): 200,
     (revision_ages, "SAMPLES_BEFORE_THINNING"): 200,
     (revision_times, "INDEXED_REVISIONS_MAX"): 128,
     (assembly, "INDEXED_REVISIONS_MAX"): 128,
 }
 LIMITS: Mapping[str, int] = {
-    "used_bytes": QUOTA_BYTES * 11 // 10,
+    "used_bytes": QUOTA_BYTES * 3 // 2,
+    "index_history_bytes": QUOTA_BYTES * 2 // 3,
+    "reader_days": 3,
     "store_bytes": 6 * QUOTA_BYTES,
     "wal_bytes": 4 * QUOTA_BYTES,
     "catch_up_bytes": 2 * QUOTA_BYTES,
     "revision_time_bytes": 20_000,
     "other_file_bytes": 5000,
     "files": 50,
-    "memory_bytes": 1_000_000,
+    "memory_bytes": 1_200_000,
     "backup_timelines": 3,
     "backup_files": 100,
     "backup_bytes": 12 * QUOTA_BYTES,
 }
-"""What one member may occupy, and its share of the backup target. A year writes about 25 times the quota."""
+"""What one member may occupy, and its share of the backup target. A year writes about 35 times the quota."""
 
 
 class YearSimulation:
@@ -115,14 +122,19 @@ class YearSimulation:
         self._backup_target = MemoryTarget()
         flags = [*MEMBER_FLAGS, *extra_flags]
         self._cluster = cluster = AutoCluster(world, auto_configs(members, *flags), flags)
+        for machine, layout in zip(cluster.machines, cycle(PAGE_LAYOUTS)):
+            machine.page_layout = layout
         self._ledger = DataLedger(cluster)
         self._losses = DataLosses(cluster, self._ledger)
         self._record = Record()
         self._writer = self._new_caller("writer")
         self._writer.user = UNRESTRICTED_USER
+        self._reader = self._new_caller("reader")
+        self._reader.user = ROOT_USER
         self._administrator = Administrator(
             self._new_caller("root"), self._new_caller("ward"), cluster.machines
         )
+        self._holding_since_day = WeakKeyDictionary[object, int]()
         self._counts, self._peaks = Counter[str](), Counter[str]()
 
     def _new_caller(self, name: str) -> Caller:
@@ -164,8 +176,9 @@ class YearSimulation:
                 return
             if 3 * day <= 2 * days:
                 self._inject_faults()
+            self._write_daily_shapes(day)
             for _ in range(WRITES_PER_DAY):
-                self._write()
+                self._send(workload.choose_write(self._random, lease_seconds=int(2 * DAY_SECONDS)))
                 self._world.clock.advance(DAY_SECONDS / WRITES_PER_DAY)
                 self._check_stores()
             self._check_refusals()
@@ -175,18 +188,22 @@ class YearSimulation:
         self._administrator.stop()
         self._check_end(days)
 
-    def _write(self) -> None:
-        """Overwrite a key, mostly; or create one that is deleted or expires later."""
-        random = self._random
-        request: Message = PutRequest(
-            key=b"status/%d" % random.randrange(12), value=random.randbytes(random.randrange(VALUE_BYTES_MAX))
-        )
-        kind = random.random()
-        if kind < 0.05:
-            request = DeleteRangeRequest(key=b"status/%d" % random.randrange(12))
-        elif kind < 0.1:
-            request = LeaseGrantRequest(TTL=int(2 * DAY_SECONDS))
-        self._send(request)
+    def _write_daily_shapes(self, day: int) -> None:
+        leader = self._cluster.leader()
+        if leader is None or leader.process is None or leader.process.assembly is None:
+            return
+        live_bytes = workload.measure_live_bytes(leader.process.assembly.member, PAGE_LAYOUTS)
+        self._peaks["live_bytes"] = max(self._peaks["live_bytes"], live_bytes)
+        for request in workload.choose_daily_writes(self._random, day, live_bytes / QUOTA_BYTES):
+            self._send(request)
+        if self._random.random() < 1 / MEAN_DAYS_BETWEEN_HUNG_READERS:
+            machine = self._random.choice(self._cluster.machines)
+            self._reader.log_in(machine).addCallback(lambda _: self._start_hanging_download(machine))
+
+    def _start_hanging_download(self, machine: Machine) -> None:
+        call = self._reader.call(lambda message: None, lambda code, text: None)
+        call.is_reading = False
+        call.begin(machine, "/etcdserverpb.Maintenance/Snapshot", b"")
 
     def _send(self, request: Message) -> None:
         self._writer.ask(self._random.choice(self._cluster.machines), request).addCallback(self._on_response)
@@ -224,7 +241,12 @@ class YearSimulation:
         for machine in self._cluster.machines:
             if machine.process is not None and machine.process.assembly is not None:
                 member = machine.process.assembly.member
-                self._check_limits(machine.name, {"used_bytes": member.pending.size_in_use_bytes()})
+                sizes = {
+                    "used_bytes": member.pending.size_in_use_bytes(),
+                    "index_history_bytes": member.store.index_history_bytes,
+                    "reader_days": self._count_reader_days(machine.process.assembly),
+                }
+                self._check_limits(machine.name, sizes)
                 change = self._cluster.chronicle.change_at(member.store.compact_revision)
                 age = (
                     KEEP_SECONDS
@@ -233,6 +255,12 @@ class YearSimulation:
                 )
                 if age < KEEP_SECONDS * (1 - CLOCK_DRIFT_MAX):
                     self._world.problem(machine.name, f"compacted a revision after only {age:.1f} s")
+
+    def _count_reader_days(self, member: assembly.MemberAssembly) -> int:
+        """Return for how long a read has held a tenth of the quota."""
+        reads = [read for read in member.disk.backend.long_reads if 10 * read.held_bytes() >= QUOTA_BYTES]
+        day = self._counts["days"]
+        return max((day - self._holding_since_day.setdefault(read, day) for read in reads), default=0)
 
     def _check_footprints(self) -> None:
         for machine in self._cluster.machines:

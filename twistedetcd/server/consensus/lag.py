@@ -1,0 +1,16 @@
+"""Whether a member's store shows the cluster's present, or a past that it is still replaying."""
+
+from __future__ import annotations
+
+from twistedetcd.raft.node import RawNode
+from twistedetcd.raft.types import Role
+
+
+def is_replaying_leader_log(raft: RawNode, applied_index: int) -> bool:
+    """Return whether a follower has fallen behind the committed entries, and has yet to apply them."""
+    return applied_index < raft.catch_up_index and raft.role is not Role.LEADER
+
+
+def is_catching_up(raft: RawNode, applied_index: int, applied_term: int) -> bool:
+    """Return whether a member may lack committed entries, such as a compaction."""
+    return not raft.lead or applied_term != raft.term or applied_index < raft.catch_up_index
