@@ -7,6 +7,7 @@ import sys
 import time
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from itertools import count
 from pathlib import Path
 
@@ -18,6 +19,7 @@ from tests.interop.fork_server import ROOT
 from tests.interop.servers import call, if_long, open_channel, wait_until
 from tests.interop.test_upgrade import (
     ALARM,
+    FIFTH_RELEASE,
     FOURTH_RELEASE,
     MORE_FLAGS,
     NO_SPACE,
@@ -87,6 +89,17 @@ class ClusterTests(QuotaCase):
         self.assertLess(max(members.status(name).dbSizeInUse for name in members.servers), 1.25 * QUOTA_BYTES)
 
     @if_long
+    def test_a_rolling_upgrade_from_release_0_4_0_refuses_no_write(self):
+        old = unpack_release(Path(self.mktemp()).absolute(), FIFTH_RELEASE)
+        members = self.create_cluster(flags=FAST_ELECTIONS, program=[sys.executable, "-c", RUN], tls=False)
+        for name, server in members.servers.items():
+            self.install(name, old)
+            (server.directory / MORE_FLAGS).write_text(f"{QUOTA_FLAG} {COMPACT_FLAG}")
+        members.start()
+        names = list(members.servers)
+        self.overwrite(12, lambda number: number in (2, 5, 8) and self.restart(names.pop(), ROOT))
+
+    @if_long
     def test_one_upgraded_follower_compacts_for_members_of_release_0_3_0(self):
         old = unpack_release(Path(self.mktemp()).absolute(), FOURTH_RELEASE)
         members = self.create_cluster(flags=FAST_ELECTIONS, program=[sys.executable, "-c", RUN], tls=False)
@@ -101,8 +114,9 @@ class ClusterTests(QuotaCase):
         (members[upgraded].directory / MORE_FLAGS).write_text(flags)
         self.restart(upgraded, ROOT)
         for _ in range(3 * QUOTA_BYTES // VALUE_BYTES):
-            members[leader].call(PUT, PutRequest(key=b"status", value=bytes(VALUE_BYTES)))
-            time.sleep(0.02)  # that release refuses a write that does not fit, instead of letting it wait
+            # That release raises its alarm, which the upgraded member must clear.
+            put = partial(self.error_of, leader, PUT, PutRequest(key=b"status", value=bytes(VALUE_BYTES)))
+            wait_until(lambda put=put: not put(), "a put", members[upgraded].log)
         self.assertIn("compact_history", members[upgraded].log.read_text())
 
 
@@ -133,21 +147,70 @@ class SingleMemberTests(QuotaCase):
         server.call(PUT, PutRequest(key=b"more", value=bytes(VALUE_BYTES)))
 
     @if_long
-    def test_pages_that_compaction_leaves_partly_empty_are_repacked(self):
-        """Every third record stays live, so LMDB frees no page although the live data needs only 60%."""
-        server = self.start_member()
-        for batch in range(QUOTA_BYTES * 6 // 10 // 350 // 40):
-            request = TxnRequest()
-            for number in range(40):
-                for key in b"live/%d/%d" % (batch, number), b"a/%d" % number, b"b/%d" % number:
-                    request.success.add(request_put=PutRequest(key=key, value=bytes(280)))
-            server.call("/etcdserverpb.KV/Txn", request, PUT_SECONDS_MAX)
-            time.sleep(0.02)
-        self.assertIn("automatic action defragment", server.log.read_text())
-
-    @if_long
     def test_berkeley_db_takes_five_quotas_of_overwrites(self):
         if requireModule("berkeleydb") is None:
             self.skipTest("berkeleydb is not installed")
         self.start_member("--backend=berkeleydb")
         self.overwrite(5)
+
+
+class DataShapeTests(QuotaCase):
+    """The shapes of the simulated year, on a real backend. Any refused write fails the test."""
+
+    backend = "lmdb"
+
+    def setUp(self):
+        super().setUp()
+        if requireModule(self.backend) is None:
+            self.skipTest(f"{self.backend} is not installed")
+        flags = QUOTA_FLAG, COMPACT_FLAG, f"--backend={self.backend}"
+        self.create_cluster(["m1"], flags, tls=False).start()
+        self.server = self.members["m1"]
+
+    def put_all(self, keys, size):
+        request = TxnRequest(success=[{"request_put": {"key": key, "value": bytes(size)}} for key in keys])
+        self.server.call("/etcdserverpb.KV/Txn", request, PUT_SECONDS_MAX)
+
+    def delete(self, prefix):
+        request = DeleteRangeRequest(key=prefix + b"/", range_end=prefix + b"0")
+        self.server.call("/etcdserverpb.KV/DeleteRange", request, PUT_SECONDS_MAX)
+
+    def fill_with_tenants(self):
+        batch = 0
+        while self.members.status("m1").dbSizeInUse < 0.84 * QUOTA_BYTES:
+            batch += 1
+            self.put_all([b"tenant%d/%d/%d" % (n % 6, batch, n) for n in range(120)], 200)
+            time.sleep(0.02)  # the size changes with a commit
+        return batch
+
+    @if_long
+    def test_pages_that_compaction_leaves_partly_empty_are_repacked(self):
+        """Every third record stays live, so no page is freed although the live data needs only 60%."""
+        for batch in range(QUOTA_BYTES * 6 // 10 // 380 // 40):
+            prefixes = b"live/%d" % batch, b"a", b"b"
+            self.put_all([b"%s/%d" % (prefix, n) for n in range(40) for prefix in prefixes], 280)
+        self.assertIn("automatic action defragment", self.server.log.read_text())
+
+    @if_long
+    def test_each_deleted_tenant_makes_space_for_a_new_one(self):
+        batch_count = self.fill_with_tenants()
+        for tenant in range(6):
+            self.delete(b"tenant%d" % tenant)
+            for batch in range(batch_count // 6):
+                self.put_all([b"renter%d/%d/%d" % (tenant, batch, n) for n in range(120)], 200)
+
+    @if_long
+    def test_short_lived_keys_fit_beside_live_data_and_a_reader_that_hangs(self):
+        self.fill_with_tenants()
+        with open_channel(self.server.endpoint) as channel:
+            download = channel.unary_stream("/etcdserverpb.Maintenance/Snapshot")(b"")
+            next(download)
+            for batch in range(500):
+                self.put_all([b"lock/%d/%d" % (batch, n) for n in range(120)], 0)
+                self.delete(b"lock")
+            download.cancel()
+        self.assertIn("compacted the history", self.server.log.read_text())
+
+
+class BerkeleyDBDataShapeTests(DataShapeTests):
+    backend = "berkeleydb"
