@@ -414,8 +414,7 @@ class FileTests(ConfigErrorCase):
         duplicated = {name for name in flags if flags.count(name) > 1}
         self.assertEqual({"experimental-snapshot-catchup-entries"}, duplicated)
         self.assertEqual(
-            {"client-crl-file", "config-file", "discovery-fallback", "peer-crl-file", "raft-read-timeout"}
-            | {"raft-write-timeout", "version"},
+            {"config-file", "discovery-fallback", "raft-read-timeout", "raft-write-timeout", "version"},
             {name for name, flag in FLAG_BY_NAME.items() if not flag.ignored} - set(flags),
         )
 

@@ -38,6 +38,12 @@ class FilesTests(ConfigErrorCase):
             )
             self.assertEqual(("A, Inc", ""), getattr(config, f"{role}_cert_allowed_cn"))
 
+    def test_revocation_lists_are_read_from_the_go_fields_that_etcd_accepts(self) -> None:
+        for role in ("client", "peer"):
+            text = f"{role}-transport-security: {{trusted-ca-file: t}}\n"
+            config = parsed(file=text + f"{role.title()}TLSInfo: {{CRLFile: r}}")
+            self.assertEqual(("r", ()), (getattr(config, f"{role}_crl_file"), config.warnings))
+
     def test_client_common_names_need_a_ca_and_exclude_hostnames(self) -> None:
         for more, message in {
             "": "client-transport-security.allowed-cn needs --trusted-ca-file",

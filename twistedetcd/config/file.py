@@ -36,6 +36,9 @@ _FLAG_NAMES_BY_YAML_SECTION: Mapping[str, Mapping[str, str]] = {
         for key in (*_TRANSPORT_SECURITY_KEYS, "trusted-ca-file", "auto-tls", "skip-client-san-verification")
     }
     | {"allowed-hostname": "peer-cert-allowed-hostname", "allowed-cn": "peer-cert-allowed-cn"},
+    # etcd has no keys for revocation lists, but its parser accepts the names of these Go fields.
+    "clienttlsinfo": {"crlfile": "client-crl-file"},
+    "peertlsinfo": {"crlfile": "peer-crl-file"},
     "socket-options": {key: f"socket-{key}" for key in ("reuse-port", "reuse-address")},
     "discovery-config": {"token": "discovery-token"},
     "discovery-config.client": {
@@ -55,13 +58,7 @@ _FLAG_BY_DOTTED_KEY = {
 }
 _DOTTED_KEY_BY_FLAG = {name: path for path, name in _FLAG_BY_DOTTED_KEY.items()}
 """The dotted key of each flag that belongs in a nested section of the file."""
-_COMMAND_LINE_ONLY_FLAGS = {
-    "raft-read-timeout",
-    "raft-write-timeout",
-    "client-crl-file",
-    "peer-crl-file",
-    "discovery-fallback",
-}
+_COMMAND_LINE_ONLY_FLAGS = {"raft-read-timeout", "raft-write-timeout", "discovery-fallback"}
 _COMMAND_LINE_ONLY_FLAGS |= {"version", "config-file", *_FLAG_BY_DOTTED_KEY.values()}
 _SETTING_BY_NAME = {**FLAG_BY_NAME, **{setting.name: setting for setting in FILE_ONLY_SETTINGS}}
 
