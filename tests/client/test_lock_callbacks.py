@@ -106,6 +106,15 @@ class LockCallbackTests(ClusterMixin, SynchronousTestCase):
         self.result(DeferredList([self.lock.acquire(timeout=1)], consumeErrors=True).addBoth(self.release))
         self.assertEqual([], self.keys())
 
+    def test_holder_that_polls_again_still_sees_and_releases_its_lock(self):
+        def tick(then):
+            return self.result(self.lock.try_acquire().addCallback(then))
+
+        keys = [tick(lambda _: self.lock.key) for _ in range(2)]
+        self.assertEqual(self.keys() * 2, keys)
+        tick(self.release)
+        self.assertEqual([], self.keys())
+
     def test_callback_that_lost_the_lock_does_not_release_the_next_holders(self):
         for starts_after_loss in (False, True):
             for acquire in (self.lock.acquire, self.lock.try_acquire):

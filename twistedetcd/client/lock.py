@@ -213,8 +213,8 @@ class Lock:
           raises.  The last of the outstanding releases then frees the lock.
 
         Plain Deferred callbacks share one context, so they count as one task.  The exception is a callback
-        that was added to the Deferred of `acquire` or `try_acquire` itself.  It acts for that attempt, or for
-        a later one that may be its retry.
+        that was added to the Deferred of `acquire`, or of a successful `try_acquire`, itself.  It acts for
+        that attempt, or for a later one that may be its retry.
 
         Raises:
             RuntimeError: The call is ambiguous.

@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 from twisted.internet import defer
 from twisted.internet.defer import Deferred
+from twisted.python.failure import Failure
 
 from twistedetcd.client.queue import Holder
 from twistedetcd.client.waiting import EnterableDeferred, ManagerT
@@ -41,6 +42,7 @@ class _Chain:
         began_at: When the attempt began, in the lock's logical time.
         active_until: Attempts that began before this time found this one still waiting or holding.
         held: The acquisition; ``None`` while the attempt is pending, and if it failed.
+        has_raised: Whether the attempt ended with an error, which a refused ``try_acquire`` does not.
     """
 
     lock_id: object
@@ -49,6 +51,7 @@ class _Chain:
     began_at: int
     active_until: int = 0
     held: HeldLock | None = None
+    has_raised: bool = False
 
     @property
     def is_holding(self) -> bool:
@@ -121,7 +124,7 @@ class LockCallbacks:
             previous.active_until = next(self._logical_time)
 
         def record_result(result: object) -> object:
-            chain.active_until = next(self._logical_time)
+            chain.active_until, chain.has_raised = next(self._logical_time), isinstance(result, Failure)
             if previous is not None and previous.waits_for(chain):
                 chain.caller = previous.caller
             if isinstance(result, Holder):
@@ -148,7 +151,8 @@ class LockCallbacks:
             return False, None
         if chain.is_holding:
             return True, chain.held
-        has_failed_or_lost = chain.held is None or chain.held.is_lost
+        # A refused try identifies no caller: a holder that polls is refused too.
+        has_failed_or_lost = chain.has_raised or (chain.held is not None and chain.held.is_lost)
         if has_failed_or_lost and holder.is_another_caller_than(chain):
             return True, None if chain.held is None or chain.held.is_released else chain.held
         return False, None
