@@ -486,6 +486,16 @@ class SparsePageTests(SparsePageScenario):
         self.overwrite(2 * PUTS_PER_QUOTA)
         self.assertEqual(self.count("defragment"), 0)
 
+    def test_an_alarm_for_recent_history_does_not_cost_a_copy_for_each_compaction(self):
+        self.reconfigure(self.machine, quota_auto_compact_seconds=150.0)
+        self.fill_with_tenants(0.85)
+        while not self.member().alarms.active():
+            self.request_and_wait(self.put_request())
+            self.run_for(8.0)
+        self.wait_until(lambda: not self.member().alarms.active(), 150.0)
+        self.assertGreater(self.count("compact_history"), 3)
+        self.assertLessEqual(self.count("defragment"), 1)
+
     def test_gaps_are_not_live_data_in_the_warning(self):
         self.reconfigure(self.machine, quota_auto_compact_seconds=0.0)
         self.fill_with_tenants(0.88)

@@ -37,7 +37,7 @@ def decide(used, history=0, old=0, soon=0, gaps=0, overhead=1, quota=1000, **oth
         records=RecordSizes(live * MIB, revisions, [revision * MIB for revision in revisions]),
         packed_overhead=overhead,
         sparse_bytes=gaps * MIB,
-        revision=history,
+        revision=other.pop("revision", history),
         compact_revision=-1,
         old_revision=old,
         soon_old_revision=max(old, soon),
@@ -81,6 +81,22 @@ TABLE = {
     ),
     "a_copy_is_tried_although_no_gaps_were_measured": (facts(used=1000, overhead=2, deleted=10), DEFRAGMENT),
     "a_copy_is_tried_during_an_alarm": (facts(used=950, alarm=True, deleted=10), DEFRAGMENT),
+    "a_copy_is_tried_before_an_alarm_for_recent_history": (
+        facts(used=1000, history=10, overhead=2, deleted=10),
+        DEFRAGMENT,
+    ),
+    "a_copy_that_would_not_end_an_alarm_waits_for_recent_history": (
+        facts(used=950, alarm=True, history=10, gaps=50, deleted=50),
+        REFUSE,
+    ),
+    "a_copy_that_would_end_an_alarm_does_not_wait": (
+        facts(used=950, alarm=True, history=10, gaps=51, deleted=51),
+        DEFRAGMENT,
+    ),
+    "a_copy_does_not_wait_for_tombstones_that_no_compaction_can_drop": (
+        facts(used=950, alarm=True, history=10, revision=9, deleted=50),
+        DEFRAGMENT,
+    ),
     "a_copy_is_not_repeated_for_a_few_deletions": (facts(used=1000, gaps=500, deleted=9), REFUSE),
     "a_copy_that_failed_counts_as_tried": (
         facts(used=1000, gaps=500, deleted=500, seconds_since_failure=59),

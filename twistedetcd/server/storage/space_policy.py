@@ -2,8 +2,8 @@
 The space policy: when a member compacts, when it defragments, and when it is full.
 
 A member has space; or it is making space, and writes that do not fit wait; or it is full, and they raise
-NOSPACE. Estimates only choose what to try first. Unless its records alone exceed the quota, a member is full
-only when every remedy has been tried.
+NOSPACE. Estimates only choose what to try first. Unless its records alone exceed the quota, a member raises
+the alarm only when every remedy has been tried.
 """
 
 from __future__ import annotations
@@ -129,10 +129,18 @@ def decide(demand: Demand, remedies: Remedies) -> Decision:
 
     noticeable, overhead = NOTICEABLE_SHARE * quota, remedies.packed_overhead
     will_compact = soon_old_bytes * overhead >= noticeable
+    # During an alarm, recent history is compacted in small steps as it ages. A copy after each would thrash,
+    # so one that is not expected to end the alarm follows only the last step.
+    is_copy_premature = (
+        demand.has_alarm
+        and records.bytes_freed_at(remedies.revision) * overhead >= noticeable
+        and demand.used_bytes - remedies.sparse_bytes >= START_SHARE * quota
+    )
+    is_last_remedy = is_blocked and not (will_compact or is_copy_premature)
     defragments = (
         remedies.deleted_bytes >= noticeable
         and remedies.seconds_since_failure >= FAILURE_RETRY_SECONDS
-        and (remedies.sparse_bytes >= SPARSE_SHARE * quota or (is_blocked and not will_compact))
+        and (remedies.sparse_bytes >= SPARSE_SHARE * quota or is_last_remedy)
     )
     old_bytes = records.bytes_freed_at(remedies.old_revision) * overhead
     # A defragmentation costs no history, so it goes first while there is time.
