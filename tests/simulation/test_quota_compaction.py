@@ -563,6 +563,17 @@ class CatchUpTests(QuotaScenario):
         self.run_for(10.0)
         self.assertEqual(self.alarms(), {()})
 
+    def test_a_follower_whose_compactions_fall_behind_stays_near_its_quota(self):
+        slow = self.followers[0]
+        view = self.member(slow).store.read()
+        for _ in range(6):
+            self.overwrite(PUTS_PER_QUOTA // 3, pause_seconds=0.01)
+            self.request_ok(pb.CompactionRequest(revision=self.member().store.revision, physical=True))
+        self.assertLess(self.share(slow), 1.2)
+        view.end()
+        self.run_for(10.0)
+        self.assertEqual((self.alarms(), len(self.kv_hashes())), ({()}, 1))
+
     def test_a_running_compaction_prevents_an_alarm_until_it_has_ended(self):
         slow = self.followers[0]
         view = self.member(slow).store.read()

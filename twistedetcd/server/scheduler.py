@@ -375,6 +375,11 @@ class CompactionQueue:
         if not self._is_compacting:
             self._start_next_compaction()
 
+    @property
+    def has_backlog(self) -> bool:
+        """Whether a compaction waits for an earlier one to end."""
+        return bool(self._pending_compactions)
+
     def set_urgent(self, is_urgent: bool) -> None:
         """Shorten the pauses between slices, with which writes can outrun a compaction, or restore them."""
         pause_seconds = self._usual_pause_seconds

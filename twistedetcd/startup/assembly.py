@@ -56,7 +56,7 @@ from twistedetcd.server.auto.seeds import Seeds
 from twistedetcd.server.bootstrap import read_consistent_index
 from twistedetcd.server.consensus.catch_up_log import CatchUpDirectory, CatchUpLog
 from twistedetcd.server.consensus.intake import AdmissionConditions, RequestIntake
-from twistedetcd.server.consensus.lag import is_catching_up, is_replaying_leader_log
+from twistedetcd.server.consensus.lag import is_catching_up, is_follower_behind
 from twistedetcd.server.consensus.log_trimmer import LogTrimmer
 from twistedetcd.server.consensus.proposals import Proposals
 from twistedetcd.server.consensus.raftnode import RaftLog, RaftNode
@@ -167,9 +167,7 @@ class MemberAssembly:
             request_timeout_seconds(config), config.warning_unary_request_duration_seconds
         )
         proposals = coordination.build_proposals(slow_log)
-        apply_loop = self._build_apply_loop(
-            proposals, self._build_applier_chain(state, quota, compactions), slow_log, raft, quota
-        )
+        apply_loop = self._build_apply_loop(proposals, state, slow_log, raft, quota, compactions)
         committer = self._build_backend_committer(apply_loop, role, activity)
         storage = self._build_storage_components(committer, apply_loop, quota, compactions)
         conditions = self._build_admission_conditions(quota, raft, coordination, apply_loop)
@@ -273,16 +271,23 @@ class MemberAssembly:
         return CompactionQueue(slices, self._failure_signal, clock.seconds)
 
     def _build_apply_loop(
-        self, proposals: Proposals, chain: ApplierChain, slow_log: SlowRequestLog, raft: RawNode, quota: Quota
+        self,
+        proposals: Proposals,
+        state: MemberState,
+        slow_log: SlowRequestLog,
+        raft: RawNode,
+        quota: Quota,
+        compactions: CompactionQueue,
     ) -> ApplyLoop:
         def must_hold(applied_index: int) -> bool:
-            # Writes are replayed faster than compactions delete. Only one that is already applied can end.
+            # Writes can be applied faster than compactions delete. Only one that is already applied can end.
             return (
                 quota.is_exceeded
-                and is_replaying_leader_log(raft, applied_index)
+                and is_follower_behind(raft, applied_index, compactions.has_backlog)
                 and self.disk.store.is_freeing_space
             )
 
+        chain = self._build_applier_chain(state, quota, compactions)
         clock, mark = self._host_environment.clock, self.disk.consistent_index
         times = ApplyLatency(clock.seconds, self._config.warning_apply_duration_seconds)
         return ApplyLoop(

@@ -6,9 +6,9 @@ from twistedetcd.raft.node import RawNode
 from twistedetcd.raft.types import Role
 
 
-def is_replaying_leader_log(raft: RawNode, applied_index: int) -> bool:
-    """Return whether a follower has fallen behind the committed entries, and has yet to apply them."""
-    return applied_index < raft.catch_up_index and raft.role is not Role.LEADER
+def is_follower_behind(raft: RawNode, applied_index: int, has_compaction_backlog: bool) -> bool:
+    """Return whether a follower has fallen behind the committed entries, or the compactions among them."""
+    return (applied_index < raft.catch_up_index or has_compaction_backlog) and raft.role is not Role.LEADER
 
 
 def is_catching_up(raft: RawNode, applied_index: int, applied_term: int) -> bool:
