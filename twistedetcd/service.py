@@ -105,7 +105,8 @@ class EtcdService(MultiService):
             errors show paths as they were typed.  Otherwise the first start makes them absolute.
         on_waiting: Called before each startup step that can wait indefinitely, with what it waits for:
             ``"discovery"``, ``"seeds"``, ``"backup"``, ``"lock"``, ``"quorum"``, ``"rivals"`` or
-            ``"promotion"``.  Only before the last has the member opened its client ports.
+            ``"promotion"``.  Only before the last has the member opened its client ports.  ``"quiet"``
+            marks the fixed wait of an automatic restore, after which the step that it is part of is repeated.
     """
 
     _log = Logger()

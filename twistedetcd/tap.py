@@ -263,6 +263,7 @@ class MemberProcess(StandaloneProcess):
         self._config = config
         self._etcd_service = EtcdService(config, on_fatal=self._on_fatal_error)
         self._etcd_service.keeps_relative_paths = True
+        self._awaited = ""
         self._etcd_service.on_waiting = self._prepare_for_indefinite_wait
         self._etcd_service.setServiceParent(self)
         # on_fatal has reported a failure to start.
@@ -289,6 +290,9 @@ class MemberProcess(StandaloneProcess):
         """
         from twisted.internet import reactor
 
+        previous, self._awaited = self._awaited, awaited
+        if "quiet" in (previous, awaited):
+            return  # It interrupts a step that has been prepared for.
         if awaited in ("rivals", "promotion"):
             return  # The peer port is open, and the wait for a quorum has set the limit.
         if self._is_ready:

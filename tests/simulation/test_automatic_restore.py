@@ -7,17 +7,20 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.interop.servers import if_long
 from tests.simulation.test_auto_cluster import AutoScenario
+from twistedetcd.backup import rehearsal
 from twistedetcd.backup.catalog import find_timelines
 from twistedetcd.backup.coverage import format_time
 from twistedetcd.backup.records import write_restore_record
+from twistedetcd.backup.restore_advice import REVISION_BUMP
+from twistedetcd.backup.restore_decision import TargetFacts
+from twistedetcd.backup.survey import Survey
 from twistedetcd.config import parse
 from twistedetcd.errors import ConfigError
 from twistedetcd.files.directories import make_directory
 from twistedetcd.files.small import read_file, replace_file
 from twistedetcd.pb.rpc_pb2 import DeleteRangeRequest, PutRequest
-from twistedetcd.startup.auto import opening
-from twistedetcd.startup.restoring import automatic, selection
-from twistedetcd.startup.restoring.selection import REVISION_BUMP
+from twistedetcd.startup.restoring import automatic, staging
+from twistedetcd.startup.restoring.succession import HistoryCheck
 from twistedetcd.testing.simulate import describe
 from twistedetcd.testing.simulation.auto.forks import recover
 from twistedetcd.testing.simulation.auto.scenario import run_with_total_losses
@@ -48,11 +51,11 @@ class RestoreScenario(AutoScenario):
             machine.wipe()
 
     def assert_restored(self, keys=(b"kept",)):
-        self.wait_until(lambda: any(one.is_serving for one in self.machines), 60)
+        self.wait_until(lambda: any(one.is_serving for one in self.machines), 90)
         self.assertEqual(list(keys), self.keys(next(one for one in self.machines if one.is_serving)))
 
-    def assert_waits(self, text):
-        self.run_for(20)
+    def assert_waits(self, text, seconds=10):
+        self.run_for(seconds)
         self.assertEqual([], [one for one in self.machines if one.is_serving])
         self.assert_logged(text)
 
@@ -65,7 +68,7 @@ class RestoreTests(RestoreScenario):
             self.assert_restored()
             self.wait_for_voters(3)
             store = self.assembly(self.machines[2]).member.store
-            self.assertGreater(store.compact_revision, round_number * automatic.REVISION_BUMP)
+            self.assertGreater(store.compact_revision, round_number * REVISION_BUMP)
             self.wait_for_backups()
         self.assertEqual((1, 2), (self.counts["form_cluster"], self.counts["restore_backup"]))
         self.assert_logged("restored revision 2 as of")
@@ -120,7 +123,7 @@ class RestoreTests(RestoreScenario):
                 self.form()
                 self.lose_all()
                 self.machine.cut_power_after(step)
-                self.run_for(9)
+                self.run_for(45)
                 self.machine.cancel_power_cut()
                 self.assert_restored()
                 self.assertEqual([], self.world.problems)
@@ -185,8 +188,7 @@ class WaitingTests(RestoreScenario):
         self.lose_all()
         self.assert_waits("with another token or other seeds")
 
-    def test_history_that_ran_for_long_without_a_snapshot_does_not_select_its_parent(self):
-        self.patch(selection, "FIRST_SNAPSHOT_MS_MAX", 10_000)
+    def test_history_that_took_writes_without_a_snapshot_does_not_select_its_parent(self):
         self.form()
         write = self.backups.storage.write
 
@@ -203,11 +205,57 @@ class WaitingTests(RestoreScenario):
         self.lose_all()
         self.assert_waits("but has no verified snapshot")
 
-    def test_backup_that_keeps_growing_is_not_downloaded_without_a_pause(self):
+    def test_backup_that_keeps_growing_is_neither_restored_nor_downloaded_again_and_again(self):
         self.form()
-        self.patch(selection.Selection, "fingerprint", property(lambda _: object()))
         self.lose_all()
-        self.assert_waits("a member is still writing")
+        directory = find_timelines(self.backups.storage)[0].directory
+
+        def grow_for(seconds):
+            for _ in range(seconds // 20):
+                self.files[f"{directory}{len(self.files)}.part"] = b""
+                self.run_for(20)
+
+        grow_for(60)
+        self.assert_waits("a member is still writing", seconds=0)
+        self.patch(staging.StagedRestore, "build", lambda *arguments: self.fail("it downloads again"))
+        grow_for(40)
+        self.assertEqual(0, self.counts["restore_backup"])
+        self.assert_restored()
+
+    def test_outage_of_the_target_restarts_the_quiet_period(self):
+        self.form()
+        self.lose_all()
+        self.run_for(25)
+        self.backups.faults.failure_probability = 1.0
+        self.run_for(5)
+        self.backups.faults.failure_probability = 0.0
+        self.assert_waits("checking for 30 s that no member still writes", seconds=29)
+        self.assert_restored()
+
+    def test_seed_that_requests_another_point_is_named(self):
+        self.form()
+        self.configure(self.machines[1:2], restore_if_empty="2")
+        self.lose_all()
+        self.assert_waits(f"but seed {self.machines[1].url} has '2'", seconds=45)
+
+    def test_seed_whose_target_is_newer_is_named(self):
+        self.form()
+        stale = MemoryTarget()
+        stale.content_by_name.update(self.files)
+        self.request_and_wait(PutRequest(key=b"later"), self.leader)
+        self.wait_for_backups()
+        create = self.cluster.create_restore_environment
+
+        def create_with_stale_target(process):
+            environment = create(process)
+            return replace(environment, target=stale) if process.machine is self.machine else environment
+
+        self.cluster.create_restore_environment = create_with_stale_target
+        self.lose_all()
+        self.assert_waits(f"the target of seed {self.machines[1].url} reaches 3", seconds=45)
+        self.configure([self.machine], restore_if_empty="")
+        self.machine.wipe()
+        self.assert_restored([b"kept", b"later"])
 
     def test_history_that_continued_beside_its_child_gives_two_candidates(self):
         self.form()
@@ -308,15 +356,15 @@ class LateVolumeTests(RestoreScenario):
     def test_data_that_is_copied_into_place_while_the_restore_is_committed_stays(self):
         self.form()
         self.lose_all()
-        directory, write_first_wal = self.directory(self.machine), automatic.write_first_wal
+        directory, write_first_wal = self.directory(self.machine), staging.write_first_wal
 
         def write_and_copy(*arguments):
             write_first_wal(*arguments)
             make_directory(directory.files, directory.store.path)
             replace_file(directory.files, directory.store.database, b"copied")
 
-        self.patch(automatic, "write_first_wal", write_and_copy)
-        self.run_for(10)
+        self.patch(staging, "write_first_wal", write_and_copy)
+        self.run_for(45)
         self.assertEqual(b"copied", read_file(directory.files, directory.store.database))
         self.assertEqual(0, self.counts["restore_backup"])
 
@@ -325,6 +373,44 @@ class LateVolumeTests(RestoreScenario):
         self.backups.faults.failure_probability = 1.0
         self.assert_restored()
         self.assert_logged("cannot check in the backup target")
+
+
+class RehearsalTests(RestoreScenario):
+    def warnings(self):
+        current = self.assembly(self.machine).member.warnings.current()
+        return " ".join(one.message for one in current if one.kind == "backup")
+
+    def test_cluster_that_has_restored_itself_has_no_warning(self):
+        self.form()
+        self.lose_all()
+        self.assert_restored()
+        for _ in range(8):
+            self.run_for(5)
+            self.assertEqual("", self.warnings())
+
+    def test_forgotten_point_is_reported_as_soon_as_the_restored_cluster_has_a_snapshot(self):
+        self.form()
+        self.configure(restore_if_empty="2")
+        self.lose_all()
+        self.assert_restored()
+        self.wait_until(lambda: "--restore-if-empty=2 cannot be restored" in self.warnings(), 60)
+
+    def test_second_history_is_reported_until_it_is_pruned(self):
+        self.patch(rehearsal, "REHEARSAL_INTERVAL_SECONDS", 15.0)
+        self.form()
+        old = set(self.files)
+        self.world.on_assembled.remove(self.backups._check_beginning)
+        self.configure(restore_if_empty="")
+        self.lose_all()
+        self.wait_until(lambda: self.counts["form_cluster"] == 2 and self.machine.is_serving, 60)
+        self.configure(restore_if_empty="latest")
+        self.machine.kill()
+        self.wait_until(lambda: self.machine.is_serving and "several histories" in self.warnings(), 60)
+        pruned = re.findall(r"backup prune /backups --yes --timeline=(\w+)", self.warnings())
+        self.assertEqual({name.split("/")[2] for name in old}, set(pruned))
+        for name in old:
+            del self.files[name]
+        self.wait_until(lambda: not self.warnings(), 30)
 
 
 class FlagTests(SynchronousTestCase):
@@ -369,20 +455,17 @@ class RandomHistoryTests(SynchronousTestCase):
 
     @if_long
     def test_taking_an_unreachable_target_for_an_empty_one_is_detected(self):
-        def select(restore):
-            try:
-                return original(restore)
-            except OSError:
-                return None
+        def on_listed(watch, result, began_at):
+            original(watch, result if isinstance(result, Survey) else Survey(TargetFacts(), {}, 0), began_at)
 
-        original = automatic.AutomaticRestore._select
-        self.patch(automatic.AutomaticRestore, "_select", select)
+        original = automatic.TargetWatch._on_listed
+        self.patch(automatic.TargetWatch, "_on_listed", on_listed)
         self.assertIn("formed an empty cluster beside a backup", self.find_broken(range(1, 15)))
 
     @if_long
     def test_serving_a_replaced_history_is_detected(self):
-        async def proceed(config, environment, directory):
-            return False
+        async def proceed(check):
+            pass
 
-        self.patch(opening, "wait_until_history_is_current", proceed)
+        self.patch(HistoryCheck, "require_current", proceed)
         self.assertIn("that an automatic restore has replaced", self.find_broken(range(1, 15)))

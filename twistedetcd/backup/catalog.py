@@ -12,6 +12,7 @@ from bisect import bisect_left
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager
+from copy import copy
 from hashlib import sha256
 from itertools import pairwise
 
@@ -87,6 +88,12 @@ class Timeline:
     def highest_revision(self) -> int:
         """The highest revision that the names of the files show."""
         return max([0, *(one.revision for one in self.snapshots), *(one.revision for one in self.segments)])
+
+    def read_through(self, target: Target) -> Timeline:
+        """Return the same listing, whose files are read through another connection to the target."""
+        timeline = copy(self)
+        timeline._backup_target = target
+        return timeline
 
     def list_again(self) -> Timeline:
         """Return the timeline as the target has it now."""

@@ -17,6 +17,7 @@ from twistedetcd.backup.catalog import find_timelines
 from twistedetcd.backup.coverage import Coverage
 from twistedetcd.backup.records import HistoryRecord
 from twistedetcd.backup.segments import RequestFingerprint, last_request_fingerprint
+from twistedetcd.backup.succession import Continuation, has_continued
 from twistedetcd.backup.targets import Target
 from twistedetcd.backup.time_spans import STALENESS_MS_MAX
 from twistedetcd.conventions.history import ANCESTORS_MAX
@@ -24,8 +25,6 @@ from twistedetcd.errors import BackupError
 
 CLOCK_SKEW_MS_MAX = 60_000
 """How far a member's clock may be set back before two of its timelines seem to contradict each other."""
-SUCCESSION_TOLERANCE_MS = 1000
-"""How long a history may seem to have run beside the one that replaced it."""
 
 
 class BackupHistory(NamedTuple):
@@ -52,19 +51,22 @@ class BackupHistory(NamedTuple):
         """The last time at which the backup was known to be complete."""
         return max(timeline.end_ms for timeline in self.timelines)
 
-    def replaces(self, parent: BackupHistory, restores: Sequence[HistoryRecord] = ()) -> bool:
-        """
-        Return whether this history descends from another that has not continued beside it, as after a drill.
+    @property
+    def upload_counts(self) -> dict[str, int]:
+        """How many segments each timeline has received.  Its branches and copies count as one."""
+        counts: dict[str, int] = {}
+        for timeline in (one.timeline for one in self.timelines):
+            name = timeline.id.partition(".")[0]
+            counts[name] = max([counts.get(name, 0), *(file.sequence for file in timeline.all_segments[-1:])])
+        return counts
 
-        The records of automatic ``restores`` allow for a clock that is behind that of the lost members.
-        """
-        ids = {record.history_id for record in self.records}
-        own_restores = [record for record in restores if record.history_id in ids]
-        ancestor_ids = {one for record in (*own_restores, *self.records) for one in record.ancestor_ids}
+    def replaces(self, parent: BackupHistory) -> bool:
+        """Return whether this history descends from another that has not continued beside it."""
+        ancestor_ids = {one for record in self.records for one in record.ancestor_ids}
         if self is parent or not ancestor_ids & {record.history_id for record in parent.records}:
             return False
-        began_ms = min(record.time_ms for record in own_restores or self.records)
-        return parent.end_ms <= began_ms + SUCCESSION_TOLERANCE_MS
+        first = min(self.records, key=lambda one: one.time_ms)
+        return has_continued(parent.end_ms, parent.upload_counts, first) is Continuation.NO
 
 
 def find_histories(target: Target, warn: Callable[[str], None]) -> list[BackupHistory]:

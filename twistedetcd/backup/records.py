@@ -29,6 +29,7 @@ class HistoryRecord(NamedTuple):
         first_revision: The revision at which a restored history began, or 0.
         time_ms: When this was recorded.
         window_seconds: The member's ``--backup-interval`` times its ``--backup-keep``; 0 if unknown.
+        upload_counts: For an automatic restore, each timeline of its ancestors with its number of segments.
     """
 
     history_id: str
@@ -38,6 +39,7 @@ class HistoryRecord(NamedTuple):
     first_revision: int = 0
     time_ms: int = 0
     window_seconds: float = 0
+    upload_counts: tuple[tuple[str, int], ...] = ()
 
     def belongs_to(self, token: str, seed_urls: Sequence[str]) -> bool:
         """Return whether a member with this token and these seeds wrote the record."""
@@ -46,20 +48,26 @@ class HistoryRecord(NamedTuple):
 
 def write_restore_record(target: Target, record: HistoryRecord) -> None:
     """Record an automatic restore, unless an earlier attempt has."""
-    if record.history_id not in (one.history_id for one in read_restore_records(target)):
+    if record.history_id not in (one.history_id for one in read_restore_records(target, {})):
         write_record(target, RESTORES_DIRECTORY + record.history_id, record)
 
 
 def write_record(target: Target, path_prefix: str, record: HistoryRecord) -> None:
     """Write a record to a file whose path is a prefix and the record's digest."""
-    content = json.dumps(record._asdict()).encode() + b"\n"
+    fields = {name: one for name, one in record._asdict().items() if one or name != "upload_counts"}
+    content = json.dumps(fields).encode() + b"\n"
     target.write(f"{path_prefix}-{sha256(content).hexdigest()[:DIGEST_LENGTH]}.json", BytesIO(content))
 
 
-def read_restore_records(target: Target) -> list[HistoryRecord]:
-    """Return the records of all automatic restores, or raise `BackupError` if one is damaged."""
-    names = sorted(name for name in target.names(RESTORES_DIRECTORY) if name.endswith(".json"))
-    return [read_record(target, RESTORES_DIRECTORY + name) for name in names]
+def read_restore_records(target: Target, damaged: dict[str, str]) -> list[HistoryRecord]:
+    """Return the records of all automatic restores.  ``damaged`` receives each error, by history ID."""
+    records = []
+    for name in sorted(name for name in target.names(RESTORES_DIRECTORY) if name.endswith(".json")):
+        try:
+            records.append(read_record(target, RESTORES_DIRECTORY + name))
+        except BackupError as error:
+            damaged[name.rpartition("-")[0]] = str(error)
+    return records
 
 
 def read_record(target: Target, path: str) -> HistoryRecord:
@@ -73,4 +81,5 @@ def read_record(target: Target, path: str) -> HistoryRecord:
         for name, one in fields.items()
         if name in HistoryRecord._fields
     }
-    return HistoryRecord(**known)
+    record = HistoryRecord(**known)
+    return record._replace(upload_counts=tuple((name, count) for name, count in record.upload_counts))

@@ -18,6 +18,7 @@ from twistedetcd.backup.environment import BackupEnvironment
 from twistedetcd.backup.history_recorder import HistoryRecorder
 from twistedetcd.backup.jobs import RetryingJob
 from twistedetcd.backup.recorder import QUEUE_BYTES_MAX, EntryRecorder
+from twistedetcd.backup.rehearsal import Rehearsal
 from twistedetcd.backup.snapshots import SnapshotScheduler
 from twistedetcd.backup.targets import DirectoryTarget
 from twistedetcd.backup.time_spans import STALENESS_MS_MAX
@@ -111,6 +112,13 @@ class BackupService(Service):
             member, config, environment, self._history_recorder, self._report_failure
         )
         self._snapshot_scheduler.on_snapshot_taken = self._archive_now
+        self._rehearsal = Rehearsal(member, config, environment, namer)
+        self._rehearsal_job = RetryingJob(
+            partial(self._rehearsal.run, lambda: self._snapshot_scheduler.is_snapshot_on_schedule),
+            partial(self._report_failure, "rehearse"),
+            now,
+            CHAIN_CHECK_INTERVAL_SECONDS,
+        )
         self._recorder.on_full = self._archive_job.start
         self._poll_timer = Timer(member.clock)
         self._is_timeline_open = False
@@ -189,6 +197,7 @@ class BackupService(Service):
             message = f"The backup needs attention: {self._last_incident}. Check what else uses the target."
             yield MemberWarning(WarningKind.BACKUP, message, "incident")
         yield from self._snapshot_scheduler.missing_writes.warnings(INCIDENT_REMINDER_SECONDS)
+        yield from self._rehearsal.warnings()
 
     def _is_lagging(self, lag_seconds: float) -> bool:
         is_closing_gap = self._has_archive_gap and self._snapshot_scheduler.is_snapshot_on_schedule
@@ -227,6 +236,7 @@ class BackupService(Service):
         super().stopService()
         self._poll_timer.stop()
         self._confirmation_job.cancel()
+        self._rehearsal_job.cancel()
         self._snapshot_scheduler.stop()
         self._archive_job.next_attempt_time = -inf
         self._archive_now()
@@ -276,6 +286,9 @@ class BackupService(Service):
             self._gap_start_time = now - self.status().lag_seconds
         if self._is_timeline_open:
             self._snapshot_scheduler.poll(self._is_up_to_date, self._has_archive_gap)
+        writer = self._timeline_writer
+        if writer.is_listed and self._rehearsal.is_due(has_snapshot=writer.snapshot is not None):
+            self._rehearsal_job.start()
 
     def _archive_now(self) -> None:
         self._recorder.cut_segment()

@@ -139,6 +139,11 @@ class TimelineWriter:
         """The timeline's directory in the target."""
         return f"{self._member_directory}/{self._state.timeline_id}/"
 
+    @property
+    def is_listed(self) -> bool:
+        """Whether the timeline has a record and a segment, so that a restore would find it."""
+        return self.record is not None and self._state.last_segment is not None
+
     def _list_timeline(self) -> Timeline:
         names = self._backup_target.names(self.directory)
         return Timeline(self._backup_target, self.directory, names, self._state.last_segment)

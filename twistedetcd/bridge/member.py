@@ -16,6 +16,7 @@ from twistedetcd.config import Config
 from twistedetcd.config.options import Options
 from twistedetcd.errors import CallTimeoutError, ClientClosedError, MemberError, MemberRemovedError
 from twistedetcd.failures import is_system_error
+from twistedetcd.util.timer import Countdown
 
 _ADVICE_BY_STARTUP_STEP = {
     "discovery": "waiting for the discovery service; check that it is reachable and that all members started",
@@ -93,8 +94,9 @@ class EmbeddedMember:
         self._is_stopping = self._is_closed = False
         self._stopped_signal = OneShotSignal()
         self._startup_step = ""
+        self._countdown = Countdown(self.thread.reactor)
         self._etcd_service = EtcdService(config, self.thread.reactor, on_fatal=self._on_fatal_failure)
-        self._etcd_service.on_waiting = lambda step: setattr(self, "_startup_step", step)
+        self._etcd_service.on_waiting = self._on_waiting
 
     def start(self, timeout: float | None) -> ReactorJob[None]:
         """Return a job that starts the member.  Afterwards, `raise_if_failed` raises any startup error."""
@@ -105,22 +107,30 @@ class EmbeddedMember:
             self._etcd_service.startService()
             ready = self._etcd_service.ready
             if timeout is not None:
-                ready.addTimeout(max(timeout, 0), self.thread.reactor, self._on_startup_timeout)
+                self._countdown.start(max(timeout, 0), ready.cancel)
             await ready
         except CancelledError:
-            raise
+            if not self._countdown.has_expired:
+                raise
+            advice = _ADVICE_BY_STARTUP_STEP[self._startup_step]
+            self._error = _StartupTimeoutError(f"the member was not ready within {timeout:g} s: {advice}")
+            return
         except Exception as error:
             self._error = _as_member_error(error)
             return
+        finally:
+            self._countdown.stop()
         self.urls = self._etcd_service.client_urls
         local = ClientSession(self.thread, self._etcd_service.client)
         self.session = PerProcessValue(
             lambda: open_session(self.urls, {}) if self.thread.is_in_forked_child else local
         )
 
-    def _on_startup_timeout(self, result: object, seconds: float) -> None:
-        advice = _ADVICE_BY_STARTUP_STEP[self._startup_step]
-        raise _StartupTimeoutError(f"the member was not ready within {seconds:g} s: {advice}")
+    def _on_waiting(self, step: str) -> None:
+        # Every restore takes this fixed time, which a program for an earlier release does not allow for.
+        self._countdown.set_paused(step == "quiet")
+        if step != "quiet":
+            self._startup_step = step
 
     def _on_fatal_failure(self, failure: Failure) -> None:
         if self.urls:  # a failure to start is raised by the start itself

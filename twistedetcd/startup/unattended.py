@@ -14,12 +14,11 @@ from twistedetcd.failures import is_system_error
 from twistedetcd.files.local import LocalFiles
 from twistedetcd.server.automation import AutomaticActions
 from twistedetcd.startup.auto.network import AutoNetwork
-from twistedetcd.startup.auto.opening import LastRun, open_in_auto_mode
+from twistedetcd.startup.auto.opening import LastRun, open_when_ready
 from twistedetcd.startup.auto.waiting import AutoEnvironment
 from twistedetcd.startup.initial_cluster import JoinInfo
 from twistedetcd.startup.restoring.environment import open_restore_environment
 from twistedetcd.startup.restoring.probes import WaitingProbes
-from twistedetcd.startup.restoring.single_member import restore_single_member
 
 
 class Starter(NamedTuple):
@@ -52,7 +51,7 @@ async def open_unattended(
 
     async def open_member(place: JoinInfo | None) -> Deferred[None]:
         await probes.close()
-        return await starter.open_member(place)
+        return await starter.open_member(place if config.initial_cluster_state == "auto" else joined)
 
     def on_waiting(step: str) -> None:
         starter.on_waiting(step)
@@ -70,10 +69,7 @@ async def open_unattended(
         open_restore_environment(config, starter.reactor),
     )
     try:
-        if config.initial_cluster_state == "auto":
-            return await open_in_auto_mode(config, environment, open_member, last_run)
-        await restore_single_member(config, environment)
-        return await open_member(joined)
+        return await open_when_ready(config, environment, open_member, last_run)
     except OSError as error:
         if is_system_error(error):
             raise MemberError(str(error)) from error

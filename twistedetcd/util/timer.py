@@ -50,3 +50,41 @@ class Timer:
         # Scheduled first, so that the function can stop the timer.
         self.repeat(seconds, function)
         function()
+
+
+class Countdown:
+    """
+    A single timeout that can be paused.
+
+    Attributes:
+        has_expired: Whether it has called its function.
+    """
+
+    def __init__(self, clock: IReactorTime) -> None:
+        self._now, self._timer = clock.seconds, Timer(clock)
+        self._function: Callable[[], object] | None = None
+        self._seconds_left = self._resumed_at = 0.0
+        self.has_expired = False
+
+    def start(self, seconds: float, function: Callable[[], object]) -> None:
+        """Call ``function`` after ``seconds``, not counting pauses."""
+        self._seconds_left, self._function = seconds, function
+        self.set_paused(False)
+
+    def set_paused(self, is_paused: bool) -> None:
+        """Pause or resume, if it has been started."""
+        if is_paused and self._timer.is_pending:
+            self._seconds_left = max(0.0, self._seconds_left - (self._now() - self._resumed_at))
+            self._timer.stop()
+        elif not (is_paused or self._timer.is_pending or self._function is None):
+            self._resumed_at = self._now()
+            self._timer.start(self._seconds_left, self._expire, self._function)
+
+    def stop(self) -> None:
+        """Cancel it for good."""
+        self._function = None
+        self._timer.stop()
+
+    def _expire(self, function: Callable[[], object]) -> None:
+        self._function, self.has_expired = None, True
+        function()

@@ -120,6 +120,10 @@ class Status(NamedTuple):
     unused_ids: tuple[int, ...] = ()
     removed_id: int = 0
     """The ``member_id`` of the request, if that member was removed."""
+    restore_point: str = ""
+    """An empty seed's ``--restore-if-empty``.  Release 0.4.0 sends neither this nor the next field."""
+    backup_revision: int = 0
+    """The highest revision of this cluster in its backup target, if it has listed that."""
 
 
 Statuses = Mapping[PeerURLs, Status | RequestError]

@@ -16,6 +16,8 @@ from typing import NoReturn
 
 from twisted.internet.defer import Deferred, succeed
 
+from twistedetcd.backup.restore_decision import SeedReport
+from twistedetcd.backup.survey import requested_point
 from twistedetcd.cluster.member import Member, cluster_id
 from twistedetcd.cluster.urls import are_equivalent_urls
 from twistedetcd.cluster.version import NEWEST_SERVER_VERSION, Version, describe_downgrade_remedy, is_at_least
@@ -82,7 +84,9 @@ class Enrollment:
         """The members of a cluster with these seeds that have asked for this member's status."""
         self._has_place = False
         self._restore = (
-            AutomaticRestore(config, environment, directory, watch) if config.restore_if_empty else None
+            AutomaticRestore(config, environment, directory, watch, "seeds")
+            if config.restore_if_empty
+            else None
         )
         self._empty_states = (
             (State.RESTORABLE, State.NO_BACKUP, State.EMPTY) if self._restore else (State.EMPTY,)
@@ -112,9 +116,11 @@ class Enrollment:
             try:
                 statuses = await self._ask_seeds()
                 members = self._select_members(statuses)
+                if members and self._restore is not None:
+                    self._restore.forget()
                 return await (self._join(members) if members else self._form(statuses))
             except MustWait as wait:
-                await self._client.wait("form or join a cluster", str(wait))
+                await self._client.wait("form or join a cluster", wait)
 
     async def _ask_seeds(self, reserve: bool = False) -> Statuses:
         since = self._environment.clock.seconds() - DIAL_MEMORY_SECONDS
@@ -173,7 +179,11 @@ class Enrollment:
             state = State.DIALED
         elif self._has_place or now - self._started_at < DIAL_WAIT_SECONDS:
             state = State.STARTING
-        return self._client.local_status(state, self._record.identity)
+        status = self._client.local_status(state, self._record.identity)
+        if self._restore is None:
+            return status
+        point, revision = requested_point(self._config), self._restore.backup_revision
+        return status._replace(restore_point=point, backup_revision=revision)
 
     def _save(self, record: IdentityRecord) -> None:
         self._watch.write(lambda: write_identity(self._directory, record))
@@ -186,11 +196,10 @@ class Enrollment:
                 f"this member, {client.local_urls[0]}, is not one of the seeds, and they have not formed a "
                 f"cluster: {describe_seeds(statuses)}"
             )
-        self._require_turn(statuses)
-        if self._restore is not None:
-            if await self._restore_backup(self._restore):
-                return None
-            self._require_turn(statuses)  # Another seed's target may have the backup.
+        if self._restore is None:
+            self._require_turn(statuses)
+        elif self._restore_backup(self._restore, statuses):
+            return None
         reserved = self._require_all_empty(await self._ask_seeds(reserve=True))
         if reserved != self._require_all_empty(await self._ask_seeds(reserve=True)):
             raise MustWait(
@@ -213,18 +222,27 @@ class Enrollment:
         )
         return place
 
-    async def _restore_backup(self, restore: AutomaticRestore) -> bool:
-        """Restore this member as a cluster of one; return false if the target has no backup at all."""
-        identity = self._record.identity
-        local = Member(derive_member_id(identity), self._client.local_urls, name=self._config.name)
-        if not await restore.prepare(JoinInfo(local, (local,), cluster_id([local.id]))):
-            return False
-        self._require_turn(await self._ask_seeds())  # A late volume may have arrived meanwhile.
-        if identity != self._record.identity:
-            raise MustWait("this member's identity has changed during the restore")
-        restore.commit()
-        self._has_place = True
-        return True
+    def _restore_backup(self, restore: AutomaticRestore, statuses: Statuses) -> bool:
+        """Restore this member as a cluster of one; return false if no seed has any backup."""
+        try:
+            self._require_all_empty(statuses)
+        except MustWait:
+            restore.forget()
+            raise
+        # Every seed lists its target, to report what it sees to the one whose turn it is.
+        situation = restore.observe(
+            [
+                SeedReport(urls[0], status.restore_point, status.backup_revision)
+                for urls, status in statuses.items()
+                if isinstance(status, Status) and self._client.seeds.is_seed(urls)
+            ]
+        )
+        self._require_turn(statuses)
+        local = Member(
+            derive_member_id(self._record.identity), self._client.local_urls, name=self._config.name
+        )
+        self._has_place = restore.step(situation, JoinInfo(local, (local,), cluster_id([local.id])))
+        return self._has_place
 
     def _require_turn(self, statuses: Statuses) -> None:
         """Raise `MustWait` unless all seeds are empty, and this one is to restore or form the cluster."""

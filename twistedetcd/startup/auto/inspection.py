@@ -34,6 +34,11 @@ class DirectoryInspection:
         """Return whether the data is worth opening."""
         return self._wal.exists() and read_damage(self._directory) is None and self._find_stray_wal() is None
 
+    def is_unused(self) -> bool:
+        """Return whether neither a store nor a record of a member is left."""
+        record = read_identity(self._directory)
+        return not self._files.list(self._directory.store.path) and (record is None or record.owner is None)
+
     def knows_of_replacement(self) -> bool:
         """Return whether this member has seen the cluster itself remove it."""
         status = self._stored_status()

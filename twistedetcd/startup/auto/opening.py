@@ -1,4 +1,4 @@
-"""Decides from the data directory whether a member starts on its data, replaces it, or enrolls."""
+"""The start loop: a member starts on its data, replaces it, enrolls, or restores a backup."""
 
 from __future__ import annotations
 
@@ -13,18 +13,21 @@ from twistedetcd.config.plugins import select_plugin
 from twistedetcd.errors import DataDamagedError, DataMissingError, MemberRemovedError
 from twistedetcd.files.data_directory import DataDirectory
 from twistedetcd.interfaces import IFiles
+from twistedetcd.server.auto.leader import MustWait
 from twistedetcd.server.auto.messages import Status
 from twistedetcd.startup.auto.damage import describe_damage, discard_damage, read_damage, write_damage
 from twistedetcd.startup.auto.enrollment import Enrollment
 from twistedetcd.startup.auto.inspection import DirectoryInspection
 from twistedetcd.startup.auto.replacement import Replacement
 from twistedetcd.startup.auto.volume import DirectoryChangedError, DirectoryWatch, wait_until_settled
-from twistedetcd.startup.auto.waiting import AutoEnvironment, lock_directory
+from twistedetcd.startup.auto.waiting import AutoEnvironment, WaitLog, lock_directory
 from twistedetcd.startup.initial_cluster import JoinInfo, check_seeds
 from twistedetcd.startup.nearby_data import check_nearby_data
-from twistedetcd.startup.restoring.succession import wait_until_history_is_current
+from twistedetcd.startup.restoring.automatic import restore_single_member
+from twistedetcd.startup.restoring.succession import HistoryCheck
 from twistedetcd.startup.wal_selection import select_configured_wal
 
+HISTORY_RETRY_SECONDS = 3.0
 _OpenedT = TypeVar("_OpenedT")
 _log = Logger()
 
@@ -37,7 +40,7 @@ class LastRun(NamedTuple):
 
 
 def may_reopen(config: Config, error: BaseException | None) -> bool:
-    """Return whether `open_in_auto_mode` can deal with the error that has stopped a running member."""
+    """Return whether `open_when_ready` can deal with the error that has stopped a running member."""
     return (
         config.initial_cluster_state == "auto"
         and not config.force_new_cluster
@@ -45,14 +48,14 @@ def may_reopen(config: Config, error: BaseException | None) -> bool:
     )
 
 
-async def open_in_auto_mode(
+async def open_when_ready(
     config: Config,
     environment: AutoEnvironment,
     open_member: Callable[[JoinInfo | None], Awaitable[_OpenedT]],
     last_run: LastRun | None = None,
 ) -> _OpenedT:
     """
-    Open a member, first finding it a place in the cluster if it has no usable data.
+    Open a self-managing member, or a single one with ``--restore-if-empty``, once it has usable data.
 
     Args:
         config: The member's configuration.
@@ -73,29 +76,40 @@ async def open_in_auto_mode(
     directory = DataDirectory(config.data_dir, config.wal_dir, files)
     wal = select_configured_wal(config, files)
     inspection = DirectoryInspection(directory, wal)
-    if config.force_new_cluster and wal.exists():
+    is_auto = config.initial_cluster_state == "auto"
+    if config.force_new_cluster and wal.exists() and (is_auto or not directory.has_automatic_restore):
         opened = await open_member(None)
         discard_damage(directory)
         return opened
-    if not wal.exists() and not files.exists(directory.identity_path):
+    if is_auto and not wal.exists() and not files.exists(directory.identity_path):
         check_nearby_data(config, files)
     error, status = last_run or (None, None)
+    history, waits = HistoryCheck(config, environment, directory), WaitLog(environment.clock)
+    has_data = inspection.may_be_usable if is_auto else wal.exists
     while True:
         if isinstance(error, DirectoryChangedError):
             await wait_until_settled(environment.clock, directory)
             error = status = None
-        if error is None and not directory.has_automatic_restore and inspection.may_be_usable():
-            if await wait_until_history_is_current(config, environment, directory):
-                continue  # The operator may have moved the data aside.
+        if error is None and not directory.has_automatic_restore and has_data():
             try:
+                if not config.force_new_cluster:
+                    await history.require_current()
                 return await open_member(None)
+            except MustWait as wait:
+                if not waits.has_waited:
+                    environment.on_waiting("backup")
+                await waits.wait("serve its data", wait, HISTORY_RETRY_SECONDS)
+                continue  # The operator may have moved the data aside.
             except (DataDamagedError, MemberRemovedError) as raised:
-                if isinstance(raised, MemberRemovedError) and not inspection.knows_of_replacement():
+                if not is_auto or (
+                    isinstance(raised, MemberRemovedError) and not inspection.knows_of_replacement()
+                ):
                     raise
                 error = raised
                 if _is_proven_damage(error):
                     _record_damage(directory, error)
-        check_seeds(config)
+        if is_auto:
+            check_seeds(config)
         _check_plugins(config)
         directory.reject_unfinished_restore(has_wal=wal.exists(), is_resuming=bool(config.restore_if_empty))
         lock, has_waited = await lock_directory(directory, environment)
@@ -104,13 +118,17 @@ async def open_in_auto_mode(
             try:
                 watch = DirectoryWatch(config, directory)
                 # Another process may have finished these steps meanwhile.
-                unusable = inspection.find_unusable_data(None if has_waited else error, status)
-                if unusable is not None:
+                unusable = is_auto and inspection.find_unusable_data(None if has_waited else error, status)
+                if unusable:
                     await Replacement(config, environment, directory, watch, unusable).run()
-                elif not wal.exists():
+                elif is_auto and not wal.exists():
                     place = await Enrollment(config, environment, directory, watch).run()
                     if place is not None:
                         return await open_member(place)
+                elif not wal.exists():
+                    is_unused = inspection.is_unused()  # Otherwise opening it reports what is missing.
+                    if not (is_unused and await restore_single_member(config, environment, directory, watch)):
+                        return await open_member(None)
             except DirectoryChangedError as changed:
                 _log.warn("looking at the data directory again: {reason}", reason=str(changed))
                 error = changed

@@ -66,8 +66,12 @@ class AutoEnvironment(NamedTuple):
     """Serves the peer URLs, or raises `MemberError`.  Returns a function that closes them again."""
     actions: AutomaticActions
     on_waiting: Callable[[str], None] = lambda step: None
-    """Called with ``"lock"``, ``"seeds"`` or ``"backup"`` before the member waits for them."""
+    """Called with ``"lock"``, ``"seeds"``, ``"backup"`` or ``"quiet"`` before the member waits for them."""
     backups: RestoreEnvironment | None = None
+
+
+class InProgress(MustWait):
+    """The member waits only for its own work, which needs no operator."""
 
 
 class WaitLog:
@@ -82,13 +86,16 @@ class WaitLog:
         """Whether `wait` was called."""
         return bool(self._logged_at)
 
-    async def wait(self, goal: str, reason: str, seconds: float = RETRY_SECONDS) -> None:
+    async def wait(self, goal: str, cause: str | MustWait, seconds: float = RETRY_SECONDS) -> None:
         """Log the reason, and pause before the next attempt."""
-        now = self._clock.seconds()
+        now, reason = self._clock.seconds(), str(cause)
         self._logged_at = {text: at for text, at in self._logged_at.items() if now - at < REPEAT_LOG_SECONDS}
         if reason not in self._logged_at:
             self._logged_at[reason] = now
-            _log.warn("waiting to {goal}: {reason}", goal=goal, reason=reason)
+            if isinstance(cause, InProgress):
+                _log.info("{reason}", reason=reason)
+            else:
+                _log.warn("waiting to {goal}: {reason}", goal=goal, reason=reason)
         await deferLater(self._clock, seconds)
 
 
@@ -204,7 +211,7 @@ class SeedClient:
             raise MustWait(response.reason)
         return response
 
-    async def wait(self, goal: str, reason: str) -> None:
+    async def wait(self, goal: str, reason: str | MustWait) -> None:
         """Log why this member waits, and pause before the next attempt."""
         await self._wait_log.wait(goal, reason)
 

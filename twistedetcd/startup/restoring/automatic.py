@@ -1,244 +1,222 @@
 """
-``--restore-if-empty``: restores an unused data directory from the backup target.
+``--restore-if-empty`` for an empty data directory: observes, asks ``restore_decision``, and acts.
 
-1. A thread builds the store in ``member.restoring``.  A crash leaves that, and the next start discards it.
-2. The caller confirms again that no cluster exists, and the target that it has nothing newer.
-3. One rename makes it the member.  A marker says that the target has no record of it yet.
-4. `twistedetcd.startup.restoring.succession` writes that record before the member opens.
+The caller repeats `AutomaticRestore.step`, which never blocks.  Listings and the download run meanwhile, so
+every decision is made with the seeds' latest responses and a recent listing.
 """
 
 from __future__ import annotations
 
-import os
-from collections.abc import Callable
-from contextlib import closing
-from functools import partial
-from threading import Event
-from typing import NamedTuple, TypeVar
+from collections.abc import Sequence
+from math import inf
 
-from twisted.internet.defer import Deferred
-from twisted.internet.task import deferLater
+from twisted.internet.defer import CancelledError, Deferred, succeed
 from twisted.logger import Logger
+from twisted.python.failure import Failure
 
-from twistedetcd.backup.coverage import Coverage, format_time
-from twistedetcd.backup.names import SnapshotFile
-from twistedetcd.backup.planning import RestorePlan
-from twistedetcd.backup.replay import Replay
+from twistedetcd.backup.restore_advice import explain_wait
+from twistedetcd.backup.restore_decision import Action, Reason, SeedReport, Situation, TargetFacts, decide
+from twistedetcd.backup.survey import Survey, requested_point, survey_target
 from twistedetcd.config import Config
-from twistedetcd.conventions.history import Beginning, new_history
-from twistedetcd.errors import BackupError, MemberError, StoppedError
+from twistedetcd.errors import BackupError
 from twistedetcd.files.data_directory import DataDirectory
-from twistedetcd.files.directories import sync_directory_tree
-from twistedetcd.files.history import write_history
-from twistedetcd.files.identity import read_identity, write_identity
-from twistedetcd.files.space import require_free_space
 from twistedetcd.server.auto.leader import MustWait
-from twistedetcd.snap.bbolt.reading import DBSnapshotReader
-from twistedetcd.startup.applier_plugins import ApplierPlugins
 from twistedetcd.startup.auto.volume import DirectoryWatch
-from twistedetcd.startup.auto.waiting import AutoEnvironment
-from twistedetcd.startup.initial_cluster import JoinInfo
-from twistedetcd.startup.restoring.new_cluster import RewrittenStore, rewrite_for_new_cluster, write_first_wal
-from twistedetcd.startup.restoring.selection import (
-    REVISION_BUMP,
-    Selection,
-    describe_manual_restore,
-    select_backup,
-)
-from twistedetcd.startup.restoring.succession import mark_unrecorded
+from twistedetcd.startup.auto.waiting import AutoEnvironment, InProgress, WaitLog
+from twistedetcd.startup.initial_cluster import JoinInfo, compute_bootstrap_join_info
+from twistedetcd.startup.nearby_data import check_nearby_data
+from twistedetcd.startup.restoring.staging import BuiltStore, Order, StagedRestore
+from twistedetcd.startup.restoring.target_work import TargetWork
 
-RETRY_SECONDS_MIN, RETRY_SECONDS_MAX = 3.0, 300.0
-LOOK_SECONDS = 0.5
-BUILDS_MAX = 2
-"""One more upload of the lost cluster may arrive during a restore.  Further ones are a running cluster's."""
-_ResultT = TypeVar("_ResultT")
+PAUSE_SECONDS_MIN, PAUSE_SECONDS_MAX = 3.0, 300.0
 
 
-class _Prepared(NamedTuple):
-    """A store that is complete in the staging directory."""
+def _pause_seconds(work_seconds: float) -> float:
+    """Repeated listings, or downloads of a damaged backup, must not keep the target busy."""
+    return max(PAUSE_SECONDS_MIN, min(3 * work_seconds, PAUSE_SECONDS_MAX))
 
-    selection: Selection
-    membership: JoinInfo
-    store: RewrittenStore
-    description: str
+
+class TargetWatch:
+    """
+    Lists a target again and again, and times how long this cluster's files have stayed the same.
+
+    Attributes:
+        survey: The latest listing, or ``None`` before the first.
+        quiet_seconds: See `Situation`, like ``busy_seconds``.
+    """
+
+    def __init__(self, config: Config, environment: AutoEnvironment) -> None:
+        assert environment.backups is not None, "the flag requires a backup target"
+        self._config, self._clock, self._backups = config, environment.clock, environment.backups
+        self._listing: Deferred[None] = succeed(None)
+        self._next_listing_at, self._listed_since, self._changed_at = -inf, inf, inf
+        self.survey: Survey | None = None
+        self.quiet_seconds = self.busy_seconds = 0.0
+
+    def poll(self) -> None:
+        """Begin a listing if one is due."""
+        if self._listing.called and (now := self._clock.seconds()) >= self._next_listing_at:
+            work = TargetWork(self._clock, self._backups)
+
+            def list_target() -> Survey:
+                work.watched.require_target()
+                return survey_target(self._config, work.target)
+
+            self._listing = work.run(list_target).addBoth(self._on_listed, now)
+
+    def stop(self) -> None:
+        """Abandon the listing in progress."""
+        self._listing.cancel()
+
+    def _on_listed(self, result: Survey | Failure, began_at: float) -> None:
+        now, previous = self._clock.seconds(), self.survey
+        self._next_listing_at = now + _pause_seconds(now - began_at)
+        if isinstance(result, Failure):
+            if not result.check(OSError, BackupError, CancelledError):
+                Logger().failure("listing the backup target failed unexpectedly", result)
+            # A running cluster may have been unable to upload too, so the quiet period begins again.
+            self.survey = Survey(TargetFacts(error=result.getErrorMessage() or repr(result.value)), {}, 0)
+            self._listed_since = inf
+            return
+        if previous is None or previous.facts.error or previous.file_digest != result.file_digest:
+            self._changed_at = now
+        self.survey, self._listed_since = result, min(self._listed_since, now)
+        self.quiet_seconds = max(0.0, began_at - self._changed_at)
+        self.busy_seconds = self._changed_at - self._listed_since
 
 
 class AutomaticRestore:
     """
     The restore of an unused directory, whose lock the caller holds.
 
-    Attributes:
-        is_target_empty: Whether the last look at the target found no backup at all.
+    Args:
+        step_name: What the caller has told ``on_waiting``.
     """
 
     _log = Logger()
 
     def __init__(
-        self, config: Config, environment: AutoEnvironment, directory: DataDirectory, watch: DirectoryWatch
+        self,
+        config: Config,
+        environment: AutoEnvironment,
+        directory: DataDirectory,
+        watch: DirectoryWatch,
+        step_name: str,
     ) -> None:
-        assert environment.backups is not None, "the flag requires a backup target"
-        self._config, self._environment, self._backups = config, environment, environment.backups
-        self._directory, self._watch = directory, watch
-        self._staged = directory.automatic_restore_staging
-        self._prepared: _Prepared | None = None
-        self._obstacle, self._retry_at = "", 0.0
-        self._is_abandoned = Event()
-        self.is_target_empty = False
+        self._config, self._environment, self._step_name = config, environment, step_name
+        self._staging = StagedRestore(config, environment, directory, watch)
+        self._target = TargetWatch(config, environment)
+        self._building: Deferred[None] = succeed(None)
+        self._built: BuiltStore | None = None
+        self._build_error, self._next_build_at = "", -inf
+        self._is_in_quiet_period = False
 
-    async def prepare(self, membership: JoinInfo) -> bool:
+    @property
+    def backup_revision(self) -> int:
+        """The highest revision of this cluster that the latest listing has shown."""
+        return self._target.survey.facts.our_revision if self._target.survey else 0
+
+    @property
+    def is_target_empty(self) -> bool:
+        """Whether the latest listing has shown no backup at all."""
+        survey = self._target.survey
+        return survey is not None and decide(Situation(target=survey.facts)).action is Action.FORM
+
+    def observe(self, seeds: Sequence[SeedReport] = ()) -> Situation | None:
+        """Keep listing the target, while all seeds are empty.  Return the situation once it is known."""
+        target = self._target
+        target.poll()
+        if target.survey is None:
+            return None
+        situation = Situation(
+            target=target.survey.facts,
+            point=requested_point(self._config),
+            seeds=seeds,
+            quiet_seconds=target.quiet_seconds,
+            busy_seconds=target.busy_seconds,
+        )
+        self._set_quiet_period(decide(situation).reason is Reason.NOT_QUIET_YET)
+        return situation
+
+    def forget(self) -> None:
+        """Stop listing, because a seed is not empty.  What happens meanwhile would be missed."""
+        self._target.stop()
+        self._target = TargetWatch(self._config, self._environment)
+        self._set_quiet_period(False)
+
+    def _set_quiet_period(self, is_in_quiet_period: bool) -> None:
+        if is_in_quiet_period != self._is_in_quiet_period:
+            self._is_in_quiet_period = is_in_quiet_period
+            self._environment.on_waiting("quiet" if is_in_quiet_period else self._step_name)
+
+    def step(self, situation: Situation | None, membership: JoinInfo) -> bool:
         """
-        Build the store of a new cluster from the newest backup; return false if the target has none at all.
+        Act on the result of `observe`.  Return true once restored, and false to form an empty cluster.
 
         Raises:
-            MustWait: The target is unusable, or it is not certain what to restore.
+            MustWait: Call this again.
             DirectoryChangedError: The data directory is no longer empty, or is another one.
         """
-        clock = self._environment.clock
-        started_at = clock.seconds()
-        if self._obstacle and started_at < self._retry_at:
-            raise MustWait(self._obstacle)
-        build_count = 0
-        try:
-            while (selection := await self._run(self._select)) is not None:
-                prepared, self.is_target_empty = self._prepared, False
-                if prepared and (prepared.selection.fingerprint, prepared.membership) == (
-                    selection.fingerprint,
-                    membership,
-                ):
-                    return True
-                if (build_count := build_count + 1) > BUILDS_MAX:
-                    raise BackupError(
-                        f"a member is still writing to this cluster's backup in {self._config.backup_to}; "
-                        "stop it, or for a drill, use a copy of the target"
-                    )
-                self._prepared = None
-                self._log.warn(
-                    "the cluster is empty; restoring it from {target}", target=self._config.backup_to
-                )
-                self._prepared = await self._run(partial(self._build_store, selection, membership))
-        except BackupError as error:
-            self._obstacle = str(error)
-        except OSError as error:
-            self._obstacle = f"cannot restore from {self._config.backup_to}: {error}"
-        else:
-            self.is_target_empty = True
+        survey = self._target.survey
+        if situation is None or survey is None:
+            raise InProgress(f"looking for a backup in {self._config.backup_to}")
+        action, reason = decide(situation)
+        if action is Action.FORM:
             return False
-        self.is_target_empty = False
-        # Downloading a damaged backup again and again must not keep the target busy.
-        pause_seconds = max(RETRY_SECONDS_MIN, min(3 * (clock.seconds() - started_at), RETRY_SECONDS_MAX))
-        self._retry_at = clock.seconds() + pause_seconds
-        raise MustWait(self._obstacle)
+        if reason not in (None, Reason.NOT_QUIET_YET):
+            raise MustWait(explain_wait(self._config, situation, reason))
+        order = Order(situation, survey.plans[situation.chosen], membership)
+        is_built = self._built is not None and self._built.key == order.key
+        if not is_built:
+            self._build_if_due(order)
+        if self._build_error:
+            raise MustWait(self._build_error)
+        if reason is not None:
+            raise InProgress(explain_wait(self._config, situation, reason))
+        if self._built is None or not is_built:
+            raise InProgress("downloading the backup")
+        self._staging.commit(order, self._built)
+        return True
 
-    def commit(self) -> None:
-        """Make the prepared store this directory's member.  Blocks, briefly."""
-        assert self._prepared is not None, "call prepare first"
-        selection, membership, store, description = self._prepared
-        history = new_history(
-            membership.cluster_id, Beginning.RESTORED, self._environment.randrange
-        )._replace(
-            ancestor_ids=selection.ancestor_ids,
-            first_revision=store.bumped_revision,
-        )
-        self._watch.require_unchanged()
-        if (identity := read_identity(self._directory)) is not None:
-            write_identity(self._staged, identity._replace(reserved_by="", initial_members=()))
-        write_history(self._staged, history)
-        # With a clock that is behind, the restored history would seem to have continued after its restore.
-        time_ms = max(round(1000 * self._backups.wall_clock()), selection.history.end_ms)
-        mark_unrecorded(self._staged, membership.cluster_id, time_ms)
-        with self._directory.replacing_unused_member(self._watch.require_no_store):
-            write_first_wal(self._staged, self._backups.wal_options, membership, store.cluster_version)
-        self._prepared = None
-        self._environment.actions.record(
-            "restore_backup",
-            f"{description}; the new history is {history.id}, from revision {store.bumped_revision}",
-        )
+    def _build_if_due(self, order: Order) -> None:
+        now = self._environment.clock.seconds()
+        if self._building.called and now >= self._next_build_at:
+            self._built = None
+            self._log.warn("the cluster is empty; restoring it from {target}", target=self._config.backup_to)
+            self._building = self._staging.build(order).addBoth(self._on_built, now)
+
+    def _on_built(self, result: BuiltStore | Failure, began_at: float) -> None:
+        if not isinstance(result, Failure):
+            self._built, self._build_error = result, ""
+            return
+        if not result.check(OSError, BackupError, CancelledError):
+            self._log.failure("restoring the backup failed unexpectedly", result)
+        prefix = "" if result.check(BackupError) else f"cannot restore from {self._config.backup_to}: "
+        now = self._environment.clock.seconds()
+        self._build_error = prefix + result.getErrorMessage()
+        self._next_build_at = now + _pause_seconds(now - began_at)
 
     def discard(self) -> None:
         """Stop the work in progress, and remove what is not committed."""
-        self._is_abandoned.set()
-        self._directory.discard_automatic_restore()
+        self.forget()
+        self._building.cancel()
+        self._staging.discard()
 
-    async def _run(self, work: Callable[[], _ResultT]) -> _ResultT:
-        """Run blocking work, and meanwhile keep looking for a volume that arrives late."""
-        outcome: Deferred[_ResultT] = self._backups.run_in_thread(work)
-        try:
-            while not outcome.called:
-                pause = deferLater(self._environment.clock, LOOK_SECONDS, lambda: None)
-                await pause
-                self._watch.require_unchanged()
-        except BaseException:
-            outcome.addErrback(lambda failure: None).cancel()  # The error that is being raised has priority.
-            raise
-        return await outcome
 
-    def _select(self) -> Selection | None:
-        self._backups.require_target()
-        return select_backup(self._config, self._backups.target, self._warn)
-
-    def _warn(self, text: str) -> None:
-        self._log.warn("restoring a backup: {reason}", reason=text)
-
-    def _check_progress(self, fraction: float = 0.0) -> None:
-        if self._is_abandoned.is_set():
-            raise StoppedError
-
-    def _build_store(self, selection: Selection, membership: JoinInfo) -> _Prepared:
-        """Try each snapshot of each plan, until one gives the point."""
-        errors = []
-        for coverage, plan in selection.plans:
-            for snapshot in plan.snapshots:
-                try:
-                    return self._replay(selection, membership, (coverage, plan), snapshot)
-                except MemberError as error:
-                    self._warn(str(error))
-                    errors.append(str(error))
-        self._check_progress()
-        self._staged.files.remove_directory(self._staged.member)
-        manual_restore = describe_manual_restore(self._config, selection.highest_revision)
-        raise BackupError(f"the backup cannot be restored: {errors[0]}; {manual_restore}")
-
-    def _replay(
-        self,
-        selection: Selection,
-        membership: JoinInfo,
-        way: tuple[Coverage, RestorePlan],
-        start: SnapshotFile,
-    ) -> _Prepared:
-        (coverage, plan), staged, files = way, self._staged, self._staged.files
-        self._check_progress()
-        files.remove_directory(staged.member)
-        files.make_directory(staged.store.path)
-        path, offset = os.path.join(staged.member, "snapshot.db"), 0
-        with closing(files.open(path, create=True)) as file:
-            for chunk in coverage.timeline.read_snapshot(start):
-                self._check_progress()
-                require_free_space(files, staged.member, len(chunk), "download the backup")
-                file.write(offset, chunk)
-                offset += len(chunk)
-            backend = self._backups.load_snapshot(
-                DBSnapshotReader(file), staged.store.path, self._check_progress
-            )
-        with closing(backend):
-            files.remove(path)
-            replay = Replay(
-                coverage.timeline, start, plan.goal, ApplierPlugins(self._config.applier).applier_wrappers
-            )
-            replay.run(backend, self._check_progress)
-            bump = max(0, selection.highest_revision - replay.revision) + REVISION_BUMP
-            store = rewrite_for_new_cluster(backend, membership, bump)
-        sync_directory_tree(files, staged.member)
-        return _Prepared(selection, membership, store, self._describe(selection, replay, plan.time_ms))
-
-    def _describe(self, selection: Selection, replay: Replay, time_ms: int) -> str:
-        """Say which point is restored, and what may have been lost."""
-        complete_until = format_time(selection.history.end_ms)
-        point = f"revision {replay.revision}" + (f" as of {format_time(time_ms)}" if time_ms else "")
-        last_revision = max(one.highest_revision for one in selection.history.timelines)
-        if replay.revision < last_revision:
-            loss = f"later revisions, up to {last_revision} at {complete_until}, are left out as requested"
-        else:
-            loss = f"any write after {complete_until} is lost"
-        return (
-            f"restored {point} of history {selection.ancestor_ids[0]} from {self._config.backup_to}; {loss}"
-        )
+async def restore_single_member(
+    config: Config, environment: AutoEnvironment, directory: DataDirectory, watch: DirectoryWatch
+) -> bool:
+    """Restore a member that has no seeds to ask; return false if there is no backup at all."""
+    check_nearby_data(config, environment.files)
+    membership, waits = compute_bootstrap_join_info(config), WaitLog(environment.clock)
+    restore = AutomaticRestore(config, environment, directory, watch, "backup")
+    environment.on_waiting("backup")
+    try:
+        while True:
+            try:
+                return restore.step(restore.observe(), membership)
+            except MustWait as wait:
+                await waits.wait("restore a backup", wait)
+                watch.require_unchanged()
+    finally:
+        restore.discard()

@@ -35,6 +35,8 @@ class RestoreEnvironment:
     load_snapshot: SnapshotLoader
     require_target: Callable[[], None] = lambda: None
     """Raises `OSError` if the target does not exist, although it lists as empty.  Blocks."""
+    with_retries: Callable[[Target], Target] = lambda target: target
+    """Makes a target repeat its reads after an error."""
     wall_clock: Callable[[], float] = time.time
     wal_options: LogOptions = field(default_factory=lambda: LogOptions(run_in_worker=execute))
 
@@ -55,7 +57,8 @@ def open_restore_environment(config: Config, reactor: Any) -> RestoreEnvironment
         return copy_bbolt_to_backend(image, config.backend, directory, progress)
 
     return RestoreEnvironment(
-        target=RetryingTarget(open_target(config.backup_to)),
+        target=open_target(config.backup_to),
+        with_retries=RetryingTarget,
         run_in_thread=partial(run_in_daemon_thread, reactor),
         load_snapshot=load_snapshot,
         require_target=require_directory,

@@ -25,7 +25,7 @@ from twistedetcd.startup.assembly import MemberAssembly
 from twistedetcd.startup.auto.opening import (
     LastRun,
     may_reopen,
-    open_in_auto_mode,
+    open_when_ready,
     record_damage_for_next_start,
 )
 from twistedetcd.startup.auto.waiting import AutoEnvironment, WaitingResponder
@@ -284,7 +284,7 @@ class AutoProcess(MemberProcess):
             self._actions,
             backups=machine.cluster.create_restore_environment(self),
         )
-        opening = Deferred.fromCoroutine(open_in_auto_mode(machine.config, environment, self._open, last_run))
+        opening = Deferred.fromCoroutine(open_when_ready(machine.config, environment, self._open, last_run))
         opening.addErrback(self._on_startup_failure)
 
     def _send(self, url: str, kind: str, body: bytes) -> Deferred[bytes]:

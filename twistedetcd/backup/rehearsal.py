@@ -1,0 +1,122 @@
+"""Asks ``restore_decision``, while the cluster is healthy, what its total loss would do."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from dataclasses import replace
+from functools import partial
+from math import inf
+
+from twistedetcd.backup.environment import BackupEnvironment
+from twistedetcd.backup.restore_advice import (
+    describe_cause,
+    describe_end,
+    describe_recovery,
+    format_prune_command,
+)
+from twistedetcd.backup.restore_decision import Action, Reason, Situation, TargetFacts, decide
+from twistedetcd.backup.survey import requested_point, survey_target
+from twistedetcd.config import Config
+from twistedetcd.conventions.history import Beginning, History
+from twistedetcd.server.coordination.history_names import HistoryNamer
+from twistedetcd.server.member import EtcdServer
+from twistedetcd.server.warnings.warning_list import MemberWarning, WarningKind
+
+REHEARSAL_INTERVAL_SECONDS = 600.0
+RETRY_SECONDS = 20.0
+"""A listing beside an upload or a deletion can mislead, so a finding counts once a second one confirms it."""
+
+_PREFIX = "The cluster would not restore itself after a total loss"
+
+
+def rehearse(config: Config, target: TargetFacts, local: History, revision: int) -> Iterator[tuple[str, str]]:
+    """Yield the subject and text of each warning for a member that serves a history at a revision."""
+    restart = Situation(target=target, local=local)
+    others = [one for one in target.histories if one.is_ours and local.id not in one.ids]
+    if (reason := decide(restart).reason) is not None:
+        recovery = describe_recovery(config, target.highest_revision)
+        cause = describe_cause(config, restart, reason)
+        step = f"To continue that history, move every member's data aside. To keep this one, {recovery}."
+        yield "replaced", f"This member serves stale data: {cause}. {step}"
+        return
+    own = [one for one in target.histories if local.id in one.ids]
+    unrelated = [one for one in others if not any(mine.descends_from(one) for mine in own)]
+    issued = max((one.highest_revision for one in unrelated), default=0)
+    if local.origin.startswith(Beginning.RECOVERED) and issued > revision:
+        recovery = describe_recovery(config, target.highest_revision)
+        cause = f"Another history of this cluster has issued revision {issued}"
+        yield "revisions", f"{cause}, so its clients can miss changes here. If it had clients, {recovery}."
+    loss = Situation(target=target, point=requested_point(config))
+    action, reason = decide(loss)
+    rivals = [one for one in others if one in loss.current]
+    if reason is not None:
+        cause = describe_cause(config, loss, reason)
+    elif action is Action.FORM:
+        cause = "the target has no backup of it, so it would start empty"
+    elif local.id not in loss.chosen.ids:
+        cause = f"it would restore another history, which {describe_end(loss.chosen)}"
+    else:
+        return
+    if reason is Reason.UNREACHABLE:
+        step = "Allow this member to list and read the whole target"
+    elif reason is Reason.DAMAGED:
+        step = f"Run `twistedetcdutl backup verify {config.backup_to}`, and prune the damaged timeline"
+    elif not any(one.has_had_snapshot for one in own):
+        step = "Run `twistedetcdctl backup now`, which reports why it fails"
+    elif unwanted := [loss.moved] if reason is Reason.MOVED and loss.moved else rivals:
+        step = f"If this history is the one to keep, run `{format_prune_command(config, unwanted)}`"
+    elif reason is Reason.POINT_UNAVAILABLE:
+        step = "Restart the members with --restore-if-empty=latest, or if they have it, take a new snapshot"
+    else:
+        step = f"See `twistedetcdutl backup list {config.backup_to}`"
+    yield "rehearsal", f"{_PREFIX}: {cause}. {step}."
+
+
+class Rehearsal:
+    """Repeats `rehearse` for a member with ``--restore-if-empty``, and keeps its warnings."""
+
+    def __init__(
+        self, member: EtcdServer, config: Config, environment: BackupEnvironment, namer: HistoryNamer
+    ) -> None:
+        self._member, self._config, self._environment, self._namer = member, config, environment, namer
+        self._due_at, self._first_run_at = -inf, inf
+        self._has_assumed_snapshot = self._has_findings = False
+        self._warnings: list[MemberWarning] = []
+
+    def is_due(self, has_snapshot: bool) -> bool:
+        """Return whether it is time for `run`, given whether the member's timeline has a snapshot."""
+        is_time = self._member.clock.seconds() >= self._due_at or (
+            self._has_assumed_snapshot and has_snapshot
+        )
+        return is_time and bool(self._config.restore_if_empty)
+
+    async def run(self, is_taking_snapshot: Callable[[], bool]) -> None:
+        """List the target and rehearse.  The member's timeline must have its record and a segment."""
+        config, environment, local = self._config, self._environment, self._namer.history
+        now = self._member.clock.seconds
+        self._first_run_at, self._has_assumed_snapshot = min(self._first_run_at, now()), False
+        may_lack_snapshot = now() < self._first_run_at + REHEARSAL_INTERVAL_SECONDS or is_taking_snapshot()
+        try:
+            survey = await environment.run_in_thread(partial(survey_target, config, environment.target))
+            facts = survey.facts
+        except OSError as error:
+            facts = TargetFacts(error=str(error))
+        if may_lack_snapshot:
+            young = [one for one in facts.histories if local.id in one.ids and not one.has_had_snapshot]
+            histories = [
+                replace(one, has_had_snapshot=True) if one in young else one for one in facts.histories
+            ]
+            facts, self._has_assumed_snapshot = replace(facts, histories=histories), bool(young)
+        findings = dict(rehearse(config, facts, local, self._member.store.revision))
+        is_unconfirmed, self._has_findings = bool(findings) and not self._has_findings, bool(findings)
+        self._due_at = now() + (
+            RETRY_SECONDS if is_unconfirmed or facts.error else REHEARSAL_INTERVAL_SECONDS
+        )
+        if not is_unconfirmed:
+            self._warnings = [
+                MemberWarning(WarningKind.BACKUP, text, name) for name, text in findings.items()
+            ]
+
+    def warnings(self) -> list[MemberWarning]:
+        """Return the warnings of the last run."""
+        return self._warnings

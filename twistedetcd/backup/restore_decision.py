@@ -1,0 +1,292 @@
+"""
+The table that decides how a member with a backup target starts.  It does no I/O and reads no clock.
+
+Empty seeds, single members, returning volumes and the rehearsal all ask `decide`.  The first row that
+matches is the decision.  ``docs/automatic-restore.md`` shows the same rows.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, field
+from enum import Enum, StrEnum, auto
+from functools import cached_property
+from math import inf
+from typing import NamedTuple
+
+from twistedetcd.backup.records import HistoryRecord
+from twistedetcd.backup.succession import Continuation, has_continued
+from twistedetcd.conventions.history import ANCESTORS_MAX, History
+
+LATEST = "latest"
+QUIET_SECONDS = 30.0
+"""Even an idle member uploads a file every 20 seconds."""
+
+
+@dataclass(frozen=True, eq=False, kw_only=True)
+class HistoryFacts:
+    """What a target holds of one history."""
+
+    lineage_ids: tuple[str, ...] = ()
+    """Its own `ids`, then those of its ancestors."""
+    ids: frozenset[str] = frozenset()
+    start: HistoryRecord | None = None
+    """The record of its automatic restore, or else its first one."""
+    is_ours: bool = False
+    """Whether a member with this one's token and seeds has written it."""
+    timeline_ids: tuple[str, ...] = ()
+    """The most complete comes first."""
+    upload_counts: Mapping[str, int] = field(default_factory=dict)
+    highest_revision: int = 0
+    end_ms: int = 0
+    last_activity_ms: int = 0
+    has_had_snapshot: bool = False
+    has_writes: bool = False
+    damage: str = ""
+    """Names a file that could not be read."""
+    has_damaged_record: bool = False
+    obstacle: str = ""
+    """Why it cannot give the requested point."""
+
+    def descends_from(self, other: HistoryFacts) -> bool:
+        """Return whether this history began with the data of another, or of one of its descendants."""
+        counted = dict(self.start.upload_counts) if self.start else {}
+        is_named = other.ids.intersection(self.lineage_ids) or other.upload_counts.keys() & counted.keys()
+        return bool(is_named) and not (other is self or other.ids & self.ids)
+
+    def replaces(self, other: HistoryFacts) -> bool:
+        """Return whether this history descends from another, which has certainly not continued."""
+        return self.descends_from(other) and self.began_after(other.end_ms, other.upload_counts)
+
+    def began_after(self, end_ms: int, upload_counts: Mapping[str, int]) -> bool:
+        """Return whether a backup has received nothing since this history began."""
+        return self.start is not None and has_continued(end_ms, upload_counts, self.start) is Continuation.NO
+
+
+@dataclass(frozen=True, kw_only=True)
+class TargetFacts:
+    """What a listing of the target has shown."""
+
+    error: str = ""
+    """Why there is no listing."""
+    histories: Sequence[HistoryFacts] = ()
+    our_restores: Sequence[HistoryRecord] = ()
+    """The records of the automatic restores with this member's token and seeds, the latest first."""
+    other_restores: Sequence[HistoryRecord] = ()
+    damaged_restores: Mapping[str, str] = field(default_factory=dict)
+    """The errors of the records that could not be read, by history ID."""
+
+    @property
+    def highest_revision(self) -> int:
+        """The highest revision that anything in the target has issued."""
+        restored = (one.first_revision for one in (*self.our_restores, *self.other_restores))
+        return max([0, *restored, *(one.highest_revision for one in self.histories)])
+
+    @property
+    def our_revision(self) -> int:
+        """The highest revision in this cluster's backups."""
+        return max((one.highest_revision for one in self.histories if one.is_ours), default=0)
+
+
+class SeedReport(NamedTuple):
+    """The point that another seed requests, and its `TargetFacts.our_revision`; empty and 0 if unknown."""
+
+    url: str
+    point: str = ""
+    revision: int = 0
+
+
+@dataclass(frozen=True, kw_only=True)
+class Situation:
+    """Everything that the decision depends on, and what follows from it."""
+
+    target: TargetFacts
+    point: str = LATEST
+    seeds: Sequence[SeedReport] = ()
+    local: History | None = None
+    """The history of the data directory; ``None`` if that is empty."""
+    is_unrecorded: bool = False
+    """Whether the directory was restored automatically, and its member has never opened."""
+    quiet_seconds: float = inf
+    """For how long successful listings have shown no new file of this cluster."""
+    busy_seconds: float = 0
+    """For how long before that they have shown new ones."""
+
+    # A member with data.
+
+    @cached_property
+    def later_restores(self) -> dict[HistoryRecord, Continuation]:
+        """The automatic restores of the local history, each with whether that has continued since."""
+        assert self.local is not None, "the directory has data"
+        own = [one for one in self.target.histories if self.local.id in one.ids]
+        end_ms = max((one.end_ms for one in own), default=0)
+        counts = {name: count for one in own for name, count in one.upload_counts.items()}
+        records = (one for one in self.target.our_restores if self.local.id in one.ancestor_ids)
+        return {record: has_continued(end_ms, counts, record) for record in records}
+
+    @cached_property
+    def replacing_restore(self) -> HistoryRecord | None:
+        """The latest of those after which it has not certainly continued."""
+        return next((one for one, it in self.later_restores.items() if it is not Continuation.YES), None)
+
+    @cached_property
+    def twin_restore(self) -> HistoryRecord | None:
+        """A restore of the same backup by another process.  Each writes its record before it reads."""
+        local = self.local
+        assert local is not None, "the directory has data"
+        others = (one for one in self.target.our_restores if one.history_id not in local.lineage_ids)
+        return next((one for one in others if one.ancestor_ids[:1] == local.ancestor_ids[:1]), None)
+
+    # An empty member.
+
+    @cached_property
+    def restorable(self) -> list[HistoryFacts]:
+        """This cluster's histories that have had a snapshot.  Losing it must not select the parent."""
+        return [one for one in self.target.histories if one.is_ours and one.has_had_snapshot]
+
+    @cached_property
+    def current(self) -> list[HistoryFacts]:
+        """The histories that none of those has replaced."""
+        histories = self.target.histories
+        return [one for one in histories if not any(other.replaces(one) for other in self.restorable)]
+
+    @cached_property
+    def candidates(self) -> list[HistoryFacts]:
+        """The histories that are both."""
+        return [one for one in self.restorable if one in self.current]
+
+    @property
+    def chosen(self) -> HistoryFacts:
+        """The only candidate."""
+        [history] = self.candidates
+        return history
+
+    @cached_property
+    def damage(self) -> str:
+        """A file that cannot be read, and that may belong to this cluster's newest history."""
+        replaced_ids = {name for one in self.candidates for name in set(one.lineage_ids) - one.ids}
+        restores = (text for name, text in self.target.damaged_restores.items() if name not in replaced_ids)
+        histories = (one.damage for one in self.current if one.is_ours or one.has_damaged_record)
+        return next(filter(None, (*histories, *restores)), "")
+
+    @cached_property
+    def moved(self) -> HistoryFacts | None:
+        """A history that has replaced the chosen one under another token or other seeds."""
+        return next((one for one in self.current if not one.is_ours and one.replaces(self.chosen)), None)
+
+    @cached_property
+    def unfinished(self) -> list[HistoryFacts]:
+        """This cluster's histories that took writes but have no snapshot, unless the chosen one is later."""
+        return [
+            one
+            for one in self.current
+            if one.is_ours and one.has_writes and not one.has_had_snapshot
+            if not self.candidates or one.descends_from(self.chosen) or not self._is_before_chosen(one)
+        ]
+
+    def _is_before_chosen(self, history: HistoryFacts) -> bool:
+        start = self.chosen.start
+        assert start is not None, "a record has shown that it is ours"
+        # A restore has counted the uploads of its ancestors only.
+        return (
+            has_continued(history.last_activity_ms, {}, start._replace(upload_counts=())) is Continuation.NO
+        )
+
+    @cached_property
+    def disagreeing_seed(self) -> SeedReport | None:
+        """A seed that requests another point."""
+        return next((one for one in self.seeds if one.point not in ("", self.point)), None)
+
+    @cached_property
+    def newer_seed(self) -> SeedReport | None:
+        """A seed whose target has later revisions of this cluster."""
+        return next((one for one in self.seeds if one.revision > self.target.our_revision), None)
+
+    @property
+    def ancestor_ids(self) -> tuple[str, ...]:
+        """What a restore of the chosen history replaces, including restores that have left no snapshot."""
+        first, *others = self.chosen.lineage_ids
+        restored = [one.history_id for one in self.target.our_restores]
+        lost = [one for one in self.target.histories if one.is_ours and not one.has_had_snapshot]
+        lost_ids = [name for one in lost for name in sorted(one.ids)]
+        return tuple(dict.fromkeys((first, *restored, *lost_ids, *others)))[:ANCESTORS_MAX]
+
+
+class Action(Enum):
+    """What the member does."""
+
+    START = auto()
+    FORM = auto()
+    RESTORE = auto()
+    WAIT = auto()
+
+
+class Reason(StrEnum):
+    """Why it waits."""
+
+    UNRECORDED = auto()
+    REPLACED = auto()
+    RESTORED_TWICE = auto()
+    POINTS_DIFFER = auto()
+    UNREACHABLE = auto()
+    DAMAGED = auto()
+    SEVERAL_HISTORIES = auto()
+    NO_SNAPSHOT = auto()
+    OTHER_BACKUPS = auto()
+    POINT_WITHOUT_BACKUP = auto()
+    MOVED = auto()
+    POINT_UNAVAILABLE = auto()
+    STILL_WRITTEN = auto()
+    NOT_QUIET_YET = auto()
+    NEWER_ELSEWHERE = auto()
+
+
+class Decision(NamedTuple):
+    """An action, with the reason if that is to wait."""
+
+    action: Action
+    reason: Reason | None = None
+
+
+def _wait(reason: Reason) -> Decision:
+    return Decision(Action.WAIT, reason)
+
+
+def _has_other_backups(target: TargetFacts) -> bool:
+    return bool(target.our_restores or target.other_restores) or any(
+        not one.is_ours for one in target.histories
+    )
+
+
+Row = tuple[Callable[[Situation], object], Decision]
+
+ROWS_WITH_DATA: Sequence[Row] = (
+    (lambda it: it.is_unrecorded and it.target.error, _wait(Reason.UNRECORDED)),
+    (lambda it: it.replacing_restore, _wait(Reason.REPLACED)),
+    (lambda it: it.is_unrecorded and it.twin_restore, _wait(Reason.RESTORED_TWICE)),
+    (lambda it: True, Decision(Action.START)),
+)
+ROWS_WITHOUT_DATA: Sequence[Row] = (
+    (lambda it: it.disagreeing_seed, _wait(Reason.POINTS_DIFFER)),
+    (lambda it: it.target.error, _wait(Reason.UNREACHABLE)),
+    (lambda it: it.damage, _wait(Reason.DAMAGED)),
+    # Histories that replace each other leave no candidate.
+    (lambda it: it.restorable and len(it.candidates) != 1, _wait(Reason.SEVERAL_HISTORIES)),
+    (lambda it: it.unfinished, _wait(Reason.NO_SNAPSHOT)),
+    (lambda it: not it.restorable and _has_other_backups(it.target), _wait(Reason.OTHER_BACKUPS)),
+    (lambda it: not it.restorable and it.point != LATEST, _wait(Reason.POINT_WITHOUT_BACKUP)),
+    (lambda it: not it.restorable, Decision(Action.FORM)),
+    (lambda it: it.moved, _wait(Reason.MOVED)),
+    (lambda it: it.chosen.obstacle, _wait(Reason.POINT_UNAVAILABLE)),
+    # The last uploads of a lost cluster arrive early.
+    (lambda it: it.quiet_seconds < QUIET_SECONDS <= it.busy_seconds, _wait(Reason.STILL_WRITTEN)),
+    (lambda it: it.quiet_seconds < QUIET_SECONDS, _wait(Reason.NOT_QUIET_YET)),
+    (lambda it: it.newer_seed, _wait(Reason.NEWER_ELSEWHERE)),
+    (lambda it: True, Decision(Action.RESTORE)),
+)
+
+
+def decide(situation: Situation) -> Decision:
+    """Return the decision of the first row that matches."""
+    rows = ROWS_WITHOUT_DATA if situation.local is None else ROWS_WITH_DATA
+    return next(decision for matches, decision in rows if matches(situation))

@@ -1,0 +1,136 @@
+"""Reads from a target the facts that ``restore_decision`` needs.  All of this blocks."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import replace
+from typing import NamedTuple
+
+from twistedetcd.backup.catalog import Timeline, find_timelines
+from twistedetcd.backup.coverage import Coverage, format_time
+from twistedetcd.backup.histories import BackupHistory, group_by_history
+from twistedetcd.backup.planning import RestorePlan, RestorePoint, plan_restores
+from twistedetcd.backup.records import HistoryRecord, read_restore_records
+from twistedetcd.backup.restore_decision import LATEST, HistoryFacts, TargetFacts
+from twistedetcd.backup.targets import Target
+from twistedetcd.backup.time_spans import state_change_kind
+from twistedetcd.config import Config
+from twistedetcd.config.backup import parse_restore_point
+from twistedetcd.errors import BackupError
+
+
+class Plans(NamedTuple):
+    """The ways to reach the requested point of a history, best first, and the limits of the result."""
+
+    ways: Sequence[tuple[Coverage, RestorePlan]]
+    warnings: Sequence[str]
+    last_index: int
+
+
+class Survey(NamedTuple):
+    """
+    One listing of a target.
+
+    Attributes:
+        plans: For each history of this cluster that can give the requested point.
+        file_digest: Changes with the files of this cluster's histories and their descendants.
+    """
+
+    facts: TargetFacts
+    plans: Mapping[HistoryFacts, Plans]
+    file_digest: int
+
+
+def requested_point(config: Config) -> str:
+    """Return the value of ``--restore-if-empty`` in a form that does not depend on the time zone."""
+    _, time_ms = parse_restore_point(config.restore_if_empty or LATEST)
+    return config.restore_if_empty if time_ms is None else format_time(time_ms)
+
+
+def read_restores(config: Config, target: Target) -> TargetFacts:
+    """Return only the facts about automatic restores, which take a short listing."""
+    damaged: dict[str, str] = {}
+    records = sorted(read_restore_records(target, damaged), key=lambda one: one.first_revision, reverse=True)
+    return TargetFacts(
+        our_restores=[one for one in records if _is_ours(config, one)],
+        other_restores=[one for one in records if not _is_ours(config, one)],
+        damaged_restores=damaged,
+    )
+
+
+def survey_target(config: Config, target: Target, below: str = "") -> Survey:
+    """List a target, or the timelines below one of its directories.  Raises `OSError` if that fails."""
+    return survey_timelines(config, target, find_timelines(target, below))
+
+
+def survey_timelines(config: Config, target: Target, timelines: Sequence[Timeline]) -> Survey:
+    """Like `survey_target`, for timelines that the caller has listed."""
+    restores = read_restores(config, target)
+    damage: dict[Timeline, list[str]] = {one: [] for one in timelines}
+    plans: dict[HistoryFacts, Plans] = {}
+    names: dict[HistoryFacts, frozenset[str]] = {}
+    for history in group_by_history([Coverage(one, damage[one].append) for one in timelines]):
+        facts, planned = _describe(config, history, restores), None
+        if facts.is_ours and facts.has_had_snapshot:
+            try:
+                planned = _plan(config, history)
+            except BackupError as error:
+                facts = replace(facts, obstacle=str(error))
+        own = [one.timeline for one in history.timelines]
+        facts = replace(facts, damage=next((text for one in own for text in damage[one]), ""))
+        names[facts] = frozenset(one.directory + name for one in own for name in one.file_names)
+        if planned is not None:
+            plans[facts] = planned
+    ours = [one for one in names if one.is_ours]
+    watched = (names[one] for one in names if one.is_ours or any(map(one.descends_from, ours)))
+    file_digest = hash((frozenset(watched), len(restores.our_restores)))
+    return Survey(replace(restores, histories=list(names)), plans, file_digest)
+
+
+def _is_ours(config: Config, record: HistoryRecord) -> bool:
+    return record.belongs_to(config.initial_cluster_token, config.configured_seed_urls)
+
+
+def _describe(config: Config, history: BackupHistory, restores: TargetFacts) -> HistoryFacts:
+    coverages, ids = history.timelines, frozenset(one.history_id for one in history.records)
+    timelines = [one.timeline for one in coverages]
+    restore = [one for one in (*restores.our_restores, *restores.other_restores) if one.history_id in ids]
+    restored_ids = (name for one in restore for name in one.ancestor_ids)
+    highest_revision = max(one.highest_revision for one in coverages)
+    is_ours = any(_is_ours(config, one) for one in history.records)
+    has_had_snapshot = any(
+        one.snapshots or any(file.snapshot_digest for file in one.segments) for one in timelines
+    )
+    return HistoryFacts(
+        lineage_ids=tuple(dict.fromkeys((*history.lineage_ids, *restored_ids))),
+        ids=ids,
+        start=min(restore or history.records, key=lambda one: one.time_ms, default=None),
+        is_ours=is_ours,
+        timeline_ids=tuple(one.id for one in timelines),
+        upload_counts=history.upload_counts,
+        highest_revision=highest_revision,
+        end_ms=history.end_ms,
+        last_activity_ms=max(one.last_activity_ms for one in coverages),
+        has_had_snapshot=has_had_snapshot,
+        has_writes=highest_revision > max([1, *(one.first_revision for one in history.records)])
+        or (is_ours and not has_had_snapshot and any(map(_has_other_changes, timelines))),
+        has_damaged_record=any(len(one.records) < len(one.timeline.record_names) for one in coverages),
+    )
+
+
+def _has_other_changes(timeline: Timeline) -> bool:
+    """Return whether users, roles or leases may have changed, which takes no revision."""
+    try:
+        entries = timeline.read_entries(0, timeline.last_index)
+        return any(not entry.type and state_change_kind(entry) for entry, _ in entries)
+    except BackupError:
+        return True
+
+
+def _plan(config: Config, history: BackupHistory) -> Plans:
+    point, warnings = RestorePoint(*parse_restore_point(config.restore_if_empty or LATEST)), list[str]()
+    # The restored cluster could reach a later time, and would return to it at the next disaster.
+    if point.time_ms is not None and point.time_ms > history.end_ms:
+        raise BackupError(f"the backup ends at {format_time(history.end_ms)}")
+    ways = plan_restores(history, point, warnings.append)
+    return Plans(ways, warnings, max(one.timeline.last_index for one in history.timelines))
