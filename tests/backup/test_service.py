@@ -550,8 +550,31 @@ class SettingsTests(BackupCase):
             error = self.assertRaises(ConfigError, parse, [f"--backup-{flag}"], {}, open)
             self.assertNotIn("secret", str(error))
 
-    def test_open_target_rejects_a_regular_file_and_s3_without_boto3(self):
-        self.source.touch()
+    def test_open_target_rejects_s3_without_boto3(self):
         self.patch(targets, "find_spec", lambda name: None)
-        for location in (self.source, self.source / "below", "s3://abc"):
-            self.assertRaises(BackupError, targets.open_target, str(location))
+        self.assertRaises(BackupError, targets.open_target, "s3://abc")
+
+    def test_regular_file_as_target_is_reported_by_the_member_and_the_tools(self):
+        self.source.touch()
+        self.start()
+        self.assertIn("Not a directory", "".join(self.warnings))
+        for location in (self.source, self.source / "below"):
+            self.assertIn("not a directory", utl("backup", "list", location, succeeds=False).lower())
+
+    def test_target_that_must_exist_is_reported_instead_of_recreated_and_is_used_once_it_returns(self):
+        self.source.mkdir()
+        self.target = targets.open_target(str(self.source), must_exist=True)
+        self.start()
+        self.put()
+        unmounted = self.source.rename(self.data_dir / "unmounted")
+        self.put(8)
+        self.assertFalse(self.source.exists())
+        self.assertIn("mount its volume", str(list(self.backups.warnings())))
+        unmounted.rename(self.source)
+        self.put(12)
+        self.assertEqual(self.disk_member.assembly.disk.store.revision, self.revision_ranges()[-1][1])
+
+    def test_deleting_the_last_file_keeps_the_target_directory(self):
+        self.target.write("a/b/file", BytesIO(b""))
+        self.target.delete("a/b/file")
+        self.assertEqual([], list(self.source.iterdir()))

@@ -45,17 +45,18 @@ class Target(Protocol):
         """Delete a file if it exists."""
 
 
-def open_target(location: str) -> Target:
-    """Return the target at a location without connecting to it; raise ``MemberError`` if it is invalid."""
+def open_target(location: str, must_exist: bool = False) -> Target:
+    """
+    Return the target at a location; raise ``MemberError`` if the location is malformed.
+
+    This does not access the target, since a mount can hang.  See `DirectoryTarget` for ``must_exist``.
+    """
     bucket, path = parse_backup_location(location, "the backup location")
     if bucket:
         if find_spec("boto3") is None:
             raise BackupError("backups in S3 need boto3: pip install '.[s3]' in a checkout")
         return S3Target(bucket, path)
-    root = Path(path).absolute()
-    if any(os.path.exists(one) and not os.path.isdir(one) for one in (root, *root.parents)):
-        raise BackupError(f"the backup location {path} is not a directory")
-    return DirectoryTarget(root)
+    return DirectoryTarget(Path(path).absolute(), must_exist)
 
 
 class RetryingTarget:
@@ -98,13 +99,19 @@ def create_private_file(path: str | Path) -> IO[bytes]:
 
 class DirectoryTarget:
     """
-    A `Target` in the file system, created on the first write.  Without space, a write raises ``MemberError``.
+    A `Target` in the file system.  Without space, a write raises ``MemberError``.
+
+    Args:
+        root: The directory.
+        must_exist: Whether a write fails if ``root`` is missing, instead of creating it.  Only the absence of
+            ``root`` tells a volume that is not mounted from a target without backups.
 
     Attributes:
         member_directories: Where a running member writes.  Space is left free on their file systems.
     """
 
-    def __init__(self, root: Path) -> None:
+    def __init__(self, root: Path, must_exist: bool = False) -> None:
+        self._must_exist = must_exist
         self.member_directories: tuple[str, ...] = ()
         self._root_directory = root
         self._files = LocalFiles()
@@ -112,6 +119,9 @@ class DirectoryTarget:
     def write(self, name: str, content: IO[bytes]) -> None:
         path, partial = self._root_directory / name, self._root_directory / (name + PARTIAL_SUFFIX)
         if not path.parent.exists():
+            if self._must_exist and not self._root_directory.exists():
+                reason = "the backup directory does not exist; mount its volume, or create it"
+                raise FileNotFoundError(errno.ENOENT, reason, str(self._root_directory))
             make_directory(self._files, str(path.parent))
         self._require_free_space(str(path.parent), content)
         try:

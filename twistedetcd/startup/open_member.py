@@ -278,7 +278,7 @@ class OpenMember:
 def _open_backup_environment(config: Config, reactor: Any) -> BackupEnvironment | None:
     if not config.backup_to:
         return None
-    target = open_target(config.backup_to)
+    target = open_target(config.backup_to, must_exist=bool(config.restore_if_empty))
     return BackupEnvironment(target=target, run_in_thread=partial(run_in_daemon_thread, reactor))
 
 
