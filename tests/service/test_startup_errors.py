@@ -68,6 +68,16 @@ class StartupErrorTests(ServiceCase):
         self.assert_refused("snap holds a store, but .*wal holds no WAL")
 
     @inlineCallbacks
+    def test_wal_in_the_default_place_is_named_and_can_be_moved_to_the_wal_directory(self) -> Any:
+        yield self.run_and_stop()
+        wal = os.path.join(self.directory, "separate")
+        self.assert_refused("member/wal does; .* move the WAL's files to .*separate$", f"--wal-dir={wal}")
+        shutil.copytree(os.path.join(self.directory, "member", "wal"), wal, dirs_exist_ok=True)
+        shutil.rmtree(os.path.join(self.directory, "member", "wal"))
+        etcd = yield self.started(f"--wal-dir={wal}")
+        self.assertEqual(1, etcd.member.store.count(b"a", None))
+
+    @inlineCallbacks
     def test_backend_of_another_member_is_refused(self) -> Any:
         yield self.run_and_stop()
         other = os.path.join(self.directory, "two")

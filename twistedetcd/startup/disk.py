@@ -89,7 +89,7 @@ from twistedetcd.startup.voters import (
     conf_state_matches_membership,
     describe_conf_state_mismatch,
 )
-from twistedetcd.startup.wal_selection import select_configured_wal
+from twistedetcd.startup.wal_selection import has_default_wal, misplaced_wal_error, select_configured_wal
 from twistedetcd.util.work import run_to_completion
 from twistedetcd.wal.log import DISK_BUSY_PERIOD_SECONDS, INLINE_FSYNC_SECONDS_MAX
 from twistedetcd.wal.opening import LogOptions
@@ -311,15 +311,17 @@ class MemberDisk:
 
     def _is_own_wal(self, identity: Metadata) -> bool:
         """Return whether it is certain that a disagreement with the store is not due to ``--wal-dir``."""
-        files, default = self._file_system, DataDirectory(self.directory.path).wal
+        default = DataDirectory(self.directory.path).wal
         record = read_identity(self.directory)
         owner = None if record is None else record.owner
         if os.path.realpath(self._wal_dir) == os.path.realpath(default):
             return owner in (None, identity)
-        return owner == identity and not any(name.endswith(".wal") for name in files.list(default))
+        return owner == identity and not has_default_wal(self.directory)
 
     def _create_wal(self) -> None:
         if self.consistent_index.index:
+            if has_default_wal(self.directory):
+                raise misplaced_wal_error(self.directory)
             raise MemberError(
                 f"{self._snap_dir} holds a store, but {self._wal_dir} holds no WAL; "
                 "check --wal-dir, or replace this member"

@@ -53,3 +53,16 @@ def select_configured_wal(config: Config, files: IFiles) -> SelectedWAL:
     if config.wal == SegmentsFactory.name:  # skip slow plugin discovery for the default
         return SelectedWAL(SegmentsFactory(), {}, files, directory)
     return SelectedWAL(*select_plugin("--wal", config.wal), files, directory)
+
+
+def has_default_wal(directory: DataDirectory) -> bool:
+    """Return whether ``member/wal`` holds a WAL segment, whatever ``--wal-dir`` says."""
+    return any(name.endswith(".wal") for name in directory.files.list(DataDirectory(directory.path).wal))
+
+
+def misplaced_wal_error(directory: DataDirectory) -> MemberError:
+    """Return the error for a member whose WAL is in ``member/wal`` instead of its ``--wal-dir``."""
+    return MemberError(
+        f"{directory.wal} holds no WAL, but {DataDirectory(directory.path).wal} does; check --wal-dir, or if "
+        f"the member was restored without that flag, move the WAL's files to {directory.wal}"
+    )

@@ -17,7 +17,7 @@ from twistedetcd.files.identity import read_identity
 from twistedetcd.server.auto.messages import Status
 from twistedetcd.startup.auto.damage import Damage, describe_damage, read_damage
 from twistedetcd.startup.auto.replacement import UnusableData
-from twistedetcd.startup.wal_selection import SelectedWAL
+from twistedetcd.startup.wal_selection import SelectedWAL, has_default_wal, misplaced_wal_error
 from twistedetcd.wal.reading import read_metadata
 from twistedetcd.wire import Metadata, decode_metadata
 
@@ -89,7 +89,7 @@ class DirectoryInspection:
             damage = Damage(f"{directory.wal} holds a WAL, but {directory.path} holds no member")
             owner = self._read_wal_owner()
             return UnusableData(damage, Status(), wal_member_id=owner.node_id if owner else 0)
-        if directory.wal == DataDirectory(directory.path).wal or self._has_default_wal():
+        if directory.wal == DataDirectory(directory.path).wal or has_default_wal(directory):
             return None
         status, owner = self._stored_status(), self._read_wal_owner()
         if owner is None or owner.cluster_id != status.cluster_id or owner.node_id == status.member_id:
@@ -108,16 +108,11 @@ class DirectoryInspection:
             return None if metadata is None else decode_metadata(metadata)
         return None
 
-    def _has_default_wal(self) -> bool:
-        return any(
-            name.endswith(".wal") for name in self._files.list(DataDirectory(self._directory.path).wal)
-        )
-
     def _find_lost_wal(self) -> Damage | None:
         """Return the damage of a directory that has had a WAL, or ``None`` if it is unused."""
         directory, reason = self._directory, f"{self._directory.wal} holds no WAL"
-        if self._has_default_wal():
-            raise MemberError(f"{reason}, but {DataDirectory(directory.path).wal} does; check --wal-dir")
+        if has_default_wal(directory):
+            raise misplaced_wal_error(directory)
         try:
             record = read_identity(directory)
         except DataDamagedError as error:
