@@ -12,19 +12,14 @@ from twistedetcd.backup.catalog import find_timelines
 from twistedetcd.backup.coverage import format_time
 from twistedetcd.backup.records import write_restore_record
 from twistedetcd.backup.restore_advice import REVISION_BUMP
-from twistedetcd.backup.restore_decision import TargetFacts
-from twistedetcd.backup.survey import Survey
 from twistedetcd.config import parse
 from twistedetcd.errors import ConfigError
 from twistedetcd.files.directories import make_directory
 from twistedetcd.files.small import read_file, replace_file
 from twistedetcd.pb.rpc_pb2 import DeleteRangeRequest, PutRequest
-from twistedetcd.startup.restoring import automatic, staging
-from twistedetcd.startup.restoring.succession import HistoryCheck
-from twistedetcd.testing.simulate import describe
+from twistedetcd.startup.restoring import staging
 from twistedetcd.testing.simulation.auto.forks import recover
-from twistedetcd.testing.simulation.auto.scenario import run_with_total_losses
-from twistedetcd.testing.simulation.auto.total_losses import RESTORE_FLAGS, SimulatedBackups
+from twistedetcd.testing.simulation.auto.restore_targets import RESTORE_FLAGS, SimulatedBackups
 from twistedetcd.testing.simulation.backups.target import MemoryTarget
 
 
@@ -441,31 +436,3 @@ class FlagTests(SynchronousTestCase):
         ):
             error = self.assertRaises(ConfigError, self.parse, "--restore-if-empty", flag)
             self.assertIn("--restore-if-empty needs", str(error))
-
-
-class RandomHistoryTests(SynchronousTestCase):
-    """`make simulate ARGS='--auto --backups'` runs more seeds."""
-
-    def find_broken(self, seeds):
-        results = (run_with_total_losses(seed, 5, 3, ("away",)) for seed in seeds)
-        return next((describe(result) for result in results if not result.passed), "")
-
-    def test_cluster_restores_a_true_and_recent_state_by_itself(self):
-        self.assertEqual("", self.find_broken([1]))
-
-    @if_long
-    def test_taking_an_unreachable_target_for_an_empty_one_is_detected(self):
-        def on_listed(watch, result, began_at):
-            original(watch, result if isinstance(result, Survey) else Survey(TargetFacts(), {}, 0), began_at)
-
-        original = automatic.TargetWatch._on_listed
-        self.patch(automatic.TargetWatch, "_on_listed", on_listed)
-        self.assertIn("formed an empty cluster beside a backup", self.find_broken(range(1, 15)))
-
-    @if_long
-    def test_serving_a_replaced_history_is_detected(self):
-        async def proceed(check):
-            pass
-
-        self.patch(HistoryCheck, "require_current", proceed)
-        self.assertIn("that an automatic restore has replaced", self.find_broken(range(1, 15)))

@@ -3,5 +3,6 @@
 
 `members` runs the production startup on simulated machines, `losses` wipes, damages and duplicates them,
 `disasters` adds other clusters and an operator's `forks`, and `scenario` checks what the cluster makes of
-that.
+that.  With backups, `total_losses` strike `sites`, whose members use `restore_targets`; `restore_checks`
+verifies each restore, and `restore_operator` ends each wait.
 """

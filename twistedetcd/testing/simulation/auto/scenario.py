@@ -20,7 +20,9 @@ from twistedetcd.testing.simulation.auto.disasters import FULL_STRENGTH_TIMEOUT_
 from twistedetcd.testing.simulation.auto.forks import take_backup
 from twistedetcd.testing.simulation.auto.losses import DataLedger, DataLosses
 from twistedetcd.testing.simulation.auto.members import AutoCluster, AutoMachine, auto_configs
-from twistedetcd.testing.simulation.auto.total_losses import RESTORE_FLAGS, SimulatedBackups, TotalLosses
+from twistedetcd.testing.simulation.auto.restore_targets import RESTORE_FLAGS
+from twistedetcd.testing.simulation.auto.sites import Site
+from twistedetcd.testing.simulation.auto.total_losses import DISASTERS, TotalLosses
 from twistedetcd.testing.simulation.nemesis import FAULT_KINDS, Nemesis
 from twistedetcd.testing.simulation.run import DEFAULT_DURATION_SECONDS, Simulation, SimulationResult
 from twistedetcd.testing.simulation.world import World
@@ -28,7 +30,7 @@ from twistedetcd.testing.simulation.world import World
 FORMING_FAULTS = ("crash", "away", "crash-all", "kill", "pause", "partition", "network", "bad-disk")
 FORMING_SECONDS_MAX = 25.0
 WRITE_INTERVAL_SECONDS = 0.5
-TOTAL_LOSS_COUNT = 2
+SLOW_HEARTBEATS = ("--heartbeat-interval=500", "--election-timeout=2500")
 
 
 class AutoSimulation(Simulation):
@@ -128,20 +130,33 @@ class AutoSimulation(Simulation):
 
 
 class RestoringSimulation(AutoSimulation):
-    """An `AutoSimulation` with backups, in which `total_losses` take the place of the last two phases."""
+    """
+    An `AutoSimulation` with backups, in which one of the `total_losses` replaces the last two phases.
+
+    Without faults, it skips the workload too and has slow heartbeats, which makes a seed much cheaper.
+    """
 
     def __init__(self, seed: int, members: int, kinds: Sequence[str], transcript: bool) -> None:
-        interval = World(seed).random("backup flags").choice(("7s", "20s", "6h"))
+        self._disaster = disaster = list(DISASTERS)[seed % len(DISASTERS)]
+        # Retention would delete the requested point.
+        intervals = ("6h",) if "point" in disaster else ("7s", "20s", "6h", "6h")
+        interval = World(seed).random("backup flags").choice(intervals)
         flags = (*RESTORE_FLAGS, f"--backup-interval={interval}", "--backup-keep=2")
-        super().__init__(seed, members, kinds, transcript, flags)
-        self._backups = SimulatedBackups(self.cluster)
+        super().__init__(seed, members, kinds, transcript, flags if kinds else (*flags, *SLOW_HEARTBEATS))
+        self._site = Site(self.cluster, has_wrong_clocks=self._random.random() < 0.5)
+
+    def _run_workload_and_verify(self, seconds: float) -> SimulationResult:
+        if self._has_faults:
+            return super()._run_workload_and_verify(seconds)
+        self.cluster.start()
+        self._run_last_phases(seconds)
+        return SimulationResult(
+            self.world.seed, self.world.problems, [], self.cluster.action_counts, self.world.transcript
+        )
 
     def _run_last_phases(self, seconds: float) -> None:
-        losses = TotalLosses(self.cluster, self._backups)
         with self._ledger.suspended():
-            for _ in range(TOTAL_LOSS_COUNT):
-                if not self.world.problems:
-                    losses.run_one()
+            TotalLosses(self._site).run(self._disaster)
 
 
 def run_with_total_losses(

@@ -1,236 +1,331 @@
 """
-A self-managing cluster with backups and ``--restore-if-empty``, which loses all its volumes again and again.
+A self-managing cluster with backups and ``--restore-if-empty`` loses all its volumes, in one of `DISASTERS`.
 
-Every restored cluster must equal a true earlier state, which is recent unless the target had faults.  No
-empty cluster may form beside a backup, no two histories may serve at once, and no operator acts.
+- Every restore is exact; see `restore_checks`.
+- A restore waits only for the reason that the disaster gives it, so an ordinary one never waits.  Once the
+  operator has followed the logged advice, the cluster returns.
+- The rehearsal of a healthy cluster predicts whether its total loss waits, and why.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
-from itertools import count
-from tempfile import TemporaryFile
-from typing import NamedTuple
+from collections.abc import Callable, Collection, Mapping
+from functools import partial
 
-from twisted.internet.defer import execute
+from twisted.logger import globalLogPublisher
 
-from twistedetcd.apply import request as kinds
-from twistedetcd.backup.environment import BackupEnvironment
+from twistedetcd.backup.coverage import format_time
 from twistedetcd.backup.names import CHECKSUM_SUFFIX
-from twistedetcd.interfaces import IBackend
-from twistedetcd.pb.kv_pb2 import Event, KeyValue
-from twistedetcd.pb.rpc_pb2 import PutRequest
-from twistedetcd.snap.bbolt.reading import DBSnapshotReader
-from twistedetcd.snap.install import install
-from twistedetcd.startup.restoring.environment import RestoreEnvironment
-from twistedetcd.testing.simulated_files import SimulatedFiles
-from twistedetcd.testing.simulation.auto.disasters import FULL_STRENGTH_TIMEOUT_SECONDS
-from twistedetcd.testing.simulation.auto.members import AutoCluster, AutoMachine
-from twistedetcd.testing.simulation.backups.target import FaultyTarget, MemoryTarget, TargetFaults
-from twistedetcd.testing.simulation.journal import JournalBackend
-from twistedetcd.testing.simulation.process import WAL_SEGMENT_BYTES, MemberProcess
-from twistedetcd.testing.simulation.revision_history import RevisionHistory
-from twistedetcd.testing.simulation.threads import SimulatedThreads
-from twistedetcd.util.work import run_to_completion
-from twistedetcd.wal.opening import LogOptions
+from twistedetcd.backup.records import read_restore_records
+from twistedetcd.backup.rehearsal import RETRY_SECONDS
+from twistedetcd.backup.restore_decision import LATEST, QUIET_SECONDS, Reason
+from twistedetcd.files.data_directory import DataDirectory
+from twistedetcd.testing.simulation.auto.restore_operator import RestoreOperator, recognize_cause
+from twistedetcd.testing.simulation.auto.sites import Site
+from twistedetcd.testing.simulation.backups.target import MemoryTarget
 
-RESTORE_FLAGS = ("--backup-to=/backups", "--restore-if-empty")
-LOST_SECONDS_MAX = 10.0
-CATCH_UP_TIMEOUT_SECONDS = 400.0
+TIMEOUT_SECONDS = 400.0
+REACTION_SECONDS = 4.0
+FINAL_LOSS_PROBABILITY = 0.4
+RECOVERY_STEPS = ("quiet", "download", "commit", "record", "before_snapshot", "after_snapshot", "joining")
 
 
-class _TrueHistory(NamedTuple):
-    """The keys with which a history began, and its changes since."""
-
-    first_revision: int
-    first_keys: dict[bytes, bytes]
-    changes: RevisionHistory
-
-    def states(self) -> Iterator[tuple[dict[bytes, bytes], float]]:
-        """Yield each state, in one dictionary that is updated, with the time at which it ended."""
-        keys = dict(self.first_keys)
-        for revision in count(self.first_revision + 1):
-            change = self.changes.change_at(revision)
-            yield keys, float("inf") if change is None or change.at is None else change.at
-            if change is None:
-                return
-            for event in change.events:
-                if event.type == Event.PUT:
-                    keys[event.kv.key] = event.kv.SerializeToString()
-                else:
-                    del keys[event.kv.key]
-
-
-class SimulatedBackups:
-    """
-    Gives the members of a cluster one target, and checks how each of its histories begins.
-
-    Attributes:
-        storage: The backups.
-        faults: The target's current faults.
-        complete_until: If set, a restore must include all writes before this time.
-    """
-
-    def __init__(self, cluster: AutoCluster) -> None:
-        self._cluster, self._world = cluster, cluster.world
-        self.storage = MemoryTarget()
-        self.faults = TargetFaults(cluster.world.clock, cluster.world.random("target"))
-        self.complete_until: float | None = None
-        self._histories: dict[str, _TrueHistory] = {}
-        cluster.world.create_backup_environment = self._create_backup_environment
-        cluster.create_restore_environment = self._create_restore_environment
-        cluster.world.on_assembled.append(self._check_beginning)
-        cluster.world.on_ready.append(self._check_one_history_serves)
-
-    def _connect(self, process: MemberProcess) -> tuple[FaultyTarget, SimulatedThreads]:
-        random = self._world.random(f"backups of run {process.number} of {process.machine.name}")
-        target = FaultyTarget(self.storage, self.faults, lambda: process.has_exited)
-        return target, SimulatedThreads(process.clock, process.machine.files, random, 2)
-
-    def _create_backup_environment(self, process: MemberProcess) -> BackupEnvironment:
-        (target, threads), machine = self._connect(process), process.machine
-        return BackupEnvironment(
-            target=target,
-            run_in_thread=threads,
-            files=machine.files,
-            wall_clock=machine.read_wall_clock,
-            randrange=machine.random.randrange,
-            create_staging_file=lambda directory, size_bytes: TemporaryFile(),
-        )
-
-    def _create_restore_environment(self, process: MemberProcess) -> RestoreEnvironment:
-        (target, threads), files = self._connect(process), process.machine.files
-
-        def load_snapshot(
-            image: DBSnapshotReader, directory: str, progress: Callable[[float], None]
-        ) -> IBackend:
-            backend = JournalBackend(files, directory)
-            run_to_completion(install(backend, image))
-            return backend
-
-        return RestoreEnvironment(
-            target=target,
-            run_in_thread=threads,
-            load_snapshot=load_snapshot,
-            wall_clock=process.machine.read_wall_clock,
-            wal_options=LogOptions(run_in_worker=execute, segment_bytes=WAL_SEGMENT_BYTES),
-        )
-
-    def _check_beginning(self, process: MemberProcess) -> None:
-        machine = process.machine
-        assert process.assembly is not None and isinstance(machine, AutoMachine)
-        label, store = self._cluster.history_of(machine), process.assembly.member.store
-        if label in self._histories:
-            return
-        keys = {KeyValue.FromString(record).key: bytes(record) for record in store.range(b"\0", b"")[0]}
-        if store.revision > 1 and not machine.fork_label:  # An operator's recovery has a label.
-            self._check_restored_keys(machine, keys, store.revision)
-        elif store.revision == 1 and any(
-            name.endswith(CHECKSUM_SUFFIX) for name in self.storage.content_by_name
-        ):
-            self._world.problem(machine.name, "formed an empty cluster beside a backup")
-        self._histories[label] = _TrueHistory(store.revision, keys, self._cluster.chronicle)
-
-    def _check_restored_keys(self, machine: AutoMachine, keys: dict[bytes, bytes], revision: int) -> None:
-        histories = list(self._histories.values())
-        ends = [[end for state, end in one.states() if state == keys] for one in histories]
-        if not any(ends):
-            self._world.problem(machine.name, "restored a state that never existed")
-        elif self.complete_until is not None and max(ends[-1], default=0.0) < self.complete_until:
-            self._world.problem(machine.name, f"restored a state that ended before {self.complete_until:.1f}")
-        if any(one.first_revision + sum(1 for _ in one.states()) > revision for one in histories):
-            self._world.problem(machine.name, f"reuses revisions after {revision}")
-
-    def _check_one_history_serves(self, process: MemberProcess) -> None:
-        serving = [one for one in self._cluster.machines if isinstance(one, AutoMachine) and one.is_serving]
-        if len(labels := {*map(self._cluster.history_of, serving)}) > 1:
-            self._world.problem(process.machine.name, f"serves beside another history: {sorted(labels)}")
-
-    def is_complete(self) -> bool:
-        """Return whether every member runs, and its backup has no lag."""
-        assemblies = [machine.process and machine.process.assembly for machine in self._cluster.machines]
-        return all(one and one.backups and not one.backups.status().lag_seconds for one in assemblies)
+class _FailedError(Exception):
+    """Ends a disaster whose problem has been reported."""
 
 
 class TotalLosses:
-    """Takes all volumes from a healthy cluster, and disturbs the restore that follows."""
+    """Runs one disaster, and counts its outcomes as ``DISASTER:restored`` or ``DISASTER:REASON``."""
 
-    def __init__(self, cluster: AutoCluster, backups: SimulatedBackups) -> None:
-        self._cluster, self._world, self._backups = cluster, cluster.world, backups
-        self._random = cluster.world.random("total losses")
-        self._machines = [one for one in cluster.machines if isinstance(one, AutoMachine)]
-        self._values = count()
+    def __init__(self, site: Site) -> None:
+        self._site, self._world, self._counts = site, site.world, site.cluster.action_counts
+        self._checks, self._storage = site.backups.checks, site.backups.storage
+        self._random = site.world.random("total losses")
+        self._operator = RestoreOperator()
+        self._name = ""
 
-    def run_one(self) -> None:
-        """Lose everything, and wait for the cluster's full strength."""
-        cluster, random, backups = self._cluster, self._random, self._backups
-        if not cluster.wait_until(backups.is_complete, CATCH_UP_TIMEOUT_SECONDS):
-            self._world.problem("", "the backups did not catch up")
-        self._write_for(random.uniform(1.0, 14.0))
-        backups.complete_until = self._world.clock.seconds() - LOST_SECONDS_MAX
-        volumes = self._lose_all()
-        random.choice((self._interrupt, self._interrupt, self._break_target, self._lose_again))()
-        self._require_full_strength()
-        if random.random() < 0.3:
-            self._return_volumes(volumes)
+    def run(self, name: str) -> None:
+        """Run a disaster, and perhaps an ordinary loss, which must succeed whatever that has left behind."""
+        self._name = name
+        self._counts["wrong_clocks"] += self._site.has_wrong_clocks
+        globalLogPublisher.addObserver(self._operator)
+        try:
+            self._serve()
+            DISASTERS[name](self)
+            if self._random.random() < FINAL_LOSS_PROBABILITY:
+                self._name = "afterwards"
+                self._serve()
+                self.lose_after_rehearsal()
+        except _FailedError as error:
+            self._world.problem("", f"{self._name}: {error}")
+        finally:
+            globalLogPublisher.removeObserver(self._operator)
 
-    def _lose_all(self) -> Sequence[tuple[SimulatedFiles, int, int]]:
-        self._world.note("", "all volumes are lost")
-        self._cluster.action_counts["total_losses"] += 1
-        volumes = []
-        for machine in self._machines:
-            machine.crash()
-            volumes.append((machine.files, machine.member_id, machine.cluster_id))
-            machine.wipe()
-        return volumes
+    # The invariants.
 
-    def _interrupt(self) -> None:
+    def _wait_until(self, is_done: Callable[[], object], what: str) -> None:
+        if not self._site.cluster.wait_until(lambda: bool(is_done()), TIMEOUT_SECONDS):
+            raise _FailedError(f"timed out before {what}: {self._site.machines} {self._operator.waits}")
+
+    def _serve(self) -> None:
+        """Wait until the cluster is healthy, and write for a while."""
+        self._site.is_writing = False  # A backup always lags behind a client.
+        self._wait_until(self._site.is_healthy, "the cluster was healthy")
+        self._site.is_writing = True
+        self._world.clock.advance(self._random.uniform(1.0, 14.0))
+
+    def _next_wait(self) -> Reason | None:
+        """Return why the restore waits, or ``None`` once the cluster is back."""
+        waits, cluster = self._operator.waits, self._site.cluster
+        self._wait_until(lambda: waits or cluster.has_full_strength(), "the cluster was back")
+        return next(iter(waits), None)
+
+    def _require_return(self, required: Reason | None = None, allowed: Collection[Reason] = ()) -> None:
+        """Require the cluster to return, after at most one wait that the operator ends."""
+        reason = self._next_wait()
+        if reason is not None and (reason is required or reason in allowed):
+            self._world.clock.advance(REACTION_SECONDS)
+            self._operator.follow_advice(self._site, self._operator.waits[reason])
+        elif reason is None and required is not None:
+            raise _FailedError(f"the restore did not wait for the reason {required}")
+        if (unexpected := self._next_wait()) is not None:
+            raise _FailedError(f"the restore waits unexpectedly: {self._operator.waits[unexpected]}")
+        self._counts[f"{self._name}:{reason or 'restored'}"] += 1
+
+    def lose_after_rehearsal(self, required: Reason | None = None) -> None:
+        """Lose a healthy cluster, once the rehearsal has had time to confirm a finding."""
+        site = self._site
+        self._world.clock.advance(RETRY_SECONDS + 5)
+        self._operator.waits.clear()
+        predictions = {}
+        for machine in site.seeds:
+            assert machine.process is not None and machine.process.assembly is not None, "it is healthy"
+            warnings = machine.process.assembly.member.warnings.current()
+            texts = [one.message for one in warnings if one.subject in ("rehearsal", "replaced")]
+            predictions[machine.name] = " ".join(texts)
+        site.lose_volumes()
+        reason = self._next_wait()
+        for name, text in predictions.items():
+            if recognize_cause(text) is not reason or (text and reason is None):
+                outcome = reason or "a restore"
+                self._world.problem(name, f"the outcome is {outcome}, but the rehearsal predicted {text!r}")
+        self._counts[f"predicted:{reason or 'restored'}"] += 1
+        self._require_return(required)
+
+    # The disasters.
+
+    def cut_power(self) -> None:
         """Cut the first seed's power at some steps of its restore."""
-        first = self._machines[0]
+        self._site.lose_volumes()
+        first = self._site.machines[0]
         for _ in range(self._random.randrange(1, 4)):
             first.cut_power_after(self._random.randrange(90))
-            self._cluster.wait_until(lambda: first.is_serving, 7.0)
+            self._world.clock.advance(1.0)
+            process = first.process
+            self._wait_until(lambda: first.is_serving or first.process is not process, "a cut")  # noqa: B023
         first.cancel_power_cut()
+        self._require_return()
 
-    def _break_target(self) -> None:
-        faults = self._backups.faults
+    def break_target(self) -> None:
+        """Let the target fail during a part of the restore."""
+        faults = self._site.backups.faults
+        self._site.lose_volumes()
+        self._world.clock.advance(self._random.choice((0.0, self._random.uniform(0.0, 40.0))))
         faults.failure_probability = self._random.choice((0.1, 1.0))
         faults.late_write_probability = self._random.choice((0.0, 1.0))
-        self._write_for(self._random.uniform(5.0, 20.0))
+        self._world.clock.advance(self._random.uniform(5.0, 20.0))
         faults.failure_probability = faults.late_write_probability = 0.0
+        self._world.clock.advance(1.0)
+        for reason in (Reason.UNREACHABLE, Reason.UNRECORDED, Reason.DAMAGED):
+            self._operator.waits.pop(reason, None)
+        self._require_return()
 
-    def _lose_again(self) -> None:
-        """Lose the restored cluster too, perhaps before its first snapshot."""
-        self._cluster.wait_until(lambda: self._machines[0].is_serving, 30.0)
-        self._write_for(self._random.choice((0.0, 0.3, 8.0)))
-        self._lose_all()
+    def lose_again(self, step: str) -> None:
+        """Lose everything again, at one of the `RECOVERY_STEPS`."""
+        site, clock = self._site, self._world.clock
+        site.lose_volumes()
+        site.is_writing = self._random.random() < 0.7
+        site.backups.faults.refused_suffix = ".db" if step == "before_snapshot" else ""
+        old_files, parent_states = set(self._storage.content_by_name), self._checks.expected_states
 
-    def _return_volumes(self, volumes: Sequence[tuple[SimulatedFiles, int, int]]) -> None:
-        """Restart all members on their old volumes, which were only late, and then empty those."""
-        self._world.note("", "the old volumes return")
-        self._cluster.wait_until(self._backups.is_complete, CATCH_UP_TIMEOUT_SECONDS)
-        self._backups.complete_until = self._world.clock.seconds() - LOST_SECONDS_MAX
-        for machine, (files, _, cluster_id) in zip(self._machines, volumes, strict=True):
+        def has_snapshot() -> bool:
+            return any(
+                one.endswith(CHECKSUM_SUFFIX) for one in self._storage.content_by_name.keys() - old_files
+            )
+
+        if not clock.run_until(clock.seconds() + TIMEOUT_SECONDS, self._watch_for(step, has_snapshot)):
+            raise _FailedError(f"the recovery did not reach this step: {self._operator.waits}")
+        if step.endswith("snapshot"):
+            clock.advance(self._random.choice((0.0, 1.0, 8.0, 15.0)))
+        history = site.backups.history
+        has_writes = history is not None and history.last_revision > history.first_revision
+        site.lose_volumes()
+        site.backups.faults.refused_suffix = ""
+        if has_writes and not has_snapshot() and self._next_wait() is Reason.NO_SNAPSHOT:
+            self._checks.expected_states = parent_states  # The operator agrees to lose those writes.
+            self._require_return(Reason.NO_SNAPSHOT)
+        else:
+            self._require_return()
+
+    def _watch_for(self, step: str, has_snapshot: Callable[[], bool]) -> Callable[[], bool]:
+        """Return a test of whether the recovery that begins now has reached a step."""
+        first, clock, counts, before = (
+            self._site.machines[0],
+            self._world.clock,
+            self._counts,
+            self._counts.copy(),
+        )
+        staging = DataDirectory(first.config.data_dir).automatic_restore_staging.member
+        quiet_time = clock.seconds() + self._random.uniform(5.0, QUIET_SECONDS)
+        action = self._random.choice(("add_learner", "join_cluster", "promote"))
+
+        def is_committed() -> bool:
+            return counts["restore_backup"] > before["restore_backup"]
+
+        return {
+            "quiet": lambda: clock.seconds() >= quiet_time,
+            "download": lambda: first.files.exists(staging),
+            "commit": is_committed,
+            "record": lambda: is_committed() and bool(read_restore_records(self._storage, {})),
+            "before_snapshot": lambda: first.is_serving,
+            "after_snapshot": lambda: is_committed() and has_snapshot(),
+            "joining": lambda: counts[action] > before[action] or self._site.cluster.has_full_strength(),
+        }[step]
+
+    def return_volumes(self) -> None:
+        """Restore the cluster, and then restart it on its old volumes, which were only late."""
+        site, volumes = self._site, []
+        for machine in site.machines:
             machine.crash()
+            volumes.append((machine.files, machine.cluster_id))
+        site.lose_volumes()
+        self._require_return()
+        self._serve()
+        site.lose_volumes()
+        for machine, (files, cluster_id) in zip(site.machines, volumes, strict=True):
             machine.files.mount(files)
             machine.cluster_id = cluster_id
-        self._world.clock.advance(8.0)
-        if serving := [machine for machine in self._machines if machine.is_serving]:
-            self._world.problem("", f"{serving} serve a history that an automatic restore has replaced")
-        self._lose_all()
-        self._require_full_strength()
+        self._require_return(Reason.REPLACED)
 
-    def _require_full_strength(self) -> None:
-        if not self._cluster.wait_until(self._cluster.has_full_strength, FULL_STRENGTH_TIMEOUT_SECONDS):
-            self._world.problem("", f"the cluster did not restore itself: {self._machines}")
+    def _lose_with_point(self) -> str:
+        """Make a mistake, lose everything, and return the revision or time before the mistake."""
+        site, clock, history = self._site, self._world.clock, self._site.backups.history
+        assert history is not None, "the cluster serves"
+        site.is_writing = False
+        clock.advance(3.0)
+        state, point = [dict(keys) for keys, _ in history.states()][-1], str(history.last_revision)
+        offsets = [offset for one in site.machines for _, offset in one.wall_clock_offsets]
+        if max(offsets) - min(offsets) <= 2 and self._random.random() < 0.7:
+            point = format_time(round(1000 * site.machines[0].read_wall_clock()))
+        clock.advance(3.0)
+        site.is_writing = True
+        clock.advance(12.0)
+        site.lose_volumes()
+        site.request_point(point)
+        self._checks.expected_states, self._operator.wanted_point = [state], point
+        return point
 
-    def _write_for(self, seconds: float) -> None:
-        end = self._world.clock.seconds() + seconds
-        while self._world.clock.seconds() < end:
-            process = self._random.choice(self._machines).process
-            if process is not None and process.is_serving and process.assembly is not None:
-                request = PutRequest(
-                    key=b"total/%d" % self._random.randrange(5), value=b"%d" % next(self._values)
-                )
-                process.clock.soon(process.assembly.member.intake.propose_internal, kinds.PUT, request, None)
-            self._world.clock.advance(0.3)
+    def _forget_point(self) -> None:
+        """Lose the restored cluster while it still has the value that has restored it."""
+        self._name, self._operator.wanted_point = "forgotten_point", LATEST
+        self._serve()
+        self.lose_after_rehearsal(Reason.POINT_UNAVAILABLE)
+
+    def request_point(self) -> None:
+        """Restore a revision or time."""
+        self._lose_with_point()
+        self._require_return()
+        self._forget_point()
+
+    def request_different_points(self) -> None:
+        """Give the point to only some seeds."""
+        self._lose_with_point()
+        seeds = self._site.seeds
+        if len(seeds) > 1:
+            self._site.request_point(
+                LATEST, self._random.sample(seeds, self._random.randrange(1, len(seeds)))
+            )
+        self._require_return(Reason.POINTS_DIFFER if len(seeds) > 1 else None)
+        self._site.request_point(LATEST)
+        self._site.restart()
+
+    def request_point_from_empty_target(self) -> None:
+        """Give all seeds the point, but a wrong target."""
+        self._lose_with_point()
+        self._site.backups.storage_by_machine = dict.fromkeys(self._site.machines, MemoryTarget())
+        self._require_return(Reason.POINT_WITHOUT_BACKUP)
+        self._site.request_point(LATEST)
+        self._site.restart()
+
+    def give_different_targets(self) -> None:
+        """Give some seeds an old copy of the target, or an empty one."""
+        site, other, is_copy = self._site, MemoryTarget(), self._random.random() < 0.7
+        other.content_by_name.update(self._storage.content_by_name if is_copy else {})
+        self._world.clock.advance(20.0)
+        site.lose_volumes()
+        wrong = self._random.sample(site.seeds, self._random.randint(1, len(site.seeds)))[
+            : len(site.seeds) - 1
+        ]
+        site.backups.storage_by_machine = dict.fromkeys(wrong, other)
+        self._require_return(Reason.NEWER_ELSEWHERE if is_copy and site.seeds[0] in wrong else None)
+        site.backups.storage_by_machine.clear()
+        site.restart()
+
+    def start_second_site(self) -> None:
+        """Start a second site beside the running one, which may be idle."""
+        self._site.is_writing = self._random.random() < 0.5
+        self._operator.other_site, self._site = self._site, self._site.start_twin()
+        self._require_return(Reason.STILL_WRITTEN)
+
+    def start_two_sites(self) -> None:
+        """Let two empty sites restore at about the same time."""
+        first = self._site
+        first.lose_volumes()
+        self._world.clock.advance(self._random.choice((0.0, self._random.uniform(0.0, 6.0))))
+        second = first.start_twin()
+        self._wait_until(lambda: first.is_serving or second.is_serving or self._operator.waits, "a restore")
+        self._world.clock.advance(15.0)
+        if first.is_serving and second.is_serving:
+            raise _FailedError("both sites serve")
+        self._site, other = (second, first) if second.is_serving else (first, second)
+        other.shut_down()
+        self._operator.waits.clear()
+        self._require_return(allowed=[Reason.RESTORED_TWICE, Reason.REPLACED])
+
+    def split_sites(self) -> None:
+        """Cut a site off from the target, so that a second one restores; then lose both."""
+        first = self._site
+        assert first.backups.history is not None, "the cluster serves"
+        first.backups.faults.failure_probability = 1.0
+        self._checks.expect_recent_state(first.backups.history, self._world.clock.seconds())
+        self._site = second = first.start_twin()
+        self._require_return()
+        first.backups.faults.failure_probability = 0.0
+        for site in (second, first):
+            self._site = site
+            self._serve()
+        self._world.clock.advance(12.0)
+        other, self._site = self._random.sample([first, second], 2)
+        other.shut_down()
+        self._site.restart()  # Otherwise the next rehearsal is ten minutes away.
+        self._serve()
+        assert self._site.backups.history is not None, "the cluster serves"
+        self._operator.wanted_cluster_id = self._site.backups.history.cluster_id
+        self.lose_after_rehearsal(Reason.SEVERAL_HISTORIES)
+
+
+DISASTERS: Mapping[str, Callable[[TotalLosses], None]] = {
+    "ordinary": TotalLosses.lose_after_rehearsal,
+    **{f"again_{step}": partial(TotalLosses.lose_again, step=step) for step in RECOVERY_STEPS},
+    "power_cuts": TotalLosses.cut_power,
+    "broken_target": TotalLosses.break_target,
+    "late_volumes": TotalLosses.return_volumes,
+    "point": TotalLosses.request_point,
+    "different_points": TotalLosses.request_different_points,
+    "point_without_backup": TotalLosses.request_point_from_empty_target,
+    "different_targets": TotalLosses.give_different_targets,
+    "second_site": TotalLosses.start_second_site,
+    "two_empty_sites": TotalLosses.start_two_sites,
+    "split_sites": TotalLosses.split_sites,
+}
+"""A seed selects one by its remainder, so consecutive seeds run all of them."""

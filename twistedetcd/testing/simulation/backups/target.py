@@ -49,12 +49,14 @@ class TargetFaults:
         failure_probability: That any operation fails without effect.
         late_write_probability: That a write times out, and then completes at once or much later.
         capacity_bytes: The size beyond which writes fail, if limited.
+        refused_suffix: Files that end with this cannot be written, if it is set.
     """
 
     def __init__(self, clock: SimulatedClock, random: Random) -> None:
         self.clock, self.random = clock, random
         self.failure_probability = self.late_write_probability = 0.0
         self.capacity_bytes: int | None = None
+        self.refused_suffix = ""
 
 
 class FaultyTarget:
@@ -72,6 +74,8 @@ class FaultyTarget:
         faults, files = self._faults, self._storage.content_by_name
         if faults.capacity_bytes is not None and sum(map(len, files.values())) >= faults.capacity_bytes:
             raise OSError(errno.ENOSPC, "the target is full", name)
+        if faults.refused_suffix and name.endswith(faults.refused_suffix):
+            raise OSError(errno.EFBIG, "the file is too large", name)
         if faults.random.random() < faults.late_write_probability:
             delay_seconds = faults.random.choice((0.0, faults.random.uniform(0.0, LATE_WRITE_SECONDS_MAX)))
             faults.clock.callLater(delay_seconds, files.setdefault, name, content.read())

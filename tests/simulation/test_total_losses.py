@@ -1,0 +1,106 @@
+"""The simulation of total losses.  `make simulate ARGS='--auto --backups --nemesis none'` runs more seeds."""
+
+from dataclasses import replace
+
+from twisted.trial.unittest import SynchronousTestCase
+
+from tests.interop.servers import if_long
+from twistedetcd.backup import rehearsal, restore_advice, restore_decision, survey
+from twistedetcd.backup.restore_decision import HistoryFacts, Reason, TargetFacts
+from twistedetcd.backup.survey import Survey
+from twistedetcd.startup.restoring import automatic, staging
+from twistedetcd.testing.simulate import describe
+from twistedetcd.testing.simulation.auto.scenario import run_with_total_losses
+from twistedetcd.testing.simulation.auto.total_losses import DISASTERS
+
+
+def seeds_of(disaster, count=12):
+    return range(list(DISASTERS).index(disaster), count * len(DISASTERS), len(DISASTERS))
+
+
+def find_broken(seeds, faults=()):
+    results = (run_with_total_losses(seed, 5, 3, faults) for seed in seeds)
+    return next((describe(result) for result in results if not result.passed), "")
+
+
+class TotalLossTests(SynchronousTestCase):
+    def test_point_is_restored_once_and_its_refusal_is_predicted(self):
+        self.assertEqual("", find_broken(seeds_of("point", 1)))
+
+    @if_long
+    def test_every_disaster_ends_in_an_exact_restore(self):
+        self.assertEqual("", find_broken(range(2 * len(DISASTERS))))
+
+    @if_long
+    def test_store_of_the_full_workload_is_restored_too(self):
+        self.assertEqual("", find_broken(range(1, len(DISASTERS), 5), ("away",)))
+
+
+@if_long
+class DeliberateBugTests(SynchronousTestCase):
+    def remove_rows(self, *reasons):
+        for name in ("ROWS_WITH_DATA", "ROWS_WITHOUT_DATA"):
+            rows = [row for row in getattr(restore_decision, name) if row[1].reason not in reasons]
+            self.patch(restore_decision, name, rows)
+
+    def assert_detected(self, disaster, text):
+        self.assertIn(text, find_broken(seeds_of(disaster)))
+
+    def test_skipping_writes_without_a_snapshot_is_detected(self):
+        self.remove_rows(Reason.NO_SNAPSHOT)
+        self.assert_detected("again_before_snapshot", "restored neither the requested point nor a recent")
+
+    def test_ignoring_the_requested_point_is_detected(self):
+        self.patch(survey, "parse_restore_point", lambda point: (None, None))
+        self.assert_detected("point", "restored neither the requested point nor a recent")
+
+    def test_ignoring_the_point_of_another_seed_is_detected(self):
+        self.remove_rows(Reason.POINTS_DIFFER)
+        self.assert_detected("different_points", "did not wait for the reason points_differ")
+
+    def test_restoring_a_stale_copy_is_detected(self):
+        self.remove_rows(Reason.NEWER_ELSEWHERE)
+        self.assert_detected("different_targets", "restored neither the requested point nor a recent")
+
+    def test_reusing_revisions_is_detected(self):
+        self.patch(staging, "REVISION_BUMP", 1)
+        self.assert_detected("ordinary", "reuses revisions")
+
+    def test_taking_an_unreachable_target_for_an_empty_one_is_detected(self):
+        def on_listed(watch, result, began_at):
+            original(watch, result if isinstance(result, Survey) else Survey(TargetFacts(), {}, 0), began_at)
+
+        original = automatic.TargetWatch._on_listed
+        self.patch(automatic.TargetWatch, "_on_listed", on_listed)
+        self.assert_detected("broken_target", "formed an empty cluster beside a backup")
+
+    def test_serving_a_replaced_history_is_detected(self):
+        self.remove_rows(Reason.REPLACED)
+        self.assert_detected("late_volumes", "did not wait for the reason replaced")
+
+    def test_restoring_beside_a_running_site_is_detected(self):
+        self.remove_rows(Reason.STILL_WRITTEN, Reason.NOT_QUIET_YET)
+        self.assert_detected("second_site", "did not wait for the reason still_written")
+
+    def test_restoring_at_two_sites_is_detected(self):
+        self.remove_rows(Reason.RESTORED_TWICE)
+        self.assert_detected("two_empty_sites", "both sites serve")
+
+    def test_waiting_after_an_ordinary_loss_is_detected(self):
+        self.patch(HistoryFacts, "replaces", lambda history, other: False)
+        self.assert_detected("ordinary", "the restore waits unexpectedly")
+
+    def test_advice_that_does_not_help_is_detected(self):
+        def format_first_timeline(config, histories):
+            return original(config, histories).partition(" && ")[0]
+
+        original = restore_advice.format_prune_command
+        self.patch(restore_advice, "format_prune_command", format_first_timeline)
+        self.assert_detected("split_sites", "the restore waits unexpectedly")
+
+    def test_rehearsal_that_ignores_the_requested_point_is_detected(self):
+        def survey_latest(config, target):
+            return survey.survey_target(replace(config, restore_if_empty="latest"), target)
+
+        self.patch(rehearsal, "survey_target", survey_latest)
+        self.assert_detected("point", "the outcome is point_unavailable, but the rehearsal predicted ''")
