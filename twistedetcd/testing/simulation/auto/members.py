@@ -207,6 +207,8 @@ class AutoMachine(Machine):
         is_foreign: Whether it is meant for another cluster.
         can_send_requests: If false, it only responds.
         believes_any_response: Whether every status that it receives appears to name its own seeds.
+        openings: The start coroutines of its processes.  Collecting that of a killed process would run its
+            ``finally`` clauses, on the disk of the next one.
     """
 
     def __init__(self, cluster: AutoCluster, config: Config) -> None:
@@ -216,6 +218,7 @@ class AutoMachine(Machine):
         self.cluster_id, self.fork_label = 0, ""
         self.is_foreign = self.believes_any_response = False
         self.can_send_requests = True
+        self.openings: list[object] = []
         self._isolation: HeldPacketQueue | None = None
 
     @property
@@ -284,8 +287,9 @@ class AutoProcess(MemberProcess):
             self._actions,
             backups=machine.cluster.create_restore_environment(self),
         )
-        opening = Deferred.fromCoroutine(open_when_ready(machine.config, environment, self._open, last_run))
-        opening.addErrback(self._on_startup_failure)
+        opening = open_when_ready(machine.config, environment, self._open, last_run)
+        machine.openings.append(opening)
+        Deferred.fromCoroutine(opening).addErrback(self._on_startup_failure)
 
     def _send(self, url: str, kind: str, body: bytes) -> Deferred[bytes]:
         return self._cluster.send(self, url, kind, body)
