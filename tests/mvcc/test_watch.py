@@ -166,9 +166,7 @@ class HistoryTests(WatchCase):
         for _ in range(1500):
             self.store.put(b"a", b"")
         watch = self.watch(start=1)
-        self.assertEqual(
-            [1000 - 1, 501], [len(batch) for batch in self.received(watch)]
-        )  # none at revision 1
+        self.assertEqual([1000, 500], [len(batch) for batch in self.received(watch)])
 
     def test_catch_up_batches_are_limited_in_bytes_but_never_split_a_revision(self) -> None:
         for _ in range(4):

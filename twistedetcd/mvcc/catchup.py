@@ -26,6 +26,12 @@ EventsByGroup = dict[WatchGroup, tuple[list[int], list[bytes]]]
 """For each watch group, parallel lists of revisions and matching events."""
 
 
+def skip_unused_revisions(store: Store, first: int, last: int) -> int:
+    """Return the first revision from ``first`` with a record, or ``last``.  A bump leaves billions unused."""
+    records, _ = store.history(revisions.record_key(first, 0), last, 1, CATCH_UP_BATCH_BYTES_MAX)
+    return revisions.main_revision_of(records[0][0]) if records else last
+
+
 def find_past_events(
     store: Store, cohort: WatchIndex, last: int, other_cohorts: dict[int, WatchIndex]
 ) -> Work[tuple[int, EventsByGroup | None]]:

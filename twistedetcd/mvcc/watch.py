@@ -24,7 +24,12 @@ from typing import Any, Final
 from zope.interface import implementer
 
 from twistedetcd.interfaces import IWatchable, IWatchReceiver, Work
-from twistedetcd.mvcc.catchup import CATCH_UP_REVISIONS_MAX, EventsByGroup, find_past_events
+from twistedetcd.mvcc.catchup import (
+    CATCH_UP_REVISIONS_MAX,
+    EventsByGroup,
+    find_past_events,
+    skip_unused_revisions,
+)
 from twistedetcd.mvcc.events import Batch, Change, Options
 from twistedetcd.mvcc.large import LargeRevisionTracker
 from twistedetcd.mvcc.store import Changes, Store
@@ -422,6 +427,8 @@ class Watches:
                 yield from self._cancel_compacted_in_cohort(cohort, store.compact_revision)
                 return
             if cohort.count and cohort.next <= self.revision:
+                if self.revision - cohort.next > CATCH_UP_REVISIONS_MAX:
+                    cohort.next = skip_unused_revisions(store, cohort.next, self.revision)
                 last = min(self.revision, cohort.next + CATCH_UP_REVISIONS_MAX - 1)
                 reached, found = yield from find_past_events(store, cohort, last, self._lagging_cohorts)
                 if found is None:
