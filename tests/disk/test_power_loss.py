@@ -5,7 +5,7 @@ import os
 import shutil
 from contextlib import closing
 from functools import partial
-from tempfile import mkdtemp
+from tempfile import TemporaryDirectory, mkdtemp
 from types import MappingProxyType
 
 from twisted.internet.defer import execute
@@ -16,15 +16,22 @@ from twistedetcd.backends.lmdb import LMDBBackend
 from twistedetcd.backends.memory import MemoryBackend
 from twistedetcd.backup.targets import DirectoryTarget
 from twistedetcd.cli.utl.convert import convert_backend, defragment, export_snapshot
+from twistedetcd.cli.utl.logs import read_wal
 from twistedetcd.cli.utl.members import open_member_data_dir
+from twistedetcd.cli.utl.recover import read_surviving_member, recover_from_quorum_loss
 from twistedetcd.cli.utl.restore import verify_sha256_trailer
+from twistedetcd.cli.utl.revision_bump import RevisionBump
+from twistedetcd.cli.utl.stores import open_store_read_only
 from twistedetcd.config import plugins
 from twistedetcd.errors import MemberError
 from twistedetcd.files.data_directory import STAGING_DIRECTORY_NAME, STAGING_MARKER_FILE_NAME
 from twistedetcd.mvcc.revision import record_key
+from twistedetcd.pb.kv_pb2 import KeyValue
+from twistedetcd.pb.raft_internal_pb2 import InternalRaftRequest
+from twistedetcd.pb.rpc_pb2 import PutRequest
 from twistedetcd.raft.types import ConfState, Entry, HardState
 from twistedetcd.schema import KEY, META, RECORD_CHECKSUM
-from twistedetcd.server.bootstrap import consistent_index_records
+from twistedetcd.server.bootstrap import consistent_index_records, read_consistent_index
 from twistedetcd.server.storage.snapshot_sinks import RecordStreamSink
 from twistedetcd.server.storage.staged_store import StagedStore
 from twistedetcd.server.storage.store_copy import read_in_batches
@@ -190,6 +197,19 @@ class ReceivedStoreTests(PowerLossCase):
         later.write({META: meta, b"later": {b"key": b"value"}})
         return list(OutgoingRecordStream(later.read(), 0, "").chunks())
 
+    def read_with_offline_tools(self):
+        """Return the applied indexes that the tools see."""
+        with TemporaryDirectory() as output:
+            found = {export_snapshot(str(self.data), f"{output}/db", ignore)}
+        survivor = read_surviving_member(str(self.data))
+        self.assertGreaterEqual(survivor.last_index, survivor.applied_index)
+        try:
+            with open_store_read_only(str(self.db)) as store, closing(store.backend.read()) as view:
+                found.add(read_consistent_index(view.get)[0])
+        except MemberError as error:
+            self.assertIn("partly installed snapshot", str(error))
+        return {*found, survivor.applied_index}
+
     def check_switch(self, backend):
         start = partial(open_member_data_dir, backend, [f"--data-dir={self.data}"])
 
@@ -215,6 +235,7 @@ class ReceivedStoreTests(PowerLossCase):
                 disk.backend.write({b"later": {b"after": b"the switch"}})
 
         def after_restart(is_finished):
+            readings = self.read_with_offline_tools()
             # Offline defragmentation, as at startup, must not take a received store for its own leftover.
             old = open_backend(backend, str(self.snap))
             defragment_offline(old, ReplacementStore(backend, str(self.snap))).close()
@@ -222,6 +243,7 @@ class ReceivedStoreTests(PowerLossCase):
                 remove_inactive_stores(disk.directory.store)
                 is_new = disk.snapshot.index == self.snapshot.index
                 outcomes.add(is_new)
+                self.assertEqual({disk.consistent_index.index}, readings)
                 self.assertEqual(50 if is_new else 7, disk.consistent_index.index)
                 self.assertEqual(b"value" if is_new else None, disk.pending.get(b"later", b"key"))
                 self.assertEqual(RECORD, disk.pending.get(KEY, record_key(2, 0)))
@@ -298,6 +320,39 @@ class NewMemberTests(PowerLossCase):
             self.assertEqual((STATE, ENTRIES), (disk.recovered.hard_state, disk.recovered.entries))
 
         self.check_command(("import", self.data), self.root / "wal", check_member)
+
+
+class RevisionBumpTests(PowerLossCase):
+    def test_bump_follows_the_whole_log_and_precedes_the_new_history_and_can_be_repeated(self):
+        self.start()
+        start = partial(open_member_data_dir, "lmdb", [f"--data-dir={self.data}"])
+        with start() as disk:  # a put that is neither applied nor known to be committed
+            put = Entry(3, 8, InternalRaftRequest(put=PutRequest(key=b"late")).SerializeToString())
+            raise_deferred_failure(disk.wal.save(STATE, [put]))
+        timeline = self.data / "member/backup-timeline"
+        timeline.touch()
+        recover = partial(recover_from_quorum_loss, [str(self.data)], True, bump=RevisionBump(1000, True))
+
+        def after_restart(is_finished):
+            has_new_history = bool(read_surviving_member(str(self.data)).origin)
+            with start() as disk:
+                is_bumped = disk.store.revision == 1003
+                outcomes.add((is_bumped, has_new_history))
+                self.assertTrue(has_new_history or not is_finished)
+                if is_bumped:
+                    self.assertEqual(([], (1,)), (disk.recovered.entries, disk.snapshot.conf_state.voters))
+                    self.assertEqual([], read_wal(str(self.wal), 0).entries)
+                    self.assertFalse(timeline.exists())
+            recover()
+            with start() as disk:
+                revision = 2003 if is_bumped else 1003
+                self.assertEqual((revision, revision), (disk.store.revision, disk.store.compact_revision))
+                [record], _ = disk.store.range(b"late", None)
+                self.assertEqual(3, KeyValue.FromString(record).mod_revision)
+
+        outcomes = set()
+        self.check(recover, after_restart)
+        self.assertEqual({(False, False), (True, False), (True, True)}, outcomes)
 
 
 class BackupTests(PowerLossCase):

@@ -1,21 +1,28 @@
 """The offline tools record the history that they begin, and keep histories apart."""
 
 import shutil
+from contextlib import closing
 from pathlib import Path
 
-from twisted.internet.defer import inlineCallbacks
+from twisted.internet.defer import ensureDeferred, inlineCallbacks
 
 from tests.cli.utl.test_commands import PEER_URL_PREFIX, UtlCase
 from tests.service.support import propose, put
 from twistedetcd.backends import berkeleydb
+from twistedetcd.backends.lmdb import LMDBBackend
 from twistedetcd.cli.utl.logs import read_wal
 from twistedetcd.cli.utl.members import open_member_data_dir
 from twistedetcd.cli.utl.recover import read_surviving_member
+from twistedetcd.client.inspection.history import ChangeFilter, KeyHistory
 from twistedetcd.conventions.membership_notes import MembershipNotes
+from twistedetcd.errors import DataMissingError
 from twistedetcd.files.data_directory import DataDirectory
 from twistedetcd.files.history import write_membership_notes
+from twistedetcd.mvcc.revision import record_key
+from twistedetcd.pb.kv_pb2 import KeyValue
 from twistedetcd.pb.rpc_pb2 import LeaseGrantRequest
-from twistedetcd.raft.types import Entry
+from twistedetcd.raft.types import Entry, Snapshot
+from twistedetcd.schema import KEY
 from twistedetcd.startup.restoring.new_cluster import raise_deferred_failure
 
 INITIAL_CLUSTER = ",".join(f"m{number}={PEER_URL_PREFIX}{number}" for number in (1, 2, 3))
@@ -144,3 +151,83 @@ class RecoverTests(HistoryCase):
             self.run_successfully("recover", "--yes", directory)
             origins.add(origin_of(directory))
         self.assertEqual(3, len(origins))
+
+
+class RevisionBumpTests(HistoryCase):
+    """The member's revision is 32, and it is compacted at 12."""
+
+    @inlineCallbacks
+    def test_bump_keeps_the_history_unless_it_is_marked_compacted(self):
+        keys = self.run_successfully("dump", self.directory, "", "--prefix").splitlines()[1:]
+        for flags, revision, compacted in (((), 1032, 12), (("--mark-compacted",), 2033, 2033)):
+            report = self.run_successfully("recover", self.directory, "--yes", "--bump-revision=1000", *flags)
+            self.assertIn(f"Its revision is now {revision}.", report)
+            etcd = yield self.started()
+            self.assertEqual(compacted, etcd.member.store.compact_revision)
+            yield put(etcd, b"z")
+            self.assertEqual(revision + 1, etcd.member.store.revision)
+            yield etcd.stopService()
+            dumped = self.run_successfully("dump", self.directory, "", "--prefix").splitlines()
+            self.assertEqual(keys[:-1], dumped[1:-2])
+
+    @inlineCallbacks
+    def test_watch_from_before_the_bump_skips_the_unused_revisions(self):
+        self.run_successfully("recover", self.directory, "--yes", f"--bump-revision={10**15}")
+        etcd = yield self.started()
+        yield put(etcd, b"k9")
+        changes = yield ensureDeferred(KeyHistory(etcd.client, b"k9", None).changes(ChangeFilter(since=30)))
+        self.assertEqual([31, 10**15 + 33], [change.revision for change in changes])
+
+    def test_log_cannot_rebuild_a_lost_store_without_its_bump(self):
+        self.run_successfully("recover", self.directory, "--yes", "--bump-revision=1000")
+        shutil.rmtree(DataDirectory(self.directory).store.path)
+        self.assertRaises(DataMissingError, self.build().startService)
+
+    def test_dry_run_and_refused_flags_change_nothing(self):
+        before = read_surviving_member(self.directory)
+        self.assertIn("rises by 5.", self.run_successfully("recover", self.directory, "--bump-revision=5"))
+        for flag in ("--mark-compacted", f"--bump-revision={2**63}"):
+            self.run_expecting_error("recover", self.directory, "--yes", flag, status=128)
+        self.assertEqual(before, read_surviving_member(self.directory))
+
+
+class ReceivedSnapshotTests(HistoryCase):
+    """A tool that cannot read the store with which the member would start refuses."""
+
+    def record_snapshot(self):
+        with open_member_data_dir("lmdb", [f"--data-dir={self.directory}"]) as disk:
+            state = disk.recovered.hard_state._replace(commit=500)
+            snapshot = Snapshot(500, state.term, disk.consistent_index.conf_state)
+            disk.snapshots.save(snapshot)
+            raise_deferred_failure(disk.wal.save_snapshot(*snapshot[:3], state))
+        return Path(disk.directory.store.path)
+
+    def assert_refused(self, reason):
+        data = f"--data-dir={self.directory}"
+        for line in (
+            ("export", self.mktemp(), data),
+            ("migrate", "--target-version=3.5", data),
+            ("hashkv", self.directory),
+            ("snapshot", "status", f"{self.directory}/member/snap/db"),
+            ("dump", self.directory, "k1"),
+            ("recover", self.directory, "--yes"),
+        ):
+            self.assertIn(reason, self.run_expecting_error(*line))
+
+    def test_store_that_is_older_than_the_wal_is_refused(self):
+        self.record_snapshot()
+        self.assert_refused("the store is outdated")
+
+    def test_received_database_file_must_be_installed_first(self):
+        (self.record_snapshot() / f"{500:016x}.snap.db").touch()
+        self.assert_refused("start and stop its member")
+
+    def test_received_store_is_refused_without_the_wal_and_is_what_salvage_reads(self):
+        received = self.record_snapshot() / "store-9"
+        received.mkdir()
+        (received / "snapshot-index").write_text("500\n")
+        with closing(LMDBBackend(str(received))) as backend:
+            backend.write({KEY: {record_key(99, 0): KeyValue(key=b"received").SerializeToString()}})
+        shutil.rmtree(DataDirectory(self.directory).wal)
+        self.assert_refused("start and stop its member")
+        self.assertIn("received", self.run_command("dump", self.directory, "", "--prefix", "--salvage")[1])

@@ -43,6 +43,7 @@ from twistedetcd.cli.utl.restore import (
     restore,
     verify_sha256_trailer,
 )
+from twistedetcd.cli.utl.revision_bump import BUMP_MAX, RevisionBump
 from twistedetcd.cli.utl.salvage import salvage_lines
 from twistedetcd.cli.utl.status import compute_database_status, compute_kv_hash
 from twistedetcd.cli.utl.stores import open_store_read_only, verify_backend
@@ -348,7 +349,16 @@ def _recover_command(arguments: ParsedCommandLine) -> str:
     wal_dirs = parse_list(arguments.flags["wal-dir"])
     if wal_dirs and len(wal_dirs) != len(arguments.positionals):
         raise bad_arguments_error("--wal-dir must list one directory for each data directory")
-    return "\n".join(recover_from_quorum_loss(arguments.positionals, arguments.flags["yes"], wal_dirs))
+    bump = RevisionBump(arguments.flags["bump-revision"], arguments.flags["mark-compacted"])
+    if bump.mark_compacted and not bump.amount:
+        raise bad_arguments_error("--mark-compacted needs a positive --bump-revision")
+    if bump.amount > BUMP_MAX:
+        raise bad_arguments_error(f"--bump-revision must not exceed {BUMP_MAX}")
+    return "\n".join(
+        recover_from_quorum_loss(
+            arguments.positionals, arguments.flags["yes"], wal_dirs, bump if bump.amount else None
+        )
+    )
 
 
 def _wal_verify_command(arguments: ParsedCommandLine) -> str:
@@ -397,13 +407,14 @@ _NEW_MEMBER_FLAGS = (
     ),
     Flag("backend", TEXT_TYPE, "lmdb", "Storage backend, in the syntax of the server's --backend"),
 )
+_MARK_COMPACTED_FLAG = Flag(
+    "mark-compacted", _SERVER_SWITCH_TYPE, "false", "Compact at the new revision; needs --bump-revision"
+)
 _RESTORE_FLAGS = (
     *_NEW_MEMBER_FLAGS,
     Flag("skip-hash-check", _SERVER_SWITCH_TYPE, "false", "Accept a file whose SHA-256 is missing or wrong"),
     Flag("bump-revision", _SERVER_UINT_TYPE, "0", "Add this number to the revision; needs --mark-compacted"),
-    Flag(
-        "mark-compacted", _SERVER_SWITCH_TYPE, "false", "Compact at the new revision; needs --bump-revision"
-    ),
+    _MARK_COMPACTED_FLAG,
     Flag(
         "initial-memory-map-size", _SERVER_UINT_TYPE, "0", "Ignored; accepted for compatibility with etcdutl"
     ),
@@ -562,6 +573,8 @@ COMMANDS = (
         (
             Flag("yes", _SERVER_SWITCH_TYPE, "false", "Perform the recovery instead of a dry run"),
             Flag("wal-dir", TEXT_TYPE, "", "Separate WAL directories, comma-separated, in the same order"),
+            Flag("bump-revision", _SERVER_UINT_TYPE, "0", "Add this number to the revision"),
+            _MARK_COMPACTED_FLAG,
         ),
         example="recover m1.etcd m2.etcd",
     ),

@@ -13,6 +13,7 @@ from twistedetcd.cli.utl.members import stage_member_data_dir
 from twistedetcd.cli.utl.stores import (
     open_store_read_only,
     require_path_exists,
+    require_starting_store,
     require_store_directory,
     require_twistedetcd_store,
     verify_backend,
@@ -157,6 +158,7 @@ def set_storage_version(data_dir: str, target: str, force: bool) -> bool:
         )
     directory, location = require_twistedetcd_store(data_dir, "migrate it with etcdutl")
     with closing(open_backend(location.name, directory.path)) as backend:
+        require_starting_store(directory, backend)
         verify_backend(backend, directory.path)
         has_version_key = tuple(map(int, target.split("."))) >= (3, 6)
         new_version = f"{target}.0".encode() if has_version_key else None

@@ -10,7 +10,8 @@ from typing import NamedTuple
 
 from twistedetcd.cli.utl.logs import read_wal
 from twistedetcd.cli.utl.members import open_member_data_dir
-from twistedetcd.cli.utl.stores import require_twistedetcd_store, verify_backend
+from twistedetcd.cli.utl.revision_bump import RevisionBump, bump_revision
+from twistedetcd.cli.utl.stores import open_starting_store, require_twistedetcd_store, verify_backend
 from twistedetcd.cluster.members import Cluster, Member
 from twistedetcd.conventions.history import recovered_history
 from twistedetcd.errors import MemberError
@@ -21,7 +22,6 @@ from twistedetcd.files.local import ReadOnlyFiles
 from twistedetcd.server.auto.recognition import have_common_url
 from twistedetcd.server.bootstrap import read_consistent_index
 from twistedetcd.startup.auto.damage import discard_damage
-from twistedetcd.startup.store.reading import open_backend_for_reading
 from twistedetcd.wire import decode_metadata
 
 
@@ -49,14 +49,14 @@ def read_surviving_member(data_dir: str, wal_dir: str = "") -> SurvivingMember:
         MemberError: The member is running, or its WAL or database is corrupt or missing.
     """
     directory, location = require_twistedetcd_store(data_dir)
-    with open_backend_for_reading(directory, location) as backend, closing(backend.read()) as view:
+    with open_starting_store(directory, location, wal_dir) as backend, closing(backend.read()) as view:
         verify_backend(backend, directory.path)
         applied, term, _ = read_consistent_index(view.get)
         cluster = Cluster.read(view)
     data = DataDirectory(data_dir, wal_dir, ReadOnlyFiles())
     if not data.files.exists(data.wal):
         raise MemberError(f"{data.wal} does not exist; if the member has a separate WAL, pass --wal-dir")
-    recovered = read_wal(data.wal, 0)
+    recovered = read_wal(data.wal, applied + 1)  # Entries before a received snapshot are obsolete.
     member_id, cluster_id = decode_metadata(recovered.metadata)
     identity = read_identity(data)
     if identity is not None and identity.owner not in (None, (member_id, cluster_id)) and wal_dir:
@@ -84,7 +84,7 @@ def read_surviving_member(data_dir: str, wal_dir: str = "") -> SurvivingMember:
 
 
 def recover_from_quorum_loss(
-    data_dirs: Sequence[str], confirmed: bool, wal_dirs: Sequence[str] = ()
+    data_dirs: Sequence[str], confirmed: bool, wal_dirs: Sequence[str] = (), bump: RevisionBump | None = None
 ) -> list[str]:
     """
     Find the most up-to-date member and make it a single-member cluster.
@@ -93,6 +93,7 @@ def recover_from_quorum_loss(
         data_dirs: The data directories of the surviving members, which must be stopped.
         confirmed: Perform the recovery; if false, this is a dry run.
         wal_dirs: Their separate WAL directories in the same order, if they have any.
+        bump: How to raise the member's revision.
 
     Returns:
         The lines of a report with each member's state and the next steps.
@@ -132,9 +133,10 @@ def recover_from_quorum_loss(
         return [
             *lines,
             f"With --yes {best.directory} becomes a single-member cluster, without {removed_members}.",
+            *([f"Its revision rises by {bump.amount}."] if bump else []),
             "Removed members must never restart; writes that only they have are lost.  Nothing was changed.",
         ]
-    _force_new_cluster(best)
+    revision = _force_new_cluster(best, bump)
     next_steps = (
         "Move the data of all other members aside.  Start this member with its usual flags, and the others "
         f"once it serves; they join it{'' if is_seed(best) else ', although it is not a seed'}."
@@ -145,12 +147,13 @@ def recover_from_quorum_loss(
     return [
         *lines,
         f"{best.directory} is now a single-member cluster, without {removed_members}.",
+        *([f"Its revision is now {revision}."] if bump else []),
         next_steps,
     ]
 
 
-def _force_new_cluster(survivor: SurvivingMember) -> None:
-    """Apply ``--force-new-cluster`` to the data directory without starting a server."""
+def _force_new_cluster(survivor: SurvivingMember, bump: RevisionBump | None) -> int:
+    """Apply ``--force-new-cluster`` without starting a server; return the revision after a bump, or 0."""
     _, location = require_twistedetcd_store(survivor.directory)
     flags = [
         f"--name={survivor.member.name}",
@@ -161,6 +164,9 @@ def _force_new_cluster(survivor: SurvivingMember) -> None:
         "--force-new-cluster",
     ]
     with open_member_data_dir(location.name, flags) as disk:
+        revision = bump_revision(disk, bump) if bump else 0
+        # After the bump, because a new history lets a member serve data that a restore has replaced.
         parent = read_history(disk.directory, survivor.cluster_id, read_identity(disk.directory))
         write_history(disk.directory, recovered_history(parent, random.SystemRandom().randrange))
         discard_damage(disk.directory)
+    return revision

@@ -19,12 +19,15 @@ from twistedetcd.cli.utl.stores import locate_store_directory, require_path_exis
 from twistedetcd.client.inspection.dump import KeySelection
 from twistedetcd.errors import BackendError, MemberError
 from twistedetcd.files.locks import lock_database
-from twistedetcd.files.store_directory import StoreDirectory
+from twistedetcd.files.store_directory import StoreDirectory, StoreLocation
 from twistedetcd.mvcc import revision as revisions
 from twistedetcd.pb.kv_pb2 import KeyValue
 from twistedetcd.record_checksum import Pair
 from twistedetcd.schema import KEY, META
+from twistedetcd.snap.files import SnapshotFiles
 from twistedetcd.startup.store.detection import database_is_lmdb, read_active_store_marker, store_path
+from twistedetcd.startup.store.presence import is_absent
+from twistedetcd.startup.store.replacement import find_snapshot_subdirectory
 
 
 def salvage_lines(path: str, selection: KeySelection, notify: Callable[[str], None]) -> Iterator[str]:
@@ -65,6 +68,7 @@ def _open_store(path: str, stack: ExitStack, skipped_pages: set[int]) -> Callabl
         location = read_active_store_marker(directory)
         if location is None or location.name not in ("lmdb", "berkeleydb"):
             raise MemberError(f"{path} holds no store of the backend lmdb or berkeleydb")
+        location = _prefer_received_store(directory, location)
         parent = store_path(directory, location)
         if location.name == "berkeleydb":
             if os.path.exists(lock := os.path.join(parent, LOCK_FILE)):
@@ -80,6 +84,15 @@ def _open_store(path: str, stack: ExitStack, skipped_pages: set[int]) -> Callabl
     if (reader := PageReader.open(descriptor)) is None:
         raise BackendError(f"cannot salvage {path}: it has no LMDB header; try another member's store")
     return partial(reader.salvage, skipped_pages=skipped_pages)
+
+
+def _prefer_received_store(directory: StoreDirectory, active: StoreLocation) -> StoreLocation:
+    """Return the store of the newest raft snapshot if it was received, and is not in use yet."""
+    for index, _ in SnapshotFiles(directory.files, directory.path).list()[:1]:
+        received = StoreLocation(active.name, find_snapshot_subdirectory(directory, index))
+        if received.subdirectory and not is_absent(directory, received):
+            return received
+    return active
 
 
 def _decodable(records: Iterable[Pair], undecodable_keys: list[bytes]) -> Iterator[Pair]:

@@ -12,17 +12,24 @@ from zope.interface import implementer
 from twistedetcd.backends.lmdb import LMDBBackend, is_lmdb_file
 from twistedetcd.errors import BackendError, MemberError
 from twistedetcd.files.data_directory import DataDirectory
+from twistedetcd.files.local import ReadOnlyFiles
 from twistedetcd.files.store_directory import DATABASE_FILE, StoreDirectory, StoreLocation
 from twistedetcd.interfaces import Batch, IBackend, IReadTransaction
 from twistedetcd.record_checksum import verify_store
 from twistedetcd.schema import SNAPSHOT_BUCKETS
+from twistedetcd.server.bootstrap import read_consistent_index
 from twistedetcd.snap.bbolt.reading import DBSnapshotReader
+from twistedetcd.snap.files import SnapshotFiles
+from twistedetcd.snap.images import DBSnapshotFiles
 from twistedetcd.snap.install import partially_installed_index
 from twistedetcd.startup.conversion.etcd_data import open_bbolt_file
 from twistedetcd.startup.store.detection import database_is_lmdb
 from twistedetcd.startup.store.presence import check_store_present
 from twistedetcd.startup.store.reading import open_backend_for_reading
+from twistedetcd.startup.store.replacement import find_snapshot_subdirectory
 from twistedetcd.startup.store.selection import find_active_store
+from twistedetcd.wal.opening import exists as wal_exists
+from twistedetcd.wal.reading import committed_snapshots
 
 SHA256_TRAILER_BYTES = 32
 """The size of the SHA-256 appended to a snapshot, whose length is otherwise a multiple of 512."""
@@ -127,10 +134,74 @@ def require_twistedetcd_store(
     return directory, location
 
 
+@contextmanager
+def open_starting_store(
+    directory: StoreDirectory, location: StoreLocation, wal_dir: str = ""
+) -> Iterator[IBackend]:
+    """
+    Open for reading the store that a stopped member would start with.
+
+    That is the one at ``location``, unless the member stopped while it switched to a received snapshot.
+
+    Raises:
+        MemberError: That store is unreadable, or only a start can produce it.
+    """
+    with open_backend_for_reading(directory, location) as backend:
+        if subdirectory := _find_received_store(directory, backend, wal_dir):
+            with open_backend_for_reading(directory, StoreLocation(location.name, subdirectory)) as received:
+                yield received
+        else:
+            yield backend
+
+
+def require_starting_store(directory: StoreDirectory, backend: IBackend) -> None:
+    """Raise `MemberError` unless the member would start with ``backend``, its active store."""
+    if _find_received_store(directory, backend):
+        raise _partly_installed_error(directory.path)
+
+
+def _find_received_store(directory: StoreDirectory, active: IBackend, wal_dir: str = "") -> str:
+    """Return the subdirectory of the store that a start would put in place of ``active``, if any."""
+    with closing(active.read()) as view:
+        _require_complete_store(view, directory.path)
+        applied, _, _ = read_consistent_index(view.get)
+    files = ReadOnlyFiles()
+    later = [one for one in SnapshotFiles(files, directory.path).list() if one[0] > applied]
+    if not later:
+        return ""
+    wal_dir = wal_dir or os.path.join(os.path.dirname(directory.path), "wal")
+    received_files = DBSnapshotFiles(files, directory.path, sync=False).list()
+    # A snapshot counts once the WAL records it.  A WAL that is elsewhere may have recorded any.
+    recorded = committed_snapshots(files, wal_dir) if wal_exists(files, wal_dir) else None
+    for index, term in later:
+        subdirectory = find_snapshot_subdirectory(directory, index)
+        is_received = bool(subdirectory) or index in received_files
+        if recorded is None and is_received:
+            raise _partly_installed_error(directory.path)
+        if (index, term) in (recorded or ()):
+            if subdirectory:
+                return subdirectory
+            if is_received:
+                raise _partly_installed_error(directory.path)
+            raise MemberError(
+                f"the store in {directory.path} has applied entry {applied}, but its WAL has a snapshot at "
+                f"{index}, so the store is outdated; use another member, a backup, or `dump --salvage`"
+            )
+    return ""
+
+
+def _require_complete_store(view: IReadTransaction, path: str) -> None:
+    if partially_installed_index(view) is not None:
+        raise _partly_installed_error(path)
+
+
+def _partly_installed_error(path: str) -> MemberError:
+    return MemberError(f"{path} holds a partly installed snapshot: start and stop its member first")
+
+
 def _describe_opened_backend(backend: IBackend, path: str) -> OpenedDatabase:
     with closing(backend.read()) as view:
-        if partially_installed_index(view) is not None:
-            raise MemberError(f"{path} holds a partly installed snapshot: start and stop its member first")
+        _require_complete_store(view, path)
         return OpenedDatabase(backend, sorted({*SNAPSHOT_BUCKETS, *view.buckets()}), backend.size_bytes())
 
 
@@ -158,13 +229,15 @@ def open_store_read_only(path: str) -> Iterator[OpenedDatabase]:
         path == directory.database and database_is_lmdb(directory) and not is_lmdb_file(path)
     )
     if (is_unreadable_store or not os.path.isfile(path)) and (location := find_active_store(directory)):
-        with open_backend_for_reading(directory, location) as backend:
+        with open_starting_store(directory, location) as backend:
             yield _describe_opened_backend(backend, path)
         return
     require_path_exists(path)
     if is_lmdb_file(path):
         parent, name = os.path.split(path)
         with closing(LMDBBackend(parent, read_only=True, file_name=name)) as copy:
+            if DataDirectory.is_database_path(path):
+                require_starting_store(directory, copy)
             yield _describe_opened_backend(copy, path)
         return
     with open_bbolt_file(path) as image:

@@ -18,7 +18,6 @@ from google.protobuf.message import DecodeError
 from twistedetcd.apply.chain import ApplierWrapper
 from twistedetcd.apply.etcd_hazards import etcd_hazard_of_entry
 from twistedetcd.apply.request import APPLIERS_SET, canonicalize_entry, decode, is_encoded_by_go_etcd
-from twistedetcd.backup.replay import ReplayStateMachine
 from twistedetcd.cli.progress import ProgressCallback
 from twistedetcd.cli.utl.convert import (
     StoreSizeCheck,
@@ -27,21 +26,19 @@ from twistedetcd.cli.utl.convert import (
     write_bbolt_file,
 )
 from twistedetcd.cli.utl.members import open_member_data_dir
-from twistedetcd.cluster.legacytree import encode_membership
+from twistedetcd.cli.utl.wal_replay import apply_wal_entries, save_raft_snapshot
 from twistedetcd.cluster.members import Cluster, Member
 from twistedetcd.conventions.peer_urls import is_valid_etcd_peer_url
 from twistedetcd.errors import MemberError, MemberRemovedError
 from twistedetcd.files.data_directory import DataDirectory
 from twistedetcd.raft.changebytes import decode_conf_change
-from twistedetcd.raft.types import ConfChange, ConfChangeType, Entry, Snapshot
+from twistedetcd.raft.types import ConfChange, ConfChangeType, Entry
 from twistedetcd.snap.stores import extra_records_for_etcd
 from twistedetcd.startup.conversion.etcd_data import checksum, open_bbolt_file, verify_copy_checksum
 from twistedetcd.startup.disk import MemberDisk
-from twistedetcd.startup.restoring.new_cluster import raise_deferred_failure
 from twistedetcd.startup.store.cleanup import remove_leftover_twistedetcd_stores
 from twistedetcd.startup.store.replacement import activate_staged_etcd_database
 from twistedetcd.startup.voters import conf_state_from_membership
-from twistedetcd.wal.log import SegmentedWAL
 from twistedetcd.wal.opening import exists
 
 
@@ -78,7 +75,7 @@ def convert_to_etcd(
         _require_etcd_compatible_entries(_apply_committed_entries(disk))
         _require_parsable_peer_urls(disk.cluster)
         if disk.consistent_index.index:
-            _save_raft_snapshot(disk)
+            save_raft_snapshot(disk)
         with closing(disk.backend.read()) as view:
             required = extra_records_for_etcd(view)
         disk.backend.write(required)  # so that the copy can be compared record by record
@@ -98,25 +95,20 @@ def convert_to_etcd(
 def _apply_committed_entries(disk: MemberDisk) -> list[Entry]:
     """Apply the entries that are known to be committed, and return the remaining ones."""
     cluster, commit = disk.cluster, disk.recovered.hard_state.commit
-    machine = ReplayStateMachine(disk.backend, disk.state, _reject_applier_plugins)
-    for entry in disk.recovered.entries:
-        if entry.index <= disk.consistent_index.index:
-            continue
+
+    def is_outcome_unknown(entry: Entry) -> bool:
         # The WAL's commit index lags after a crash, but the log of the only voter cannot be overwritten.
-        if entry.index > commit and machine.conf_state.voters != (disk.identity.node_id,):
-            break
-        if entry.type:
-            change = decode_conf_change(entry)
-            # Whether a further learner is accepted depends on --max-learners, which only etcd will be given.
-            if not isinstance(change, ConfChange) or (
-                change.type == ConfChangeType.ADD_LEARNER_NODE and cluster.learners
-            ):
-                break
-            cluster.apply(change)
-            machine.conf_state = conf_state_from_membership(cluster)
-        machine.apply(entry)
-    machine.flush()
-    disk.consistent_index.read()
+        if entry.index > commit and conf_state_from_membership(cluster).voters != (disk.identity.node_id,):
+            return True
+        if not entry.type:
+            return False
+        change = decode_conf_change(entry)
+        # Whether a further learner is accepted depends on --max-learners, which only etcd will be given.
+        return not isinstance(change, ConfChange) or (
+            change.type == ConfChangeType.ADD_LEARNER_NODE and bool(cluster.learners)
+        )
+
+    apply_wal_entries(disk, _reject_applier_plugins, is_outcome_unknown)
     if cluster.is_removed(disk.identity.node_id):
         raise MemberRemovedError
     return [entry for entry in disk.recovered.entries if entry.index > disk.consistent_index.index]
@@ -164,20 +156,3 @@ def _etcd_can_apply_entry(entry: Entry) -> bool:
         )
     except (DecodeError, ValueError):
         return False
-
-
-def _save_raft_snapshot(disk: MemberDisk) -> None:
-    """Record a raft snapshot at the applied index, with the membership in etcd's format."""
-    cluster, state = disk.cluster, disk.recovered.hard_state
-    mark = disk.consistent_index
-    position = mark.index, mark.term, mark.conf_state
-    if mark.index > disk.snapshot.index and mark.index == disk.recovered.entries[-1].index:
-        # etcd skips entries up to its snapshot, and so would revive later ones that those have overwritten.
-        assert isinstance(disk.wal, SegmentedWAL)
-        raise_deferred_failure(disk.wal.cut_for_snapshot())
-    disk.snapshots.save(
-        Snapshot(*position, encode_membership(cluster.members, cluster.removed, cluster.version))
-    )
-    raise_deferred_failure(
-        disk.wal.save_snapshot(*position, state._replace(commit=max(state.commit, mark.index)))
-    )

@@ -10,7 +10,7 @@ from twisted.python.failure import Failure
 
 from twistedetcd.cluster.legacytree import encode_membership
 from twistedetcd.files.data_directory import DataDirectory
-from twistedetcd.interfaces import IBackend, IReadTransaction
+from twistedetcd.interfaces import Batch, IBackend, IReadTransaction
 from twistedetcd.mvcc import revision as revisions
 from twistedetcd.raft.changebytes import encode_conf_change
 from twistedetcd.raft.types import ConfChange, ConfChangeType, ConfState, Entry, HardState, Snapshot
@@ -68,12 +68,8 @@ def rewrite_for_new_cluster(backend: IBackend, membership: JoinInfo, bump: int) 
         view.close()
     members |= {b"%x" % peer.id: peer.to_json() for peer in membership.members}
     voters = ConfState(tuple(one.id for one in membership.members))
-    meta: dict[bytes, bytes | None] = {**consistent_index_records(len(membership.members), 1, voters)}
-    records: dict[bytes, bytes | None] = {}
-    if bump:
-        # An empty record sets the new revision; compacting there makes older revisions unavailable.
-        records[revisions.record_key(last + bump, 0)] = b""
-        meta[SCHEDULED_COMPACTION_KEY] = revisions.record_key(last + bump, 0)
+    meta = consistent_index_records(len(membership.members), 1, voters)
+    bumped = revision_bump_batch(last + bump, mark_compacted=True) if bump else {}
     cluster: dict[bytes, bytes | None] = {
         REQUIRED_APPLIERS_KEY: None
     }  # the new members negotiate appliers again
@@ -82,12 +78,19 @@ def rewrite_for_new_cluster(backend: IBackend, membership: JoinInfo, bump: int) 
             MEMBERS: members,
             MEMBERS_REMOVED: removed,
             CLUSTER: cluster,
-            META: meta,
-            KEY: records,
+            META: {**meta, **bumped.get(META, {})},
+            KEY: bumped.get(KEY, {}),
             ALARM: alarms,
         }
     )
     return RewrittenStore(version, last + bump)
+
+
+def revision_bump_batch(revision: int, mark_compacted: bool) -> Batch:
+    """Return the batch that raises a store's revision, and optionally makes older revisions unavailable."""
+    key = revisions.record_key(revision, 0)
+    # An empty record sets the revision, as with etcdutl.
+    return {KEY: {key: b""}, META: {SCHEDULED_COMPACTION_KEY: key} if mark_compacted else {}}
 
 
 def _list_bucket_keys(view: IReadTransaction, bucket: bytes) -> list[bytes]:
@@ -144,7 +147,7 @@ def write_wal(
         wal.close()
 
 
-def raise_deferred_failure(done: Deferred[None]) -> None:
+def raise_deferred_failure(done: Deferred[Any]) -> None:
     """Raise the failure, if any, of a Deferred that has already fired."""
     results: list[Any] = []
     done.addBoth(results.append)

@@ -77,15 +77,14 @@ class ReplacementStore:
     @classmethod
     def find_snapshot(cls, spec: str, directory: StoreDirectory, index: int) -> ReplacementStore | None:
         """Return the store that `keep_for_snapshot` has recorded for a raft index, if there is one."""
-        for name in directory.subdirectories():
-            if read_file(directory.files, directory.snapshot_index_path(name)) == _encode_index(index):
-                store = cls(spec, directory.path)
-                store._new_store_subdirectory = name
-                # An earlier process chose this number, which `_create_subdirectory` must not choose again.
-                while next(_subdirectory_number_counter) < subdirectory_number(name):
-                    pass
-                return store
-        return None
+        if not (name := find_snapshot_subdirectory(directory, index)):
+            return None
+        store = cls(spec, directory.path)
+        store._new_store_subdirectory = name
+        # An earlier process chose this number, which `_create_subdirectory` must not choose again.
+        while next(_subdirectory_number_counter) < subdirectory_number(name):
+            pass
+        return store
 
     def require_space(self, store_bytes: int, part_bytes: int | None = None) -> None:
         """Raise `MemberError` unless a store, or its next part, can be copied without endangering the WAL."""
@@ -210,6 +209,14 @@ class ReplacementStore:
         if os.path.exists(path := directory.snapshot_index_path(subdirectory)):
             directory.files.remove(path)
             directory.files.sync_directory(directory.child(subdirectory))
+
+
+def find_snapshot_subdirectory(directory: StoreDirectory, index: int) -> str:
+    """Return the subdirectory whose store holds the snapshot received at a raft index; empty if none does."""
+    for name in directory.subdirectories():
+        if read_file(directory.files, directory.snapshot_index_path(name)) == _encode_index(index):
+            return name
+    return ""
 
 
 def _encode_index(index: int) -> bytes:

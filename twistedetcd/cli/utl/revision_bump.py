@@ -1,0 +1,63 @@
+"""
+Raises the revision of a stopped member that is its cluster's only one.
+
+No log entry holds the bump, so no store may ever be computed from the entries before it.  The steps are
+ordered so that the member starts, and the command can be repeated, after a power loss at any of them:
+
+1. Every entry is applied.  After the bump, one would get another revision than its client was told.
+2. A raft snapshot replaces the log.  A new member then receives the store, and a lost store is not rebuilt.
+3. The backup timeline is left, because replaying its entries would not give the new revisions.
+4. One batch changes the revision.
+"""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from twistedetcd.cli.utl.wal_replay import apply_wal_entries, save_raft_snapshot
+from twistedetcd.raft.types import Entry
+from twistedetcd.startup.applier_plugins import ApplierPlugins
+from twistedetcd.startup.disk import MemberDisk
+from twistedetcd.startup.restoring.new_cluster import raise_deferred_failure, revision_bump_batch
+from twistedetcd.wal.log import SegmentedWAL
+
+BUMP_MAX = 10**18
+"""A ninth of the highest revision, which is a signed 64-bit number."""
+
+
+class RevisionBump(NamedTuple):
+    """The values of ``--bump-revision`` and ``--mark-compacted``."""
+
+    amount: int
+    mark_compacted: bool
+
+
+def bump_revision(disk: MemberDisk, bump: RevisionBump) -> int:
+    """
+    Apply the whole log, add to the revision, and return the new revision.
+
+    Raises:
+        MemberError: An entry cannot be applied, for example without the cluster's applier plugins.
+        OSError: Disk I/O failed.
+    """
+    _append_empty_entry(disk)
+    apply_wal_entries(disk, ApplierPlugins("").applier_wrappers)
+    save_raft_snapshot(disk)
+    assert isinstance(disk.wal, SegmentedWAL)
+    disk.wal.release_to(disk.consistent_index.index)
+    raise_deferred_failure(disk.wal.purge(1))
+    directory = disk.directory
+    directory.files.sync_directory(directory.wal)
+    directory.files.remove(directory.backup_timeline_path)
+    directory.files.sync_directory(directory.member)
+    revision = disk.store.revision + bump.amount
+    disk.backend.write(revision_bump_batch(revision, bump.mark_compacted))
+    return revision
+
+
+def _append_empty_entry(disk: MemberDisk) -> None:
+    """Commit the log, and make it end after the last raft snapshot, so that the next one begins a segment."""
+    state, entries = disk.recovered.hard_state, disk.recovered.entries
+    entry = Entry(state.term, 1 + (entries[-1].index if entries else disk.consistent_index.index))
+    raise_deferred_failure(disk.wal.save(state._replace(commit=entry.index), [entry]))
+    entries.append(entry)

@@ -1,0 +1,49 @@
+"""Applies the entries of a stopped member's WAL to its store, and records a raft snapshot after them."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from twistedetcd.backup.replay import PluginLoader, ReplayStateMachine
+from twistedetcd.cluster.legacytree import encode_membership
+from twistedetcd.raft.changebytes import decode_conf_change
+from twistedetcd.raft.types import ConfChange, Entry, Snapshot
+from twistedetcd.startup.disk import MemberDisk
+from twistedetcd.startup.restoring.new_cluster import raise_deferred_failure
+from twistedetcd.startup.voters import conf_state_from_membership
+from twistedetcd.wal.log import SegmentedWAL
+
+
+def apply_wal_entries(
+    disk: MemberDisk, plugins: PluginLoader, must_stop_at: Callable[[Entry], bool] = lambda entry: False
+) -> None:
+    """Durably apply the unapplied ``disk.recovered.entries``, membership changes included."""
+    machine = ReplayStateMachine(disk.backend, disk.state, plugins)
+    for entry in disk.recovered.entries:
+        if entry.index <= disk.consistent_index.index:
+            continue
+        if must_stop_at(entry):
+            break
+        if entry.type and isinstance(change := decode_conf_change(entry), ConfChange):
+            disk.cluster.apply(change)
+            machine.conf_state = conf_state_from_membership(disk.cluster)
+        machine.apply(entry)
+    machine.flush()
+    disk.consistent_index.read()
+
+
+def save_raft_snapshot(disk: MemberDisk) -> None:
+    """Record a raft snapshot at the applied index, with the membership in etcd's format."""
+    cluster, state = disk.cluster, disk.recovered.hard_state
+    mark = disk.consistent_index
+    position = mark.index, mark.term, mark.conf_state
+    if mark.index > disk.snapshot.index and mark.index == disk.recovered.entries[-1].index:
+        # etcd skips entries up to its snapshot, and so would revive later ones that those have overwritten.
+        assert isinstance(disk.wal, SegmentedWAL)
+        raise_deferred_failure(disk.wal.cut_for_snapshot())
+    disk.snapshots.save(
+        Snapshot(*position, encode_membership(cluster.members, cluster.removed, cluster.version))
+    )
+    raise_deferred_failure(
+        disk.wal.save_snapshot(*position, state._replace(commit=max(state.commit, mark.index)))
+    )
