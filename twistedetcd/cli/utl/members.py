@@ -42,13 +42,12 @@ from twistedetcd.wire import Metadata
 class StagedDataDirectory:
     """A member that is being written to a staging directory."""
 
-    wal_options = LogOptions(run_in_worker=execute)
-
     def __init__(self, staged: DataDirectory) -> None:
         self.directory = staged.member
         self.snap_directory = staged.store.path
         self._files = staged.files
         self.layout = staged
+        self.wal_options = LogOptions(run_in_worker=execute)
 
     def copy_identity(self, source: DataDirectory) -> None:
         """Take over the identity of the directory whose WAL is copied, so that peers recognize the member."""
