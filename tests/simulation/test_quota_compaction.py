@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 from tests.simulation.test_alarm_regressions import AlarmScenario
+from twistedetcd.apply import request as kinds
 from twistedetcd.cluster.alarms import NOSPACE
 from twistedetcd.errors import MemberError, NoSpaceError, StoppedError, TooManyRequestsError
 from twistedetcd.pb import rpc_pb2 as pb
@@ -12,7 +13,7 @@ from twistedetcd.server import apply_loop
 from twistedetcd.server.consensus import intake
 from twistedetcd.server.consensus.catch_up_log import CatchUpLimits
 from twistedetcd.server.coordination.capabilities import Capabilities
-from twistedetcd.server.storage import space_policy
+from twistedetcd.server.storage import space_manager, space_policy
 from twistedetcd.server.storage.revision_ages import RevisionAges
 from twistedetcd.server.storage.space_reports import SPACE_REPORT_RPC, SPACE_REPORT_STRUCT
 from twistedetcd.startup.housekeeping import Housekeeping
@@ -210,6 +211,16 @@ class DifferentMemberTests(QuotaScenario):
         if self.leader is not old_leader:
             self.move_leader(old_leader)
         self.assert_alarm_is_cleared(old_leader)
+
+    def test_writes_wait_from_the_moment_that_every_peer_is_known_not_to_run_go_etcd(self):
+        self.overwrite(80)
+        self.patch(space_manager, "TICK_SECONDS", 3.0)
+        patch = self.patch(Capabilities, "is_etcd", lambda capabilities, member_id: None)
+        self.run_for(0.6)
+        patch.restore()
+        self.member().clustering.capabilities.check(kinds.ALARM_CHANGE_CAPABILITY)
+        self.run_for(0.2)
+        self.request_ok(self.put_request(size=QUOTA_BYTES // 3))
 
     def test_the_alarm_of_a_member_without_the_flag_stays_while_it_is_full(self):
         self.remove_flag(self.followers[0], QUOTA_BYTES // 2, is_earlier_release=False)

@@ -71,6 +71,8 @@ class SpaceManager:
         self.state = SpaceState.HAS_SPACE
         self._quota.on_space_needed.append(self._on_space_needed)
         member.alarms.on_changed.append(self._check_soon)
+        # At the next tick, a member that has returned with a full store would have raised the alarm.
+        self._clustering.capabilities.on_capabilities_received.append(lambda _: self._update_admission())
 
     @property
     def is_active(self) -> bool:
