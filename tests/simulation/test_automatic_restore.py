@@ -89,6 +89,30 @@ class RestoreTests(RestoreScenario):
         self.lose_all()
         self.assert_restored()
 
+    def lose_all_with_a_write_in_one_timeline(self):
+        """Return that timeline's snapshots, which are taken out of the target."""
+        self.form()
+        older, directory = set(self.files), find_timelines(self.backups.storage)[0].directory
+        self.request_and_wait(PutRequest(key=b"later"), self.leader)
+        self.wait_for_backups()
+        self.lose_all()
+        for name in [name for name in self.files if name not in older and not name.startswith(directory)]:
+            del self.files[name]
+        names = [name for name in self.files if name.startswith(directory) and ".db" in name]
+        return {name: self.files.pop(name) for name in names}
+
+    def test_snapshot_that_arrives_after_the_download_gives_the_later_state(self):
+        snapshots = self.lose_all_with_a_write_in_one_timeline()
+        self.run_for(20)
+        self.files.update(snapshots)
+        self.assert_restored([b"kept", b"later"])
+
+    def test_writes_that_cannot_be_restored_are_not_called_unwanted(self):
+        self.lose_all_with_a_write_in_one_timeline()
+        self.assert_restored()
+        self.assert_logged("are only in a timeline that cannot restore them")
+        self.assertNotIn("as requested", " ".join(self.log))
+
     def test_chosen_point_is_restored_once_and_refused_at_the_next_disaster(self):
         for is_time in (False, True):
             self.create()

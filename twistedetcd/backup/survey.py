@@ -24,7 +24,6 @@ class Plans(NamedTuple):
 
     ways: Sequence[tuple[Coverage, RestorePlan]]
     warnings: Sequence[str]
-    last_index: int
 
 
 class Survey(NamedTuple):
@@ -133,4 +132,4 @@ def _plan(config: Config, history: BackupHistory) -> Plans:
     if point.time_ms is not None and point.time_ms > history.end_ms:
         raise BackupError(f"the backup ends at {format_time(history.end_ms)}")
     ways = plan_restores(history, point, warnings.append)
-    return Plans(ways, warnings, max(one.timeline.last_index for one in history.timelines))
+    return Plans(ways, warnings)

@@ -22,7 +22,7 @@ from twistedetcd.backup.names import SnapshotFile
 from twistedetcd.backup.planning import RestorePlan
 from twistedetcd.backup.replay import Replay
 from twistedetcd.backup.restore_advice import REVISION_BUMP, describe_manual_restore
-from twistedetcd.backup.restore_decision import Situation
+from twistedetcd.backup.restore_decision import LATEST, Situation
 from twistedetcd.backup.survey import Plans
 from twistedetcd.config import Config
 from twistedetcd.conventions.history import Beginning, new_history
@@ -52,8 +52,8 @@ class Order(NamedTuple):
     @property
     def key(self) -> object:
         """Differs if a store that was built for another order would lack something."""
-        situation = self.situation
-        return situation.ancestor_ids, situation.target.our_revision, self.plans.last_index, self.membership
+        situation, (_, plan) = self.situation, self.plans.ways[0]
+        return situation.ancestor_ids, situation.target.our_revision, plan.goal, self.membership
 
 
 class BuiltStore(NamedTuple):
@@ -162,7 +162,8 @@ class StagedRestore:
             f" as of {format_time(staged.time_ms)}" if staged.time_ms else ""
         )
         if staged.revision < last_revision:
-            loss = f"later revisions, up to {last_revision} at {complete_until}, are left out as requested"
+            fate = "cannot be restored" if situation.point == LATEST else "are left out as requested"
+            loss = f"later revisions, up to {last_revision} at {complete_until}, {fate}"
         else:
             loss = f"any write after {complete_until} is lost"
         return (
