@@ -2,12 +2,14 @@
 
 import errno
 import shutil
+import struct
 from contextlib import closing
 from pathlib import Path
 from random import Random
 from statistics import median
 from unittest import mock
 
+import lmdb
 from twisted.trial.unittest import SynchronousTestCase
 
 from twistedetcd.backends import berkeleydb
@@ -134,6 +136,67 @@ class LMDBDamageTests(DamageTestsMixin, SynchronousTestCase):
         for content in (newer_version, longer_header):
             self.install(content)
             self.assert_not_damage()
+
+    def test_valid_header_that_the_library_cannot_read_is_a_version_error(self):
+        self.install(self.content)
+        with mock.patch("lmdb.open", side_effect=lmdb.InvalidError("MDB_INVALID")):
+            self.assert_not_damage()
+            self.assertRaisesRegex(BackendError, "another LMDB version", self.open, self.directory)
+
+    def error_after_library_failure(self, content, failure):
+        """Return the error of a write in which LMDB fails, after the open file has got this content."""
+        self.install(self.content)
+        with closing(self.open(self.directory)) as backend:
+            with (self.directory / self.file_name).open("r+b") as file:
+                file.write(content)
+            with mock.patch.object(backend, "_write_bucket", side_effect=failure):
+                error = self.assertRaises(BackendError, backend.write, {KEY: {b"a": b"1"}})
+            self.assertIs(type(error), type(backend.translate_read_error(failure)))
+            return error
+
+    def test_corruption_that_the_library_reports_in_an_intact_file_is_not_damage(self):
+        for failure in (lmdb.CorruptedError("MDB_CORRUPTED"), lmdb.PageNotFoundError("MDB_PAGE_NOTFOUND")):
+            error = self.error_after_library_failure(b"", failure)
+            self.assertNotIsInstance(error, DataDamagedError)
+            self.assertIn("try another py-lmdb", str(error))
+
+    def test_corruption_that_the_library_reports_is_damage_if_a_record_is_out_of_place(self):
+        key = b"1%0300d" % 7
+        node = self.content.rindex(key + self.records[key])
+        overflow_page = self.content.index(self.records[b"1%0300d" % 0]) - 16
+        for at in (node - 8, node - 4, node - 2, overflow_page + 10, overflow_page + 12):
+            content = self.content[:at] + b"\xff\xff" + self.content[at + 2 :]
+            error = self.error_after_library_failure(content, lmdb.CorruptedError("MDB_CORRUPTED"))
+            self.assertIsInstance(error, DataDamagedError)
+
+    def test_no_file_that_lmdb_has_written_is_damaged(self):
+        random = Random(3)
+        with closing(self.open(self.intact)) as backend, (self.intact / self.file_name).open("rb") as file:
+            for _ in range(40):
+                deleted_share, start = random.choice((0, 0.5, 1)), random.randrange(300)
+                values = {
+                    b"%0200d" % number: None
+                    if random.random() < deleted_share
+                    else bytes(random.choice((0, 100, 1900, 4080, 4081, 20_000)))
+                    for number in range(start, start + random.randrange(300))
+                }
+                backend.write({KEY: values})
+                reader = PageReader.open(file.fileno())
+                reader.check_structure(every_record=True)
+                self.assertTrue(reader.has_intact_header())
+
+    def test_salvage_finds_the_second_header_at_any_page_size(self):
+        path = self.intact / "other"
+        for page_bytes in (4096, 8192, 16384, 32768):
+            path.unlink(missing_ok=True)
+            LMDBBackend(str(self.intact), file_name=path.name).close()
+            header = bytearray(path.read_bytes()[:152])
+            struct.pack_into("<I", header, 40, page_bytes)  # LMDB takes the page size from an existing file.
+            path.write_bytes(header.ljust(page_bytes, b"\0") * 2)
+            with closing(LMDBBackend(str(self.intact), file_name=path.name)) as backend:
+                backend.write({KEY: self.records})
+                backend.write({META: {b"in both": b"headers"}})
+            self.assertEqual((self.records, set()), self.salvage(bytes(512) + path.read_bytes()[512:]))
 
 
 class BerkeleyDBDamageTests(DamageTestsMixin, SynchronousTestCase):

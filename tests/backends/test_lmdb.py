@@ -7,6 +7,7 @@ import subprocess
 import sys
 from collections.abc import Callable
 from contextlib import closing
+from pathlib import Path
 from random import Random
 from types import SimpleNamespace
 from typing import Any
@@ -17,9 +18,9 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.snap.test_record_stream import content, load, random_store, stream_of
 from twistedetcd.backends import lmdb as lmdb_backend
-from twistedetcd.backends.lmdb import LMDBBackend, LMDBFactory
+from twistedetcd.backends.lmdb import LMDBBackend, LMDBFactory, is_lmdb_file
 from twistedetcd.backends.pacing import ITEMS_PER_PART
-from twistedetcd.errors import BackendError
+from twistedetcd.errors import BackendError, StoreDamagedError
 from twistedetcd.snap import builder, record_stream
 from twistedetcd.testing.backend import TEST_BUCKET_NAME, BackendKit
 
@@ -292,6 +293,82 @@ class TruncatedFileTests(SynchronousTestCase):
                     list(view.range(b"key", b"", None))
                 finally:
                     backend.close()
+
+    def test_truncation_inside_a_value_is_damage_and_leaves_the_file_unchanged(self) -> None:
+        directory = self.mktemp()
+        os.mkdir(directory)
+        path, records = Path(directory, FILE), {b"a": b"1", b"large": b"v" * 60_000}
+        with closing(LMDBBackend(directory)) as backend:
+            for _ in range(6):  # leaves free pages for the trees
+                backend.write({b"key": {b"a": b"1"}})
+            backend.write({b"key": records})
+        whole = path.read_bytes()
+        value_end = whole.index(records[b"large"]) + 60_000
+        for size in (value_end - 1, value_end - 20_000):
+            os.truncate(path, size)
+            for read_only in (True, False):
+                self.assertRaises(StoreDamagedError, LMDBBackend, directory, read_only=read_only)
+                self.assertEqual(whole[:size], path.read_bytes())
+
+    def test_missing_pages_that_no_tree_uses_are_accepted_without_a_write(self) -> None:
+        directory = self.mktemp()
+        os.mkdir(directory)
+        path = Path(directory, FILE)
+        with closing(LMDBBackend(directory)) as backend:
+            for _ in range(6):
+                backend.write({b"key": {b"a": b"1"}})
+            database = backend.environment.open_db(b"key")
+            with backend.environment.begin(database, write=True) as transaction:
+                transaction.put(b"large", bytes(100_000))
+                transaction.delete(b"large")
+            self.assertLess(path.stat().st_size, backend.size_bytes())
+        before = path.read_bytes()
+        with closing(LMDBBackend(directory, read_only=True)) as backend, closing(backend.read()) as view:
+            self.assertEqual([(b"a", b"1")], list(view.range(b"key", b"", None)))
+        self.assertEqual(before, path.read_bytes())
+
+
+NEW_STORE_SCRIPT = """
+import sys
+from twistedetcd.backends.lmdb import LMDBBackend
+backend = LMDBBackend(sys.argv[1])
+backend.write({b"key": {b"%d" % size: b"v" * size for size in (10, 2100, 4100, 8200)}})
+backend.close()
+"""
+
+
+class FileContentTests(SynchronousTestCase):
+    """What the library puts into the file."""
+
+    def setUp(self) -> None:
+        self.directory = self.mktemp()
+        os.mkdir(self.directory)
+        self.path = Path(self.directory, FILE)
+
+    def create_store(self, **environment: str) -> None:
+        command = [sys.executable, "-c", NEW_STORE_SCRIPT, self.directory]
+        subprocess.run(command, env=os.environ | environment, check=True)
+
+    def test_file_holds_no_uninitialized_memory(self) -> None:
+        self.create_store(MALLOC_PERTURB_="90")  # glibc fills new memory with 0xA5, and freed with 0x5A.
+        self.assertNotRegex(self.path.read_bytes(), rb"\xa5{16}|\x5a{16}")
+
+    def test_new_file_has_the_format_of_lmdb_0_9_whatever_the_default_is(self) -> None:
+        self.create_store(LMDB_DEFAULT_LIB_VERSION="1")
+        self.assertTrue(is_lmdb_file(str(self.path)))
+
+    def test_library_without_lmdb_0_9_is_refused_before_a_file_is_created(self) -> None:
+        def version(lib_version: int = 1) -> tuple[int, int, int]:
+            if lib_version != 1:
+                raise lmdb.Error("this build has no LMDB 0.x engine")
+            return 1, 0, 2
+
+        self.patch(lmdb, "version", version)
+        for environment in (SimpleNamespace(), SimpleNamespace(lib_version=None)):  # py-lmdb 2 and 3
+            self.patch(lmdb, "Environment", environment)
+            with self.assertRaisesRegex(BackendError, "needs LMDB 0.9, .* version 1.0.2"):
+                LMDBBackend(self.directory)
+            self.assertEqual([], os.listdir(self.directory))
 
 
 LIMITED_ADDRESS_SPACE_SCRIPT = """

@@ -13,8 +13,9 @@ import os
 import struct
 import sys
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from contextlib import ExitStack
-from functools import cache, partial
+from contextlib import ExitStack, closing, suppress
+from functools import cache, cached_property, partial
+from threading import Lock
 from typing import Any, ClassVar, NamedTuple
 
 import lmdb
@@ -54,7 +55,8 @@ LMDB_FILE_NAME = "db.lmdb"
 _LMDB_MAGIC = (0xBEEFC0DE).to_bytes(4, sys.byteorder)
 _LMDB_MAGIC_OFFSET = struct.calcsize("P") + 8  # follows the page header, which starts with a page number
 _HEADER_BYTES_MAX = 64  # Every format has its magic number within these bytes.
-_DAMAGE_ERRORS = (lmdb.CorruptedError, lmdb.PageNotFoundError)
+_HEADER_DAMAGE = "its header is missing or overwritten"
+_SUSPECTED_DAMAGE_ERRORS = (lmdb.CorruptedError, lmdb.PageNotFoundError, lmdb.InvalidError)
 
 
 def has_lmdb_magic(path: str) -> bool:
@@ -191,7 +193,7 @@ class LMDBBackend:
         reduced_map_bytes: The size of the map if a lack of address space has reduced it, otherwise ``None``.
 
     Raises:
-        BackendError: Locked by another process, not LMDB's format, or not readable.
+        BackendError: Locked by another process, not in LMDB 0.9's format, or not readable.
         StoreDamagedError: The file is truncated, or has overwritten pages.
     """
 
@@ -202,6 +204,7 @@ class LMDBBackend:
     ) -> None:
         default = DATABASE_FILE if is_lmdb_file(os.path.join(directory, DATABASE_FILE)) else LMDB_FILE_NAME
         self.path = path = os.path.join(directory, file_name or default)
+        self._format_options = _select_format(path)
         self.reduced_map_bytes = None
         if read_only:
             map_bytes = MAP_BYTES_MIN  # LMDB raises this to the size of the store.
@@ -213,12 +216,13 @@ class LMDBBackend:
                 locks.callback(os.close, locked(os.path.join(directory, LOCK_FILE), path, shared=read_only))
             descriptor = locked(path, path, shared=read_only)  # the lock that etcd takes
             locks.callback(os.close, descriptor)
-            _check_structure(descriptor, path)
+            self._is_structure_checked = _check_structure(descriptor, path)
             if not read_only:
                 _preallocate_lock_file(f"{path}-lock")
             self._file_locks = locks.pop_all()
         self._descriptor, self._map_bytes = descriptor, map_bytes
         self._background_sync: BackgroundSync | None = None
+        self._write_lock = Lock()  # keeps the file unchanged while it is searched for damage
         self._open_environment(read_only)
 
     def _open_environment(self, read_only: bool = False, sync: bool = True) -> None:
@@ -234,10 +238,11 @@ class LMDBBackend:
                 max_readers=_READERS_MAX,
                 mode=0o600,
                 readahead=False,
-                meminit=False,
+                meminit=True,  # Otherwise the unused parts of pages hold process memory, such as passwords.
                 sync=sync,
                 readonly=read_only,
                 lock=not read_only,  # Our own lock excludes writers.
+                **self._format_options,
             )
         except lmdb.MemoryError as error:
             self._file_locks.close()
@@ -246,13 +251,11 @@ class LMDBBackend:
                 "or reserve less with --backend=lmdb:map-bytes=N"
             ) from error
         except lmdb.Error as error:
-            self._file_locks.close()
-            if isinstance(error, lmdb.InvalidError) and (is_lmdb_file(path) or not has_lmdb_magic(path)):
-                raise store_damaged_error(path, "its header is missing or overwritten") from error
-            raise self._translate_error("open", error) from error
+            with self._file_locks:
+                raise self._translate_error("open", error) from error
         try:
             self.prefetcher = Prefetcher(self._descriptor, self.environment.stat()["psize"])
-            self._pad_truncated_file(path, read_only)
+            self._pad_short_file(path, read_only)
             if not read_only:
                 self.environment.sync(True)  # a killed process may have left its last commit un-synced
             with self.environment.begin() as transaction, transaction.cursor() as cursor:
@@ -264,8 +267,8 @@ class LMDBBackend:
             with self.environment.begin() as transaction:
                 self._bucket_page_count = self._count_bucket_pages(transaction)
         except (lmdb.Error, OSError) as error:
-            self.close()
-            raise self._translate_error("open", error) from error
+            with closing(self):
+                raise self._translate_error("open", error) from error
 
     def _force_durable_commit(self) -> None:
         """
@@ -286,17 +289,18 @@ class LMDBBackend:
                     cursor.put(cursor.key(), cursor.value())
                     return
 
-    def _pad_truncated_file(self, path: str, read_only: bool) -> None:
+    def _pad_short_file(self, path: str, read_only: bool) -> None:
         """
-        Pad a truncated file with zeros to the size that its header declares.
+        Pad the file with zeros to the size that its header declares.
 
         Reading a mapped page past the end of the file raises SIGBUS, but a zero page is an LMDB error.
+        A read-only file stays short, which is safe if the structure check has found no tree in the gap.
         """
-        length = (self.environment.info()["last_pgno"] + 1) * self.environment.stat()["psize"]
-        if os.path.getsize(path) < length:
-            if read_only:
+        if os.path.getsize(path) < self.size_bytes():
+            if not read_only:
+                os.truncate(path, self.size_bytes())
+            elif not self._is_structure_checked:
                 raise OSError("the file is shorter than its header says")
-            os.truncate(path, length)
 
     def visible_bucket_databases(self, transaction: lmdb.Transaction) -> dict[bytes, lmdb._Database]:
         """Return the handles of the buckets visible to a transaction, by name."""
@@ -312,25 +316,29 @@ class LMDBBackend:
 
     def write(self, batch: Batch) -> None:
         try:
-            # Create new buckets empty, in a separate transaction, so that a view opened before their handles
-            # are published misses no data.
-            new_names = [name for name in batch if name not in self._bucket_handles]
-            if new_names:
-                with self.environment.begin(write=True) as transaction:
-                    created_buckets = {
-                        name: _BucketHandle(self.environment.open_db(name, txn=transaction), transaction.id())
-                        for name in new_names
-                    }
-                self._bucket_handles = {**self._bucket_handles, **created_buckets}
-            with self.environment.begin(write=True) as transaction:
-                for name, values in batch.items():
-                    self._write_bucket(transaction, self._bucket_handles[name].database, values)
-                bucket_pages = self._count_bucket_pages(transaction)
-            self._bucket_page_count = bucket_pages
+            with self._write_lock:
+                self._commit(batch)
             if self._background_sync is not None:
                 self._background_sync.after_write()
         except (lmdb.Error, OSError) as error:
             raise self._translate_error("write to", error, _low_disk_space_hint(error, self.path)) from error
+
+    def _commit(self, batch: Batch) -> None:
+        # Create new buckets empty, in a separate transaction, so that a view opened before their handles
+        # are published misses no data.
+        new_names = [name for name in batch if name not in self._bucket_handles]
+        if new_names:
+            with self.environment.begin(write=True) as transaction:
+                created_buckets = {
+                    name: _BucketHandle(self.environment.open_db(name, txn=transaction), transaction.id())
+                    for name in new_names
+                }
+            self._bucket_handles = {**self._bucket_handles, **created_buckets}
+        with self.environment.begin(write=True) as transaction:
+            for name, values in batch.items():
+                self._write_bucket(transaction, self._bucket_handles[name].database, values)
+            bucket_pages = self._count_bucket_pages(transaction)
+        self._bucket_page_count = bucket_pages
 
     @staticmethod
     def _write_bucket(
@@ -387,9 +395,35 @@ class LMDBBackend:
         return self._translate_error("read", error)
 
     def _translate_error(self, action: str, error: Exception, hint: str = "") -> BackendError:
-        if isinstance(error, _DAMAGE_ERRORS):
-            return store_damaged_error(self.path, error)
+        # A self-managing member records a verdict of damage, so the library's word is not enough.
+        if isinstance(error, _SUSPECTED_DAMAGE_ERRORS):
+            try:
+                if self._damage is not None:
+                    return store_damaged_error(self.path, self._damage)
+            except OSError as read_error:
+                return BackendError(f"cannot {action} {self.path}: {error}; checking it failed: {read_error}")
+        if isinstance(error, lmdb.InvalidError | lmdb.VersionMismatchError):
+            hint = f"; it is in the format of another LMDB version or machine (py-lmdb {lmdb.__version__})"
+        elif isinstance(error, _SUSPECTED_DAMAGE_ERRORS):
+            hint = (
+                f"; no damaged page was found: try another py-lmdb than {lmdb.__version__}, "
+                "and if that fails too, replace this member or restore a backup"
+            )
         return BackendError(f"cannot {action} {self.path}: {error}{hint}")
+
+    @cached_property
+    def _damage(self) -> str | None:
+        """The damage that is found without LMDB, if any.  It is cached, as the search reads every tree."""
+        with self._write_lock:
+            if (reader := PageReader.open(self._descriptor)) is None:
+                return None if has_lmdb_magic(self.path) else _HEADER_DAMAGE
+            if not reader.has_intact_header():
+                return _HEADER_DAMAGE
+            try:
+                reader.check_structure(every_record=True)
+            except DamagedPageError as error:
+                return str(error)
+        return None
 
     def close(self) -> None:
         if self._background_sync is not None:
@@ -398,7 +432,21 @@ class LMDBBackend:
         self._file_locks.close()
 
 
-def _check_structure(descriptor: int, path: str) -> None:
+def _select_format(path: str) -> dict[str, Any]:
+    """Return the options for LMDB 0.9's file format, the only one that every release reads."""
+    # py-lmdb 3 also bundles LMDB 1.0, and an environment variable can make that its default.
+    options = {"lib_version": 0} if hasattr(lmdb.Environment, "lib_version") else {}
+    with suppress(lmdb.Error):  # A build against the system's LMDB has only that version.
+        if lmdb.version(**options)[0] == 0:
+            return options
+    raise BackendError(
+        f"cannot open {path}: it needs LMDB 0.9, but py-lmdb {lmdb.__version__} was built with version "
+        f"{'.'.join(map(str, lmdb.version()))}; install py-lmdb with its bundled LMDB"
+    )
+
+
+def _check_structure(descriptor: int, path: str) -> bool:
+    """Raise `StoreDamagedError` if the file is unsafe for LMDB; return whether its format is known."""
     try:
         if (reader := PageReader.open(descriptor)) is not None:
             reader.check_structure()
@@ -406,6 +454,7 @@ def _check_structure(descriptor: int, path: str) -> None:
         raise store_damaged_error(path, error) from error
     except OSError as error:
         raise BackendError(f"cannot open {path}: {error}") from error
+    return reader is not None
 
 
 def _default_map_bytes(path: str) -> int:

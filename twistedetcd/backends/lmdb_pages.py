@@ -7,7 +7,6 @@ LMDB trusts its file: a cursor that steps onto a zeroed page aborts the process.
 
 from __future__ import annotations
 
-import mmap
 import os
 import struct
 from array import array
@@ -27,9 +26,15 @@ from twistedetcd.backends.lmdb_prefetch import (
     Prefetcher,
 )
 
-_META: Final = struct.Struct("<16xII16x48s48s8xQ")  # magic, format, free list, main database, transaction
-_MAGIC_AND_FORMAT: Final = (0xBEEFC0DE, 1)
+# page flags, magic, format, free list, main database, last page, transaction
+_META: Final = struct.Struct("<10xH4xII16x48s48sQQ")
+_META_SIGNATURE: Final = (0x08, 0xBEEFC0DE, 1)
 _META_PAGES: Final = 2
+_PAGE_SIZES: Final = (4096, 8192, 16384, 32768)  # that of the machine that created the file, up to 32 KiB
+_NODES_START: Final = struct.Struct("<14xH")
+_OVERFLOW_HEADER: Final = struct.Struct("<12xI")  # the number of pages
+_OVERFLOW_PAGE: Final = 0x04
+_BUCKET_NODE: Final = 0x02
 _PARSED_LEAVES_MAX: Final = 16  # of each tree; more than the meta bucket has
 _HAS_KNOWN_LAYOUT: Final = struct.pack("P", 1) == PAGE_NUMBER.pack(1)
 
@@ -46,53 +51,104 @@ class _Meta(NamedTuple):
     page_bytes: int
     free_list: bytes
     main_database: bytes
+    last_page: int
 
 
 class PageReader:
     """The last commit of an LMDB file that no process is writing to.  Every method may raise `OSError`."""
 
-    def __init__(self, descriptor: int, meta: _Meta) -> None:
+    def __init__(self, descriptor: int, metas: list[_Meta]) -> None:
         self._descriptor = descriptor
-        self._meta = meta
-        self._page_bytes = meta.page_bytes
+        self._metas = metas
+        self._meta = max(metas)
+        self._page_bytes = self._meta.page_bytes
         self._file_bytes = os.fstat(descriptor).st_size
 
     @classmethod
     def open(cls, descriptor: int) -> PageReader | None:
         """Return a reader, or ``None`` if neither meta page is in the known format."""
-        first = _read_meta(descriptor, 0)
-        second = _read_meta(descriptor, mmap.PAGESIZE if first is None else first.page_bytes)
-        metas = [meta for meta in (first, second) if meta is not None]
-        return cls(descriptor, max(metas)) if metas and _HAS_KNOWN_LAYOUT else None
+        metas = [meta for offset in (0, *_PAGE_SIZES) if (meta := _read_meta(descriptor, offset))]
+        return cls(descriptor, metas[:_META_PAGES]) if metas and _HAS_KNOWN_LAYOUT else None
 
-    def check_structure(self) -> None:
-        """Raise `DamagedPageError` unless LMDB can safely visit every tree.  Values are not checked."""
-        for leaf in self._check_tree(self._meta.main_database):
+    def has_intact_header(self) -> bool:
+        """Return whether both meta pages are valid, as LMDB requires."""
+        return [meta.page_bytes for meta in self._metas] == [self._page_bytes] * _META_PAGES
+
+    def check_structure(self, every_record: bool = False) -> None:
+        """
+        Raise `DamagedPageError` unless LMDB can safely visit every tree, within the length of the file.
+
+        Args:
+            every_record: Also check where each key and value lies, which is much slower.
+        """
+        free_list_leaves = self._check_tree(self._meta.free_list, every_record)
+        # LMDB never writes a page that one transaction allocates and frees, so a healthy file can lack its
+        # last pages. Unless the free list accounts for all of them, a value may lie there.
+        missing_pages = range(self._file_bytes // self._page_bytes, self._meta.last_page + 1)
+        free_count = sum(
+            page in missing_pages for leaf in free_list_leaves for page in self._free_pages(leaf)
+        )
+        if missing_pages.start + free_count < missing_pages.stop and not every_record:
+            self.check_structure(every_record=True)
+            return
+        for leaf in self._check_tree(self._meta.main_database, every_record):
             for _, tree in self._records(leaf):
                 if len(tree) == TREE.size:  # LMDB refuses to open anything else as a bucket.
-                    self._check_tree(tree)
-        # A zero in the free list would make the next write overwrite a meta page.
-        for leaf in self._check_tree(self._meta.free_list):
-            for _, value in self._records(leaf):
-                numbers = array("Q", value[: len(value) // 8 * 8])  # a count, then as many pages
-                if not numbers or min(numbers[1 : numbers[0] + 1], default=_META_PAGES) < _META_PAGES:
-                    raise DamagedPageError(leaf)
+                    self._check_tree(tree, every_record)
 
-    def _check_tree(self, tree: bytes) -> list[int]:
+    def _free_pages(self, leaf: int) -> Iterator[int]:
+        for _, value in self._records(leaf):
+            numbers = array("Q", value[: len(value) // 8 * 8])  # a count, then as many pages
+            # A zero would make the next write overwrite a meta page.
+            if not numbers or min(pages := numbers[1 : numbers[0] + 1], default=_META_PAGES) < _META_PAGES:
+                raise DamagedPageError(leaf)
+            if len(pages) < numbers[0] or max(pages, default=0) > self._meta.last_page:
+                raise DamagedPageError(leaf)
+            yield from pages
+
+    def _check_tree(self, tree: bytes, every_record: bool) -> list[int]:
         """Check the header of each page of a tree, level by level in file order, and return its leaves."""
         depth, _, _, root = TREE.unpack(tree)
         if not depth:
             return []
         prefetcher, level = Prefetcher(self._descriptor, self._page_bytes), [root]
         for _ in range(min(depth, DEPTH_MAX) - 1):
+            for branch in level if every_record else ():
+                self._check_nodes(branch, BRANCH_PAGE)
             level = sorted({child for page in prefetcher.ahead_of(level) for child in self._children(page)})
         for leaf in prefetcher.ahead_of(level):
-            self._read_page(leaf, LEAF_PAGE, PAGE_HEADER.size)
+            if every_record:
+                self._check_nodes(leaf, LEAF_PAGE)
+            else:
+                self._read_page(leaf, LEAF_PAGE, PAGE_HEADER.size)
         # Zeros inside a leaf leave empty keys. The record checksum finds those, unless it was on that leaf.
         for leaf in level[:_PARSED_LEAVES_MAX]:
             if not all(key_bytes for *_, key_bytes in self._nodes(leaf, LEAF_PAGE)[1]):
                 raise DamagedPageError(leaf)
         return level
+
+    def _check_nodes(self, number: int, page_flags: int) -> None:
+        """Check that a page's nodes lie inside it, and that their overflow pages are in the file."""
+        data, nodes = self._nodes(number, page_flags)
+        [nodes_start] = _NODES_START.unpack_from(data)
+        if not nodes or not PAGE_HEADER.unpack_from(data)[2] <= nodes_start <= min(nodes)[0]:
+            raise DamagedPageError(number)
+        for offset, value_bytes, flags, key_bytes in nodes:
+            key_end = end = offset + NODE_HEADER.size + key_bytes
+            if page_flags == LEAF_PAGE:
+                if not key_bytes or flags not in (0, OVERFLOW_NODE, _BUCKET_NODE):
+                    raise DamagedPageError(number)
+                end += PAGE_NUMBER.size if flags == OVERFLOW_NODE else value_bytes
+            if end > len(data):
+                raise DamagedPageError(number)
+            if page_flags == LEAF_PAGE and flags == OVERFLOW_NODE:
+                self._check_overflow_pages(PAGE_NUMBER.unpack_from(data, key_end)[0], value_bytes)
+
+    def _check_overflow_pages(self, first: int, value_bytes: int) -> None:
+        [count] = _OVERFLOW_HEADER.unpack(self._read_page(first, _OVERFLOW_PAGE, _OVERFLOW_HEADER.size))
+        size = count * self._page_bytes
+        if not PAGE_HEADER.size + value_bytes <= size <= self._file_bytes - first * self._page_bytes:
+            raise DamagedPageError(first)
 
     def salvage(self, bucket: bytes, skipped_pages: set[int]) -> Iterator[tuple[bytes, bytes]]:
         """Yield a bucket's records on intact pages in key order, and add the others to ``skipped_pages``."""
@@ -149,8 +205,8 @@ class PageReader:
 
 def _read_meta(descriptor: int, offset: int) -> _Meta | None:
     data = os.pread(descriptor, _META.size, offset).ljust(_META.size, b"\0")
-    magic, version, free_list, main_database, transaction_id = _META.unpack(data)
+    flags, magic, version, free_list, main_database, last_page, transaction_id = _META.unpack(data)
     page_bytes = int.from_bytes(free_list[:4], "little")
-    if (magic, version) != _MAGIC_AND_FORMAT or page_bytes < _META.size:
+    if (flags, magic, version) != _META_SIGNATURE or page_bytes < _META.size or offset not in (0, page_bytes):
         return None
-    return _Meta(transaction_id, page_bytes, free_list, main_database)
+    return _Meta(transaction_id, page_bytes, free_list, main_database, last_page)
