@@ -376,7 +376,8 @@ class SeveralTimelinesTests(BackupCase):
         self.assertEqual([path for path in files if self.old not in str(path)], self.files("*"))
 
     def test_prune_keeps_a_timeline_in_use_and_the_last_one(self):
-        self.assertIn("was in use", self.prune("--yes", "--timeline", self.new, succeeds=False))
+        refusal = self.prune("--yes", "--timeline", self.new, succeeds=False)
+        self.assertRegex(refusal, "was in use .* if its member has stopped, add --older-than=0s")
         self.assertIn("is empty", self.prune("--yes", "--timeline=", succeeds=False))
         self.assertIn("Nothing to delete", self.prune("--yes", "--older-than=0s"))
         self.prune("--yes", "--timeline", self.old)

@@ -53,7 +53,8 @@ def prune_timelines(
         else:
             survivors = [one for one in live if one.timeline.cluster_id == timeline.cluster_id]
         if timeline.directory in live_directories:
-            reason = f"it was in use after {format_time(cutoff_ms)}; see --older-than"
+            step = "if its member has stopped, add --older-than=0s" if is_named else "see --older-than"
+            reason = f"it was in use after {format_time(cutoff_ms)}; {step}"
         elif not is_named and not survivors:
             reason = "no timeline of its cluster is in use; name it with --timeline to delete it"
         elif not is_named and coverage.highest_revision > max(one.highest_revision for one in survivors):
