@@ -115,6 +115,14 @@ TABLE = {
     "an_unclear_end_waits": (given(history("parent", uploads=11), CHILD), Reason.SEVERAL_HISTORIES),
     "unrelated_histories_wait": (given(PARENT, history("other")), Reason.SEVERAL_HISTORIES),
     "a_history_that_moved_is_stale": (given(PARENT, replace(CHILD, is_ours=False)), Reason.MOVED),
+    "also_if_its_end_is_unclear": (
+        given(history("parent", uploads=11), replace(CHILD, is_ours=False)),
+        Reason.MOVED,
+    ),
+    "a_drill_with_another_token_blocks_nothing": (
+        given(RUNNING_PARENT, replace(CHILD, is_ours=False)),
+        RUNNING_PARENT,
+    ),
     "writes_without_a_snapshot_are_not_skipped": (given(PARENT, YOUNG_CHILD), Reason.NO_SNAPSHOT),
     "nor_are_they_without_a_parent": (given(YOUNG_CHILD), Reason.NO_SNAPSHOT),
     "nor_because_of_a_clock": (
@@ -203,6 +211,11 @@ class DecisionTests(SynchronousTestCase):
         text = explain_wait(CONFIG, given(PARENT, YOUNG_CHILD), Reason.NO_SNAPSHOT)
         self.assertIn("backup restore /backups --timeline=of-parent ", text)
         self.assertIn("backup prune /backups --yes --timeline=of-child`", text)
+
+    def test_replaced_data_includes_a_separate_wal(self):
+        situation = given(restores=[RESTORE], local=OLD_VOLUME)
+        text = explain_wait(replace(CONFIG, data_dir="/data", wal_dir="/wal"), situation, Reason.REPLACED)
+        self.assertIn("move the data in /data and /wal aside", text)
 
     def test_the_manual_has_the_same_rows(self):
         rows = *restore_decision.ROWS_WITH_DATA, *restore_decision.ROWS_WITHOUT_DATA

@@ -83,8 +83,9 @@ def _describe_step(config: Config, situation: Situation, reason: Reason) -> str:
     by_hand = describe_manual_restore(config, revision)
     match reason:
         case Reason.REPLACED | Reason.RESTORED_TWICE:
+            paths = " and ".join(filter(None, (config.data_dir, config.wal_dir)))
             return (
-                f"to continue that history, move the data in {config.data_dir} aside; to keep this one "
+                f"to continue that history, move the data in {paths} aside; to keep this one "
                 f"instead, {describe_recovery(config, revision)}"
             )
         case Reason.POINTS_DIFFER:

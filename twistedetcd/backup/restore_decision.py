@@ -56,11 +56,16 @@ class HistoryFacts:
 
     def replaces(self, other: HistoryFacts) -> bool:
         """Return whether this history descends from another, which has certainly not continued."""
-        return self.descends_from(other) and self.began_after(other.end_ms, other.upload_counts)
+        return self._continuation_of(other) is Continuation.NO
 
-    def began_after(self, end_ms: int, upload_counts: Mapping[str, int]) -> bool:
-        """Return whether a backup has received nothing since this history began."""
-        return self.start is not None and has_continued(end_ms, upload_counts, self.start) is Continuation.NO
+    def may_replace(self, other: HistoryFacts) -> bool:
+        """Like `replaces`, but also if it is unclear whether the other has continued."""
+        return self._continuation_of(other) in (Continuation.NO, Continuation.UNCLEAR)
+
+    def _continuation_of(self, other: HistoryFacts) -> Continuation | None:
+        if self.start is None or not self.descends_from(other):
+            return None
+        return has_continued(other.end_ms, other.upload_counts, self.start)
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -171,8 +176,8 @@ class Situation:
 
     @cached_property
     def moved(self) -> HistoryFacts | None:
-        """A history that has replaced the chosen one under another token or other seeds."""
-        return next((one for one in self.current if not one.is_ours and one.replaces(self.chosen)), None)
+        """A history that may have replaced the chosen one under another token or other seeds."""
+        return next((one for one in self.current if not one.is_ours and one.may_replace(self.chosen)), None)
 
     @cached_property
     def unfinished(self) -> list[HistoryFacts]:
