@@ -17,6 +17,7 @@ from twistedetcd.backup.restore_decision import (
     SeedReport,
     Situation,
     TargetFacts,
+    UnlinkedSnapshot,
     decide,
 )
 from twistedetcd.backup.succession import Continuation, has_continued
@@ -56,9 +57,13 @@ FOREIGN = history("foreign", is_ours=False)
 OLD_VOLUME, NEW_VOLUME = History(1, name="parent"), History(2, name="child", ancestor_ids=("parent",))
 
 
-def given(*histories, restores=(), error="", damaged_restores=(), **facts):
+def given(*histories, restores=(), error="", damaged_restores=(), unlinked=(), **facts):
     target = TargetFacts(
-        histories=histories, our_restores=restores, error=error, damaged_restores=dict(damaged_restores)
+        histories=histories,
+        our_restores=restores,
+        error=error,
+        damaged_restores=dict(damaged_restores),
+        unlinked_snapshots=unlinked,
     )
     return Situation(target=target, **facts)
 
@@ -102,6 +107,19 @@ TABLE = {
     "nor_does_the_point_of_another_seed": (given(seeds=[SeedReport("b", "42")]), Reason.POINTS_DIFFER),
     "the_backup_of_other_seeds_is_not_restored": (given(FOREIGN), Reason.OTHER_BACKUPS),
     "the_record_of_a_restore_is_a_trace_of_data": (given(restores=[RESTORE]), Reason.OTHER_BACKUPS),
+    "a_snapshot_without_segments_is_a_backup": (
+        given(unlinked=[UnlinkedSnapshot("a.db", 6)]),
+        Reason.UNLINKED_SNAPSHOT,
+    ),
+    "even_if_it_is_foreign": (given(unlinked=[UnlinkedSnapshot("a.db", 6, True)]), Reason.UNLINKED_SNAPSHOT),
+    "it_is_not_skipped_for_an_older_history": (
+        given(PARENT, unlinked=[UnlinkedSnapshot("a.db", 101)]),
+        Reason.UNLINKED_SNAPSHOT,
+    ),
+    "it_is_skipped_if_it_is_older_or_foreign": (
+        given(PARENT, unlinked=[UnlinkedSnapshot("a.db", 100), UnlinkedSnapshot("b.db", 101, True)]),
+        PARENT,
+    ),
     "the_only_history_is_restored": (given(PARENT, FOREIGN), PARENT),
     "a_child_replaces_its_parent": (given(PARENT, CHILD), CHILD),
     "a_child_that_release_0_4_0_restored_does_too": (
@@ -203,7 +221,7 @@ class DecisionTests(SynchronousTestCase):
         for situation, reason in waits:
             text = explain_wait(CONFIG, situation, reason)
             self.assertTrue(text)
-            for command in re.findall("`twistedetcdutl (?:recover|backup restore) .*?`", text):
+            for command in re.findall("`twistedetcdutl (?:recover|\\w+ restore) .*?`", text):
                 bump = int(re.search(r"--bump-revision=(\d+) --mark-compacted", command)[1])
                 self.assertGreater(bump, situation.target.highest_revision)
 

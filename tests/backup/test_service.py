@@ -11,7 +11,7 @@ from unittest.mock import Mock, patch
 from twisted.internet.defer import Deferred, fail, succeed
 
 from tests.backup.case import BackupCase, ranges, utl
-from twistedetcd.backup import environment, jobs, recorder, service, snapshots, targets, writer
+from twistedetcd.backup import environment, jobs, recorder, rehearsal, service, snapshots, targets, writer
 from twistedetcd.backup.segments import decode_segment
 from twistedetcd.backup.targets import DirectoryTarget, RetryingTarget
 from twistedetcd.config import parse
@@ -504,6 +504,52 @@ class TargetFailureTests(BackupCase):
             self.thread.release()
         self.successResultOf(stopped)
         self.assertEqual([(1, 3)], self.revision_ranges())
+
+    def record_long_listings(self):
+        """Return a list that receives, for each listing of a timeline, whether uploads were locked out."""
+        listings = []
+
+        def list_and_record(directory, after="", prefix=""):
+            if not (after or prefix or directory == "restores/"):
+                listings.append(self.backups._timeline_writer._chain_lock.locked())
+            return DirectoryTarget(self.source).names(directory, after, prefix)
+
+        self.patch(self.target, "names", list_and_record)
+        return listings
+
+    def test_no_long_listing_holds_the_lock_of_the_uploads(self):
+        self.patch(service, "CHAIN_CHECK_INTERVAL_SECONDS", 20)
+        self.start()
+        self.stop()
+        listings = self.record_long_listings()
+        self.start()
+        self.put(3)
+        self.assertEqual([False] * 3, listings)
+
+    def test_entries_are_archived_while_a_listing_lasts(self):
+        self.start()
+        self.stop()
+        listings = self.record_long_listings()
+
+        async def list_for_ever(backups):
+            await Deferred()
+
+        self.patch(service.BackupService, "_list_target", list_for_ever)
+        self.start()
+        self.put(2)
+        self.assertEqual(([], [(1, 3)]), (listings, self.revision_ranges()))
+
+    def test_rehearsal_and_check_for_lost_files_share_one_listing(self):
+        self.patch(service, "CHAIN_CHECK_INTERVAL_SECONDS", 30)
+        self.patch(rehearsal, "REHEARSAL_INTERVAL_SECONDS", 30)
+        self.start(restore_if_empty="latest")
+        self.put(2)
+        listings = self.record_long_listings()
+        self.advance(60)
+        self.assertEqual(2, len(listings))
+        self.entry_segments()[-1].unlink()
+        self.advance(30)
+        self.assertIn("have disappeared", "".join(self.warnings))
 
     def test_downtime_does_not_count_as_a_failure(self):
         self.start()

@@ -3,6 +3,7 @@
 import re
 from dataclasses import replace
 
+from twisted.internet.defer import Deferred
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.interop.servers import if_long
@@ -188,6 +189,20 @@ class WaitingTests(RestoreScenario):
         for name in [name for name in self.files if ".db" in name and name not in older]:
             del self.files[name]
         self.assert_waits("has no verified snapshot")
+
+    def test_snapshots_without_segments_are_a_backup_but_other_files_are_not(self):
+        self.files.update({"README": b"", "old/backup.db": b""})
+        self.form()
+        self.successResultOf(self.take_snapshot())
+        self.lose_all()
+        for name in [name for name in self.files if ".db" not in name]:
+            del self.files[name]
+        self.assert_waits("twistedetcdutl snapshot restore /backups/")
+
+    def take_snapshot(self):
+        taking = Deferred.fromCoroutine(self.assembly(self.leader).backups.take_snapshot())
+        self.run_for(3)
+        return taking
 
     def test_time_after_the_end_of_the_backup_is_refused(self):
         self.form()

@@ -56,7 +56,7 @@ class BackupMutationTests(SynchronousTestCase):
 
     def test_detects_a_clone_that_continues_the_originals_chain(self):
         def adopt_newest_segment(self):
-            self._advance_to(self._list_timeline().all_segments[-1])
+            self._advance_to(self._list_timeline(self._state).all_segments[-1])
 
         self.patch(TimelineWriter, "_leave_timeline_to_other_writer", adopt_newest_segment)
         self.assert_detected("restoring")

@@ -85,6 +85,12 @@ class Timeline:
         return [one for one in self.snapshots if one.name in self.file_names]
 
     @property
+    def unlinked_snapshots(self) -> list[SnapshotFile]:
+        """The snapshot files, if no segment refers to any of them, as in a copy that is not finished."""
+        files = () if self.snapshots else parse_snapshot_names(self.file_names)
+        return [one for one in files if one.name in self.file_names]
+
+    @property
     def highest_revision(self) -> int:
         """The highest revision that the names of the files show."""
         return max([0, *(one.revision for one in self.snapshots), *(one.revision for one in self.segments)])
@@ -231,8 +237,12 @@ def _split_at_missing_segments(path: Sequence[SegmentFile]) -> list[list[Segment
     return chains
 
 
-def find_timelines(target: Target, below: str = "") -> list[Timeline]:
-    """Return the timelines below a directory by their newest snapshot, first those without a verified one."""
+def find_timelines(target: Target, below: str = "", is_unlinked_kept: bool = False) -> list[Timeline]:
+    """
+    Return the timelines below a directory by their newest snapshot, first those without a verified one.
+
+    One that has only `Timeline.unlinked_snapshots` is left out, unless ``is_unlinked_kept``.
+    """
     names_by_directory = defaultdict(list)
     for path in target.names(below):
         directory, slash, name = (below + path).rpartition("/")
@@ -244,7 +254,7 @@ def find_timelines(target: Target, below: str = "") -> list[Timeline]:
         if sequences and sequences[-1] - sequences[0] >= len(sequences):
             # A listing that runs beside an upload can have a segment without its predecessor.
             timeline = Timeline(target, directory, target.names(directory))
-        if timeline.snapshots or timeline.segments:
+        if timeline.snapshots or timeline.segments or (is_unlinked_kept and timeline.unlinked_snapshots):
             timelines += [timeline, *_other_writers_branches(target, timeline)]
     _mark_copies(timelines)
     return sorted(timelines, key=lambda one: one.snapshots[-1].time_ms if one.snapshots else 0)

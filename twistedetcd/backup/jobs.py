@@ -34,8 +34,9 @@ class RetryingJob:
 
     def start(self) -> None:
         if self.current_run is None and self._monotonic_clock() >= self.next_attempt_time:
-            self.current_run = Deferred.fromCoroutine(self._coroutine_function())
-            self.current_run.addBoth(self._on_finished)
+            self.current_run = run = Deferred[None]()  # first, because the work may call this again
+            run.addCallback(lambda _: Deferred.fromCoroutine(self._coroutine_function()))
+            run.addBoth(self._on_finished).callback(None)
 
     def _on_finished(self, failure: Failure | None) -> None:
         self.current_run = None

@@ -13,6 +13,7 @@ FORMAT_MARKER_FILE = f"{0:020}-{'9' * 20}.log"
 """Release 0.2.0 takes this file for a segment of a newer format, and so refuses to restore stale data."""
 FORMAT_1_POINTER_FILE = "latest"
 """In format 1, the file that names the newest segment."""
+RECORD_PREFIX = "history-"
 DIGEST_LENGTH = 16
 NO_PREDECESSOR = "0" * DIGEST_LENGTH
 
@@ -20,7 +21,7 @@ _INDEX, _NUMBER, _DIGEST = "([0-9]{20})", "(0|[1-9][0-9]{0,18})", f"([0-9a-f]{{{
 _TIME = "(0|[1-9][0-9]{0,13})"
 _match_snapshot = re.compile(rf"{_INDEX}-r{_NUMBER}-t{_TIME}(?:-{_DIGEST})?\.db").fullmatch
 _match_format_1_segment = re.compile(rf"{_INDEX}-{_INDEX}\.log").fullmatch
-_match_record = re.compile(rf"history-([0-9]{{6}})-{_DIGEST}\.json").fullmatch
+_match_record = re.compile(rf"{RECORD_PREFIX}([0-9]{{6}})-{_DIGEST}\.json").fullmatch
 _match_segment = re.compile(
     rf"log-([0-9]{{12}})-{_NUMBER}-{_NUMBER}-r{_NUMBER}(?:-t{_TIME}-t{_TIME})?(?:-s{_DIGEST})?"
     rf"-{_DIGEST}-{_DIGEST}\.log"
@@ -109,7 +110,7 @@ def parse_record_names(names: Iterable[str]) -> list[str]:
 def next_record_name_prefix(names: Iterable[str]) -> str:
     """Return the start of the name of a history record that follows those among file names."""
     last = max((int(match[1]) for match in map(_match_record, names) if match), default=0)
-    return f"history-{last + 1:06}"
+    return f"{RECORD_PREFIX}{last + 1:06}"
 
 
 def parse_segment_names(names: Iterable[str]) -> list[SegmentFile]:

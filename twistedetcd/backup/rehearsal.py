@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from dataclasses import replace
-from functools import partial
 from math import inf
 
+from twistedetcd.backup.catalog import Timeline
 from twistedetcd.backup.environment import BackupEnvironment
 from twistedetcd.backup.restore_advice import (
     describe_cause,
@@ -15,7 +15,7 @@ from twistedetcd.backup.restore_advice import (
     format_prune_command,
 )
 from twistedetcd.backup.restore_decision import Action, Reason, Situation, TargetFacts, decide
-from twistedetcd.backup.survey import requested_point, survey_target
+from twistedetcd.backup.survey import requested_point, survey_timelines
 from twistedetcd.config import Config
 from twistedetcd.conventions.history import Beginning, History
 from twistedetcd.server.coordination.history_names import HistoryNamer
@@ -61,6 +61,8 @@ def rehearse(config: Config, target: TargetFacts, local: History, revision: int)
         step = "Allow this member to list and read the whole target"
     elif reason is Reason.DAMAGED:
         step = f"Run `twistedetcdutl backup verify {config.backup_to}`, and prune the damaged timeline"
+    elif reason is Reason.UNLINKED_SNAPSHOT:
+        step = "Complete that timeline, or if this history is the one to keep, delete that file"
     elif not any(one.has_had_snapshot for one in own):
         step = "Run `twistedetcdctl backup now`, which reports why it fails"
     elif unwanted := [loss.moved] if reason is Reason.MOVED and loss.moved else rivals:
@@ -90,14 +92,16 @@ class Rehearsal:
         )
         return is_time and bool(self._config.restore_if_empty)
 
-    async def run(self, is_taking_snapshot: Callable[[], bool]) -> None:
-        """List the target and rehearse.  The member's timeline must have its record and a segment."""
+    async def run(self, list_timelines: Callable[[], list[Timeline]], is_taking_snapshot: bool) -> bool:
+        """Rehearse, and return whether the listing succeeded.  The member's timeline must be in it."""
         config, environment, local = self._config, self._environment, self._namer.history
         now = self._member.clock.seconds
         self._first_run_at, self._has_assumed_snapshot = min(self._first_run_at, now()), False
-        may_lack_snapshot = now() < self._first_run_at + REHEARSAL_INTERVAL_SECONDS or is_taking_snapshot()
+        may_lack_snapshot = now() < self._first_run_at + REHEARSAL_INTERVAL_SECONDS or is_taking_snapshot
         try:
-            survey = await environment.run_in_thread(partial(survey_target, config, environment.target))
+            survey = await environment.run_in_thread(
+                lambda: survey_timelines(config, environment.target, list_timelines())
+            )
             facts = survey.facts
         except OSError as error:
             facts = TargetFacts(error=str(error))
@@ -116,6 +120,7 @@ class Rehearsal:
             self._warnings = [
                 MemberWarning(WarningKind.BACKUP, text, name) for name, text in findings.items()
             ]
+        return not facts.error
 
     def warnings(self) -> list[MemberWarning]:
         """Return the warnings of the last run."""

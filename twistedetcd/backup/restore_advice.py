@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import posixpath
 import shlex
 from collections.abc import Mapping, Sequence
 
@@ -41,6 +42,10 @@ def describe_cause(config: Config, situation: Situation, reason: Reason) -> str:
             return f"cannot restore from {target}: {it.target.error}"
         case Reason.DAMAGED:
             return it.damage
+        case Reason.UNLINKED_SNAPSHOT if snapshot := it.unlinked_snapshot:
+            return (
+                f"{target} has the snapshot {snapshot.path}, but lacks its segments, as in an unfinished copy"
+            )
         case Reason.SEVERAL_HISTORIES:
             return "the target has several histories of this cluster, and none replaces the others"
         case Reason.NO_SNAPSHOT:
@@ -87,6 +92,15 @@ def _describe_step(config: Config, situation: Situation, reason: Reason) -> str:
             return (
                 f"to continue that history, move the data in {paths} aside; to keep this one "
                 f"instead, {describe_recovery(config, revision)}"
+            )
+        case Reason.UNLINKED_SNAPSHOT if snapshot := situation.unlinked_snapshot:
+            path, download = posixpath.join(config.backup_to, snapshot.path), ""
+            if config.backup_to.startswith("s3://"):
+                path, download = posixpath.basename(path), ", download the file"
+            command = _format_command(["snapshot", "restore", path], _new_member_flags(config, revision))
+            return (
+                "finish the copy; or to lose any later write, stop this member, remove "
+                f"{config.data_dir}{download} and run `{command}`"
             )
         case Reason.POINTS_DIFFER:
             return "restart the seeds with the same value"
@@ -155,10 +169,14 @@ def _describe_restore_of(config: Config, highest_revision: int, history: History
 
 
 def _format_restore_command(config: Config, highest_revision: int, timeline_id: str) -> str:
+    point = "" if config.restore_if_empty == LATEST else config.restore_if_empty
+    flags = {"timeline": timeline_id, "to": point, **_new_member_flags(config, highest_revision)}
+    return _format_command(["backup", "restore", config.backup_to], flags)
+
+
+def _new_member_flags(config: Config, highest_revision: int) -> dict[str, object]:
     urls = config.initial_advertise_peer_urls
-    flags = {
-        "timeline": timeline_id,
-        "to": "" if config.restore_if_empty == LATEST else config.restore_if_empty,
+    return {
         "name": config.name,
         "data-dir": config.data_dir,
         "wal-dir": config.wal_dir,
@@ -168,7 +186,6 @@ def _format_restore_command(config: Config, highest_revision: int, timeline_id: 
         "initial-advertise-peer-urls": ",".join(urls),
         "bump-revision": highest_revision + REVISION_BUMP,
     }
-    return _format_command(["backup", "restore", config.backup_to], flags)
 
 
 def _format_command(words: Sequence[str], flags: Mapping[str, object]) -> str:

@@ -68,6 +68,15 @@ class HistoryFacts:
         return has_continued(other.end_ms, other.upload_counts, self.start)
 
 
+class UnlinkedSnapshot(NamedTuple):
+    """The newest snapshot of a timeline in which no segment refers to one, as in an unfinished copy."""
+
+    path: str
+    revision: int
+    is_foreign: bool = False
+    """Whether a record shows another token or other seeds."""
+
+
 @dataclass(frozen=True, kw_only=True)
 class TargetFacts:
     """What a listing of the target has shown."""
@@ -75,6 +84,7 @@ class TargetFacts:
     error: str = ""
     """Why there is no listing."""
     histories: Sequence[HistoryFacts] = ()
+    unlinked_snapshots: Sequence[UnlinkedSnapshot] = ()
     our_restores: Sequence[HistoryRecord] = ()
     """The records of the automatic restores with this member's token and seeds, the latest first."""
     other_restores: Sequence[HistoryRecord] = ()
@@ -85,7 +95,8 @@ class TargetFacts:
     def highest_revision(self) -> int:
         """The highest revision that anything in the target has issued."""
         restored = (one.first_revision for one in (*self.our_restores, *self.other_restores))
-        return max([0, *restored, *(one.highest_revision for one in self.histories)])
+        unlinked = (one.revision for one in self.unlinked_snapshots)
+        return max([0, *restored, *unlinked, *(one.highest_revision for one in self.histories)])
 
     @property
     def our_revision(self) -> int:
@@ -175,6 +186,13 @@ class Situation:
         return next(filter(None, (*histories, *restores)), "")
 
     @cached_property
+    def unlinked_snapshot(self) -> UnlinkedSnapshot | None:
+        """The newest snapshot that no history can use, if it may have writes of ours that they lack."""
+        later = (one for one in self.target.unlinked_snapshots if one.revision > self.target.our_revision)
+        relevant = (one for one in later if not (one.is_foreign and self.restorable))
+        return max(relevant, key=lambda one: one.revision, default=None)
+
+    @cached_property
     def moved(self) -> HistoryFacts | None:
         """A history that may have replaced the chosen one under another token or other seeds."""
         return next((one for one in self.current if not one.is_ours and one.may_replace(self.chosen)), None)
@@ -235,6 +253,7 @@ class Reason(StrEnum):
     POINTS_DIFFER = auto()
     UNREACHABLE = auto()
     DAMAGED = auto()
+    UNLINKED_SNAPSHOT = auto()
     SEVERAL_HISTORIES = auto()
     NO_SNAPSHOT = auto()
     OTHER_BACKUPS = auto()
@@ -275,6 +294,7 @@ ROWS_WITHOUT_DATA: Sequence[Row] = (
     (lambda it: it.disagreeing_seed, _wait(Reason.POINTS_DIFFER)),
     (lambda it: it.target.error, _wait(Reason.UNREACHABLE)),
     (lambda it: it.damage, _wait(Reason.DAMAGED)),
+    (lambda it: it.unlinked_snapshot, _wait(Reason.UNLINKED_SNAPSHOT)),
     # Histories that replace each other leave no candidate.
     (lambda it: it.restorable and len(it.candidates) != 1, _wait(Reason.SEVERAL_HISTORIES)),
     (lambda it: it.unfinished, _wait(Reason.NO_SNAPSHOT)),

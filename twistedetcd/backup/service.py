@@ -113,15 +113,12 @@ class BackupService(Service):
         )
         self._snapshot_scheduler.on_snapshot_taken = self._archive_now
         self._rehearsal = Rehearsal(member, config, environment, namer)
-        self._rehearsal_job = RetryingJob(
-            partial(self._rehearsal.run, lambda: self._snapshot_scheduler.is_snapshot_on_schedule),
-            partial(self._report_failure, "rehearse"),
-            now,
-            CHAIN_CHECK_INTERVAL_SECONDS,
+        self._listing_job = RetryingJob(
+            self._list_target, partial(self._report_failure, "list"), now, ARCHIVE_INTERVAL_SECONDS
         )
         self._recorder.on_full = self._archive_job.start
         self._poll_timer = Timer(member.clock)
-        self._is_timeline_open = False
+        self._is_timeline_open = self._is_snapshot_known = False
         self._gap_start_time: float | None = None
         self._next_idle_archive_time = self._incident_time = -inf
         self._last_counted_time = now() + STARTUP_GRACE_SECONDS - LAG_WARNING_SECONDS
@@ -218,7 +215,7 @@ class BackupService(Service):
         await self._confirmation.confirm()
         if not self.running:
             raise StoppedError
-        if not self._is_timeline_open:
+        if not self._is_snapshot_known:
             raise BackupError("the member has not reached its backup target yet; see its log")
         request = self._snapshot_scheduler.request_snapshot()
         self._start_due_jobs()
@@ -236,7 +233,7 @@ class BackupService(Service):
         super().stopService()
         self._poll_timer.stop()
         self._confirmation_job.cancel()
-        self._rehearsal_job.cancel()
+        self._listing_job.cancel()
         self._snapshot_scheduler.stop()
         self._archive_job.next_attempt_time = -inf
         self._archive_now()
@@ -284,11 +281,10 @@ class BackupService(Service):
             self._gap_start_time = None
         elif self._gap_start_time is None:
             self._gap_start_time = now - self.status().lag_seconds
-        if self._is_timeline_open:
+        if self._is_snapshot_known:
             self._snapshot_scheduler.poll(self._is_up_to_date, self._has_archive_gap)
-        writer = self._timeline_writer
-        if writer.is_listed and self._rehearsal.is_due(has_snapshot=writer.snapshot is not None):
-            self._rehearsal_job.start()
+        if self._is_timeline_open:
+            self._listing_job.start()
 
     def _archive_now(self) -> None:
         self._recorder.cut_segment()
@@ -309,9 +305,30 @@ class BackupService(Service):
         log_event(self._log.info, "backing up", target=self._config.backup_to, timeline=writer.directory)
         if writer.archived_index < recorder.start_index:
             recorder.last_dropped_index = max(recorder.last_dropped_index, recorder.start_index)
-        if writer.previous_run_end_ms:  # A restart must not reset the lag of a member that is cut off.
-            self._last_success_time = writer.previous_run_end_ms / 1000
-            age = max(0.0, self._environment.wall_clock() - self._last_success_time)
+        if self.running:
+            self._start_due_jobs()
+
+    async def _list_target(self) -> None:
+        """Make the long listing that is due, if any.  The rehearsal and the check of the chain share one."""
+        writer, now = self._timeline_writer, self._clock.seconds
+        if not self._is_snapshot_known:
+            await self._find_snapshot()
+        elif writer.is_listed and self._rehearsal.is_due(has_snapshot=writer.snapshot is not None):
+            list_timelines = partial(writer.check_chain, self._has_archive_gap, is_whole_target=True)
+            if await self._rehearsal.run(list_timelines, self._snapshot_scheduler.is_snapshot_on_schedule):
+                self._next_chain_check_time = now() + CHAIN_CHECK_INTERVAL_SECONDS
+        elif now() >= self._next_chain_check_time and not self._has_archive_gap:
+            await self._environment.run_in_thread(partial(writer.check_chain, has_gap=False))
+            self._next_chain_check_time = now() + CHAIN_CHECK_INTERVAL_SECONDS
+
+    async def _find_snapshot(self) -> None:
+        writer, recorder = self._timeline_writer, self._recorder
+        await self._environment.run_in_thread(writer.find_snapshot)
+        self._is_snapshot_known = True
+        if end_time := writer.previous_run_end_ms / 1000:
+            # A restart must not reset the lag of a member that is cut off.
+            self._last_success_time = max(self._last_success_time, end_time)
+            age = max(0.0, self._environment.wall_clock() - end_time)
             recorder.unconfirmed_since = min(recorder.unconfirmed_since, self._clock.seconds() - age)
         self._snapshot_scheduler.schedule_after_existing_snapshot()
         if self.running:
@@ -322,11 +339,6 @@ class BackupService(Service):
             await self._open_timeline()
         await self._history_recorder.update()
         await self._upload_queued_segments()
-        is_check_due = self._clock.seconds() >= self._next_chain_check_time
-        if self.running and is_check_due and not self._has_archive_gap:
-            self._next_chain_check_time = self._clock.seconds() + CHAIN_CHECK_INTERVAL_SECONDS
-            await self._environment.run_in_thread(self._timeline_writer.check_chain)
-            await self._upload_queued_segments()  # The member may have begun to stop meanwhile.
 
     async def _upload_queued_segments(self) -> None:
         queue = self._recorder.queued_segments

@@ -11,7 +11,7 @@ from twistedetcd.backup.coverage import Coverage, format_time
 from twistedetcd.backup.histories import BackupHistory, group_by_history
 from twistedetcd.backup.planning import RestorePlan, RestorePoint, plan_restores
 from twistedetcd.backup.records import HistoryRecord, read_restore_records
-from twistedetcd.backup.restore_decision import LATEST, HistoryFacts, TargetFacts
+from twistedetcd.backup.restore_decision import LATEST, HistoryFacts, TargetFacts, UnlinkedSnapshot
 from twistedetcd.backup.targets import Target
 from twistedetcd.backup.time_spans import state_change_kind
 from twistedetcd.config import Config
@@ -59,12 +59,14 @@ def read_restores(config: Config, target: Target) -> TargetFacts:
 
 def survey_target(config: Config, target: Target, below: str = "") -> Survey:
     """List a target, or the timelines below one of its directories.  Raises `OSError` if that fails."""
-    return survey_timelines(config, target, find_timelines(target, below))
+    return survey_timelines(config, target, find_timelines(target, below, is_unlinked_kept=True))
 
 
 def survey_timelines(config: Config, target: Target, timelines: Sequence[Timeline]) -> Survey:
     """Like `survey_target`, for timelines that the caller has listed."""
-    restores = read_restores(config, target)
+    unlinked = [_describe_unlinked(config, one) for one in timelines if one.unlinked_snapshots]
+    restores = replace(read_restores(config, target), unlinked_snapshots=unlinked)
+    timelines = [one for one in timelines if one.snapshots or one.segments]
     damage: dict[Timeline, list[str]] = {one: [] for one in timelines}
     plans: dict[HistoryFacts, Plans] = {}
     names: dict[HistoryFacts, frozenset[str]] = {}
@@ -88,6 +90,13 @@ def survey_timelines(config: Config, target: Target, timelines: Sequence[Timelin
 
 def _is_ours(config: Config, record: HistoryRecord) -> bool:
     return record.belongs_to(config.initial_cluster_token, config.configured_seed_urls)
+
+
+def _describe_unlinked(config: Config, timeline: Timeline) -> UnlinkedSnapshot:
+    # Without a readable record, it may be ours.
+    newest, records = timeline.unlinked_snapshots[-1], Coverage(timeline, lambda _: None).records
+    is_foreign = bool(records) and not any(_is_ours(config, one) for one in records)
+    return UnlinkedSnapshot(timeline.directory + newest.name, newest.revision, is_foreign)
 
 
 def _describe(config: Config, history: BackupHistory, restores: TargetFacts) -> HistoryFacts:

@@ -7,11 +7,12 @@ import os
 import shutil
 import time
 from collections.abc import Callable, Iterator
-from contextlib import closing, contextmanager, suppress
+from contextlib import suppress
 from importlib.util import find_spec
 from pathlib import Path
-from typing import IO, Any, Protocol
+from typing import IO, Protocol
 
+from twistedetcd.backup.s3 import S3Target
 from twistedetcd.config.backup import parse_backup_location
 from twistedetcd.errors import BackupError
 from twistedetcd.files.directories import make_directory
@@ -32,13 +33,14 @@ class Target(Protocol):
     def read(self, name: str, offset: int = 0) -> Iterator[bytes]:
         """Yield a file's content from ``offset``, or raise `FileNotFoundError`."""
 
-    def names(self, directory: str, after: str = "") -> Iterator[str]:
+    def names(self, directory: str, after: str = "", prefix: str = "") -> Iterator[str]:
         """
         Yield the relative names of the files below a directory, in any order.
 
         Args:
             directory: Empty, or ends with ``/``.
             after: Only names that sort after this one are yielded.
+            prefix: Only names that begin with this are yielded.  Both keep a listing short.
         """
 
     def delete(self, name: str) -> None:
@@ -78,11 +80,11 @@ class RetryingTarget:
             except OSError as error:
                 self._wait_or_raise(error, delays)
 
-    def names(self, directory: str, after: str = "") -> Iterator[str]:
+    def names(self, directory: str, after: str = "", prefix: str = "") -> Iterator[str]:
         delays = iter(RETRY_DELAYS_SECONDS)
         while True:
             try:
-                return iter(list(self._target.names(directory, after)))
+                return iter(list(self._target.names(directory, after, prefix)))
             except OSError as error:
                 self._wait_or_raise(error, delays)
 
@@ -157,92 +159,21 @@ class DirectoryTarget:
             while chunk := file.read(CHUNK_BYTES):
                 yield chunk
 
-    def names(self, directory: str, after: str = "") -> Iterator[str]:
+    def names(self, directory: str, after: str = "", prefix: str = "") -> Iterator[str]:
         try:
             entries = list(os.scandir(self._root_directory / directory))
         except FileNotFoundError:
             return
         for entry in entries:
             if not entry.is_dir():
-                if entry.name > after:
+                if entry.name > after and entry.name.startswith(prefix):
                     yield entry.name
             elif entry.name != "lost+found":
                 nested = (f"{entry.name}/{name}" for name in self.names(f"{directory}{entry.name}/"))
-                yield from (name for name in nested if name > after)
+                yield from (name for name in nested if name > after and name.startswith(prefix))
 
     def delete(self, name: str) -> None:
         (self._root_directory / name).unlink(missing_ok=True)
         with suppress(OSError):  # The directory has other files, so it stays.
             for directory in Path(name).parents[:-1]:
                 (self._root_directory / directory).rmdir()
-
-
-class S3Target:
-    """A `Target` in an existing bucket.  boto3 finds the credentials and the endpoint."""
-
-    def __init__(self, bucket: str, prefix: str) -> None:
-        self._bucket = bucket
-        self._key_prefix = prefix
-        self._cached_client: Any = None
-
-    @property
-    def _s3_client(self) -> Any:
-        """Created on first use, because looking up credentials can block."""
-        if (client := self._cached_client) is None:
-            client = self._cached_client = self._create_client()
-        return client
-
-    def _create_client(self) -> Any:
-        from boto3 import Session
-        from botocore.config import Config
-
-        retries = {"mode": "standard", "total_max_attempts": 3}
-        config = Config(connect_timeout=5, read_timeout=30, retries=retries)
-        return Session(region_name=os.environ.get("AWS_REGION") or None).client("s3", config=config)
-
-    @contextmanager
-    def _request_context(self, name: str) -> Iterator[str]:
-        """Yield a file's key.  Errors keep only their code or type, since messages can quote credentials."""
-        from botocore.exceptions import ClientError, NoCredentialsError
-
-        try:
-            yield self._key_prefix + name
-        except Exception as error:
-            response = error.response if isinstance(error, ClientError) else {}
-            code = response.get("Error", {}).get("Code")
-            status = response.get("ResponseMetadata", {}).get("HTTPStatusCode")
-            if status in (400, 401, 403) or isinstance(error, NoCredentialsError):
-                self._cached_client = None  # A client reads a credentials file only once.
-            error_number = errno.ENOENT if code == "NoSuchKey" else errno.EIO
-            url = f"s3://{self._bucket}/{self._key_prefix}{name}"
-            raise OSError(
-                error_number, f"S3 request failed with {code or type(error).__name__}", url
-            ) from None
-
-    def write(self, name: str, content: IO[bytes]) -> None:
-        from boto3.s3.transfer import TransferConfig
-
-        with self._request_context(name) as key:
-            # boto3's own threads would keep the process from exiting during an outage.
-            self._s3_client.upload_fileobj(
-                content, self._bucket, key, Config=TransferConfig(use_threads=False)
-            )
-
-    def read(self, name: str, offset: int = 0) -> Iterator[bytes]:
-        with self._request_context(name) as key:
-            options = {"Range": f"bytes={offset}-"} if offset else {}
-            response = self._s3_client.get_object(Bucket=self._bucket, Key=key, **options)
-            with closing(response["Body"]) as body:
-                yield from body.iter_chunks(CHUNK_BYTES)
-
-    def names(self, directory: str, after: str = "") -> Iterator[str]:
-        with self._request_context(directory) as prefix:
-            options = {"StartAfter": prefix + after} if after else {}
-            paginator = self._s3_client.get_paginator("list_objects_v2")
-            for page in paginator.paginate(Bucket=self._bucket, Prefix=prefix, **options):
-                names = (one["Key"].removeprefix(prefix) for one in page.get("Contents", ()))
-                yield from (name for name in names if name > after)
-
-    def delete(self, name: str) -> None:
-        with self._request_context(name) as key:
-            self._s3_client.delete_object(Bucket=self._bucket, Key=key)

@@ -32,6 +32,7 @@ from twistedetcd.backup.names import (
     DIGEST_LENGTH,
     FORMAT_MARKER_FILE,
     NO_PREDECESSOR,
+    RECORD_PREFIX,
     SegmentFile,
     SnapshotFile,
     next_record_name_prefix,
@@ -74,6 +75,9 @@ class TimelineWriter:
     """
     Uploads files.  All methods block; after `open`, one thread may add segments and another snapshots.
 
+    A timeline can take many seconds to list, so no upload waits for that.  Such a listing is compared with
+    the chain as it was before.
+
     Args:
         target: The backup storage.
         member_directory: The member's directory in the target.
@@ -85,7 +89,7 @@ class TimelineWriter:
     Attributes:
         snapshot: The newest snapshot, unless it is known to be lost or cut off from later segments.
         chain_break_count: How often the segments written so far have become useless for later snapshots.
-        previous_run_end_ms: After `open`, a time up to which earlier runs confirmed the archive, or 0.
+        previous_run_end_ms: After `find_snapshot`, until when earlier runs confirmed the archive, or 0.
         is_new_timeline: Whether the data directory had no timeline to continue at startup.
         has_diverged: Whether the archive has entries that the log may lack.  The caller resets it.
         record: The history record that the timeline is known to end with, without its time.
@@ -124,7 +128,7 @@ class TimelineWriter:
         if state is None or self.is_new_timeline:
             state = self._new_state(log_end.history.id)
             replace_file(files, state_path, state.encode())  # before the log grows past the old reservation
-        self._state = state
+        self._state = self._opened_state = state
 
     def _new_state(self, history_id: str) -> TimelineState:
         return TimelineState(f"{self._randrange(1 << 64):016x}", history_id=history_id)
@@ -144,27 +148,32 @@ class TimelineWriter:
         """Whether the timeline has a record and a segment, so that a restore would find it."""
         return self.record is not None and self._state.last_segment is not None
 
-    def _list_timeline(self) -> Timeline:
-        names = self._backup_target.names(self.directory)
-        return Timeline(self._backup_target, self.directory, names, self._state.last_segment)
+    def _list_timeline(self, state: TimelineState, prefix: str = "") -> Timeline:
+        directory = f"{self._member_directory}/{state.timeline_id}/"
+        names = self._backup_target.names(directory, prefix=prefix)
+        return Timeline(self._backup_target, directory, names, state.last_segment)
 
     def open(self) -> None:
         """Find the end of the archive, or start a new timeline if this member's log does not continue it."""
         if self._state.last_segment is None:
             self._continue_format_1_archive()
         self._find_end_of_chain()
-        timeline = self._list_timeline()
-        self._has_format_marker = FORMAT_MARKER_FILE in timeline.file_names
+        self._opened_state = self._state
+
+    def find_snapshot(self) -> None:
+        """Find the snapshot that earlier runs have left.  Call it after `open`, and before `add_snapshot`."""
+        timeline = self._list_timeline(self._opened_state)
         span_ends_ms = [file.time_span_ms[1] for file in timeline.segments if file.time_span_ms]
         self.previous_run_end_ms = max(
             [0, *span_ends_ms[-1:], *(one.time_ms for one in timeline.snapshots[-1:])]
         )
-        for newest in timeline.present_snapshots[-1:]:
-            if self._lost_segment is None and timeline.is_linked_to_end(newest):
-                self.snapshot = newest
+        with self._chain_lock:
+            for newest in timeline.present_snapshots[-1:]:
+                if not self.chain_break_count and timeline.is_linked_to_end(newest):
+                    self.snapshot = newest
 
     def _continue_format_1_archive(self) -> None:
-        timeline = self._list_timeline()
+        timeline = self._list_timeline(self._state)
         indexes = [file.last_index for file in timeline.segments if not file.sequence]
         snapshot_indexes = [one.last_index for one in timeline.snapshots if not one.digest]
         if max([0, *indexes, *snapshot_indexes]) > self._state.reserved_index:
@@ -224,11 +233,11 @@ class TimelineWriter:
             self._find_end_of_chain()
             if self.has_diverged:
                 return
-            timeline, timeless = self._list_timeline(), record._replace(time_ms=0)
+            timeline, timeless = self._list_timeline(self._state, RECORD_PREFIX), record._replace(time_ms=0)
             if self._state.history_id in record.ancestor_ids and timeline.record_names:
                 self._state = self._new_state(record.history_id)
                 self._break_chain()
-                timeline = self._list_timeline()
+                timeline = self._list_timeline(self._state, RECORD_PREFIX)
             self._state = self._state._replace(history_id=record.history_id)
             self._save_state()
             last = None
@@ -305,15 +314,28 @@ class TimelineWriter:
                     if self.snapshot is snapshot:  # otherwise retention has just deleted it
                         self._report_lost_files()
 
-    def check_chain(self) -> None:
-        """Detect the loss of any file that the latest state needs.  The archive must have no known gap."""
+    def check_chain(self, has_gap: bool, is_whole_target: bool = False) -> list[Timeline]:
+        """
+        Detect the loss of any file that the latest state needs, and return the timelines that were listed.
+
+        Args:
+            has_gap: Whether the archive has a known gap, so that there is nothing to check.
+            is_whole_target: Whether to list more than this member's timeline, for another purpose.
+        """
         with self._chain_lock:
-            if (snapshot := self.snapshot) is not None:
-                timeline = self._list_timeline()
+            directory, last_segment, snapshot = self.directory, self._state.last_segment, self.snapshot
+        timelines = find_timelines(
+            self._backup_target, "" if is_whole_target else directory, is_unlinked_kept=True
+        )
+        names = next((one.file_names for one in timelines if one.directory == directory), ())
+        timeline = Timeline(self._backup_target, directory, names, last_segment)
+        with self._chain_lock:
+            if snapshot is not None and snapshot is self.snapshot and not has_gap:
                 if snapshot not in timeline.present_snapshots or not timeline.is_linked_to_end(snapshot):
                     self._report_lost_files()
                 elif not timeline.record_names:
                     self.record = None
+        return timelines
 
     def add_snapshot(
         self, database: BufferedRandom, index: int, time_ms: int, chain_break_count: int
@@ -364,11 +386,15 @@ class TimelineWriter:
             policy: Which snapshots to keep.
             verified: A snapshot that was just read back.  Any other is read before it replaces older ones.
         """
+        with self._chain_lock:
+            self._find_end_of_chain()
+        timeline = self._list_timeline(self._state)
         with self._chain_lock:  # so that no segment is half written, and the timeline is still this member's
             self._find_end_of_chain()
-            timeline = self._list_timeline()
-        partial_files = [name for name in timeline.file_names if name.endswith(PARTIAL_SUFFIX)]
-        self._delete_files(timeline, [*partial_files, *snapshot_file_names(abandoned_snapshots(timeline))])
+            if timeline.directory != self.directory:
+                return
+            self._delete_files(timeline, [one for one in timeline.file_names if one.endswith(PARTIAL_SUFFIX)])
+        self._delete_files(timeline, snapshot_file_names(abandoned_snapshots(timeline)))
         snapshots, unusable = timeline.present_snapshots, list[SnapshotFile]()
         while snapshots:
             kept = policy.select_snapshots(timeline, snapshots)

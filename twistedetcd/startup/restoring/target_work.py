@@ -67,8 +67,8 @@ class WatchedTarget:
     def read(self, name: str, offset: int = 0) -> Iterator[bytes]:
         return self._iterate(lambda: self._target.read(name, offset))
 
-    def names(self, directory: str, after: str = "") -> Iterator[str]:
-        return self._iterate(lambda: self._target.names(directory, after))
+    def names(self, directory: str, after: str = "", prefix: str = "") -> Iterator[str]:
+        return self._iterate(lambda: self._target.names(directory, after, prefix))
 
     def write(self, name: str, content: IO[bytes]) -> None:
         with self._step():

@@ -33,9 +33,9 @@ class MemoryTarget:
             raise FileNotFoundError(errno.ENOENT, "no such file", name)
         yield self.content_by_name[name][offset:]
 
-    def names(self, directory: str, after: str = "") -> Iterator[str]:
+    def names(self, directory: str, after: str = "", prefix: str = "") -> Iterator[str]:
         names = [name.removeprefix(directory) for name in self.content_by_name if name.startswith(directory)]
-        return (name for name in names if name > after)
+        return (name for name in names if name > after and name.startswith(prefix))
 
     def delete(self, name: str) -> None:
         self.content_by_name.pop(name, None)
@@ -86,9 +86,9 @@ class FaultyTarget:
         self._fail_randomly(name)
         return self._storage.read(name, offset)
 
-    def names(self, directory: str, after: str = "") -> Iterator[str]:
+    def names(self, directory: str, after: str = "", prefix: str = "") -> Iterator[str]:
         self._fail_randomly(directory)
-        return self._storage.names(directory, after)
+        return self._storage.names(directory, after, prefix)
 
     def delete(self, name: str) -> None:
         self._fail_randomly(name)

@@ -1,0 +1,139 @@
+"""A backup target in an S3 bucket.  It believes only what the store has clearly said."""
+
+from __future__ import annotations
+
+import errno
+import os
+import secrets
+from collections.abc import Iterator
+from contextlib import closing, contextmanager, suppress
+from io import BytesIO
+from threading import Lock
+from typing import IO, Any
+
+DOWNLOAD_CHUNK_BYTES = 1 << 20
+_UPLOAD_CHECK_CONTENT = b"twistedetcd checks that this store keeps an upload unchanged.\n"
+
+
+class _ForbiddenError(OSError):
+    """The store has responded with status 403."""
+
+
+class S3Target:
+    """A ``Target`` in an existing bucket.  boto3 finds the credentials and the endpoint."""
+
+    def __init__(self, bucket: str, prefix: str) -> None:
+        self._bucket = bucket
+        self._key_prefix = prefix
+        self._cached_client: Any = None
+        self._upload_check_lock = Lock()
+        self._upload_check_name, self._are_uploads_checked = "", False
+
+    @property
+    def _s3_client(self) -> Any:
+        """Created on first use, because looking up credentials can block."""
+        if (client := self._cached_client) is None:
+            client = self._cached_client = self._create_client()
+        return client
+
+    def _create_client(self) -> Any:
+        from boto3 import Session
+        from botocore.config import Config
+
+        retries = {"mode": "standard", "total_max_attempts": 3}
+        config = Config(connect_timeout=5, read_timeout=30, retries=retries)
+        return Session(region_name=os.environ.get("AWS_REGION") or None).client("s3", config=config)
+
+    @contextmanager
+    def _request_context(self, name: str) -> Iterator[str]:
+        """Yield a file's key.  Errors keep only their code or type, since messages can quote credentials."""
+        from botocore.exceptions import ClientError, NoCredentialsError
+
+        try:
+            yield self._key_prefix + name
+        except Exception as error:
+            response = error.response if isinstance(error, ClientError) else {}
+            code = response.get("Error", {}).get("Code")
+            status = response.get("ResponseMetadata", {}).get("HTTPStatusCode")
+            if status in (400, 401, 403) or isinstance(error, NoCredentialsError):
+                self._cached_client = None  # A client reads a credentials file only once.
+            error_number = errno.ENOENT if code == "NoSuchKey" else errno.EIO
+            kind = _ForbiddenError if status == 403 else OSError
+            cause = f"S3 request failed with {code or type(error).__name__}"
+            raise kind(error_number, cause, self._url(name)) from None
+
+    def _url(self, name: str) -> str:
+        return f"s3://{self._bucket}/{self._key_prefix}{name}"
+
+    def write(self, name: str, content: IO[bytes]) -> None:
+        with self._upload_check_lock:
+            if not self._are_uploads_checked:
+                self._check_uploads(name[: name.rfind("/") + 1])
+        self._upload(name, content)
+
+    def _check_uploads(self, directory: str) -> None:
+        """Try a file on which nothing depends.  Some stores keep the framing of boto3's checksums."""
+        name = self._upload_check_name
+        if not name:
+            name = f"{directory}upload-check-{secrets.token_hex(8)}"
+            self._upload(name, BytesIO(_UPLOAD_CHECK_CONTENT))
+            self._upload_check_name = name
+        try:
+            self._are_uploads_checked = b"".join(self.read(name)) == _UPLOAD_CHECK_CONTENT
+        except FileNotFoundError:
+            self._upload_check_name = ""
+            raise
+        with suppress(OSError):  # A write-once bucket keeps the file, so a retry only reads it again.
+            self.delete(name)
+            self._upload_check_name = ""
+        if not self._are_uploads_checked:
+            reason = (
+                "the store changes what is uploaded, probably by keeping the aws-chunked framing; restart "
+                "with AWS_REQUEST_CHECKSUM_CALCULATION=when_required"
+            )
+            raise OSError(errno.EIO, reason, self._url(directory))
+
+    def _upload(self, name: str, content: IO[bytes]) -> None:
+        from boto3.s3.transfer import TransferConfig
+
+        with self._request_context(name) as key:
+            # boto3's own threads would keep the process from exiting during an outage.
+            self._s3_client.upload_fileobj(
+                content, self._bucket, key, Config=TransferConfig(use_threads=False)
+            )
+
+    def read(self, name: str, offset: int = 0) -> Iterator[bytes]:
+        try:
+            with self._request_context(name) as key:
+                options = {"Range": f"bytes={offset}-"} if offset else {}
+                response = self._s3_client.get_object(Bucket=self._bucket, Key=key, **options)
+                with closing(response["Body"]) as body:
+                    yield from body.iter_chunks(DOWNLOAD_CHUNK_BYTES)
+        except _ForbiddenError:
+            # A caller that may list only a prefix can get 403 for a missing key.  Only a listing tells.
+            if name in self.names("", prefix=name):
+                raise
+            raise FileNotFoundError(errno.ENOENT, "the bucket lists no such key", self._url(name)) from None
+
+    def names(self, directory: str, after: str = "", prefix: str = "") -> Iterator[str]:
+        start = self._key_prefix + directory
+        options, tokens = {"StartAfter": start + after} if after else {}, set[str | None]([None, ""])
+        while True:
+            with self._request_context(directory):
+                page = self._s3_client.list_objects_v2(Bucket=self._bucket, Prefix=start + prefix, **options)
+            # botocore takes any XML, such as a proxy's page, for a listing that lacks all its fields.
+            is_truncated, token = page.get("IsTruncated"), page.get("NextContinuationToken")
+            if is_truncated is None or (is_truncated and token in tokens):
+                missing = "a new NextContinuationToken" if is_truncated else "IsTruncated"
+                reason = f"the listing lacks {missing}; check that the endpoint supports S3's ListObjectsV2"
+                raise OSError(errno.EIO, reason, self._url(directory))
+            names = (one["Key"].removeprefix(start) for one in page.get("Contents", ()))
+            yield from (name for name in names if name > after)
+            if not is_truncated:
+                return
+            tokens.add(token)
+            options = {"ContinuationToken": token}
+
+    def delete(self, name: str) -> None:
+        with self._request_context(name) as key:
+            self._s3_client.delete_object(Bucket=self._bucket, Key=key)
