@@ -250,6 +250,7 @@ class SeaweedFSMixin:
     """Starts an S3 server for each test."""
 
     source = "s3://backups/some/prefix"
+    bucket_options = ()
 
     def setUp(self):
         if shutil.which("weed") is None:
@@ -272,13 +273,18 @@ class SeaweedFSMixin:
                 name: value for name, value in environment.items() if not re.search("(?i)^aws_|_proxy$", name)
             }
             self.enterContext(patch.dict(environment, kept | settings, clear=True))
-        identity = {
-            "name": "test",
-            "credentials": [{"accessKey": KEY_ID, "secretKey": SECRET}],
-            "actions": ["Admin"],
-        }
-        (self.home / "s3.json").write_text(json.dumps({"identities": [identity]}))
+        (self.home / "s3.json").write_text(json.dumps(self.build_s3_config()))
         self.start_s3()
+
+    def build_s3_config(self):
+        credentials = [{"accessKey": KEY_ID, "secretKey": SECRET}]
+        return {"identities": [{"name": "test", "credentials": credentials, "actions": ["Admin"]}]}
+
+    @contextlib.contextmanager
+    def using_credentials(self, key_id, secret):
+        settings = {"AWS_ACCESS_KEY_ID": key_id, "AWS_SECRET_ACCESS_KEY": secret}
+        with patch.dict(os.environ, settings), patch.dict(ENVIRONMENT, settings):
+            yield
 
     def start_s3(self):
         import boto3
@@ -297,7 +303,7 @@ class SeaweedFSMixin:
             self.assertIsNone(self.weed.poll(), (self.home / "log").read_text())
             with contextlib.suppress(BotoCoreError, ClientError):
                 if not client.list_buckets().get("Buckets"):
-                    client.create_bucket(Bucket="backups")
+                    client.create_bucket(Bucket="backups", **dict(self.bucket_options))
                 return client.put_object(Bucket="backups", Key="probe", Body=b"probe")
 
         wait_until(is_ready, "SeaweedFS", self.home / "log", 90)
@@ -336,6 +342,19 @@ class S3Tests(SeaweedFSMixin, AnyTarget, SynchronousTestCase):
         path.write_text(path.read_text().replace("revoked", KEY_ID))
         target.write("file", BytesIO(b"content"))
         self.assertEqual(b"tent", b"".join(target.read("file", 3)))
+
+    def test_member_restores_itself_from_more_than_one_page_of_files(self):
+        flags = f"--backup-to={self.source}", "--restore-if-empty"
+        server, target = self.server().start(*flags), open_target(self.source)
+        wait_for_log(server, "saved backup snapshot")
+        put(server)
+        _, *state = served_state(server)
+        server.stop()
+        directory = next(target.names("")).rpartition("/")[0]
+        for number in range(1010):  # These sort between the snapshot and its segments.
+            target.write(f"{directory}/filler-{number}", BytesIO())
+        shutil.rmtree(server.data)
+        self.assertEqual(state, list(served_state(server.start(*flags))[1:]))
 
     def test_multipart_snapshot_beyond_the_first_listing_page_is_restored(self):
         """A wrong secret is reported as an error."""
