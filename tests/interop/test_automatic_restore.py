@@ -49,6 +49,16 @@ class SingleMemberTests(SynchronousTestCase):
         self.assertIn(f"restored revision {revision} as of", server.log.read_text())
 
     @if_long
+    def test_the_quiet_period_does_not_count_against_the_timeout_of_serve(self):
+        self.target.mkdir()
+        options = {"backup_to": str(self.target), "restore_if_empty": "latest", "timeout": 25}
+        with sync.serve(data_dir=self.mktemp(), **options) as member:
+            member.client.put("key", "value")
+            wait_until(lambda: list(self.target.rglob("log-*-s*")), "a snapshot")
+        with sync.serve(data_dir=self.mktemp(), **options) as member:
+            self.assertEqual(b"value", member.client.get("key").value)
+
+    @if_long
     def test_restore_into_berkeleydb_and_a_separate_wal_survives_kills(self):
         server, wal = self.server, Path(self.mktemp()).absolute()
         flags = [*self.flags, "--backend=berkeleydb", f"--wal-dir={wal}"]

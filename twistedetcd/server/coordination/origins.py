@@ -46,7 +46,7 @@ class PeerOrigins:
     def check(self, peer: int, presented: str) -> str:
         """Return why a peer that presents this origin must be refused, or an empty string."""
         if presented and not ORIGIN_PATTERN.fullmatch(presented):
-            return "the origin of the sender's history is malformed"
+            return "the ID of the sender's history is malformed"
         if self.history.origin and presented not in ("", self.history.origin):
             return self._report(peer, presented)
         self.refused_peer_ids.discard(peer)
