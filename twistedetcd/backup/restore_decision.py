@@ -50,9 +50,14 @@ class HistoryFacts:
 
     def descends_from(self, other: HistoryFacts) -> bool:
         """Return whether this history began with the data of another, or of one of its descendants."""
-        counted = dict(self.start.upload_counts) if self.start else {}
-        is_named = other.ids.intersection(self.lineage_ids) or other.upload_counts.keys() & counted.keys()
-        return bool(is_named) and not (other is self or other.ids & self.ids)
+        named = self._named_ids
+        is_named = not (named.isdisjoint(other.ids) and named.isdisjoint(other.upload_counts))
+        return is_named and not (other is self or other.ids & self.ids)
+
+    @cached_property
+    def _named_ids(self) -> frozenset[str]:
+        """The histories and timelines that its records name.  A decision compares all pairs of histories."""
+        return frozenset((*self.lineage_ids, *dict(self.start.upload_counts if self.start else ())))
 
     def replaces(self, other: HistoryFacts) -> bool:
         """Return whether this history descends from another, which has certainly not continued."""
