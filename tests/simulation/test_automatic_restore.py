@@ -198,6 +198,9 @@ class WaitingTests(RestoreScenario):
         for name in [name for name in self.files if ".db" not in name]:
             del self.files[name]
         self.assert_waits("twistedetcdutl snapshot restore /backups/")
+        for name in [name for name in self.files if name.endswith(".db")]:
+            del self.files[name]  # A checksum file still shows that there was data.
+        self.assert_waits("lacks its segments")
 
     def take_snapshot(self):
         taking = Deferred.fromCoroutine(self.assembly(self.leader).backups.take_snapshot())

@@ -86,9 +86,8 @@ class Timeline:
 
     @property
     def unlinked_snapshots(self) -> list[SnapshotFile]:
-        """The snapshot files, if no segment refers to any of them, as in a copy that is not finished."""
-        files = () if self.snapshots else parse_snapshot_names(self.file_names)
-        return [one for one in files if one.name in self.file_names]
+        """The snapshots of which any file exists, if no segment refers to one, as in an unfinished copy."""
+        return [] if self.snapshots else parse_snapshot_names(self.file_names)
 
     @property
     def highest_revision(self) -> int:
