@@ -318,8 +318,8 @@ class BackupService(Service):
             if await self._rehearsal.run(list_timelines, self._snapshot_scheduler.is_snapshot_on_schedule):
                 self._next_chain_check_time = now() + CHAIN_CHECK_INTERVAL_SECONDS
         elif now() >= self._next_chain_check_time and not self._has_archive_gap:
+            self._next_chain_check_time = now() + CHAIN_CHECK_INTERVAL_SECONDS  # also if the listing fails
             await self._environment.run_in_thread(partial(writer.check_chain, has_gap=False))
-            self._next_chain_check_time = now() + CHAIN_CHECK_INTERVAL_SECONDS
 
     async def _find_snapshot(self) -> None:
         writer, recorder = self._timeline_writer, self._recorder
