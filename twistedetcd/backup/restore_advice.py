@@ -123,9 +123,9 @@ def _describe_step(config: Config, situation: Situation, reason: Reason) -> str:
             return f"for an empty cluster, start all seeds once without --restore-if-empty; {by_hand}"
         case Reason.POINT_WITHOUT_BACKUP:
             return "check --backup-to, or for an empty cluster, remove the flag's value"
-        case Reason.POINT_UNAVAILABLE:
+        case Reason.POINT_UNAVAILABLE if situation.point != LATEST:
             return f"change the flag, or {by_hand}"
-        case Reason.DAMAGED | Reason.MOVED:
+        case Reason.POINT_UNAVAILABLE | Reason.DAMAGED | Reason.MOVED:
             return by_hand
         case Reason.STILL_WRITTEN:
             return "stop it, or for a drill, use a copy of the target"
