@@ -1,5 +1,6 @@
 """Copies a bucket with versions as it was at a time: copy_bucket_at.py BUCKET TIME DIRECTORY"""
 
+import os
 import sys
 from datetime import datetime
 from pathlib import Path
@@ -20,6 +21,9 @@ for page in s3.get_paginator("list_object_versions").paginate(Bucket=bucket):
         ):
             newest[version["Key"]] = version
 
+if not newest:
+    sys.exit(f"{bucket} has no version from before {time}")
+os.umask(0o077)  # A backup holds every value and password hash.
 for key, version in newest.items():
     path = (root / key).resolve()
     # A delete marker has no size, and an attacker may have chosen a key that leads out of the directory.
