@@ -8,6 +8,7 @@ from contextlib import asynccontextmanager
 from functools import wraps
 from itertools import product
 from pathlib import Path
+from typing import ClassVar
 
 from twisted.internet.defer import Deferred
 from twisted.trial.unittest import TestCase
@@ -301,6 +302,9 @@ class ClientSuite:
 
 
 class OurMemberTests(ClientSuite, ServerMixin, TestCase):
+    # Otherwise the member could clear the alarm that a test raises before that test has seen it.
+    etcd_options: ClassVar = {"quota_auto_disarm": False}
+
     @property
     def url(self):
         return self.etcd_server.url

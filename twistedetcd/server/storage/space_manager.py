@@ -187,7 +187,7 @@ class SpaceManager:
         full_peer_quota_bytes = 0
         for member_id in self._alarmed_ids():
             if self._is_cleared_by_own_space(member_id):
-                if self._quota.has_headroom:
+                if self._quota.has_headroom and member_id != self._member.identity.id:
                     self._alarm_controller.auto_disarm_nospace_of(member_id)
                 continue
             report = reports.get(member_id) or await self._reports.ask_for_overview(member_id)
