@@ -337,7 +337,7 @@ class SlowApplyRenewalTests(LeaseCase):
 
     def test_lease_request_times_out_after_waiting_a_second_for_apply(self) -> None:
         self.revoke()
-        self.running.member.apply_loop._scheduler._pause_seconds = 60.0
+        self.running.member.apply_loop._scheduler.pause_seconds = 60.0
         self.running.one_turn()
         renewal = self.renew(1)
         refused: list[EtcdError] = []

@@ -110,7 +110,7 @@ class LeaseTests(LeaseScenario):
             puts = [RequestOp(request_put=PutRequest(key=b"%05d" % n)) for n in range(number, number + 100)]
             self.assertIsInstance(self.request_and_wait(TxnRequest(success=puts), one), TxnResponse)
         apply_loop = self.assembly(self.leader).member.apply_loop
-        self.patch(apply_loop._scheduler, "_pause_seconds", 0.2)
+        self.patch(apply_loop._scheduler, "pause_seconds", 0.2)
         self.send_request(DeleteRangeRequest(key=b"0", range_end=b"1"), one)
         self.wait_until(lambda: apply_loop.is_blocked)
         self.grant(7, 60, one)
@@ -219,7 +219,7 @@ class SnapshotInstallationTests(SnapshotScenario, LeaseScenario):
         self.write_keys(30)
         self.wait_until(lambda: self.caught_up(away))
         member = self.assembly(away).member
-        self.patch(member.compactions._scheduler, "_pause_seconds", 30.0)
+        self.patch(member.compactions._scheduler, "pause_seconds", 30.0)
         outcomes = []
         for revision in (5, 10, 15):
             outcome: list[Any] = []
@@ -234,7 +234,7 @@ class SnapshotInstallationTests(SnapshotScenario, LeaseScenario):
         self.wait_until(lambda: self.caught_up(away) and self.installed == 1)
         self.run_for(1.0)
         self.assertTrue(all(isinstance(outcome[0], CompactionResponse) for outcome in outcomes), outcomes)
-        self.patch(member.compactions._scheduler, "_pause_seconds", 0.0)
+        self.patch(member.compactions._scheduler, "pause_seconds", 0.0)
         response = self.request_and_wait(CompactionRequest(revision=20, physical=True), away)
         self.assertIsInstance(response, CompactionResponse)
         self.assertEqual(1, len(self.kv_hashes()))

@@ -39,7 +39,7 @@ class SlowApplyTests(MembershipScenario):
                 put.success.add().request_put.key = b"slow/%05d" % number
             self.request_and_wait(put, self.leader)
         for machine in self.cluster.machines:
-            self.assembly(machine).member.apply_loop._scheduler._pause_seconds = 2.0
+            self.assembly(machine).member.apply_loop._scheduler.pause_seconds = 2.0
         terms = [self.node(machine).raft.term for machine in self.cluster.machines]
         deleting = self.send_request(DeleteRangeRequest(key=b"slow/", range_end=b"slow0"), self.leader)
         self.run_for(0.1)

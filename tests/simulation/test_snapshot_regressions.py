@@ -197,7 +197,7 @@ class SnapshotInstallTests(SnapshotScenario):
         away = self.followers[-1]
         self.wait_until(lambda: self.caught_up(away))
         member = self.assembly(away).member
-        self.patch(member.apply_loop._scheduler, "_pause_seconds", 0.2)
+        self.patch(member.apply_loop._scheduler, "pause_seconds", 0.2)
         outcome = self.send_request(DeleteRangeRequest(key=b"0", range_end=b"1"), self.leader)
         self.wait_until(lambda: member.apply_loop.is_blocked)
         away.pause()  # in the middle of applying the entry
