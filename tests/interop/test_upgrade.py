@@ -318,10 +318,10 @@ class SecureUpgradeMixin:
         self.stop_load_and_verify(load)
 
 
+@if_long
 class SecondReleaseTests(SecureUpgradeMixin, UpgradeCase):
     release = SECOND_RELEASE
 
-    @if_long
     def test_followers_stopped_by_a_truncated_put_recover_after_the_upgrade(self):
         members = self.members
         with self.connect(members[self.leader].endpoint) as channel:
@@ -336,10 +336,8 @@ class SecondReleaseTests(SecureUpgradeMixin, UpgradeCase):
         members.check(self, {b"k": 2})
 
 
-class ThirdReleaseTests(SecureUpgradeMixin, UpgradeCase):
-    """Upgrades from 0.2.0."""
-
-    release = THIRD_RELEASE
+class RollbackMixin(SecureUpgradeMixin):
+    """Also rolls the cluster back, which 0.2.0 and later allow."""
 
     @if_long
     def test_upgraded_members_can_roll_back_under_load(self):
@@ -358,13 +356,20 @@ class ThirdReleaseTests(SecureUpgradeMixin, UpgradeCase):
 
 
 @if_long
-class FourthReleaseTests(ThirdReleaseTests):
-    """The same upgrades and rollbacks from 0.3.0."""
+class ThirdReleaseTests(RollbackMixin, UpgradeCase):
+    """Upgrades from 0.2.0."""
+
+    release = THIRD_RELEASE
+
+
+@if_long
+class FourthReleaseTests(RollbackMixin, UpgradeCase):
+    """Upgrades from 0.3.0."""
 
     release = FOURTH_RELEASE
 
 
-class FifthReleaseTests(ThirdReleaseTests):
-    """The same upgrades and rollbacks from 0.4.0."""
+class FifthReleaseTests(RollbackMixin, UpgradeCase):
+    """Upgrades from 0.4.0."""
 
     release = FIFTH_RELEASE

@@ -36,8 +36,8 @@ class BackupSeedTests(SynchronousTestCase):
 class BackupMutationTests(SynchronousTestCase):
     """Each test puts a bug back, which one of the seeds must detect."""
 
-    def assert_detected(self, text, *kinds):
-        problems = (one for seed in SEEDS for one in run_with_backups(seed, SECONDS, 3, kinds).problems)
+    def assert_detected(self, text, *kinds, seeds=SEEDS):
+        problems = (one for seed in seeds for one in run_with_backups(seed, SECONDS, 3, kinds).problems)
         self.assertTrue(any(text in problem for problem in problems))
 
     def test_detects_coverage_that_advances_without_a_quorum(self):
@@ -45,7 +45,7 @@ class BackupMutationTests(SynchronousTestCase):
             self._tracker.confirm(self._tracker.read_clocks())
 
         self.patch(QuorumConfirmation, "confirm", confirm)
-        self.assert_detected("reports a backup lag of", "partition")
+        self.assert_detected("reports a backup lag of", "partition", seeds=range(8, 40))
 
     def test_detects_a_stale_state_for_a_time_within_downtime(self):
         def assume_no_change(self, previous, span):

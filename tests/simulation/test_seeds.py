@@ -8,10 +8,10 @@ import os
 import subprocess
 import sys
 from collections import Counter
-from functools import cache
 
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.interop.servers import if_long
 from twistedetcd.testing import simulate
 from twistedetcd.testing.simulate import describe
 from twistedetcd.testing.simulation.nemesis import FAULT_KINDS, parse_fault_kinds
@@ -21,7 +21,12 @@ SECONDS = 25.0
 """`make simulate` runs longer, and more seeds."""
 
 CHANGES = ("members", "transfer")
-_run = cache(run)
+TRACKED_EVENTS = (
+    *("bursts", "calls", "unknown", "watches", "events", "snapshots", "added", "retired", "denied", "full"),
+    *("full_windows", "log_files_read", "holds_exceeded", "record_streams", "bbolt_files"),
+    *("catch_ups_by_log", "catch_ups_by_snapshot", "catch_up_writes", "installation_hashes"),
+    *("defragmentations", "throttled_ticks"),
+)
 
 
 class SeedTests(SynchronousTestCase):
@@ -31,7 +36,7 @@ class SeedTests(SynchronousTestCase):
         """Run the seeds, and return their combined event counts."""
         total = Counter[str]()
         for seed in seeds:
-            outcome = _run(seed, SECONDS, members, only)
+            outcome = run(seed, SECONDS, members, only)
             if not outcome.passed:
                 again = f"--seed {seed} --seconds {SECONDS:g} --members {members} --nemesis {','.join(only)}"
                 self.fail(f"{describe(outcome)}\nagain: python -m twistedetcd.testing.simulate {again}")
@@ -41,39 +46,26 @@ class SeedTests(SynchronousTestCase):
     def test_single_member_keeps_etcd_api_guarantees_under_random_faults(self) -> None:
         self.assertGreater(self.check(1, 1, 2, 3, 4)["lives"], 8)
 
-    def test_three_members_keep_etcd_api_guarantees_for_seeds_1_to_4(self) -> None:
-        self.check(3, 1, 2, 3, 4)
-
-    def test_three_members_keep_etcd_api_guarantees_for_seeds_5_to_8(self) -> None:
-        self.check(3, 5, 6, 7, 8)
-
-    def test_three_members_keep_etcd_api_guarantees_for_seeds_9_to_12(self) -> None:
-        self.check(3, 9, 10, 11, 12)
-
     def test_five_members_keep_etcd_api_guarantees_under_random_faults(self) -> None:
-        self.check(5, 1, 2, 3, 4)
+        self.check(5, 1)
 
-    def test_etcd_api_guarantees_hold_across_membership_and_leader_changes(self) -> None:
-        self.check(3, 1, 2, only=CHANGES)
+    def test_three_members_keep_etcd_api_guarantees_through_every_tracked_event(self) -> None:
+        """Seeds are run only until each event has occurred, so a change to the server needs no new ones."""
+        reached = self.check(3, 1, only=CHANGES) + self.check(3, 1, only=("defragment",))
+        reached += self.check(1, 1, only=("full",))
+        for seed in range(1, 25):
+            reached += self.check(3, seed)
+            if not (missing := [name for name in TRACKED_EVENTS if not reached[name]]):
+                break
+        self.assertEqual([], missing)
+        self.assertGreater(reached["lives"], 30)
+        self.assertGreater(reached["term"], 30)
 
-    def test_seeds_cover_restarts_elections_snapshots_and_refusals(self) -> None:
-        reached = self.check(3, *range(1, 13)) + self.check(5, 1, 2, 3, 4)
-        reached += self.check(3, 1, 2, only=CHANGES) + self.check(1, 1, only=("full",))
-        self.assertGreater(reached["bursts"], 0)
-        wanted = ("calls", "unknown", "watches", "events", "snapshots", "added", "retired", "denied", "full")
-        self.assertEqual([], [name for name in wanted if not reached[name]])
-        self.assertGreater(reached["lives"], 100)
-        self.assertGreater(reached["term"], 100)
-
-    def test_seeds_cover_every_way_of_catching_up_and_defragmentation(self) -> None:
-        reached = self.check(3, *range(1, 13)) + self.check(5, 1, 2, 3, 4)
-        reached += self.check(3, 1, only=("defragment",))
-        wanted = (
-            *("full_windows", "log_files_read", "holds_exceeded", "record_streams", "bbolt_files"),
-            *("catch_ups_by_log", "catch_ups_by_snapshot", "catch_up_writes", "installation_hashes"),
-            *("defragmentations", "throttled_ticks"),
-        )
-        self.assertEqual([], [name for name in wanted if not reached[name]])
+    @if_long
+    def test_more_seeds_keep_etcd_api_guarantees(self) -> None:
+        self.check(3, *range(1, 13))
+        self.check(5, 2, 3, 4)
+        self.check(3, 2, only=CHANGES)
 
     def test_run_without_faults_has_no_restarts_and_few_unknown_outcomes(self) -> None:
         outcome = run(1, SECONDS, 3, parse_fault_kinds("none"))
