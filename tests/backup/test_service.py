@@ -12,6 +12,8 @@ from twisted.internet.defer import Deferred, fail, succeed
 
 from tests.backup.case import BackupCase, ranges, utl
 from twistedetcd.backup import environment, jobs, recorder, rehearsal, service, snapshots, targets, writer
+from twistedetcd.backup.catalog import find_timelines
+from twistedetcd.backup.retention import timeline_file_names
 from twistedetcd.backup.segments import decode_segment
 from twistedetcd.backup.targets import DirectoryTarget, RetryingTarget
 from twistedetcd.config import parse
@@ -550,6 +552,89 @@ class TargetFailureTests(BackupCase):
         self.entry_segments()[-1].unlink()
         self.advance(30)
         self.assertIn("have disappeared", "".join(self.warnings))
+
+    def restart_with_held_listing(self, while_stopped=lambda: None):
+        """Return a Deferred for which the first listing of the next run waits."""
+        self.stop()
+        while_stopped()
+        held, find_snapshot = Deferred(), service.BackupService._find_snapshot
+
+        async def wait_and_find(backups):
+            await held
+            await find_snapshot(backups)
+
+        self.patch(service.BackupService, "_find_snapshot", wait_and_find)
+        self.start()
+        return held
+
+    def test_first_listing_after_a_restart_is_no_lag_and_a_stop_during_it_is_clean(self):
+        self.start()
+        self.restart_with_held_listing()
+        self.put(9)
+        self.assertEqual(((0, 0), []), (self.backups.status()[2:], list(self.backups.warnings())))
+        self.stop()
+        self.assertEqual([], self.warnings)
+
+    def test_first_listing_is_lag_once_it_fails(self):
+        self.start()
+        held = self.restart_with_held_listing()
+        self.advance(70)
+        held.errback(OSError(errno.EIO, "failed"))
+        self.assertGreater(self.backups.status().lag_seconds, 70)
+
+    def test_first_listing_is_lag_once_it_finds_no_snapshot(self):
+        self.start()
+        self.files("*.db")[0].unlink()
+        held = self.restart_with_held_listing()
+        self.advance(70)
+        self.patch(self.target, "write", Mock(side_effect=OSError(errno.ENOSPC, "full")))
+        held.callback(None)
+        self.assertGreater(self.backups.status().lag_seconds, 70)
+
+    def test_first_listing_is_lag_if_the_timeline_is_known_to_need_a_snapshot(self):
+        self.start()
+        for lose in (
+            lambda: replace_file(self.disk, self.state_path, b""),
+            lambda: shutil.rmtree(self.source),
+        ):
+            self.restart_with_held_listing(lose)
+            self.advance(30)
+            self.assertGreater(self.backups.status().lag_seconds, 30)
+
+    def test_listing_that_hangs_is_reported_until_it_returns_and_is_not_repeated(self):
+        self.patch(service, "CHAIN_CHECK_INTERVAL_SECONDS", 30)
+        self.patch(rehearsal, "REHEARSAL_INTERVAL_SECONDS", 30)
+        self.start(restore_if_empty="latest")
+        self.put()
+        held = Deferred()
+        with patch.object(rehearsal.Rehearsal, "run", Mock(return_value=held)) as run:
+            self.advance(45)
+            self.assertEqual(([], 0), (list(self.backups.warnings()), self.backups.status().failures))
+            self.advance(40)
+        self.assertEqual(1, run.call_count)
+        self.assertEqual(["listing"], [one.subject for one in self.backups.warnings()])
+        self.assertEqual(1, self.backups.status().failures)
+        held.callback(None)
+        self.assertEqual([], list(self.backups.warnings()))
+
+    def test_first_listing_that_hangs_becomes_lag(self):
+        self.patch(service, "CHAIN_CHECK_INTERVAL_SECONDS", 30)
+        self.start()
+        self.restart_with_held_listing()
+        self.advance(40)
+        self.assertGreater(self.backups.status().lag_seconds, 40)
+
+    def test_leftover_upload_check_is_deleted_after_a_snapshot_or_with_its_timeline(self):
+        self.start(backup_interval_seconds=20)
+        leftover = self.files("*.db")[0].with_name("upload-check-0123456789abcdef")
+        leftover.touch()
+        (timeline,) = find_timelines(self.target)
+        self.assertEqual(timeline.file_names, set(timeline_file_names(timeline)))
+        with patch.object(self.target, "delete", Mock(side_effect=PermissionError(errno.EACCES, "locked"))):
+            self.advance(20)
+        self.assertEqual((True, 0), (leftover.exists(), self.backups.status().failures))
+        self.advance(20)
+        self.assertFalse(leftover.exists())
 
     def test_downtime_does_not_count_as_a_failure(self):
         self.start()

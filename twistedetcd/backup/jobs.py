@@ -28,12 +28,23 @@ class RetryingJob:
         self._on_failure = on_failure
         self._monotonic_clock = now
         self._backoff_seconds_max = backoff_seconds_max
-        self._backoff_seconds = 0.0
+        self._backoff_seconds = self._start_time = 0.0
         self.next_attempt_time = -inf
         self.current_run: Deferred[None] | None = None
 
+    @property
+    def running_seconds(self) -> float:
+        """How long the current run has lasted, or 0."""
+        return 0.0 if self.current_run is None else self._monotonic_clock() - self._start_time
+
+    @property
+    def is_failing(self) -> bool:
+        """Whether the last finished run failed."""
+        return self._backoff_seconds > 0
+
     def start(self) -> None:
         if self.current_run is None and self._monotonic_clock() >= self.next_attempt_time:
+            self._start_time = self._monotonic_clock()
             self.current_run = run = Deferred[None]()  # first, because the work may call this again
             run.addCallback(lambda _: Deferred.fromCoroutine(self._coroutine_function()))
             run.addBoth(self._on_finished).callback(None)

@@ -14,6 +14,8 @@ FORMAT_MARKER_FILE = f"{0:020}-{'9' * 20}.log"
 FORMAT_1_POINTER_FILE = "latest"
 """In format 1, the file that names the newest segment."""
 RECORD_PREFIX = "history-"
+UPLOAD_CHECK_PREFIX = "upload-check-"
+"""A file that tests a store.  It outlasts the test only after a crash or a failed request."""
 DIGEST_LENGTH = 16
 NO_PREDECESSOR = "0" * DIGEST_LENGTH
 

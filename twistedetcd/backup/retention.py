@@ -18,6 +18,7 @@ from twistedetcd.backup.names import (
     CHECKSUM_SUFFIX,
     FORMAT_1_POINTER_FILE,
     FORMAT_MARKER_FILE,
+    UPLOAD_CHECK_PREFIX,
     SnapshotFile,
     parse_snapshot_names,
 )
@@ -124,9 +125,15 @@ def timeline_file_names(timeline: Timeline) -> Iterator[str]:
     yield from filter(names.__contains__, snapshot_file_names(parse_snapshot_names(names)))
     partial_suffixes = tuple(one + PARTIAL_SUFFIX for one in (".db", CHECKSUM_SUFFIX, ".log", ".json"))
     yield from sorted(name for name in names if name.endswith(partial_suffixes))
+    yield from upload_check_names(timeline)
     yield from (name for name in (FORMAT_1_POINTER_FILE, FORMAT_MARKER_FILE) if name in names)
     yield from (file.name for file in timeline.all_segments)
     yield from timeline.record_names
+
+
+def upload_check_names(timeline: Timeline) -> list[str]:
+    """Return the files that checks of the store have left in a timeline."""
+    return sorted(name for name in timeline.file_names if name.startswith(UPLOAD_CHECK_PREFIX))
 
 
 def abandoned_snapshots(timeline: Timeline) -> list[SnapshotFile]:

@@ -11,6 +11,8 @@ from io import BytesIO
 from threading import Lock
 from typing import IO, Any
 
+from twistedetcd.backup.names import UPLOAD_CHECK_PREFIX
+
 DOWNLOAD_CHUNK_BYTES = 1 << 20
 _UPLOAD_CHECK_CONTENT = b"twistedetcd checks that this store keeps an upload unchanged.\n"
 
@@ -75,7 +77,7 @@ class S3Target:
         """Try a file on which nothing depends.  Some stores keep the framing of boto3's checksums."""
         name = self._upload_check_name
         if not name:
-            name = f"{directory}upload-check-{secrets.token_hex(8)}"
+            name = f"{directory}{UPLOAD_CHECK_PREFIX}{secrets.token_hex(8)}"
             self._upload(name, BytesIO(_UPLOAD_CHECK_CONTENT))
             self._upload_check_name = name
         try:

@@ -156,7 +156,8 @@ class BackupService(Service):
         else:
             is_recent = now - confirmed_at.monotonic_seconds <= STALENESS_MS_MAX / 1000
             complete_until = now if is_recent else confirmed_at.monotonic_seconds
-        for since in (self._gap_start_time, self._recorder.oldest_unarchived_time):
+        gap_start_time = None if self._is_snapshot_presumed else self._gap_start_time
+        for since in (gap_start_time, self._recorder.oldest_unarchived_time):
             complete_until = complete_until if since is None else min(complete_until, since)
         if snapshot is not None and self._has_archive_gap:
             complete_until = min(complete_until, self._recorder.last_drop_time)
@@ -169,7 +170,7 @@ class BackupService(Service):
         )
 
     def warnings(self) -> Iterator[MemberWarning]:
-        """Warn while the backup is stale, and for a while after an incident or a loss of writes."""
+        """Warn while the backup is stale or unchecked, and for a while after an incident or lost writes."""
         status, now = self.status(), self._clock.seconds()
         snapshot_age = self._environment.wall_clock() - status.last_snapshot_time
         if self._is_lagging(status.lag_seconds):
@@ -193,12 +194,23 @@ class BackupService(Service):
         if now - self._incident_time < INCIDENT_REMINDER_SECONDS:
             message = f"The backup needs attention: {self._last_incident}. Check what else uses the target."
             yield MemberWarning(WarningKind.BACKUP, message, "incident")
+        if self._is_listing_overdue:
+            message = (
+                f"A listing of the backup target has lasted {self._listing_job.running_seconds / 60:.0f} "
+                "minutes, so the backup is not being checked. Check that all of the target responds."
+            )
+            yield MemberWarning(WarningKind.BACKUP, message, "listing")
         yield from self._snapshot_scheduler.missing_writes.warnings(INCIDENT_REMINDER_SECONDS)
         yield from self._rehearsal.warnings()
 
     def _is_lagging(self, lag_seconds: float) -> bool:
         is_closing_gap = self._has_archive_gap and self._snapshot_scheduler.is_snapshot_on_schedule
         return lag_seconds >= LAG_WARNING_SECONDS and not is_closing_gap
+
+    @property
+    def _is_listing_overdue(self) -> bool:
+        """S3 requests time out.  A hung mount does not, and each new attempt would block another thread."""
+        return self._listing_job.running_seconds > CHAIN_CHECK_INTERVAL_SECONDS
 
     async def take_snapshot(self) -> tuple[str, int]:
         """
@@ -216,7 +228,7 @@ class BackupService(Service):
         if not self.running:
             raise StoppedError
         if not self._is_snapshot_known:
-            raise BackupError("the member has not reached its backup target yet; see its log")
+            raise BackupError("the member has not listed its backup target yet; try again, or see its log")
         request = self._snapshot_scheduler.request_snapshot()
         self._start_due_jobs()
         file = await request
@@ -243,7 +255,7 @@ class BackupService(Service):
     def _on_stopped(self, _: None) -> None:
         self._timeline_writer.is_closed = True
         self._report_incidents()
-        if self._recorder.queued_segments or self._has_archive_gap:
+        if self._recorder.queued_segments or (self._has_archive_gap and not self._is_snapshot_presumed):
             self._log.warn("stopping with an incomplete backup; the next start resumes it")
 
     @property
@@ -251,6 +263,14 @@ class BackupService(Service):
         """Whether only a new snapshot can make the current state restorable."""
         snapshot = self._timeline_writer.snapshot
         return snapshot is None or snapshot.last_index < self._recorder.last_dropped_index
+
+    @property
+    def _is_snapshot_presumed(self) -> bool:
+        """Whether the first listing is still looking for an earlier run's snapshot, with no sign of a gap."""
+        writer = self._timeline_writer
+        if self._is_snapshot_known or self._listing_job.is_failing or self._is_listing_overdue:
+            return False
+        return not (writer.is_new_timeline or writer.chain_break_count or self._recorder.last_dropped_index)
 
     def _poll(self) -> None:
         self._poll_timer.start(POLL_SECONDS, self._poll)
@@ -260,7 +280,8 @@ class BackupService(Service):
         now, lag = self._clock.seconds(), self.status().lag_seconds
         if now - self._last_counted_time < LAG_WARNING_SECONDS:
             return
-        if self._is_lagging(lag) or now - self._incident_time < INCIDENT_REMINDER_SECONDS:
+        has_incident = now - self._incident_time < INCIDENT_REMINDER_SECONDS
+        if self._is_lagging(lag) or has_incident or self._is_listing_overdue:
             self._count_failure()
 
     @property

@@ -47,6 +47,7 @@ from twistedetcd.backup.retention import (
     expired_timelines,
     snapshot_file_names,
     timeline_file_names,
+    upload_check_names,
 )
 from twistedetcd.backup.segments import Segment, encode_segment
 from twistedetcd.backup.state import TimelineState
@@ -402,6 +403,9 @@ class TimelineWriter:
                 self._delete_files(timeline, expired_file_names(timeline, kept + unusable))
                 break
             unusable.append(snapshots.pop())
+        if verified is not None:  # After an upload, this run's own check is over.
+            with suppress(OSError):  # A bucket may lock recent files, and the next snapshot tries again.
+                self._delete_files(timeline, upload_check_names(timeline))
 
     def delete_expired_timelines(self, is_removed: Callable[[str], bool], now_ms: int) -> list[str]:
         """Delete the `expired_timelines` after a new snapshot, and return their directories."""
