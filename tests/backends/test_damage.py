@@ -131,7 +131,8 @@ class LMDBDamageTests(DamageTestsMixin, SynchronousTestCase):
             self.assert_not_damage()
 
     def test_newer_format_is_not_damage(self):
-        newer_version = self.content[:20] + b"\x09" + self.content[21:]
+        newer_version = bytearray(self.content)
+        newer_version[20] = newer_version[PAGE_BYTES + 20] = 9
         longer_header = bytes(8) + self.content[:-8]
         for content in (newer_version, longer_header):
             self.install(content)
@@ -142,6 +143,41 @@ class LMDBDamageTests(DamageTestsMixin, SynchronousTestCase):
         with mock.patch("lmdb.open", side_effect=lmdb.InvalidError("MDB_INVALID")):
             self.assert_not_damage()
             self.assertRaisesRegex(BackendError, "another LMDB version", self.open, self.directory)
+
+    def flipped(self, at, bit):
+        return self.content[:at] + bytes([self.content[at] ^ 1 << bit]) + self.content[at + 1 :]
+
+    def assert_refused_as_damaged(self, content):
+        self.install(content)
+        with mock.patch("lmdb.open", side_effect=AssertionError("LMDB must not read this file")):
+            self.assertRaises(DataDamagedError, self.open, self.directory)
+
+    def newest_header(self):
+        return max((0, PAGE_BYTES), key=lambda at: struct.unpack_from("<Q", self.content, at + 144))
+
+    def test_another_format_in_only_one_header_is_damage(self):
+        for header in (0, PAGE_BYTES):
+            self.assertTrue(self.is_reported(self.flipped(header + 20, 3)))
+
+    def test_changed_flags_of_a_tree_are_damage(self):
+        header = self.newest_header()
+        [root] = struct.unpack_from("<Q", self.content, header + 128)
+        bucket = self.content.index(KEY, root * PAGE_BYTES) + len(KEY)
+        for tree in (header + 40, header + 88, bucket):
+            for bit in range(1, 7):
+                self.assert_refused_as_damaged(self.flipped(tree + 4, bit))
+
+    def test_last_page_below_a_tree_or_beyond_the_map_is_damage(self):
+        at = self.newest_header() + 136
+        for page in (len(self.offsets) - 2, 1 << 32):
+            self.assert_refused_as_damaged(
+                self.content[:at] + struct.pack("<Q", page) + self.content[at + 8 :]
+            )
+
+    def test_large_value_that_ends_beyond_the_file_is_damage(self):
+        node = self.content.rindex(b"2%0300d" % 0) - 8
+        for bit in range(20, 32):
+            self.assert_refused_as_damaged(self.flipped(node + bit // 8, bit % 8))
 
     def error_after_library_failure(self, content, failure):
         """Return the error of a write in which LMDB fails, after the open file has got this content."""

@@ -293,3 +293,12 @@ class ReadOnlyBerkeleyDBTests(ReadOnlyTests):
 
     name = "berkeleydb"
     skip = "needs berkeleydb" if berkeleydb.db is None else None
+
+
+class UnusableLibraryTests(SynchronousTestCase):
+    def test_library_without_lmdb_0_9_leaves_a_new_directory_empty(self) -> None:
+        directory = self.mktemp()
+        os.mkdir(directory)
+        with mock.patch("lmdb.version", return_value=(1, 0, 2)):
+            self.assertRaisesRegex(BackendError, "needs LMDB 0.9", open_backend, "lmdb", directory)
+        self.assertEqual([], os.listdir(directory))

@@ -56,7 +56,13 @@ _LMDB_MAGIC = (0xBEEFC0DE).to_bytes(4, sys.byteorder)
 _LMDB_MAGIC_OFFSET = struct.calcsize("P") + 8  # follows the page header, which starts with a page number
 _HEADER_BYTES_MAX = 64  # Every format has its magic number within these bytes.
 _HEADER_DAMAGE = "its header is missing or overwritten"
-_SUSPECTED_DAMAGE_ERRORS = (lmdb.CorruptedError, lmdb.PageNotFoundError, lmdb.InvalidError)
+_SUSPECTED_DAMAGE_ERRORS = (
+    lmdb.CorruptedError,
+    lmdb.PageNotFoundError,
+    lmdb.InvalidError,
+    lmdb.IncompatibleError,
+    lmdb.VersionMismatchError,
+)
 
 
 def has_lmdb_magic(path: str) -> bool:
@@ -204,7 +210,7 @@ class LMDBBackend:
     ) -> None:
         default = DATABASE_FILE if is_lmdb_file(os.path.join(directory, DATABASE_FILE)) else LMDB_FILE_NAME
         self.path = path = os.path.join(directory, file_name or default)
-        self._format_options = _select_format(path)
+        self._format_options = select_lmdb_format(path)
         self.reduced_map_bytes = None
         if read_only:
             map_bytes = MAP_BYTES_MIN  # LMDB raises this to the size of the store.
@@ -432,8 +438,8 @@ class LMDBBackend:
         self._file_locks.close()
 
 
-def _select_format(path: str) -> dict[str, Any]:
-    """Return the options for LMDB 0.9's file format, the only one that every release reads."""
+def select_lmdb_format(path: str) -> dict[str, Any]:
+    """Return the options for LMDB 0.9's format, which every release reads, or raise `BackendError`."""
     # py-lmdb 3 also bundles LMDB 1.0, and an environment variable can make that its default.
     options = {"lib_version": 0} if hasattr(lmdb.Environment, "lib_version") else {}
     with suppress(lmdb.Error):  # A build against the system's LMDB has only that version.

@@ -12,6 +12,7 @@ import struct
 from array import array
 from collections.abc import Iterator
 from contextlib import suppress
+from itertools import compress
 from typing import Final, NamedTuple
 
 from twistedetcd.backends.lmdb_prefetch import (
@@ -26,12 +27,16 @@ from twistedetcd.backends.lmdb_prefetch import (
     Prefetcher,
 )
 
-# page flags, magic, format, free list, main database, last page, transaction
-_META: Final = struct.Struct("<10xH4xII16x48s48sQQ")
+# page flags, magic, format, map size, free list, main database, last page, transaction
+_META: Final = struct.Struct("<10xH4xII8xQ48s48sQQ")
 _META_SIGNATURE: Final = (0x08, 0xBEEFC0DE, 1)
 _META_PAGES: Final = 2
 _PAGE_SIZES: Final = (4096, 8192, 16384, 32768)  # that of the machine that created the file, up to 32 KiB
 _NODES_START: Final = struct.Struct("<14xH")
+_NODE_FLAGS_OFFSET: Final = 4
+_TREE_FLAGS_OFFSET: Final = 4
+_TREE_FLAGS_MASK: Final = 0x7E  # key order and duplicates; the free list also holds the environment's flags
+_INTEGER_KEYS: Final = 0x08
 _OVERFLOW_HEADER: Final = struct.Struct("<12xI")  # the number of pages
 _OVERFLOW_PAGE: Final = 0x04
 _BUCKET_NODE: Final = 0x02
@@ -52,6 +57,7 @@ class _Meta(NamedTuple):
     free_list: bytes
     main_database: bytes
     last_page: int
+    map_bytes: int
 
 
 class PageReader:
@@ -63,6 +69,9 @@ class PageReader:
         self._meta = max(metas)
         self._page_bytes = self._meta.page_bytes
         self._file_bytes = os.fstat(descriptor).st_size
+        # LMDB never writes a page that one transaction allocates and frees, so a healthy file can lack its
+        # last pages.
+        self._usable_page_count = min(self._file_bytes // self._page_bytes, self._meta.last_page + 1)
 
     @classmethod
     def open(cls, descriptor: int) -> PageReader | None:
@@ -81,22 +90,17 @@ class PageReader:
         Args:
             every_record: Also check where each key and value lies, which is much slower.
         """
-        free_list_leaves = self._check_tree(self._meta.free_list, every_record)
-        # LMDB never writes a page that one transaction allocates and frees, so a healthy file can lack its
-        # last pages. Unless the free list accounts for all of them, a value may lie there.
-        missing_pages = range(self._file_bytes // self._page_bytes, self._meta.last_page + 1)
-        free_count = sum(
-            page in missing_pages for leaf in free_list_leaves for page in self._free_pages(leaf)
-        )
-        if missing_pages.start + free_count < missing_pages.stop and not every_record:
-            self.check_structure(every_record=True)
-            return
-        for leaf in self._check_tree(self._meta.main_database, every_record):
+        meta, meta_page = self._meta, self._meta.transaction_id % _META_PAGES
+        if meta.last_page * self._page_bytes >= meta.map_bytes:
+            raise DamagedPageError(meta_page)
+        for leaf in self._check_tree(meta_page, meta.free_list, every_record, _INTEGER_KEYS):
+            self._check_free_pages(leaf)
+        for leaf in self._check_tree(meta_page, meta.main_database, every_record):
             for _, tree in self._records(leaf):
                 if len(tree) == TREE.size:  # LMDB refuses to open anything else as a bucket.
-                    self._check_tree(tree, every_record)
+                    self._check_tree(leaf, tree, every_record)
 
-    def _free_pages(self, leaf: int) -> Iterator[int]:
+    def _check_free_pages(self, leaf: int) -> None:
         for _, value in self._records(leaf):
             numbers = array("Q", value[: len(value) // 8 * 8])  # a count, then as many pages
             # A zero would make the next write overwrite a meta page.
@@ -104,21 +108,26 @@ class PageReader:
                 raise DamagedPageError(leaf)
             if len(pages) < numbers[0] or max(pages, default=0) > self._meta.last_page:
                 raise DamagedPageError(leaf)
-            yield from pages
 
-    def _check_tree(self, tree: bytes, every_record: bool) -> list[int]:
-        """Check the header of each page of a tree, level by level in file order, and return its leaves."""
-        depth, _, _, root = TREE.unpack(tree)
+    def _check_tree(self, parent: int, tree: bytes, every_record: bool, flags: int = 0) -> list[int]:
+        """Check the tree that page ``parent`` describes, by level in file order, and return its leaves."""
+        if tree[_TREE_FLAGS_OFFSET] & _TREE_FLAGS_MASK != flags:
+            raise DamagedPageError(parent)
+        depth, _, overflow_pages, root = TREE.unpack(tree)
         if not depth:
             return []
         prefetcher, level = Prefetcher(self._descriptor, self._page_bytes), [root]
         for _ in range(min(depth, DEPTH_MAX) - 1):
+            self._check_usable(level)
             for branch in level if every_record else ():
                 self._check_nodes(branch, BRANCH_PAGE)
             level = sorted({child for page in prefetcher.ahead_of(level) for child in self._children(page)})
+        self._check_usable(level)
         for leaf in prefetcher.ahead_of(level):
             if every_record:
                 self._check_nodes(leaf, LEAF_PAGE)
+            elif overflow_pages:
+                self._check_value_ends(leaf)
             else:
                 self._read_page(leaf, LEAF_PAGE, PAGE_HEADER.size)
         # Zeros inside a leaf leave empty keys. The record checksum finds those, unless it was on that leaf.
@@ -126,6 +135,24 @@ class PageReader:
             if not all(key_bytes for *_, key_bytes in self._nodes(leaf, LEAF_PAGE)[1]):
                 raise DamagedPageError(leaf)
         return level
+
+    def _check_usable(self, ascending_pages: list[int]) -> None:
+        if ascending_pages and ascending_pages[-1] >= self._usable_page_count:
+            raise DamagedPageError(ascending_pages[-1])
+
+    def _check_value_ends(self, leaf: int) -> None:
+        """Check that a leaf's large values end inside the file.  Reading past its end raises SIGBUS."""
+        data = self._read_page(leaf, LEAF_PAGE, self._page_bytes)
+        try:
+            offsets = _node_offsets(data)
+            # Few nodes have any flag, and this selects them without a Python loop.
+            for offset in compress(offsets, map(data[_NODE_FLAGS_OFFSET:].__getitem__, offsets)):
+                value_bytes, flags, key_bytes = NODE_HEADER.unpack_from(data, offset)
+                if flags & OVERFLOW_NODE:
+                    [first] = PAGE_NUMBER.unpack_from(data, offset + NODE_HEADER.size + key_bytes)
+                    self._check_usable([first + (PAGE_HEADER.size + value_bytes - 1) // self._page_bytes])
+        except (struct.error, IndexError) as error:
+            raise DamagedPageError(leaf) from error
 
     def _check_nodes(self, number: int, page_flags: int) -> None:
         """Check that a page's nodes lie inside it, and that their overflow pages are in the file."""
@@ -147,7 +174,7 @@ class PageReader:
     def _check_overflow_pages(self, first: int, value_bytes: int) -> None:
         [count] = _OVERFLOW_HEADER.unpack(self._read_page(first, _OVERFLOW_PAGE, _OVERFLOW_HEADER.size))
         size = count * self._page_bytes
-        if not PAGE_HEADER.size + value_bytes <= size <= self._file_bytes - first * self._page_bytes:
+        if not PAGE_HEADER.size + value_bytes <= size or first + count > self._usable_page_count:
             raise DamagedPageError(first)
 
     def salvage(self, bucket: bytes, skipped_pages: set[int]) -> Iterator[tuple[bytes, bytes]]:
@@ -180,9 +207,7 @@ class PageReader:
         """Return a page, and the offset and header fields of each of its nodes."""
         data = self._read_page(number, flags, self._page_bytes)
         with suppress(struct.error):
-            count = (PAGE_HEADER.unpack_from(data)[2] - PAGE_HEADER.size) // 2
-            offsets = struct.unpack_from(f"<{count}H", data, PAGE_HEADER.size)
-            return data, [(offset, *NODE_HEADER.unpack_from(data, offset)) for offset in offsets]
+            return data, [(offset, *NODE_HEADER.unpack_from(data, offset)) for offset in _node_offsets(data)]
         raise DamagedPageError(number)
 
     def _children(self, branch: int) -> list[int]:
@@ -203,10 +228,15 @@ class PageReader:
             yield key, os.pread(self._descriptor, value_bytes, start)
 
 
+def _node_offsets(page: bytes) -> tuple[int, ...]:
+    count = (PAGE_HEADER.unpack_from(page)[2] - PAGE_HEADER.size) // 2
+    return struct.unpack_from(f"<{count}H", page, PAGE_HEADER.size)
+
+
 def _read_meta(descriptor: int, offset: int) -> _Meta | None:
     data = os.pread(descriptor, _META.size, offset).ljust(_META.size, b"\0")
-    flags, magic, version, free_list, main_database, last_page, transaction_id = _META.unpack(data)
+    flags, magic, version, map_bytes, free_list, main_database, last_page, transaction_id = _META.unpack(data)
     page_bytes = int.from_bytes(free_list[:4], "little")
     if (flags, magic, version) != _META_SIGNATURE or page_bytes < _META.size or offset not in (0, page_bytes):
         return None
-    return _Meta(transaction_id, page_bytes, free_list, main_database, last_page)
+    return _Meta(transaction_id, page_bytes, free_list, main_database, last_page, map_bytes)

@@ -7,7 +7,7 @@ from contextlib import closing
 
 from twisted.logger import Logger
 
-from twistedetcd.backends.lmdb import LMDB_FILE_NAME
+from twistedetcd.backends.lmdb import LMDB_FILE_NAME, select_lmdb_format
 from twistedetcd.config.plugins import installed_plugins, select_plugin
 from twistedetcd.errors import BackendError, MemberError
 from twistedetcd.files.store_directory import (
@@ -99,6 +99,7 @@ def _defragment_if_space_allows(
 
 def _create_lmdb(spec: str, directory: StoreDirectory) -> None:
     """Create ``db`` atomically, because a file without LMDB's header would be taken for etcd's."""
+    select_lmdb_format(directory.database)  # After a refusal, the marker would keep other backends out.
     directory.write_backend_marker(StoreLocation("lmdb"))
     replacement = ReplacementStore(spec, directory.path)
     try:
