@@ -5,6 +5,7 @@ from __future__ import annotations
 import argparse
 import os
 import shlex
+import shutil
 import signal
 import sys
 from collections.abc import Sequence
@@ -13,6 +14,7 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 
 from benchmarks import report, rows
+from benchmarks.client import apiserver
 from benchmarks.harness.machine import host_info
 from benchmarks.harness.processes import BenchError
 from benchmarks.harness.programs import (
@@ -25,14 +27,14 @@ from benchmarks.harness.programs import (
     with_distinct_names,
 )
 from benchmarks.harness.session import FAILURES, Session
-from benchmarks.results import GO_CLIENT, Results
+from benchmarks.results import GO_CLIENT, Results, Row
 from benchmarks.workloads.bulk import KEYS_PER_LARGE_VALUE
 from benchmarks.workloads.go_client import find_benchmark
 
 SIZES = {
     "rounds": (5, 1, "number of runs per row and server"),
     "seconds": (2.0, 0.3, "duration of each run of the rows that have no fixed size"),
-    "keys": (100_000, 2000, "number of preloaded keys"),
+    "keys": (100_000, 2000, "number of preloaded keys, with which the groups history and apiserver scale"),
     "large_keys": (1_000_000, 5000, "number of keys for the group large, which runs once"),
     "kills": (20, 1, "number of leader failovers"),
 }
@@ -116,13 +118,21 @@ def programs(options: argparse.Namespace) -> list[Program]:
     return with_distinct_names([our_program(options.ours), *baselines])
 
 
+def _skip(selected: dict[Row, str], prefixes: tuple[str, ...], reason: str) -> dict[Row, str]:
+    if skipped := [row.name for row in selected if row.name.startswith(prefixes)]:
+        print(f"Skipped: the rows {', '.join(skipped)} {reason}.", file=sys.stderr)
+    return {row: group for row, group in selected.items() if row.name not in skipped}
+
+
 def bench(options: argparse.Namespace) -> Results:
     """Run the selected rows and print the report, even after an interruption."""
     groups = rows.groups(options.keys, options.large_keys)
     selected = rows.select(groups, options.rows, bool(os.environ.get("BENCHMARK")))
-    if not takes_flags(options.ours) and any(row.name.startswith("tls-") for row in selected):
-        print("Skipped: the TLS rows need an --ours command without placeholders.", file=sys.stderr)
-        selected = {row: group for row, group in selected.items() if not row.name.startswith("tls-")}
+    if not takes_flags(options.ours):
+        reason = "need an --ours command without placeholders"
+        selected = _skip(selected, ("tls-", "history-", "apiserver-"), reason)
+    if not shutil.which(apiserver.PROGRAM):
+        selected = _skip(selected, ("apiserver-",), f"need {apiserver.PROGRAM} on PATH")
     if GO_CLIENT in selected.values():
         find_benchmark(os.environ)
     servers = programs(options)

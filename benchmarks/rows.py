@@ -7,7 +7,17 @@ from collections.abc import Sequence
 from benchmarks.harness.processes import BenchError
 from benchmarks.harness.session import Group
 from benchmarks.results import GO_CLIENT, Row
-from benchmarks.workloads import bulk, failover, go_client, pipelined, python_clients, watches
+from benchmarks.workloads import (
+    apiserver,
+    bulk,
+    failover,
+    go_client,
+    history,
+    pipelined,
+    python_clients,
+    starting,
+    watches,
+)
 
 ALIASES = {
     "P1": "put-pipelined",
@@ -55,6 +65,7 @@ REPLACEMENTS = {
 def groups(keys: int, large_keys: int) -> list[Group]:
     """Return all groups in execution order, for the given values of ``--keys`` and ``--large-keys``."""
     servers = [go_client.GROUP, *bulk.groups(keys, large_keys), watches.GROUP, failover.GROUP]
+    servers += [starting.GROUP, history.group(keys), apiserver.group(keys)]
     return [*servers, pipelined.GROUP, pipelined.BACKEND_GROUP, python_clients.GROUP]
 
 

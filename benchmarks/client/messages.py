@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+from collections.abc import Iterable
 
 from twistedetcd.pb import rpc_pb2
 
@@ -22,7 +23,7 @@ def put(name: bytes, value: bytes = VALUE) -> bytes:
     return rpc_pb2.PutRequest(key=name, value=value).SerializeToString()
 
 
-def put_many(numbers: range, value: bytes) -> bytes:
+def put_many(numbers: Iterable[int], value: bytes) -> bytes:
     """Return a transaction that puts the keys with these numbers."""
     puts = [{"request_put": {"key": key(number), "value": value}} for number in numbers]
     return rpc_pb2.TxnRequest(success=puts).SerializeToString()

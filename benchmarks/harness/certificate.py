@@ -22,9 +22,10 @@ class Certificate(NamedTuple):
     key_file: str
 
     def client_context(self) -> ssl.SSLContext:
-        """Return a client TLS context that trusts only this certificate."""
+        """Return a client TLS context that trusts only this certificate, and presents it if asked."""
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         context.load_verify_locations(self.cert_file)
+        context.load_cert_chain(*self)
         context.set_alpn_protocols(["h2"])
         return context
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import resource
 import signal
 import subprocess
 import time
@@ -70,6 +71,31 @@ class ChildProcesses:
         self._running[pid].send_signal(number)
         self._running[pid].wait()
         del self._running[pid]
+
+
+def run(command: Sequence[str]) -> float:
+    """Run a command and return its CPU time, or raise `BenchError` if it fails."""
+    before = resource.getrusage(resource.RUSAGE_CHILDREN)
+    done = subprocess.run(
+        command, env=child_environment(), capture_output=True, errors="replace", check=False
+    )
+    after = resource.getrusage(resource.RUSAGE_CHILDREN)
+    if done.returncode:
+        raise BenchError(f"{' '.join(command)} failed: {done.stderr.strip()[-500:]}")
+    return after.ru_utime + after.ru_stime - before.ru_utime - before.ru_stime
+
+
+def child_environment() -> dict[str, str]:
+    """Return this process's environment, without the variables that would distort a comparison."""
+    # Inherited ETCD* variables could configure the programs differently. PYTHONDONTWRITEBYTECODE would
+    # make twistedetcd compile its sources at every start, unlike a normal installation.
+    excluded = ("ETCD_", "ETCDCTL_", "PYTHONDONTWRITEBYTECODE")
+    return {key: value for key, value in os.environ.items() if not key.startswith(excluded)}
+
+
+def written_bytes(pid: int) -> int:
+    """Return how much a process has written to files and sockets."""
+    return int(Path(f"/proc/{pid}/io").read_text().split("wchar:")[1].split()[0])
 
 
 def cpu_seconds(*pids: int) -> float:

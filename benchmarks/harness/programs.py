@@ -19,8 +19,8 @@ from benchmarks.harness.processes import BenchError
 
 OURS = "twistedetcd"
 VERSION_SECONDS_MAX = 10.0
-# Keeps etcd from reaching its default quota in long runs; it does not affect speed.
-_ETCD_ONLY = "--quota-backend-bytes=8589934592"
+# Keeps a member from reaching its default quota in long runs; it does not affect speed.
+LARGE_QUOTA = "--quota-backend-bytes=8589934592"
 _HTTP_URLS = "--listen-client-http-urls"
 # Maps each placeholder in an --ours command to an attribute of `MemberConfig`.
 _PLACEHOLDERS = {
@@ -117,6 +117,10 @@ def member_configs(directory: Path, members: int) -> list[MemberConfig]:
     ]
 
 
+def _installed_tool(suffix: str) -> list[str]:
+    return [str(Path(sys.executable).with_name(OURS + suffix))]
+
+
 @dataclass(frozen=True)
 class Program:
     """
@@ -126,11 +130,17 @@ class Program:
         name: Its label in reports, and the name of its data directory.
         argv: Returns the command line that starts a member.
         extra_environment: Additional environment variables.
+        tool: Returns the command of its ``ctl`` or ``utl``.
     """
 
     name: str
     argv: Callable[[MemberConfig], list[str]]
     extra_environment: Mapping[str, str] = field(default_factory=dict)
+    tool: Callable[[str], list[str]] = field(default_factory=lambda: _installed_tool)
+
+    def with_flags(self, *more: str) -> Program:
+        """Return the same program with more flags for its members."""
+        return replace(self, argv=lambda config: [*self.argv(config), *more])
 
 
 def etcd_program(program: str) -> Program:
@@ -143,7 +153,7 @@ def etcd_program(program: str) -> Program:
     version = _output([program, "--version"]).partition("\n")[0].removeprefix("etcd Version: ")
 
     def argv(member_config: MemberConfig) -> list[str]:
-        command = [program, *flags(member_config), _ETCD_ONLY]
+        command = [program, *flags(member_config), LARGE_QUOTA]
         # On a TLS port shared with HTTP, etcd serves gRPC through Go's HTTP server, which is much slower.
         if member_config.certificate is not None and _HTTP_URLS in _output([program, "--help"]):
             port = next(
@@ -152,7 +162,14 @@ def etcd_program(program: str) -> Program:
             command.append(f"{_HTTP_URLS}=https://127.0.0.1:{port}")
         return command
 
-    return Program(f"etcd {version}", argv)
+    def tool(suffix: str) -> list[str]:
+        """Beside ``etcd-3.6.17``, prefer ``etcdctl-3.6.17`` to ``etcdctl``."""
+        path = Path(program)
+        versioned = path.with_name(path.name.replace("etcd", f"etcd{suffix}", 1))
+        is_found = versioned != path and versioned.exists()
+        return [str(versioned if is_found else path.with_name(f"etcd{suffix}"))]
+
+    return Program(f"etcd {version}", argv, tool=tool)
 
 
 def with_distinct_names(programs: Iterable[Program]) -> list[Program]:
@@ -176,10 +193,18 @@ def checkout_program(checkout: Path) -> Program:
     checkout = checkout.resolve()
     if not (checkout / "twistedetcd" / "tap.py").is_file():
         raise BenchError(f"{checkout} is not a checkout of twistedetcd.")
-    script = checkout / ".venv" / "bin" / "twistedetcd"
-    fallback = [sys.executable, "-P", "-c", "from twistedetcd.tap import main; main()"]
-    argv = [str(script)] if script.exists() else fallback
-    return Program(checkout.name, lambda config: [*argv, *flags(config)], {"PYTHONPATH": str(checkout)})
+
+    def command(suffix: str, module: str) -> list[str]:
+        script = checkout / ".venv" / "bin" / (OURS + suffix)
+        fallback = [sys.executable, "-P", "-c", f"from twistedetcd.{module} import main; main()"]
+        return [str(script)] if script.exists() else fallback
+
+    return Program(
+        checkout.name,
+        lambda config: [*command("", "tap"), *flags(config)],
+        {"PYTHONPATH": str(checkout)},
+        lambda suffix: ["env", f"PYTHONPATH={checkout}", *command(suffix, f"cli.{suffix}.main")],
+    )
 
 
 def our_program(command: str, extra_environment: Mapping[str, str] | None = None) -> Program:
@@ -203,7 +228,7 @@ def takes_flags(command: str) -> bool:
 def our_command(command: str, member_config: MemberConfig) -> list[str]:
     """Return the command line that starts a twistedetcd member; see `our_program`."""
     if not command:
-        return [str(Path(sys.executable).with_name("twistedetcd")), *flags(member_config)]
+        return [*_installed_tool(""), *flags(member_config)]
     argv = shlex.split(command)
     if takes_flags(command):
         return [*argv, *flags(member_config)]
@@ -212,17 +237,23 @@ def our_command(command: str, member_config: MemberConfig) -> list[str]:
     return argv
 
 
-def flags(member_config: MemberConfig) -> list[str]:
-    """Return the etcd flags for a member's name, data directory, URLs and certificate."""
-    client, peer = member_config.client_url, member_config.peer_url
-    argv = [
+def membership_flags(member_config: MemberConfig) -> list[str]:
+    """Return the flags that both a member and ``snapshot restore`` take."""
+    return [
         f"--name={member_config.name}",
         f"--data-dir={member_config.data}",
-        f"--listen-client-urls={client}",
-        f"--advertise-client-urls={client}",
-        f"--listen-peer-urls={peer}",
-        f"--initial-advertise-peer-urls={peer}",
+        f"--initial-advertise-peer-urls={member_config.peer_url}",
         f"--initial-cluster={member_config.cluster}",
+    ]
+
+
+def flags(member_config: MemberConfig) -> list[str]:
+    """Return the etcd flags for a member's name, data directory, URLs and certificate."""
+    argv = [
+        *membership_flags(member_config),
+        f"--listen-client-urls={member_config.client_url}",
+        f"--advertise-client-urls={member_config.client_url}",
+        f"--listen-peer-urls={member_config.peer_url}",
     ]
     if member_config.certificate is not None:
         argv += [

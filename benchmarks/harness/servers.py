@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import signal
 import time
 from contextlib import ExitStack, closing
@@ -14,7 +13,7 @@ from benchmarks.client.blocking import Client
 from benchmarks.client.codec import CallError, ServerFaultError
 from benchmarks.client.messages import PUT, RANGE, STATUS, TXN
 from benchmarks.harness.certificate import Certificate
-from benchmarks.harness.processes import BenchError, ChildProcesses, cpu_seconds, settle
+from benchmarks.harness.processes import BenchError, ChildProcesses, child_environment, cpu_seconds, settle
 from benchmarks.harness.programs import MemberConfig, Program, member_configs
 from twistedetcd.pb.rpc_pb2 import StatusResponse
 
@@ -47,11 +46,7 @@ class Server:
 
     def launch(self) -> None:
         """Start the process, which reuses any data in its directory."""
-        # Inherited ETCD_* variables could configure the servers differently. PYTHONDONTWRITEBYTECODE would
-        # make twistedetcd compile its sources at every start, unlike a normal installation.
-        excluded = ("ETCD_", "PYTHONDONTWRITEBYTECODE")
-        environment = {key: value for key, value in os.environ.items() if not key.startswith(excluded)}
-        environment.update(self._program.extra_environment)
+        environment = {**child_environment(), **self._program.extra_environment}
         self.log.parent.mkdir(parents=True, exist_ok=True)
         argv = self._program.argv(self.config)
         with self.log.open("wb") as file:
@@ -71,7 +66,7 @@ class Server:
         while True:
             self.check_running()
             if time.monotonic() > self._launched_at + seconds_max:
-                raise BenchError(f"{self.name} did not become ready in time{_log_tail(self.log)}")
+                raise BenchError(f"{self.name} did not become ready in time{log_tail(self.log)}")
             try:
                 with ExitStack() as on_failure:
                     self.client = on_failure.enter_context(closing(Client(self.port, tls=tls)))
@@ -86,7 +81,7 @@ class Server:
     def check_running(self) -> None:
         """Raise `BenchError` if the process has exited."""
         if self._process.poll() is not None:
-            raise BenchError(f"{self.name} ended with status {self._process.returncode}{_log_tail(self.log)}")
+            raise BenchError(f"{self.name} ended with status {self._process.returncode}{log_tail(self.log)}")
 
     def stop(self, number: signal.Signals = signal.SIGTERM) -> None:
         """Signal the process and wait for it to exit."""
@@ -167,6 +162,7 @@ def find_leader(server: Server) -> Server:
     raise BenchError(f"{server.name} elected no leader within {READY_SECONDS_MAX:.0f} s.")
 
 
-def _log_tail(log: Path) -> str:
+def log_tail(log: Path) -> str:
+    """Return the end of an error message, which quotes the last line of a log."""
     lines = log.read_text(errors="replace").strip().splitlines()
     return f"; its log ends with: {lines[-1]}" if lines else "."

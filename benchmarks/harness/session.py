@@ -71,18 +71,27 @@ class Session:
 
     @contextmanager
     def servers(
-        self, programs: Sequence[Program] = (), *, tls: bool = False, cluster: bool = False
+        self,
+        programs: Sequence[Program] = (),
+        *,
+        tls: bool = False,
+        client_auth: bool = False,
+        cluster: bool = False,
     ) -> Iterator[list[Server]]:
         """Start an empty member or cluster of each program, by default of twistedetcd and the baselines."""
         with ExitStack() as stack:
             directory = Path(stack.enter_context(TemporaryDirectory(dir=self.directory)))
             children = stack.enter_context(ChildProcesses())
             certificate = make_certificate(directory) if tls else None
+            programs = programs or self.programs
+            if certificate and client_auth:
+                flags = ("--client-cert-auth", f"--trusted-ca-file={certificate.cert_file}")
+                programs = [program.with_flags(*flags) for program in programs]
             servers = [
                 start_cluster(children, one, directory)
                 if cluster
                 else start(children, one, directory, certificate)
-                for one in programs or self.programs
+                for one in programs
             ]
             try:
                 yield servers

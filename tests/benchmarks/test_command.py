@@ -15,6 +15,8 @@ from benchmarks.harness.processes import BenchError
 from benchmarks.harness.programs import OURS, Program
 from benchmarks.harness.session import Group
 from benchmarks.results import GO_CLIENT, Result, Results, Row, from_command_line
+from benchmarks.workloads import history
+from tests.interop.containers import require
 from tests.interop.servers import if_long
 
 CHECKOUT = Path(__file__).parents[2]
@@ -50,6 +52,13 @@ class SelectionTests(SynchronousTestCase):
                 name = str(self.assertRaises(BenchError, select, name)).partition("closest one is ")[2][:-1]
                 self.assertTrue(name)
             self.assertTrue(select(name))
+
+    def test_history_writes_each_key_once_per_version_and_in_no_order(self):
+        batches = list(history.write_order(500))
+        written = [number for batch in batches for number in batch]
+        self.assertEqual(sorted(list(range(500)) * history.VERSIONS), sorted(written))
+        self.assertNotEqual(sorted(written[:500]), written[:500])
+        self.assertEqual([], [batch for batch in batches if len(set(batch)) < len(batch)])
 
     def test_invalid_option_prints_one_line_and_exits_with_status_1(self):
         self.patch(command, "programs", lambda _: self.fail("the option was accepted"))
@@ -121,7 +130,21 @@ class RunTests(SynchronousTestCase):
 
     @if_long
     def test_rows_that_need_no_other_program_are_valid_on_real_members(self):
-        names = "bulk,kubernetes,large,watches,cluster,pipelined,backends"
+        self.assert_valid("bulk,kubernetes,large,watches,cluster,starting,history,pipelined,backends")
+
+    @if_long
+    def test_rows_of_the_api_server_are_valid_on_real_members(self):
+        require("kube-apiserver")
+        self.assert_valid("apiserver")
+
+    def test_rows_whose_program_is_missing_are_skipped_with_the_reason(self):
+        self.patch(command, "host_info", lambda directory: {})
+        self.patch(command, "programs", lambda _: [])
+        with mock.patch.dict(os.environ, PATH=""):
+            self.assertEqual(0, command.main(["--rows=apiserver-idle"]))
+        self.assertIn("apiserver-idle need kube-apiserver on PATH", sys.stderr.getvalue())
+
+    def assert_valid(self, names):
         with mock.patch.dict(os.environ, ETCD=""):
             status = command.main(
                 ["--quick", f"--rows={names}", f"--against={CHECKOUT}", f"--json={self.path}"]

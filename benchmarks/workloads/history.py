@@ -1,0 +1,106 @@
+"""The CPU time of maintenance on a store that is mostly history, written in no order."""
+
+from __future__ import annotations
+
+import random
+import shutil
+import signal
+from collections.abc import Iterator
+from functools import partial
+from itertools import islice
+from pathlib import Path
+from tempfile import TemporaryDirectory
+
+from benchmarks.client import messages
+from benchmarks.client.messages import FIRST_KEY, PUT, RANGE, RANGE_END, TXN
+from benchmarks.harness.processes import BenchError, ChildProcesses, memory_mib, run, written_bytes
+from benchmarks.harness.programs import LARGE_QUOTA, Program, member_configs, membership_flags
+from benchmarks.harness.servers import TXN_BYTES_MAX, Server, start
+from benchmarks.harness.session import Group, Session
+from benchmarks.results import Row
+from twistedetcd.pb import rpc_pb2
+
+VERSIONS, VALUE_BYTES = 10, 1024
+KEYS_SHARE = 0.3  # of --keys
+STEP_SECONDS_MAX = 900
+
+
+def write_order(keys: int) -> Iterator[list[int]]:
+    """Yield the key numbers of each transaction, which must not name a key twice."""
+    numbers, generator, step = list(range(keys)), random.Random(keys), TXN_BYTES_MAX // (VALUE_BYTES + 40)
+    for _ in range(VERSIONS):
+        generator.shuffle(numbers)
+        yield from (numbers[first : first + step] for first in range(0, keys, step))
+
+
+def _fill(server: Server, keys: int) -> None:
+    value, batches = random.randbytes(VALUE_BYTES), write_order(keys)
+    while requests := [messages.put_many(numbers, value) for numbers in islice(batches, 200)]:
+        list(server.client.call_each(TXN, requests))
+    server.settle()
+
+
+def _wait_until_serving(server: Server, keys: int) -> float:
+    """Return the CPU time until the first put, and check that every key has its last version."""
+    server.wait_until_ready(PUT, messages.put(b"other"), STEP_SECONDS_MAX, retry_seconds=0.02)
+    seconds = server.cpu_seconds()
+    request = rpc_pb2.RangeRequest(key=FIRST_KEY, range_end=RANGE_END, limit=1).SerializeToString()
+    response = rpc_pb2.RangeResponse.FromString(server.client.call(RANGE, request))
+    if response.count != keys or response.kvs[0].version != VERSIONS:
+        raise BenchError(f"{server.name} has lost keys or versions")
+    return seconds
+
+
+def _restore(children: ChildProcesses, program: Program, snapshot: Path, keys: int) -> float:
+    [config] = member_configs(snapshot.with_name("restored"), 1)
+    seconds = run([*program.tool("utl"), "snapshot", "restore", str(snapshot), *membership_flags(config)])
+    server = Server(children, program, config)
+    seconds += _wait_until_serving(server, keys)
+    server.stop(signal.SIGKILL)
+    shutil.rmtree(config.data)
+    return seconds
+
+
+def _measure(parent: Path, keys: int, program: Program) -> list[float]:
+    with TemporaryDirectory(dir=parent) as directory, ChildProcesses() as children:
+        server = start(children, program.with_flags(LARGE_QUOTA), Path(directory))
+        snapshot = Path(directory, "snapshot.db")
+
+        def cost_of(*command: str) -> float:
+            flags = [f"--endpoints={server.url('')}", f"--command-timeout={STEP_SECONDS_MAX}s"]
+            before = server.settle()
+            run([*program.tool("ctl"), *flags, *command])
+            return server.settle() - before
+
+        _fill(server, keys)
+        server.stop(signal.SIGKILL)
+        server.launch()
+        figures = [_wait_until_serving(server, keys), memory_mib(server.pid, "RssAnon")]
+        figures += [cost_of("endpoint", "hashkv"), cost_of("snapshot", "save", str(snapshot))]
+        figures.append(run([*program.tool("utl"), "snapshot", "status", str(snapshot)]))
+        figures.append(_restore(children, program.with_flags(LARGE_QUOTA), snapshot, keys))
+        written_before = written_bytes(server.pid)
+        figures.append(cost_of("compaction", "--physical", str(server.revision())))
+        figures.append((written_bytes(server.pid) - written_before) / 1e6)
+        server.client.close()
+        return figures
+
+
+def group(keys_option: int) -> Group:
+    """Return the rows for a value of ``--keys``. Each round fills a new store."""
+    keys = int(keys_option * KEYS_SHARE)
+    rows = [
+        Row("history-restart", f"Restart after a kill, {keys:,} keys in {VERSIONS} versions", "CPU s"),
+        Row("history-heap", "Heap after that restart", "MiB"),
+        Row("history-hashkv", "`hashkv`", "CPU s"),
+        Row("history-snapshot", "`snapshot save`", "CPU s"),
+        Row("history-status", "`snapshot status`", "CPU s"),
+        Row("history-restore", "`snapshot restore`, and the first start", "CPU s"),
+        Row("history-compaction", "Compaction", "CPU s"),
+        Row("history-written", "Written by that compaction", "MB"),
+    ]
+
+    def run_group(session: Session) -> None:
+        session.compare(rows, session.programs, partial(_measure, session.directory, keys))
+
+    return Group("history", rows, run_group)
