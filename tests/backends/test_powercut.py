@@ -13,22 +13,27 @@ from twisted.trial.unittest import SkipTest, SynchronousTestCase
 
 from tests import examples
 from tests.backends.powercut import COMMAND, SECTOR, Disk
-from tests.backends.writing import BUCKET, OPENED, batches, factory_named
+from tests.backends.writing import BUCKET, OPENED, batches, compaction_batches, factory_named
+from tests.mvcc.stores import Stack, run
 from twistedetcd.backends.berkeleydb import PAGE_BYTES, db
 from twistedetcd.errors import BackendError
+from twistedetcd.interfaces import IBackend
 
 CUTS = int(os.environ.get("POWER_CUTS", "12"))
 ROOT = Path(__file__).parents[2]
 
 
-class PowerCutTests(SynchronousTestCase):
+class PowerCutCase(SynchronousTestCase):
     """Replays a writer's system calls, and simulates power failures at random points."""
+
+    workload = staticmethod(batches)
+    cuts = CUTS
 
     def states(self) -> list[dict[bytes, bytes]]:
         """Return the expected content after 0, 1, 2, ... batches."""
         found: list[dict[bytes, bytes]] = [{}]
-        for batch in batches():
-            changed = {**found[-1], **batch[BUCKET]}
+        for batch in self.workload():
+            changed = {**found[-1], **batch.get(BUCKET, {})}
             found.append({key: value for key, value in changed.items() if value is not None})
         return found
 
@@ -45,6 +50,7 @@ class PowerCutTests(SynchronousTestCase):
         directory.mkdir()
         log = directory.with_suffix(".log")
         writer_command = [sys.executable, "-m", "tests.backends.writing", factory, str(directory)]
+        writer_command.append(self.workload.__name__)
         environment = {**os.environ, "PYTHONPATH": f"{ROOT}{os.pathsep}{examples.PARTS}"}
         if shutil.which("strace") is None or subprocess.run(["strace", "-o", os.devnull, "true"]).returncode:
             raise SkipTest("needs strace, and the right to use it")
@@ -59,10 +65,10 @@ class PowerCutTests(SynchronousTestCase):
         start = next(
             number
             for number, line in enumerate(lines)
-            if OPENED.encode().hex("~").replace("~", "\\x") in line
+            if "write(1<" in line and OPENED.encode().hex("~").replace("~", "\\x") in line
         )
         random, states, disk = Random(7), self.states(), Disk(str(directory), sector)
-        cuts = set(random.sample(range(start + 1, len(lines)), CUTS))
+        cuts = set(random.sample(range(start + 1, len(lines)), self.cuts))
         torn = 0
         for number, line in enumerate(lines):
             disk.apply_trace_line(line)
@@ -88,10 +94,16 @@ class PowerCutTests(SynchronousTestCase):
         view = backend.read()
         content = dict(view.range(BUCKET, b"", None))
         view.close()
+        self.check_recovered_backend(backend, acknowledged)
         backend.close()
         allowed = states[acknowledged : acknowledged + 2]
         self.assertIn(content, allowed, f"cut at line {number}, after batch {acknowledged}")
 
+    def check_recovered_backend(self, backend: IBackend, acknowledged: int) -> None:
+        """Check what else the workload promises."""
+
+
+class PowerCutTests(PowerCutCase):
     def test_lmdb_keeps_acknowledged_batches_after_power_loss(self) -> None:
         self.check("twistedetcd.backends.lmdb:LMDBFactory")
 
@@ -104,3 +116,38 @@ class PowerCutTests(SynchronousTestCase):
 
     def test_sqlite_example_keeps_acknowledged_batches_after_power_loss(self) -> None:
         self.check("twistedetcd_parts.engine:SQLiteFactory")
+
+
+class CompactionPowerCutTests(PowerCutCase):
+    """A power failure during a compaction revives no key, and the compaction resumes."""
+
+    workload = staticmethod(compaction_batches)
+    cuts = CUTS // 2
+
+    def setUp(self) -> None:
+        self.compacted = Stack()
+        for batch in compaction_batches():
+            self.compacted.backend.write(batch)
+        self.compacted.crash()
+        self.resumed_count = 0
+
+    def check_recovered_backend(self, backend: IBackend, acknowledged: int) -> None:
+        stack = Stack(backend)
+        if acknowledged:
+            self.assertEqual(self.compacted.items(), stack.items())
+            self.assertEqual(self.compacted.hash(), stack.hash())
+            if (revision := stack.store.unfinished_compaction) is not None:
+                self.resumed_count += 1
+                run(stack.store.resume_compaction(revision))
+            self.assertEqual(self.compacted.stored(), stack.stored())
+        stack.pending.close()
+
+    def test_lmdb_store_resumes_its_compaction(self) -> None:
+        self.check("twistedetcd.backends.lmdb:LMDBFactory")
+        self.assertGreater(self.resumed_count, 0)
+
+    def test_berkeleydb_store_resumes_its_compaction(self) -> None:
+        if db is None:
+            raise SkipTest("needs berkeleydb")
+        self.check("twistedetcd.backends.berkeleydb:BerkeleyDBFactory", PAGE_BYTES)
+        self.assertGreater(self.resumed_count, 0)

@@ -5,9 +5,11 @@ from __future__ import annotations
 import os
 import sys
 from importlib import import_module
+from itertools import chain
 from random import Random
 from typing import Any
 
+from tests.mvcc.stores import Stack, write_random_history
 from twistedetcd.interfaces import Batch, IBackendFactory
 
 BUCKET = b"key"
@@ -35,11 +37,25 @@ def batches() -> list[Batch]:
     return found
 
 
+def compaction_batches() -> list[Batch]:
+    """Return a batch that writes a history and schedules its compaction, and the batch of each slice."""
+    stack = Stack(compaction_batch=8)
+    write_random_history(stack, Random(1), 60, value_bytes=300)
+    work = stack.store.compact(stack.store.revision)
+    found: list[Batch] = []
+    for _ in chain([None], work, [None]):
+        stack.seal()
+        if stack.sealed is not None:
+            found.append(stack.sealed)
+        stack.commit()
+    return found
+
+
 def main() -> None:
-    """Write the batches to the backend and directory named on the command line."""
+    """Write to a backend in a directory the batches of a function, all named on the command line."""
     backend = factory_named(sys.argv[1]).open(sys.argv[2])
     os.write(1, f"{OPENED}\n".encode())
-    for number, batch in enumerate(batches(), 1):
+    for number, batch in enumerate(globals()[sys.argv[3]](), 1):
         backend.write(batch)
         os.write(1, f"{number}\n".encode())
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from itertools import islice
+from random import Random
 from typing import Any
 
 from twistedetcd.backends.memory import MemoryBackend
@@ -83,6 +84,19 @@ class Stack:
 
     def hash(self, revision: int = 0) -> KeyValueHash:
         return run_to_completion(self.store.hash(revision))
+
+
+def write_random_history(stack: Stack, random: Random, revisions: int, value_bytes: int = 4) -> None:
+    """Put and delete a dozen keys in no order, some of them twice in one revision."""
+    while stack.store.revision < revisions:
+        transaction = stack.store.write()
+        for _ in range(random.randint(1, 3)):
+            key = b"%d" % random.randrange(12)
+            if random.random() < 0.35:
+                transaction.delete(key)
+            else:
+                transaction.put(key, random.randbytes(value_bytes), 0)
+        transaction.end()
 
 
 def run(work: Iterator[Any]) -> int:

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import itertools
+from random import Random
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.mvcc.stores import Stack, run
+from tests.mvcc.stores import Stack, run, write_random_history
 from twistedetcd.errors import BackendError, CompactedError, FutureRevisionError
-from twistedetcd.mvcc import write_buffer
+from twistedetcd.mvcc import index, write_buffer
 from twistedetcd.mvcc.revision import parse_record_key
 from twistedetcd.schema import FINISHED_COMPACTION_KEY, KEY, META, SCHEDULED_COMPACTION_KEY
 
@@ -187,6 +188,53 @@ class SliceTests(CompactionCase):
         self.assertEqual(15, len(self.revisions()))
 
 
+class OrderTests(CompactionCase):
+    """The order in which records are removed."""
+
+    def setUp(self) -> None:
+        super().setUp()
+        self.patch(index, "_KEYS_PER_COMPACTION_SLICE", 4)
+        self.patch(index, "SORTED_RECORDS_PER_SLICE_MAX", 5)
+
+    def test_records_are_removed_in_the_order_in_which_they_are_stored(self) -> None:
+        write_random_history(self.stack, Random(1), 200)
+        before, removed = self.stack.stored(), []
+        for _ in self.stack.store.compact(self.stack.store.revision):
+            removed += sorted(before.keys() - self.stack.stored().keys() - set(removed))
+        self.assertGreater(len(removed), 100)
+        self.assertEqual(sorted(removed), removed)
+
+    def test_records_that_wait_for_removal_are_limited(self) -> None:
+        self.patch(index, "OBSOLETE_RECORDS_MAX", 20)
+        write_random_history(self.stack, Random(1), 200)
+        store = self.stack.store
+        waiting = [store._index._obsolete_records.count for _ in store.compact(store.revision)]
+        self.assertIn(max(waiting), range(10, 21))
+
+    def test_crash_after_any_slice_of_interleaved_compactions_changes_no_read(self) -> None:
+        for seed in range(8):
+            self.patch(index, "OBSOLETE_RECORDS_MAX", 12 if seed % 2 else 1000)
+            random, stack, reference = Random(seed), Stack(compaction_batch=2), Stack()
+            for each in (stack, reference):
+                write_random_history(each, Random(seed), 40)
+            last = stack.store.revision - random.randrange(3)
+            reference.compact(last)
+            works = [stack.store.compact(last - 10), stack.store.compact(last)]
+            while works:
+                work = random.choice(works)
+                if next(work, self) is self:
+                    works.remove(work)
+                stack.flush()
+                crashed = Stack()
+                crashed.backend.write({KEY: stack.stored()})
+                crashed.crash()
+                self.assertEqual(reference.items(), crashed.items())
+                self.assertEqual(reference.items(revision=last), stack.items(revision=last))
+                run(crashed.store.resume_compaction(last))
+                self.assertEqual(reference.stored(), crashed.stored())
+            self.assertEqual(reference.stored(), stack.stored())
+
+
 class RestartTests(CompactionCase):
     """The revision never decreases across a restart."""
 
@@ -207,8 +255,7 @@ class RestartTests(CompactionCase):
         self.stack.store.put(b"a", b"")
         self.stack.delete(b"a")
         self.stack.store.compact(3)
-        for key in self.stack.stored():
-            self.stack.pending.remove_record(key)
+        self.stack.pending.remove_records(list(self.stack.stored()))
         self.stack.restart()
         self.assertEqual((3, 3), (self.stack.store.revision, self.stack.store.compact_revision))
         self.assertEqual(3, self.stack.store.unfinished_compaction)

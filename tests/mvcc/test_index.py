@@ -174,7 +174,7 @@ class HistoryTests(SynchronousTestCase):
             put(self.index, b"a", 7)
             slices = list(self.index.compact(7, batch))
             self.assertTrue(all(len(slice_) <= batch for slice_ in slices))
-            self.assertEqual([record_key(6, 0), *self.all], [key for slice_ in slices for key in slice_])
+            self.assertEqual([*self.all, record_key(6, 0)], [key for slice_ in slices for key in slice_])
 
     def test_writes_between_compaction_slices_are_preserved(self) -> None:
         put(self.index, b"k", 6)

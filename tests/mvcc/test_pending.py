@@ -221,7 +221,7 @@ class RecordTests(WriteBufferCase):
         self.patch(self.pending, "_backend_view", None)
         self.assertEqual([b"record 0", b"record 3"], self.pending.records([names[0], names[3]]))
         self.assertEqual(b"record 1", self.pending.record(names[1]))
-        self.pending.remove_record(names[1])
+        self.pending.remove_records([names[1]])
         self.assertNotIn(names[1], self.pending._record_cache)
         self.assertEqual(len(self.pending._record_cache) * len(b"record 0"), self.pending._record_cache_bytes)
 
@@ -252,7 +252,7 @@ class ChunkTests(WriteBufferCase):
 
     def remove(self, *numbers: int) -> None:
         for number in numbers:
-            self.pending.remove_record(record_key(number))
+            self.pending.remove_records([record_key(number)])
 
     def model(self, *numbers: int) -> dict[bytes, bytes]:
         return {record_key(number): b"%d" % number for number in numbers}

@@ -26,12 +26,16 @@ from typing import Any
 from google.protobuf.message import DecodeError
 
 from twistedetcd.errors import BackendError
+from twistedetcd.mvcc.obsolete import ObsoleteRecords
 from twistedetcd.mvcc.revision import (
     FIELDS_AFTER_KEY_PATTERN,
     RECORD_KEY_BYTES,
     REVISION_SEPARATOR_BYTE,
+    SLOT_BYTES,
+    iterate_slots,
     main_revision_of,
     parse_record_key,
+    record_keys_of_slots,
 )
 from twistedetcd.pb.kv_pb2 import KeyValue
 from twistedetcd.util.trees import OOBTree
@@ -39,10 +43,9 @@ from twistedetcd.util.varint import decode_varint, varint
 
 _INT64_STRUCT = Struct(">q")  # signed, because PyPy packs unsigned values through slow big integers
 _PACKED_SMALL_VERSIONS = tuple(_INT64_STRUCT.pack(version) for version in range(0x80))
-_HISTORY_SLOT_BYTES = RECORD_KEY_BYTES + 1  # a record key, padded where there is no tombstone mark
 # These formats truncate an entry to its record key.
 _pack_history_slot = Struct(f"{RECORD_KEY_BYTES}sx").pack
-_pack_slot_and_tombstone = Struct(f"{RECORD_KEY_BYTES}sx{_HISTORY_SLOT_BYTES}s").pack
+_pack_slot_and_tombstone = Struct(f"{RECORD_KEY_BYTES}sx{SLOT_BYTES}s").pack
 _record_key_of = Struct(f"{RECORD_KEY_BYTES}s").pack
 _RECORD_KEY_AND_VERSION = Struct(f">{RECORD_KEY_BYTES}sq")
 _HISTORY_KEY_BYTES = 150  # the objects for a key and its slots, and their place in the tree
@@ -50,7 +53,10 @@ _CREATE_REVISION_OFFSET = RECORD_KEY_BYTES + 8
 _MAIN_REVISION_BYTES_MAX = 9  # a main revision has 63 bits
 _ENCODED_VERSION_ONE = b"\x20\x01*"
 """The bytes in a record that encode version 1, followed by the tag of the value field."""
-_KEYS_PER_COMPACTION_SLICE = 5000  # keys scanned per compaction slice
+_KEYS_PER_COMPACTION_SLICE = 2000  # keys scanned per compaction slice
+SORTED_RECORDS_PER_SLICE_MAX = 10_000  # sorting them takes about 3 ms
+OBSOLETE_RECORDS_MAX = 5_000_000
+"""A compaction that has found this many (90 MB) deletes them before it looks for more."""
 PAGE_REWIND_CHANGES_MAX = 1000
 KEY_COUNT_DELTAS_MAX = 20_000
 """The number of recent key creations and deletions to keep; scanning them takes 1-2 ms."""
@@ -81,6 +87,8 @@ class KeyIndex:
         """
         self._recent_key_count_deltas: deque[tuple[bytes, bytes, int]] = deque(maxlen=KEY_COUNT_DELTAS_MAX)
         """Recent creations (1) and deletions (-1) as (record key, key, delta), oldest first."""
+        self._obsolete_records = ObsoleteRecords()
+        """Shared by all compactions, so that none deletes a tombstone before what another has dropped."""
         self._newest_restored_key = b""  # the newest record key loaded by restore()
         self.largest_restored_record_bytes = 0
         """The size of the largest record that `restore` was given."""
@@ -107,7 +115,7 @@ class KeyIndex:
             cached = self._cache_overwritten_key(key, before)
         entry, slots, created = cached
         slots += _pack_history_slot(entry)
-        self.history_bytes += _HISTORY_SLOT_BYTES
+        self.history_bytes += SLOT_BYTES
         version = _INT64_STRUCT.unpack_from(entry, RECORD_KEY_BYTES)[0] + 1
         _RECORD_KEY_AND_VERSION.pack_into(entry, 0, record_key, version)
         return created, version
@@ -146,7 +154,7 @@ class KeyIndex:
                     history[key].extend(slots)
                     overwritten.pop(key, None)  # only a key with a history is cached
                 deleted.append(key)
-        self.history_bytes += 2 * _HISTORY_SLOT_BYTES * len(deleted)
+        self.history_bytes += 2 * SLOT_BYTES * len(deleted)
         self._recent_key_count_deltas.extend(zip(tombstone_keys, deleted, repeat(-1)))
         return deleted
 
@@ -242,7 +250,7 @@ class KeyIndex:
 
     def _append_history_slot(self, key: bytes, slot: bytes) -> None:
         slots = self._history_by_key.get(key)
-        self.history_bytes += _HISTORY_SLOT_BYTES
+        self.history_bytes += SLOT_BYTES
         if slots is None:
             self._history_by_key[key] = bytearray(slot)
             self.history_bytes += _HISTORY_KEY_BYTES + len(key)
@@ -390,14 +398,10 @@ class KeyIndex:
         entry, slots = self._live_keys.get(key), self._history_by_key.get(key)
         found = [_record_key_of(entry)] if entry is not None and _record_key_of(entry) < before else []
         if slots is not None:
-            offsets = range(0, len(slots), _HISTORY_SLOT_BYTES)
-            end = bisect_left(
-                offsets, before, key=lambda offset: bytes(slots[offset : offset + _HISTORY_SLOT_BYTES])
-            )
+            offsets = range(0, len(slots), SLOT_BYTES)
+            end = bisect_left(offsets, before, key=lambda offset: bytes(slots[offset : offset + SLOT_BYTES]))
             found += reversed(
-                _unpack_record_keys(
-                    slots[max(0, end - limit + len(found)) * _HISTORY_SLOT_BYTES : end * _HISTORY_SLOT_BYTES]
-                )
+                _unpack_record_keys(slots[max(0, end - limit + len(found)) * SLOT_BYTES : end * SLOT_BYTES])
             )
         return found
 
@@ -415,17 +419,17 @@ class KeyIndex:
 
     def sample_history(self, next_gap: Callable[[], int]) -> Iterator[tuple[bytes, int] | None]:
         """Like `sample_live` for all other records, each with the lowest compact revision that drops it."""
-        history, offset = self._history_by_key, (next_gap() - 1) * _HISTORY_SLOT_BYTES
+        history, offset = self._history_by_key, (next_gap() - 1) * SLOT_BYTES
         for names in _key_slices(history):
             for name in names:
                 while offset < len(slots := history.get(name, b"")):
-                    [record_key] = _unpack_record_keys(slots[offset : offset + _HISTORY_SLOT_BYTES])
+                    [record_key] = _unpack_record_keys(slots[offset : offset + SLOT_BYTES])
                     if len(record_key) > RECORD_KEY_BYTES:
                         yield record_key, main_revision_of(record_key) + 1
                     else:
-                        successor = slots[offset + _HISTORY_SLOT_BYTES : offset + 2 * _HISTORY_SLOT_BYTES]
+                        successor = slots[offset + SLOT_BYTES : offset + 2 * SLOT_BYTES]
                         yield record_key, main_revision_of(successor or self._live_keys[name])
-                    offset += next_gap() * _HISTORY_SLOT_BYTES
+                    offset += next_gap() * SLOT_BYTES
                 offset -= len(slots)
             yield None
 
@@ -439,29 +443,42 @@ class KeyIndex:
         tombstone older than ``main`` (``doCompact`` in etcd's key_index.go).
 
         Yields:
-            Lists of zero to ``batch`` record keys to delete.  The index may change between them.
+            Lists of zero to ``batch`` record keys to delete.  The index may change between them.  A key's
+            records come oldest first, so that a crash cannot revive a deleted key.
         """
-        packed_revision = main.to_bytes(8, "big")
-        for names in _key_slices(self._history_by_key):
-            dropped: list[bytes] = []
+        obsolete = self._obsolete_records
+        for position, slots in enumerate(self._drop_obsolete_slots(main.to_bytes(8, "big"))):
+            obsolete.add(slots)
+            if position:  # A small compaction needs no slice for the search alone.
+                yield []
+            if obsolete.count + SORTED_RECORDS_PER_SLICE_MAX > OBSOLETE_RECORDS_MAX:
+                while obsolete.count:
+                    yield obsolete.take(batch)
+        while obsolete.count:
+            yield obsolete.take(batch)
+
+    def _drop_obsolete_slots(self, packed_revision: bytes) -> Iterator[bytearray]:
+        """Remove obsolete slots from the history in key order, and yield those of each slice."""
+        history, bytes_max = self._history_by_key, SORTED_RECORDS_PER_SLICE_MAX * SLOT_BYTES
+        for names in _key_slices(history):
+            dropped = bytearray()
             for name in names:
-                while (slots := self._history_by_key.get(name)) is not None:
+                while (slots := history.get(name)) is not None:
                     size = min(
-                        self._obsolete_history_bytes(name, slots, packed_revision),
-                        (batch - len(dropped)) * _HISTORY_SLOT_BYTES,
+                        self._obsolete_history_bytes(name, slots, packed_revision), bytes_max - len(dropped)
                     )
-                    dropped += _unpack_record_keys(slots[:size])
+                    dropped += slots[:size]
                     self.history_bytes -= size
                     if size == len(slots):
                         self.history_bytes -= _HISTORY_KEY_BYTES + len(name)
-                        del self._history_by_key[name]
+                        del history[name]
                         self._overwritten_keys.pop(name, None)
                     else:
                         del slots[:size]
-                    if len(dropped) < batch:
+                    if len(dropped) < bytes_max:
                         break
                     yield dropped
-                    dropped = []
+                    dropped = bytearray()
             yield dropped
 
     def _obsolete_history_bytes(self, key: bytes, slots: bytearray, packed_revision: bytes) -> int:
@@ -474,14 +491,12 @@ class KeyIndex:
             if keep < 0:
                 return 0
             if slots[keep + RECORD_KEY_BYTES] != 0 and slots[keep : keep + 8] < packed_revision:
-                return keep + _HISTORY_SLOT_BYTES
+                return keep + SLOT_BYTES
         # Keep tombstones at the compact revision for watches that start there.
         while (
-            keep
-            and slots[keep - _HISTORY_SLOT_BYTES : keep - _HISTORY_SLOT_BYTES + 8] == packed_revision
-            and slots[keep - 1]
+            keep and slots[keep - SLOT_BYTES : keep - SLOT_BYTES + 8] == packed_revision and slots[keep - 1]
         ):
-            keep -= _HISTORY_SLOT_BYTES
+            keep -= SLOT_BYTES
         return keep
 
 
@@ -495,25 +510,18 @@ def _key_slices(tree: OOBTree[bytes, Any]) -> Iterator[list[bytes]]:
 
 def _newest_history_slot_offset(slots: bytearray, packed_revision: bytes) -> int:
     """Return the offset of the newest revision <= ``packed_revision`` in ``slots``; negative if none."""
-    if slots[-_HISTORY_SLOT_BYTES : 8 - _HISTORY_SLOT_BYTES] <= packed_revision:
-        return len(slots) - _HISTORY_SLOT_BYTES  # the common case: prev_kv for a new event
-    low, high = 0, len(slots) // _HISTORY_SLOT_BYTES
+    if slots[-SLOT_BYTES : 8 - SLOT_BYTES] <= packed_revision:
+        return len(slots) - SLOT_BYTES  # the common case: prev_kv for a new event
+    low, high = 0, len(slots) // SLOT_BYTES
     while low < high:
         middle = (low + high) // 2
-        if slots[middle * _HISTORY_SLOT_BYTES : middle * _HISTORY_SLOT_BYTES + 8] <= packed_revision:
+        if slots[middle * SLOT_BYTES : middle * SLOT_BYTES + 8] <= packed_revision:
             low = middle + 1
         else:
             high = middle
-    return (low - 1) * _HISTORY_SLOT_BYTES
+    return (low - 1) * SLOT_BYTES
 
 
 def _unpack_record_keys(slots: bytes | bytearray) -> list[bytes]:
     """Unpack an array of fixed-width revisions into backend record keys, keeping tombstone marks."""
-    packed = bytes(slots)
-    return [
-        packed[
-            position : position
-            + (_HISTORY_SLOT_BYTES if packed[position + RECORD_KEY_BYTES] else RECORD_KEY_BYTES)
-        ]
-        for position in range(0, len(packed), _HISTORY_SLOT_BYTES)
-    ]
+    return record_keys_of_slots(iterate_slots(slots))

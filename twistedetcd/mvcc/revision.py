@@ -3,12 +3,15 @@ The encoding of revisions and records in the backend.
 
 A *record key* is the main revision, ``_`` and the sub revision, big-endian, followed by ``t`` for a
 tombstone.  A *record* is an encoded ``mvccpb.KeyValue``; a tombstone contains only the key.
+A *slot* is a record key of fixed width, for arrays: it has a zero byte where there is no tombstone mark.
 """
 
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
+from itertools import repeat
+from operator import itemgetter
 from struct import Struct
 
 from twistedetcd.pb.kv_pb2 import KeyValue
@@ -25,6 +28,8 @@ FIELDS_AFTER_KEY_PATTERN = re.compile(
 
 RECORD_KEY_BYTES = 17
 TOMBSTONE_MARK = b"t"
+SLOT_BYTES = RECORD_KEY_BYTES + 1
+_SLOT_STRUCT = Struct(f"{SLOT_BYTES}s")
 
 
 def record_key(main: int, sub: int) -> bytes:
@@ -58,6 +63,16 @@ def parse_record_key(key: bytes) -> tuple[int, int, bool]:
 def main_revision_of(key: bytes | bytearray) -> int:
     """Return the main revision of a record key."""
     return int.from_bytes(key[:8], "big")
+
+
+def iterate_slots(slots: bytes | bytearray) -> Iterator[bytes]:
+    """Iterate over an array of slots."""
+    return map(itemgetter(0), _SLOT_STRUCT.iter_unpack(slots))
+
+
+def record_keys_of_slots(slots: Iterable[bytes]) -> list[bytes]:
+    """Return the record key in each slot, with its tombstone mark if any."""
+    return list(map(bytes.removesuffix, slots, repeat(b"\0")))
 
 
 def record(key: bytes, created: bytes, modified: bytes, version: int, value: bytes, lease: int) -> bytes:

@@ -290,8 +290,7 @@ class Store:
             dropped = next(obsolete_batches, None)
             if dropped is None:
                 break
-            for record_key in dropped:
-                self._write_buffer.remove_record(record_key)
+            self._write_buffer.remove_records(dropped)
             self.compacted += len(dropped)
             yield
         self._write_buffer.put(META, FINISHED_COMPACTION_KEY, revisions.record_key(revision, 0))

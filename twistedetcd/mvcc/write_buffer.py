@@ -110,12 +110,12 @@ class WriteBuffer:
             self._record_chunks.append(self._newest_record_chunk)
             self._newest_record_chunk = {}
 
-    def remove_record(self, record_key: bytes) -> None:
-        """Delete a record from the ``key`` bucket."""
-        self._removed_records[record_key] = None
-        self.operations += 1
-        self.bytes += len(record_key)
-        if record_key in self._record_cache:
+    def remove_records(self, record_keys: Sequence[bytes]) -> None:
+        """Delete records from the ``key`` bucket."""
+        self._removed_records.update(dict.fromkeys(record_keys))
+        self.operations += len(record_keys)
+        self.bytes += sum(map(len, record_keys))
+        for record_key in filter(self._record_cache.__contains__, record_keys):
             self._record_cache_bytes -= len(self._record_cache.pop(record_key))
 
     def put(self, bucket: bytes, key: bytes, value: bytes) -> None:
@@ -127,7 +127,7 @@ class WriteBuffer:
         self._add_write_to_batch(bucket, key, None)
 
     def _add_write_to_batch(self, bucket: bytes, key: bytes, value: bytes | None) -> None:
-        assert bucket != KEY, "records are written with put_record() and remove_record()"
+        assert bucket != KEY, "records are written with put_record() and remove_records()"
         self._unsealed_batch.setdefault(bucket, {})[key] = value
         self.operations += 1
         self.bytes += len(key) + len(value or b"")
