@@ -11,7 +11,7 @@ An import hook adds the aliases when it loads a module, so the module's source d
 from __future__ import annotations
 
 import sys
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from importlib import import_module
 from importlib.machinery import ModuleSpec, PathFinder, SourceFileLoader
 from importlib.util import find_spec
@@ -66,11 +66,20 @@ class _OldNameAliasLoader(SourceFileLoader):
         super().exec_module(module)
         relative = self.name.removeprefix(_PACKAGE_PREFIX)
         current_names = set(vars(module))
-        for old, new in RENAMES_BY_MODULE.get(relative, {}).items():
-            setattr(module, old, getattr(module, new))
-        for class_name, renames in MEMBER_RENAMES_BY_MODULE.get(relative, {}).items():
-            alias_members(getattr(module, class_name), renames)
+        renames = RENAMES_BY_MODULE.get(relative, {})
+        _alias_names(module, renames)
+        for class_name, member_renames in MEMBER_RENAMES_BY_MODULE.get(relative, {}).items():
+            alias_members(getattr(module, class_name), member_renames)
         if relative in ADAPTERS_BY_MODULE:
             ADAPTERS_BY_MODULE[relative](module)
         if hasattr(module, "__all__"):  # so that ``import *`` still provides the old names
-            module.__all__.extend(sorted(vars(module).keys() - current_names))
+            module.__all__.extend(sorted({*vars(module), *renames} - current_names))
+
+
+def _alias_names(module: ModuleType, renames: Mapping[str, str]) -> None:
+    """Give a module its old names.  If it imports its exports on first use, the old names do so too."""
+    namespace = vars(module)
+    if (get_export := namespace.get("__getattr__")) is None:
+        namespace.update({old: namespace[new] for old, new in renames.items()})
+    else:
+        namespace["__getattr__"] = lambda name: get_export(renames.get(name, name))

@@ -7,7 +7,6 @@ Each function receives a module that has just been loaded, and adds to it.
 from __future__ import annotations
 
 from collections.abc import Callable
-from importlib import import_module
 from math import inf
 from typing import Any, Protocol
 
@@ -38,10 +37,6 @@ def _adapt_channel(module: Any) -> None:
         lambda given: module.ChannelDependencies(given["dial"], given["clock"], given["jitter"]),
         runtime="dial clock jitter",
     )
-
-
-def _adapt_config(module: Any) -> None:
-    module.version_text = import_module("twistedetcd.config.manual").version_text
 
 
 def _adapt_keepalive(module: Any) -> None:
@@ -101,7 +96,6 @@ ADAPTERS_BY_MODULE: dict[str, Callable[[Any], None]] = {
     "client.channel": _adapt_channel,
     "client.election": lambda module: _accept_former_arguments(module.Leadership, position="place"),
     "client.lock": lambda module: _accept_former_arguments(module.HeldLock, position="place"),
-    "config": _adapt_config,
     "protocols.http2.keepalive": _adapt_keepalive,
     "protocols.turn": _adapt_turn,
     "startup.initial_cluster": lambda module: _accept_former_field(

@@ -8,73 +8,21 @@ or ``010`` is rarely what the operator meant.  Keys are case-insensitive.
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterator, Mapping
-from types import MappingProxyType
-from typing import IO, Any, NamedTuple
+from collections.abc import Iterator
+from typing import Any, NamedTuple
 
 import yaml
 
-from twistedetcd.config.flagtable import FILE_ONLY_SETTINGS, FLAG_BY_NAME, Flag
+from twistedetcd.config.file_keys import (
+    DOTTED_KEY_BY_FLAG,
+    FILE_KEYS,
+    FLAG_NAMES_BY_YAML_SECTION,
+    ReadFileFunction,
+)
+from twistedetcd.config.flagtable import Flag
 from twistedetcd.config.kinds import DURATION_TYPE, FlagValue
 from twistedetcd.config.settings import FlagSetting, did_you_mean_hint, parse_flag_text
 from twistedetcd.errors import ConfigError
-
-_TRANSPORT_SECURITY_KEYS = (
-    "cert-file",
-    "key-file",
-    "client-cert-file",
-    "client-key-file",
-    "client-cert-auth",
-)
-_FLAG_NAMES_BY_YAML_SECTION: Mapping[str, Mapping[str, str]] = {
-    "client-transport-security": {
-        key: key for key in (*_TRANSPORT_SECURITY_KEYS, "trusted-ca-file", "auto-tls")
-    }
-    | {"allowed-hostname": "client-cert-allowed-hostname", "allowed-cn": "client-cert-allowed-cn"},
-    "peer-transport-security": {
-        key: f"peer-{key}"
-        for key in (*_TRANSPORT_SECURITY_KEYS, "trusted-ca-file", "auto-tls", "skip-client-san-verification")
-    }
-    | {"allowed-hostname": "peer-cert-allowed-hostname", "allowed-cn": "peer-cert-allowed-cn"},
-    # etcd has no keys for revocation lists, but its parser accepts the names of these Go fields.
-    "clienttlsinfo": {"crlfile": "client-crl-file"},
-    "peertlsinfo": {"crlfile": "peer-crl-file"},
-    "socket-options": {key: f"socket-{key}" for key in ("reuse-port", "reuse-address")},
-    "discovery-config": {"token": "discovery-token"},
-    "discovery-config.client": {
-        key: f"discovery-{key}"
-        for key in ("endpoints", "dial-timeout", "request-timeout", "keepalive-time", "keepalive-timeout")
-    },
-    "discovery-config.client.secure": {
-        key: f"discovery-{key}"
-        for key in ("cert", "key", "cacert", "insecure-transport", "insecure-skip-tls-verify")
-    },
-    "discovery-config.client.auth": {"username": "discovery-user", "password": "discovery-password"},
-}
-_FLAG_BY_DOTTED_KEY = {
-    f"{section}.{key}": name
-    for section, keys in _FLAG_NAMES_BY_YAML_SECTION.items()
-    for key, name in keys.items()
-}
-_DOTTED_KEY_BY_FLAG = {name: path for path, name in _FLAG_BY_DOTTED_KEY.items()}
-"""The dotted key of each flag that belongs in a nested section of the file."""
-_COMMAND_LINE_ONLY_FLAGS = {"raft-read-timeout", "raft-write-timeout", "discovery-fallback"}
-_COMMAND_LINE_ONLY_FLAGS |= {"version", "config-file", *_FLAG_BY_DOTTED_KEY.values()}
-_SETTING_BY_NAME = {**FLAG_BY_NAME, **{setting.name: setting for setting in FILE_ONLY_SETTINGS}}
-
-FILE_KEYS: Mapping[str, Flag] = MappingProxyType(
-    {
-        name: flag
-        for name, flag in FLAG_BY_NAME.items()
-        if name not in _COMMAND_LINE_ONLY_FLAGS and not flag.ignored
-    }
-    | {path: _SETTING_BY_NAME[name] for path, name in _FLAG_BY_DOTTED_KEY.items()}
-    | {"experimental-snapshot-catch-up-entries": FLAG_BY_NAME["experimental-snapshot-catchup-entries"]}
-)
-"""The flag that each configuration file key sets.  Nested keys are joined with dots."""
-
-ReadFileFunction = Callable[[str], bytes | str | IO[Any]]
-"""A function that takes a path and returns the file's contents or an open file."""
 
 _YAML_LOADER: Any = getattr(yaml, "CSafeLoader", yaml.SafeLoader)
 """Prefer libyaml, from which etcd's parser derives.  The pure-Python loader is slightly stricter."""
@@ -110,8 +58,8 @@ def read_file_settings(path: str, read_file: ReadFileFunction, warnings: list[st
         source = f"{entry.key} in line {entry.line} of the config file"
         flag = FILE_KEYS.get(entry.key.lower())
         if flag is None:
-            if entry.value.value != "" or entry.key.lower() not in _FLAG_NAMES_BY_YAML_SECTION:
-                nested_key = _DOTTED_KEY_BY_FLAG.get(entry.key.lower())
+            if entry.value.value != "" or entry.key.lower() not in FLAG_NAMES_BY_YAML_SECTION:
+                nested_key = DOTTED_KEY_BY_FLAG.get(entry.key.lower())
                 hint = (
                     f"; did you mean {nested_key}?" if nested_key else did_you_mean_hint(entry.key, FILE_KEYS)
                 )

@@ -13,7 +13,7 @@ from typing import Any, Literal, NamedTuple, Unpack
 from urllib.parse import urlsplit
 
 from twistedetcd.config.checks import validate_config_fields
-from twistedetcd.config.file import FILE_KEYS, ReadFileFunction, read_file_settings
+from twistedetcd.config.file_keys import FILE_KEYS, ReadFileFunction
 from twistedetcd.config.flagtable import (
     DEFAULT_LOG_ROTATION_JSON,
     DEFAULT_PEER_URL,
@@ -384,6 +384,8 @@ def _parse_config(
         raise EarlyExit(format_plugin_list())
     path = _flag_value_or_empty(settings, "config-file") or environment.get(env_var_name("config-file"))
     if path:
+        from twistedetcd.config.file import read_file_settings  # It loads YAML.
+
         settings = read_file_settings(str(path), read_file, warnings)
     else:
         settings |= _settings_from_environment(environment, settings, warnings)

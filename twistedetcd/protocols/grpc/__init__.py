@@ -1,18 +1,23 @@
 """gRPC calls on an HTTP/2 connection, without I/O."""
 
-from twistedetcd.protocols.grpc.server import (
-    MESSAGE_BYTES_MAX,
-    PARTIAL_BODY_BYTES_MAX,
-    POSTPONED_READS_MAX,
-    SENT_MESSAGE_BYTES_MAX,
-    Call,
-    Code,
-    Connection,
-    Method,
-    Receiver,
-    Refusal,
-    Request,
-)
+from typing import TYPE_CHECKING
+
+from twistedetcd.util.lazy_exports import export_lazily
+
+if TYPE_CHECKING:
+    from twistedetcd.protocols.grpc.server import (
+        MESSAGE_BYTES_MAX,
+        PARTIAL_BODY_BYTES_MAX,
+        POSTPONED_READS_MAX,
+        SENT_MESSAGE_BYTES_MAX,
+        Call,
+        Code,
+        Connection,
+        Method,
+        Receiver,
+        Refusal,
+        Request,
+    )
 
 __all__ = [
     "MESSAGE_BYTES_MAX",
@@ -27,3 +32,4 @@ __all__ = [
     "Refusal",
     "Request",
 ]
+export_lazily(__name__, "server")  # a client needs none of it
