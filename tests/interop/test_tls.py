@@ -8,6 +8,7 @@ import shutil
 import socket
 import ssl
 import subprocess
+import sys
 import urllib.error
 import urllib.request
 from http.client import HTTPSConnection
@@ -344,6 +345,16 @@ class RefusedTests(TLSCase):
             self.assertRaises(OSError, http_get, *arguments)
             shutil.copy(self.authority.ca_file, directory)
             self.assertIn("etcdserver", http_get(*arguments))
+
+    def test_twistedetcdctl_uses_tls_although_it_loads_twisted_without_tls(self) -> None:
+        self.start()
+        script = Path(sys.executable).with_name("twistedetcdctl")
+        command = [script, f"--endpoints=https://{self.server.endpoint}", "put", "a", "b"]
+        command += ["--dial-timeout=30s", "--command-timeout=30s"]
+        ca_file = self.authority.ca_file
+        for flags, variables in (([f"--cacert={ca_file}"], {}), ([], {"SSL_CERT_FILE": ca_file})):
+            output = subprocess.check_output([*command, *flags], env={**ENVIRONMENT, **variables})
+            self.assertEqual(b"OK\n", output)
 
     def test_plaintext_on_a_tls_port_closes_only_that_connection(self) -> None:
         self.start()

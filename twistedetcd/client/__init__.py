@@ -7,7 +7,7 @@ An etcd client for Twisted applications, and its gRPC transport.
 - ``recipes``: work queues, semaphores and registrations.  They share ``timed_wait`` with locks.
 - ``admin``: its methods for members, maintenance, users and roles.
 - ``channel``: the network channel, with load balancing (``balancer``), ``retry`` and ``login``.
-- ``connection``, ``http2``, ``headers``, ``dialing``, ``addresses``: a single gRPC connection.
+- ``connection``, ``http2``, ``headers``, ``dialing``, ``tls``, ``addresses``: a single gRPC connection.
 
 A write is retried only if it was certainly not applied; a wrong rule in ``retry`` could apply it twice.
 This package reaches members only through etcd's API and never imports ``api`` or ``server``.

@@ -13,7 +13,6 @@ from collections.abc import Callable, Sequence
 from typing import Any
 
 from google.protobuf.message import DecodeError, Message
-from OpenSSL import SSL
 from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IDelayedCall, IReactorTime
 from twisted.internet.protocol import Protocol, connectionDone
@@ -33,7 +32,6 @@ from twistedetcd.protocols.http2.framing import ErrorCode, EventKind
 from twistedetcd.protocols.http2.hpack import Header, encode
 from twistedetcd.protocols.http2.keepalive import ConnectionLifetime, KeepaliveAction, KeepalivePolicy
 from twistedetcd.protocols.tcp import disable_nagle
-from twistedetcd.protocols.tls.verification import describe_tls_failure
 from twistedetcd.util.timer import Timer
 
 MESSAGE_BYTES_MAX = 2**31 - 1
@@ -386,10 +384,11 @@ class Connection(Protocol):
             call.stream_lost(reason, argument == ErrorCode.REFUSED_STREAM)
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:
-        if reason.check(SSL.Error):
-            description = describe_tls_failure(reason)
-        else:
-            description = f"connection lost: {reason.getErrorMessage().rstrip('.')}"
+        description = f"connection lost: {reason.getErrorMessage().rstrip('.')}"
+        if self._url_scheme == "https":
+            from twistedetcd.client.tls import describe_tls_error  # The dialer has imported it.
+
+            description = describe_tls_error(reason) or description
         if not self._http2_connection.ready and "certificate" not in description:
             alternative = "http://, without TLS" if self._url_scheme == "https" else "https://, with TLS"
             description += f" (before the HTTP/2 handshake; check whether the endpoint needs {alternative})"

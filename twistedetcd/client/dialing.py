@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from twisted.internet.defer import CancelledError, Deferred
 from twisted.internet.endpoints import UNIXClientEndpoint
@@ -19,10 +18,12 @@ from twistedetcd.client.addresses import parse_tcp_or_unix_endpoint as parse_tcp
 from twistedetcd.client.connection import MESSAGE_BYTES_MAX, PING_INTERVAL_SECONDS_MIN, Connection
 from twistedetcd.client.retry import UnsentError
 from twistedetcd.protocols.http2.keepalive import KeepalivePolicy
-from twistedetcd.protocols.tls import ClientTLS, TLSOptions
-from twistedetcd.sockets.endpoints import TLSClientEndpoint
 from twistedetcd.sockets.resolver import HostResolver, ResolvingEndpoint
 from twistedetcd.sockets.reuse import CancellableEndpoint
+
+if TYPE_CHECKING:
+    from twistedetcd.client.tls import TLSWrapper
+    from twistedetcd.protocols.tls import TLSOptions
 
 
 class Dialer:
@@ -55,11 +56,7 @@ class Dialer:
         self._reactor = reactor
         self._hostname_resolver = HostResolver(reactor)
         self._uses_tls_by_default = tls is not None
-        options = tls or TLSOptions()
-        # Go etcd serves HTTP/1.1 to a client that does not ask for HTTP/2 by ALPN.
-        self._client_tls_contexts = ClientTLS(replace(options, protocols=options.protocols or (b"h2",)))
-        if tls is not None:
-            self._client_tls_contexts.load()
+        self._tls_wrapper = None if tls is None else self._build_tls_wrapper(tls)
         self._dial_timeout_seconds = dial_seconds
         self._message_bytes_max = message_bytes_max
         self._keepalive_policy = KeepalivePolicy(
@@ -109,9 +106,14 @@ class Dialer:
         if target.scheme in UNIX_SCHEMES:
             # Like etcd's clients, use the socket's file name as the server name.
             name = name.rpartition("/")[2].partition(":")[0]
-        return TLSClientEndpoint(
-            self._client_tls_contexts.creator(name), self._plaintext_endpoint(target), self._reactor
-        )
+        if self._tls_wrapper is None:
+            self._tls_wrapper = self._build_tls_wrapper(None)
+        return self._tls_wrapper.wrap(self._plaintext_endpoint(target), name)
+
+    def _build_tls_wrapper(self, options: TLSOptions | None) -> TLSWrapper:
+        from twistedetcd.client.tls import TLSWrapper  # A command without TLS does not load OpenSSL.
+
+        return TLSWrapper(options, self._reactor)
 
     def _plaintext_endpoint(self, target: EndpointAddress) -> IStreamClientEndpoint:
         """Return the plaintext Twisted endpoint for a target."""

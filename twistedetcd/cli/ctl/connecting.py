@@ -4,14 +4,15 @@ from __future__ import annotations
 
 import random
 from collections.abc import Mapping, Sequence
+from importlib import import_module
 from typing import Any
 
 from twistedetcd.cli.addresses import normalize_endpoint
 from twistedetcd.cli.errors import EXIT_BAD_CONNECTION, CommandError, bad_arguments_error
 from twistedetcd.client.channel import ChannelDependencies, NetworkChannel
 from twistedetcd.client.dialing import Dialer
+from twistedetcd.errors import TLSFileError
 from twistedetcd.interfaces import IChannel
-from twistedetcd.protocols.tls import TLSFileError, TLSOptions
 
 
 def connect(
@@ -36,6 +37,8 @@ def connect(
         raise bad_arguments_error(f"KeyFile and CertFile must both be present[key: {key}, cert: {cert}]")
     tls = None
     if cert or cacert or settings["insecure-skip-tls-verify"] or not settings["insecure-transport"]:
+        from twistedetcd.protocols.tls import TLSOptions  # It loads OpenSSL.
+
         tls = TLSOptions(
             cert_file=cert,
             key_file=key,
@@ -43,6 +46,9 @@ def connect(
             skip_verify=settings["insecure-skip-tls-verify"],
             protocols=(b"h2",),
         )
+    addresses = [normalize_endpoint(endpoint) for endpoint in endpoints]
+    if any(address.startswith(("https:", "unixs:")) for address in addresses):
+        import_module("twistedetcd.client.tls")  # now, so that it does not count against the timeouts
     size_options = {"message_bytes_max": settings["max-recv-bytes"]} if settings["max-recv-bytes"] else {}
     try:
         dialer = Dialer(
@@ -54,7 +60,7 @@ def connect(
             **size_options,
         )
         channel = NetworkChannel(
-            [normalize_endpoint(endpoint) for endpoint in endpoints],
+            addresses,
             ChannelDependencies(dialer.connect, reactor, random.random),
             user=settings["user"],
             password=settings["password"],

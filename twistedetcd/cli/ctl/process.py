@@ -7,6 +7,7 @@ import subprocess
 import sys
 from collections.abc import Callable, Coroutine, Mapping, Sequence
 from functools import cached_property
+from importlib import import_module
 from threading import Thread
 from typing import TYPE_CHECKING, Any, TypeVar
 
@@ -31,6 +32,7 @@ class ProcessRuntime:
         """The global reactor, switched to the monotonic clock."""
         import time
 
+        _import_twisted_without_openssl()
         from twisted.internet import reactor
 
         global_reactor: Any = reactor
@@ -41,6 +43,7 @@ class ProcessRuntime:
         self, settings: Mapping[str, Any], endpoints: Sequence[str], requires_leader: bool = False
     ) -> IChannel:
         """Return a network channel, first starting to log to stderr if ``--debug`` is set."""
+        _import_twisted_without_openssl()
         from twistedetcd.cli.ctl.connecting import connect
 
         if settings["debug"] and not self._is_debug_log_started:
@@ -120,3 +123,21 @@ class ProcessRuntime:
         [result] = results
         if isinstance(result, Failure):
             result.raiseException()
+
+
+def _import_twisted_without_openssl() -> None:
+    """
+    Import Twisted's networking as if pyOpenSSL, which is optional there, were not installed.
+
+    Loading it takes a fifth of a command's time.  Twisted then lacks only ``connectSSL``, ``startTLS`` and
+    its TLS endpoints.  The client uses none of them: `twistedetcd.client.tls` adds TLS where it is needed.
+    """
+    if "OpenSSL" in sys.modules:
+        return
+    modules: dict[str, Any] = sys.modules
+    modules["OpenSSL"] = None  # makes its import fail
+    try:
+        import_module("twisted.internet.posixbase")
+        import_module("twisted.internet.endpoints")
+    finally:
+        del modules["OpenSSL"]
