@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import os
 import signal
 
@@ -13,6 +14,7 @@ def main() -> None:
         # after the store is open.  Until then, exit as abruptly as the signal would end any other process.
         for number in (signal.SIGTERM, signal.SIGINT):
             signal.signal(number, lambda *_: os._exit(0))
+    gc.disable()  # until `tap.makeService` returns
     from twistedetcd import tap
 
     tap.main()

@@ -39,21 +39,15 @@ from twistedetcd.protocols.http1.client import HTTPClient, HTTPResponse
 from twistedetcd.server.auto.messages import State
 from twistedetcd.server.automation import AutomaticActions
 from twistedetcd.server.member import EtcdServer
-from twistedetcd.sockets.discovery import discover, system_resolver
 from twistedetcd.sockets.security import ensure_auto_tls_certificates
 from twistedetcd.startup.advertising import default_route_address, with_advertise_address
-from twistedetcd.startup.auto.opening import (
-    LastRun,
-    may_reopen,
-    record_damage_for_next_start,
-)
+from twistedetcd.startup.auto.reopening import LastRun, may_reopen, record_damage_for_next_start
 from twistedetcd.startup.disk import is_data_locked_error, is_first_start
 from twistedetcd.startup.initial_cluster import JoinInfo
 from twistedetcd.startup.joining import first_start_needs_network, prepare_first_start
 from twistedetcd.startup.open_member import MemberOwner, OpenMember, Resources
+from twistedetcd.startup.optional_modules import import_optional_modules
 from twistedetcd.startup.paths import with_absolute_paths
-from twistedetcd.startup.unattended import Starter, open_unattended
-from twistedetcd.startup.v3_discovery import discovery_dialer, register
 from twistedetcd.util.log_events import log_event
 from twistedetcd.util.monotonic import monotonic_reactor
 
@@ -125,6 +119,7 @@ class EtcdService(MultiService):
         endpoints: Sequence[str] = (),
     ) -> None:
         super().__init__()
+        import_optional_modules(config)
         self._config = config
         self._unwrapped_reactor = reactor
         self._reactor: Any = None
@@ -365,6 +360,8 @@ class EtcdService(MultiService):
 
     async def _open_unattended(self, last_run: LastRun | None) -> Deferred[None]:
         """Open a self-managing member, or a single one with ``--restore-if-empty``."""
+        from twistedetcd.startup.unattended import Starter, open_unattended  # see `optional_modules`
+
         if is_first_start(self._config, LocalFiles()):
             self._config = with_advertise_address(self._config, default_route_address)
         starter = Starter(self._reactor, self._automatic_actions, self.on_waiting, self._open_when_unlocked)
@@ -410,11 +407,15 @@ class EtcdService(MultiService):
         """Complete the configuration from the host, DNS and the discovery service, then query the peers."""
         self._config = with_advertise_address(self._config, default_route_address)
         if self._config.discovery_srv:
+            from twistedetcd.sockets.discovery import discover, system_resolver  # see `optional_modules`
+
             warnings_logged = len(self._config.warnings)
             self._config = await discover(self._config, self._dns_resolver or system_resolver(self._reactor))
             for warning in self._config.warnings[warnings_logged:]:
                 self._log.warn("{reason}", reason=warning)
         if self._config.discovery_token:
+            from twistedetcd.startup.v3_discovery import discovery_dialer, register  # see `optional_modules`
+
             self.on_waiting("discovery")
             dial = discovery_dialer(self._config, self._reactor).connect
             self._config = await register(self._config, dial, self._reactor)

@@ -21,7 +21,7 @@ from contextlib import suppress
 from dataclasses import replace
 from importlib import import_module
 from platform import python_implementation
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from twisted.application.service import IService, MultiService, Service
 from twisted.internet.defer import Deferred, DeferredList, maybeDeferred
@@ -33,13 +33,11 @@ from twisted.python.logfile import LogFile as TwistdLogFile
 from twisted.python.usage import Options as TwistedOptions
 
 from twistedetcd.cli import aliases
-from twistedetcd.cli import tcp_proxy as gateway
 from twistedetcd.cli.daemon import system
 from twistedetcd.cli.daemon.logs import BufferedLogObserver, BufferedLogOutput, make_log_observer
 from twistedetcd.cli.daemon.notify import SystemdNotifier
 from twistedetcd.cli.daemon.startup_report import StartupStatusReporter
 from twistedetcd.cli.daemon.watchdog import ReactorWatchdog
-from twistedetcd.cli.tcp_proxy import GatewayConfig, GatewayService, parse_gateway_flags
 from twistedetcd.config import Config, EarlyExit, parse
 from twistedetcd.errors import ConfigError, MemberError, MemberRemovedError, UsageError
 from twistedetcd.protocols import yielding
@@ -49,6 +47,9 @@ from twistedetcd.util.log_buffer import LogBuffer, flush_logs_before_exit
 from twistedetcd.util.log_events import log_event
 from twistedetcd.util.logfiles import LogFile, parse_rotation_settings
 from twistedetcd.util.twisted_private import exit_signal, get_log_observers
+
+if TYPE_CHECKING:
+    from twistedetcd.cli.tcp_proxy import GatewayConfig
 
 _M_TRIM_THRESHOLD, _M_MMAP_THRESHOLD = -1, -3  # malloc.h
 _MALLOC_MMAP_THRESHOLD_BYTES = (
@@ -66,8 +67,6 @@ _CONFIG_FILE_LOADED_MESSAGE = (
 )
 _FOREGROUND_WAIT_TIMEOUT_SECONDS = 2.0
 """How long ``twistd etcd`` waits for a daemon that depends on other processes before it reports success."""
-_USAGE_BY_SUBCOMMAND = {"gateway": gateway.GATEWAY_USAGE_TEXT, "alias": aliases.ALIASES_USAGE_TEXT}
-"""The usage text of each subcommand."""
 _log = Logger()
 
 
@@ -83,12 +82,17 @@ class Options(TwistedOptions):
         system.avoid_select_reactor()
         arguments = list(options or ())
         command = arguments[0] if arguments else ""
+        wants_help = bool({"-h", "--help"} & {*arguments})
         try:
-            if command in _USAGE_BY_SUBCOMMAND and {"-h", "--help"} & {*arguments}:
-                raise EarlyExit(_USAGE_BY_SUBCOMMAND[command])
             if command == "gateway":
-                self.gateway = parse_gateway_flags(arguments[1:])
+                from twistedetcd.cli import tcp_proxy  # A member does not need it.
+
+                if wants_help:
+                    raise EarlyExit(tcp_proxy.GATEWAY_USAGE_TEXT)
+                self.gateway = tcp_proxy.parse_gateway_flags(arguments[1:])
             elif command == "alias":
+                if wants_help:
+                    raise EarlyExit(aliases.ALIASES_USAGE_TEXT)
                 raise EarlyExit(aliases.create_aliases(arguments[1:], sys.argv[0]))
             else:
                 self.config = _with_image_defaults(parse(arguments, os.environ, _read_config_file))
@@ -97,7 +101,7 @@ class Options(TwistedOptions):
             sys.stdout.write(early_exit.text)
             raise SystemExit(0) from None
         except UsageError as error:
-            program = f"twistedetcd {command}" if command in _USAGE_BY_SUBCOMMAND else "twistedetcd"
+            program = f"twistedetcd {command}" if command in ("gateway", "alias") else "twistedetcd"
             sys.stderr.write(f"{error}\nTry '{program} --help' for the flags.\n")
             raise SystemExit(1 if command == "gateway" else 2) from None  # as each of etcd's does
         except ConfigError as error:
@@ -365,6 +369,8 @@ class GatewayProcess(StandaloneProcess):
     def __init__(self, config: GatewayConfig, own_log: bool, twistd: Any = None) -> None:
         from twisted.internet import reactor
 
+        from twistedetcd.cli.tcp_proxy import GatewayService
+
         super().__init__(own_log, twistd)
         GatewayService(config, reactor, exit_with_failure, on_ready=self.mark_ready).setServiceParent(self)
 
@@ -518,9 +524,19 @@ def _flush_and_exit_with_failure() -> None:
 
 def makeService(options: Options) -> IService:
     """Create the service that ``twistd etcd`` runs, without opening any resources."""
-    twistd: Any = options.parent
     if hasattr(gc, "set_threshold"):  # not on PyPy
         gc.set_threshold(_GC_ALLOCATION_THRESHOLD, 50, 50)
+    gc.disable()  # Imports leave almost no garbage, and looking for it would take a tenth of the start.
+    try:
+        process = _build_process(options)
+        _freeze_existing_objects()  # the modules, which no collection then needs to traverse
+    finally:
+        gc.enable()
+    return process
+
+
+def _build_process(options: Options) -> StandaloneProcess:
+    twistd: Any = options.parent
     path = _twistd_log_path(twistd)
     own_log = path is None
     if options.gateway is not None:
@@ -532,9 +548,7 @@ def makeService(options: Options) -> IService:
             config = replace(config, warnings=(*config.warnings, warning))
         else:
             own_log = path != "-" or bool(twistd["nodaemon"])  # twistd refuses stdout for a daemon
-    process = MemberProcess(config, own_log, twistd)
-    _freeze_existing_objects()  # the modules, which the collection in `mark_ready` then need not traverse
-    return process
+    return MemberProcess(config, own_log, twistd)
 
 
 def _freeze_existing_objects() -> None:

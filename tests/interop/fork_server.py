@@ -32,6 +32,7 @@ SAVE_SECONDS_MAX = 5.0
 MODULES = (
     "twistedetcd.tap",
     "twistedetcd.service",
+    "twistedetcd.config.file",
     "twistedetcd.backends.lmdb",
     "twistedetcd.backends.memory",
     "twisted.scripts.twistd",
@@ -42,7 +43,7 @@ MODULES = (
     "twisted.words.iwords",
     "unittest",
 )
-"""The modules that every member imports, except the reactor, which must not be shared."""
+"""The modules that members import, except the reactor, which must not be shared."""
 
 
 class Child:
@@ -178,7 +179,10 @@ def _set_up_child(flags: Sequence[str], log: str, directory: str, environment: M
 
 if __name__ == "__main__":
     signal.signal(signal.SIGINT, signal.SIG_IGN)  # Ctrl-C is meant for the test runner
+    gc.disable()  # until a forked member has built its service
     for name in MODULES:
+        import_module(name)
+    for name in import_module("twistedetcd.startup.optional_modules").CONDITION_BY_MODULE:
         import_module(name)
     assert "twisted.internet.reactor" not in sys.modules, "all would share it"
     if hasattr(gc, "freeze"):  # PyPy has none

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from typing import TYPE_CHECKING
 
 from twisted.internet.defer import execute
 
@@ -28,11 +29,13 @@ from twistedetcd.api.security.guards import guard
 from twistedetcd.api.security.identity import Identity
 from twistedetcd.api.security.passwords import Passwords
 from twistedetcd.api.security.tokens import SimpleTokens
-from twistedetcd.backup.service import BackupService
 from twistedetcd.interfaces import ICallLink
 from twistedetcd.pb.services import METHODS
 from twistedetcd.protocols.grpc import Method
 from twistedetcd.server.member import EtcdServer
+
+if TYPE_CHECKING:
+    from twistedetcd.backup.service import BackupService
 
 
 def methods(

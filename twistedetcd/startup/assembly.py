@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
+from typing import TYPE_CHECKING
 
 from twisted.internet.defer import Deferred
 from twisted.logger import Logger
@@ -27,7 +28,6 @@ from twistedetcd.apply.quota import QuotaApplier
 from twistedetcd.apply.request import RequestEncoder
 from twistedetcd.apply.responses import Header
 from twistedetcd.apply.state import build_applier_chain
-from twistedetcd.backup.service import BackupService
 from twistedetcd.cluster.legacytree import encode_membership
 from twistedetcd.cluster.members import Cluster
 from twistedetcd.config import Config
@@ -50,9 +50,6 @@ from twistedetcd.raft.node import RawNode
 from twistedetcd.raft.types import Snapshot
 from twistedetcd.server.alarms import AlarmController
 from twistedetcd.server.apply_loop import ApplyLoop
-from twistedetcd.server.auto.leader import LeaderContext
-from twistedetcd.server.auto.manager import AutoMembership, AutoOptions
-from twistedetcd.server.auto.seeds import Seeds
 from twistedetcd.server.bootstrap import read_consistent_index
 from twistedetcd.server.consensus.catch_up_log import CatchUpDirectory, CatchUpLog
 from twistedetcd.server.consensus.intake import AdmissionConditions, RequestIntake
@@ -107,6 +104,10 @@ from twistedetcd.startup.host import HostEnvironment
 from twistedetcd.startup.housekeeping import Housekeeping, build_backend_quota
 from twistedetcd.startup.local_records import LocalRecords
 from twistedetcd.startup.monitoring import Monitoring
+
+if TYPE_CHECKING:
+    from twistedetcd.backup.service import BackupService
+    from twistedetcd.server.auto.manager import AutoMembership
 
 INITIAL_REQUEST_ID_BOUND = 1 << 47  # bound on the first request id, leaving half of the range for counting up
 GRPC_OVERHEAD_BYTES = 512 * 1024  # how much larger than an entry a gRPC request may be
@@ -209,11 +210,7 @@ class MemberAssembly:
         links = self._build_call_interceptors(identity)
         self.has_interceptors = bool(links)
         self.client_traffic = ClientTraffic(identity)
-        self.backups = (
-            None
-            if host.backups is None
-            else BackupService(self.member, self.raft_log, config, host.backups, self.history_namer)
-        )
+        self.backups = self._build_backup_service()
         if self.backups is not None:
             self.member.warnings.sources.append(self.backups.warnings)
         if self.auto_membership is not None:
@@ -509,12 +506,24 @@ class MemberAssembly:
             on_fatal_error=self._host_environment.on_failure,
         )
 
+    def _build_backup_service(self) -> BackupService | None:
+        environment = self._host_environment.backups
+        if environment is None:
+            return None
+        from twistedetcd.backup.service import BackupService  # see `optional_modules`
+
+        return BackupService(self.member, self.raft_log, self._config, environment, self.history_namer)
+
     def _build_auto_membership(
         self, consensus: ConsensusComponents, records: PeerRecords
     ) -> AutoMembership | None:
         config, host = self._config, self._host_environment
         if config.initial_cluster_state != "auto":
             return None
+        from twistedetcd.server.auto.leader import LeaderContext  # see `optional_modules`
+        from twistedetcd.server.auto.manager import AutoMembership, AutoOptions
+        from twistedetcd.server.auto.seeds import Seeds
+
         assert host.send_auto_request is not None, "the host does not support this mode"
         context = LeaderContext(
             host.clock,

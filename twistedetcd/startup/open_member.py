@@ -32,13 +32,13 @@ from twistedetcd.interfaces import ICallLink, IHTTPCarrier, IPeerTransport
 from twistedetcd.peers.tcp import ETCD_COMPATIBLE_TRANSPORTS
 from twistedetcd.protocols import yielding
 from twistedetcd.protocols.grpc.calls import Method
+from twistedetcd.server.auto.messages import SendFunction
 from twistedetcd.server.automation import AutomaticActions
 from twistedetcd.server.member import EtcdServer, PeriodicTask
 from twistedetcd.server.warnings.conditions import descriptor_warnings
 from twistedetcd.server.warnings.sampling import Sampler
 from twistedetcd.sockets.listener_watch import ClosedListenerMonitor
 from twistedetcd.startup.assembly import MemberAssembly
-from twistedetcd.startup.auto.network import AutoNetwork
 from twistedetcd.startup.certificates import CertificateInspector, certificate_warnings
 from twistedetcd.startup.clientports import ClientPorts, connections_max
 from twistedetcd.startup.conversion.in_place import convert_from_etcd
@@ -196,7 +196,7 @@ class OpenMember:
             jitter=random.random,
             transport=transport,
             join_info=join_info,
-            send_auto_request=AutoNetwork(config, clock).send if is_auto_mode else None,
+            send_auto_request=_auto_request_sender(config, clock) if is_auto_mode else None,
             automatic_actions=owner.automatic_actions,
             on_failure=owner.on_failure,
             run_in_password_thread=self._add_thread_pool("hasher", PASSWORD_HASH_THREADS).run,
@@ -273,6 +273,12 @@ class OpenMember:
         pool = ThreadPoolService(self._owner.reactor, name, threads)
         pool.setServiceParent(self._resources.services)
         return pool
+
+
+def _auto_request_sender(config: Config, reactor: Any) -> SendFunction:
+    from twistedetcd.startup.auto.network import AutoNetwork  # see `optional_modules`
+
+    return AutoNetwork(config, reactor).send
 
 
 def _open_backup_environment(config: Config, reactor: Any) -> BackupEnvironment | None:

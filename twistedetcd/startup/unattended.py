@@ -14,7 +14,8 @@ from twistedetcd.failures import is_system_error
 from twistedetcd.files.local import LocalFiles
 from twistedetcd.server.automation import AutomaticActions
 from twistedetcd.startup.auto.network import AutoNetwork
-from twistedetcd.startup.auto.opening import LastRun, open_when_ready
+from twistedetcd.startup.auto.opening import open_when_ready
+from twistedetcd.startup.auto.reopening import LastRun
 from twistedetcd.startup.auto.waiting import AutoEnvironment
 from twistedetcd.startup.initial_cluster import JoinInfo
 from twistedetcd.startup.restoring.environment import open_restore_environment

@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from typing import TYPE_CHECKING
 
 from prometheus_client.core import Metric
 from prometheus_client.registry import Collector
 
 from twistedetcd.api.metrics.families import counter, gauge
-from twistedetcd.backup.service import BackupService
+
+if TYPE_CHECKING:
+    from twistedetcd.backup.service import BackupService
 
 
 class BackupMetricsCollector(Collector):

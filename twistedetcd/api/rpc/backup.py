@@ -2,17 +2,19 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from twisted.internet.defer import Deferred
 
 from twistedetcd.api.calls import build_unary_method, respond_from_deferred
-from twistedetcd.backup.service import BackupService
 from twistedetcd.errors import BackupFailedError, BackupsDisabledError, MemberError
 from twistedetcd.pb.backup_pb2 import BackupNowRequest, BackupNowResponse
 from twistedetcd.protocols.grpc import Method
 from twistedetcd.protocols.grpc.calls import ServerCall
 from twistedetcd.server.member import EtcdServer
+
+if TYPE_CHECKING:
+    from twistedetcd.backup.service import BackupService
 
 
 class BackupAPI:

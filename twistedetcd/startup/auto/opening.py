@@ -4,20 +4,19 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 from contextlib import closing
-from typing import NamedTuple, TypeVar
+from typing import TypeVar
 
 from twisted.logger import Logger
 
 from twistedetcd.config import Config
 from twistedetcd.config.plugins import select_plugin
-from twistedetcd.errors import DataDamagedError, DataMissingError, MemberRemovedError
+from twistedetcd.errors import DataDamagedError, MemberRemovedError
 from twistedetcd.files.data_directory import DataDirectory
-from twistedetcd.interfaces import IFiles
 from twistedetcd.server.auto.leader import MustWait
-from twistedetcd.server.auto.messages import Status
-from twistedetcd.startup.auto.damage import describe_damage, discard_damage, read_damage, write_damage
+from twistedetcd.startup.auto.damage import discard_damage
 from twistedetcd.startup.auto.enrollment import Enrollment
 from twistedetcd.startup.auto.inspection import DirectoryInspection
+from twistedetcd.startup.auto.reopening import LastRun, is_proven_damage, record_damage
 from twistedetcd.startup.auto.replacement import Replacement
 from twistedetcd.startup.auto.volume import DirectoryChangedError, DirectoryWatch, wait_until_settled
 from twistedetcd.startup.auto.waiting import AutoEnvironment, WaitLog, lock_directory
@@ -30,22 +29,6 @@ from twistedetcd.startup.wal_selection import select_configured_wal
 HISTORY_RETRY_SECONDS = 3.0
 _OpenedT = TypeVar("_OpenedT")
 _log = Logger()
-
-
-class LastRun(NamedTuple):
-    """The error that stopped a running member, and its status at that moment."""
-
-    error: BaseException
-    status: Status
-
-
-def may_reopen(config: Config, error: BaseException | None) -> bool:
-    """Return whether `open_when_ready` can deal with the error that has stopped a running member."""
-    return (
-        config.initial_cluster_state == "auto"
-        and not config.force_new_cluster
-        and isinstance(error, DataDamagedError | MemberRemovedError | DirectoryChangedError)
-    )
 
 
 async def open_when_ready(
@@ -61,7 +44,7 @@ async def open_when_ready(
         config: The member's configuration.
         environment: The machine.
         open_member: Opens the data directory, given the new member's place if it has no WAL.
-        last_run: How the member has just stopped in this process, if `may_reopen` is true of that.
+        last_run: How the member has just stopped in this process, if it may reopen after that.
 
     Returns:
         The result of ``open_member``.
@@ -106,8 +89,8 @@ async def open_when_ready(
                 ):
                     raise
                 error = raised
-                if _is_proven_damage(error):
-                    _record_damage(directory, error)
+                if is_proven_damage(error):
+                    record_damage(directory, error)
         if is_auto:
             check_seeds(config)
         _check_plugins(config)
@@ -134,25 +117,6 @@ async def open_when_ready(
                 error = changed
             else:
                 error = status = None
-
-
-def record_damage_for_next_start(config: Config, files: IFiles, error: BaseException | None) -> None:
-    """If this fatal error proves that the data is damaged, have the next start in this mode replace it."""
-    if error is not None and _is_proven_damage(error) and may_reopen(config, error):
-        try:
-            _record_damage(DataDirectory(config.data_dir, config.wal_dir, files), error)
-        except OSError as failed:
-            _log.warn("failed to record the damage; the next start checks again: {error}", error=str(failed))
-
-
-def _is_proven_damage(error: BaseException) -> bool:
-    return isinstance(error, DataDamagedError) and not isinstance(error, DataMissingError)
-
-
-def _record_damage(directory: DataDirectory, error: BaseException) -> None:
-    _log.error("this member's data is damaged, so it must be replaced: {reason}", reason=str(error))
-    if read_damage(directory) is None:
-        write_damage(directory, describe_damage(directory, str(error)))
 
 
 def _check_plugins(config: Config) -> None:

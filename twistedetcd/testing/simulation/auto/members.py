@@ -22,12 +22,8 @@ from twistedetcd.server.auto.seeds import Seeds
 from twistedetcd.server.automation import AutomaticActions
 from twistedetcd.server.messaging.receiver import FORWARDED_MESSAGE_TYPES
 from twistedetcd.startup.assembly import MemberAssembly
-from twistedetcd.startup.auto.opening import (
-    LastRun,
-    may_reopen,
-    open_when_ready,
-    record_damage_for_next_start,
-)
+from twistedetcd.startup.auto.opening import open_when_ready
+from twistedetcd.startup.auto.reopening import LastRun, may_reopen, record_damage_for_next_start
 from twistedetcd.startup.auto.waiting import AutoEnvironment, WaitingResponder
 from twistedetcd.startup.host import HostEnvironment
 from twistedetcd.startup.initial_cluster import JoinInfo
