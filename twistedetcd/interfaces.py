@@ -30,6 +30,7 @@ if TYPE_CHECKING:
     from twistedetcd.mvcc import events, watch_index
     from twistedetcd.pb.kv_pb2 import KeyValue
     from twistedetcd.pb.rpc_pb2 import Compare, RangeResponse, RequestOp, TxnResponse
+    from twistedetcd.peers.port import PeerNetwork
     from twistedetcd.protocols.grpc.calls import Method
     from twistedetcd.raft.types import ConfState, Entry, HardState, Message, Snapshot
     from twistedetcd.wire import SnapshotRecord
@@ -61,13 +62,16 @@ __all__ = [
     "IOpenCall",
     "IOriginChecker",
     "IOverlay",
+    "IPeerNetworkFactory",
     "IPeerObservatory",
     "IPeerTransport",
     "IPeerTransportFactory",
     "IRaftReceiver",
+    "IReadOnlyWALFactory",
     "IReadTransaction",
     "IReadView",
     "IRecordStreamCarrier",
+    "ISegmentedWAL",
     "ISnapshotter",
     "IStoreObservatory",
     "ITransaction",
@@ -451,7 +455,9 @@ class IWAL(Interface):
         Raises:
             WALSnapshotError: The WAL has no record of that snapshot, or the snapshot is above the commit
                 index.  The WAL is left unmodified.
-            WALCorruptError: A previously synced record is corrupt.  The WAL is left unmodified.
+            WALCorruptError: A previously synced record is corrupt.  The WAL is left unmodified.  If the
+                damage is certain, raise the subclass `twistedetcd.errors.WALDamagedError`, here or from the
+                factory: a self-managing member then replaces its data.
             OSError: Disk I/O failed.
         """
 
@@ -477,9 +483,24 @@ class IBoundedWAL(IWAL):
         """
 
 
+class ISegmentedWAL(IWAL):
+    """Optional interface for a WAL that can drop all its entries.  Otherwise offline commands rewrite it."""
+
+    def cut_for_snapshot() -> Deferred[None]:
+        """
+        Start a new segment for the record of a snapshot at the last entry, which is saved next.
+
+        Once that snapshot is released, ``purge(1)`` must delete every entry.
+        """
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LogOptions:
-    """WAL settings, which may change between restarts."""
+    """
+    WAL settings, which may change between restarts.
+
+    Restores and offline commands pass runners that use no thread, and need Deferreds that have already fired.
+    """
 
     run_in_worker: RunInThread
     """Runs segment preallocation and deletion in a worker thread."""
@@ -505,7 +526,8 @@ class IWALFactory(Interface):
 
     Select it with ``--wal NAME`` or ``--wal NAME:OPTION=VALUE,OPTION=VALUE``.  All methods block.  Each takes
     ``files``, the member's `IFiles` (the real file system, except in simulations), and ``directory``, the
-    path of the WAL directory.
+    path of the WAL directory.  A WAL's files must be in that directory, must not begin with a dot, and must
+    stay valid if they are moved to another one.
     """
 
     name = Attribute("The lower-case name that selects this plugin in ``--wal``.")
@@ -561,6 +583,40 @@ class IWALFactory(Interface):
             WALSnapshotError: The WAL starts after the snapshot.  `IWAL.read_all` may raise this instead.
             WALError: The WAL is locked (see `check_free`) or unreadable.
             OSError: Disk I/O failed.
+        """
+
+
+class IReadOnlyWALFactory(IWALFactory):
+    """
+    Optional interface for a plugin that reads a WAL without locking or modifying it, as `snapshots` must too.
+
+    Without it, a WAL is opened in order to be read, and a write-protected one is copied first.
+    """
+
+    def read(files: IFiles, directory: str, index: int, term: int) -> Recovered:
+        """Return or raise what `IWAL.read_all` would if the WAL were opened at this snapshot."""
+
+    def read_metadata(files: IFiles, directory: str) -> bytes | None:
+        """Return the metadata, or ``None`` if the directory has no WAL; raise `WALError` if it is corrupt."""
+
+    def read_committed_entries(
+        files: IFiles, directory: str, first_index: int, last: tuple[int, int], bytes_max: int
+    ) -> list[Entry]:
+        """
+        Return a range of committed entries, or none if the WAL lacks one of them or they are too large.
+
+        The WAL may be open, but nothing is being written.  An entry whose term differs from that of a
+        snapshot at its index was never committed, so the WAL lacks the committed one.
+
+        Args:
+            files: The member's file system.
+            directory: The WAL directory.
+            first_index: The index of the first entry, which may precede the newest snapshot.
+            last: The index and term of the last entry, which is committed.
+            bytes_max: The limit for the entries' data.
+
+        Raises:
+            WALError: The WAL is corrupt.
         """
 
 
@@ -1489,6 +1545,18 @@ class IPeerTransportFactory(Interface):
             reactor: The reactor to run on.  Its timers use a monotonic clock; the global reactor's may not.
             options: The parsed options that the user set, with hyphens in names replaced by underscores.
         """
+
+
+class IPeerNetworkFactory(IPeerTransportFactory):
+    """
+    Optional interface for a transport whose peer URLs are not reached over TCP.
+
+    A member without data has no transport yet, and uses HTTP to join its cluster or to find the seeds.
+    Without this interface, it dials and listens on the peer URLs as the default transport does.
+    """
+
+    def network(config: Config, reactor: Any, **options: Any) -> PeerNetwork:
+        """Return the means to dial and listen on peer URLs.  The arguments are those of ``open``."""
 
 
 RunInThread: TypeAlias = "Callable[[Callable[[], Any]], Deferred[Any]]"

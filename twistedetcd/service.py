@@ -32,8 +32,7 @@ from twistedetcd.errors import MemberError, MemberRemovedError, StoppedError
 from twistedetcd.failures import is_system_error
 from twistedetcd.files.local import LocalFiles
 from twistedetcd.interfaces import ICallLink, IPeerTransport
-from twistedetcd.peers.choice import ClockConvertingTransport, open_transport
-from twistedetcd.peers.tcp import TCPNetwork
+from twistedetcd.peers.choice import ClockConvertingTransport, open_peer_network, open_transport
 from twistedetcd.protocols.grpc.calls import Method
 from twistedetcd.protocols.http1.client import HTTPClient, HTTPResponse
 from twistedetcd.server.auto.messages import State
@@ -419,7 +418,7 @@ class EtcdService(MultiService):
             self.on_waiting("discovery")
             dial = discovery_dialer(self._config, self._reactor).connect
             self._config = await register(self._config, dial, self._reactor)
-        http = HTTPClient(self._reactor, TCPNetwork(self._config, self._reactor).endpoint)
+        http = HTTPClient(self._reactor, open_peer_network(self._config, self._reactor).endpoint)
 
         async def get(url: str) -> HTTPResponse:
             try:

@@ -16,7 +16,6 @@ from tests.disk.harness import CONFIG, DiskMember
 from tests.server.harness import Writer
 from twistedetcd.backup.environment import BackupEnvironment
 from twistedetcd.backup.names import parse_segment_names
-from twistedetcd.backup.service import BackupService
 from twistedetcd.backup.targets import DirectoryTarget
 from twistedetcd.cli.utl.main import run
 from twistedetcd.cli.utl.status import compute_kv_hash
@@ -65,22 +64,20 @@ class BackupCase(SynchronousTestCase):
     def start(self, snapshot_count=10_000, segment_bytes=1 << 20, **settings):
         self.start_count += 1
         config = replace(CONFIG, data_dir=str(self.data_dir), **settings)
-        self.disk_member = DiskMember(
-            self.disk, snapshot_count, life=self.start_count, config=config, segment_bytes=segment_bytes
-        )
         self.thread = Writer()
-        self.backups = BackupService(
-            self.disk_member.member,
-            self.disk_member.assembly.raft_log,
-            config,
-            BackupEnvironment(
-                target=self.target,
-                run_in_thread=self.thread,
-                wall_clock=self.wall_clock.seconds,
-                files=self.disk,
-            ),
-            self.disk_member.assembly.history_namer,
+        backups = BackupEnvironment(
+            target=self.target, run_in_thread=self.thread, wall_clock=self.wall_clock.seconds, files=self.disk
         )
+        self.disk_member = DiskMember(
+            self.disk,
+            snapshot_count,
+            life=self.start_count,
+            config=config,
+            segment_bytes=segment_bytes,
+            backups=backups,
+        )
+        # These tests start the service themselves, once the member has applied its log.
+        self.backups, self.disk_member.assembly.backups = self.disk_member.assembly.backups, None
         self.disk_member.start()
         self.backups.startService()
         self.advance(2)

@@ -56,6 +56,7 @@ class DiskMember(MemberHarness):
         life: int = 0,
         config: Config = CONFIG,
         segment_bytes: int = SEGMENT_BYTES,
+        backups=None,
     ) -> None:
         self.files = files
         self.syncs = Writer()
@@ -70,7 +71,9 @@ class DiskMember(MemberHarness):
         config = dataclasses.replace(
             config, snapshot_count=snapshot_count, max_wals=files_kept, max_snapshots=files_kept
         )
-        self._assemble(config, files, lambda directory: JournalBackend(files, directory), options, life)
+        self._assemble(
+            config, files, lambda directory: JournalBackend(files, directory), options, life, backups
+        )
         self.backend = self.disk.backend
         self._not_ready: list[Failure] = []
 

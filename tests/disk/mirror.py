@@ -45,6 +45,7 @@ class Mirror:
         self._stack = stack
         self._nodes = {}
         self._entries = {}
+        self._moves = []
         self._disk = self._node(root)
         self.update()
         for node in self._nodes.values():
@@ -62,9 +63,18 @@ class Mirror:
                 return real(first, *arguments, **keywords)
             if (node := self._nodes.get(os.fstat(first).st_ino)) is not None:
                 node.sync()
+                self._release_old_names(node)
             return None
 
         return call
+
+    def _release_old_names(self, synced):
+        """Remove, unsynced, the old names of what has been moved to a directory that is now durable."""
+        for move in [one for one in self._moves if one[2] in self._entries.get(synced, {}).values()]:
+            self._moves.remove(move)
+            directory, name, node = move
+            if directory.names.get(name) is node:
+                directory.record_change(name, None, None)
 
     def after_power_loss(self):
         """Return the states in which all unsynced changes survive, or none, or all but one, or only one."""
@@ -99,7 +109,9 @@ class Mirror:
             for node, name in gone.items():
                 # A move between directories is atomic, so the old name cannot go before the new one is
                 # durable. Keeping the old name models that.
-                if node not in arrived:
+                if node in arrived:
+                    self._moves.append((directory, name, node))
+                else:
                     directory.record_change(name, None, None)
         self._entries = found
 

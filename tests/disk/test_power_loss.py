@@ -37,10 +37,10 @@ from twistedetcd.server.storage.staged_store import StagedStore
 from twistedetcd.server.storage.store_copy import read_in_batches
 from twistedetcd.snap.record_stream import OutgoingRecordStream
 from twistedetcd.startup.conversion.etcd_data import read_etcd_data
-from twistedetcd.startup.restoring.new_cluster import raise_deferred_failure
 from twistedetcd.startup.store.cleanup import remove_inactive_stores
 from twistedetcd.startup.store.replacement import ReplacementStore, defragment_offline
 from twistedetcd.startup.store.selection import open_backend
+from twistedetcd.startup.wal_selection import raise_deferred_failure
 
 
 class PluginFactory:

@@ -174,6 +174,9 @@ def _set_up_child(flags: Sequence[str], log: str, directory: str, environment: M
     os.environ.update(environment)
     script = Path(sys.executable).parent / "twistedetcd"
     sys.path[0] = str(script.parent)
+    if packages := environment.get("PLUGIN_PACKAGES"):  # PYTHONPATH has been read before the fork
+        sys.path.append(packages)
+        import_module("twisted.plugins").__path__.append(f"{packages}/twisted/plugins")
     sys.argv = [str(script), *flags]
 
 

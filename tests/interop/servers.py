@@ -102,6 +102,7 @@ class Server:
         self.log = directory / "log"
         self.port = port
         self.process: subprocess.Popen[bytes] | Child | None = None
+        self.environment = ENVIRONMENT
         self._command = list(command)
         self._use_exec = use_exec or command[0] != script("twistedetcd")
         self._channel: grpc.Channel | None = None
@@ -127,7 +128,7 @@ class Server:
         assert self.process is None, "one process at a time"
         if not self._use_exec:
             all_flags = [*self._command[1:], *flags]
-            self.process = fork_server().start(all_flags, self.log, self.directory, ENVIRONMENT)
+            self.process = fork_server().start(all_flags, self.log, self.directory, self.environment)
             return self.process
         with self.log.open("wb") as log:
             self.process = subprocess.Popen(
@@ -136,7 +137,7 @@ class Server:
                 stderr=subprocess.STDOUT,
                 stdin=subprocess.DEVNULL,
                 cwd=self.directory,
-                env=ENVIRONMENT,
+                env=self.environment,
             )
         return self.process
 

@@ -130,7 +130,8 @@ class ValueTests(SynchronousTestCase):
             ([f"image.tag={__version__}"], ["latest"]),
             (["image.tag=0.3.0"], []),
             (["image.tag=custom", "backup.restoreIfEmpty=true"], ["latest"]),
-            (["extraArgs={--wal=other}"], []),
+            (["extraArgs={--wal=other}"], ["latest"]),
+            (["extraArgs={--initial-cluster-state=new}"], []),
         ):
             command = container("backup.claim=backups", *values)["command"]
             flags = [word for word in command if word.startswith("--restore-if-empty")]

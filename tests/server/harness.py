@@ -265,7 +265,7 @@ class MemberHarness:
         ):
             self._assemble(config, files, lambda directory: backend, None, life=len(wal.recorded_save_calls))
 
-    def _assemble(self, config, files, open_backend, log_options, life):
+    def _assemble(self, config, files, open_backend, log_options, life, backups=None):
         """Build the member; ``life`` makes its request ids differ from those before a restart."""
         self.clock = Clock()
         self.writer, self.worker = Writer(), Writer()
@@ -285,6 +285,7 @@ class MemberHarness:
             jitter=lambda: 0.0,
             transport=NullPeerTransport(),
             on_failure=self.failures.append,
+            backups=backups,
         )
         self.assembly = assembly = MemberAssembly(config, host, self.closers)
         self.member = member = assembly.member

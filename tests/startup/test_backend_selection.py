@@ -15,7 +15,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from twistedetcd.backends import berkeleydb
 from twistedetcd.backends.lmdb import LMDBBackend
 from twistedetcd.errors import BackendError, MemberError, StoreInDoubtError
-from twistedetcd.files import removal
+from twistedetcd.files import copies, removal
 from twistedetcd.files.store_directory import StoreDirectory
 from twistedetcd.interfaces import IBackend
 from twistedetcd.schema import CONSISTENT_INDEX, META
@@ -283,7 +283,7 @@ class ReadOnlyTests(SynchronousTestCase):
             self.assertIn("in use", str(self.assertRaises(BackendError, self.read)))
 
     def test_only_a_backend_without_read_only_mode_is_copied_for_reading(self):
-        with mock.patch.object(store_reading, "_copy_tree", wraps=store_reading._copy_tree) as copy:
+        with mock.patch.object(copies, "_copy_tree", wraps=copies._copy_tree) as copy:
             self.read()
         self.assertEqual(self.name != "lmdb", copy.called)
 

@@ -63,6 +63,15 @@ class BrokenPluginTests(SynchronousTestCase):
             ("read_again", "save", lambda real, state, new: real(state, [e._replace(type=0) for e in new])),
         ):
             self.assert_suite_catches(rule, SegmentedWAL, method, broken)
+        self.assert_suite_catches(
+            "cut_for_snapshot", SegmentedWAL, "cut_for_snapshot", lambda real: real.__self__.cut()
+        )
+        self.assert_suite_catches(
+            "read_only",
+            SegmentsFactory,
+            "read_committed_entries",
+            lambda real, *arguments: real(*arguments[:-1], 1 << 20),
+        )
 
     def test_backend_suite_fails_a_broken_backend(self):
         """A backend may not break isolation, bounds or order, skip deletes, or misreport its size."""

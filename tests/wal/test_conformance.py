@@ -11,6 +11,7 @@ from twistedetcd.files.local import LocalFiles
 from twistedetcd.interfaces import IWAL, IFiles, Recovered
 from twistedetcd.testing.simulated_files import SimulatedFiles
 from twistedetcd.testing.wal import WALKit
+from twistedetcd.wal.factory import SegmentsFactory
 from twistedetcd.wal.log import SegmentedWAL
 from twistedetcd.wal.opening import LogOptions
 
@@ -39,6 +40,8 @@ class SimulatedConformanceTests(WALKit, SynchronousTestCase):
 
 class LocalConformanceTests(SimulatedConformanceTests):
     """The conformance suite on the local file system."""
+
+    factory = SegmentsFactory()
 
     def make(self) -> SegmentedWAL:
         self.files, self.directory = LocalFiles(), f"{self.mktemp()}.wal"

@@ -181,6 +181,7 @@ def _new_member_flags(config: Config, highest_revision: int) -> dict[str, object
         "data-dir": config.data_dir,
         "wal-dir": config.wal_dir,
         "backend": config.backend,
+        "wal": "" if config.wal == "segments" else config.wal,
         "initial-cluster": ",".join(f"{config.name}={url}" for url in urls),
         "initial-cluster-token": config.initial_cluster_token,
         "initial-advertise-peer-urls": ",".join(urls),

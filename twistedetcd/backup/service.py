@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from functools import partial
 from math import inf
@@ -20,12 +20,14 @@ from twistedetcd.backup.jobs import RetryingJob
 from twistedetcd.backup.recorder import QUEUE_BYTES_MAX, EntryRecorder
 from twistedetcd.backup.rehearsal import Rehearsal
 from twistedetcd.backup.snapshots import SnapshotScheduler
+from twistedetcd.backup.state import TimelineState
 from twistedetcd.backup.targets import DirectoryTarget
 from twistedetcd.backup.time_spans import STALENESS_MS_MAX
 from twistedetcd.backup.writer import LogPosition, TimelineWriter
 from twistedetcd.config import Config
 from twistedetcd.errors import BackupError, EtcdError, MemberError, StoppedError
 from twistedetcd.files.data_directory import DataDirectory
+from twistedetcd.files.small import read_file
 from twistedetcd.raft.storage import MemoryStorage
 from twistedetcd.raft.types import NO_LIMIT, Entry
 from twistedetcd.server.coordination.history_names import HistoryNamer
@@ -33,7 +35,6 @@ from twistedetcd.server.member import EtcdServer
 from twistedetcd.server.warnings.warning_list import MemberWarning, WarningKind
 from twistedetcd.util.log_events import log_event
 from twistedetcd.util.timer import Timer
-from twistedetcd.wal.history import read_committed_entries
 
 POLL_SECONDS = 0.5
 ARCHIVE_INTERVAL_SECONDS = 5.0
@@ -57,6 +58,12 @@ class BackupStatus(NamedTuple):
     failures: int
 
 
+def read_unarchived_entries(directory: DataDirectory, read: Callable[[int, int], list[Entry]]) -> list[Entry]:
+    """Return the ``earlier_entries`` of `BackupService`; ``read`` takes a first index and a byte limit."""
+    state = TimelineState.decode(read_file(directory.files, directory.backup_timeline_path))
+    return read(state.archived_index + 1, QUEUE_BYTES_MAX) if state and state.archived_index else []
+
+
 class BackupService(Service):
     """
     Archives entries and takes snapshots, independently, so that a long upload does not delay the archive.
@@ -69,6 +76,7 @@ class BackupService(Service):
         config: Its configuration.
         environment: The target and other resources.
         namer: Knows the ID of its history.
+        earlier_entries: The unarchived entries that precede ``log``, if the WAL still has them all.
     """
 
     _log = Logger()
@@ -80,6 +88,7 @@ class BackupService(Service):
         config: Config,
         environment: BackupEnvironment,
         namer: HistoryNamer,
+        earlier_entries: Sequence[Entry] = (),
     ) -> None:
         self._member, self._config, self._environment = member, config, environment
         self._clock = member.clock
@@ -97,7 +106,7 @@ class BackupService(Service):
         )
         self._history_recorder = HistoryRecorder(namer, config, environment, writer)
         self._history_recorder.report_divergence()
-        recovered = self._recover_unarchived_entries(log, directory.wal)
+        recovered = self._recover_unarchived_entries(log, earlier_entries)
         self._recorder = EntryRecorder(
             member, environment.wall_clock, config.lease_ttl_min_seconds, recovered
         )
@@ -128,24 +137,13 @@ class BackupService(Service):
         self._last_success_time = 0.0
         self._failure_count = 0
 
-    def _recover_unarchived_entries(self, log: MemoryStorage, wal_directory: str) -> Sequence[Entry]:
+    def _recover_unarchived_entries(self, log: MemoryStorage, earlier: Sequence[Entry]) -> Sequence[Entry]:
         """Return the applied entries after the archive's end, as far back as they are unbroken."""
         archived_index, first_index = self._timeline_writer.archived_index, log.first_index()
         entries = log.entries(max(first_index, archived_index + 1), self._member.applied_index + 1, NO_LIMIT)
-        if not 0 < archived_index < first_index - 1:
-            return entries
-        try:
-            older = read_committed_entries(
-                self._environment.files,
-                wal_directory,
-                archived_index + 1,
-                (first_index - 1, log.term(first_index - 1)),
-                QUEUE_BYTES_MAX,
-            )
-        except (OSError, MemberError) as error:
-            log_event(self._log.warn, "cannot read unarchived entries from the WAL", error=str(error))
-            return entries
-        return [*older, *entries]
+        if earlier and (earlier[0].index, earlier[-1].index) == (archived_index + 1, first_index - 1):
+            return [*earlier, *entries]
+        return entries
 
     def status(self) -> BackupStatus:
         """Return the figures for metrics and the console."""

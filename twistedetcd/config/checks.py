@@ -116,8 +116,6 @@ def _check_automatic_restore(fields: Mapping[str, Any]) -> None:
             "--restore-if-empty needs a single member or --initial-cluster-state=auto: the members of "
             "another cluster would each restore a state of their own"
         )
-    if fields["wal"] != "segments":
-        raise ConfigError("--restore-if-empty writes a WAL in the default format; remove --wal")
 
 
 def _check_log_flags(fields: Mapping[str, Any]) -> None:

@@ -19,6 +19,7 @@ from twistedetcd.files.local import LOCAL_FILES
 from twistedetcd.files.locks import holding_path_lock
 from twistedetcd.files.small import replace_file
 from twistedetcd.files.store_directory import StoreDirectory
+from twistedetcd.files.wal_directory import list_wal_files, remove_wal_file
 from twistedetcd.interfaces import IFiles
 
 _MEMBER_DIRECTORY = "member"
@@ -29,7 +30,7 @@ STAGING_DIRECTORY_NAME = "member.unfinished"
 _RESTORING_DIRECTORY_NAME = "member.restoring"
 """The same for ``--restore-if-empty``, which discards what it finds there and starts over."""
 STAGING_MARKER_FILE_NAME = "unfinished.tmp"
-"""Marks a separate WAL directory during a restore or import.  Opening a WAL removes all ``*.tmp`` files."""
+"""Marks a separate WAL directory during a restore or import, until a member opens the WAL."""
 
 
 class DataDirectory:
@@ -149,6 +150,10 @@ class DataDirectory:
         marker = os.path.join(staged.wal, STAGING_MARKER_FILE_NAME)
         files.sync_directory(self.path)
         if staged.wal == self.wal:
+            # Whatever is beside the marker would be discarded with an unfinished WAL.
+            for name in list_wal_files(files, self.wal):
+                if not name.endswith(".tmp"):
+                    raise MemberError(f"The WAL directory {self.wal} must be empty, but contains {name}")
             make_directory(files, self.wal)
             replace_file(files, marker, b"")
         if files.exists(self.peer_address_check_marker):
@@ -158,9 +163,13 @@ class DataDirectory:
         require_unused()
         files.remove_directory(self.member)
         rename_durably(files, staged.member, self.member)
-        if staged.wal == self.wal:
-            files.remove(marker)
-            files.sync_directory(self.wal)
+        self.remove_staging_marker()
+
+    def remove_staging_marker(self) -> None:
+        """Durably remove `STAGING_MARKER_FILE_NAME`, if it exists, from the WAL of a committed member."""
+        if self.files.exists(marker := os.path.join(self.wal, STAGING_MARKER_FILE_NAME)):
+            self.files.remove(marker)
+            self.files.sync_directory(self.wal)
 
     def set_member_aside(self, label: str, is_intact: bool = False) -> str:
         """
@@ -177,14 +186,12 @@ class DataDirectory:
         files.sync_directory(self.path)
         suffix = self._unused_path(self.member + suffix).removeprefix(self.member)
         if not Path(self.wal).is_relative_to(self.member) and files.exists(self.wal):
-            names = files.list(self.wal)
-            for name in () if is_intact else names:
+            for name in () if is_intact else files.list(self.wal):
                 if name.startswith(_DAMAGED_PREFIX) and not name.startswith(f"{suffix}."):
-                    files.remove(os.path.join(self.wal, name))
-            for name in names:
-                if not name.startswith(".") and name != "lost+found":
-                    hidden = self._unused_path(os.path.join(self.wal, f"{suffix}.{name}"))
-                    files.rename(os.path.join(self.wal, name), hidden)
+                    remove_wal_file(files, os.path.join(self.wal, name))
+            for name in list_wal_files(files, self.wal):
+                hidden = self._unused_path(os.path.join(self.wal, f"{suffix}.{name}"))
+                files.rename(os.path.join(self.wal, name), hidden)
             files.sync_directory(self.wal)
         checks_peer_addresses = files.exists(self.peer_address_check_marker)
         rename_durably(files, self.member, self.member + suffix)
@@ -259,12 +266,11 @@ class DataDirectory:
         if not files.exists(self.member):
             return
         if files.exists(marker):
-            for name in files.list(self.wal):
-                if name.endswith((".wal", ".tmp")) and name != STAGING_MARKER_FILE_NAME:
-                    files.remove(os.path.join(self.wal, name))
+            for name in list_wal_files(files, self.wal):
+                if name != STAGING_MARKER_FILE_NAME:
+                    remove_wal_file(files, os.path.join(self.wal, name))
             files.sync_directory(self.wal)
-            files.remove(marker)
-            files.sync_directory(self.wal)
+            self.remove_staging_marker()
         # The staging directory goes last: it proves that the WAL was never committed.
         files.remove_directory(self.member)
 

@@ -12,7 +12,16 @@ from zope.interface import directlyProvides, implementer, providedBy
 from twistedetcd.config import Config
 from twistedetcd.config.plugins import select_plugin
 from twistedetcd.errors import ConfigError, TimeoutError
-from twistedetcd.interfaces import IImage, IPeerTransport, IPeerTransportFactory, IRaftReceiver, PluginOption
+from twistedetcd.interfaces import (
+    IImage,
+    IPeerNetworkFactory,
+    IPeerTransport,
+    IPeerTransportFactory,
+    IRaftReceiver,
+    PluginOption,
+)
+from twistedetcd.peers.port import PeerNetwork
+from twistedetcd.peers.tcp import TCPNetwork
 from twistedetcd.raft.types import Message
 
 NO_TRANSPORT = "none"
@@ -99,6 +108,14 @@ class ClockConvertingTransport:
         """Return when a peer became active, on the member's clock, or ``None`` if it is inactive."""
         since: float | None = self._wrapped_transport.active_since(member)
         return None if since is None else self._read_member_clock() - (self._read_transport_clock() - since)
+
+
+def open_peer_network(config: Config, reactor: Any) -> PeerNetwork:
+    """Return the network of ``--peer-transport``, for a member that has no transport yet."""
+    factory, options = select_plugin("--peer-transport", config.peer_transport)
+    if (own := IPeerNetworkFactory(factory, None)) is not None:
+        return own.network(config, reactor, **options)
+    return TCPNetwork(config, reactor)
 
 
 def open_transport(config: Config, reactor: Any) -> IPeerTransport:

@@ -47,7 +47,7 @@ from twistedetcd.peers.choice import NullPeerTransport
 from twistedetcd.protocols.grpc import Method
 from twistedetcd.protocols.turn import Turn
 from twistedetcd.raft.node import RawNode
-from twistedetcd.raft.types import Snapshot
+from twistedetcd.raft.types import Entry, Snapshot
 from twistedetcd.server.alarms import AlarmController
 from twistedetcd.server.apply_loop import ApplyLoop
 from twistedetcd.server.bootstrap import read_consistent_index
@@ -160,6 +160,7 @@ class MemberAssembly:
         state = self._build_member_state()
         quota, compactions = build_backend_quota(config, self.disk), self._build_compaction_queue()
         self.catch_up_log = log = self._build_catch_up_log(closers)
+        earlier_entries = self._read_unarchived_entries()
         raft, self.raft_log = self.disk.raft(host.randrange, local.formed_with, log)
         log.on_loaded += [raft.resume_replication, self.turn.wake]
         coordination = CoordinationAssembly(config, host, self.disk, raft, self._refused_request_counts)
@@ -210,7 +211,7 @@ class MemberAssembly:
         links = self._build_call_interceptors(identity)
         self.has_interceptors = bool(links)
         self.client_traffic = ClientTraffic(identity)
-        self.backups = self._build_backup_service()
+        self.backups = self._build_backup_service(earlier_entries)
         if self.backups is not None:
             self.member.warnings.sources.append(self.backups.warnings)
         if self.auto_membership is not None:
@@ -506,13 +507,22 @@ class MemberAssembly:
             on_fatal_error=self._host_environment.on_failure,
         )
 
-    def _build_backup_service(self) -> BackupService | None:
+    def _read_unarchived_entries(self) -> Sequence[Entry]:
+        if self._host_environment.backups is None:
+            return ()
+        from twistedetcd.backup.service import read_unarchived_entries  # see `optional_modules`
+
+        return read_unarchived_entries(self.disk.directory, self.disk.read_earlier_entries)
+
+    def _build_backup_service(self, earlier_entries: Sequence[Entry]) -> BackupService | None:
         environment = self._host_environment.backups
         if environment is None:
             return None
         from twistedetcd.backup.service import BackupService  # see `optional_modules`
 
-        return BackupService(self.member, self.raft_log, self._config, environment, self.history_namer)
+        return BackupService(
+            self.member, self.raft_log, self._config, environment, self.history_namer, earlier_entries
+        )
 
     def _build_auto_membership(
         self, consensus: ConsensusComponents, records: PeerRecords

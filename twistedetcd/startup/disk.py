@@ -20,7 +20,6 @@ from google.protobuf.message import DecodeError
 from twisted.internet.defer import execute
 from twisted.internet.interfaces import IReactorTime
 from twisted.logger import Logger
-from twisted.python.failure import Failure
 
 from twistedetcd.apply.state import ReplicatedState, StateSettings, load_state
 from twistedetcd.backends.checksummed import ChecksummedBackend
@@ -48,12 +47,23 @@ from twistedetcd.files.space import (
     missing_space_bytes,
     require_free_space,
 )
-from twistedetcd.interfaces import IWAL, Batch, IBackend, IBoundedWAL, IFiles, Recovered, RunInThread, Work
+from twistedetcd.interfaces import (
+    IWAL,
+    Batch,
+    IBackend,
+    IBoundedWAL,
+    IFiles,
+    IReadOnlyWALFactory,
+    LogOptions,
+    Recovered,
+    RunInThread,
+    Work,
+)
 from twistedetcd.mvcc.write_buffer import WriteBuffer
 from twistedetcd.raft.errors import ConfChangeError, InvariantError
 from twistedetcd.raft.node import RawNode
 from twistedetcd.raft.storage import MemoryStorage
-from twistedetcd.raft.types import HardState, Snapshot
+from twistedetcd.raft.types import Entry, HardState, Snapshot
 from twistedetcd.record_checksum import RecordChecksum
 from twistedetcd.schema import META, RECORD_CHECKSUM
 from twistedetcd.server.bootstrap import (
@@ -89,10 +99,16 @@ from twistedetcd.startup.voters import (
     conf_state_matches_membership,
     describe_conf_state_mismatch,
 )
-from twistedetcd.startup.wal_selection import has_default_wal, misplaced_wal_error, select_configured_wal
+from twistedetcd.startup.wal_reading import read_committed_entries
+from twistedetcd.startup.wal_selection import (
+    has_default_wal,
+    misplaced_wal_error,
+    raise_deferred_failure,
+    select_configured_wal,
+)
+from twistedetcd.util.latency import DISK_BUSY_PERIOD_SECONDS, INLINE_FSYNC_SECONDS_MAX
+from twistedetcd.util.log_events import log_event
 from twistedetcd.util.work import run_to_completion
-from twistedetcd.wal.log import DISK_BUSY_PERIOD_SECONDS, INLINE_FSYNC_SECONDS_MAX
-from twistedetcd.wal.opening import LogOptions
 from twistedetcd.wire import Metadata, decode_metadata, encode_metadata
 
 LEASE_CHECKPOINT_SECONDS = 300.0  # how often the remaining TTL of a long lease is recorded, if at all
@@ -176,6 +192,7 @@ class MemberDisk:
         closers.append(self._close_wal)
         if join_info is None:
             self._recovered_wal_contents = self._open_wal_and_backend(open_backend)
+            directory.remove_staging_marker()
         else:
             self.identity = Metadata(join_info.local_member.id, join_info.cluster_id)
             self._open_backend(open_backend)
@@ -206,6 +223,28 @@ class MemberDisk:
         """The content of an existing WAL; available until `raft` is called."""
         assert self._recovered_wal_contents is not None, "the WAL is new, or raft has taken its entries"
         return self._recovered_wal_contents
+
+    def read_earlier_entries(self, first_index: int, bytes_max: int) -> list[Entry]:
+        """
+        Return the entries from an index up to those in `recovered`, or none if the WAL lacks one.
+
+        This may replace `wal`, so call it before anything else uses that.
+        """
+        recovered, log = self._recovered_wal_contents, self._configured_wal_plugin
+        last = (recovered and recovered.left_out) or (self.snapshot.index, self.snapshot.term)
+        if first_index > last[0]:
+            return []
+        must_reopen = not IReadOnlyWALFactory.providedBy(log.factory)
+        if must_reopen:
+            self.wal.close()  # Meanwhile, the backend's lock keeps other members out.
+        try:
+            entries = read_committed_entries(log, first_index, last, bytes_max)
+        except (OSError, MemberError) as error:
+            log_event(_log.warn, "cannot read unarchived entries from the WAL", error=str(error))
+            entries = []
+        if must_reopen:
+            self._recovered_wal_contents = self._open_wal(lambda: self.consistent_index.index)
+        return entries
 
     def require_snapshot_space(self, missing_bytes: int, snapshot_bytes: int) -> None:
         """Raise `MemberError` unless the rest of a snapshot fits, if necessary in place of damaged data."""
@@ -238,7 +277,8 @@ class MemberDisk:
             recovered = self._open_wal(open_existing_backend)
         except WALCorruptError:
             # Read from its start, the WAL of a member that has received a snapshot has a gap.
-            if is_absent and not self.snapshots.list() and any(index for index, _ in self._wal_snapshots()):
+            wal = self._configured_wal_plugin
+            if is_absent and not self.snapshots.list() and any(index for index, _ in wal.snapshots()):
                 raise absent_store_error(store) from None
             raise
         if is_absent:
@@ -252,10 +292,6 @@ class MemberDisk:
     def _has_received_snapshot(self, index: int) -> bool:
         files = DBSnapshotFiles(self._file_system, self._snap_dir, sync=False)
         return index in files.list() or self._find_received_store(self.directory.store, index) is not None
-
-    def _wal_snapshots(self) -> set[tuple[int, int]]:
-        """Return the index and term of the snapshots that the WAL records."""
-        return set(self._configured_wal_plugin.factory.snapshots(self._file_system, self._wal_dir))
 
     def _open_wal(self, applied: Callable[[], int]) -> Recovered:
         """Read the WAL from its newest recorded snapshot, calling ``applied`` once the lock is held."""
@@ -276,13 +312,14 @@ class MemberDisk:
                 bounded = IBoundedWAL(wal, None)
                 recovered = wal.read_all() if bounded is None else bounded.read_all(applied_index)
             except WALSnapshotError as error:
+                self._close_wal()  # A plugin may still hold its lock.
                 if not snapshot.index:
                     raise self._no_usable_snapshot_error(error) from error
                 # Expected after a crash between a snapshot and its record; the WAL has all entries.
                 _log.info("skipped snapshot at index {index}: {error}", index=snapshot.index, error=error)
                 # The newest snapshot nearly always matches, so scan the WAL's records only now.
                 if recorded_snapshots is None:
-                    recorded_snapshots = self._wal_snapshots()
+                    recorded_snapshots = self._configured_wal_plugin.snapshots()
                 continue
             self.snapshot = snapshot
             break
@@ -299,7 +336,7 @@ class MemberDisk:
         message = (
             f"no snapshot in {self._snap_dir} is usable: {error}; replace this member or restore a backup"
         )
-        if not (recorded := self._wal_snapshots()):
+        if not (recorded := self._configured_wal_plugin.snapshots()):
             return MemberError(message)
         # Only the WAL's metadata tells a rolled-back volume from another member's.
         self._wal = wal = self._configured_wal_plugin.open(*max(recorded), self._wal_options)
@@ -428,15 +465,9 @@ class MemberDisk:
         self.wal.close()
         inline_options = replace(self._wal_options, run_sync=None, run_in_worker=execute)
         snapshot = self.snapshot
-        wal = self._configured_wal_plugin.open(snapshot.index, snapshot.term, inline_options)
-        failures: list[Failure] = []
-        try:
+        with closing(self._configured_wal_plugin.open(snapshot.index, snapshot.term, inline_options)) as wal:
             wal.read_all()
-            wal.save(state, entries).addErrback(failures.append)
-        finally:
-            wal.close()
-        for failure in failures:
-            failure.raiseException()
+            raise_deferred_failure(wal.save(state, entries))
         _log.warn(
             "forced a new cluster with {id} as its only member; new entries start at index {index}",
             id=f"{local_member.id:x}",

@@ -18,6 +18,7 @@ from twistedetcd.interfaces import (
     ICallLink,
     IFiles,
     IPeerTransport,
+    LogOptions,
     RunInThread,
 )
 from twistedetcd.protocols.yielding import CPUYieldFunction, never_yield
@@ -27,7 +28,6 @@ from twistedetcd.server.consensus.catch_up_log import CatchUpLimits
 from twistedetcd.server.member import EtcdServer
 from twistedetcd.server.storage.staged_store import ReplacementStore
 from twistedetcd.startup.initial_cluster import JoinInfo
-from twistedetcd.wal.opening import LogOptions
 
 ReceivedStoreFinder = Callable[[StoreDirectory, int], ReplacementStore | None]
 

@@ -3,15 +3,18 @@
 from __future__ import annotations
 
 import random
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterator
 from typing import Any, NamedTuple
 
 from twisted.internet.defer import Deferred
+from twisted.logger import Logger
 
 from twistedetcd.config import Config
+from twistedetcd.config.plugins import select_plugin
 from twistedetcd.errors import MemberError
 from twistedetcd.failures import is_system_error
 from twistedetcd.files.local import LocalFiles
+from twistedetcd.interfaces import IPeerNetworkFactory
 from twistedetcd.server.automation import AutomaticActions
 from twistedetcd.startup.auto.network import AutoNetwork
 from twistedetcd.startup.auto.opening import open_when_ready
@@ -20,6 +23,9 @@ from twistedetcd.startup.auto.waiting import AutoEnvironment
 from twistedetcd.startup.initial_cluster import JoinInfo
 from twistedetcd.startup.restoring.environment import open_restore_environment
 from twistedetcd.startup.restoring.probes import WaitingProbes
+
+_BUILT_IN_TRANSPORTS = ("auto", "tcp", "rafthttp", "none")
+_log = Logger()
 
 
 class Starter(NamedTuple):
@@ -30,6 +36,24 @@ class Starter(NamedTuple):
     on_waiting: Callable[[str], None]
     open_member: Callable[[JoinInfo | None], Awaitable[Deferred[None]]]
     """Opens the data directory, and returns a Deferred of the member's readiness."""
+
+
+def describe_plugin_limits(config: Config) -> Iterator[str]:
+    """Yield a warning for each automatic action that a selected plugin rules out."""
+    if config.restore_if_empty:
+        backend, _ = select_plugin("--backend", config.backend)
+        if not getattr(backend, "durable", True):
+            yield (
+                f"--restore-if-empty cannot restore a backup into the backend {backend.name}, which is not "
+                "durable: after a total loss, start with a durable --backend such as lmdb"
+            )
+    if config.initial_cluster_state == "auto":
+        transport, _ = select_plugin("--peer-transport", config.peer_transport)
+        if transport.name not in _BUILT_IN_TRANSPORTS and not IPeerNetworkFactory.providedBy(transport):
+            yield (
+                f"the peer transport {transport.name} does not provide IPeerNetworkFactory: unless it "
+                "listens on the peer URLs over TCP, a member that loses its data cannot rejoin"
+            )
 
 
 async def open_unattended(
@@ -48,6 +72,8 @@ async def open_unattended(
         MemberRemovedError: An operator has removed this member.
         MemberError: The member cannot start.
     """
+    for warning in describe_plugin_limits(config):
+        _log.warn("{reason}", reason=warning)
     network, probes = AutoNetwork(config, starter.reactor), WaitingProbes(config, starter.reactor)
 
     async def open_member(place: JoinInfo | None) -> Deferred[None]:

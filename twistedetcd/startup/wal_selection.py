@@ -1,17 +1,23 @@
-"""Selection of the WAL plugin that ``--wal`` names."""
+"""Selection of a WAL plugin: the one that ``--wal`` names, or the one whose WAL a directory holds."""
 
 from __future__ import annotations
 
 from collections.abc import Mapping
 from typing import Any, NamedTuple
 
+from twisted.internet.defer import Deferred
+from twisted.python.failure import Failure
+
 from twistedetcd.config import Config
 from twistedetcd.config.plugins import installed_plugins, select_plugin
-from twistedetcd.errors import MemberError
+from twistedetcd.errors import MemberError, WALError
 from twistedetcd.files.data_directory import DataDirectory
-from twistedetcd.interfaces import IWAL, IFiles, IWALFactory
+from twistedetcd.files.wal_directory import finish_wal_replacement
+from twistedetcd.interfaces import IWAL, IFiles, IWALFactory, LogOptions
 from twistedetcd.wal.factory import SegmentsFactory
-from twistedetcd.wal.opening import LogOptions
+
+DEFAULT_WAL = SegmentsFactory.name
+"""The default of ``--wal``, and the only type that etcd reads."""
 
 
 class SelectedWAL(NamedTuple):
@@ -29,14 +35,16 @@ class SelectedWAL(NamedTuple):
 
     def check_wal_plugin(self) -> None:
         """Raise `MemberError` if the directory holds a WAL of another plugin."""
-        if not self.files.list(self.directory):
-            return
-        for other in installed_plugins(IWALFactory).values():
-            if other.name != self.factory.name and other.exists(self.files, self.directory):
-                raise MemberError(
-                    f"the WAL in {self.directory} uses the plugin {other.name}: start the member with "
-                    f"--wal={other.name}"
-                )
+        other = find_wal(self.files, self.directory)
+        if other is not None and other.factory.name != self.factory.name:
+            raise MemberError(
+                f"the WAL in {self.directory} uses the plugin {other.factory.name}: start the member with "
+                f"--wal={other.factory.name}, or run twistedetcdutl convert --wal={self.factory.name}"
+            )
+
+    def snapshots(self) -> set[tuple[int, int]]:
+        """Return the index and term of the snapshots that the WAL has recorded and committed."""
+        return set(self.factory.snapshots(self.files, self.directory))
 
     def create(self, metadata: bytes, log_options: LogOptions) -> IWAL:
         """Create a WAL with the configured plugin, directory and options."""
@@ -47,17 +55,39 @@ class SelectedWAL(NamedTuple):
         return IWAL(self.factory.open(self.files, self.directory, index, term, log_options, **self.options))
 
 
+def select_wal(spec: str, files: IFiles, directory: str) -> SelectedWAL:
+    """Return the WAL that a value of ``--wal`` names; raise `ConfigError` if the value is invalid."""
+    finish_wal_replacement(files, directory)
+    if spec == DEFAULT_WAL:  # skip slow plugin discovery for the default
+        return SelectedWAL(SegmentsFactory(), {}, files, directory)
+    return SelectedWAL(*select_plugin("--wal", spec), files, directory)
+
+
 def select_configured_wal(config: Config, files: IFiles) -> SelectedWAL:
     """Return the configured WAL; raise `ConfigError` for an invalid plugin name, option or value."""
-    directory = DataDirectory(config.data_dir, config.wal_dir).wal
-    if config.wal == SegmentsFactory.name:  # skip slow plugin discovery for the default
-        return SelectedWAL(SegmentsFactory(), {}, files, directory)
-    return SelectedWAL(*select_plugin("--wal", config.wal), files, directory)
+    return select_wal(config.wal, files, DataDirectory(config.data_dir, config.wal_dir).wal)
+
+
+def find_wal(files: IFiles, directory: str) -> SelectedWAL | None:
+    """Return the WAL in a directory, with its plugin's default options, if an installed plugin has one."""
+    default = select_wal(DEFAULT_WAL, files, directory)
+    if default.exists():
+        return default
+    plugins = installed_plugins(IWALFactory).values() if files.list(directory) else ()
+    return next(filter(SelectedWAL.exists, (default._replace(factory=one) for one in plugins)), None)
+
+
+def require_wal(files: IFiles, directory: str) -> SelectedWAL:
+    """Return the WAL in a directory, or raise `WALError`."""
+    wal = find_wal(files, directory)
+    if wal is None:
+        raise WALError(f"There is no WAL in {directory}: check --wal-dir, or install the member's WAL plugin")
+    return wal
 
 
 def has_default_wal(directory: DataDirectory) -> bool:
-    """Return whether ``member/wal`` holds a WAL segment, whatever ``--wal-dir`` says."""
-    return any(name.endswith(".wal") for name in directory.files.list(DataDirectory(directory.path).wal))
+    """Return whether ``member/wal`` holds a WAL of any type, whatever ``--wal-dir`` says."""
+    return find_wal(directory.files, DataDirectory(directory.path).wal) is not None
 
 
 def misplaced_wal_error(directory: DataDirectory) -> MemberError:
@@ -66,3 +96,16 @@ def misplaced_wal_error(directory: DataDirectory) -> MemberError:
         f"{directory.wal} holds no WAL, but {DataDirectory(directory.path).wal} does; check --wal-dir, or if "
         f"the member was restored without that flag, move the WAL's files to {directory.wal}"
     )
+
+
+def raise_deferred_failure(done: Deferred[Any]) -> None:
+    """Raise the failure, if any, of an operation on a WAL whose `LogOptions` use no thread."""
+    results: list[Any] = []
+    done.addBoth(results.append)
+    if not results:
+        raise WALError(
+            "the WAL plugin needs a running reactor, so it cannot write here; "
+            f"change the type with twistedetcdutl convert --wal={DEFAULT_WAL}"
+        )
+    if isinstance(results[0], Failure):
+        results[0].raiseException()

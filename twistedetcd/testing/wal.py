@@ -25,10 +25,10 @@ from twisted.trial.unittest import SkipTest
 from zope.interface.verify import verifyObject
 
 from twistedetcd.errors import WALClosedError, WALSnapshotError
-from twistedetcd.files.local import LocalFiles
-from twistedetcd.interfaces import IWAL, IWALFactory, Recovered
+from twistedetcd.files.local import LocalFiles, ReadOnlyFiles
+from twistedetcd.interfaces import IWAL, IReadOnlyWALFactory, ISegmentedWAL, IWALFactory, Recovered
+from twistedetcd.interfaces import LogOptions as LogOptions
 from twistedetcd.raft.types import ConfState, Entry, HardState
-from twistedetcd.wal.opening import LogOptions
 
 if TYPE_CHECKING:
     from twisted.internet.defer import Deferred
@@ -250,6 +250,35 @@ class WALKit(_TestCaseBase):
             self.wait_for(self.wal.cut())
         self.assertEqual(0, self.wait_for(self.wal.purge(1)))
         self.assertEqual(entries, self.read_again().entries)
+
+    def test_cut_for_snapshot(self) -> None:
+        """If the WAL provides `ISegmentedWAL`, a snapshot at its last entry must replace all entries."""
+        if (segmented := ISegmentedWAL(self.wal, None)) is None:
+            return
+        self.save(entry(1), entry(2), state=HardState(1, 1, 2))
+        self.wait_for(segmented.cut_for_snapshot())
+        self.save_snapshot(2)
+        self.wal.release_to(2)
+        self.wait_for(self.wal.purge(1))
+        self.assertEqual([], self.read_again(2).entries)
+        self.refused(0)
+
+    def test_read_only(self) -> None:
+        """If the factory provides `IReadOnlyWALFactory`, it must read a locked WAL without write access."""
+        if (factory := IReadOnlyWALFactory(self.factory, None)) is None:
+            return
+        verifyObject(IReadOnlyWALFactory, factory)
+        self.wal.close()
+        self.wal = WALKit.make(self)
+        entries, where = [entry(index) for index in range(1, 7)], (ReadOnlyFiles(), self._wal_directory)
+        self.save(*entries, state=HardState(1, 1, 6))
+        self.save_snapshot(4)
+        self.assertEqual(_WAL_METADATA, factory.read_metadata(*where))
+        self.assertEqual((_WAL_METADATA, HardState(1, 1, 6), entries[4:]), factory.read(*where, 4, 1)[:3])
+        self.assertRaises(WALSnapshotError, factory.read, *where, 5, 1)
+        self.assertEqual(entries[1:5], factory.read_committed_entries(*where, 2, (5, 1), 400))
+        for last, bytes_max in (((5, 1), 399), ((5, 2), 400), ((7, 1), 1000)):
+            self.assertEqual([], factory.read_committed_entries(*where, 2, last, bytes_max))
 
     def test_closed(self) -> None:
         """After `IWAL.close`, every call must fail with `WALClosedError`; closing again is allowed."""

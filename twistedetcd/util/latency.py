@@ -8,6 +8,10 @@ AVERAGE_WINDOW_SAMPLES = 8
 """Window of the exponential moving average; one sample above eight times the limit marks a step as slow."""
 LATENCY_RECOVERY_SECONDS = 1.0
 """An operation moved to a worker thread may return to the reactor after meeting its limit for this long."""
+INLINE_FSYNC_SECONDS_MAX = 0.0007
+"""The longest typical fsync for the reactor thread.  Above it, the handoff to a thread adds little."""
+DISK_BUSY_PERIOD_SECONDS = 10.0
+"""How long fsyncs stay off the reactor thread when the disk is busy, unless latency recovers sooner."""
 
 
 class LatencyTracker:

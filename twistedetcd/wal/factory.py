@@ -8,14 +8,16 @@ from typing import Any, ClassVar
 from twisted.plugin import IPlugin
 from zope.interface import implementer
 
-from twistedetcd.interfaces import IFiles, IWALFactory, PluginOption
+from twistedetcd.interfaces import IFiles, IReadOnlyWALFactory, PluginOption, Recovered
+from twistedetcd.raft.types import Entry
+from twistedetcd.wal.history import read_committed_entries
 from twistedetcd.wal.log import SegmentedWAL
 from twistedetcd.wal.opening import exists
-from twistedetcd.wal.reading import committed_snapshots
+from twistedetcd.wal.reading import committed_snapshots, read_metadata, verify
 from twistedetcd.wal.segments import list_segments, lock_segment
 
 
-@implementer(IPlugin, IWALFactory)
+@implementer(IPlugin, IReadOnlyWALFactory)
 class SegmentsFactory:
     """Creates and opens a `SegmentedWAL`."""
 
@@ -36,6 +38,17 @@ class SegmentsFactory:
 
     def snapshots(self, files: IFiles, directory: str) -> set[tuple[int, int]]:
         return committed_snapshots(files, directory)
+
+    def read(self, files: IFiles, directory: str, index: int, term: int) -> Recovered:
+        return verify(files, directory, index, term)
+
+    def read_metadata(self, files: IFiles, directory: str) -> bytes | None:
+        return read_metadata(files, directory)
+
+    def read_committed_entries(
+        self, files: IFiles, directory: str, first_index: int, last: tuple[int, int], bytes_max: int
+    ) -> list[Entry]:
+        return read_committed_entries(files, directory, first_index, last, bytes_max)
 
     def create(
         self, files: IFiles, directory: str, metadata: bytes, keeping: Any, **options: Any

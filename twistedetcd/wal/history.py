@@ -17,19 +17,7 @@ from twistedetcd.wire import decode_entry, decode_snapshot_record
 def read_committed_entries(
     files: IFiles, directory: str, first_index: int, last: tuple[int, int], bytes_max: int
 ) -> list[Entry]:
-    """
-    Return a range of committed entries, or none if the WAL lacks one of them or they are too large.
-
-    Args:
-        files: The file system.
-        directory: The WAL directory.  No WAL may be writing to it.
-        first_index: The index of the first entry.
-        last: The index and term of the last entry, which must be committed.
-        bytes_max: The limit for the entries' data.
-
-    Raises:
-        WALError: A segment is missing or corrupt.
-    """
+    """See `twistedetcd.interfaces.IReadOnlyWALFactory.read_committed_entries`."""
     last_index, size_bytes = last[0], 0
     entries: list[Entry] = []
     committed_terms = dict([last])
@@ -61,7 +49,7 @@ def _read_records(files: IFiles, directory: str, first_index: int) -> Iterator[t
     """Yield the entries and snapshot records, from the segment that has ``first_index``."""
     names, crc = list_segments(files, directory), None
     if not any(name.first_index <= first_index for name in names):
-        return  # purged, or written by a plugin
+        return  # purged
     for name in segments_from_index(names, first_index, directory):
         path = os.path.join(directory, str(name))
         with closing(files.open(path)) as file:

@@ -18,9 +18,17 @@ from twisted.python.failure import Failure
 from zope.interface import implementer
 
 from twistedetcd.errors import WALClosedError
-from twistedetcd.interfaces import IBoundedWAL, IFile, IFiles, ILogObservatory, Recovered, RunInThread
+from twistedetcd.interfaces import (
+    IBoundedWAL,
+    IFile,
+    IFiles,
+    ILogObservatory,
+    ISegmentedWAL,
+    Recovered,
+    RunInThread,
+)
 from twistedetcd.raft.types import ConfState, Entry, HardState
-from twistedetcd.util.latency import LatencyTracker
+from twistedetcd.util.latency import DISK_BUSY_PERIOD_SECONDS, INLINE_FSYNC_SECONDS_MAX, LatencyTracker
 from twistedetcd.util.log_events import log_event, seconds
 from twistedetcd.util.statistics import disk_latency_histogram
 from twistedetcd.wal.opening import LogOptions, Segment, create_wal, open_wal, recover
@@ -31,8 +39,6 @@ from twistedetcd.wire import SnapshotRecord, encode_entries, encode_hard_state, 
 
 SLOW_FSYNC_WARNING_SECONDS = 1.0
 """An fsync that takes longer than this is logged as a warning."""
-INLINE_FSYNC_SECONDS_MAX = 0.0007
-"""The longest typical fsync for the reactor thread.  Above it, the handoff to a thread adds little."""
 NET_SLOW_FSYNC_COUNT_MAX = 16
 """The window of recent fsyncs whose latency decides between the reactor and a worker thread."""
 FSYNC_STALL_THRESHOLD_SECONDS = 0.25
@@ -41,15 +47,13 @@ THREADED_FSYNC_AFTER_STALL_SECONDS = 600.0
 """How long fsyncs stay off the reactor thread after a stall."""
 BUSY_DISK_FSYNC_THRESHOLD_SECONDS = 0.005
 """Average fsync latency above which the disk is considered busy: the next fsync may take a second."""
-DISK_BUSY_PERIOD_SECONDS = 10.0
-"""How long fsyncs stay off the reactor thread when the disk is busy, unless latency recovers sooner."""
 
 
 _WriteTiming = tuple[int, float, float, float]
 """Bytes written, and the times at which the write started, the write ended and the fsync ended."""
 
 
-@implementer(IBoundedWAL, ILogObservatory)
+@implementer(IBoundedWAL, ILogObservatory, ISegmentedWAL)
 class SegmentedWAL:
     """
     A write-ahead log in etcd's format.  Construct it with `create` or `open`, which block.

@@ -5,13 +5,14 @@ from __future__ import annotations
 import os
 import sqlite3
 from collections.abc import Sequence
+from contextlib import closing
 from typing import Any, ClassVar
 
 from twisted.internet.defer import Deferred, fail, succeed
 from twisted.plugin import IPlugin
 from zope.interface import implementer
 
-from twistedetcd.errors import WALClosedError, WALCorruptError, WALError, WALSnapshotError
+from twistedetcd.errors import WALClosedError, WALCorruptError, WALDamagedError, WALError, WALSnapshotError
 from twistedetcd.interfaces import IWAL, IFiles, IWALFactory, PluginOption, Recovered
 from twistedetcd.raft.types import ConfState, Entry, HardState
 from twistedetcd.wire import SnapshotRecord, decode_snapshot_record, encode_snapshot_record
@@ -24,6 +25,11 @@ _TABLES = """
     CREATE TABLE state (metadata BLOB, term INTEGER, vote TEXT, committed INTEGER, released INTEGER);
 """
 _COMMITTED_SNAPSHOTS = "SELECT number, term FROM snapshots WHERE number <= (SELECT committed FROM state)"
+
+
+def _is_damage(error: BaseException | None) -> bool:
+    """Return whether SQLite has found a damaged file, and not a lock or a failing disk."""
+    return getattr(error, "sqlite_errorcode", 0) & 0xFF in (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB)
 
 
 def _open(path: str) -> sqlite3.Connection:
@@ -43,7 +49,8 @@ def _open(path: str) -> sqlite3.Connection:
         connection.close()
         if error.sqlite_errorcode == sqlite3.SQLITE_BUSY:
             raise WALError(f"the WAL {path} is in use by another process") from BlockingIOError(str(error))
-        raise WALError(f"the WAL {path} cannot be read: {error}") from error
+        kind = WALDamagedError if _is_damage(error) else WALError
+        raise kind(f"the WAL {path} cannot be read: {error}") from error
     return connection
 
 
@@ -63,7 +70,16 @@ class SQLiteLog:
         self._connection: sqlite3.Connection | None = _open(path)
         self._opened_at = index, term
         self._state = HardState()
-        self.size_bytes = self._entry_bytes()
+        try:
+            self.size_bytes = self._entry_bytes()
+        except OSError as error:
+            raise self._unreadable(error) from error
+
+    def _unreadable(self, error: Exception) -> WALCorruptError:
+        """Close the WAL and return its error.  After certain damage, a self-managing member rejoins."""
+        self.close()
+        kind = WALDamagedError if _is_damage(error.__cause__) else WALCorruptError
+        return kind(f"the WAL {self.path} is corrupt: {error}")
 
     def _entry_bytes(self) -> int:
         [(length,)] = self._query("SELECT coalesce(sum(length(data) + 32), 0) FROM entries")
@@ -158,18 +174,24 @@ class SQLiteLog:
             entries = [Entry(*row) for row in rows]
             snapshots = [decode_snapshot_record(record) for record in records]
         except (OSError, ValueError) as error:
-            self.close()
-            raise WALCorruptError(f"the WAL {self.path} is corrupt: {error}") from error
+            raise self._unreadable(error) from error
         self._state = HardState(current_term, int(vote, 16), commit)
         if index and (index > commit or (index, term) not in [one[:2] for one in snapshots]):
             self.close()
             raise WALSnapshotError(
                 f"the WAL {self.path} has no committed record of the snapshot at index {index}, term {term}"
             )
-        if entries and entries[0].index > index + 1:
+        if entries and entries[-1].index != index + len(entries):
             self.close()
-            raise WALSnapshotError(f"the WAL {self.path} begins at {entries[0].index}, after index {index}")
+            raise WALSnapshotError(f"the WAL {self.path} lacks entries after index {index}")
         return Recovered(metadata, self._state, entries, [SnapshotRecord(0, 0), *snapshots])
+
+    def committed_snapshots(self) -> set[tuple[int, int]]:
+        """Return the index and term of each snapshot that is recorded and committed."""
+        try:
+            return set(self._query(_COMMITTED_SNAPSHOTS))
+        except OSError as error:
+            raise self._unreadable(error) from error
 
     def close(self) -> None:
         if self._connection is not None:
@@ -192,11 +214,8 @@ class SQLiteLogFactory:
         _open(os.path.join(directory, _FILE)).close()
 
     def snapshots(self, files: IFiles, directory: str) -> set[tuple[int, int]]:
-        connection = connect(os.path.join(directory, _FILE))
-        try:
-            return set(connection.execute(_COMMITTED_SNAPSHOTS))
-        finally:
-            connection.close()
+        with closing(SQLiteLog(os.path.join(directory, _FILE))) as log:
+            return log.committed_snapshots()
 
     def create(
         self, files: IFiles, directory: str, metadata: bytes, keeping: Any, **options: Any

@@ -16,7 +16,7 @@ from zope.interface import implementer
 
 from twistedetcd.config import ETCD_VERSION
 from twistedetcd.errors import MemberError
-from twistedetcd.interfaces import IPeerTransportFactory, PluginOption
+from twistedetcd.interfaces import IPeerNetworkFactory, PluginOption
 from twistedetcd.peers.native.transport import PeerTransport
 
 DIAL_SECONDS = 2.0
@@ -64,16 +64,19 @@ def _directory(text: str) -> str:
     return text
 
 
-@implementer(IPlugin, IPeerTransportFactory)
+@implementer(IPlugin, IPeerNetworkFactory)
 class UnixPeersFactory:
     """The plugin that provides ``--peer-transport unix``."""
 
     name = "unix"
-    help = "Unix sockets, for members on one machine that are bootstrapped together."
+    help = "Unix sockets, for members on one machine."
     options: ClassVar[dict[str, PluginOption]] = {
         "directory": PluginOption(_directory, "directory for the sockets; must be the same for all members"),
     }
 
+    def network(self, config: Any, reactor: Any, **options: Any) -> UnixNetwork:
+        return UnixNetwork(reactor, options.get("directory", "."), config.initial_advertise_peer_urls)
+
     def open(self, config: Any, reactor: Any, **options: Any) -> PeerTransport:
-        network = UnixNetwork(reactor, options.get("directory", "."), config.initial_advertise_peer_urls)
+        network = self.network(config, reactor, **options)
         return PeerTransport(reactor, network, random.random, ETCD_VERSION, FRAME_BYTES_MAX)

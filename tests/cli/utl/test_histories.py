@@ -23,7 +23,7 @@ from twistedetcd.pb.kv_pb2 import KeyValue
 from twistedetcd.pb.rpc_pb2 import LeaseGrantRequest
 from twistedetcd.raft.types import Entry, Snapshot
 from twistedetcd.schema import KEY
-from twistedetcd.startup.restoring.new_cluster import raise_deferred_failure
+from twistedetcd.startup.wal_selection import raise_deferred_failure
 
 INITIAL_CLUSTER = ",".join(f"m{number}={PEER_URL_PREFIX}{number}" for number in (1, 2, 3))
 

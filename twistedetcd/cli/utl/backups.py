@@ -198,7 +198,7 @@ class BackupArchive:
         def restore_from(coverage: Coverage, plan: RestorePlan) -> None:
             if point.revision is not None:  # before the download, so that the user need not wait twice
                 self._warn_of_reused_revisions(point.revision + options.bump_revision, "restore again with")
-            with stage_member_data_dir(options.data_dir, options.wal_dir) as member:
+            with stage_member_data_dir(options.data_dir, options.wal_dir, options.wal) as member:
                 path, timeline = os.path.join(member.directory, "snapshot.db"), coverage.timeline
                 start = self._download_snapshot(timeline, plan.snapshots, path, not options.skip_hash_check)
                 replay = Replay(timeline, start, plan.goal, _load_applier_plugins)

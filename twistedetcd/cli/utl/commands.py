@@ -15,7 +15,7 @@ from typing import Any, NamedTuple
 
 from twistedetcd.cli.commands import Command, CommandLineTool
 from twistedetcd.cli.completion import build_builtin_commands
-from twistedetcd.cli.errors import bad_arguments_error
+from twistedetcd.cli.errors import CommandError, bad_arguments_error
 from twistedetcd.cli.flags import DURATION_TYPE, TEXT_TYPE, Flag, FlagValueType, parse_list
 from twistedetcd.cli.moments import parse_age_seconds
 from twistedetcd.cli.progress import make_progress_bar
@@ -48,6 +48,7 @@ from twistedetcd.cli.utl.salvage import salvage_lines
 from twistedetcd.cli.utl.status import compute_database_status, compute_kv_hash
 from twistedetcd.cli.utl.stores import open_store_read_only, verify_backend
 from twistedetcd.cli.utl.to_etcd import convert_to_etcd
+from twistedetcd.cli.utl.wal_conversion import convert_wal
 from twistedetcd.client.inspection.dump import KeySelection
 from twistedetcd.client.txn import prefix, range_of
 from twistedetcd.config.flagtable import SIGNED_INT_TYPE
@@ -56,6 +57,7 @@ from twistedetcd.errors import MemberError, StoreDamagedError
 from twistedetcd.files.data_directory import DataDirectory
 from twistedetcd.startup.conversion.etcd_data import check_quota_headroom
 from twistedetcd.startup.store.detection import ETCD_STORE_NAME
+from twistedetcd.startup.wal_selection import DEFAULT_WAL
 
 
 class ParsedCommandLine(NamedTuple):
@@ -127,6 +129,7 @@ def _parse_restore_options(flags: Mapping[str, Any]) -> RestoreOptions:
         initial_cluster_token=flags["initial-cluster-token"],
         initial_advertise_peer_urls=flags["initial-advertise-peer-urls"],
         backend=flags["backend"],
+        wal=flags["wal"],
         skip_hash_check=flags.get("skip-hash-check", False),
         bump_revision=flags.get("bump-revision", 0),
     )
@@ -276,6 +279,18 @@ def _migrate_command(arguments: ParsedCommandLine) -> None:
 def _convert_command(arguments: ParsedCommandLine) -> None:
     flags = arguments.flags
     data_dir, target = flags["data-dir"], flags["to"]
+    if not (target or flags["wal"]):
+        raise CommandError('required flag(s) "to" not set; to change only the WAL type, pass --wal')
+    if flags["wal"]:
+        if target or flags["from"]:
+            raise bad_arguments_error("--wal cannot be used with --to or --from; convert one at a time")
+        old_files = convert_wal(data_dir, flags["wal-dir"], flags["wal"])
+        arguments.print_notice(
+            f"converted the WAL of {data_dir} to {flags['wal']}; you can delete the old one, {old_files}"
+            if old_files
+            else f"the WAL of {data_dir} already has the type {flags['wal'].partition(':')[0]}"
+        )
+        return
     if target == ETCD_STORE_NAME:
         series = convert_to_etcd(
             data_dir, flags["wal-dir"], flags["from"], make_progress_bar(), arguments.check_size_against_quota
@@ -298,6 +313,7 @@ def _import_command(arguments: ParsedCommandLine) -> str:
             make_progress_bar(),
             *wal_dirs,
             arguments.check_size_against_quota,
+            flags["wal"],
         ):
             arguments.print_notice(f"Warning: {warning}")
         arguments.print_notice(f"imported {source} to {data_dir}")
@@ -385,10 +401,7 @@ _QUOTA_FLAG = Flag(
 )
 _DATA_DIR_FLAG = Flag("data-dir", TEXT_TYPE, "", "Data directory of a stopped member (required)")
 _TARGET_VERSION_FLAG = Flag("target-version", TEXT_TYPE, "", "Storage version to set, such as 3.5 (required)")
-_TO_BACKEND_FLAG = Flag(
-    "to", TEXT_TYPE, "", "New backend, in the syntax of the server's --backend, or etcd (required)"
-)
-REQUIRED_FLAGS = (_DATA_DIR_FLAG, _TARGET_VERSION_FLAG, _TO_BACKEND_FLAG)
+REQUIRED_FLAGS = (_DATA_DIR_FLAG, _TARGET_VERSION_FLAG)
 COMMANDS_WITH_WRITE_OUT = ("snapshot status", "hashkv", "backup list", "dump")
 """The commands that support ``--write-out``."""
 _NEW_MEMBER_FLAGS = (
@@ -406,6 +419,7 @@ _NEW_MEMBER_FLAGS = (
         "URLs at which peers reach the new member",
     ),
     Flag("backend", TEXT_TYPE, "lmdb", "Storage backend, in the syntax of the server's --backend"),
+    Flag("wal", TEXT_TYPE, DEFAULT_WAL, "WAL type, in the syntax of the server's --wal"),
 )
 _MARK_COMPACTED_FLAG = Flag(
     "mark-compacted", _SERVER_SWITCH_TYPE, "false", "Compact at the new revision; needs --bump-revision"
@@ -528,13 +542,14 @@ COMMANDS = (
     Command(
         "convert",
         "",
-        "Convert a database to another backend, or back to etcd's format",
+        "Convert a member to another backend or WAL type, or back to etcd's format",
         _convert_command,
         (
             _DATA_DIR_FLAG,
-            _TO_BACKEND_FLAG,
+            Flag("to", TEXT_TYPE, "", "New backend, in the syntax of the server's --backend, or etcd"),
+            Flag("wal", TEXT_TYPE, "", "New WAL type, in the syntax of the server's --wal; instead of --to"),
             Flag("from", TEXT_TYPE, "", "Fail unless this is the current backend"),
-            Flag("wal-dir", TEXT_TYPE, "", "Separate WAL directory of the member, for --to=etcd"),
+            Flag("wal-dir", TEXT_TYPE, "", "Separate WAL directory of the member, for --wal and --to=etcd"),
             _QUOTA_FLAG,
         ),
         example="convert --data-dir=m1.etcd --to=berkeleydb",

@@ -37,6 +37,7 @@ from twistedetcd.startup.conversion.etcd_data import (
 from twistedetcd.startup.conversion.v2_keys import describe_v2_keys
 from twistedetcd.startup.store.replacement import ReplacementStore, defragment_offline
 from twistedetcd.startup.store.selection import find_active_store, open_backend
+from twistedetcd.startup.wal_selection import DEFAULT_WAL
 from twistedetcd.util.work import run_to_completion
 from twistedetcd.wire import decode_metadata
 
@@ -177,6 +178,7 @@ def import_etcd_data_dir(
     source_wal_dir: str = "",
     wal_dir: str = "",
     check_size: StoreSizeCheck = accept_any_store_size,
+    wal: str = DEFAULT_WAL,
 ) -> list[str]:
     """
     Create a data directory from that of a stopped etcd, preserving its IDs, database and WAL.
@@ -189,6 +191,7 @@ def import_etcd_data_dir(
         source_wal_dir: etcd's separate WAL directory; empty for the default.
         wal_dir: The separate WAL directory to create; empty for the default.
         check_size: Checks the size of the new database.
+        wal: The WAL plugin, in the syntax of ``--wal``.
 
     Returns:
         Warnings for the operator.
@@ -205,7 +208,7 @@ def import_etcd_data_dir(
     with etcd.holding_etcd_database_lock():
         data = read_etcd_data(etcd.store.path, etcd.wal, keep_applied=True)
         log = data.log
-        with stage_member_data_dir(data_dir, wal_dir) as member:
+        with stage_member_data_dir(data_dir, wal_dir, wal) as member:
             with closing(member.create_backend(spec, data.database, progress)) as backend:
                 backend.write(data.corrections)
                 check_size(backend.size_in_use_bytes())

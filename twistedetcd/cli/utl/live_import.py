@@ -326,7 +326,7 @@ class _LiveImport:
     def run(self, options: RestoreOptions, progress: ProgressCallback) -> LiveImportResult:
         """Create the data directory; on failure, make the source writable again."""
         try:
-            with stage_member_data_dir(options.data_dir, options.wal_dir) as member:
+            with stage_member_data_dir(options.data_dir, options.wal_dir, options.wal) as member:
                 path = os.path.join(member.directory, "download.db")
                 self._source_cluster.download_snapshot(path, progress)
                 restore_into_staging_dir(

@@ -11,13 +11,14 @@ from twistedetcd.apply.request import decode
 from twistedetcd.apply.txn import requests_in
 from twistedetcd.cli.utl.stores import require_path_exists
 from twistedetcd.conventions.request_summary import short_request_summary
-from twistedetcd.errors import WALCorruptError, WALError, WALSnapshotError
+from twistedetcd.errors import WALError
 from twistedetcd.files.data_directory import DataDirectory
 from twistedetcd.files.local import ReadOnlyFiles
 from twistedetcd.interfaces import Recovered
 from twistedetcd.raft.changebytes import decode_conf_change
 from twistedetcd.raft.types import ConfChange, ConfChangeType, Entry
-from twistedetcd.wal.reading import committed_snapshots, verify
+from twistedetcd.startup.wal_reading import read_from_index
+from twistedetcd.startup.wal_selection import require_wal
 from twistedetcd.wire import decode_metadata
 
 
@@ -37,10 +38,11 @@ def verify_and_summarize_wal(directory: str) -> list[str]:
     """
     recovered = read_wal(find_wal_directory(directory), 0)
     identity, state = decode_metadata(recovered.metadata), recovered.hard_state
+    last_snapshot = recovered.snapshots[-1].index if recovered.snapshots else 0
     lines = [
         f"member {identity.node_id:x} of cluster {identity.cluster_id:x}",
         f"term {state.term}, vote {state.vote:x}, committed to {state.commit}",
-        f"{len(recovered.snapshots)} records of snapshots, the last at {recovered.snapshots[-1].index}",
+        f"{len(recovered.snapshots)} records of snapshots, the last at {last_snapshot}",
     ]
     entries = recovered.entries
     span = f", {entries[0].index} to {entries[-1].index}" if entries else ""
@@ -59,19 +61,11 @@ def read_wal(directory: str, start: int) -> Recovered:
     Read a WAL from index ``start``, or from the oldest snapshot after which it is complete.
 
     Raises:
-        WALError: The WAL is corrupt or missing.
+        WALError: The WAL is corrupt, missing or in use.
         OSError: Disk I/O failed.
     """
     require_path_exists(directory)
-    files = ReadOnlyFiles()
-    snapshots = sorted(committed_snapshots(files, directory)) or [(0, 0)]
-    before = [one for one in snapshots if one[0] < start]
-    for index, term in [*before[-1:], *snapshots[:-1]]:
-        try:
-            return verify(files, directory, index, term)
-        except (WALCorruptError, WALSnapshotError):
-            continue  # older segments may have been purged; only the newest snapshot must be readable
-    return verify(files, directory, *snapshots[-1])
+    return read_from_index(require_wal(ReadOnlyFiles(), directory), start)
 
 
 def unapplied_changes_warning(data_dir: str, applied: int) -> str:

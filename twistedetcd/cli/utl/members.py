@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing, contextmanager
+from dataclasses import replace
 from functools import partial
 
 from twisted.internet.defer import execute
@@ -19,7 +20,7 @@ from twistedetcd.files.history import write_history
 from twistedetcd.files.identity import read_identity, write_identity
 from twistedetcd.files.local import LocalFiles
 from twistedetcd.files.space import require_free_space
-from twistedetcd.interfaces import IBackend
+from twistedetcd.interfaces import IBackend, LogOptions
 from twistedetcd.raft.types import Entry, HardState, Snapshot
 from twistedetcd.record_checksum import verify_store
 from twistedetcd.schema import META, RECORD_CHECKSUM
@@ -32,22 +33,27 @@ from twistedetcd.startup.conversion.etcd_data import (
     open_bbolt_file,
 )
 from twistedetcd.startup.disk import MemberDisk
-from twistedetcd.startup.restoring.new_cluster import write_wal
+from twistedetcd.startup.restoring.new_cluster import NewWAL, write_wal
 from twistedetcd.startup.store.replacement import ReplacementStore
 from twistedetcd.startup.store.selection import open_backend
-from twistedetcd.wal.opening import LogOptions
+from twistedetcd.startup.wal_selection import DEFAULT_WAL, find_wal, select_wal
 from twistedetcd.wire import Metadata
+
+
+def offline_wal_options() -> LogOptions:
+    """Return the options that make a WAL's operations synchronous."""
+    return LogOptions(run_in_worker=execute)
 
 
 class StagedDataDirectory:
     """A member that is being written to a staging directory."""
 
-    def __init__(self, staged: DataDirectory) -> None:
+    def __init__(self, staged: DataDirectory, wal: str = DEFAULT_WAL) -> None:
         self.directory = staged.member
         self.snap_directory = staged.store.path
         self._files = staged.files
         self.layout = staged
-        self.wal_options = LogOptions(run_in_worker=execute)
+        self.wal = NewWAL(staged, wal, offline_wal_options())
 
     def copy_identity(self, source: DataDirectory) -> None:
         """Take over the identity of the directory whose WAL is copied, so that peers recognize the member."""
@@ -88,19 +94,22 @@ class StagedDataDirectory:
         self, identity: Metadata, state: HardState, snapshot: Snapshot, entries: Sequence[Entry]
     ) -> None:
         """Write the WAL and the raft snapshot; see `twistedetcd.startup.restoring.new_cluster.write_wal`."""
-        write_wal(self.layout, self.wal_options, identity, state, snapshot, entries)
+        write_wal(self.wal, identity, state, snapshot, entries)
 
 
 @contextmanager
 def open_member_data_dir(backend: str, flags: Sequence[str]) -> Iterator[MemberDisk]:
-    """Lock and recover a data directory as a server with these flags would, but with synchronous I/O."""
+    """Lock and recover a data directory as a server with these flags and its WAL type would, and block."""
+    config, files = parse(flags, {}, open), LocalFiles()
+    if (wal := find_wal(files, DataDirectory(config.data_dir, config.wal_dir).wal)) is not None:
+        config = replace(config, wal=wal.factory.name)
     closers: list[Callable[[], object]] = []
     try:
         yield MemberDisk(
-            parse(flags, {}, open),
-            LocalFiles(),
+            config,
+            files,
             partial(open_backend, backend),
-            lambda directory: LogOptions(run_in_worker=execute),
+            lambda directory: offline_wal_options(),
             closers,
             find_received_store=partial(ReplacementStore.find_snapshot, backend),
         )
@@ -110,13 +119,17 @@ def open_member_data_dir(backend: str, flags: Sequence[str]) -> Iterator[MemberD
 
 
 @contextmanager
-def stage_member_data_dir(data_dir: str, wal_dir: str = "") -> Iterator[StagedDataDirectory]:
+def stage_member_data_dir(
+    data_dir: str, wal_dir: str = "", wal: str = DEFAULT_WAL
+) -> Iterator[StagedDataDirectory]:
     """
     Stage a data directory, and commit it atomically and durably if the context ends without an error.
 
     Raises:
+        ConfigError: ``wal`` is not a valid value of ``--wal``.
         MemberError: The directory is not empty.
         OSError: Disk I/O failed.
     """
     with DataDirectory(data_dir, wal_dir).staging_member_directory() as staged:
-        yield StagedDataDirectory(staged)
+        select_wal(wal, staged.files, staged.wal)  # The WAL is written last; report a typing error now.
+        yield StagedDataDirectory(staged, wal)

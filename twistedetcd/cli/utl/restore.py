@@ -23,6 +23,7 @@ from twistedetcd.schema import (
 )
 from twistedetcd.startup.initial_cluster import JoinInfo, compute_bootstrap_join_info
 from twistedetcd.startup.restoring.new_cluster import rewrite_for_new_cluster, write_first_wal
+from twistedetcd.startup.wal_selection import DEFAULT_WAL
 
 _READ_CHUNK_BYTES = 1 << 20
 _SECTOR_BYTES = 512
@@ -43,6 +44,7 @@ class RestoreOptions:
         backend: The backend, in the syntax of ``--backend``.
         skip_hash_check: Accept a snapshot whose digest is missing or wrong.
         bump_revision: The amount to add to the revision, so that clients never see it decrease.
+        wal: The WAL plugin, in the syntax of ``--wal``.
     """
 
     data_dir: str
@@ -54,6 +56,7 @@ class RestoreOptions:
     backend: str
     skip_hash_check: bool
     bump_revision: int
+    wal: str = DEFAULT_WAL
 
 
 def restore(
@@ -77,7 +80,7 @@ def restore(
     """
     membership = membership_from_options(options)  # Bad flags are reported before any file is touched.
     require_path_exists(path)
-    with stage_member_data_dir(options.data_dir, options.wal_dir) as member:
+    with stage_member_data_dir(options.data_dir, options.wal_dir, options.wal) as member:
         restore_into_staging_dir(member, path, options, progress, after_copy)
     return membership
 
@@ -115,7 +118,7 @@ def restore_into_staging_dir(
         )
     finally:
         backend.close()
-    write_first_wal(member.layout, member.wal_options, membership, store.cluster_version)
+    write_first_wal(member.wal, membership, store.cluster_version)
 
 
 def _restored_history(backend: IBackend, membership: JoinInfo) -> History:

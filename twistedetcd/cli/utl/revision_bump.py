@@ -14,12 +14,14 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
+from twistedetcd.cli.utl.wal_conversion import rewrite_wal
 from twistedetcd.cli.utl.wal_replay import apply_wal_entries, save_raft_snapshot
+from twistedetcd.interfaces import ISegmentedWAL
 from twistedetcd.raft.types import Entry
 from twistedetcd.startup.applier_plugins import ApplierPlugins
 from twistedetcd.startup.disk import MemberDisk
-from twistedetcd.startup.restoring.new_cluster import raise_deferred_failure, revision_bump_batch
-from twistedetcd.wal.log import SegmentedWAL
+from twistedetcd.startup.restoring.new_cluster import revision_bump_batch
+from twistedetcd.startup.wal_selection import raise_deferred_failure, require_wal
 
 BUMP_MAX = 10**18
 """A ninth of the highest revision, which is a signed 64-bit number."""
@@ -43,16 +45,25 @@ def bump_revision(disk: MemberDisk, bump: RevisionBump) -> int:
     _append_empty_entry(disk)
     apply_wal_entries(disk, ApplierPlugins("").applier_wrappers)
     save_raft_snapshot(disk)
-    assert isinstance(disk.wal, SegmentedWAL)
-    disk.wal.release_to(disk.consistent_index.index)
-    raise_deferred_failure(disk.wal.purge(1))
+    _discard_entries(disk)
     directory = disk.directory
-    directory.files.sync_directory(directory.wal)
     directory.files.remove(directory.backup_timeline_path)
     directory.files.sync_directory(directory.member)
     revision = disk.store.revision + bump.amount
     disk.backend.write(revision_bump_batch(revision, bump.mark_compacted))
     return revision
+
+
+def _discard_entries(disk: MemberDisk) -> None:
+    """Durably remove the entries, all of which the last raft snapshot covers.  This may close the WAL."""
+    directory, index = disk.directory, disk.consistent_index.index
+    if ISegmentedWAL.providedBy(disk.wal):
+        disk.wal.release_to(index)
+        raise_deferred_failure(disk.wal.purge(1))
+        directory.files.sync_directory(directory.wal)
+    else:
+        disk.wal.close()
+        rewrite_wal(directory, require_wal(directory.files, directory.wal).factory.name, index + 1)
 
 
 def _append_empty_entry(disk: MemberDisk) -> None:

@@ -28,8 +28,8 @@ from twistedetcd.startup.store.presence import check_store_present
 from twistedetcd.startup.store.reading import open_backend_for_reading
 from twistedetcd.startup.store.replacement import find_snapshot_subdirectory
 from twistedetcd.startup.store.selection import find_active_store
-from twistedetcd.wal.opening import exists as wal_exists
-from twistedetcd.wal.reading import committed_snapshots
+from twistedetcd.startup.wal_reading import read_snapshots
+from twistedetcd.startup.wal_selection import find_wal
 
 SHA256_TRAILER_BYTES = 32
 """The size of the SHA-256 appended to a snapshot, whose length is otherwise a multiple of 512."""
@@ -172,7 +172,8 @@ def _find_received_store(directory: StoreDirectory, active: IBackend, wal_dir: s
     wal_dir = wal_dir or os.path.join(os.path.dirname(directory.path), "wal")
     received_files = DBSnapshotFiles(files, directory.path, sync=False).list()
     # A snapshot counts once the WAL records it.  A WAL that is elsewhere may have recorded any.
-    recorded = committed_snapshots(files, wal_dir) if wal_exists(files, wal_dir) else None
+    wal = find_wal(files, wal_dir)
+    recorded = None if wal is None else read_snapshots(wal)
     for index, term in later:
         subdirectory = find_snapshot_subdirectory(directory, index)
         is_received = bool(subdirectory) or index in received_files

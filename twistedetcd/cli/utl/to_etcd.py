@@ -26,6 +26,7 @@ from twistedetcd.cli.utl.convert import (
     write_bbolt_file,
 )
 from twistedetcd.cli.utl.members import open_member_data_dir
+from twistedetcd.cli.utl.wal_conversion import rewrite_wal
 from twistedetcd.cli.utl.wal_replay import apply_wal_entries, save_raft_snapshot
 from twistedetcd.cluster.members import Cluster, Member
 from twistedetcd.conventions.peer_urls import is_valid_etcd_peer_url
@@ -39,7 +40,7 @@ from twistedetcd.startup.disk import MemberDisk
 from twistedetcd.startup.store.cleanup import remove_leftover_twistedetcd_stores
 from twistedetcd.startup.store.replacement import activate_staged_etcd_database
 from twistedetcd.startup.voters import conf_state_from_membership
-from twistedetcd.wal.opening import exists
+from twistedetcd.startup.wal_selection import DEFAULT_WAL, require_wal
 
 
 def convert_to_etcd(
@@ -50,7 +51,9 @@ def convert_to_etcd(
     check_size: StoreSizeCheck = accept_any_store_size,
 ) -> str:
     """
-    Replace a member's backend with a bbolt file, keeping its IDs, hard state and WAL.
+    Replace a member's backend with a bbolt file, keeping its IDs, hard state and log.
+
+    A WAL plugin's files are replaced with segments, once nothing else can refuse the conversion.
 
     Args:
         data_dir: The data directory of a stopped member.
@@ -68,8 +71,7 @@ def convert_to_etcd(
     """
     directory, location = locate_active_store(data_dir, old, "there is nothing to convert")
     wal_dir = DataDirectory(data_dir, wal_dir).wal
-    if not exists(directory.files, wal_dir):
-        raise MemberError(f"{wal_dir} holds no WAL in etcd's format: check --wal-dir")
+    has_segments = require_wal(directory.files, wal_dir).factory.name == DEFAULT_WAL
     temporary = directory.staged_database_path
     with open_member_data_dir(location.name, [f"--data-dir={data_dir}", f"--wal-dir={wal_dir}"]) as disk:
         _require_etcd_compatible_entries(_apply_committed_entries(disk))
@@ -85,6 +87,9 @@ def convert_to_etcd(
                 with open_bbolt_file(temporary) as image:
                     verify_copy_checksum(checksum(image.buckets, image.pairs), view)
             check_size(os.path.getsize(temporary))
+            if not has_segments:
+                disk.wal.close()
+                rewrite_wal(disk.directory, DEFAULT_WAL)
             activate_staged_etcd_database(directory)
         finally:
             directory.files.remove(temporary)

@@ -6,12 +6,12 @@ from collections.abc import Callable
 
 from twistedetcd.backup.replay import PluginLoader, ReplayStateMachine
 from twistedetcd.cluster.legacytree import encode_membership
+from twistedetcd.interfaces import ISegmentedWAL
 from twistedetcd.raft.changebytes import decode_conf_change
 from twistedetcd.raft.types import ConfChange, Entry, Snapshot
 from twistedetcd.startup.disk import MemberDisk
-from twistedetcd.startup.restoring.new_cluster import raise_deferred_failure
 from twistedetcd.startup.voters import conf_state_from_membership
-from twistedetcd.wal.log import SegmentedWAL
+from twistedetcd.startup.wal_selection import raise_deferred_failure
 
 
 def apply_wal_entries(
@@ -37,10 +37,10 @@ def save_raft_snapshot(disk: MemberDisk) -> None:
     cluster, state = disk.cluster, disk.recovered.hard_state
     mark = disk.consistent_index
     position = mark.index, mark.term, mark.conf_state
-    if mark.index > disk.snapshot.index and mark.index == disk.recovered.entries[-1].index:
+    is_at_log_end = mark.index > disk.snapshot.index and mark.index == disk.recovered.entries[-1].index
+    if is_at_log_end and (segmented := ISegmentedWAL(disk.wal, None)) is not None:
         # etcd skips entries up to its snapshot, and so would revive later ones that those have overwritten.
-        assert isinstance(disk.wal, SegmentedWAL)
-        raise_deferred_failure(disk.wal.cut_for_snapshot())
+        raise_deferred_failure(segmented.cut_for_snapshot())
     disk.snapshots.save(
         Snapshot(*position, encode_membership(cluster.members, cluster.removed, cluster.version))
     )

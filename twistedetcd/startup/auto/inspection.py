@@ -9,7 +9,7 @@ from twistedetcd.errors import (
     DataMissingError,
     MemberError,
     MemberRemovedError,
-    WALCorruptError,
+    WALError,
 )
 from twistedetcd.files.data_directory import DataDirectory
 from twistedetcd.files.history import read_history, read_membership_notes
@@ -17,8 +17,8 @@ from twistedetcd.files.identity import read_identity
 from twistedetcd.server.auto.messages import Status
 from twistedetcd.startup.auto.damage import Damage, describe_damage, read_damage
 from twistedetcd.startup.auto.replacement import UnusableData
+from twistedetcd.startup.wal_reading import read_metadata
 from twistedetcd.startup.wal_selection import SelectedWAL, has_default_wal, misplaced_wal_error
-from twistedetcd.wal.reading import read_metadata
 from twistedetcd.wire import Metadata, decode_metadata
 
 
@@ -102,9 +102,9 @@ class DirectoryInspection:
         return UnusableData(damage, status, wal_member_id=owner.node_id)
 
     def _read_wal_owner(self) -> Metadata | None:
-        # Opening the WAL reports any damage.  A plugin's WAL has no segment.
-        with suppress(WALCorruptError, ValueError):
-            metadata = read_metadata(self._files, self._directory.wal)
+        # Opening the WAL reports any damage.  It also waits for a lock.
+        with suppress(WALError, ValueError):
+            metadata = read_metadata(self._wal)
             return None if metadata is None else decode_metadata(metadata)
         return None
 

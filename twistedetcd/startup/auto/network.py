@@ -13,12 +13,12 @@ from twisted.web.resource import Resource
 from twistedetcd.api.http.auto_routes import AUTO_PATH_PREFIX, AutoClusterResource
 from twistedetcd.api.http.page import error
 from twistedetcd.config import Config
+from twistedetcd.peers.choice import open_peer_network
 from twistedetcd.peers.limits import RPC_REQUEST_BYTES_MAX, PeerConnectionLimits
 from twistedetcd.peers.native.connection import CloseReason, ConnectionOwner, PeerConnection
 from twistedetcd.peers.native.frames import HELLO_BYTES_MAX, FrameKind, Hello
 from twistedetcd.peers.port import PeerPortFactory
 from twistedetcd.peers.rafthttp.headers import CLUSTER_ID_HEADER
-from twistedetcd.peers.tcp import TCPNetwork
 from twistedetcd.protocols.http1.client import HTTPClient, HTTPRequestError
 from twistedetcd.protocols.http1.site import BodyLimitingSite, RequestBodyPolicy
 from twistedetcd.protocols.log_limit import LogLimiter
@@ -34,7 +34,7 @@ class AutoNetwork:
     def __init__(self, config: Config, reactor: Any) -> None:
         self._config = config
         self._reactor = reactor
-        self._dialer = TCPNetwork(config, reactor)
+        self._dialer = open_peer_network(config, reactor)
 
     def send(self, url: str, kind: str, body: bytes) -> Deferred[bytes]:
         """Send a request to a peer URL, and return the body of its response."""
@@ -66,7 +66,7 @@ class AutoNetwork:
         policy = RequestBodyPolicy((AUTO_PATH_PREFIX,), RPC_REQUEST_BYTES_MAX)
         site = BodyLimitingSite(_WaitingRoot(responder), reactor, policy)
         factory = PeerPortFactory(reactor, _DialListener(reactor, responder), site, LogLimiter(reactor))
-        ports = TCPNetwork(self._config, reactor).listen(factory)
+        ports = open_peer_network(self._config, reactor).listen(factory)
         return lambda: gatherResults(
             [*(maybeDeferred(port.stopListening) for port in ports), factory.close_connections()],
             consumeErrors=True,

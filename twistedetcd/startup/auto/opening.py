@@ -13,6 +13,7 @@ from twistedetcd.config.plugins import select_plugin
 from twistedetcd.errors import DataDamagedError, MemberRemovedError
 from twistedetcd.files.data_directory import DataDirectory
 from twistedetcd.server.auto.leader import MustWait
+from twistedetcd.startup.applier_plugins import ApplierPlugins
 from twistedetcd.startup.auto.damage import discard_damage
 from twistedetcd.startup.auto.enrollment import Enrollment
 from twistedetcd.startup.auto.inspection import DirectoryInspection
@@ -109,6 +110,7 @@ async def open_when_ready(
                     if place is not None:
                         return await open_member(place)
                 elif not wal.exists():
+                    wal.check_wal_plugin()
                     is_unused = inspection.is_unused()  # Otherwise opening it reports what is missing.
                     if not (is_unused and await restore_single_member(config, environment, directory, watch)):
                         return await open_member(None)
@@ -123,3 +125,4 @@ def _check_plugins(config: Config) -> None:
     """Raise `ConfigError` for a mistyped plugin now, not after the cluster has made room for this member."""
     select_plugin("--backend", config.backend)
     select_plugin("--peer-transport", config.peer_transport)
+    ApplierPlugins(config.applier)

@@ -15,11 +15,10 @@ from twisted.internet.defer import execute
 from twistedetcd.backup.targets import RetryingTarget, Target, open_target
 from twistedetcd.config import Config
 from twistedetcd.config.backup import parse_backup_location
-from twistedetcd.interfaces import IBackend, RunInThread
+from twistedetcd.interfaces import IBackend, LogOptions, RunInThread
 from twistedetcd.snap.bbolt.reading import DBSnapshotReader
 from twistedetcd.startup.conversion.etcd_data import check_database_version, copy_bbolt_to_backend
 from twistedetcd.startup.services import run_in_daemon_thread
-from twistedetcd.wal.opening import LogOptions
 
 SnapshotLoader = Callable[[DBSnapshotReader, str, Callable[[float], None]], IBackend]
 """Creates a backend from a snapshot in a directory, and reports the completed fraction.  Blocks."""

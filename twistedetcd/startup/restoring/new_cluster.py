@@ -3,14 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any, NamedTuple
-
-from twisted.internet.defer import Deferred
-from twisted.python.failure import Failure
+from typing import NamedTuple
 
 from twistedetcd.cluster.legacytree import encode_membership
 from twistedetcd.files.data_directory import DataDirectory
-from twistedetcd.interfaces import Batch, IBackend, IReadTransaction
+from twistedetcd.interfaces import Batch, IBackend, IReadTransaction, LogOptions
 from twistedetcd.mvcc import revision as revisions
 from twistedetcd.raft.changebytes import encode_conf_change
 from twistedetcd.raft.types import ConfChange, ConfChangeType, ConfState, Entry, HardState, Snapshot
@@ -28,8 +25,7 @@ from twistedetcd.schema import (
 from twistedetcd.server.bootstrap import consistent_index_records
 from twistedetcd.snap.files import SnapshotFiles
 from twistedetcd.startup.initial_cluster import JoinInfo
-from twistedetcd.wal.log import SegmentedWAL
-from twistedetcd.wal.opening import LogOptions
+from twistedetcd.startup.wal_selection import raise_deferred_failure, select_wal
 from twistedetcd.wire import Metadata, encode_metadata
 
 
@@ -97,21 +93,33 @@ def _list_bucket_keys(view: IReadTransaction, bucket: bytes) -> list[bytes]:
     return [key for key, _ in view.range(bucket, b"", None)]
 
 
-def write_first_wal(
-    directory: DataDirectory, options: LogOptions, membership: JoinInfo, version: str
-) -> None:
+class NewWAL(NamedTuple):
+    """
+    The WAL of a member that is being written.
+
+    Attributes:
+        directory: The member's directory.
+        spec: The plugin, in the syntax of ``--wal``.
+        options: Must make the WAL's operations synchronous.
+    """
+
+    directory: DataDirectory
+    spec: str
+    options: LogOptions
+
+
+def write_first_wal(new: NewWAL, membership: JoinInfo, version: str) -> None:
     """Write the log that goes with `rewrite_for_new_cluster`; ``version`` is the cluster version."""
     entries, voters = _bootstrap_raft_entries(membership), tuple(one.id for one in membership.members)
     snapshot = Snapshot(
         len(entries), 1, ConfState(voters), encode_membership(membership.members, (), version)
     )
     identity = Metadata(membership.local_member.id, membership.cluster_id)
-    write_wal(directory, options, identity, HardState(1, voters[0], len(entries)), snapshot, entries)
+    write_wal(new, identity, HardState(1, voters[0], len(entries)), snapshot, entries)
 
 
 def write_wal(
-    directory: DataDirectory,
-    options: LogOptions,
+    new: NewWAL,
     identity: Metadata,
     state: HardState,
     snapshot: Snapshot,
@@ -121,19 +129,14 @@ def write_wal(
     Write the WAL and the raft snapshot from which the member will start.
 
     Args:
-        directory: Where to write.
-        options: Must make the WAL's operations synchronous.
+        new: Where to write.
         identity: The member and cluster IDs.
         state: The hard state, whose commit index must cover the snapshot.
         snapshot: The raft snapshot; empty if there is none.
         entries: The raft entries.  Those covered by the snapshot are optional.
     """
-    wal = SegmentedWAL.create(
-        directory.files,
-        directory.wal,
-        encode_metadata(identity),
-        options=options,
-    )
+    directory = new.directory
+    wal = select_wal(new.spec, directory.files, directory.wal).create(encode_metadata(identity), new.options)
     try:
         covered = [entry for entry in entries if entry.index <= snapshot.index]
         raise_deferred_failure(wal.save(state, covered))
@@ -145,12 +148,3 @@ def write_wal(
         raise_deferred_failure(wal.save(state, entries[len(covered) :]))
     finally:
         wal.close()
-
-
-def raise_deferred_failure(done: Deferred[Any]) -> None:
-    """Raise the failure, if any, of a Deferred that has already fired."""
-    results: list[Any] = []
-    done.addBoth(results.append)
-    [result] = results
-    if isinstance(result, Failure):
-        result.raiseException()

@@ -37,7 +37,12 @@ from twistedetcd.startup.applier_plugins import ApplierPlugins
 from twistedetcd.startup.auto.volume import DirectoryWatch
 from twistedetcd.startup.auto.waiting import AutoEnvironment
 from twistedetcd.startup.initial_cluster import JoinInfo
-from twistedetcd.startup.restoring.new_cluster import RewrittenStore, rewrite_for_new_cluster, write_first_wal
+from twistedetcd.startup.restoring.new_cluster import (
+    NewWAL,
+    RewrittenStore,
+    rewrite_for_new_cluster,
+    write_first_wal,
+)
 from twistedetcd.startup.restoring.succession import mark_unrecorded
 from twistedetcd.startup.restoring.target_work import TargetWork
 
@@ -98,7 +103,8 @@ class StagedRestore:
         counts = {name: count for one in ancestors for name, count in one.upload_counts.items()}
         mark_unrecorded(self._staged, membership.cluster_id, time_ms, counts)
         with self._directory.replacing_unused_member(self._watch.require_no_store):
-            write_first_wal(self._staged, self._backups.wal_options, membership, store.cluster_version)
+            wal = NewWAL(self._staged, self._config.wal, self._backups.wal_options)
+            write_first_wal(wal, membership, store.cluster_version)
         for text in order.plans.warnings:
             self._warn(text)
         self._environment.actions.record(

@@ -3,18 +3,15 @@
 from __future__ import annotations
 
 import os
-import shutil
 from collections.abc import Iterator
 from contextlib import ExitStack, closing, contextmanager
-from tempfile import TemporaryDirectory
 from typing import Any
 
 from twistedetcd.backends.locking import LOCK_FILE
 from twistedetcd.config.plugins import select_plugin
 from twistedetcd.errors import BackendError, StoreDamagedError
-from twistedetcd.files.local import LocalFiles
+from twistedetcd.files.copies import is_tree_writable, temporary_copy
 from twistedetcd.files.locks import lock_database
-from twistedetcd.files.space import require_free_space
 from twistedetcd.files.store_directory import (
     DATABASE_FILE,
     StoreDirectory,
@@ -50,7 +47,7 @@ def open_backend_for_reading(directory: StoreDirectory, location: StoreLocation)
         try:
             backend = _try_open_backend_read_only(factory, path)
             if backend is None:
-                if not _is_tree_writable(path):
+                if not is_tree_writable(path):
                     path = stack.enter_context(_temporary_store_copy(path))
                 backend = IBackend(factory.open(path))
         except OSError as error:
@@ -71,14 +68,6 @@ def _try_open_backend_read_only(factory: Any, path: str) -> IBackend | None:
         return None  # An ordinary open either recovers the store or reports the error again.
 
 
-def _is_tree_writable(path: str) -> bool:
-    return all(
-        os.access(os.path.join(parent, name), os.W_OK)
-        for parent, _, names in os.walk(path)
-        for name in (os.curdir, *names)
-    )
-
-
 @contextmanager
 def _temporary_store_copy(path: str) -> Iterator[str]:
     """Copy a store, without the raft snapshots and other stores next to it, and without its permissions."""
@@ -87,34 +76,9 @@ def _temporary_store_copy(path: str) -> Iterator[str]:
             lock := os.path.join(path, DATABASE_FILE if database_is_lmdb(StoreDirectory(path)) else LOCK_FILE)
         ):
             stack.callback(os.close, lock_database(lock, path, shared=True))
-        copy = stack.enter_context(TemporaryDirectory(prefix="twistedetcd-"))
-        try:
-            sources = [
-                os.path.join(path, name)
-                for name in os.listdir(path)
-                if not (subdirectory_number(name) or name.endswith((".snap", ".snap.db", "lost+found")))
-            ]
-            action = "copy the read-only store to TMPDIR"
-            require_free_space(LocalFiles(), copy, sum(map(_tree_size_bytes, sources)), action)
-            for source in sources:
-                _copy_tree(source, os.path.join(copy, os.path.basename(source)))
-        except OSError as error:
-            raise BackendError(
-                f"cannot copy the read-only store in {path} to {copy} (set by TMPDIR): {error}"
-            ) from error
-        yield copy
-
-
-def _tree_size_bytes(path: str) -> int:
-    if os.path.isdir(path):
-        return sum(_tree_size_bytes(os.path.join(path, name)) for name in os.listdir(path))
-    return os.path.getsize(path)
-
-
-def _copy_tree(source: str, target: str) -> None:
-    if os.path.isdir(source):
-        os.mkdir(target)
-        for name in os.listdir(source):
-            _copy_tree(os.path.join(source, name), os.path.join(target, name))
-    else:
-        shutil.copyfile(source, target)
+        names = [
+            name
+            for name in os.listdir(path)
+            if not (subdirectory_number(name) or name.endswith((".snap", ".snap.db", "lost+found")))
+        ]
+        yield stack.enter_context(temporary_copy(path, names, "store", BackendError))

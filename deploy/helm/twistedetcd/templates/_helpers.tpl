@@ -44,12 +44,12 @@ labels: {{ set (include "twistedetcd.labels" . | fromJson) "app.kubernetes.io/ma
 {{- if eq (int .Values.replicas) 1 }}0{{ else }}{{ dig "dnsCacheSeconds" 30 .Values.AsMap }}{{ end }}
 {{- end }}
 
-{{/* The value of --restore-if-empty, or nothing. An earlier image, or another WAL or mode, would refuse the flag. */}}
+{{/* The value of --restore-if-empty, or nothing. An earlier image, or another mode, would refuse the flag. */}}
 {{- define "twistedetcd.restorePoint" -}}
 {{- $point := dig "restoreIfEmpty" "auto" .Values.backup | toJson | trimAll "\"" }}
 {{- if eq $point "auto" }}
   {{- $isCurrent := eq (.Values.image.tag | default .Chart.AppVersion) .Chart.AppVersion }}
-  {{- $conflicts := regexMatch "-(wal|initial-cluster-state)[= ]" (join " " .Values.extraArgs) }}
+  {{- $conflicts := regexMatch "-initial-cluster-state[= ]" (join " " .Values.extraArgs) }}
   {{- if and (or .Values.backup.s3 .Values.backup.claim) $isCurrent (not $conflicts) }}latest{{ end }}
 {{- else if ne $point "false" }}
   {{- ternary "latest" $point (eq $point "true") }}

@@ -7,8 +7,6 @@ from contextlib import closing
 from dataclasses import replace
 from typing import NamedTuple
 
-from twisted.internet.defer import execute
-
 from twistedetcd.cli.progress import ProgressCallback
 from twistedetcd.cli.utl.members import StagedDataDirectory
 from twistedetcd.cli.utl.restore import RestoreOptions, restore_into_staging_dir
@@ -18,8 +16,6 @@ from twistedetcd.interfaces import Batch, IBackend
 from twistedetcd.record_checksum import without_checksum
 from twistedetcd.testing.simulation.auto.members import AutoMachine
 from twistedetcd.testing.simulation.journal import JournalBackend
-from twistedetcd.testing.simulation.process import WAL_SEGMENT_BYTES
-from twistedetcd.wal.opening import LogOptions
 
 
 class Backup(NamedTuple):
@@ -41,8 +37,6 @@ def take_backup(machine: AutoMachine) -> Backup:
 
 
 class _SimulatedStagingDirectory(StagedDataDirectory):
-    wal_options = LogOptions(run_in_worker=execute, segment_bytes=WAL_SEGMENT_BYTES)
-
     def __init__(self, directory: DataDirectory, backup: Backup) -> None:
         super().__init__(directory)
         self._backup = backup

@@ -1,0 +1,99 @@
+"""Replaces a stopped member's WAL with a copy, which may be of another type."""
+
+from __future__ import annotations
+
+import os
+from contextlib import ExitStack, closing
+from pathlib import Path
+
+from twistedetcd.cli.utl.members import offline_wal_options
+from twistedetcd.cli.utl.stores import require_path_exists
+from twistedetcd.errors import MemberError
+from twistedetcd.files.data_directory import DataDirectory
+from twistedetcd.files.space import require_free_space
+from twistedetcd.files.wal_directory import OLD_WAL_NAME, finish_wal_replacement, staging_wal_replacement
+from twistedetcd.interfaces import IWAL, Recovered
+from twistedetcd.raft.types import ConfState
+from twistedetcd.startup.store.detection import has_etcd_database
+from twistedetcd.startup.store.selection import find_active_store
+from twistedetcd.startup.wal_reading import read_from_first_usable_snapshot
+from twistedetcd.startup.wal_selection import raise_deferred_failure, require_wal, select_wal
+
+_SAVE_BYTES = 1 << 20
+"""The size of one save, so that a WAL with segments can start new ones, and later purge them."""
+
+
+def convert_wal(data_dir: str, wal_dir: str, spec: str) -> str:
+    """
+    Change the type of a stopped member's WAL to ``spec``, which has the syntax of ``--wal``.
+
+    Returns:
+        The directory with the old WAL's files; empty if the WAL already had that type.
+
+    Raises:
+        MemberError: The directory is etcd's, or its WAL is missing, damaged or in use.
+        OSError: Disk I/O failed.
+    """
+    directory = DataDirectory(data_dir, wal_dir)
+    require_path_exists(directory.member)
+    if has_etcd_database(directory.store) and find_active_store(directory.store) is None:
+        raise MemberError(
+            f"{data_dir} is an etcd data directory: start a member on it, or use `import --wal`"
+        )
+    if select_wal(spec, directory.files, directory.wal).exists():
+        return ""
+    rewrite_wal(directory, spec)
+    return os.path.join(directory.wal, OLD_WAL_NAME)
+
+
+def rewrite_wal(directory: DataDirectory, spec: str, start: int = 0) -> None:
+    """
+    Replace a closed WAL, atomically and durably, with one that has no overwritten entries.
+
+    Args:
+        directory: The member's directory.
+        spec: The new type, in the syntax of ``--wal``.
+        start: The first index that is needed; by default, all entries up to a gap are kept.
+    """
+    files = directory.files
+    old, new = require_wal(files, directory.wal), select_wal(spec, files, directory.wal)
+    if Path(directory.member).resolve().is_relative_to(Path(directory.wal).resolve()):
+        raise MemberError(f"{directory.wal} contains the data directory; move the WAL to its own --wal-dir")
+    old.factory.check_free(files, old.directory)
+    with ExitStack() as lock:
+
+        def open_and_read(index: int, term: int) -> Recovered:
+            lock.close()
+            return lock.enter_context(closing(old.open(index, term, offline_wal_options()))).read_all()
+
+        base, content = read_from_first_usable_snapshot(old, start, open_and_read)
+        size_bytes = sum(len(entry.data) for entry in content.entries)
+        require_free_space(files, directory.wal, size_bytes, "copy the WAL")
+        with staging_wal_replacement(files, directory.wal) as staging:
+            new = new._replace(directory=staging)
+            with closing(new.create(content.metadata, offline_wal_options())) as wal:
+                _write_content(wal, base[0], content)
+            with closing(new.open(*base, offline_wal_options())) as wal:
+                copy = wal.read_all()  # also makes a buffered hard state durable
+            if (copy.metadata, copy.hard_state, copy.entries) != content[:3]:
+                raise MemberError(f"the copy of the WAL in {directory.wal} differs; the WAL was not changed")
+    finish_wal_replacement(files, directory.wal)
+
+
+def _write_content(wal: IWAL, base_index: int, content: Recovered) -> None:
+    """Write what was read from the snapshot at ``base_index``."""
+    # The records of etcd 3.4 have no configuration.
+    snapshots = [(index, term, voters or ConfState()) for index, term, voters in content.snapshots if index]
+    raise_deferred_failure(wal.save(content.hard_state, []))
+    for snapshot in snapshots:
+        if snapshot[0] == base_index:
+            raise_deferred_failure(wal.save_snapshot(*snapshot))
+    first = size_bytes = 0
+    for end, entry in enumerate(content.entries, 1):
+        size_bytes += len(entry.data)
+        if size_bytes >= _SAVE_BYTES or end == len(content.entries):
+            raise_deferred_failure(wal.save(None, content.entries[first:end]))
+            first, size_bytes = end, 0
+    for snapshot in snapshots:
+        if snapshot[0] > base_index:
+            raise_deferred_failure(wal.save_snapshot(*snapshot))

@@ -1,0 +1,89 @@
+"""
+The files of a WAL of any type: all entries of its directory, except hidden ones and ``lost+found``.
+
+That directory may be a mount point, so a WAL is replaced inside it.  The name of the new WAL's subdirectory
+records the step:
+
+1. ``.new-wal-partial`` is being written.  The old WAL is still the member's.
+2. ``.new-wal-complete``: this rename commits the replacement.  The old files move to `OLD_WAL_NAME`.
+3. ``.new-wal-moving``: all old files are gone, and the new ones move up.
+
+After a crash in steps 2 or 3, the next process that looks for the WAL continues.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator
+from contextlib import AbstractContextManager, contextmanager
+
+from twistedetcd.files.directories import make_directory, rename_durably, sync_directory_tree
+from twistedetcd.files.locks import holding_path_lock
+from twistedetcd.interfaces import IFiles
+
+OLD_WAL_NAME = ".wal-before-conversion"
+"""Keeps a replaced WAL until the next replacement.  etcd would try to purge a name that ends in ``wal``."""
+_PARTIAL, _COMPLETE, _MOVING = ".new-wal-partial", ".new-wal-complete", ".new-wal-moving"
+
+
+def list_wal_files(files: IFiles, directory: str) -> list[str]:
+    """Return the names in a WAL directory that belong to its WAL."""
+    return [name for name in files.list(directory) if not name.startswith(".") and name != "lost+found"]
+
+
+def remove_wal_file(files: IFiles, path: str) -> None:
+    """Remove a file or a subdirectory of a WAL."""
+    try:
+        files.remove(path)
+    except (IsADirectoryError, PermissionError):  # macOS raises the second for a directory
+        files.remove_directory(path)
+
+
+@contextmanager
+def staging_wal_replacement(files: IFiles, directory: str) -> Iterator[str]:
+    """
+    Yield an empty directory for a new WAL, and commit it if the context ends without an error.
+
+    The caller holds the old WAL's lock.  It then closes that WAL and calls `finish_wal_replacement`.
+    """
+    staging = os.path.join(directory, _PARTIAL)
+    with _holding_replacement_lock(directory):
+        for name in (_PARTIAL, OLD_WAL_NAME):
+            files.remove_directory(os.path.join(directory, name))
+        make_directory(files, staging)
+        try:
+            yield staging
+            sync_directory_tree(files, staging)
+            rename_durably(files, staging, os.path.join(directory, _COMPLETE))
+        finally:
+            files.remove_directory(staging)
+
+
+def finish_wal_replacement(files: IFiles, directory: str) -> None:
+    """Put a committed replacement, if there is one, in the place of the directory's WAL."""
+    complete, moving = os.path.join(directory, _COMPLETE), os.path.join(directory, _MOVING)
+    if not (files.exists(complete) or files.exists(moving)):
+        return
+    with _holding_replacement_lock(directory):
+        files.sync_directory(directory)  # A killed process may not have synced its last rename.
+        if files.exists(complete):
+            old = os.path.join(directory, OLD_WAL_NAME)
+            make_directory(files, old)
+            _move_files(files, list_wal_files(files, directory), directory, old)
+            rename_durably(files, complete, moving)
+        if files.exists(moving):
+            _move_files(files, files.list(moving), moving, directory)
+            files.remove_directory(moving)
+            files.sync_directory(directory)
+
+
+def _move_files(files: IFiles, names: list[str], source: str, target: str) -> None:
+    for name in names:
+        remove_wal_file(files, os.path.join(target, name))  # A crash may have left it under both names.
+        files.rename(os.path.join(source, name), os.path.join(target, name))
+    files.sync_directory(target)
+    files.sync_directory(source)
+
+
+def _holding_replacement_lock(directory: str) -> AbstractContextManager[None]:
+    return holding_path_lock(directory, f"the WAL in {directory} is being converted by another process")
