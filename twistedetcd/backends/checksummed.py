@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import closing
 from dataclasses import replace
+from itertools import chain, islice
 from operator import itemgetter
 from typing import cast
 
@@ -15,6 +16,7 @@ from twistedetcd.interfaces import Batch, IBackend, IReadTransaction
 from twistedetcd.record_checksum import Pair, Position, RecordChecksum, read_position, verify_store
 from twistedetcd.schema import INSTALLING_SNAPSHOT_INDEX, KEY, META, RECORD_CHECKSUM
 
+_RECORDS_PER_READ = 25  # Even of the default request limit, so many take less memory than a batch.
 _key_of = itemgetter(0)
 
 
@@ -78,6 +80,15 @@ def _add_changes(
         # Most batches only append revisions. Confirming that once per part saves a lookup per record.
         if bucket != KEY or next(view.range(KEY, min(map(_key_of, part)), None), None) is not None:
             keys = prefetching(view, bucket, map(_key_of, part))
-            replaced = ((key, old) for key in keys if (old := view.get(bucket, key)) is not None)
-            checksum.add(bucket, replaced, sign=-1)
+            checksum.add(bucket, chain.from_iterable(_read_existing(view, bucket, iter(keys))), sign=-1)
         checksum.add(bucket, cast("list[Pair]", [item for item in part if item[1] is not None]))
+
+
+def _read_existing(view: IReadTransaction, bucket: bytes, keys: Iterator[bytes]) -> Iterator[Iterable[Pair]]:
+    """Yield the stored records of ``keys``, a few at a time."""
+    while names := list(islice(keys, _RECORDS_PER_READ)):
+        values = view.get_many(bucket, names)
+        if len(values) == len(names):
+            yield zip(names, values, strict=True)
+        elif values:  # `get_many` does not say which keys are missing.
+            yield [(name, value) for name in names if (value := view.get(bucket, name)) is not None]
