@@ -12,7 +12,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from twistedetcd.errors import BackendError
 from twistedetcd.mvcc import index as index_module
 from twistedetcd.mvcc.index import KeyIndex
-from twistedetcd.mvcc.revision import TOMBSTONE_MARK, main_revision_of, record, record_key
+from twistedetcd.mvcc.revision import TOMBSTONE_MARK, main_revision_of, record, record_key, tombstones
 from twistedetcd.util.varint import varint
 
 
@@ -317,6 +317,57 @@ class RestoreTests(SynchronousTestCase):
             for key in index.keys(b"\0", b"", len(records))
         }
         self.assertEqual(expected, found)
+
+    def random_history(self, random: Random, first: int) -> list[tuple[bytes, bytes]]:
+        """Return records whose fields have many lengths, of keys that may have been created before."""
+        records, live = [], dict[bytes, tuple[int, int]]()
+        for main in range(first, first + 150):
+            key = random.choice((b"a", b"b", b"c", b"d", b"e" * 127, b"f" * 128))
+            if random.random() < 0.15:
+                live.pop(key, None)
+                records.append((record_key(main, 0) + TOMBSTONE_MARK, *tombstones([key])))
+                continue
+            compacted = random.randrange(1, first), random.choice((1, 125, 16381, 1 << 62))
+            created, version = live.get(key) or random.choice(((main, 0), compacted))
+            live[key] = created, version + 1
+            value = bytes(random.choice((0, 1, 127, 128, 16383, 16384)))
+            lease = random.choice((0, 0, 0, 0, 7, -7))
+            stored = record(key, varint(created), varint(main), version + 1, value, lease)
+            records.append((record_key(main, 0), stored))
+        return records
+
+    def restored_state(self, records: list[tuple[bytes, bytes]], slice_size: int) -> Any:
+        index, lease_of = KeyIndex(), dict[bytes, int]()
+        try:
+            for start in range(0, len(records) + slice_size, slice_size):
+                index.restore(records[start : start + slice_size], lease_of)
+                self.assertLessEqual(
+                    len(index._overwritten_keys), index_module.OVERWRITTEN_KEYS_CACHED_IN_RESTORE_MAX
+                )
+        except BackendError as error:
+            return str(error)
+        self.assertEqual({}, index._overwritten_keys)
+        keys = {
+            key: (index.record_keys_before(key, b"\xff", len(records)), put(index, key, 1 << 40))
+            for key in index.keys_including_deleted(b"", b"", len(records))
+        }
+        return keys, lease_of, index.history_bytes
+
+    def test_restore_matches_the_general_path_and_rejects_the_same_wrong_sizes(self) -> None:
+        random, rejected = Random(4), 0
+        for number in range(120):
+            records = self.random_history(random, random.choice((2, 16300, (1 << 28) - 70)))
+            if number % 2:
+                at, stored = records[position := random.randrange(len(records))]
+                records[position] = at, random.choice((stored[:-1], stored + b"\0"))
+            self.patch(index_module, "OVERWRITTEN_KEYS_CACHED_IN_RESTORE_MAX", random.choice((2, 100)))
+            state = self.restored_state(records, random.randrange(1, 60))
+            self.patch(index_module, "OVERWRITTEN_KEYS_CACHED_IN_RESTORE_MAX", 1)
+            general = self.patch(index_module, "REVISION_SEPARATOR_BYTE", -1)  # No record looks typical.
+            self.assertEqual(self.restored_state(records, len(records)), state)
+            general.restore()
+            rejected += isinstance(state, str)
+        self.assertEqual(60, rejected)
 
     def test_restore_rejects_malformed_record_key(self) -> None:
         stored = record(b"k", varint(2), varint(2), 1, b"v", 0)

@@ -42,7 +42,7 @@ from twistedetcd.util.trees import OOBTree
 from twistedetcd.util.varint import decode_varint, varint
 
 _INT64_STRUCT = Struct(">q")  # signed, because PyPy packs unsigned values through slow big integers
-_PACKED_SMALL_VERSIONS = tuple(_INT64_STRUCT.pack(version) for version in range(0x80))
+_PACKED_VERSIONS = {varint(version): _INT64_STRUCT.pack(version) for version in range(0x80)}
 # These formats truncate an entry to its record key.
 _pack_history_slot = Struct(f"{RECORD_KEY_BYTES}sx").pack
 _pack_slot_and_tombstone = Struct(f"{RECORD_KEY_BYTES}sx{SLOT_BYTES}s").pack
@@ -62,6 +62,8 @@ KEY_COUNT_DELTAS_MAX = 20_000
 """The number of recent key creations and deletions to keep; scanning them takes 1-2 ms."""
 OVERWRITTEN_KEYS_CACHED_MAX = 20_000
 """The cache of overwritten keys is cleared at this size, which takes about 2 ms and frees 4 MB."""
+OVERWRITTEN_KEYS_CACHED_IN_RESTORE_MAX = 170_000
+"""The same while the index is loaded, where a slice takes longer anyway."""
 
 Entry = bytes | bytearray
 """A key's record key, followed by its version and create revision unless it was put only once."""
@@ -112,7 +114,7 @@ class KeyIndex:
                 if before is record_key:
                     self._recent_key_count_deltas.append((record_key, key, 1))
                     return created, 1
-            cached = self._cache_overwritten_key(key, before)
+            cached = self._cache_overwritten_key(key, before, OVERWRITTEN_KEYS_CACHED_MAX)
         entry, slots, created = cached
         slots += _pack_history_slot(entry)
         self.history_bytes += SLOT_BYTES
@@ -120,20 +122,27 @@ class KeyIndex:
         _RECORD_KEY_AND_VERSION.pack_into(entry, 0, record_key, version)
         return created, version
 
-    def _cache_overwritten_key(self, key: bytes, entry: Entry) -> tuple[bytearray, bytearray, bytes]:
+    def _cache_overwritten_key(
+        self, key: bytes, entry: Entry, cached_max: int
+    ) -> tuple[bytearray, bytearray, bytes]:
         """Give an existing key a mutable entry and a history if it lacks them, and cache them."""
         if not isinstance(entry, bytearray):
             if len(entry) == RECORD_KEY_BYTES:
-                entry += _PACKED_SMALL_VERSIONS[1] + varint(main_revision_of(entry))
+                entry += _PACKED_VERSIONS[b"\1"] + varint(main_revision_of(entry))
             entry = self._live_keys[key] = bytearray(entry)
-        slots = self._history_by_key.get(key)
-        if slots is None:
-            slots = self._history_by_key[key] = bytearray()
-            self.history_bytes += _HISTORY_KEY_BYTES + len(key)
-        if len(self._overwritten_keys) >= OVERWRITTEN_KEYS_CACHED_MAX:
+        if len(self._overwritten_keys) >= cached_max:
             self._overwritten_keys.clear()
-        cached = self._overwritten_keys[key] = entry, slots, bytes(entry[_CREATE_REVISION_OFFSET:])
+        cached = entry, self._history_of(key), bytes(entry[_CREATE_REVISION_OFFSET:])
+        self._overwritten_keys[key] = cached
         return cached
+
+    def _history_of(self, key: bytes) -> bytearray:
+        """Return a key's slots, to which the caller must add one."""
+        empty = bytearray()
+        slots: bytearray = self._history_by_key.setdefault(key, empty)
+        if slots is empty:
+            self.history_bytes += _HISTORY_KEY_BYTES + len(key)
+        return slots
 
     def delete(self, keys: Iterable[bytes], tombstone_keys: Sequence[bytes]) -> list[bytes]:
         """
@@ -165,21 +174,17 @@ class KeyIndex:
         To speed up startup, puts without a lease are parsed by hand instead of by protobuf.
 
         Returns:
-            The last record's main revision, or ``None`` if there were no records.
+            The last record's main revision, or ``None`` if there were no records, which ends the loading.
 
         Raises:
             BackendError: A record is corrupt.
         """
         self._cached_key_lookup = None
-        self._overwritten_keys.clear()
-        insert, after_key, versions = (
-            self._live_keys.insert,
-            FIELDS_AFTER_KEY_PATTERN.match,
-            _PACKED_SMALL_VERSIONS,
-        )
+        overwritten, setdefault = self._overwritten_keys, self._live_keys.setdefault
+        after_key = FIELDS_AFTER_KEY_PATTERN.match
         record_key, next_varint_boundary, main_bytes = None, b"", 0
         for record_key, record in records:
-            size = len(record)
+            size, entry, lease = len(record), None, 0
             if size > self.largest_restored_record_bytes:
                 self.largest_restored_record_bytes = size
             if record_key >= next_varint_boundary:  # the main revision's varint has grown by a byte
@@ -194,8 +199,9 @@ class KeyIndex:
                 and record[0] == 0x0A
                 and (end := record[1] + 2) < 0x82
             ):
-                # Most records are a key's first put.  Both revisions then have a known length, so the value
-                # length is at a known offset.
+                key = record[2:end]
+                # In a key's first put, both revisions have a known length, so the value length is at a known
+                # offset.
                 offset = end + 2 * main_bytes + 5
                 if (
                     offset + 1 < size
@@ -208,54 +214,43 @@ class KeyIndex:
                         value_size = (
                             value_size & 0x7F | record[offset] << 7 if record[offset] < 0x80 else size
                         )
-                    if offset + 1 + value_size == size and insert(
-                        record[2:end], record_key
-                    ):  # unless it exists
+                    if offset + 1 + value_size == size and setdefault(key, record_key) is record_key:
                         continue
-                found = after_key(record, end)
-                if found is not None:
-                    created, version, encoded = found.groups()
-                    if found.end() + (decode_varint(encoded) if encoded else 0) == size and insert(
-                        record[2:end], record_key + versions[version[0]] + created
-                    ):
-                        continue
-            try:
-                parse_record_key(record_key)
-                item = KeyValue.FromString(record)
-            except (ValueError, DecodeError) as error:
-                raise BackendError(f"the store is damaged at record {record_key!r}: {error}") from error
-            self._restore_record(item.key, record_key, varint(item.create_revision), item.version)
-            if item.lease:
-                lease_of[item.key] = item.lease
-            else:
-                lease_of.pop(item.key, None)
+                if (found := after_key(record, end)) is not None:
+                    created, version, encoded_size = found.groups(b"\0")
+                    if varint(size - found.end()) == encoded_size:
+                        packed = _PACKED_VERSIONS.get(version) or _INT64_STRUCT.pack(decode_varint(version))
+                        entry = record_key + packed + created
+            if entry is None:
+                key, entry, lease = _parse_record(record_key, record)
+            if lease:
+                lease_of[key] = lease
+            elif lease_of:
+                lease_of.pop(key, None)
+            if entry is None:
+                self._restore_tombstone(key, record_key)
+                continue
+            if (cached := overwritten.get(key)) is None:
+                if (before := setdefault(key, entry)) is entry:
+                    continue
+                cached = self._cache_overwritten_key(key, before, OVERWRITTEN_KEYS_CACHED_IN_RESTORE_MAX)
+            current, slots, _ = cached
+            slots += _pack_history_slot(current)
+            self.history_bytes += SLOT_BYTES
+            current[:] = entry
         if record_key is None:
+            overwritten.clear()
             return None
         self._newest_restored_key = record_key
         return main_revision_of(record_key)
 
-    def _restore_record(self, key: bytes, record_key: bytes, created: bytes, version: int) -> None:
-        """Add one backend record to the index. For a deletion, ``record_key`` has the tombstone suffix."""
-        entry = record_key + _INT64_STRUCT.pack(version) + created
-        is_put = len(record_key) == RECORD_KEY_BYTES
-        if is_put and self._live_keys.insert(key, entry):
-            return  # the common case: a new key
+    def _restore_tombstone(self, key: bytes, record_key: bytes) -> None:
+        """Index a deletion.  A compaction may have removed the key's earlier records."""
+        self._overwritten_keys.pop(key, None)
         before = self._live_keys.pop(key, None)
-        if before is not None:
-            self._append_history_slot(key, _pack_history_slot(before))
-        if is_put:
-            self._live_keys[key] = entry
-        else:
-            self._append_history_slot(key, record_key)
-
-    def _append_history_slot(self, key: bytes, slot: bytes) -> None:
-        slots = self._history_by_key.get(key)
-        self.history_bytes += SLOT_BYTES
-        if slots is None:
-            self._history_by_key[key] = bytearray(slot)
-            self.history_bytes += _HISTORY_KEY_BYTES + len(key)
-        else:
-            slots += slot
+        added = record_key if before is None else _pack_slot_and_tombstone(before, record_key)
+        self._history_of(key).extend(added)
+        self.history_bytes += len(added)
 
     # Current reads.  An unbounded range must not set excludemax, or the tree omits its last key.
 
@@ -498,6 +493,17 @@ class KeyIndex:
         ):
             keep -= SLOT_BYTES
         return keep
+
+
+def _parse_record(record_key: bytes, record: bytes) -> tuple[bytes, bytes | None, int]:
+    """Return a record's key, entry (``None`` for a tombstone) and lease; raise `BackendError` if corrupt."""
+    try:
+        _, _, is_tombstone = parse_record_key(record_key)
+        item = KeyValue.FromString(record)
+        entry = record_key + _INT64_STRUCT.pack(item.version) + varint(item.create_revision)
+    except (ValueError, DecodeError) as error:
+        raise BackendError(f"the store is damaged at record {record_key!r}: {error}") from error
+    return item.key, None if is_tombstone else entry, item.lease
 
 
 def _key_slices(tree: OOBTree[bytes, Any]) -> Iterator[list[bytes]]:

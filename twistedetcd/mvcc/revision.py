@@ -22,9 +22,10 @@ _TOMBSTONE_KEY_STRUCT = Struct(">QBQc")
 REVISION_SEPARATOR_BYTE = 0x5F
 """The separator between the main and sub revisions in a record key."""
 FIELDS_AFTER_KEY_PATTERN = re.compile(
-    rb"\x10([\x80-\xff]*[\0-\x7f])\x18[\x80-\xff]*[\0-\x7f]\x20([\0-\x7f])(?:\*([\x80-\xff]*[\0-\x7f]))?"
+    rb"\x10([\x80-\xff]{0,8}[\0-\x7f])\x18[\x80-\xff]{0,8}[\0-\x7f]\x20([\x80-\xff]{0,8}[\0-\x7f])"
+    rb"(?:\*([\x80-\xff]{0,4}[\0-\x7f]))?"
 )
-"""Matches a typical record after its key: create and mod revisions, a version below 128, any value length."""
+"""Matches a put's record after its key, and captures the create revision, version and any value length."""
 
 RECORD_KEY_BYTES = 17
 TOMBSTONE_MARK = b"t"
