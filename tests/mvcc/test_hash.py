@@ -3,14 +3,16 @@
 from __future__ import annotations
 
 import gc
+from random import Random
 
 from crc32c import crc32c
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.mvcc.stores import Stack, run
+from tests.mvcc.stores import Stack, run, write_random_history
 from twistedetcd.errors import CompactedError, FutureRevisionError
 from twistedetcd.mvcc import hash as hashing_module
 from twistedetcd.mvcc.hash import KeyValueHash
+from twistedetcd.mvcc.revision import main_revision_of
 from twistedetcd.util.work import run_to_completion
 
 # etcd's results when hashing at the current revision and then compacting at it.
@@ -204,6 +206,33 @@ class HashTests(SynchronousTestCase):
         self.assertEqual(1, len(self.stack.backend.open_views))
         self.stack.compact(15)
         self.assertEqual({b"c", b"d"}, set(self.stack.values()))
+
+
+class BlockTests(SynchronousTestCase):
+    """Records are hashed in blocks."""
+
+    def test_hash_equals_that_of_single_records_for_any_block_size(self) -> None:
+        random, stack = Random(2), Stack()
+        write_random_history(stack, random, 20)
+        stack.store.compact(10)
+        stack.flush()
+        write_random_history(stack, random, 40)
+        for records_per_block in (1, 2, 3, 32, 1000):
+            self.patch(hashing_module, "RECORDS_PER_BLOCK_MAX", records_per_block)
+            for revision in range(10, 41):
+                live, crc = stack.store.range(b"\0", b"", revision)[0], crc32c(b"key")
+                for key, record in stack.stored().items():
+                    if (main := main_revision_of(key)) <= revision and (main > 10 or record in live):
+                        crc = crc32c(record, crc32c(key, crc))
+                self.assertEqual(crc, stack.hash(revision).hash)
+
+    def test_large_records_make_blocks_and_slices_shorter(self) -> None:
+        self.patch(hashing_module, "RECORD_BYTES_PER_READ_MAX", 2500)
+        self.patch(hashing_module, "SLICE_BYTES", 2000)
+        stack = Stack()
+        for _ in range(40):
+            stack.store.put(b"k", bytes(1000))
+        self.assertGreaterEqual(run(stack.store.hash(0)), 20)
 
 
 class RecreatedKeyTests(SynchronousTestCase):

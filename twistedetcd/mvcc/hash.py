@@ -9,17 +9,19 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
-from itertools import islice
+from itertools import chain, islice
 
 from twistedetcd.interfaces import KeyValueHash as KeyValueHash
 from twistedetcd.interfaces import Work
 from twistedetcd.mvcc import revision as revisions
 from twistedetcd.mvcc.index import KeyIndex
-from twistedetcd.mvcc.write_buffer import PinnedRecords, WriteBuffer
-from twistedetcd.pb.kv_pb2 import KeyValue
+from twistedetcd.mvcc.write_buffer import RECORD_BYTES_PER_READ_MAX, PinnedRecords, WriteBuffer
 from twistedetcd.schema import AUTH_REVISION, FIRST_AUTH_REVISION, KEY, META, SNAPSHOT_BUCKETS
 from twistedetcd.util.checksum import crc32c
-from twistedetcd.util.work import SLICE_BYTES, SLICE_KEYS
+from twistedetcd.util.work import SLICE_BYTES, SLICE_KEYS, split_into_parts
+
+RECORDS_PER_BLOCK_MAX = 32
+"""The records that are joined and hashed in one call; few enough to stay in the CPU's cache."""
 
 
 class _HashWithOlderReleaseVariant(KeyValueHash):
@@ -66,18 +68,21 @@ def _crc_of_records(
 ) -> Work[int]:
     """Hash the records up to ``revision``; of the compacted ones, only those live at ``live_at``."""
     crc = crc32c(KEY)
-    end = revisions.record_key(revision + 1, 0)
+    uncompacted = revisions.record_key(compact_revision + 1, 0)
+    for pairs, _ in split_into_parts(view.range(b"", uncompacted), SLICE_KEYS, SLICE_BYTES):
+        for record_key, record in pairs:
+            if index.get_at_revision(revisions.user_key_of(record), live_at) == record_key:
+                crc = crc32c(record_key + record, crc)
+        yield
+    fitting = RECORD_BYTES_PER_READ_MAX // max(1, view.record_size_upper_bound)
+    records_per_block = max(1, min(fitting, RECORDS_PER_BLOCK_MAX))
+    fields = chain.from_iterable(view.range(uncompacted, revisions.record_key(revision + 1, 0)))
     count = size = 0
-    for record_key, record in view.range(b"", end):
-        main = revisions.main_revision_of(record_key)
-        skipped = main <= compact_revision and (
-            index.get_at_revision(KeyValue.FromString(record).key, live_at) != record_key
-        )
-        if not skipped:
-            crc = crc32c(record, crc32c(record_key, crc))
-        count += 1
-        size += len(record)
-        if count == SLICE_KEYS or size >= SLICE_BYTES:
+    while block := b"".join(islice(fields, 2 * records_per_block)):
+        crc = crc32c(block, crc)
+        count += records_per_block
+        size += len(block)
+        if count >= SLICE_KEYS or size >= SLICE_BYTES:
             count = size = 0
             yield
     return crc

@@ -255,7 +255,10 @@ class WriteBuffer:
         """Return a point-in-time view of the records, which the caller must close."""
         parts = (*self._record_chunks, self._newest_record_chunk.copy())
         return PinnedRecords(
-            self._backend.read(), parts, (self._sealed_removed_records, self._removed_records.copy())
+            self._backend.read(),
+            parts,
+            (self._sealed_removed_records, self._removed_records.copy()),
+            self.record_size_upper_bound,
         )
 
     # Committing to the backend.
@@ -368,9 +371,14 @@ class PinnedRecords:
     """The records as they were when `WriteBuffer.pin_records` was called."""
 
     def __init__(
-        self, view: IReadTransaction, parts: Sequence[BucketWrites], removed: Sequence[BucketWrites]
+        self,
+        view: IReadTransaction,
+        parts: Sequence[BucketWrites],
+        removed: Sequence[BucketWrites],
+        record_size_upper_bound: int,
     ) -> None:
         self._backend_view, self._record_chunks, self._removed_records = view, parts, removed
+        self.record_size_upper_bound = record_size_upper_bound
 
     def range(self, start: bytes, end: bytes) -> Iterator[tuple[bytes, bytes]]:
         """Iterate over the pairs in [``start``, ``end``) in key order."""
@@ -391,21 +399,22 @@ def _records_in_key_order(
     end: bytes,
 ) -> Iterator[tuple[bytes, bytes]]:
     """
-    Yield the records in [``start``, ``end``) from the backend, then from the sorted buffers ``parts``.
+    Iterate over the records in [``start``, ``end``) from the backend, then from the sorted buffers ``parts``.
 
     ``view`` may already contain buffers that are being committed, so it is read only up to their first key.
     """
     parts = [part for part in parts if part]
-    removed = [layer for layer in removed if layer]
-    for item in view.range(KEY, start, min(end, next(iter(parts[0]))) if parts else end):
-        if not (removed and any(item[0] in layer for layer in removed)):
-            yield item
-    for part in parts:
-        if next(reversed(part)) >= start:
-            for key, record in part.items():
-                if start <= key < end and not (removed and any(key in layer for layer in removed)):
-                    assert record is not None, "removed records are not in a part"
-                    yield key, record
+    buffered = (
+        (key, record)
+        for part in parts
+        if next(reversed(part)) >= start
+        for key, record in part.items()
+        if start <= key < end and record is not None
+    )
+    records = chain(view.range(KEY, start, min(end, next(iter(parts[0]))) if parts else end), buffered)
+    if removed := [layer for layer in removed if layer]:
+        return (item for item in records if not any(item[0] in layer for layer in removed))
+    return records
 
 
 def _overlay_buffered_writes(
@@ -415,16 +424,20 @@ def _overlay_buffered_writes(
     start: bytes,
     end: bytes | None,
 ) -> Iterator[tuple[bytes, bytes]]:
-    """Yield a backend key range overlaid with buffered writes. Later layers win; ``None`` deletes a key."""
+    """Iterate over a backend key range overlaid with writes.  Later layers win; ``None`` deletes a key."""
     overlay: BucketWrites = {}
     for layer in layers:
         overlay.update(layer)
     buffered_keys = sorted(key for key in overlay if start <= key and (end is None or key < end))
-    if not buffered_keys:
-        yield from view.range(bucket, start, end)
-        return
+    stored = iter(view.range(bucket, start, end))
+    return _merge_with_overlay(stored, overlay, buffered_keys) if buffered_keys else stored
+
+
+def _merge_with_overlay(
+    stored: Iterator[tuple[bytes, bytes]], overlay: BucketWrites, buffered_keys: list[bytes]
+) -> Iterator[tuple[bytes, bytes]]:
     position = 0
-    for key, value in view.range(bucket, start, end):
+    for key, value in stored:
         while position < len(buffered_keys) and buffered_keys[position] < key:
             if (written := overlay[buffered_keys[position]]) is not None:
                 yield buffered_keys[position], written
