@@ -14,6 +14,7 @@ from tests.disk.test_power_loss import PowerLossCase
 from tests.examples import install_plugins
 from tests.interop.servers import if_long
 from tests.startup.test_etcd_conversion import ENTRIES, RECORD, SNAPSHOT, STATE, utl
+from twistedetcd.backup.restore_advice import describe_manual_restore
 from twistedetcd.cli.utl.logs import read_wal
 from twistedetcd.cli.utl.members import offline_wal_options, open_member_data_dir
 from twistedetcd.cli.utl.recover import recover_from_quorum_loss
@@ -222,6 +223,9 @@ class SQLiteTests(PluginCase):
         error = self.assertRaises(MemberError, self.convert, "sqlite")
         self.assertIn("needs a running reactor", str(error))
         self.start()
+
+    def test_advice_to_restore_by_hand_names_the_plugin(self):
+        self.assertIn(" --wal=sqlite ", describe_manual_restore(parse(["--wal=sqlite"], {}, open), 1))
 
     def test_combinations_that_cannot_work_are_reported_at_the_start(self):
         def warnings(*flags):

@@ -15,6 +15,9 @@ Mix it into a trial test case and implement the methods that create transports a
         def stall(self, member): ...
         def go_on(self, member): ...
 
+If your factory provides `twistedetcd.interfaces.IPeerNetworkFactory`, also implement
+`PeerTransportKit.make_peer_network`.
+
 The suite never sleeps.  It calls `PeerTransportKit.advance`, which must advance the simulated clock and
 deliver pending bytes.
 """
@@ -24,7 +27,8 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any
 
-from twisted.internet.defer import Deferred, succeed
+from twisted.internet.defer import Deferred, maybeDeferred, succeed
+from twisted.internet.protocol import Factory, Protocol
 from zope.interface.verify import verifyObject
 
 from twistedetcd.errors import Code, EtcdError, MemberError, MemberRemovedError, TimeoutError
@@ -34,6 +38,8 @@ from twistedetcd.testing.receiver import FakeDBSnapshot, RecordingReceiver, Reco
 
 if TYPE_CHECKING:
     from twisted.trial.unittest import SynchronousTestCase as _TestCaseBase
+
+    from twistedetcd.peers.port import PeerNetwork
 else:
     _TestCaseBase = object  # keeps trial from collecting the suite itself
 
@@ -117,6 +123,10 @@ class PeerTransportKit(_TestCaseBase):
         """Let a stalled member resume reading."""
         raise NotImplementedError
 
+    def make_peer_network(self, member: int) -> PeerNetwork | None:
+        """Return the factory's ``network`` for a member, if the factory provides that method."""
+        return None
+
     # Helpers.
 
     def until(self, so: Callable[[], object], what: str = "", seconds: float = WAIT_TIMEOUT_SECONDS) -> None:
@@ -168,6 +178,20 @@ class PeerTransportKit(_TestCaseBase):
         verifyObject(IRaftReceiver, self.at_one)
         verifyObject(IImage, FakeDBSnapshot([]))
         verifyObject(IImageSink, RecordingSink(self.at_one, self.snapshot()))
+
+    def test_peer_network(self) -> None:
+        """Without a transport, a member must be able to dial a running peer, and to listen on its URLs."""
+        dialer, listener = self.make_peer_network(ONE), self.make_peer_network(THREE)
+        if dialer is None or listener is None:
+            return
+        ports = listener.listen(Factory.forProtocol(Protocol))
+        for url in (*self.urls(TWO), *self.urls(THREE)):
+            self.wait_for(
+                dialer.endpoint(url).connect(Factory.forProtocol(Protocol))
+            ).transport.loseConnection()
+        self.advance(STEP_SECONDS)
+        for port in ports:
+            self.wait_for(maybeDeferred(port.stopListening))
 
     def test_order(self) -> None:
         """Messages must arrive unchanged, once, and in order."""

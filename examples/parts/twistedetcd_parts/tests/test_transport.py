@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import tempfile
+from types import SimpleNamespace
 from typing import Any
 
 from twisted.internet import reactor as installed_reactor
@@ -14,7 +15,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from twistedetcd.peers.native.transport import PeerTransport
 from twistedetcd.testing.clock import SimulatedClock
 from twistedetcd.testing.peertransport import STEP_SECONDS, PeerTransportKit
-from twistedetcd_parts.transport import FRAME_BYTES_MAX, UnixNetwork
+from twistedetcd_parts.transport import FRAME_BYTES_MAX, UnixNetwork, UnixPeersFactory
 
 reactor: Any = installed_reactor
 
@@ -96,6 +97,10 @@ class TransportTests(PeerTransportKit, SynchronousTestCase):
         network = FaultInjectingNetwork(self.sockets.name, *self.urls(member), self.partitions, self.stalled)
         self.networks.append(network)
         return PeerTransport(self.clock, network, lambda: 0.5, "3.6.0", FRAME_BYTES_MAX)
+
+    def make_peer_network(self, member: int) -> UnixNetwork:
+        config = SimpleNamespace(initial_advertise_peer_urls=self.urls(member))
+        return UnixPeersFactory().network(config, reactor, directory=self.sockets.name)
 
     def urls(self, member: int) -> tuple[str]:
         return (f"http://{member:x}",)
