@@ -20,8 +20,9 @@ def imported_by(program):
     """Run a program in a new interpreter, and return the names of the modules that it has imported."""
     program += "\nimport json, sys; print(json.dumps([*sys.modules]))"
     environment = {name: value for name, value in os.environ.items() if not name.startswith("ETCD")}
-    output = subprocess.check_output([sys.executable, "-c", program], env=environment, timeout=120)
-    return set(json.loads(output.splitlines()[-1]))
+    done = subprocess.run([sys.executable, "-c", program], env=environment, capture_output=True, timeout=120)
+    assert done.returncode == 0, done.stderr.decode()
+    return set(json.loads(done.stdout.splitlines()[-1]))
 
 
 def ours(names):
@@ -96,6 +97,19 @@ class ToolTests(SynchronousTestCase):
         self.assertLessEqual({"twisted.internet.reactor", "twistedetcd.client.dialing"}, loaded)
         unneeded = {"OpenSSL", "cryptography"} | ours("client.client config server protocols.grpc.server")
         self.assertEqual(set(), unneeded & loaded)
+
+    def test_utl_imports_only_the_handler_of_its_command(self):
+        for line, needed, unneeded in (
+            (["version"], "cli.utl.commands", {"twisted", "google.protobuf"}),
+            (
+                ["snapshot", "status", "absent.db"],
+                "cli.utl.status",
+                {"OpenSSL", "sqlite3", "yaml"} | ours("api backup client server.member"),
+            ),
+        ):
+            loaded = imported_by(f"from twistedetcd.cli.utl.main import run; run({line})")
+            self.assertIn(f"twistedetcd.{needed}", loaded)
+            self.assertEqual(set(), unneeded & loaded, line)
 
 
 class LazyExportTests(SynchronousTestCase):

@@ -16,10 +16,10 @@ from twistedetcd.backends.lmdb import LMDBBackend
 from twistedetcd.backends.memory import MemoryBackend
 from twistedetcd.backup.targets import DirectoryTarget
 from twistedetcd.cli.utl.convert import convert_backend, defragment, export_snapshot
+from twistedetcd.cli.utl.digest import verify_sha256_trailer
 from twistedetcd.cli.utl.logs import read_wal
 from twistedetcd.cli.utl.members import open_member_data_dir
 from twistedetcd.cli.utl.recover import read_surviving_member, recover_from_quorum_loss
-from twistedetcd.cli.utl.restore import verify_sha256_trailer
 from twistedetcd.cli.utl.revision_bump import RevisionBump
 from twistedetcd.cli.utl.stores import open_store_read_only
 from twistedetcd.config import plugins

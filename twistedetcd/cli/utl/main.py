@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import os
 import sys
 from collections.abc import Sequence
@@ -11,16 +12,25 @@ from twistedetcd.cli.commands import PROGRAM_PLACEHOLDER, find_command
 from twistedetcd.cli.errors import EXIT_ERROR, EXIT_UNSUPPORTED_OPTION, CommandError, exit_on_broken_pipe
 from twistedetcd.cli.flags import CommandLineError, normalize_long_flags, parse_flags
 from twistedetcd.cli.usage import format_usage
-from twistedetcd.cli.utl.commands import COMMANDS_WITH_WRITE_OUT, REQUIRED_FLAGS, UTL_TOOL, ParsedCommandLine
+from twistedetcd.cli.utl.arguments import ParsedCommandLine
+from twistedetcd.cli.utl.commands import COMMANDS_WITH_WRITE_OUT, REQUIRED_FLAGS, UTL_TOOL
 from twistedetcd.cli.utl.printing import OUTPUT_FORMATS
 from twistedetcd.cli.utl.waiting import COMMANDS_THAT_WAIT, retry_while_locked
 from twistedetcd.errors import EtcdError, MemberError
 
+_GC_ALLOCATION_THRESHOLD = 100_000
+"""High enough that imports and the records of a store, which leave no garbage, trigger few collections."""
+
 
 def main() -> None:
     """Run the command in ``sys.argv`` and exit the process."""
+    if hasattr(gc, "set_threshold"):  # missing on PyPy
+        gc.set_threshold(_GC_ALLOCATION_THRESHOLD)
     with exit_on_broken_pipe():
-        sys.exit(run(sys.argv[1:], os.path.basename(sys.argv[0])))
+        status = run(sys.argv[1:], os.path.basename(sys.argv[0]))
+    if hasattr(gc, "freeze"):
+        gc.freeze()  # The command has closed its files, so the exit need not search for garbage.
+    sys.exit(status)
 
 
 def run(argv: Sequence[str], program: str = "twistedetcdutl") -> int:

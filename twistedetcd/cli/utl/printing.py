@@ -4,11 +4,14 @@ from __future__ import annotations
 
 import json
 from collections.abc import Mapping, Sequence
+from typing import TYPE_CHECKING
 
 from twistedetcd.cli.printing import format_size, format_table
-from twistedetcd.cli.utl.status import DatabaseStatus
 from twistedetcd.errors import MemberError
-from twistedetcd.mvcc.hash import KeyValueHash
+
+if TYPE_CHECKING:
+    from twistedetcd.cli.utl.status import DatabaseStatus
+    from twistedetcd.mvcc.hash import KeyValueHash
 
 OUTPUT_FORMATS = ("simple", "fields", "json", "protobuf", "table")
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import random
 from collections.abc import Callable, Sequence
 from contextlib import closing
@@ -10,12 +9,12 @@ from dataclasses import dataclass
 from hashlib import sha256
 
 from twistedetcd.cli.progress import ProgressCallback
+from twistedetcd.cli.utl.digest import verify_sha256_trailer
 from twistedetcd.cli.utl.members import StagedDataDirectory, stage_member_data_dir
 from twistedetcd.cli.utl.status import compute_store_hashes
-from twistedetcd.cli.utl.stores import SHA256_TRAILER_BYTES, open_store_read_only, require_path_exists
+from twistedetcd.cli.utl.stores import require_path_exists
 from twistedetcd.config import parse
 from twistedetcd.conventions.history import Beginning, History, new_history
-from twistedetcd.errors import MemberError
 from twistedetcd.interfaces import IBackend
 from twistedetcd.schema import (
     AUTH,
@@ -24,9 +23,6 @@ from twistedetcd.schema import (
 from twistedetcd.startup.initial_cluster import JoinInfo, compute_bootstrap_join_info
 from twistedetcd.startup.restoring.new_cluster import rewrite_for_new_cluster, write_first_wal
 from twistedetcd.startup.wal_selection import DEFAULT_WAL
-
-_READ_CHUNK_BYTES = 1 << 20
-_SECTOR_BYTES = 512
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -129,43 +125,3 @@ def _restored_history(backend: IBackend, membership: JoinInfo) -> History:
         is_auth_enabled = view.get(AUTH, AUTH_ENABLED) == b"\1"
     digest = sha256(repr((*compute_store_hashes(backend), is_auth_enabled)).encode()).hexdigest()
     return History(membership.cluster_id, f"{Beginning.RESTORED}-{digest[:32]}", is_new=True)
-
-
-def has_sha256_trailer(path: str) -> bool:
-    """Return whether a database file ends with a SHA-256 digest, judging by its size."""
-    return os.path.getsize(path) % _SECTOR_BYTES == SHA256_TRAILER_BYTES
-
-
-def verify_sha256_trailer(path: str) -> None:
-    """
-    Check the SHA-256 at the end of a snapshot.
-
-    Raises:
-        MemberError: The digest is missing or does not match.
-        OSError: Disk I/O failed.
-    """
-    size = os.path.getsize(path)
-    if not has_sha256_trailer(path):
-        with open_store_read_only(path):  # raises a more specific error for a corrupt file
-            raise MemberError("snapshot missing hash but --skip-hash-check=false")
-    digest = sha256()
-    with open(path, "rb") as file:
-        remaining_bytes = size - SHA256_TRAILER_BYTES
-        while remaining_bytes:
-            chunk = file.read(min(_READ_CHUNK_BYTES, remaining_bytes))
-            if not chunk:
-                raise MemberError(
-                    f"{path} became shorter while it was read; retry when no process is writing to it"
-                )
-            digest.update(chunk)
-            remaining_bytes -= len(chunk)
-        expected = file.read(SHA256_TRAILER_BYTES)
-    if digest.digest() != expected:
-        raise MemberError(
-            f"expected sha256 {_format_as_go_byte_slice(expected)}, "
-            f"got {_format_as_go_byte_slice(digest.digest())}: {path} was changed"
-        )
-
-
-def _format_as_go_byte_slice(data: bytes) -> str:
-    return f"[{' '.join(map(str, data))}]"

@@ -1,0 +1,90 @@
+"""The ``backup`` commands."""
+
+from __future__ import annotations
+
+import json
+import time
+
+from twistedetcd.cli.errors import bad_arguments_error
+from twistedetcd.cli.progress import make_progress_bar
+from twistedetcd.cli.utl.arguments import (
+    RESTORE_FLAGS,
+    ParsedCommandLine,
+)
+from twistedetcd.cli.utl.backup_list import format_ranges, list_ranges
+from twistedetcd.cli.utl.backup_prune import NAMED_TIMELINE_DEAD_AFTER_SECONDS, prune_timelines
+from twistedetcd.cli.utl.backup_source import BackupSource
+from twistedetcd.cli.utl.backups import BackupArchive, parse_restore_point
+from twistedetcd.cli.utl.handlers.restore import parse_restore_options
+from twistedetcd.cli.utl.restore import (
+    membership_from_options,
+)
+
+
+def _open_backup_source(arguments: ParsedCommandLine) -> BackupSource:
+    return BackupSource(arguments.single_argument(), arguments.flags["timeline"], arguments.print_notice)
+
+
+def _open_backup_archive(arguments: ParsedCommandLine) -> BackupArchive:
+    return BackupArchive(_open_backup_source(arguments), make_progress_bar())
+
+
+def run_backup_list(arguments: ParsedCommandLine) -> str:
+    """Return the restorable ranges of a backup."""
+    output_format = arguments.flags["write-out"]
+    if output_format not in ("simple", "table", "json"):
+        raise bad_arguments_error("backup list supports the output formats simple, table and json")
+    rows = list_ranges(_open_backup_source(arguments))
+    if output_format == "json":
+        return json.dumps([row._asdict() for row in rows], separators=(",", ":"))
+    return format_ranges(rows)
+
+
+def run_backup_verify(arguments: ParsedCommandLine) -> None:
+    """Replay a backup, and fail if it is damaged or too old."""
+    age_seconds_max = arguments.flags["max-age"] if "max-age" in arguments.given_flag_names else None
+    if age_seconds_max is not None and age_seconds_max <= 0:
+        raise bad_arguments_error("--max-age must be positive, such as 10m")
+    _open_backup_archive(arguments).verify(print, age_seconds_max)
+
+
+def run_backup_prune(arguments: ParsedCommandLine) -> None:
+    """Delete unused timelines, or print the plan for that."""
+    flags, given = arguments.flags, arguments.given_flag_names
+    is_named, seconds = "timeline" in given, flags["older-than"]
+    if is_named and not flags["timeline"]:
+        raise bad_arguments_error("--timeline is empty; omit it to prune all unused timelines")
+    if seconds < 0:
+        raise bad_arguments_error("--older-than must not be negative")
+    source = _open_backup_source(arguments)
+    is_format_2 = any(file.sequence for file in source.selected_timelines[0].timeline.segments)
+    if is_named and is_format_2 and "older-than" not in given:
+        seconds = NAMED_TIMELINE_DEAD_AFTER_SECONDS
+    cutoff_ms = max(0, int((time.time() - seconds) * 1000))
+    prune_timelines(source, cutoff_ms, is_named, flags["yes"], print)
+
+
+def run_backup_restore(arguments: ParsedCommandLine) -> None:
+    """Restore a backup to a data directory or a snapshot file."""
+    flags = arguments.flags
+    goal, options = parse_restore_point(flags["to"]), parse_restore_options(flags)
+    if "to" in arguments.given_flag_names and not flags["to"]:
+        arguments.print_notice(
+            "Warning: --to is empty, so the latest state is restored, with any mistake in it"
+        )
+    if not flags["output"]:
+        _open_backup_archive(arguments).restore(goal, options)
+        if len(membership_from_options(options).members) > 1:
+            arguments.print_notice(
+                "Warning: every member must be restored to the same state, or they refuse each other, and "
+                "running this command on each can give different ones. Restore once with --output, and run "
+                "`snapshot restore` with that file on each; or, for a self-managing cluster, restore only "
+                "one member, with only itself in --initial-cluster"
+            )
+        return
+    for flag in RESTORE_FLAGS:
+        if flags[flag.name] != flag.default_value and flag.name != "skip-hash-check":
+            raise bad_arguments_error(
+                f"--{flag.name} cannot be used with --output; pass it to snapshot restore"
+            )
+    _open_backup_archive(arguments).export_snapshot(goal, flags["output"], not options.skip_hash_check)

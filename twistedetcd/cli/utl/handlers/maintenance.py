@@ -1,0 +1,108 @@
+"""The commands that work on the data directories of stopped members."""
+
+from __future__ import annotations
+
+from functools import partial
+
+from twistedetcd.cli.errors import CommandError, bad_arguments_error
+from twistedetcd.cli.flags import parse_list
+from twistedetcd.cli.progress import make_progress_bar
+from twistedetcd.cli.utl import logs
+from twistedetcd.cli.utl.arguments import (
+    ParsedCommandLine,
+)
+from twistedetcd.cli.utl.convert import (
+    OLDEST_STORAGE_VERSION,
+    convert_backend,
+    defragment,
+    export_snapshot,
+    set_storage_version,
+)
+from twistedetcd.cli.utl.handlers.restore import check_size_against_quota
+from twistedetcd.cli.utl.recover import recover_from_quorum_loss
+from twistedetcd.cli.utl.revision_bump import BUMP_MAX, RevisionBump
+from twistedetcd.cli.utl.to_etcd import convert_to_etcd
+from twistedetcd.cli.utl.wal_conversion import convert_wal
+from twistedetcd.errors import MemberError
+from twistedetcd.startup.store.detection import ETCD_STORE_NAME
+
+
+def run_defrag(arguments: ParsedCommandLine) -> None:
+    """Defragment a member's store."""
+    data_dir = arguments.flags["data-dir"]
+    try:
+        defragment(data_dir)
+    except MemberError as error:
+        raise MemberError(f"Failed to defragment etcd data[{data_dir}] ({error})") from error
+    arguments.print_notice(f"finished defragmenting directory {data_dir}")
+
+
+def run_migrate(arguments: ParsedCommandLine) -> None:
+    """Change the storage version of a member's store."""
+    target = arguments.flags["target-version"]
+    if target.count(".") != 1:
+        raise bad_arguments_error(f'wrong target version format, expected "X.Y", got "{target}"')
+    try:
+        version = tuple(map(int, target.split(".")))
+    except ValueError:
+        raise bad_arguments_error(f"failed to parse target version: {target}") from None
+    if version < tuple(map(int, OLDEST_STORAGE_VERSION.split("."))):
+        raise bad_arguments_error(
+            f'target version "{target}" not supported. Minimal "{OLDEST_STORAGE_VERSION}"'
+        )
+    changed = set_storage_version(arguments.flags["data-dir"], target, arguments.flags["force"])
+    arguments.print_notice(
+        f"{'updated storage version' if changed else 'storage version up-to-date'}: {target}"
+    )
+
+
+def run_convert(arguments: ParsedCommandLine) -> None:
+    """Convert a member to another backend or WAL type, or to etcd's format."""
+    flags = arguments.flags
+    check_size = partial(check_size_against_quota, arguments)
+    data_dir, target = flags["data-dir"], flags["to"]
+    if not (target or flags["wal"]):
+        raise CommandError('required flag(s) "to" not set; to change only the WAL type, pass --wal')
+    if flags["wal"]:
+        if target or flags["from"]:
+            raise bad_arguments_error("--wal cannot be used with --to or --from; convert one at a time")
+        old_files = convert_wal(data_dir, flags["wal-dir"], flags["wal"])
+        arguments.print_notice(
+            f"converted the WAL of {data_dir} to {flags['wal']}; you can delete the old one, {old_files}"
+            if old_files
+            else f"the WAL of {data_dir} already has the type {flags['wal'].partition(':')[0]}"
+        )
+        return
+    if target == ETCD_STORE_NAME:
+        series = convert_to_etcd(data_dir, flags["wal-dir"], flags["from"], make_progress_bar(), check_size)
+        target = f"{ETCD_STORE_NAME} {series}".strip()
+    else:
+        convert_backend(data_dir, flags["from"], target, check_size)
+    arguments.print_notice(f"converted {data_dir} to {target}")
+
+
+def run_export(arguments: ParsedCommandLine) -> None:
+    """Save a snapshot of a member."""
+    data_dir = arguments.flags["data-dir"]
+    applied = export_snapshot(data_dir, arguments.single_argument(), make_progress_bar())
+    if warning := logs.unapplied_changes_warning(data_dir, applied):
+        arguments.print_notice(warning)
+
+
+def run_recover(arguments: ParsedCommandLine) -> str:
+    """Recover from quorum loss, or plan that, and return the report."""
+    if not arguments.positionals:
+        raise bad_arguments_error("recover requires the data directories of the surviving members")
+    wal_dirs = parse_list(arguments.flags["wal-dir"])
+    if wal_dirs and len(wal_dirs) != len(arguments.positionals):
+        raise bad_arguments_error("--wal-dir must list one directory for each data directory")
+    bump = RevisionBump(arguments.flags["bump-revision"], arguments.flags["mark-compacted"])
+    if bump.mark_compacted and not bump.amount:
+        raise bad_arguments_error("--mark-compacted needs a positive --bump-revision")
+    if bump.amount > BUMP_MAX:
+        raise bad_arguments_error(f"--bump-revision must not exceed {BUMP_MAX}")
+    return "\n".join(
+        recover_from_quorum_loss(
+            arguments.positionals, arguments.flags["yes"], wal_dirs, bump if bump.amount else None
+        )
+    )

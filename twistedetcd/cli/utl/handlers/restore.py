@@ -1,0 +1,63 @@
+"""``snapshot restore``, and the options of every command that creates a member."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+from twistedetcd.cli.errors import bad_arguments_error
+from twistedetcd.cli.progress import make_progress_bar
+from twistedetcd.cli.utl.arguments import (
+    QUOTA_FLAG,
+    ParsedCommandLine,
+)
+from twistedetcd.cli.utl.restore import (
+    RestoreOptions,
+    restore,
+)
+from twistedetcd.errors import MemberError
+from twistedetcd.startup.conversion.etcd_data import check_quota_headroom
+
+
+def run_snapshot_restore(arguments: ParsedCommandLine) -> None:
+    """Create a member's data directory from a snapshot."""
+    path, flags = arguments.single_argument(), arguments.flags
+    options = parse_restore_options(flags)
+    cluster = restore(path, options, make_progress_bar())
+    for member in cluster.members:
+        urls = ",".join(member.peer_urls)
+        arguments.print_notice(f"added member {member.id:x} [{urls}] to cluster {cluster.cluster_id:x}")
+    if len(cluster.members) > 1:
+        arguments.print_notice(
+            "restore every member from this same file; members that differ refuse each other"
+        )
+    arguments.print_notice(f"restored snapshot {path} to {options.data_dir}")
+
+
+def parse_restore_options(flags: Mapping[str, Any]) -> RestoreOptions:
+    """Return the settings of the new member that the flags describe."""
+    if bool(flags.get("bump-revision")) != bool(flags.get("mark-compacted")):
+        raise bad_arguments_error("--mark-compacted required if --revision-bump > 0")
+    return RestoreOptions(
+        data_dir=flags["data-dir"] or f"{flags['name']}.etcd",
+        wal_dir=flags["wal-dir"],
+        name=flags["name"],
+        initial_cluster=flags["initial-cluster"],
+        initial_cluster_token=flags["initial-cluster-token"],
+        initial_advertise_peer_urls=flags["initial-advertise-peer-urls"],
+        backend=flags["backend"],
+        wal=flags["wal"],
+        skip_hash_check=flags.get("skip-hash-check", False),
+        bump_revision=flags.get("bump-revision", 0),
+    )
+
+
+def check_size_against_quota(arguments: ParsedCommandLine, size_bytes: int) -> None:
+    """Refuse a database that is too large for the given quota, or warn if only the default is known."""
+    quota_bytes = arguments.flags[QUOTA_FLAG.name]
+    try:
+        check_quota_headroom(size_bytes, quota_bytes)
+    except MemberError as error:
+        if quota_bytes:
+            raise
+        arguments.print_notice(f"Warning: {error}")
