@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from errno import EWOULDBLOCK
+from itertools import product
 from typing import Any
 
 from twisted.internet.protocol import Protocol
@@ -10,7 +11,12 @@ from twisted.internet.tcp import Connection
 from twisted.internet.testing import MemoryReactorClock, StringTransport
 from twisted.trial.unittest import SynchronousTestCase
 
-from twistedetcd.protocols.writing import close_underlying_socket, flush_tcp_buffer, write_now
+from twistedetcd.protocols.writing import (
+    close_underlying_socket,
+    flush_tcp_buffer,
+    write_and_flush,
+    write_now,
+)
 
 
 class FakeSocketTransport:
@@ -115,6 +121,39 @@ class SocketTests(SynchronousTestCase):
             self.assertEqual(drained, flush_tcp_buffer(self.connection))
         self.assertEqual(b"0123456789", self.socket.sent)
         self.assertFalse(flush_tcp_buffer(StringTransport()))
+
+    def test_write_and_flush_equals_a_write_and_a_flush_but_registers_only_unsent_data(self) -> None:
+        def observe(method: Any, size: int, room: int, backlog: bytes, closes: bool) -> tuple[Any, ...]:
+            socket, reactor, producer = Socket(), MemoryReactorClock(), StringTransport()
+            connection = Connection(socket, Protocol(), reactor)
+            connection.connected, socket.room = True, room
+            connection.registerProducer(producer, True)
+            connection.write(backlog)
+            registrations: list[object] = []
+            add_writer = reactor.addWriter
+            self.patch(reactor, "addWriter", lambda one: (registrations.append(one), add_writer(one)))
+
+            def write() -> None:
+                connection.write(b"x" * size)
+                if closes:
+                    connection.loseConnection()
+
+            is_sent = method(connection, write)
+            state = is_sent, socket.sent, bool(reactor.getWriters()), producer.producerState
+            connection.write(b"later")
+            self.assertEqual([connection], reactor.getWriters())
+            return state, len(registrations) - 1
+
+        def plain(connection: Connection, write: Any) -> bool:
+            write()
+            return flush_tcp_buffer(connection)
+
+        sizes = (0, 1, Connection.bufferSize, Connection.bufferSize + 1, Connection.SEND_LIMIT + 1)
+        for case in product(sizes, (0, 1, 1 << 20), (b"", b"backlog"), (False, True)):
+            state, registrations = observe(write_and_flush, *case)
+            self.assertEqual(observe(plain, *case)[0], state, case)
+            if state[0] and not case[2]:
+                self.assertEqual(0, registrations, case)
 
     def test_socket_is_closed_only_when_disconnecting_and_drained(self) -> None:
         secure = Wrapper(self.connection)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Any
 
 from twisted.internet.tcp import Connection
@@ -44,6 +45,26 @@ def flush_tcp_buffer(transport: Any) -> bool:
         return False
     transport.doWrite()  # the reactor detects a lost connection on its own next write
     return is_write_buffer_empty(transport)
+
+
+def write_and_flush(transport: Any, write: Callable[[], object]) -> bool:
+    """
+    Call ``write``, which writes to ``transport``, and then `flush_tcp_buffer`, whose result is returned.
+
+    A TCP transport asks the reactor to watch its socket at each write, and withdraws that when it is flushed.
+    Those two system calls are made here only if something remains unsent.
+    """
+    if not can_write_now(transport):
+        write()
+        return flush_tcp_buffer(transport)
+    vars(transport)["startWriting"] = lambda: None
+    try:
+        write()
+        return flush_tcp_buffer(transport)
+    finally:
+        vars(transport).pop("startWriting", None)  # A producer's callback may have nested this call.
+        if transport.connected and (transport.disconnecting or not is_write_buffer_empty(transport)):
+            transport.startWriting()
 
 
 def write_now(transport: Any, data: bytes) -> int:

@@ -17,7 +17,7 @@ from twisted.python.failure import Failure
 
 from twistedetcd.protocols.log_limit import LogLimiter
 from twistedetcd.protocols.tls.verification import VerifyingConnection, describe_tls_failure
-from twistedetcd.protocols.writing import flush_tcp_buffer
+from twistedetcd.protocols.writing import write_and_flush
 from twistedetcd.util.log_events import format_address
 from twistedetcd.util.twisted_private import AcyclicTLSMixin
 
@@ -77,8 +77,7 @@ class UnbufferedTLSTransport(AcyclicTLSMixin, BufferingTLSTransport):
 
         Do not call this while ``write`` has buffered data, which would be sent out of order.
         """
-        TLSMemoryBIOProtocol.write(self, data)
-        return flush_tcp_buffer(self.transport)
+        return write_and_flush(self.transport, lambda: TLSMemoryBIOProtocol.write(self, data))
 
 
 class _TLSServerProtocol(UnbufferedTLSTransport):
