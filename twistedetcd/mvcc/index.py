@@ -180,7 +180,7 @@ class KeyIndex:
             BackendError: A record is corrupt.
         """
         self._cached_key_lookup = None
-        overwritten, setdefault = self._overwritten_keys, self._live_keys.setdefault
+        overwritten, insert = self._overwritten_keys, self._live_keys.insert
         after_key = FIELDS_AFTER_KEY_PATTERN.match
         record_key, next_varint_boundary, main_bytes = None, b"", 0
         for record_key, record in records:
@@ -214,7 +214,7 @@ class KeyIndex:
                         value_size = (
                             value_size & 0x7F | record[offset] << 7 if record[offset] < 0x80 else size
                         )
-                    if offset + 1 + value_size == size and setdefault(key, record_key) is record_key:
+                    if offset + 1 + value_size == size and insert(key, record_key):  # unless it exists
                         continue
                 if (found := after_key(record, end)) is not None:
                     created, version, encoded_size = found.groups(b"\0")
@@ -231,8 +231,9 @@ class KeyIndex:
                 self._restore_tombstone(key, record_key)
                 continue
             if (cached := overwritten.get(key)) is None:
-                if (before := setdefault(key, entry)) is entry:
+                if insert(key, entry):
                     continue
+                before = self._live_keys[key]
                 cached = self._cache_overwritten_key(key, before, OVERWRITTEN_KEYS_CACHED_IN_RESTORE_MAX)
             current, slots, _ = cached
             slots += _pack_history_slot(current)
