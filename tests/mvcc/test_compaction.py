@@ -211,6 +211,15 @@ class OrderTests(CompactionCase):
         waiting = [store._index._obsolete_records.count for _ in store.compact(store.revision)]
         self.assertIn(max(waiting), range(10, 21))
 
+    def test_history_beyond_that_limit_is_still_removed_in_order(self) -> None:
+        self.patch(index, "OBSOLETE_RECORDS_MAX", 40)
+        for _ in range(2):
+            self.fill(rounds=40)
+            before, removed = self.stack.stored(), []
+            for _ in self.stack.store.compact(self.stack.store.revision):
+                removed += sorted(before.keys() - self.stack.stored().keys() - set(removed))
+            self.assertEqual(list(before)[:-5], removed)
+
     def test_crash_after_any_slice_of_interleaved_compactions_changes_no_read(self) -> None:
         for seed in range(8):
             self.patch(index, "OBSOLETE_RECORDS_MAX", 12 if seed % 2 else 1000)

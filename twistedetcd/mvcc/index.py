@@ -431,6 +431,17 @@ class KeyIndex:
 
     # Compaction.
 
+    def compaction_stages(self, previous: int, main: int) -> list[int]:
+        """
+        Return the revisions at which to `compact` in turn, to advance from ``previous`` to ``main``.
+
+        A compaction that reaches `OBSOLETE_RECORDS_MAX` rewrites the pages of its records each time.  Stages
+        avoid that, unless revisions have several changes.
+        """
+        expected_records = min(main - previous, self.history_bytes // SLOT_BYTES)
+        count = 1 + max(0, expected_records) * 5 // 4 // OBSOLETE_RECORDS_MAX  # leaves a margin
+        return [previous + (main - previous) * stage // count for stage in range(1, count + 1)]
+
     def compact(self, main: int, batch: int) -> Iterator[list[bytes]]:
         """
         Drop the revisions that are invisible to reads at ``main`` or later.

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from itertools import islice
+from itertools import chain, islice
 
 from zope.interface import implementer
 
@@ -278,7 +278,12 @@ class Store:
 
     def resume_compaction(self, revision: int) -> Work[None]:
         """Delete the remaining obsolete records of a scheduled compaction, in slices."""
-        obsolete_batches = self._index.compact(revision, self._compaction_batch_size)
+        finished = self._write_buffer.get(META, FINISHED_COMPACTION_KEY)
+        previous = revisions.main_revision_of(finished) if finished else 0
+        obsolete_batches = chain.from_iterable(
+            self._index.compact(stage, self._compaction_batch_size)
+            for stage in self._index.compaction_stages(previous, revision)
+        )
         while True:
             # Wait for read transactions and hashes that began before this compaction was scheduled, since
             # they may need the revisions that it deletes.  Later ones do not.
