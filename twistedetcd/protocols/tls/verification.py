@@ -20,6 +20,7 @@ from twistedetcd.protocols.tls.certificates import (
     describe_certificate,
     hostname_mismatch_message,
 )
+from twistedetcd.protocols.tls.reading import BatchReadingConnection
 
 
 class HandshakeRefusedError(SSL.Error):
@@ -90,7 +91,7 @@ def describe_error(error: SSL.Error) -> str:
     return _GO_MESSAGES_BY_OPENSSL_ERROR.get(message, message)
 
 
-class VerifyingConnection(SSL.Connection):
+class VerifyingConnection(BatchReadingConnection):
     """
     A TLS connection that records the outcome of its handshake.
 
@@ -100,7 +101,7 @@ class VerifyingConnection(SSL.Connection):
     """
 
     def __init__(self, context: SSL.Context) -> None:
-        super().__init__(context, None)
+        super().__init__(context)
         self.handshake_completed = False
         self.refusal_reason = ""
         self._retained_verify_callback: object = None
