@@ -49,6 +49,14 @@ class TimeoutSchedulerTests(Case):
         for _, transport in clients:
             self.assertEqual([PING], [one.kind for one in self.responses_on(transport).others])
 
+    def test_port_whose_connections_are_all_idle_has_no_timer_before_the_first_deadline(self) -> None:
+        for _ in range(2):  # without a connection, and with one
+            self.wait(SETTLED_SECONDS)
+            self.assertEqual(0, self.wait(10.0))
+            due = min(call.getTime() for call in self.clock.getDelayedCalls())
+            self.assertGreater(due, self.clock.seconds() + 900)
+            self.connect()
+
     def test_connection_with_an_idle_stream_is_not_polled_for_timeouts(self) -> None:
         client, _ = self.connect()
         client.dataReceived(headers(1, request(STREAM)) + data(1, message(b"watch"), end=False))

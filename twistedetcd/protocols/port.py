@@ -203,6 +203,7 @@ class ClientPortFactory(Factory):
         self.connections: dict[GRPCProtocol, None] = {}
         self.sniffing_connections: dict[ClientPortProtocol, None] = {}
         self._timeout_check_timer = Timer(clock)
+        self._are_timeout_checks_paused = False
         self._timeout_scheduler = TimeoutScheduler(clock.seconds())
         self._log_limiter = LogLimiter(clock)
         self._connection_unread_bytes_max = QUEUED_RESPONSE_BYTES_MAX  # of each connection
@@ -218,7 +219,7 @@ class ClientPortFactory(Factory):
         super().doStart()
         self._is_listening = True
         if not self._timeout_check_timer.is_pending:
-            self._timeout_check_timer.repeat(CHECK_INTERVAL_SECONDS, self._check_connection_timeouts)
+            self._repeat_timeout_checks()
         if self.http is not None:
             self.http.doStart()
 
@@ -237,12 +238,12 @@ class ClientPortFactory(Factory):
         """Add a new gRPC connection."""
         self.connections[connection] = None
         self.connections_made += 1
-        self._timeout_scheduler.resume_timeout_checks(connection)
+        self._resume_timeout_checks(connection)
 
     def wake(self, connection: GRPCProtocol) -> None:
         """Resume timeout checks for an idle connection that has become active."""
         connection.grpc.unread_bytes_max = self._connection_unread_bytes_max
-        self._timeout_scheduler.resume_timeout_checks(connection)
+        self._resume_timeout_checks(connection)
 
     def connection_lost(self, connection: GRPCProtocol) -> None:
         """Remove a closed connection."""
@@ -261,6 +262,19 @@ class ClientPortFactory(Factory):
         if not self._is_listening and not self.connections:
             self._timeout_check_timer.stop()
 
+    def _resume_timeout_checks(self, connection: GRPCProtocol) -> None:
+        self._timeout_scheduler.resume_timeout_checks(connection)
+        if self._are_timeout_checks_paused:
+            self._repeat_timeout_checks()
+
+    def _repeat_timeout_checks(self) -> None:
+        self._are_timeout_checks_paused = False
+        self._timeout_check_timer.repeat(CHECK_INTERVAL_SECONDS, self._check_connection_timeouts)
+
+    def _end_timeout_check_pause(self) -> None:
+        self._repeat_timeout_checks()
+        self._check_connection_timeouts()
+
     def _check_connection_timeouts(self) -> None:
         now = self.clock.seconds()
         self._timeout_scheduler.begin_check_round(now)
@@ -276,6 +290,10 @@ class ClientPortFactory(Factory):
             due = connection.check_timeouts(now)
             if due is not None:
                 self._timeout_scheduler.suspend_timeout_checks(connection, due)
+        if not awake:
+            self._are_timeout_checks_paused = True
+            seconds = self._timeout_scheduler.seconds_until_next_deadline()
+            self._timeout_check_timer.start(seconds, self._end_timeout_check_pause)
 
     def drain(self) -> None:
         """Let gRPC connections finish their calls, and close connections whose protocol is still unknown."""

@@ -3,6 +3,7 @@ Schedules timeout checks without a timer per call, so that idle connections cost
 
 Checks run in rounds, every 100 ms.  A busy connection, such as one with a partial frame or unread responses,
 is awake and is checked in every round.  Any other connection sleeps until its next deadline or activity.
+While all sleep, so do the rounds.
 """
 
 from __future__ import annotations
@@ -51,6 +52,12 @@ class TimeoutScheduler:
             for connection in self._idle_connections_by_due_round.pop(number, ()):
                 connection.next_timeout_check_round = None
                 self.connections_to_check[connection] = None
+
+    def seconds_until_next_deadline(self) -> float:
+        """Return the time from the beginning of this round to the first round that wakes a connection."""
+        if not self._idle_connections_by_due_round:
+            return CHECK_SUSPENSION_SECONDS_MAX
+        return (min(self._idle_connections_by_due_round) - self._check_round_number) * CHECK_INTERVAL_SECONDS
 
     def resume_timeout_checks(self, connection: GRPCProtocol) -> None:
         """Include a connection in every periodic timeout check from now on."""
