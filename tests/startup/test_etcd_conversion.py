@@ -36,6 +36,7 @@ from twistedetcd.errors import MemberError
 from twistedetcd.files.data_directory import DataDirectory
 from twistedetcd.files.identity import IdentityRecord, read_identity, write_identity
 from twistedetcd.files.local import LocalFiles
+from twistedetcd.files.space import WAL_RESERVE_BYTES
 from twistedetcd.files.store_directory import StoreDirectory
 from twistedetcd.mvcc.revision import record_key
 from twistedetcd.pb.etcdserver_pb2 import Request
@@ -247,6 +248,22 @@ class FromEtcdTests(ConversionCase):
         self.assert_refused("not durable", partial(self.convert_backend, "memory"))
         with mock.patch.object(LMDBBackend, "write"):
             self.assert_refused("the copy is damaged")
+
+    def test_conversion_needs_space_for_the_records_and_not_for_the_whole_file(self):
+        free_bytes = WAL_RESERVE_BYTES + self.db.stat().st_size // 2
+        with mock.patch.object(LocalFiles, "free_space", return_value=free_bytes):
+            self.convert_backend()
+        self.assertTrue(is_lmdb_file(str(self.db)))
+
+    def test_conversion_refuses_a_copy_that_lacks_any_one_bucket(self):
+        write = LMDBBackend.write
+        for lost in (KEY, MEMBERS, META):
+
+            def lossy_write(backend, batch, lost=lost):
+                write(backend, {name: records for name, records in batch.items() if name != lost})
+
+            with mock.patch.object(LMDBBackend, "write", lossy_write):
+                self.assert_refused("the copy is damaged")
 
     def test_conversion_refuses_a_store_that_nearly_fills_the_quota(self):
         """Without the quota flag, an import only warns."""

@@ -1,7 +1,7 @@
 """
 Installs a bbolt file into a backend, one durable batch at a time.
 
-A running member copies the records into a new store.  Startup and the offline tools install in place.
+A running member and the offline tools copy the records into a new store.  Startup installs in place.
 There, the first batch writes an installation marker; the last removes it and sets the consistent index.  A
 backend that is opened with the marker holds mixed data and must not be read until the installation has been
 repeated, so the snapshot file must be kept until then.

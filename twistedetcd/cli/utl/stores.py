@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 from collections.abc import Iterator, Sequence
 from contextlib import closing, contextmanager
+from itertools import dropwhile, takewhile
 from typing import NamedTuple
 
 from zope.interface import implementer
@@ -57,12 +58,12 @@ class _SnapshotReadTransaction:
         return [value for value in values if value is not None]
 
     def range(self, bucket: bytes, start: bytes, end: bytes | None) -> Iterator[tuple[bytes, bytes]]:
-        if bucket in self._snapshot_reader.buckets:
-            for key, value in self._snapshot_reader.pairs(bucket):
-                if end is not None and key >= end:
-                    return
-                if key >= start:
-                    yield key, value
+        if bucket not in self._snapshot_reader.buckets:
+            return iter(())
+        pairs = self._snapshot_reader.pairs(bucket)
+        if start:
+            pairs = dropwhile(lambda pair: pair[0] < start, pairs)
+        return pairs if end is None else takewhile(lambda pair: pair[0] < end, pairs)
 
     def buckets(self) -> list[bytes]:
         return self._snapshot_reader.buckets

@@ -9,6 +9,8 @@ therefore visited twice, and the file size bounds the work.
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from itertools import chain
+from operator import add
 from struct import unpack_from
 from typing import Final, NamedTuple, Protocol
 
@@ -80,11 +82,14 @@ class TreeReader:
 
     def pairs(self, root: int, flag: int) -> Iterator[KeyValuePair]:
         """
-        Yield the pairs of the tree at page ``root`` in key order.  Every element's flags must equal ``flag``.
+        Stream the pairs of the tree at page ``root`` in key order.  Each element's flags must equal ``flag``.
 
         Raises:
             SnapshotImageError: Iteration reached corrupt data or exceeded a limit.
         """
+        return chain.from_iterable(self._leaves(root, flag))
+
+    def _leaves(self, root: int, flag: int) -> Iterator[Iterator[KeyValuePair]]:
         path: list[Iterator[_ChildPageRef]] = [iter([_ChildPageRef(root)])]
         depth = 0  # of the leaves
         while path:
@@ -109,7 +114,7 @@ class TreeReader:
                     page.location, "the leaf's depth differs from that of earlier leaves"
                 )
             depth = len(path)
-            yield from self._leaf_elements(page, child, flag)
+            yield self._leaf_elements(page, child, flag)
 
     def inline_bucket_pairs(self, location: str, content: bytes) -> Iterator[KeyValuePair]:
         """Iterate over an inline bucket's pairs.  ``location`` names the bucket in a `SnapshotImageError`."""
@@ -134,14 +139,15 @@ class TreeReader:
 
     def _leaf_elements(self, page: _ParsedPage, bounds: _ChildPageRef, flag: int) -> Iterator[KeyValuePair]:
         """Validate a leaf and yield its keys and values."""
-        flags, positions, key_sizes, value_sizes = (page.element_headers[at::4] for at in range(4))
-        if {*flags} - {flag}:
+        headers = page.element_headers
+        positions, key_sizes, value_sizes = headers[1::4], headers[2::4], headers[3::4]
+        if headers[0::4].count(flag) != page.elements:
             raise self.corruption_error(
                 page.location, "an element is a bucket instead of a value, or vice versa"
             )
         if max(value_sizes, default=0) > VALUE_BYTES_MAX:
             raise self.corruption_error(page.location, f"a value has more than {VALUE_BYTES_MAX} bytes")
-        sizes = [key_size + value_size for key_size, value_size in zip(key_sizes, value_sizes, strict=True)]
+        sizes = list(map(add, key_sizes, value_sizes))
         start = self._first_key_offset(page, positions, sizes, key_sizes, bounds)
         content, previous = page.content, b""
         for key_size, value_size in zip(key_sizes, value_sizes, strict=True):
@@ -166,7 +172,7 @@ class TreeReader:
             if child is not None:
                 if key <= child.key_lower_bound:
                     raise self._key_order_error(page, key)
-                yield child._replace(key_upper_bound=key)
+                yield _ChildPageRef(child.page_number, child.key_lower_bound, key)
             child = _ChildPageRef(number | number_high << 32, key)
         assert child is not None, "an empty branch has been refused"
         yield child._replace(key_upper_bound=bounds.key_upper_bound)

@@ -6,6 +6,7 @@ import os
 import sys
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import closing, contextmanager
+from functools import partial
 from typing import NamedTuple
 
 from google.protobuf.message import DecodeError
@@ -28,12 +29,12 @@ from twistedetcd.cluster.version import (
 )
 from twistedetcd.errors import MemberError, NameTooLongError, WALSnapshotError
 from twistedetcd.files.local import LocalFiles, ReadOnlyFiles, adding_path_to_errors
-from twistedetcd.files.space import require_free_space
+from twistedetcd.files.space import WAL_RESERVE_BYTES, missing_space_bytes, require_free_space
 from twistedetcd.files.store_directory import StoreDirectory
 from twistedetcd.interfaces import Batch, IBackend, IReadTransaction, Recovered
 from twistedetcd.raft.changebytes import decode_conf_change
 from twistedetcd.raft.types import ConfChange, ConfChangeType, ConfState, Entry, Snapshot
-from twistedetcd.record_checksum import without_checksum
+from twistedetcd.record_checksum import verify_store, without_checksum
 from twistedetcd.schema import (
     APPLIED_TERM_KEY,
     AUTH_ROLES,
@@ -41,13 +42,15 @@ from twistedetcd.schema import (
     CLUSTER,
     CLUSTER_VERSION,
     META,
+    RECORD_CHECKSUM,
     STORAGE_VERSION,
 )
 from twistedetcd.server.bootstrap import consistent_index_records
 from twistedetcd.server.storage.quota import DEFAULT_QUOTA_BYTES
 from twistedetcd.snap.bbolt.reading import DBSnapshotReader
+from twistedetcd.snap.builder import StoreBuilder
 from twistedetcd.snap.files import SnapshotFiles
-from twistedetcd.snap.install import install
+from twistedetcd.snap.install import copy_records
 from twistedetcd.startup.conversion.v2_keys import is_v2_request, v2_keys
 from twistedetcd.startup.store.selection import open_backend
 from twistedetcd.startup.voters import (
@@ -326,31 +329,46 @@ def copy_bbolt_to_backend(
     image: DBSnapshotReader, spec: str, directory: str, progress: Callable[[float], None]
 ) -> IBackend:
     """Create the backend that ``spec`` names as a verified copy of a database.  The caller closes it."""
-    content = checksum(image.buckets, image.pairs)
-    with_page_overhead = content.size_bytes * 5 // 4
-    require_free_space(LocalFiles(), directory, with_page_overhead, "copy the database")
+    require_space = partial(require_free_space, LocalFiles(), directory, action="copy the database")
+    # The file may be mostly free pages, so read it an extra time only if its size does not settle the matter.
+    if missing_space_bytes(
+        LocalFiles(), directory, _with_page_overhead(image.size_bytes) + WAL_RESERVE_BYTES
+    ):
+        require_space(_with_page_overhead(checksum(image.buckets, image.pairs).size_bytes))
     backend = open_backend(spec, directory)
     check_backend_durable(backend, spec)
     try:
-        for _ in install(backend, image):
+        builder = StoreBuilder(backend, partial(require_space, reserve_bytes=0))
+        for _ in copy_records(builder, image, {}):
             progress(min(0.99, backend.size_bytes() / image.size_bytes))
+        backend.write({META: {RECORD_CHECKSUM: None}})  # The caller's writes do not maintain it.
         with closing(backend.read()) as view:
-            verify_copy_checksum(content, view)
+            has_same_meta = dict(view.range(META, b"", None)) == dict(
+                without_checksum(META, image.pairs(META))
+            )
+            if verify_store(view, directory) != builder.checksum or not has_same_meta:
+                raise _damaged_copy_error(f"the records in {directory} differ from those written")
     except BaseException:
         backend.close()
         raise
     return backend
 
 
+def _with_page_overhead(record_bytes: int) -> int:
+    return record_bytes * 5 // 4
+
+
+def _damaged_copy_error(difference: str) -> MemberError:
+    return MemberError(
+        f"database verification failed; the copy is damaged: {difference}; check the disk and retry"
+    )
+
+
 def verify_copy_checksum(expected: DatabaseChecksum, view: IReadTransaction) -> None:
     """Raise `MemberError` unless a backend holds the records of the bbolt file that has this checksum."""
     actual = checksum(view.buckets(), lambda bucket: view.range(bucket, b"", None))
     if actual != expected:
-        raise MemberError(
-            "database verification failed; "
-            f"the copy is damaged: the bbolt file has hash {expected.crc}, the backend {actual.crc}; "
-            "check the disk and retry"
-        )
+        raise _damaged_copy_error(f"the bbolt file has hash {expected.crc}, the backend {actual.crc}")
 
 
 def checksum(
