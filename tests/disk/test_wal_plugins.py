@@ -2,7 +2,7 @@
 
 import os
 import shutil
-from contextlib import closing
+from contextlib import chdir, closing
 from functools import partial
 from types import MappingProxyType
 
@@ -156,6 +156,33 @@ class SQLiteTests(PluginCase):
     def test_conversion_is_refused_if_the_wal_directory_holds_the_member(self):
         (self.wal / "log.sqlite").rename(self.data / "log.sqlite")
         self.assert_refused("its own --wal-dir", lambda: convert_wal(*[str(self.data)] * 2, "segments"))
+
+    def test_conversions_name_and_never_delete_foreign_files_in_the_wal_directory(self):
+        (self.wal / "notes").write_text("mine")
+        self.assertIn("log.sqlite, notes", utl("convert", f"--data-dir={self.data}", "--wal=segments"))
+        self.convert("sqlite")
+        self.assertEqual(["mine"], [path.read_text() for path in self.wal.glob(".*/notes")])
+
+    def test_restore_accepts_a_wal_directory_that_only_has_a_replaced_wal(self):
+        file = self.root / "db"
+        utl("export", file, f"--data-dir={self.data}")
+        (self.wal / "log.sqlite").unlink()
+        flags = [f"--data-dir={self.root}/new", f"--wal-dir={self.wal}"]
+        self.assertIn("restored snapshot", utl("snapshot", "restore", file, *flags))
+
+    def test_plugin_can_sync_the_parent_of_a_relative_wal_directory(self):
+        with chdir(self.root):
+            wal = wal_selection.select_wal("sqlite", LOCAL_FILES, "relative")
+            wal.create(b"", offline_wal_options()).close()
+            self.assertTrue(wal.exists())
+
+    def test_conversion_refuses_a_copy_that_differs(self):
+        with closing(self.find().open(5, 1, offline_wal_options())) as wal:
+            save = type(wal).save
+        self.patch(type(wal), "save", lambda log, state, entries: save(log, state, entries[:-1]))
+        self.convert("segments")
+        self.assertIn("differs", str(self.assertRaises(MemberError, self.convert, "sqlite")))
+        self.assertEqual(ENTRIES, read_wal(str(self.wal), 0).entries)
 
     def test_conversion_to_etcd_writes_segments(self):
         self.convert_back_to_etcd()

@@ -10,16 +10,15 @@ from __future__ import annotations
 import os
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, ExitStack, contextmanager
-from itertools import chain, count
 from pathlib import Path
 
 from twistedetcd.errors import MemberError
-from twistedetcd.files.directories import make_directory, rename_durably, sync_directory_tree
+from twistedetcd.files.directories import make_directory, rename_durably, sync_directory_tree, unused_path
 from twistedetcd.files.local import LOCAL_FILES
 from twistedetcd.files.locks import holding_path_lock
 from twistedetcd.files.small import replace_file
 from twistedetcd.files.store_directory import StoreDirectory
-from twistedetcd.files.wal_directory import list_wal_files, remove_wal_file
+from twistedetcd.files.wal_directory import OLD_WAL_NAME, list_wal_files, remove_wal_file
 from twistedetcd.interfaces import IFiles
 
 _MEMBER_DIRECTORY = "member"
@@ -86,6 +85,17 @@ class DataDirectory:
         self.backup_timeline_path = os.path.join(member, "backup-timeline")
         self.peer_address_check_marker = os.path.join(member, "peer-addresses-checked")
         self.auto_tls_directory = os.path.join(path, "fixtures")
+
+    @classmethod
+    def of_member(cls, member: str) -> DataDirectory:
+        """Return the layout below a ``member`` directory, which may have been renamed."""
+        parent, name = os.path.split(member)
+        return cls(parent, member_name=name)
+
+    @classmethod
+    def of_store(cls, store: StoreDirectory) -> DataDirectory:
+        """Return the layout that has this `store`."""
+        return cls.of_member(os.path.dirname(store.path))
 
     @classmethod
     def is_database_path(cls, path: str) -> bool:
@@ -184,13 +194,13 @@ class DataDirectory:
             if name.startswith(_MEMBER_DIRECTORY + _DAMAGED_PREFIX):
                 files.remove_directory(os.path.join(self.path, name))
         files.sync_directory(self.path)
-        suffix = self._unused_path(self.member + suffix).removeprefix(self.member)
+        suffix = unused_path(files, self.member + suffix).removeprefix(self.member)
         if not Path(self.wal).is_relative_to(self.member) and files.exists(self.wal):
             for name in () if is_intact else files.list(self.wal):
                 if name.startswith(_DAMAGED_PREFIX) and not name.startswith(f"{suffix}."):
                     remove_wal_file(files, os.path.join(self.wal, name))
             for name in list_wal_files(files, self.wal):
-                hidden = self._unused_path(os.path.join(self.wal, f"{suffix}.{name}"))
+                hidden = unused_path(files, os.path.join(self.wal, f"{suffix}.{name}"))
                 files.rename(os.path.join(self.wal, name), hidden)
             files.sync_directory(self.wal)
         checks_peer_addresses = files.exists(self.peer_address_check_marker)
@@ -199,10 +209,6 @@ class DataDirectory:
             make_directory(files, self.member)
             replace_file(files, self.peer_address_check_marker, b"")
         return self.member + suffix
-
-    def _unused_path(self, path: str) -> str:
-        candidates = chain([path], (f"{path}-{number}" for number in count(2)))
-        return next(one for one in candidates if not self.files.exists(one))
 
     def holding_etcd_database_lock(self) -> AbstractContextManager[None]:
         """Raise `MemberError` if a running etcd has locked the database, and keep etcd from opening it."""
@@ -245,7 +251,9 @@ class DataDirectory:
             if is_wal_separate:
                 stack.enter_context(self._create_and_lock_directory(wal, "wal-dir", self._wal_dir))
             staged._discard_staged_member()
-            if is_wal_separate and self._list_without_lost_found(wal):
+            if is_wal_separate and any(
+                not one.name.startswith(OLD_WAL_NAME) for one in self._list_without_lost_found(wal)
+            ):
                 raise _directory_not_empty_error("wal-dir", self._wal_dir)
             stack.callback(staged._discard_staged_member)
             files.make_directory(staged.member)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 from contextlib import suppress
+from itertools import chain, count
 
 from twistedetcd.interfaces import IFiles
 
@@ -24,6 +25,12 @@ def make_directory(files: IFiles, path: str) -> None:
     except PermissionError:
         if not existed:
             raise  # An existing directory may have been created by a more privileged user.
+
+
+def unused_path(files: IFiles, path: str) -> str:
+    """Return ``path``, with a number appended if it exists."""
+    candidates = chain([path], (f"{path}-{number}" for number in count(2)))
+    return next(one for one in candidates if not files.exists(one))
 
 
 def rename_durably(files: IFiles, source: str, target: str) -> None:

@@ -171,6 +171,7 @@ class LocalFiles:
             return
 
     def sync_directory(self, path: str) -> None:
+        path = path or os.curdir  # `os.path.dirname` of a relative name
         descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
         try:
             with adding_path_to_errors(path):

@@ -17,12 +17,16 @@ import os
 from collections.abc import Iterator
 from contextlib import AbstractContextManager, contextmanager
 
-from twistedetcd.files.directories import make_directory, rename_durably, sync_directory_tree
+from twistedetcd.files.directories import make_directory, rename_durably, sync_directory_tree, unused_path
 from twistedetcd.files.locks import holding_path_lock
 from twistedetcd.interfaces import IFiles
 
 OLD_WAL_NAME = ".wal-before-conversion"
-"""Keeps a replaced WAL until the next replacement.  etcd would try to purge a name that ends in ``wal``."""
+"""
+Keeps the last replaced WAL; earlier ones get a number.  etcd would try to purge a name that ends in ``wal``.
+
+Only the operator deletes them, because a plugin's files cannot be told from others in the same directory.
+"""
 _PARTIAL, _COMPLETE, _MOVING = ".new-wal-partial", ".new-wal-complete", ".new-wal-moving"
 
 
@@ -48,8 +52,9 @@ def staging_wal_replacement(files: IFiles, directory: str) -> Iterator[str]:
     """
     staging = os.path.join(directory, _PARTIAL)
     with _holding_replacement_lock(directory):
-        for name in (_PARTIAL, OLD_WAL_NAME):
-            files.remove_directory(os.path.join(directory, name))
+        files.remove_directory(staging)
+        if files.exists(old := os.path.join(directory, OLD_WAL_NAME)):
+            rename_durably(files, old, unused_path(files, old))
         make_directory(files, staging)
         try:
             yield staging

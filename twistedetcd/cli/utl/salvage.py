@@ -18,6 +18,7 @@ from twistedetcd.cli.utl.dump import COMPACTION_MARKER_KEYS, dump_records
 from twistedetcd.cli.utl.stores import locate_store_directory, require_path_exists
 from twistedetcd.client.inspection.dump import KeySelection
 from twistedetcd.errors import BackendError, MemberError
+from twistedetcd.files.data_directory import DataDirectory
 from twistedetcd.files.locks import lock_database
 from twistedetcd.files.store_directory import StoreDirectory, StoreLocation
 from twistedetcd.mvcc import revision as revisions
@@ -63,7 +64,7 @@ def salvage_lines(path: str, selection: KeySelection, notify: Callable[[str], No
 def _open_store(path: str, stack: ExitStack, skipped_pages: set[int]) -> Callable[[bytes], Iterable[Pair]]:
     """Lock the store that ``path`` leads to, and return a function that reads a bucket."""
     if not os.path.isfile(path):
-        set_aside = StoreDirectory(os.path.join(path, "snap"))
+        set_aside = DataDirectory.of_member(path).store
         directory = set_aside if os.path.isdir(set_aside.path) else locate_store_directory(path)
         location = read_active_store_marker(directory)
         if location is None or location.name not in ("lmdb", "berkeleydb"):

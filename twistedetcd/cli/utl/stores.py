@@ -170,7 +170,7 @@ def _find_received_store(directory: StoreDirectory, active: IBackend, wal_dir: s
     later = [one for one in SnapshotFiles(files, directory.path).list() if one[0] > applied]
     if not later:
         return ""
-    wal_dir = wal_dir or os.path.join(os.path.dirname(directory.path), "wal")
+    wal_dir = wal_dir or DataDirectory.of_store(directory).wal
     received_files = DBSnapshotFiles(files, directory.path, sync=False).list()
     # A snapshot counts once the WAL records it.  A WAL that is elsewhere may have recorded any.
     wal = find_wal(files, wal_dir)

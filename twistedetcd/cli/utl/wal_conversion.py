@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import hashlib
 import os
 from contextlib import ExitStack, closing
 from pathlib import Path
@@ -73,11 +74,22 @@ def rewrite_wal(directory: DataDirectory, spec: str, start: int = 0) -> None:
             new = new._replace(directory=staging)
             with closing(new.create(content.metadata, offline_wal_options())) as wal:
                 _write_content(wal, base[0], content)
+            digest = _digest(content)
+            del content  # so that only one copy is in memory
             with closing(new.open(*base, offline_wal_options())) as wal:
                 copy = wal.read_all()  # also makes a buffered hard state durable
-            if (copy.metadata, copy.hard_state, copy.entries) != content[:3]:
+            if _digest(copy) != digest:
                 raise MemberError(f"the copy of the WAL in {directory.wal} differs; the WAL was not changed")
     finish_wal_replacement(files, directory.wal)
+
+
+def _digest(content: Recovered) -> bytes:
+    """Return a hash of a WAL's metadata, hard state and entries."""
+    digest = hashlib.sha256(repr((bytes(content.metadata), *content.hard_state)).encode())
+    for entry in content.entries:
+        digest.update(b"%d %d %d %d " % (entry.term, entry.index, entry.type, len(entry.data)))
+        digest.update(entry.data)
+    return digest.digest()
 
 
 def _write_content(wal: IWAL, base_index: int, content: Recovered) -> None:

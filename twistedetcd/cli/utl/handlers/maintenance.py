@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from functools import partial
 
 from twistedetcd.cli.errors import CommandError, bad_arguments_error
@@ -68,7 +69,8 @@ def run_convert(arguments: ParsedCommandLine) -> None:
             raise bad_arguments_error("--wal cannot be used with --to or --from; convert one at a time")
         old_files = convert_wal(data_dir, flags["wal-dir"], flags["wal"])
         arguments.print_notice(
-            f"converted the WAL of {data_dir} to {flags['wal']}; you can delete the old one, {old_files}"
+            f"converted the WAL of {data_dir} to {flags['wal']}; unless you need any of its files, you can "
+            f"delete {old_files}, which holds {', '.join(sorted(os.listdir(old_files)))}"
             if old_files
             else f"the WAL of {data_dir} already has the type {flags['wal'].partition(':')[0]}"
         )
