@@ -262,6 +262,9 @@ class SQLiteTests(PluginCase):
 
         self.assertEqual("", warnings("--backend=sqlite", "--wal=sqlite", "--peer-transport=unix"))
         self.assertIn("backend memory, which is not durable", warnings("--backend=memory"))
+        for wal_dir, is_warned in (("a", True), ("a/data", True), ("a/data/wal", False)):
+            text = warnings("--wal=sqlite", "--data-dir=a/data", f"--wal-dir={wal_dir}")
+            self.assertEqual(is_warned, "its own --wal-dir" in text)
         self.patch(unattended, "IPeerNetworkFactory", IWALFactory)  # as if the plugin were of 0.4.0
         self.assertIn("cannot rejoin", warnings("--peer-transport=unix"))
         for name in ("auto", "tcp", "rafthttp"):

@@ -107,6 +107,11 @@ class DataDirectory:
         """The directory in which the WAL directory is created."""
         return os.path.dirname(os.path.abspath(self.wal))
 
+    @property
+    def is_inside_wal_directory(self) -> bool:
+        """Whether ``--wal-dir`` is this directory or contains it, which some WAL plugins accept."""
+        return Path(self.member).resolve().is_relative_to(Path(self.wal).resolve())
+
     def create(self) -> None:
         """Durably create the store's directory and `wal_parent_directory`, unless they exist."""
         for path in (self.store.path, self.wal_parent_directory):

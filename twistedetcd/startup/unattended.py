@@ -13,6 +13,7 @@ from twistedetcd.config import Config
 from twistedetcd.config.plugins import select_plugin
 from twistedetcd.errors import MemberError
 from twistedetcd.failures import is_system_error
+from twistedetcd.files.data_directory import DataDirectory
 from twistedetcd.files.local import LocalFiles
 from twistedetcd.interfaces import IPeerNetworkFactory
 from twistedetcd.server.automation import AutomaticActions
@@ -47,6 +48,11 @@ def describe_plugin_limits(config: Config) -> Iterator[str]:
                 f"--restore-if-empty cannot restore a backup into the backend {backend.name}, which is not "
                 "durable: after a total loss, start with a durable --backend such as lmdb"
             )
+    if DataDirectory(config.data_dir, config.wal_dir).is_inside_wal_directory:
+        yield (
+            f"{config.wal_dir} contains the data directory, so this member can neither restore nor replace "
+            "itself: move the WAL to its own --wal-dir"
+        )
     if config.initial_cluster_state == "auto":
         transport, _ = select_plugin("--peer-transport", config.peer_transport)
         if transport.name not in _BUILT_IN_TRANSPORTS and not IPeerNetworkFactory.providedBy(transport):

@@ -5,7 +5,6 @@ from __future__ import annotations
 import hashlib
 import os
 from contextlib import ExitStack, closing
-from pathlib import Path
 
 from twistedetcd.cli.utl.members import offline_wal_options
 from twistedetcd.cli.utl.stores import require_path_exists
@@ -58,7 +57,7 @@ def rewrite_wal(directory: DataDirectory, spec: str, start: int = 0) -> None:
     """
     files = directory.files
     old, new = require_wal(files, directory.wal), select_wal(spec, files, directory.wal)
-    if Path(directory.member).resolve().is_relative_to(Path(directory.wal).resolve()):
+    if directory.is_inside_wal_directory:
         raise MemberError(f"{directory.wal} contains the data directory; move the WAL to its own --wal-dir")
     old.factory.check_free(files, old.directory)
     with ExitStack() as lock:
