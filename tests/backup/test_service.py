@@ -311,6 +311,25 @@ class WarningTests(BackupCase):
         self.advance(10)
         self.assertEqual("", self.listed())
 
+    def test_failed_first_upload_warns_at_once_and_the_first_snapshot_follows_the_repair(self):
+        with patch.object(targets.shutil, "copyfileobj", side_effect=PermissionError(errno.EACCES, "denied")):
+            self.start()
+            [warning] = self.backups.warnings()
+            self.assertRegex(warning.message, "No upload.*denied.*writable")
+            self.assertEqual(0, warning.delay_seconds)
+            self.advance(140)
+        self.advance(7)
+        self.assertEqual((1, ""), (len(self.files("*.db")), self.listed()))
+
+    def test_upload_that_fails_after_a_restart_is_not_taken_for_the_first(self):
+        self.start()
+        self.put()
+        self.stop()
+        with patch.object(writer.TimelineWriter, "open", side_effect=OSError(errno.EIO, "down")):
+            self.start()
+            self.assertGreater(self.backups.status().failures, 0)
+            self.assertEqual("", self.listed())
+
     def test_snapshots_that_keep_failing_warn_although_entries_are_archived(self):
         self.start(backup_interval_seconds=40)
         with patch.object(EtcdServer, "create_db_snapshot", side_effect=MemberError("no staging space")):

@@ -171,7 +171,12 @@ class BackupService(Service):
         """Warn while the backup is stale or unchecked, and for a while after an incident or lost writes."""
         status, now = self.status(), self._clock.seconds()
         snapshot_age = self._environment.wall_clock() - status.last_snapshot_time
-        if self._is_lagging(status.lag_seconds):
+        delay_seconds = STARTUP_GRACE_SECONDS
+        if self._archive_job.is_failing and not (
+            self._timeline_writer.archived_index or status.last_success_time
+        ):
+            problem, delay_seconds = "No upload of the backup has succeeded yet", 0
+        elif self._is_lagging(status.lag_seconds):
             problem = f"The backup is {status.lag_seconds:.0f} s behind"
         elif (
             status.last_snapshot_time
@@ -188,7 +193,7 @@ class BackupService(Service):
                 is_recent = now - self._last_error_time < INCIDENT_REMINDER_SECONDS
                 advice = f"The last error was: {self._last_error}. " if is_recent else ""
                 advice += "Check that the target is reachable, writable and has free space."
-            yield MemberWarning(WarningKind.BACKUP, f"{problem}. {advice}", "stale", STARTUP_GRACE_SECONDS)
+            yield MemberWarning(WarningKind.BACKUP, f"{problem}. {advice}", "stale", delay_seconds)
         if now - self._incident_time < INCIDENT_REMINDER_SECONDS:
             message = f"The backup needs attention: {self._last_incident}. Check what else uses the target."
             yield MemberWarning(WarningKind.BACKUP, message, "incident")
@@ -301,7 +306,9 @@ class BackupService(Service):
         elif self._gap_start_time is None:
             self._gap_start_time = now - self.status().lag_seconds
         if self._is_snapshot_known:
-            self._snapshot_scheduler.poll(self._is_up_to_date, self._has_archive_gap)
+            # Attempts that are bound to fail would only lengthen the first snapshot's backoff.
+            is_futile = self._timeline_writer.snapshot is None and self._archive_job.is_failing
+            self._snapshot_scheduler.poll(self._is_up_to_date and not is_futile, self._has_archive_gap)
         if self._is_timeline_open:
             self._listing_job.start()
 

@@ -90,11 +90,11 @@ class SnapshotScheduler:
             remaining = self._retention_policy.interval_seconds - age
             self._next_snapshot_time = self._member.clock.seconds() + remaining
 
-    def poll(self, is_up_to_date: bool, has_archive_gap: bool) -> None:
-        """Start the work that is due.  A member that may be stale takes no snapshot."""
+    def poll(self, may_take_snapshot: bool, has_archive_gap: bool) -> None:
+        """Start the work that is due.  ``may_take_snapshot`` applies only to scheduled snapshots."""
         is_due = has_archive_gap or self._member.clock.seconds() >= self._next_snapshot_time
         # A member that is still joining has no state worth saving.
-        self._is_snapshot_due = is_due and is_up_to_date and bool(self._member.cluster.version)
+        self._is_snapshot_due = is_due and may_take_snapshot and bool(self._member.cluster.version)
         if self._requests:
             self._job.next_attempt_time = -inf
         if self._is_snapshot_due or self._is_retention_due or self._requests:
