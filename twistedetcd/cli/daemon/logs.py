@@ -24,6 +24,7 @@ from twisted.logger import (
 )
 from zope.interface import implementer
 
+from twistedetcd.cli.daemon.journal import is_journal, with_priority
 from twistedetcd.util.log_buffer import LogBuffer, write_all
 from twistedetcd.util.log_events import ETCD_MESSAGE_EVENT_KEY
 
@@ -66,6 +67,7 @@ class BufferedLogOutput:
 
     def __init__(self, name: str, out: Any) -> None:
         self._output_stream = out
+        self.is_journal = is_journal(out)
         try:
             self.buffer = LogBuffer(name, partial(write_all, out.fileno()))
         except (AttributeError, OSError):  # a file that rotates, or a stream in memory
@@ -110,9 +112,11 @@ class _LineWritingObserver:
     def __init__(self, out: TextIO | BufferedLogOutput, as_json: bool) -> None:
         self._output_stream = out
         self._format_event_as_line = as_json_line if as_json else as_console_line
+        self._is_journal = isinstance(out, BufferedLogOutput) and out.is_journal
 
     def __call__(self, event: LogEvent) -> None:
-        self._output_stream.write(self._format_event_as_line(event))
+        line = self._format_event_as_line(event)
+        self._output_stream.write(with_priority(line, _level_name(event)) if self._is_journal else line)
         self._output_stream.flush()
 
 
@@ -138,18 +142,19 @@ def as_console_line(event: LogEvent) -> str:
     return "\t".join([*parts, json.dumps(fields)] if fields else parts) + "\n"
 
 
+def _level_name(event: LogEvent) -> str:
+    level: str = event.get("log_level", LogLevel.info).name
+    is_failure = "log_failure" in event or event.get("isError")
+    return (_FAILURE_EVENT_LEVEL_RENAMES if is_failure else _EXPLICIT_EVENT_LEVEL_RENAMES).get(level, level)
+
+
 def _standard_log_fields(event: LogEvent) -> dict[str, str]:
-    level = event.get("log_level", LogLevel.info).name
     if "log_failure" in event:
         message = eventAsText(event, includeTimestamp=False, includeSystem=False)  # with its traceback
-        level = _FAILURE_EVENT_LEVEL_RENAMES.get(level, level)
     else:
         message = event.get(ETCD_MESSAGE_EVENT_KEY) or formatEvent(event)
-        level = (_FAILURE_EVENT_LEVEL_RENAMES if event.get("isError") else _EXPLICIT_EVENT_LEVEL_RENAMES).get(
-            level, level
-        )
     return {
-        "level": level,
+        "level": _level_name(event),
         "ts": datetime.fromtimestamp(event["log_time"], UTC).strftime("%Y-%m-%dT%H:%M:%S.%fZ"),
         "caller": event.get("log_namespace", ""),
         "msg": message,
