@@ -14,6 +14,7 @@ import threading
 import time
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import Mock
 
 from twisted.application.service import Application, IServiceMaker, MultiService, Service
 from twisted.internet import reactor
@@ -27,6 +28,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from tests.cli.daemon.test_notify import Manager
 from tests.logs import captured_logs
 from twistedetcd import tap
+from twistedetcd.client.waiting import OneShotSignal
 from twistedetcd.errors import MemberError, MemberRemovedError
 from twistedetcd.interfaces import IBackendFactory
 from twistedetcd.tap import (
@@ -347,6 +349,24 @@ class ProcessTests(TapCase):
         self.assertEqual(["READY=1"], manager.received())
         process.stopService()
         self.assertEqual(["STOPPING=1"], manager.received())
+
+    def test_watchdog_runs_only_while_the_member_is_ready_and_a_reopening_is_exempt(self) -> None:
+        process, _ = self.process()
+        process._systemd_notifier = notifier = Mock()
+        service = process._etcd_service
+        self.patch(service, "startService", lambda: None)
+        self.patch(service, "stopService", Deferred)
+        process.startService()
+        service.on_reopening()  # during the first start
+        service._ready_signal.fire()
+        service._ready_signal = OneShotSignal()
+        service.on_reopening()
+        service._ready_signal.fire()
+        process.stopService()
+        self.assertEqual(
+            ["start_watchdog", "exempt_from_watchdog", "start_watchdog", "stop_watchdog"],
+            [name for name, *_ in notifier.method_calls if "watchdog" in name],
+        )
 
     def test_shutdown_logs_the_signal_by_its_go_name(self) -> None:
         process, _ = self.process()

@@ -100,6 +100,7 @@ class EtcdService(MultiService):
             ``"discovery"``, ``"seeds"``, ``"backup"``, ``"lock"``, ``"quorum"``, ``"rivals"`` or
             ``"promotion"``.  Only before the last has the member opened its client ports.  ``"quiet"``
             marks the fixed wait of an automatic restore, after which the step that it is part of is repeated.
+        on_reopening: Called before a self-managing member closes to join again.
     """
 
     _log = Logger()
@@ -149,6 +150,7 @@ class EtcdService(MultiService):
         self._is_reopening = False
         self.keeps_relative_paths = False
         self.on_waiting: Callable[[str], None] = lambda _: None
+        self.on_reopening: Callable[[], None] = lambda: None
 
     @property
     def ready(self) -> Deferred[None]:
@@ -293,6 +295,7 @@ class EtcdService(MultiService):
         self._log.warn(
             "closing the member, to find its place in the cluster again: {reason}", reason=str(error)
         )
+        self.on_reopening()
         record_damage_for_next_start(self._config, LocalFiles(), error)
         last_run = LastRun(error, opened.assembly.auto_membership.status())
         self._is_reopening = True

@@ -34,6 +34,7 @@ from twisted.python.usage import Options as TwistedOptions
 
 from twistedetcd.cli import aliases
 from twistedetcd.cli.daemon import system
+from twistedetcd.cli.daemon.journal import print_fatal_error
 from twistedetcd.cli.daemon.logs import BufferedLogObserver, BufferedLogOutput, make_log_observer
 from twistedetcd.cli.daemon.notify import SystemdNotifier
 from twistedetcd.cli.daemon.startup_report import StartupStatusReporter
@@ -102,10 +103,10 @@ class Options(TwistedOptions):
             raise SystemExit(0) from None
         except UsageError as error:
             program = f"twistedetcd {command}" if command in ("gateway", "alias") else "twistedetcd"
-            sys.stderr.write(f"{error}\nTry '{program} --help' for the flags.\n")
+            print_fatal_error(f"{error}\nTry '{program} --help' for the flags.")
             raise SystemExit(1 if command == "gateway" else 2) from None  # as each of etcd's does
         except ConfigError as error:
-            sys.stderr.write(f"{error}\n")
+            print_fatal_error(str(error))
             raise SystemExit(1) from None
 
 
@@ -224,6 +225,7 @@ class StandaloneProcess(MultiService):
             self._twistd_startup_status.take_over_status_pipe()
 
     def stopService(self) -> Deferred[Any]:
+        self._systemd_notifier.stop_watchdog()
         self._systemd_notifier.notify("STOPPING=1")
         _log_shutdown_signal()
         # MultiService.stopService would leave failures unhandled until they are garbage collected.
@@ -242,6 +244,7 @@ class StandaloneProcess(MultiService):
         self._twistd_startup_status.succeed()
         gc.collect()
         _freeze_existing_objects()
+        self._systemd_notifier.start_watchdog()
 
     def handle_stop_failure(self, failure: Failure) -> None:
         """Log a child service's failure to stop, and exit with status 1."""
@@ -269,6 +272,7 @@ class MemberProcess(StandaloneProcess):
         self._etcd_service.keeps_relative_paths = True
         self._awaited = ""
         self._etcd_service.on_waiting = self._prepare_for_indefinite_wait
+        self._etcd_service.on_reopening = self._prepare_for_reopening
         self._etcd_service.setServiceParent(self)
         # on_fatal has reported a failure to start.
         self._etcd_service.ready.addCallbacks(lambda _: self.mark_ready(), lambda _: None)
@@ -299,8 +303,6 @@ class MemberProcess(StandaloneProcess):
             return  # It interrupts a step that has been prepared for.
         if awaited in ("rivals", "promotion"):
             return  # The peer port is open, and the wait for a quorum has set the limit.
-        if self._is_ready:
-            self._release_closed_member()
         config = self._config
         if awaited != "lock":  # The process that holds the lock probably holds the ports too.
             # Client ports are opened only once there is a quorum, which may be much later.
@@ -314,9 +316,12 @@ class MemberProcess(StandaloneProcess):
                 clock.callLater, _FOREGROUND_WAIT_TIMEOUT_SECONDS, self._on_foreground_wait_timeout
             )
 
-    def _release_closed_member(self) -> None:
-        """Let the garbage collector free a member that has closed, and is about to join again."""
+    def _prepare_for_reopening(self) -> None:
+        """Allow for a second start, which may block for as long as the first, and free the old member."""
+        if not self._is_ready:
+            return
         self._is_ready = False
+        self._systemd_notifier.exempt_from_watchdog()
         if hasattr(gc, "unfreeze"):  # not on PyPy
             gc.unfreeze()
         self._etcd_service.ready.addCallbacks(lambda _: self.mark_ready(), lambda _: None)
@@ -414,7 +419,7 @@ def _open_log_observer(
                 out = streams.get(name) or LogFile(os.path.abspath(name), rotation)
                 outputs[out] = "stderr" if out is sys.stderr else name
         except OSError as error:
-            sys.stderr.write(f"--log-outputs: cannot open {name}: {error.strerror}\n")
+            print_fatal_error(f"--log-outputs: cannot open {name}: {error.strerror}")
             raise SystemExit(1) from None
     observers = [
         make_log_observer(buffered(name, out), config.log_level, config.log_format)

@@ -41,7 +41,7 @@ class SystemdTests(SynchronousTestCase):
         unit = RawConfigParser(strict=False, delimiters="=", comment_prefixes="#")
         unit.optionxform = str  # type: ignore[assignment, method-assign]
         unit.read(DOCS / "examples" / "etcd.service")
-        self.service = unit["Service"]
+        self.unit, self.service = unit["Unit"], unit["Service"]
         self.manager = Manager(f"@twistedetcd/{os.getpid()}/{self.id()}"[:100])
         self.addCleanup(self.manager.close)
 
@@ -72,11 +72,15 @@ class SystemdTests(SynchronousTestCase):
         self.assertEqual("notify", self.service["Type"])
         program, *flags = shlex.split(self.service["ExecStart"])
         server = self.launch(script(Path(program).name), *flags)
-        self.assertEqual(["WATCHDOG=1", "READY=1"], self.wait_for_state(server, "READY=1"))
+        self.assertEqual(["READY=1", "WATCHDOG=1"], self.wait_for_state(server, "WATCHDOG=1"))
         wait_until(lambda: READY in server.log.read_bytes(), "the log line", server.log)  # a thread writes it
         number = signal.Signals[self.service.get("KillSignal", "SIGTERM")]
         self.assertEqual(-number, server.stop(number))
         self.assertEqual(["STOPPING=1"], self.manager.received())
+
+    def test_unit_restarts_a_failed_member_for_ever_but_not_a_removed_one(self) -> None:
+        self.assertEqual(("0", "on-failure"), (self.unit["StartLimitIntervalSec"], self.service["Restart"]))
+        self.assertEqual("0", self.service["RestartPreventExitStatus"])
 
     def test_watchdog_signal_dumps_the_threads(self) -> None:
         server = self.launch(script("twistedetcd"))
@@ -91,7 +95,9 @@ class SystemdTests(SynchronousTestCase):
         self.assertEqual(0, server.process.wait(END_SECONDS_MAX), server.log.read_text())
         server.process = None
         pid = int(pid_file.read_text())
-        self.assertEqual([f"MAINPID={pid}", "WATCHDOG=1", "READY=1"], self.wait_for_state(server, "READY=1"))
+        self.assertEqual(
+            [f"MAINPID={pid}", "READY=1", "WATCHDOG=1"], self.wait_for_state(server, "WATCHDOG=1")
+        )
         os.kill(pid, signal.SIGTERM)
         self.wait_for_state(server, "STOPPING=1")
         wait_until(lambda: not pid_file.exists(), "the daemon to end")

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import os
+import select
 import socket
+import threading
 
 from twisted.internet.task import Clock
 from twisted.logger import formatEvent
@@ -29,6 +31,11 @@ class Manager:
         self._socket = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK)
         self._socket.bind("\0" + path[1:] if path.startswith("@") else self.path)
         self.close = self._socket.close
+
+    def wait(self) -> str:
+        """Return the next message."""
+        select.select([self._socket], [], [], 60)
+        return self._socket.recv(4096).decode()
 
     def received(self) -> list[str]:
         """Return the messages received since the last call."""
@@ -121,9 +128,13 @@ class NotifyTests(NotifyCase):
 class WatchdogTests(NotifyCase):
     """Watchdog pings are sent while the reactor runs."""
 
-    def test_watchdog_ping_is_sent_twice_per_timeout_until_stopped(self) -> None:
+    def test_watchdog_ping_is_sent_twice_per_timeout_from_its_start_until_stopped(self) -> None:
         manager = self.manager()
         notifier = self.notifier(NOTIFY_SOCKET=manager.path, WATCHDOG_USEC="3000000", WATCHDOG_PID=str(PID))
+        notifier.exempt_from_watchdog()
+        self.assertEqual([], self.clock.getDelayedCalls())
+        self.assertEqual([], manager.received())
+        notifier.start_watchdog()
         self.assertEqual(["WATCHDOG=1"], manager.received())
         self.clock.advance(1.4)
         self.assertEqual([], manager.received())
@@ -132,9 +143,24 @@ class WatchdogTests(NotifyCase):
         notifier.stop()
         self.assertEqual([], self.clock.getDelayedCalls())
 
+    def test_exempt_process_sends_keepalives_without_its_reactor_until_the_watchdog_restarts(self) -> None:
+        manager = self.manager()
+        notifier = self.notifier(NOTIFY_SOCKET=manager.path, WATCHDOG_USEC="3000000")
+        notifier.start_watchdog()
+        manager.received()
+        threads = set(threading.enumerate())
+        notifier.exempt_from_watchdog()
+        self.assertEqual("WATCHDOG=1", manager.wait())
+        [thread] = set(threading.enumerate()) - threads
+        notifier.start_watchdog()
+        thread.join(60)
+        self.assertEqual((False, 1), (thread.is_alive(), len(self.clock.getDelayedCalls())))
+
     def test_daemonized_process_takes_over_watchdog_pings_from_its_parent(self) -> None:
         manager = self.manager()
-        self.notifier(pid=1, NOTIFY_SOCKET=manager.path, WATCHDOG_USEC="1000000", WATCHDOG_PID="1")
+        self.notifier(
+            pid=1, NOTIFY_SOCKET=manager.path, WATCHDOG_USEC="1000000", WATCHDOG_PID="1"
+        ).start_watchdog()
         self.assertEqual([f"MAINPID={PID}", "WATCHDOG=1"], manager.received())
 
     def test_no_watchdog_ping_for_another_pid_or_invalid_timeout(self) -> None:
@@ -148,5 +174,5 @@ class WatchdogTests(NotifyCase):
             {"WATCHDOG_USEC": "1s"},
             {"WATCHDOG_USEC": "²"},
         ):
-            self.notifier(NOTIFY_SOCKET=manager.path, **variables)
+            self.notifier(NOTIFY_SOCKET=manager.path, **variables).start_watchdog()
             self.assertEqual(([], []), (manager.received(), self.clock.getDelayedCalls()), variables)

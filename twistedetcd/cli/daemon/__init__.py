@@ -1,6 +1,7 @@
 """
 What the ``twistedetcd`` program does as the owner of its process; an embedded member uses none of it.
 
-``system`` sets the process name, reactor and limits, and ``logs`` the log outputs. ``startup_report`` and
-``notify`` report to ``twistd`` and systemd. ``watchdog`` disconnects the clients of a blocked reactor.
+``system`` sets the process name, reactor and limits, and ``logs`` the log outputs. ``startup_report``
+reports to ``twistd``, and ``notify`` and ``journal`` to systemd. ``watchdog`` disconnects the clients of a
+blocked reactor.
 """

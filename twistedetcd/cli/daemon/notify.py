@@ -2,7 +2,8 @@
 Service status notifications for systemd; see sd_notify(3) and sd_watchdog_enabled(3).
 
 systemd waits for READY=1 from a ``Type=notify`` unit, and restarts a ``WatchdogSec=`` unit that stops sending
-keepalives.
+keepalives.  The first keepalive starts systemd's timer, in any state of the unit, so they are sent only
+between READY=1 and STOPPING=1.
 """
 
 from __future__ import annotations
@@ -10,6 +11,8 @@ from __future__ import annotations
 import os
 import socket
 from collections.abc import Mapping
+from contextlib import suppress
+from threading import Event, Thread
 
 from twisted.internet.interfaces import IDelayedCall, IReactorTime
 from twisted.internet.task import LoopingCall
@@ -43,12 +46,13 @@ class SystemdNotifier:
         self._unsent_notifications: dict[str, None] = {}
         """Notifications that have not been sent yet, in order."""
         self._watchdog_ping_loop: LoopingCall | None = None
+        self._end_of_exemption = Event()
         self._send_retry_timer: IDelayedCall | None = None
         self._has_logged_send_failure = False
 
     def start(self, clock: IReactorTime) -> None:
         """
-        Report the main PID if it has changed, and start sending watchdog keepalives.
+        Report the main PID if it has changed.
 
         Args:
             clock: The reactor that the service runs on.
@@ -56,16 +60,38 @@ class SystemdNotifier:
         self._clock = clock
         if os.getpid() != self._main_process_id:
             self.notify(f"MAINPID={os.getpid()}")
+
+    def start_watchdog(self) -> None:
+        """Send keepalives from the reactor, so that they end if it hangs."""
+        self.stop_watchdog()
         if self._socket_path and self.watchdog_seconds:
             self._watchdog_ping_loop = LoopingCall(self.notify, "WATCHDOG=1")
-            self._watchdog_ping_loop.clock = clock
+            self._watchdog_ping_loop.clock = self._clock
             self._watchdog_ping_loop.start(self.watchdog_seconds / 2)
 
-    def stop(self) -> None:
-        """Stop sending watchdog keepalives and cancel any pending retry."""
+    def exempt_from_watchdog(self) -> None:
+        """Send keepalives from a thread until the next `start_watchdog`, if the watchdog is running."""
+        if self._watchdog_ping_loop is not None:
+            self.stop_watchdog()
+            self._end_of_exemption = end = Event()
+            Thread(target=self._send_keepalives_until, args=(end,), name="keepalives", daemon=True).start()
+
+    def _send_keepalives_until(self, end: Event) -> None:
+        while not end.is_set():
+            with suppress(OSError):  # The next one may succeed, and `notify` reports a lasting failure.
+                self._send("WATCHDOG=1")
+            end.wait(self.watchdog_seconds / 4)
+
+    def stop_watchdog(self) -> None:
+        """Stop sending keepalives."""
+        self._end_of_exemption.set()
         if self._watchdog_ping_loop is not None:
             self._watchdog_ping_loop.stop()
             self._watchdog_ping_loop = None
+
+    def stop(self) -> None:
+        """Stop sending keepalives and cancel any pending retry."""
+        self.stop_watchdog()
         if self._send_retry_timer is not None:
             self._send_retry_timer.cancel()
             self._send_retry_timer = None
@@ -82,15 +108,18 @@ class SystemdNotifier:
             if self._send_retry_timer is None:
                 self._send_pending_notifications()
 
-    def _send_pending_notifications(self) -> None:
-        self._send_retry_timer = None
+    def _send(self, message: str) -> None:
         # A leading @ stands for the NUL byte of an abstract socket address.
         address = os.fsencode(self._socket_path)
         address = b"\0" + address[1:] if address.startswith(b"@") else address
+        with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager:
+            manager.setblocking(False)
+            manager.sendto(message.encode(), address)
+
+    def _send_pending_notifications(self) -> None:
+        self._send_retry_timer = None
         try:
-            with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager:
-                manager.setblocking(False)
-                manager.sendto("\n".join(self._unsent_notifications).encode(), address)
+            self._send("\n".join(self._unsent_notifications))
         except BlockingIOError:
             self._send_retry_timer = self._clock.callLater(
                 SEND_RETRY_DELAY_SECONDS, self._send_pending_notifications
