@@ -16,21 +16,23 @@ MARKER = "<!-- `make json-routes` generates the rest of this page. -->\n"
 
 def fields(message: type[Message], is_stream: bool) -> str:
     """Return the table cell that describes a request or response body."""
-    names = ", ".join(f"`{field.name}`" for field in message.DESCRIPTOR.fields) or "None"
+    listed = (field.name for field in message.DESCRIPTOR.fields if field.name != "header")
+    names = ", ".join(f"`{name}`" for name in listed) or "None"
     return f"Stream: {names}" if is_stream else names
 
 
 def lines() -> Iterator[str]:
     """Yield a table of routes for each gRPC service."""
-    methods = {url: METHODS[path] for url, path in GRPC_METHOD_BY_URL.items()}
+    methods = {path: METHODS[path] for path in GRPC_METHOD_BY_URL.values()}
     for service in dict.fromkeys(method.service for method in methods.values()):
         yield f"\n### {service}\n"
         yield "| Route | gRPC method | Request fields | Response fields |\n| --- | --- | --- | --- |"
-        for url, method in methods.items():
+        for path, method in methods.items():
             if method.service == service:
                 request = fields(method.request, method.client_streaming)
                 response = fields(method.response, method.server_streaming)
-                yield f"| `/v3/{url}` | `{method.name}` | {request} | {response} |"
+                routes = ", ".join(f"`/v3/{url}`" for url, one in GRPC_METHOD_BY_URL.items() if one == path)
+                yield f"| {routes} | `{method.name}` | {request} | {response} |"
 
 
 def json_api_page() -> str:
