@@ -387,13 +387,30 @@ class SingleMemberTests(QuotaScenario):
             self.reconfigure(self.machine)
         self.assertIn(self.compact_revision(), (4, 5))
 
-    def test_the_usage_estimate_separates_live_data_from_history_with_the_feature_off(self):
+    def reconfigure_and_record_housekeeping(self, **changes):
         built, build = [], Housekeeping.__init__
         self.patch(
             Housekeeping, "__init__", lambda *arguments: built.append(arguments[0]) or build(*arguments)
         )
-        self.reconfigure(self.machine, quota_auto_compact_seconds=0.0)
-        [housekeeping] = built
+        self.reconfigure(self.machine, quota_auto_compact_seconds=0.0, **changes)
+        return built
+
+    def test_history_that_a_compaction_has_yet_to_delete_is_not_estimated_as_live_data(self):
+        [housekeeping] = self.reconfigure_and_record_housekeeping(
+            compaction_sleep_interval_seconds=1.0, compaction_batch_limit=1
+        )
+        self.overwrite(90)
+        revision = self.request_ok(self.put_request(b"live")).header.revision
+        housekeeping.usage.measure(is_urgent=True)
+        self.run_for(1.0)
+        self.request_ok(pb.CompactionRequest(revision=revision))
+        for _ in range(15):
+            self.run_for(1.0)
+            usage = housekeeping.usage.estimate()
+            self.assertLess(usage.live_bytes, usage.quota_bytes / 10)
+
+    def test_the_usage_estimate_separates_live_data_from_history_with_the_feature_off(self):
+        [housekeeping] = built = self.reconfigure_and_record_housekeeping()
 
         def percentages():
             self.run_for(6.0)

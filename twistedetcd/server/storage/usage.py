@@ -97,7 +97,9 @@ class UsageEstimator:
 
     def measure(self, is_urgent: bool = False, is_packed: bool = False) -> Deferred[Measurement]:
         """
-        Measure the store if it has changed. Unless ``is_urgent``, recent writes are no reason to.
+        Measure the store if it has changed, once no compaction is running.
+
+        Unless ``is_urgent``, recent writes are no reason to measure.
 
         Raises:
             EtcdError: The member is stopping, or a snapshot has replaced the store.
@@ -105,6 +107,10 @@ class UsageEstimator:
         return self._lock.run(lambda: Deferred.fromCoroutine(self._measure(is_urgent, is_packed)))
 
     async def _measure(self, is_urgent: bool, is_packed: bool) -> Measurement:
+        if self._store.is_freeing_space:
+            # A compaction drops history from the index first, which would make its pages count as live data.
+            await self._storage.compactions.when_idle()
+            await self._storage.committer.flush()
         store, began, get_used_bytes = self._store, self._now(), self._write_buffer.size_in_use_bytes
         is_current = (self._measured_revision, self._latest.used_bytes) == (store.revision, get_used_bytes())
         is_recent = not is_urgent and began < self._pause_ends_at and self._latest is not UNMEASURED
