@@ -87,10 +87,12 @@ def _send_heartbeats(count: int, connection: APIConnection, node: int) -> None:
 def _list_pods(connect: Connect, expected: int) -> None:
     found, token = 0, ""
     with closing(connect()) as connection:
-        while not found or token:
+        while True:
             path = f"{PODS}?limit={PAGE}&continue={quote(token)}"
             page = connection.call("GET", path, accept=";as=Table;g=meta.k8s.io;v=v1")
             found, token = found + len(page["rows"]), page["metadata"].get("continue")
+            if not token:
+                break
     if found != expected:
         raise BenchError(f"the list has {found:,} pods instead of {expected:,}")
 
