@@ -588,9 +588,10 @@ class IWALFactory(Interface):
 
 class IReadOnlyWALFactory(IWALFactory):
     """
-    Optional interface for a plugin that reads a WAL without locking or modifying it, as `snapshots` must too.
+    Optional interface for a plugin that reads a WAL without locking or modifying it.
 
-    Without it, a WAL is opened in order to be read, and a write-protected one is copied first.
+    `IWALFactory.snapshots` must not do so either.  Without this interface, a WAL is opened in order to be
+    read, and a write-protected one is copied first.
     """
 
     def read(files: IFiles, directory: str, index: int, term: int) -> Recovered:
