@@ -321,6 +321,28 @@ class WarningTests(BackupCase):
         self.advance(7)
         self.assertEqual((1, ""), (len(self.files("*.db")), self.listed()))
 
+    def test_failed_first_upload_is_blamed_on_the_target_even_without_a_quorum(self):
+        self.patch(targets.shutil, "copyfileobj", Mock(side_effect=PermissionError(errno.EACCES, "denied")))
+        self.start()
+        self.patch(self.disk_member.member.intake, "wait_for_read_index", lambda **_: fail(NoLeaderError()))
+        self.advance(30)
+        self.assertRegex(self.listed(), "No upload.*denied.*writable")
+
+    def test_first_snapshot_does_not_wait_for_the_backlog_after_the_repair(self):
+        self.patch(recorder, "SEGMENT_BYTES", 1)
+        with patch.object(targets.shutil, "copyfileobj", side_effect=PermissionError(errno.EACCES, "denied")):
+            self.start()
+            self.put(3)
+        run = type(self.thread).__call__
+
+        def stall_after_one_segment(thread, work):
+            is_segment = getattr(work, "func", None) == self.backups._timeline_writer.add_segment
+            return Deferred() if is_segment and self.entry_segments() else run(thread, work)
+
+        self.patch(type(self.thread), "__call__", stall_after_one_segment)
+        self.advance(7)
+        self.assertEqual(1, len(self.files("*.db")))
+
     def test_upload_that_fails_after_a_restart_is_not_taken_for_the_first(self):
         self.start()
         self.put()

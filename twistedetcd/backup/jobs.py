@@ -39,8 +39,12 @@ class RetryingJob:
 
     @property
     def is_failing(self) -> bool:
-        """Whether the last finished run failed."""
+        """Whether a run has failed since the last success or `reset_backoff`."""
         return self._backoff_seconds > 0
+
+    def reset_backoff(self) -> None:
+        """Forget the earlier failures, because the current run is making progress."""
+        self._backoff_seconds = 0.0
 
     def start(self) -> None:
         if self.current_run is None and self._monotonic_clock() >= self.next_attempt_time:

@@ -171,11 +171,10 @@ class BackupService(Service):
         """Warn while the backup is stale or unchecked, and for a while after an incident or lost writes."""
         status, now = self.status(), self._clock.seconds()
         snapshot_age = self._environment.wall_clock() - status.last_snapshot_time
-        delay_seconds = STARTUP_GRACE_SECONDS
-        if self._archive_job.is_failing and not (
-            self._timeline_writer.archived_index or status.last_success_time
-        ):
-            problem, delay_seconds = "No upload of the backup has succeeded yet", 0
+        has_uploaded = self._timeline_writer.archived_index or status.last_success_time
+        has_first_upload_failed = self._archive_job.is_failing and not has_uploaded
+        if has_first_upload_failed:
+            problem = "No upload of the backup has succeeded yet"
         elif self._is_lagging(status.lag_seconds):
             problem = f"The backup is {status.lag_seconds:.0f} s behind"
         elif (
@@ -187,12 +186,13 @@ class BackupService(Service):
         else:
             problem = ""
         if problem:
-            if not self._is_up_to_date:
+            if not (self._is_up_to_date or has_first_upload_failed):
                 advice = "No quorum confirms that this member is up to date. Reconnect it to the others."
             else:
                 is_recent = now - self._last_error_time < INCIDENT_REMINDER_SECONDS
                 advice = f"The last error was: {self._last_error}. " if is_recent else ""
                 advice += "Check that the target is reachable, writable and has free space."
+            delay_seconds = 0 if has_first_upload_failed else STARTUP_GRACE_SECONDS
             yield MemberWarning(WarningKind.BACKUP, f"{problem}. {advice}", "stale", delay_seconds)
         if now - self._incident_time < INCIDENT_REMINDER_SECONDS:
             message = f"The backup needs attention: {self._last_incident}. Check what else uses the target."
@@ -372,6 +372,7 @@ class BackupService(Service):
             await self._environment.run_in_thread(
                 partial(self._timeline_writer.add_segment, queue[0].segment)
             )
+            self._archive_job.reset_backoff()  # Under load, the queue may stay occupied for long.
             if queue.popleft().segment.time_spans:
                 self._last_success_time = self._environment.wall_clock()
 
