@@ -368,6 +368,18 @@ class ProcessTests(TapCase):
             [name for name, *_ in notifier.method_calls if "watchdog" in name],
         )
 
+    def test_daemon_that_leaves_the_foreground_before_it_is_ready_is_exempt_from_the_watchdog(self) -> None:
+        """With ``Type=forking``, systemd starts its timer when the foreground command exits."""
+        for is_ready, expected in ((False, ["exempt_from_watchdog"]), (True, ["start_watchdog"])):
+            process, _ = self.process()
+            process._systemd_notifier = notifier = Mock()
+            self.patch(process._etcd_service, "startService", lambda: None)
+            process.startService()
+            if is_ready:
+                process._etcd_service._ready_signal.fire()
+            process._on_foreground_wait_timeout()
+            self.assertEqual(expected, [name for name, *_ in notifier.method_calls if "watchdog" in name])
+
     def test_shutdown_logs_the_signal_by_its_go_name(self) -> None:
         process, _ = self.process()
         self.patch(reactor, "_exitSignal", signal.SIGTERM)

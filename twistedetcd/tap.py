@@ -327,7 +327,9 @@ class MemberProcess(StandaloneProcess):
         self._etcd_service.ready.addCallbacks(lambda _: self.mark_ready(), lambda _: None)
 
     def _on_foreground_wait_timeout(self) -> None:
-        if self.running:
+        if self.running and not self._is_ready:
+            # With Type=forking, systemd starts its timer when the foreground command exits.
+            self._systemd_notifier.exempt_from_watchdog()
             self._twistd_startup_status.succeed()
 
     def startService(self) -> None:

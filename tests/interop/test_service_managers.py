@@ -87,6 +87,7 @@ class SystemdTests(SynchronousTestCase):
         self.wait_for_state(server, "READY=1")
         self.assertEqual(2, server.stop(signal.Signals[self.service["WatchdogSignal"]]))
         self.assertIn("Current thread", server.log.read_text())
+        self.assertEqual("err", self.service["SyslogLevel"])  # The dump has no priority of its own.
 
     def test_twistd_daemon_notifies_systemd_of_its_main_pid(self) -> None:
         pid_file = Path(self.mktemp()).absolute()

@@ -131,7 +131,6 @@ class WatchdogTests(NotifyCase):
     def test_watchdog_ping_is_sent_twice_per_timeout_from_its_start_until_stopped(self) -> None:
         manager = self.manager()
         notifier = self.notifier(NOTIFY_SOCKET=manager.path, WATCHDOG_USEC="3000000", WATCHDOG_PID=str(PID))
-        notifier.exempt_from_watchdog()
         self.assertEqual([], self.clock.getDelayedCalls())
         self.assertEqual([], manager.received())
         notifier.start_watchdog()
@@ -146,8 +145,6 @@ class WatchdogTests(NotifyCase):
     def test_exempt_process_sends_keepalives_without_its_reactor_until_the_watchdog_restarts(self) -> None:
         manager = self.manager()
         notifier = self.notifier(NOTIFY_SOCKET=manager.path, WATCHDOG_USEC="3000000")
-        notifier.start_watchdog()
-        manager.received()
         threads = set(threading.enumerate())
         notifier.exempt_from_watchdog()
         self.assertEqual("WATCHDOG=1", manager.wait())
@@ -174,5 +171,9 @@ class WatchdogTests(NotifyCase):
             {"WATCHDOG_USEC": "1s"},
             {"WATCHDOG_USEC": "²"},
         ):
-            self.notifier(NOTIFY_SOCKET=manager.path, **variables).start_watchdog()
+            threads = set(threading.enumerate())
+            notifier = self.notifier(NOTIFY_SOCKET=manager.path, **variables)
+            notifier.start_watchdog()
+            notifier.exempt_from_watchdog()
+            self.assertLessEqual(set(threading.enumerate()), threads, variables)
             self.assertEqual(([], []), (manager.received(), self.clock.getDelayedCalls()), variables)

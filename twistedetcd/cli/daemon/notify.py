@@ -2,8 +2,8 @@
 Service status notifications for systemd; see sd_notify(3) and sd_watchdog_enabled(3).
 
 systemd waits for READY=1 from a ``Type=notify`` unit, and restarts a ``WatchdogSec=`` unit that stops sending
-keepalives.  The first keepalive starts systemd's timer, in any state of the unit, so they are sent only
-between READY=1 and STOPPING=1.
+keepalives.  The first keepalive starts systemd's timer, in any state of the unit, so none is sent before
+systemd regards the service as started, or after STOPPING=1.
 """
 
 from __future__ import annotations
@@ -70,9 +70,9 @@ class SystemdNotifier:
             self._watchdog_ping_loop.start(self.watchdog_seconds / 2)
 
     def exempt_from_watchdog(self) -> None:
-        """Send keepalives from a thread until the next `start_watchdog`, if the watchdog is running."""
-        if self._watchdog_ping_loop is not None:
-            self.stop_watchdog()
+        """Send keepalives from a thread until the next `start_watchdog` or `stop_watchdog`."""
+        self.stop_watchdog()
+        if self._socket_path and self.watchdog_seconds:
             self._end_of_exemption = end = Event()
             Thread(target=self._send_keepalives_until, args=(end,), name="keepalives", daemon=True).start()
 
