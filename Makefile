@@ -46,7 +46,7 @@ RELEASE_ARCHIVE = etcd-v$(RELEASE)-linux-$(subst x86_64,amd64,$(subst aarch64,ar
 # How long each fuzzer runs.
 SECONDS ?= 60
 
-.PHONY: deployment-tools seaweedfs docs errors flags help run test test-long test-reactors check bench bench-raft bench-large fuzz fuzz-raft fuzz-disk simulate proto tools
+.PHONY: deployment-tools seaweedfs docs errors flags help run test test-long test-deploy test-reactors check bench bench-raft bench-large fuzz fuzz-raft fuzz-disk simulate proto tools
 .PHONY: coverage dist download-etcd metrics json-routes
 .DELETE_ON_ERROR:
 
@@ -54,6 +54,7 @@ help:
 	@echo "make run [ARGS='--name=m1 ...']   start a member on 127.0.0.1:2379 with data in default.etcd"
 	@echo "make test [T=tests.raft]          run make check, then the tests"
 	@echo "make test-long                    run make test, including the slow tests"
+	@echo "make test-deploy                  test the unit under systemd and the chart under a kubelet; needs root"
 	@echo "make test-reactors                run the protocol tests on each supported reactor"
 	@echo "make check                        check lint, formatting, types, import layering and released names"
 	@echo "make coverage [T=tests.raft]      run the tests and report branch coverage, also in build/coverage"
@@ -118,6 +119,12 @@ deployment-tools: | $(BIN)/python
 	@command -v promtool >/dev/null || [ -x $(PROMETHEUS)/usr/bin/promtool ] || ( mkdir -p $(PROMETHEUS) && cd $(PROMETHEUS) && \
 	    { [ "$$(id -u)" != 0 ] || apt-get -qq update; } && apt-get -qq download prometheus && dpkg -x prometheus_*.deb . && rm prometheus_*.deb \
 	) || echo 'Skipping the alert rule tests: they need promtool.'
+
+# Each module gets a process, because the tests mostly wait, and --jobs would split the tests that share a cluster.
+DEPLOY_MODULES := $(subst /,.,$(basename $(wildcard tests/deploy/test_*.py)))
+test-deploy: $(VENV)/dev.stamp
+	printf '%s\n' $(if $(filter tests,$(T)),$(DEPLOY_MODULES),$(T)) | DEPLOY_TESTS=1 xargs -P 0 -I {} sh -c \
+	    'report=$$($(BIN)/python -m twisted.trial --temp-directory=_trial_temp.{} {} 2>&1); status=$$?; echo "$$report"; exit $$status'
 
 test-reactors: $(VENV)/dev.stamp
 	@set -e; for reactor in $(REACTORS); do \

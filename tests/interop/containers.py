@@ -41,35 +41,50 @@ def require(*programs: str) -> None:
         raise SkipTest(f"needs deployment tools, which `make test-long` installs: {', '.join(missing)}")
 
 
-def list_images(condition: str) -> list[str]:
-    return run(*BUILDAH, "images", "--quiet", f"--filter={condition}").split()
+def list_images(buildah: Sequence[str], condition: str) -> list[str]:
+    return run(*buildah, "images", "--quiet", f"--filter={condition}").split()
+
+
+def import_base(buildah: Sequence[str], archive: Path) -> None:
+    """Make the base image from the archive of a root file system."""
+    container = run(*buildah, "from", "scratch").strip()
+    run(*buildah, "add", container, str(archive), "/")
+    run(*buildah, "commit", "--rm", container, BASE)
+
+
+def ca_bundle() -> str | None:
+    """Return the file of the CAs that pip trusts on this machine."""
+    return os.environ.get("PIP_CERT") or ssl.get_default_verify_paths().cafile
+
+
+def build_from(buildah: Sequence[str], source: Path) -> None:
+    """Build a source tree's Dockerfile on the base image, reusing unchanged layers."""
+    # pip in the build uses the same package index, and trusts the same CAs, as pip on this machine.
+    options = [f"--build-arg=BASE={BASE}"]
+    if index := os.environ.get("PIP_INDEX_URL"):
+        options.append(f"--build-arg=PIP_INDEX_URL={index}")
+    if bundle := ca_bundle():
+        options += [f"--volume={bundle}:/run/ca.pem:ro", "--build-arg=PIP_CERT=/run/ca.pem"]
+    options += ["--isolation=chroot", "--pull-never", "--layers", f"--file={source / 'deploy/Dockerfile'}"]
+    build_stages = list_images(buildah, "dangling=true")
+    previous = list_images(buildah, f"reference={IMAGE}")
+    run(*buildah, "build", *options, f"--tag={IMAGE}", str(source))
+    if previous and previous != list_images(buildah, f"reference={IMAGE}"):
+        run(*buildah, "rmi", "--force", *previous, *build_stages)  # each source change leaves 500 MB
 
 
 @cache
 def build_image() -> dict[str, Any]:
-    """Build the image, reusing unchanged layers, and return its configuration."""
+    """Build the image, and return its configuration."""
     CACHE.mkdir(exist_ok=True)
     with (CACHE / "lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)  # other test processes wait, and then find the layers
-        if not list_images(f"reference={BASE}"):
+        if not list_images(BUILDAH, f"reference={BASE}"):
             archive = CACHE / "base.tar"
             run("mmdebstrap", "--quiet", "--variant=apt", "bookworm", str(archive))
-            container = run(*BUILDAH, "from", "scratch").strip()
-            run(*BUILDAH, "add", container, str(archive), "/")
-            run(*BUILDAH, "commit", "--rm", container, BASE)
+            import_base(BUILDAH, archive)
             archive.unlink()
-        # pip in the build uses the same package index, and trusts the same CAs, as pip on this machine.
-        options = [f"--build-arg=BASE={BASE}"]
-        if index := os.environ.get("PIP_INDEX_URL"):
-            options.append(f"--build-arg=PIP_INDEX_URL={index}")
-        if bundle := os.environ.get("PIP_CERT") or ssl.get_default_verify_paths().cafile:
-            options += [f"--volume={bundle}:/run/ca.pem:ro", "--build-arg=PIP_CERT=/run/ca.pem"]
-        options += ["--isolation=chroot", "--pull-never", "--layers", f"--file={DEPLOY / 'Dockerfile'}"]
-        build_stages = list_images("dangling=true")
-        previous = list_images(f"reference={IMAGE}")
-        run(*BUILDAH, "build", *options, f"--tag={IMAGE}", str(ROOT))
-        if previous and previous != list_images(f"reference={IMAGE}"):
-            run(*BUILDAH, "rmi", "--force", *previous, *build_stages)  # each source change leaves 500 MB
+        build_from(BUILDAH, ROOT)
         return json.loads(run(*BUILDAH, "inspect", "--type=image", IMAGE))["OCIv1"]["config"]
 
 

@@ -18,7 +18,6 @@ from tests.interop.servers import Server, free_ports, our_server, run, wait_unti
 
 NAMESPACE = "store"
 TOKEN = "secret"
-CONTROLLERS = "statefulset,endpointslice,pvc-protection,garbagecollector"
 
 
 class ControlPlane:
@@ -93,11 +92,6 @@ class ControlPlane:
         with suppress(OSError):
             return self._send("GET", "/readyz") == b"ok"
         return False
-
-    def start_controllers(self) -> None:
-        """Start kube-controller-manager, with the controllers that the chart relies on."""
-        flags = (self._kubeconfig, "--leader-elect=false", "--secure-port=0", f"--controllers={CONTROLLERS}")
-        self._start(self.home / "controllers", "kube-controller-manager", *flags)
 
     def kubectl(self, *arguments: str) -> str:
         return run("kubectl", self._kubeconfig, f"--cache-dir={self.home}", *arguments)

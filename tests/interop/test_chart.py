@@ -1,28 +1,24 @@
-"""A Kubernetes API server accepts the Helm chart, and its pods form a cluster.  No kubelet is involved."""
+"""The Helm chart renders its values, and an API server accepts it.  `tests.deploy` runs its pods."""
 
 from __future__ import annotations
 
-import json
 import re
 import shutil
-import signal
 from pathlib import Path
 from typing import Any
 
 import yaml
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.certificates import Authority
-from tests.interop.containers import DEPLOY, READY_SECONDS_MAX, Container, ContainerCase, Sandbox, require
+from tests.interop.containers import DEPLOY, require
 from tests.interop.control_plane import ControlPlane
-from tests.interop.servers import if_long, run, wait_until
+from tests.interop.servers import if_long, run
 from tests.interop.test_upgrade import FOURTH_RELEASE, unpack_release
 from twistedetcd import __version__
 from twistedetcd.pb.rpc_pb2 import RangeRequest
 
 CHART = DEPLOY / "helm" / "twistedetcd"
 RELEASE = ("etcd", str(CHART), "--namespace=store")
-DOMAIN = "etcd-peers.store.svc.cluster.local"
 SECURE = ("tls.clientSecret=client", "tls.peerSecret=peer", "console.enabled=true", "backup.claim=backups")
 OTHER_VALUES = (
     *("replicas=5", "antiAffinity=required", "storage.className=fast", "networkPolicy.enabled=false"),
@@ -37,7 +33,6 @@ OTHER_VALUES = (
     "topologySpreadConstraints[0].topologyKey=zone",
     "topologySpreadConstraints[0].whenUnsatisfiable=DoNotSchedule",
 )
-ROOT_PASSWORD = "$ecret\\n'%s"
 MONITORING = ("podMonitor.enabled=true", "prometheusRule.enabled=true")
 SELECTOR = {"app.kubernetes.io/name": "twistedetcd", "app.kubernetes.io/instance": "etcd"}
 
@@ -231,18 +226,6 @@ class APIServerTests(SynchronousTestCase):
         request = RangeRequest(key=b"/registry/namespaces/store")
         self.assertEqual(1, self.cluster.store.call("/etcdserverpb.KV/Range", request).count)
 
-    def test_copy_of_a_pod_for_recovery_has_its_volumes_but_no_labels_or_probes(self) -> None:
-        self.create_ready_pods("etcd-0")
-        flags = ("--copy-to=recovery", "--container=etcd", "--same-node", "--profile=restricted")
-        self.cluster.kubectl("debug", "etcd-0", *flags, "--", "sleep", "infinity")
-        pod, copy = (self.cluster.request("GET", f"pods/{name}") for name in ("etcd-0", "recovery"))
-        self.assertNotIn("labels", copy["metadata"])
-        for field in ("volumes", "securityContext"):
-            self.assertEqual(pod["spec"][field], copy["spec"][field])
-        [shell] = copy["spec"]["containers"]
-        self.assertEqual(["sleep", "infinity"], shell["command"])
-        self.assertEqual([], [field for field in shell if field.endswith("Probe")])
-
     def test_upgrade_refuses_to_scale_down_over_a_ready_member(self) -> None:
         self.upgrade("replicas=5")
         self.create_ready_pods("etcd-4")
@@ -332,142 +315,3 @@ class APIServerTests(SynchronousTestCase):
         self.upgrade("second.nameOverride=two", chart=parent)
         self.assertEqual(uid, self.installed()["metadata"]["uid"])
         self.assert_refused("from etcd-two to etcd-other", "second.nameOverride=other", chart=parent)
-
-
-@if_long
-class PodTests(ContainerCase):
-    """Runs the rendered pods from the image, with their own user, volumes and probes."""
-
-    def setUp(self) -> None:
-        require("helm")
-        super().setUp()
-        self.pods: dict[int, Container] = {}
-
-    def install(self, *values: str) -> None:
-        self.spec = pod_template(*values)["spec"]
-        [self.container] = self.spec["containers"]
-        self.group = self.spec["securityContext"]["fsGroup"]
-
-    def mount_source(self, pod: str, name: str) -> Path:
-        """Return a volume with the owner and modes that the kubelet would give it."""
-        volume = next((one for one in self.spec["volumes"] if one["name"] == name), {})
-        if secret := volume.get("secret"):
-            path = self.home / secret["secretName"]
-            if not path.exists():
-                authority = Authority(self.volume(path.name, 0o755), "ca")
-                authority.issue("tls", [f"*.{DOMAIN}", "127.0.0.1"])
-                Path(authority.ca_file).rename(path / "ca.crt")
-                for file in path.iterdir():
-                    shutil.chown(file, group=self.group)
-                    file.chmod(secret["defaultMode"])
-            return path
-        claim = volume.get("persistentVolumeClaim", {}).get("claimName", f"{name}-{pod}")
-        path = self.volume(claim, 0o2775, (0, self.group))
-        self.volume(f"{claim}/lost+found", 0o700)
-        return path
-
-    def sandbox(self, ordinal: int) -> tuple[Sandbox, str]:
-        """Return the sandbox of a new pod, and its address."""
-        name, (host, address) = f"etcd-{ordinal}", self.add_host()
-        mounts = {
-            one["mountPath"]: self.mount_source(name, one["name"]) for one in self.container["volumeMounts"]
-        }
-        sources = {"fieldRef": name, "secretKeyRef": ROOT_PASSWORD}
-        environment = {one["name"]: sources[next(iter(one["valueFrom"]))] for one in self.container["env"]}
-        user = (self.spec["securityContext"]["runAsUser"], self.group)
-        return Sandbox(host, user, environment, mounts), address
-
-    def create(self, *ordinals: int) -> None:
-        """Start pods at new addresses, which are published only after they have begun to wait."""
-        addresses = {}
-        for ordinal in ordinals:
-            sandbox, addresses[f"etcd-{ordinal}.{DOMAIN}"] = self.sandbox(ordinal)
-            command = [
-                re.sub(r"\$\((\w+)\)", lambda name, values=sandbox.environment: values[name[1]], word)
-                for word in self.container["command"]
-            ]
-            self.pods[ordinal] = self.start(sandbox, command)
-        for pod in map(self.pods.get, ordinals):
-            wait_until(
-                lambda pod=pod: re.search("waiting to|became pre-candidate", pod.log.read_text()),
-                "the member to start",
-                pod.log,
-                READY_SECONDS_MAX,
-            )
-        self.publish(addresses)
-
-    def wait_until_ready(self) -> None:
-        for pod in self.pods.values():
-            for probe in ("startupProbe", "livenessProbe", "readinessProbe"):
-                pod.wait_for_probe(**self.container[probe]["httpGet"])
-
-    def lose_volume(self, ordinal: int) -> None:
-        self.pods.pop(ordinal).stop(signal.SIGKILL)
-        shutil.rmtree(self.home / f"data-etcd-{ordinal}")
-
-    def etcdctl(self, ordinal: int, *arguments: str) -> str:
-        sandbox, directory = self.pods[ordinal].sandbox, "/etc/etcd/client"
-        flags = ["--command-timeout=60s", "--dial-timeout=60s"]
-        if directory in sandbox.mounts:
-            flags += [
-                f"--cacert={directory}/ca.crt",
-                f"--cert={directory}/tls.crt",
-                f"--key={directory}/tls.key",
-            ]
-            flags += ["--endpoints=https://127.0.0.1:2379"]
-        return self.execute(sandbox, "etcdctl", *flags, *arguments)
-
-    def voters(self) -> dict[str, int]:
-        members = json.loads(self.etcdctl(1, "member", "list", "--write-out=json"))["members"]
-        return {member["name"]: member["ID"] for member in members if not member.get("isLearner")}
-
-    def test_pods_form_a_cluster_scale_to_five_and_replace_a_lost_volume(self) -> None:
-        self.install()
-        self.create(0)
-        self.assertFalse(self.pods[0].passes(**self.container["readinessProbe"]["httpGet"]))
-        self.assertEqual(0, self.pods[0].stop())  # PID 1 ignores a signal that has no handler
-        self.create(0, 1, 2)
-        self.wait_until_ready()
-        self.etcdctl(0, "put", "key", "value")
-
-        self.install("replicas=5")
-        self.create(3, 4)
-        self.wait_until_ready()
-        before = self.voters()
-        self.assertEqual([f"etcd-{ordinal}" for ordinal in range(5)], sorted(before))
-
-        self.lose_volume(0)
-        self.create(0)
-        self.wait_until_ready()
-        after = self.voters()
-        self.assertEqual({"etcd-0"}, {name for name in before if before[name] != after[name]})
-        self.assertEqual("key\nvalue\n", self.etcdctl(0, "get", "key", "--consistency=s"))
-
-        # All pods are lost at once, and return at other addresses.
-        for pod in self.pods.values():
-            pod.stop(signal.SIGKILL)
-        self.create(*self.pods)
-        self.wait_until_ready()
-        self.assertEqual(after, self.voters())
-
-    def test_pods_with_tls_restore_their_backup_and_start_only_with_authentication(self) -> None:
-        def enable_authentication() -> None:
-            for pod in self.pods.values():
-                pod.wait_for_probe(**self.container["readinessProbe"]["httpGet"])
-                self.execute(pod.sandbox, *self.container["startupProbe"]["exec"]["command"])
-
-        login = (f"--user=root:{ROOT_PASSWORD}",)
-        self.install(*SECURE, "auth.rootPasswordSecret=root")
-        self.create(0, 1, 2)
-        enable_authentication()
-        self.etcdctl(0, *login, "put", "key", "value")
-        for ordinal in self.pods:
-            self.etcdctl(ordinal, *login, "backup", "now")
-        for ordinal in range(3):
-            self.lose_volume(ordinal)
-
-        self.create(0, 1, 2)
-        enable_authentication()
-        self.assertEqual("key\nvalue\n", self.etcdctl(2, *login, "get", "key"))
-        error = self.assertRaises(AssertionError, self.etcdctl, 2, "get", "key")
-        self.assertIn("permission denied", str(error))

@@ -26,13 +26,6 @@ PORTS = (
 OMITTED = "...\n"
 """Output that a page leaves out: the command only has to succeed."""
 _END = "--- that was all ---"
-SYSTEMCTL = """systemctl() {
-    if [ $1 = stop ]; then kill ${pid[host]}; wait ${pid[host]} 2> /dev/null; return 0; fi
-    (set -a; ETCD_DATA_DIR=/var/lib/etcd; . /etc/default/etcd; exec twistedetcd) &> host$host.log &
-    pid[host]=$!
-    [[ $* = *--no-block* ]] || until sleep 0.5; grep -q 'ready to serve' host$host.log; do :; done
-}"""
-"""Starts and stops the member of ``$host`` as docs/examples/etcd.service does."""
 Step = tuple[str, str]
 """A command and its output."""
 
@@ -75,61 +68,6 @@ def normalised(text: str) -> list[str]:
     return sorted(re.sub(r"\d{4}-[\d-]+T[\d:.]+Z", "TIME", text).splitlines())
 
 
-def on_one_machine(text: str) -> str:
-    """Map the manual's three hosts to local ports, and the files of host N to the directory ``host$host``."""
-    for pattern, local in (
-        (r"10\.0\.0\.(\d):(23\d\d)", r"127.0.0.1:\g<2>\1"),
-        (r"10\.0\.0\.\$n", "127.0.0.1"),
-        ("sudo -u etcd /opt/twistedetcd/bin/|/etc/etcd/", ""),
-        ("/var/lib/|/etc/default/", r"host$host\g<0>"),
-        ("s3://bucket/etcd", "backups"),
-    ):
-        text = re.sub(pattern, local, text)
-    return text
-
-
-def on_host(number: int, steps: list[Step]) -> list[Step]:
-    """Return steps of the manual as they run on one of its three hosts."""
-    return [(f"host={number}", ""), *((on_one_machine(command), printed) for command, printed in steps)]
-
-
-def recommended_setup() -> list[Step]:
-    """Return the steps that set up the cluster of auto-cluster.md, with a function in place of systemd."""
-    [settings] = re.findall(r"```ini\n(.*?) *```", section(DOCS / "auto-cluster.md"), re.DOTALL)
-    own, shared = textwrap.dedent(settings).split("\n\n")
-    page = steps_of("auto-cluster.md", "Setting up")
-    start = next(index for index, (command, _) in enumerate(page) if command.startswith("systemctl"))
-    steps = [(on_one_machine(SYSTEMCTL), ""), ("mkdir backups", ""), *on_host(0, page[:start])]
-    for number in (1, 2, 3):
-        text = own.replace("m1", f"m{number}").replace("10.0.0.1", f"10.0.0.{number}") + "\n" + shared
-        install = quiet("mkdir -p /var/lib/etcd /etc/default/", f"echo '{text}' > /etc/default/etcd")
-        steps += on_host(number, [*install, page[start]])
-    checks = [
-        (f"until {command}; do sleep 0.5; done" if printed else command, printed)
-        for command, printed in page[start + 1 :]
-    ]
-    return steps + on_host(0, checks)
-
-
-def emergency(heading: str, *hosts: int) -> list[Step]:
-    """Return the commands of a section of emergencies.md, for each of these hosts in turn."""
-    return [step for host in hosts for step in on_host(host, steps_of("emergencies.md", heading))]
-
-
-def lose_volume(host: int) -> list[Step]:
-    """Return the steps that restart a host's member on an empty volume."""
-    return on_host(
-        host, quiet("systemctl stop etcd", "rm -r /var/lib/etcd/*", "systemctl start --no-block etcd")
-    )
-
-
-def color_is(value: str, host: int) -> list[Step]:
-    """Return the steps that wait until a host serves, and check the key that the examples use."""
-    ctl = f"ETCDCTL_ENDPOINTS=https://10.0.0.{host}:2379 etcdctl"
-    wait = quiet(f"until {ctl} endpoint health; do sleep 0.5; done")
-    return on_host(host, [*wait, (f"{ctl} get /app/color --print-value-only", f"{value}\n")])
-
-
 class ProcedureTests(SynchronousTestCase):
     """Each test runs the commands of its pages in one shell."""
 
@@ -139,60 +77,18 @@ class ProcedureTests(SynchronousTestCase):
             [*steps_of("tutorial.md", "Run a cluster"), *steps_of("tutorial.md", "Practice four emergencies")]
         )
 
-    @if_long
-    def test_recommended_cluster_recovers_deleted_keys_and_a_lost_quorum(self) -> None:
-        history, undo, restore, dump, plan = steps_of("emergencies.md", "Keys were deleted or overwritten")
-        self.check(
-            [
-                *recommended_setup(),
-                ("curl --silent --cacert ca.pem https://127.0.0.1:23791/health || echo refused", "refused\n"),
-                *quiet("etcdctl put /app/color blue", "etcdctl del --prefix /app/"),
-                history,
-                undo,
-                *color_is("blue", 1),
-                *quiet("etcdctl del --prefix /app/", "etcdctl compact 5"),
-                *on_host(1, [*quiet(f"until {restore[0]}; do sleep 1; done"), dump]),
-                *quiet(f'eval "$({plan[0]} | tail -n 1)"'),
-                *color_is("blue", 1),
-                *lose_volume(1),
-                *lose_volume(3),
-                *emergency("The quorum is lost", 2),
-                *color_is("blue", 1),
-                *color_is("blue", 3),
-            ]
-        )
-
-    @if_long
-    def test_recommended_cluster_restores_an_earlier_state_and_a_snapshot_file(self) -> None:
-        go_back = [
-            (re.sub(r"=\d{4}-\S+", "=$before", command), printed)
-            for command, printed in emergency("Restoring an earlier state", 1, 2, 3)
-        ]
-        self.check(
-            [
-                *recommended_setup(),
-                *quiet("etcdctl put /app/color blue", "sleep 3; before=$(date -u +%FT%TZ); sleep 2"),
-                *quiet("etcdctl put /app/color red"),
-                *on_host(1, steps_of("backup.md", "Saving a backup")),
-                *emergency("Moving data aside", 1, 2, 3),
-                *go_back,
-                *color_is("blue", 1),
-                *emergency("Moving data aside", 1, 2, 3),
-                *emergency("Restoring a snapshot file", 1),
-                *on_host(2, quiet("systemctl start etcd")),
-                *color_is("red", 2),
-            ]
-        )
-
     def test_static_cluster_starts_replaces_a_member_and_serves_discovery(self) -> None:
-        replace = emergency("Replacing a member by hand", 3)
+        replace = [
+            command.replace("https://10.0.0.3:2380", "http://127.0.0.1:23803")
+            for command, _ in steps_of("emergencies.md", "Replacing a member by hand")
+        ]
         self.check(
             [
                 *steps_of("clustering.md", "Bootstrapping a cluster"),
                 *quiet("kill -9 $!; wait $!; rm -r m3.etcd"),
                 *quiet("export ETCDCTL_ENDPOINTS=127.0.0.1:23791,127.0.0.1:23792"),
                 *quiet("until etcdctl put greeting 'hello again'; do sleep 0.2; done"),
-                *quiet(*(f"until {one.replace('https', 'http')}; do sleep 0.5; done" for one, _ in replace)),
+                *quiet(*(f"until {command}; do sleep 0.5; done" for command in replace)),
                 ("member 3 --initial-cluster=$cluster --initial-cluster-state=existing &", ""),
                 ("export ETCDCTL_ENDPOINTS=127.0.0.1:23793", ""),
                 ("ready; etcdctl get greeting --print-value-only", "hello again\n"),

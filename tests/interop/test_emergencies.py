@@ -40,7 +40,7 @@ SECTIONS = {
     "A disk is full": "fill_a_disk",
     "The members disagree": "disagree",
 }
-"""The method of `Emergencies` for each section.  The chart's tests cover Kubernetes."""
+"""The method of `Emergencies` for each section.  `tests.deploy` covers systemd and Kubernetes."""
 NAMES = ("m1", "m2", "m3")
 BUMP = ("--bump-revision=1000000000", "--mark-compacted")
 FLAGS = (

@@ -1,0 +1,243 @@
+"""
+The programs, images and root file systems of the deployment tests, each built on first use.
+
+They are cached in build/deploy.  Nothing is installed on the machine, and no image is pulled.
+"""
+
+from __future__ import annotations
+
+import fcntl
+import hashlib
+import os
+import re
+import shutil
+import textwrap
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+from tests.interop.containers import BASE, IMAGE, build_from, ca_bundle, import_base, list_images
+from tests.interop.fork_server import ROOT
+from tests.interop.servers import run
+from tests.interop.test_doc_procedures import DOCS, section
+from tests.interop.test_upgrade import FIFTH_RELEASE, unpack_release
+from twistedetcd import __version__
+
+SCRIPTS = Path(__file__).parent
+CACHE = ROOT / "build" / "deploy"
+DEBIAN_PACKAGES = (
+    *("mmdebstrap", "buildah", "golang-github-containers-common", "systemd-container", "iproute2"),
+    *("containerd", "runc", "containernetworking-plugins", "iptables", "conntrack"),
+)
+KUBERNETES_PACKAGES = (
+    *(f"kubernetes-{part}=1.34" for part in ("node", "server", "client")),
+    *("kubernetes-helm", "coredns"),
+)
+HOST_PACKAGES = "systemd dbus sudo iproute2 openssl python3-venv"
+PACKAGE_FILES = ("LICENSE", "MANIFEST.in", "NOTICE", "README.md", "pyproject.toml", "setup.cfg")
+PACKAGE_DIRECTORIES = ("twisted", "twistedetcd")
+IMAGE_FILES = (".dockerignore", "deploy/Dockerfile", "deploy/entrypoint.sh")
+RELEASED_REPOSITORY = "localhost/released"
+"""The name of the last release's image.  Its tag is also the checkout's, until the version is raised."""
+RELEASED_VERSION = "0.4.0"
+PAUSE_PROGRAM = """
+#include <signal.h>
+#include <unistd.h>
+void stop(int number) { _exit(0); }
+int main() { signal(SIGTERM, stop); for (;;) pause(); }
+"""
+
+
+@contextmanager
+def locked(name: str) -> Iterator[None]:
+    """Make other test processes wait."""
+    CACHE.mkdir(parents=True, exist_ok=True)
+    with (CACHE / f"{name}.lock").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        yield
+
+
+def cached(name: str, inputs: object, build: Callable[[Path], object]) -> Path:
+    """Return a directory that ``build`` has filled, and fill it again if the inputs have changed."""
+    directory, stamp = CACHE / name, CACHE / f"{name}.stamp"
+    with locked(name):
+        if not (directory.exists() and stamp.exists() and stamp.read_text() == repr(inputs)):
+            stamp.unlink(missing_ok=True)
+            if directory.exists():
+                shutil.rmtree(directory)
+            directory.mkdir()
+            build(directory)
+            stamp.write_text(repr(inputs))
+    return directory
+
+
+def source_files(*others: str) -> list[Path]:
+    """Return the files that the package is built from, and others, relative to the checkout."""
+    found = [path.relative_to(ROOT) for name in PACKAGE_DIRECTORIES for path in (ROOT / name).rglob("*")]
+    found = [path for path in found if (ROOT / path).is_file() and path.suffix not in (".pyc", ".cache")]
+    return sorted([*found, *map(Path, (*PACKAGE_FILES, *others))])
+
+
+def digest(files: list[Path]) -> str:
+    return hashlib.sha256(repr([(path, (ROOT / path).read_bytes()) for path in files]).encode()).hexdigest()
+
+
+def tools() -> Path:
+    """Return the unpacked Debian packages, which the scripts lay over /usr."""
+
+    def build(directory: Path) -> None:
+        apt = directory / "apt"
+        for name in ("apt/lists/partial", "apt/archives/partial", "usr/bin", "usr/sbin", "usr/lib"):
+            (directory / name).mkdir(parents=True)
+        for name in ("bin", "sbin", "lib"):
+            (directory / name).symlink_to(f"usr/{name}")
+        options = (f"Dir::State::Lists={apt}/lists", f"Dir::Cache={apt}", "Debug::NoLocking=1")
+        apt_get = ("apt-get", "-qq", "-oAPT::Sandbox::User=root", *(f"-o{option}" for option in options))
+        run(*apt_get, "update")
+        flags = ("--download-only", "--no-install-recommends", "--reinstall")
+        run(*apt_get, "install", *flags, *DEBIAN_PACKAGES)
+        unpack = 'dpkg-deb --fsys-tarfile "$1" | tar --extract --keep-directory-symlink --directory="$2"'
+        for package in apt.glob("archives/*.deb"):
+            run("bash", "-o", "pipefail", "-c", unpack, "-", str(package), str(directory))
+        for name in ("iptables", "ip6tables"):  # the package's installation would link these
+            for suffix in ("", "-save", "-restore"):
+                (directory / f"usr/sbin/{name}{suffix}").symlink_to("xtables-nft-multi")
+        shutil.rmtree(apt)
+
+    return cached("tools", DEBIAN_PACKAGES, build)
+
+
+def conda_programs(name: str, *packages: str) -> Path:
+    """Return the directory of the programs of some conda-forge packages."""
+
+    def build(directory: Path) -> None:
+        downloads = directory / "downloads"
+        flags = (f"--prefix={directory / 'prefix'}", "--override-channels", "--channel=conda-forge")
+        run("env", f"MAMBA_ROOT_PREFIX={downloads}", "micromamba", "create", "--yes", *flags, *packages)
+        shutil.rmtree(downloads)
+
+    return cached(name, packages, build) / "prefix/bin"
+
+
+def kubernetes() -> Path:
+    return conda_programs("kubernetes", *KUBERNETES_PACKAGES)
+
+
+def minio() -> Path:
+    return conda_programs("minio", "minio-server")
+
+
+def with_tools() -> tuple[str, ...]:
+    """Return the start of a command that needs the Debian packages."""
+    return (str(SCRIPTS / "with_tools.sh"), str(tools()))
+
+
+def debian() -> Path:
+    """Return the archive of a minimal Debian 12."""
+
+    def build(directory: Path) -> None:
+        options = ["--quiet", "--variant=apt", "--dpkgopt=force-unsafe-io"]
+        options += [f"--dpkgopt=path-exclude=/usr/share/{name}/*" for name in ("doc", "man", "locale")]
+        run(*with_tools(), "mmdebstrap", *options, "bookworm", str(directory / "root.tar"))
+
+    return cached("debian", "bookworm", build) / "root.tar"
+
+
+# Images.
+
+
+def buildah() -> tuple[str, ...]:
+    storage = (f"--root={CACHE / 'layers'}", "--runroot=/var/cache/buildah", "--storage-driver=overlay")
+    return (*with_tools(), "buildah", *storage)
+
+
+def export_image(source: Path, name: str, directory: Path) -> None:
+    with locked("layers"):
+        if not list_images(buildah(), f"reference={BASE}"):
+            import_base(buildah(), debian())
+        build_from(buildah(), source)
+        run(*buildah(), "push", IMAGE, f"docker-archive:{directory / 'image.tar'}:{name}")
+
+
+def pause_image() -> Path:
+    """Return the archive of the image that holds a pod's namespaces."""
+
+    def build(directory: Path) -> None:
+        (directory / "pause.c").write_text(PAUSE_PROGRAM)
+        run("gcc", "-static", "-o", str(directory / "pause"), str(directory / "pause.c"))
+        with locked("layers"):
+            container = run(*buildah(), "from", "scratch").strip()
+            run(*buildah(), "add", container, str(directory / "pause"), "/pause")
+            run(*buildah(), "config", '--entrypoint=["/pause"]', "--user=65535", container)
+            archive = f"docker-archive:{directory / 'image.tar'}:localhost/pause:1"
+            run(*buildah(), "commit", "--rm", container, archive)
+
+    return cached("pause", PAUSE_PROGRAM, build) / "image.tar"
+
+
+def image() -> Path:
+    """Return the archive of the checkout's image, under the name that the chart expects."""
+
+    def build(directory: Path) -> None:
+        export_image(ROOT, f"twistedetcd:{__version__}", directory)
+
+    return cached("image", digest(source_files(*IMAGE_FILES)), build) / "image.tar"
+
+
+def last_release() -> Path:
+    """Return a directory with the last release's ``source`` and ``image.tar``."""
+
+    def build(directory: Path) -> None:
+        source = unpack_release(
+            directory / "source", FIFTH_RELEASE, *PACKAGE_FILES, ".dockerignore", "deploy"
+        )
+        export_image(source, f"{RELEASED_REPOSITORY}:{RELEASED_VERSION}", directory)
+
+    return cached("release", FIFTH_RELEASE, build)
+
+
+# Hosts.
+
+
+def run_in_root(root: Path, script: str) -> None:
+    """Run a script in a root file system, with this machine's DNS, package index and CAs."""
+    borrowed = {"etc/resolv.conf": "/etc/resolv.conf", "etc/hosts": "/etc/hosts"}
+    variables = ["PATH=/usr/sbin:/usr/bin", "DEBIAN_FRONTEND=noninteractive", "PIP_NO_CACHE_DIR=1"]
+    if bundle := ca_bundle():
+        borrowed["ca.pem"] = bundle
+        variables.append("PIP_CERT=/ca.pem")
+    if index := os.environ.get("PIP_INDEX_URL"):
+        variables.append(f"PIP_INDEX_URL={index}")
+    for name, source in borrowed.items():
+        shutil.copyfile(source, root / name)
+    namespaces = ("unshare", "--mount", "--pid", "--fork", "--kill-child", f"--mount-proc={root / 'proc'}")
+    run(*namespaces, "chroot", str(root), "env", "--ignore-environment", *variables, "bash", "-ec", script)
+    for name in borrowed:
+        (root / name).write_text("")
+
+
+def new_host() -> Path:
+    """Return the root file system of a host with systemd."""
+
+    def build(directory: Path) -> None:
+        run("tar", "--extract", f"--file={debian()}", f"--directory={directory}")
+        install = f"apt-get -qq install --no-install-recommends {HOST_PACKAGES}"
+        run_in_root(directory, f"apt-get -qq update; {install}; apt-get clean")
+        (directory / "etc/machine-id").write_text("")  # each host generates its own
+
+    return cached("new-host", HOST_PACKAGES, build)
+
+
+def installed_host() -> Path:
+    """Return the root file system of a host on which the first step of "Setting up" has been run."""
+    [commands] = re.findall(r"```sh\n(.*?) *```", section(DOCS / "auto-cluster.md", "Setting up"), re.DOTALL)
+    files = source_files("docs/examples/etcd.service")
+
+    def build(directory: Path) -> None:
+        run("cp", "--archive", f"{new_host()}/.", str(directory))
+        for path in files:
+            (directory / "checkout" / path).parent.mkdir(parents=True, exist_ok=True)
+            shutil.copy(ROOT / path, directory / "checkout" / path)
+        run_in_root(directory, f"cd /checkout\n{textwrap.dedent(commands)}")
+
+    return cached("host", (HOST_PACKAGES, commands, digest(files)), build)
