@@ -134,6 +134,25 @@ class RunningClusterTests(HostsCase):
         self.start("m1")
         self.assert_healthy()
 
+    def test_watchdog_spares_a_start_that_blocks_and_ends_a_ready_member_that_hangs(self) -> None:
+        drop_in = "/etc/systemd/system/etcd.service.d"
+        pause = "systemctl kill --signal=STOP etcd"
+        self.stop(*HOSTS)
+        self.on("m1", f"mkdir {drop_in}; printf '[Service]\\nWatchdogSec=10s\\n' > {drop_in}/short.conf")
+        self.on("m1", "systemctl daemon-reload")
+        self.mark_journal("m1")
+        self.start("m1")
+        self.wait_for_log("m1", "starting an etcd server")
+        self.on("m1", pause, "sleep 15", "systemctl kill --signal=CONT etcd")
+        self.start("m2", "m3")
+        self.assert_healthy()
+        self.assertNotIn("Watchdog timeout", self.journal("m1"))
+        self.on("m1", pause)
+        self.wait_for_log("m1", "Watchdog timeout")
+        self.on("m1", f"rm -r {drop_in}", "systemctl daemon-reload")
+        eventually(lambda: self.unit("m1")["NRestarts"] == "1", "the restart")
+        self.assert_healthy()
+
 
 class StaticClusterTests(HostsCase):
     settings: ClassVar = {"ETCD_INITIAL_CLUSTER_STATE": "new", "ETCD_RESTORE_IF_EMPTY": ""}
