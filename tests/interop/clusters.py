@@ -326,14 +326,15 @@ class Members:
         """
         Change the membership, retrying as the manual says.
 
-        A change can be dropped while the leader changes, and the request then times out.
+        A change can be dropped while the leader changes, and the request then times out.  A leader that
+        removes itself can learn of that from a peer, and stop before it responds.
         """
 
         def changed() -> bool:
             try:
                 self.servers[self.leader()].call(path, request, CHANGE_SECONDS_MAX)
             except grpc.RpcError as error:
-                if error.details().startswith("etcdserver: request timed out"):
+                if error.details().startswith(("etcdserver: request timed out", "etcdserver: server stopped")):
                     return is_done()
                 if error.details() != "etcdserver: unhealthy cluster":
                     raise
