@@ -334,7 +334,9 @@ class Members:
             try:
                 self.servers[self.leader()].call(path, request, CHANGE_SECONDS_MAX)
             except grpc.RpcError as error:
-                if error.details().startswith(("etcdserver: request timed out", "etcdserver: server stopped")):
+                if error.details().startswith(
+                    ("etcdserver: request timed out", "etcdserver: server stopped")
+                ):
                     return is_done()
                 if error.details() != "etcdserver: unhealthy cluster":
                     raise
