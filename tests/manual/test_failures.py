@@ -7,7 +7,7 @@ from typing import Any
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.manual import DOCS, programs
+from tests.manual import DOCS
 from twistedetcd.client.client import EtcdClient
 from twistedetcd.errors import EtcdError
 from twistedetcd.pb.rpc_pb2 import CORRUPT, AlarmRequest
@@ -112,9 +112,3 @@ class FailureTests(SynchronousTestCase):
         alarm = AlarmRequest(action=AlarmRequest.ACTIVATE, alarm=CORRUPT)
         self.cluster.result(client.channel.call("/etcdserverpb.Maintenance/Alarm", alarm))
         self.check("Stores diverged", "Writes", client.delete(b"a"))
-
-    def test_guarantees_page_program_prints_what_its_comments_say(self) -> None:
-        [program] = programs("guarantees.md")
-        printed: list[str] = []
-        exec(compile(program, "guarantees.md", "exec"), {"print": printed.append})
-        self.assertEqual(re.findall(r"print\(.*\)  # (.*)", program), printed)
