@@ -282,8 +282,8 @@ class IFile(Interface):
         Make the file's contents and size durable (``fdatasync``).
 
         Raises:
-            OSError: The sync failed.  Treat all writes since the previous `sync` as lost, even if a retry
-                succeeds.
+            OSError: The sync failed.  Treat all writes since the previous `sync` as lost,
+                even if a retry succeeds.
         """
 
     def lock() -> None:
@@ -731,8 +731,8 @@ class ICallLink(Interface):
 
     It runs only on the member that received the RPC, so it may use clocks, files and local limits, and it
     sees requests that never reach the raft log.  Rules that must hold on every member belong in an
-    `IApplier`.  See `twistedetcd.api.interceptors.audit` and `twistedetcd.api.interceptors.rate_limit` for
-    examples.
+    `IApplier`.  See `twistedetcd.api.interceptors.audit` and `twistedetcd.api.interceptors.rate_limit`
+    for examples.
     """
 
     def around(path: str, served: Method) -> Method:

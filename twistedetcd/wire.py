@@ -68,8 +68,8 @@ def encode_entries(entries: Sequence[Entry]) -> list[bytes]:
     for term, index, data, kind in entries:
         high = index >> 14
         if high != run_high or term != run_term or kind != run_type:
-            # Reuse the encoded type, term and high index bits, which change rarely (the latter once in 16384
-            # entries).
+            # Reuse the encoded type, term and high index bits,
+            # which change rarely (the latter once in 16384 entries).
             head = b"\x08" + varint(kind) + b"\x10" + varint(term) + b"\x18"
             high_bits = varint(high) if high else b""
             run_term, run_type, run_high = term, kind, high

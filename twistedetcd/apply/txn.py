@@ -342,8 +342,8 @@ def execute_branch(view: Any, path: ChosenBranch, pace: SliceBudget) -> Work[lis
     Execute the operations of a transaction's chosen branch in order.
 
     Args:
-        view: A store view that reads its own writes. It needs ``put`` and ``delete_range`` only if the branch
-            writes.
+        view: A store view that reads its own writes.
+            It needs ``put`` and ``delete_range`` only if the branch writes.
         path: The branch, already validated by `check`.
         pace: The transaction's work budget, which decides when to yield.
 

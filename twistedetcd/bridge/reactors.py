@@ -45,8 +45,8 @@ class _IsolatedReactor(PosixReactorBase):
 
     def run_batched_callbacks(self) -> None:
         """
-        Pass the items that ``ReactorThread.add_to_callback_batch`` batched in this iteration to their
-        callbacks.
+        Pass the items that ``ReactorThread.add_to_callback_batch`` batched in this iteration
+        to their callbacks.
 
         Doing so just before the reactor sleeps avoids contention for the GIL.
         """

@@ -32,8 +32,8 @@ def parse_backup_location(text: str, what: str) -> tuple[str, str]:
 
 def normalize_restore_point(text: str) -> str:
     """
-    Return a value of ``--restore-if-empty`` as ``latest``, a revision, a time with its zone, or empty for
-    off.
+    Return a value of ``--restore-if-empty`` as ``latest``, a revision, a time with its zone,
+    or empty for off.
 
     Raises:
         ValueError: It is none of these.  An age or a time of day would mean another point at each disaster.

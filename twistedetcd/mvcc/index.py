@@ -200,8 +200,8 @@ class KeyIndex:
                 and (end := record[1] + 2) < 0x82
             ):
                 key = record[2:end]
-                # In a key's first put, both revisions have a known length, so the value length is at a known
-                # offset.
+                # In a key's first put, both revisions have a known length,
+                # so the value length is at a known offset.
                 offset = end + 2 * main_bytes + 5
                 if (
                     offset + 1 < size

@@ -64,8 +64,8 @@ class _Sampler:
     """
     Picks one record of every ``stride``, and weighs it.
 
-    The position within the stride varies, or keys with equally long histories would all contribute the same
-    version.
+    The position within the stride varies, or keys with equally long histories
+    would all contribute the same version.
     """
 
     def __init__(self, pending: WriteBuffer) -> None:

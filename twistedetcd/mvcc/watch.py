@@ -5,8 +5,8 @@ A watch is in one of four states.  A *synced* watch receives changes in the reac
 *future* watch starts at a later revision.  A watch that is *behind* must read history.  A *slow* watch is
 behind and its receiver is full.  A lagging watch stores only its next revision, so its memory is constant.
 
-Lagging watches catch up in *cohorts*: each record is read once per cohort, and only matching watches add
-cost.
+Lagging watches catch up in *cohorts*: each record is read once per cohort,
+and only matching watches add cost.
 
 A very large revision is not delivered in the turn that commits it.  The watches that it matches fall behind
 and read it from history, so other watches are not delayed.

@@ -207,8 +207,8 @@ class RaftLog:
         """
         Return the index and term of the last entry that could match a peer's log after a rejected append.
 
-        This is the highest index up to ``index`` whose term is at most ``term``, or is unknown (returned as
-        0).
+        This is the highest index up to ``index`` whose term is at most ``term``,
+        or is unknown (returned as 0).
         """
         while index > 0:
             try:

@@ -2,8 +2,8 @@
 Linearizable reads on a leader, and the heartbeats that confirm them (dissertation, 6.4).
 
 A leader knows the newest commit index only after it has committed an entry of its own term; reads are
-parked until then.  That holds for a single voter too: the commit index it stored may lag behind what it
-acknowledged.
+parked until then.  That holds for a single voter too:
+the commit index it stored may lag behind what it acknowledged.
 """
 
 from __future__ import annotations

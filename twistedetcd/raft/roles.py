@@ -105,8 +105,8 @@ def _handle_higher_term(raft: Raft, message: Message) -> bool:
     if message.type is MessageType.PRE_VOTE:
         return True
     if message.type is MessageType.PRE_VOTE_RESP and not message.reject:
-        # Our pre-vote was granted for a term we are not in yet; a rejection has the term of the rejecting
-        # member.
+        # Our pre-vote was granted for a term we are not in yet;
+        # a rejection has the term of the rejecting member.
         return True
     if raft.trace:
         raft.trace(

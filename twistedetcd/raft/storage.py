@@ -31,8 +31,8 @@ class Storage(Protocol):
         """
         Return the entries with ``low`` <= index < ``high``, or a prefix of them.
 
-        The prefix may be empty if the entries are applied and must be loaded first. The driver then calls
-        ``RawNode.resume_replication``.
+        The prefix may be empty if the entries are applied and must be loaded first.
+        The driver then calls ``RawNode.resume_replication``.
 
         Args:
             low: First index, not below `first_index`.

@@ -87,8 +87,8 @@ async def discover(config: Config, resolver: IResolver) -> Config:
     """
     Discover the cluster's initial members from SRV records.
 
-    Call this before `twistedetcd.startup.initial_cluster`, only if ``discovery_srv`` is set and there is no
-    WAL.
+    Call this before `twistedetcd.startup.initial_cluster`,
+    only if ``discovery_srv`` is set and there is no WAL.
 
     Args:
         config: This member's configuration.

@@ -124,8 +124,8 @@ def build_backend_quota(config: Config, disk: MemberDisk) -> Quota:
     """
     Build the backend quota.
 
-    The default quota is not enforced on a store that already exceeds it, because the first release had no
-    quota.
+    The default quota is not enforced on a store that already exceeds it,
+    because the first release had no quota.
     """
     pending = disk.pending
     reported_bytes = config.quota_backend_bytes or DEFAULT_QUOTA_BYTES

@@ -71,8 +71,8 @@ class SegmentedWAL:
         self._fsync_latency_tracker = LatencyTracker(
             BUSY_DISK_FSYNC_THRESHOLD_SECONDS, DISK_BUSY_PERIOD_SECONDS, options.busy_until
         )
-        # Slow fsyncs minus quick ones, from 0 to NET_SLOW_FSYNC_COUNT_MAX.  Unlike an average, it ignores
-        # outliers.
+        # Slow fsyncs minus quick ones, from 0 to NET_SLOW_FSYNC_COUNT_MAX.
+        # Unlike an average, it ignores outliers.
         self._net_slow_fsync_count = 0
         self._threaded_fsync_until = -inf
         self._is_disk_busy = options.disk_busy

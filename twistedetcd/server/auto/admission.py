@@ -190,8 +190,8 @@ class Admission:
                 if member.id != request.old_id:
                     raise MustWait(f"its peer URL belongs to member {member.id:x}, which it did not name")
                 old = member
-        # A member that has lost its data runs nothing.  If several of them ran Go etcd, each must be able to
-        # go.
+        # A member that has lost its data runs nothing.
+        # If several of them ran Go etcd, each must be able to go.
         if old is None or not self._leader.is_etcd(old):
             self._leader.require_no_etcd()
         others = [member for member in self._cluster.members if member not in (old, abandoned)]

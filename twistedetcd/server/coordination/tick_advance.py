@@ -1,8 +1,8 @@
 """
 Shortens a starting member's first election timeout to two ticks, like etcd's ``adjustTicks``.
 
-This requires two connected peers: with fewer, the member cannot distinguish a missing leader from its own
-isolation.
+This requires two connected peers: with fewer, the member cannot distinguish a missing leader
+from its own isolation.
 """
 
 from __future__ import annotations

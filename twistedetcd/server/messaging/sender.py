@@ -48,8 +48,8 @@ class MessageSender:
         """
         Send raft messages, dropping those addressed to removed members or to another history.
 
-        Unknown recipients are left to the transport: a new or lagging member may not know even the leader
-        yet.
+        Unknown recipients are left to the transport:
+        a new or lagging member may not know even the leader yet.
         """
         allowed = []
         for message in messages:

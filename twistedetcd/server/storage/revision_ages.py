@@ -2,9 +2,8 @@
 Lower bounds on the age of revisions, for compaction by time.
 
 `RevisionTimes` is exact, but it follows the wall clock, and reaches back only 18 hours under continuous
-writes. This summary of it reaches back for years, because old samples are thinned out. It errs only towards
-keeping
-history:
+writes. This summary of it reaches back for years, because old samples are thinned out.
+It errs only towards keeping history:
 
 - A revision counts as written when it, or a later one, was first seen.
 - Ages grow with the monotonic clock. The wall clock measures only the time for which the member was down.

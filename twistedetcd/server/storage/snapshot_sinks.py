@@ -54,8 +54,8 @@ class SnapshotFileSink:
         receiving: The file.
         build_store: Copies the complete file into a new store.
         on_end: Called once at the end of the transfer, with whether that store is durable.
-        check_space: Called after each write with the bytes still expected and the total; raises to end the
-            transfer.
+        check_space: Called after each write with the bytes still expected and the total;
+            raises to end the transfer.
     """
 
     def __init__(

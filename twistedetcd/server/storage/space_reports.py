@@ -38,8 +38,8 @@ class SpaceReport(NamedTuple):
 
     Attributes:
         quota_bytes: 0 without a quota.
-        freed_revision: The revision of its last finished compaction, which release 0.4.0 reads; -1 without
-            ``--quota-auto-compact``.
+        freed_revision: The revision of its last finished compaction, which release 0.4.0 reads;
+            -1 without ``--quota-auto-compact``.
         old_revision: The newest revision that has the requested age, or 0.
         soon_old_revision: The same in ``WRITE_WAIT_SECONDS``.
         wants_to_defragment: Whether it is defragmenting automatically, or about to.

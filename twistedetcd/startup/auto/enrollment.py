@@ -149,8 +149,8 @@ class Enrollment:
         if asker.state in (State.MEMBER, State.HELD) and not describe_foreign_seeds(self._status, asker):
             self._record_announcement(asker.peer_urls)
         try:
-            # The leader asks just before it removes this member's predecessor, and the first seed before it
-            # forms.
+            # The leader asks just before it removes this member's predecessor,
+            # and the first seed before it forms.
             self._watch.require_unchanged()
             if self._status.state in self._empty_states and asker.identity not in ("", record.reserved_by):
                 if record.reserved_by:

@@ -87,8 +87,8 @@ class HistoryCheck:
             identity = read_identity(directory)
             marker = read_checked_json(directory.files, directory.unrecorded_restore_path)
             if identity is not None and identity.owner is not None:
-                # A marker is left only if the operator has recovered this member, or started it without the
-                # target.
+                # A marker is left only if the operator has recovered this member,
+                # or started it without the target.
                 return read_history(directory, identity.owner[1], identity), None
             if marker is not None:
                 history = read_history(directory, int(marker["cluster"], 16), identity)
