@@ -21,7 +21,8 @@ READY_SECONDS_MAX = 60.0
 RETRY_SECONDS = 0.002
 SERVER_ERRORS = (OSError, CallError, ServerFaultError)
 LOG_ENTRIES = 12_000  # more than the default of --snapshot-count
-TXN_PUTS_MAX, TXN_BYTES_MAX = 100, 60_000  # a request must fit the initial HTTP/2 stream window
+# The client sends a request only once it fits the HTTP/2 window, of which etcd may hold back a quarter.
+TXN_PUTS_MAX, TXN_BYTES_MAX = 100, 49_000
 
 
 class Server:

@@ -16,7 +16,7 @@ from benchmarks.harness.processes import BenchError
 from benchmarks.harness.servers import TXN_BYTES_MAX, TXN_PUTS_MAX
 from twistedetcd.pb.rpc_pb2 import RangeRequest, RangeResponse, TxnRequest
 
-VALUE_BYTES_MAX = 50_000  # a put must fit in one transaction of `TXN_BYTES_MAX`
+VALUE_BYTES_MAX = 48_000  # a put must fit in one transaction of `TXN_BYTES_MAX`
 SAMPLED_VALUES = 500
 _COUNTED_KEYS_MAX = 100_000  # per request, so that a check does not stall the member
 _BATCH_TXNS = 200
