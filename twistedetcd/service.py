@@ -41,12 +41,13 @@ from twistedetcd.server.member import EtcdServer
 from twistedetcd.sockets.security import ensure_auto_tls_certificates
 from twistedetcd.startup.advertising import default_route_address, with_advertise_address
 from twistedetcd.startup.auto.reopening import LastRun, may_reopen, record_damage_for_next_start
-from twistedetcd.startup.disk import is_data_locked_error, is_first_start
+from twistedetcd.startup.disk import is_data_locked_error
 from twistedetcd.startup.initial_cluster import JoinInfo
 from twistedetcd.startup.joining import first_start_needs_network, prepare_first_start
-from twistedetcd.startup.open_member import MemberOwner, OpenMember, Resources
+from twistedetcd.startup.open_member import MemberOpener, MemberOwner, OpenMember, Resources
 from twistedetcd.startup.optional_modules import import_optional_modules
 from twistedetcd.startup.paths import with_absolute_paths
+from twistedetcd.startup.wal_selection import is_first_start
 from twistedetcd.util.log_events import log_event
 from twistedetcd.util.monotonic import monotonic_reactor
 
@@ -453,7 +454,7 @@ class EtcdService(MultiService):
             automatic_actions=self._automatic_actions,
             on_failure=self._handle_fatal_error,
         )
-        self._opened = opened = OpenMember(self._config, owner, joined, self._resources)
+        self._opened = opened = MemberOpener(owner, self._resources).open(self._config, joined)
         self._config = opened.config
         self.on_waiting("quorum")
         return opened.assembly.start()

@@ -22,8 +22,9 @@ from twistedetcd.raft.types import (
     Role,
     Snapshot,
 )
-from twistedetcd.startup.disk import MemberDisk, must_join_cluster
+from twistedetcd.startup.disk import MemberDisk
 from twistedetcd.startup.initial_cluster import JoinInfo, compute_bootstrap_join_info
+from twistedetcd.startup.wal_selection import must_join_cluster
 from twistedetcd.testing.simulated_files import SimulatedFiles
 from twistedetcd.wal.log import SegmentedWAL
 from twistedetcd.wal.opening import LogOptions

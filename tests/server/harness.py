@@ -35,7 +35,7 @@ from twistedetcd.server.consensus.proposals import Proposals
 from twistedetcd.server.consensus.raftnode import RaftLog
 from twistedetcd.server.consensus.readindex import ReadIndex
 from twistedetcd.server.request_latency import SlowRequestLog
-from twistedetcd.startup import disk
+from twistedetcd.startup import disk, member_wal
 from twistedetcd.startup.assembly import INITIAL_REQUEST_ID_BOUND, MemberAssembly
 from twistedetcd.startup.host import HostEnvironment
 from twistedetcd.startup.initial_cluster import JoinInfo
@@ -254,14 +254,16 @@ class MemberHarness:
             snapshot_count=snapshot_count or 1,
         )
         files = SimulatedFiles(Random(0))
-        with patch.multiple(
-            disk,
-            select_configured_wal=lambda config, files: SelectedWAL(
-                HeldLogFactory(wal), {}, files, "/one/member/wal"
+        with (
+            patch.object(member_wal, "SnapshotFiles", lambda *arguments, sync: MemorySnapshotter()),
+            patch.multiple(
+                disk,
+                select_configured_wal=lambda config, files: SelectedWAL(
+                    HeldLogFactory(wal), {}, files, "/one/member/wal"
+                ),
+                compute_bootstrap_join_info=lambda config: JoinInfo(MEMBER, (MEMBER,), CLUSTER_ID),
+                LEASE_CHECKPOINT_SECONDS=checkpoint_seconds,
             ),
-            SnapshotFiles=lambda *arguments, sync: MemorySnapshotter(),
-            compute_bootstrap_join_info=lambda config: JoinInfo(MEMBER, (MEMBER,), CLUSTER_ID),
-            LEASE_CHECKPOINT_SECONDS=checkpoint_seconds,
         ):
             self._assemble(config, files, lambda directory: backend, None, life=len(wal.recorded_save_calls))
 

@@ -21,7 +21,7 @@ from twistedetcd.pb.rpc_pb2 import (
     PutRequest,
 )
 from twistedetcd.service import EtcdService
-from twistedetcd.startup import disk
+from twistedetcd.startup import wal_options
 from twistedetcd.wal.opening import LogOptions
 
 reactor: Any = global_reactor
@@ -103,7 +103,7 @@ class ServiceCase(TestCase):
 
     def setUp(self) -> None:
         self.directory = self.mktemp()
-        self.patch(disk, "LogOptions", self._small_segment_options)
+        self.patch(wal_options, "LogOptions", self._small_segment_options)
         self.services: list[EtcdService] = []
 
     def _small_segment_options(self, **options: Any) -> LogOptions:

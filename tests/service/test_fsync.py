@@ -19,7 +19,7 @@ from tests.service.support import (
 )
 from twistedetcd.files.local import LocalFiles
 from twistedetcd.files.probe import FSYNC_SAMPLE_COUNT, measure_median_fsync_seconds
-from twistedetcd.startup import disk
+from twistedetcd.startup import wal_options
 
 
 class FsyncTests(ServiceCase):
@@ -71,9 +71,9 @@ class FsyncTests(ServiceCase):
         thread, here = "a thread, while the disk is slow", "the reactor, unless the disk is busy"
         # The WAL's clock stands still, so that the machine's real fsyncs never count as slow.
         options = self._small_segment_options
-        self.patch(disk, "LogOptions", lambda **given: options(**{**given, "seconds": lambda: 0.0}))
+        self.patch(wal_options, "LogOptions", lambda **given: options(**{**given, "seconds": lambda: 0.0}))
         for seconds, place in ((0.0008, thread), (0.0006, here)):
-            self.patch(disk, "measure_median_fsync_seconds", lambda *_, seconds=seconds: seconds)
+            self.patch(wal_options, "measure_median_fsync_seconds", lambda *_, seconds=seconds: seconds)
             with captured_logs() as events:
                 etcd = yield self.started()
             [event] = [event for event in events if "place" in event]
@@ -105,7 +105,7 @@ class FsyncTests(ServiceCase):
 
     @inlineCallbacks
     def test_fsync_latency_is_not_measured_if_the_fsync_mode_is_explicit(self) -> Any:
-        self.patch(disk, "measure_median_fsync_seconds", lambda *_: self.fail("measured"))
+        self.patch(wal_options, "measure_median_fsync_seconds", lambda *_: self.fail("measured"))
         for flag in ("--fsync-in=reactor", "--fsync-in=thread", "--unsafe-no-fsync"):
             etcd = yield self.started(flag)
             self.assertEqual(

@@ -31,7 +31,7 @@ from twistedetcd.protocols import yielding
 from twistedetcd.protocols.http1.client import HTTPRequestError
 from twistedetcd.protocols.tls.handshakes import SecureFactory
 from twistedetcd.service import EtcdService
-from twistedetcd.startup import clientports, disk
+from twistedetcd.startup import clientports, wal_options
 from twistedetcd.wal.opening import LogOptions
 
 
@@ -222,7 +222,7 @@ class FakeReactorTests(SynchronousTestCase):
     def test_service_listens_on_each_client_url_through_the_given_reactor(self) -> None:
         """The host ``localhost`` is bound as 127.0.0.1."""
         reactor = FakeReactor()
-        self.patch(disk, "LogOptions", lambda **options: LogOptions(**options, segment_bytes=65536))
+        self.patch(wal_options, "LogOptions", lambda **options: LogOptions(**options, segment_bytes=65536))
         config = config_of(self.mktemp(), "--backend=memory", "--fsync-in=reactor", "--auto-tls")
         config = dataclasses.replace(
             config, listen_client_urls=("http://127.0.0.1:1", "https://[::1]:2", "http://localhost:3")

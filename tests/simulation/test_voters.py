@@ -14,9 +14,9 @@ from twistedetcd.raft.types import ConfState
 from twistedetcd.schema import CONF_STATE, MEMBERS, META
 from twistedetcd.server.bootstrap import consistent_index_records
 from twistedetcd.snap import stores
-from twistedetcd.startup import disk as disk_module
-from twistedetcd.startup.disk import is_first_start
+from twistedetcd.startup import membership_repair
 from twistedetcd.startup.voters import conf_state_from_membership
+from twistedetcd.startup.wal_selection import is_first_start
 from twistedetcd.testing.simulated_files import SimulatedFiles
 from twistedetcd.testing.simulation.machine import Machine
 
@@ -31,7 +31,7 @@ class PowerLossTests(SnapshotScenario):
     def setUp(self) -> None:
         self.seen: set[ConfState] = set()
         self.patch(
-            disk_module,
+            membership_repair,
             "check_conf_state_repairable",
             lambda *found: self.fail(f"a repair is needed: {found}"),
         )
@@ -111,7 +111,7 @@ class RepairTests(MembershipScenario):
                 pass
             self.machine.crash(0.0)
             no_repair = mock.patch.object(
-                disk_module, "check_conf_state_repairable", side_effect=AssertionError
+                membership_repair, "check_conf_state_repairable", side_effect=AssertionError
             )
             with no_repair, opened(self.machine, self.machine.files) as disk:
                 self.assertEqual(

@@ -63,7 +63,7 @@ class HostEnvironment:
     on_failure: Callable[[Failure], None]
     """Called if the member stops because of an error."""
     join_info: JoinInfo | None = None
-    """The member's identity in the cluster it joins; see `twistedetcd.startup.disk.must_join_cluster`."""
+    """Its identity in the cluster it joins; see `twistedetcd.startup.wal_selection.must_join_cluster`."""
     send_auto_request: SendFunction | None = None
     """Reaches members without data; required with ``--initial-cluster-state=auto``."""
     run_in_password_thread: RunInThread = execute

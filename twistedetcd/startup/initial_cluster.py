@@ -48,6 +48,12 @@ def compute_bootstrap_join_info(config: Config) -> JoinInfo:
     return JoinInfo(local_member, tuple(sorted(members)), cluster_id(ids))
 
 
+def member_from_config(config: Config) -> Member:
+    """Return this member as its flags describe it, with the ID that it would have as an initial member."""
+    urls = config.initial_advertise_peer_urls
+    return Member(member_id(urls, config.initial_cluster_token), urls, name=config.name)
+
+
 def check_seeds(config: Config) -> None:
     """
     Check ``--initial-cluster`` as a list of seeds, which need not include this member.

@@ -30,7 +30,6 @@ from twistedetcd.errors import MemberError
 from twistedetcd.interfaces import IFiles
 from twistedetcd.protocols.http1.client import HTTPRequestError, HTTPResponse
 from twistedetcd.startup.advertising import needs_advertise_address
-from twistedetcd.startup.disk import is_first_start
 from twistedetcd.startup.initial_cluster import (
     JoinInfo,
     check_not_bootstrapped,
@@ -38,6 +37,7 @@ from twistedetcd.startup.initial_cluster import (
     compute_bootstrap_join_info,
     join,
 )
+from twistedetcd.startup.wal_selection import is_first_start
 
 PEER_QUERY_TIMEOUT_SECONDS = 3.0
 """

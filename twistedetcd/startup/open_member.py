@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import random
+import socket
 import time
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
@@ -42,7 +43,6 @@ from twistedetcd.startup.assembly import MemberAssembly
 from twistedetcd.startup.certificates import CertificateInspector, certificate_warnings
 from twistedetcd.startup.clientports import ClientPorts, connections_max
 from twistedetcd.startup.conversion.in_place import convert_from_etcd
-from twistedetcd.startup.disk import log_options
 from twistedetcd.startup.freeports import allocate_free_client_ports
 from twistedetcd.startup.host import HostEnvironment
 from twistedetcd.startup.initial_cluster import JoinInfo
@@ -50,6 +50,7 @@ from twistedetcd.startup.services import ThreadPoolService, TracingService, run_
 from twistedetcd.startup.store.cleanup import remove_inactive_stores
 from twistedetcd.startup.store.replacement import ReplacementStore
 from twistedetcd.startup.store.selection import open_backend
+from twistedetcd.startup.wal_options import log_options
 
 MEGABYTE = 1 << 20
 _CPU_COUNT = len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
@@ -97,53 +98,21 @@ class Resources:
         return self.services.stopService()
 
 
+@dataclass(frozen=True, slots=True)
 class OpenMember:
-    """
-    A member that is wired to the real machine, and not started yet.
+    """A member that `MemberOpener` has wired to the real machine, and that is not started yet."""
 
-    Args:
-        resources: Receives all that is opened. Close it after `stop`, or if the constructor raises.
-
-    Attributes:
-        config: The configuration, with the client ports that were allocated for port 0.
-        assembly: The member's components.
-        client_ports: The client and metrics listeners.
-
-    Raises:
-        MemberError: The member cannot start.
-        OSError: Disk I/O failed.
-    """
-
-    def __init__(
-        self, config: Config, owner: MemberOwner, join_info: JoinInfo | None, resources: Resources
-    ) -> None:
-        self._owner = owner
-        self._resources = resources
-        backups = _open_backup_environment(config, owner.reactor)
-        convert_from_etcd(config)
-        resources.services.startService()  # each child now starts when it is added
-        self.config, self._port_reservation_sockets = allocate_free_client_ports(config)
-        resources.closers += [one.close for one in self._port_reservation_sockets]
-        connection_limit = connections_max()
-        is_timed = config.metrics == "extensive"
-        timing_interceptors = [CallLatencyInterceptor(owner.reactor.seconds)] if is_timed else []
-        host = self._build_host_environment(join_info, backups, timing_interceptors)
-        self.assembly = MemberAssembly(self.config, host, resources.closers)
-        remove_inactive_stores(self.assembly.disk.directory.store)
-        self._monitor_descriptors(host)
-        collectors = [*timing_interceptors, self._monitor_certificates(host)]
-        self._serve_peer_routes(host.transport)
-        self.client_ports = self._build_client_ports(connection_limit, collectors)
-        listeners = {
-            "client": lambda: self.client_ports.listening_ports,
-            "metrics": lambda: self.client_ports.metrics,
-            "peer": lambda: getattr(host.transport, "listening_ports", ()),
-        }
-        self._run_until_closed(ClosedListenerMonitor(owner.reactor, listeners, self.assembly.member.failed))
+    config: Config
+    """The configuration, with the client ports that were allocated for port 0."""
+    assembly: MemberAssembly
+    client_ports: ClientPorts
+    """The client and metrics listeners."""
+    port_reservations: Sequence[socket.socket]
+    """The sockets that hold the allocated ports."""
 
     async def listen_for_clients(self, endpoints: Sequence[str]) -> None:
         """Listen on the client URLs, and on the additional Twisted ``endpoints``."""
-        self.client_ports.listen(self._port_reservation_sockets)
+        self.client_ports.listen(self.port_reservations)
         await self.client_ports.listen_on_endpoints(endpoints)
 
     async def stop(self) -> None:
@@ -155,15 +124,63 @@ class OpenMember:
             if self.assembly.backups is not None:
                 await self.assembly.backups.stopService()
 
+
+class MemberOpener:
+    """
+    Opens a member.
+
+    Args:
+        resources: Receives all that is opened. Close it after `OpenMember.stop`, or if `open` raises.
+    """
+
+    def __init__(self, owner: MemberOwner, resources: Resources) -> None:
+        self._owner = owner
+        self._resources = resources
+
+    def open(self, config: Config, join_info: JoinInfo | None) -> OpenMember:
+        """
+        Convert etcd's data, bind the peer ports, open the data directory and delete its inactive stores.
+
+        Raises:
+            MemberError: The member cannot start.
+            OSError: Disk I/O failed.
+        """
+        reactor, resources = self._owner.reactor, self._resources
+        backups = _open_backup_environment(config, reactor)
+        convert_from_etcd(config)
+        resources.services.startService()  # each child now starts when it is added
+        config, reservations = allocate_free_client_ports(config)
+        resources.closers += [one.close for one in reservations]
+        connection_limit = connections_max()
+        timing = [CallLatencyInterceptor(reactor.seconds)] if config.metrics == "extensive" else []
+        host = self._build_host_environment(config, join_info, backups, timing)
+        assembly = MemberAssembly(config, host, resources.closers)
+        remove_inactive_stores(assembly.disk.directory.store)
+        self._monitor_descriptors(host, assembly.member)
+        collectors = [*timing, self._monitor_certificates(config, host, assembly.member)]
+        self._serve_peer_routes(config, host.transport, assembly)
+        ports = self._build_client_ports(config, assembly, connection_limit, collectors)
+        listeners = {
+            "client": lambda: ports.listening_ports,
+            "metrics": lambda: ports.metrics,
+            "peer": lambda: getattr(host.transport, "listening_ports", ()),
+        }
+        self._run_until_closed(ClosedListenerMonitor(reactor, listeners, assembly.member.failed))
+        return OpenMember(config, assembly, ports, reservations)
+
     def _build_host_environment(
-        self, join_info: JoinInfo | None, backups: BackupEnvironment | None, timing: Sequence[ICallLink]
+        self,
+        config: Config,
+        join_info: JoinInfo | None,
+        backups: BackupEnvironment | None,
+        timing: Sequence[ICallLink],
     ) -> HostEnvironment:
-        config, owner, clock = self.config, self._owner, self._owner.reactor
+        owner, clock = self._owner, self._owner.reactor
         is_auto_mode = config.initial_cluster_state == "auto"
         # All of its jobs access files. Several can take minutes, and the WAL must not wait for them.
         worker = self._add_thread_pool("worker", 4)
         syncer = self._add_thread_pool("syncer", 1)
-        interceptors = [*self._start_tracing(), *timing]
+        interceptors = [*self._start_tracing(config), *timing]
         files = LocalFiles()
         transport = owner.open_transport()
         if is_auto_mode and not IHTTPCarrier.providedBy(transport):
@@ -200,7 +217,7 @@ class OpenMember:
             automatic_actions=owner.automatic_actions,
             on_failure=owner.on_failure,
             run_in_password_thread=self._add_thread_pool("hasher", PASSWORD_HASH_THREADS).run,
-            audit=self._open_audit_log(),
+            audit=self._open_audit_log(config.audit_log),
             backups=backups,
             call_interceptors=[
                 *(partial(_return_given_interceptor, one) for one in interceptors),
@@ -209,43 +226,44 @@ class OpenMember:
             yield_cpu=yielding.CPUYielder(),
         )
 
-    def _start_tracing(self) -> list[ICallLink]:
-        if not self.config.enable_distributed_tracing:
+    def _start_tracing(self, config: Config) -> list[ICallLink]:
+        if not config.enable_distributed_tracing:
             return []
-        tracing = TracingService(self._owner.reactor, self.config)
+        tracing = TracingService(self._owner.reactor, config)
         tracing.setServiceParent(self._resources.services)
         return [tracing.interceptor]
 
-    def _monitor_descriptors(self, host: HostEnvironment) -> None:
+    def _monitor_descriptors(self, host: HostEnvironment, member: EtcdServer) -> None:
         used = Sampler(host.clock, host.run_in_worker, open_descriptor_count)
         self._run_until_closed(used)
-        self.assembly.member.warnings.sources.append(
-            lambda: descriptor_warnings(used.latest, descriptor_soft_limit())
-        )
+        member.warnings.sources.append(lambda: descriptor_warnings(used.latest, descriptor_soft_limit()))
 
-    def _monitor_certificates(self, host: HostEnvironment) -> Collector:
-        inspector = CertificateInspector(self.config, host.wall_clock)
+    def _monitor_certificates(self, config: Config, host: HostEnvironment, member: EtcdServer) -> Collector:
+        inspector = CertificateInspector(config, host.wall_clock)
         report = Sampler(host.clock, host.run_in_worker, inspector.renew_and_inspect)
         self._run_until_closed(report)
-        self.assembly.member.warnings.sources.append(
-            lambda: certificate_warnings(report.latest, host.wall_clock())
-        )
+        member.warnings.sources.append(lambda: certificate_warnings(report.latest, host.wall_clock()))
         return CertificateMetricsCollector(lambda: report.latest.expiry_by_flag)
 
-    def _serve_peer_routes(self, transport: IPeerTransport) -> None:
+    def _serve_peer_routes(self, config: Config, transport: IPeerTransport, assembly: MemberAssembly) -> None:
         if IHTTPCarrier.providedBy(transport):
-            assembly = self.assembly
-            tokens = assembly.tokens if self.config.peer_transport in ETCD_COMPATIBLE_TRANSPORTS else None
+            tokens = assembly.tokens if config.peer_transport in ETCD_COMPATIBLE_TRANSPORTS else None
             transport.http = peer_site(assembly.member, self._owner.reactor, tokens, assembly.auto_membership)
 
-    def _build_client_ports(self, connection_limit: int | None, others: Sequence[Collector]) -> ClientPorts:
+    def _build_client_ports(
+        self,
+        config: Config,
+        assembly: MemberAssembly,
+        connection_limit: int | None,
+        others: Sequence[Collector],
+    ) -> ClientPorts:
         owner, collectors = self._owner, [*others]
-        if self.assembly.backups is not None:
-            collectors.append(BackupMetricsCollector(self.assembly.backups))
+        if assembly.backups is not None:
+            collectors.append(BackupMetricsCollector(assembly.backups))
         ports = ClientPorts(
             owner.reactor,
-            self.config,
-            self.assembly,
+            config,
+            assembly,
             connection_limit,
             collectors,
             owner.grpc_methods,
@@ -258,10 +276,9 @@ class OpenMember:
         task.start()
         self._resources.closers.append(task.stop)
 
-    def _open_audit_log(self) -> AuditFile | None:
-        if not self.config.audit_log:
+    def _open_audit_log(self, path: str) -> AuditFile | None:
+        if not path:
             return None
-        path = self.config.audit_log
         try:
             log = AuditFile(path)
         except OSError as error:

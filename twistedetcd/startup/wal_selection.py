@@ -68,6 +68,16 @@ def select_configured_wal(config: Config, files: IFiles) -> SelectedWAL:
     return select_wal(config.wal, files, DataDirectory(config.data_dir, config.wal_dir).wal)
 
 
+def is_first_start(config: Config, files: IFiles) -> bool:
+    """Return whether the member has no WAL yet."""
+    return not select_configured_wal(config, files).exists()
+
+
+def must_join_cluster(config: Config, files: IFiles) -> bool:
+    """Return whether the member has no WAL yet and is configured to join an existing cluster."""
+    return config.initial_cluster_state == "existing" and is_first_start(config, files)
+
+
 def find_wal(files: IFiles, directory: str) -> SelectedWAL | None:
     """Return the WAL in a directory, with its plugin's default options, if an installed plugin has one."""
     default = select_wal(DEFAULT_WAL, files, directory)
