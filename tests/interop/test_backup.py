@@ -30,7 +30,15 @@ from tests.interop.servers import (
     script,
     wait_until,
 )
-from tests.interop.test_upgrade import FOURTH_RELEASE, LINK, ROOT, RUN, THIRD_RELEASE, unpack_release
+from tests.interop.test_upgrade import (
+    FIFTH_RELEASE,
+    FOURTH_RELEASE,
+    LINK,
+    ROOT,
+    RUN,
+    THIRD_RELEASE,
+    unpack_release,
+)
 from twistedetcd.backup.targets import open_target
 from twistedetcd.cli.utl.stores import open_store_read_only
 from twistedetcd.mvcc.store import Store
@@ -194,6 +202,11 @@ class DirectoryTests(AnyTarget, ClusterCase):
             )
             utl("backup", "verify", self.source)
             self.assertEqual(states, {one: stored_state(self.restore(f"--to={one}")) for one in states})
+
+    @if_long
+    def test_upgrade_from_0_4_0_keeps_its_history_restorable(self):
+        old = unpack_release(Path(self.mktemp()).absolute(), FIFTH_RELEASE)
+        self.assert_history_is_restorable_across_upgrade_from(old)
 
     @if_long
     def test_upgrade_from_0_3_0_keeps_its_history_restorable(self):

@@ -1,0 +1,133 @@
+"""This release restores the snapshots and continuous backups that each earlier one wrote."""
+
+import contextlib
+import shutil
+import sys
+from pathlib import Path
+
+from twisted.trial.unittest import SynchronousTestCase
+
+from tests.backup.case import ranges, utl
+from tests.interop.servers import if_long, our_server, wait_until
+from tests.interop.test_auto_cluster import AUTO, HEALING_SECONDS_MAX
+from tests.interop.test_auto_operations import AutoCase
+from tests.interop.test_backup import call, put, served_state, wait_for_log
+from tests.interop.test_snapshot import RESTORE_FLAGS, SNAPSHOT
+from tests.interop.test_upgrade import (
+    FIFTH_RELEASE,
+    FIRST_RELEASE,
+    FOURTH_RELEASE,
+    LINK,
+    ROOT,
+    RUN,
+    SECOND_RELEASE,
+    THIRD_RELEASE,
+    UpgradeCase,
+    unpack_release,
+)
+from twistedetcd import sync
+from twistedetcd.errors import EtcdError
+from twistedetcd.pb import rpc_pb2 as pb
+
+
+@if_long
+class SingleMemberTests(SynchronousTestCase):
+    def make_server(self, release):
+        server = our_server(self.mktemp(), [sys.executable, "-c", RUN])
+        self.addCleanup(server.clean_up)
+        (server.directory / LINK).symlink_to(release)
+        return server
+
+    def test_snapshot_of_each_release_is_restored_with_its_history_and_leases(self):
+        for commit in (FIRST_RELEASE, SECOND_RELEASE, THIRD_RELEASE, FOURTH_RELEASE, FIFTH_RELEASE):
+            old = self.make_server(unpack_release(Path(self.mktemp()).absolute(), commit)).start()
+            first_revision = put(old, b"first")
+            put(old, bytes(100_000))
+            call(old, "Lease/LeaseGrant", pb.LeaseGrantRequest(ID=7, TTL=3600))
+            call(old, "KV/Put", pb.PutRequest(key=b"leased", lease=7))
+            expected = call(old, "KV/Range", pb.RangeRequest(key=b"a", range_end=b"z"))
+            path, chunks = old.directory / "saved.db", old.channel.unary_stream(SNAPSHOT)(b"", timeout=30)
+            path.write_bytes(b"".join(pb.SnapshotResponse.FromString(chunk).blob for chunk in chunks))
+            old.stop()
+
+            new = self.make_server(ROOT)
+            utl(
+                "snapshot",
+                "restore",
+                path,
+                *(f"--{one}={new.flag(one)}" for one in ("data-dir", *RESTORE_FLAGS)),
+            )
+            new.start()
+            self.assertEqual(
+                (expected.header.revision, list(expected.kvs), [7], []), served_state(new), commit
+            )
+            [first] = call(new, "KV/Range", pb.RangeRequest(key=b"key", revision=first_revision)).kvs
+            self.assertEqual(b"first", first.value)
+            new.stop()
+
+    def test_member_rolled_back_to_0_4_0_continues_the_backup_and_restores_itself(self):
+        target = Path(self.mktemp()).absolute()
+        target.mkdir()
+        flags = [f"--backup-to={target}", "--restore-if-empty"]
+        old = unpack_release(Path(self.mktemp()).absolute(), FIFTH_RELEASE)
+        server = self.make_server(ROOT).start(*flags)
+        wait_for_log(server, "saved backup snapshot")
+        put(server, b"new release")
+        server.stop()
+        (server.directory / LINK).unlink()
+        (server.directory / LINK).symlink_to(old)
+        put(server.start(*flags), b"old release")
+        _, *state = served_state(server)
+        server.stop()
+        shutil.rmtree(server.data)
+        self.assertEqual(state, list(served_state(server.start(*flags))[1:]))
+
+
+@if_long
+class SelfManagingTests(AutoCase, UpgradeCase):
+    def test_cluster_that_0_4_0_restored_is_upgraded_under_load_and_restores_itself_again(self):
+        old = unpack_release(Path(self.mktemp()).absolute(), FIFTH_RELEASE)
+        self.target = target = Path(self.mktemp()).absolute()
+        target.mkdir()
+        flags = [AUTO, f"--backup-to={target}", "--restore-if-empty"]
+        members = self.create_cluster(flags=flags, program=[sys.executable, "-c", RUN])
+        for name in members.servers:
+            self.install(name, old)
+        members.start()
+        self.client = self.enterContext(sync.connect([one.endpoint for one in members.servers.values()]))
+        self.client.put("written-by", "0.4.0")
+        self.lose_everything_and_verify_the_restore()
+        load = self.write()
+        for name in members.servers:
+            load.wait_for_more(10, *members.servers)
+            self.restart(name, ROOT)
+        load.wait_for_more(10, *members.servers)
+        load.stop()
+        self.lose_everything_and_verify_the_restore()
+        revisions = {one.key: one.mod_revision for one in self.client.scan("a", "z")}
+        self.assertLessEqual(load.acknowledged.items(), revisions.items())
+
+    def lose_everything_and_verify_the_restore(self):
+        members = self.members
+        revision, *state = served_state(members[members.leader()])
+
+        def is_archived():
+            return any(one["last_revision"] == revision for one in ranges(self.target))
+
+        def is_whole():
+            with contextlib.suppress(EtcdError):
+                return sum(not one.isLearner for one in self.client.members()) == 3
+
+        wait_until(is_archived, "the backup", members["m1"].log, 90, poll_seconds=0.5)
+        self.assert_no_rival_was_logged()
+        for name in members.servers:
+            members.kill(name)
+        for name, server in members.servers.items():
+            members.wipe(name)
+            server.run()
+        wait_until(is_whole, "three voters", members["m1"].log, 2 * HEALING_SECONDS_MAX, poll_seconds=0.5)
+        for name, server in members.servers.items():
+            members.wait_ready(name)
+            restored_revision, *restored = served_state(server)
+            self.assertEqual(state, restored)
+            self.assertGreater(restored_revision, revision)
