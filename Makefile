@@ -52,7 +52,7 @@ SECONDS ?= 60
 
 help:
 	@echo "make run [ARGS='--name=m1 ...']   start a member on 127.0.0.1:2379 with data in default.etcd"
-	@echo "make test [T=tests.raft]          run make check, then the tests"
+	@echo "make test [T=tests.raft]          run make check and the tests"
 	@echo "make test-long                    run make test, including the slow tests"
 	@echo "make test-deploy                  test the unit under systemd and the chart under a kubelet; needs root"
 	@echo "make test-reactors                run the protocol tests on each supported reactor"
@@ -80,19 +80,18 @@ run: $(VENV)/run.stamp
 	$(BIN)/twistedetcd --enable-console --cors=http://127.0.0.1:2379 --host-whitelist=127.0.0.1,localhost,::1 \
 	    --quota-auto-compact=5m $(ARGS)
 
-# trial --jobs hangs when there is no test to run, so a dry run checks the selection first.
-REQUIRE_TESTS = if $(BIN)/python -m twisted.trial --dry-run $(T) 2>&1 | grep -E '^(Ran 0 tests|PASSED$$)' >/dev/null; then \
-	    echo 'No tests found in $(T).'; exit 1; \
-	fi
-TRIAL = -m twisted.trial $(if $(JOBS),--jobs=$(JOBS)) $(T)
+TRIAL = -m tests.runner $(if $(JOBS),--jobs=$(JOBS)) $(T)
+# A recipe that names $(MAKE) itself would run even under `make --dry-run`.
+CHECK = MAKEFLAGS= $(MAKE) --no-print-directory check VENV=$(VENV)
 
-test: check tools
-	@$(REQUIRE_TESTS)
-	$(BIN)/python $(TRIAL)
+# The checks use one core, so they run beside the tests. Their output is shown only if they fail.
+test: $(VENV)/dev.stamp $(BIOME)/stamp tools
+	@{ report=$$($(CHECK) 2>&1) || { printf '%s\n' "$$report"; false; }; } & \
+	    $(BIN)/python $(TRIAL); status=$$?; \
+	    wait $$! || { echo 'make check failed: see above.'; exit 1; }; exit $$status
 
 # Every process writes its own data file (see setup.cfg). The report is made even if tests fail.
 coverage: $(VENV)/dev.stamp tools
-	@$(REQUIRE_TESTS)
 	rm -rf build/coverage
 	$(BIN)/coverage run $(TRIAL); status=$$?; \
 	    $(BIN)/coverage combine --quiet && $(BIN)/coverage report && $(BIN)/coverage html && exit $$status

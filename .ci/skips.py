@@ -1,5 +1,5 @@
 """
-Check the skips in trial's output against ``allowed-skips``.
+Check the skips in the output of ``make test`` against ``allowed-skips``.
 
 Usage: ``skips.py LOG``.  Prints the number of allowed skips, and describes the others on standard error.
 """
@@ -9,8 +9,8 @@ import sys
 from fnmatch import fnmatchcase
 from pathlib import Path
 
-# Trial's final report, with or without --jobs, has one block per message, which ends with the tests' IDs.
-BLOCK = re.compile(r"^=+\n\[SKIPPED\]\n(.*?)\n\n((?:[^\W\d]\S*\n)+)(?=={20}|-{20})", re.DOTALL | re.MULTILINE)
+# The report of tests/runner.py has one line per message.
+SKIPS = re.compile(r"^Skipped (\d+): (.*)$", re.MULTILINE)
 
 
 def main(log: Path) -> None:
@@ -18,12 +18,11 @@ def main(log: Path) -> None:
     lines = Path(__file__).with_name("allowed-skips").read_text().splitlines()
     patterns = [line for line in lines if line and not line.startswith("#")]
     allowed = 0
-    for message, block in BLOCK.findall(log.read_text(errors="replace")):
-        tests = block.split()
+    for count, message in SKIPS.findall(log.read_text(errors="replace")):
         if any(fnmatchcase(message, pattern) for pattern in patterns):
-            allowed += len(tests)
+            allowed += int(count)
         else:
-            print(f"Unexpected skip: {message}", *tests, sep="\n    ", file=sys.stderr)
+            print(f"Unexpected skip: {message}", file=sys.stderr)
     print(allowed)
 
 

@@ -12,14 +12,15 @@ ALLOWED = "takes long: set INTEROP_LONG=1"
 
 
 class CIScriptTests(SynchronousTestCase):
-    def run_ci(self, skip_messages, trial_flags="", pipe=""):
-        """Run the script on a project that has one passing test, and one skipped test for each message."""
+    def run_ci(self, skip_messages, trial_flags="", pipe="", body="def test_passes(self): pass"):
+        """Run the script on a project that has the tests in ``body``, and a skipped test for each message."""
         project = Path(self.mktemp()).absolute()
         shutil.copytree(Path(__file__).parents[1] / ".ci", project / ".ci")
+        shutil.copy(Path(__file__).with_name("runner.py"), project)
         (project / "Makefile").write_text(
-            f"test:\n\t{sys.executable} -m twisted.trial {trial_flags} sample {pipe}\n"
+            f"test:\n\t@{sys.executable} -m runner {trial_flags} sample {pipe}\n"
         )
-        lines = ["import unittest", "class Tests(unittest.TestCase):", "    def test_passes(self): pass"]
+        lines = ["import unittest", "class Tests(unittest.TestCase):", f"    {body}"]
         lines += [f"    def test_{n}(self): self.skipTest({text!r})" for n, text in enumerate(skip_messages)]
         (project / "sample.py").write_text("\n".join(lines))
         environment = {**os.environ, "PYTHONPATH": str(project), "MAKEFLAGS": ""}
@@ -35,19 +36,32 @@ class CIScriptTests(SynchronousTestCase):
         starts = [line.partition("*")[0] for line in lines if not line.startswith("#")]
         self.assertEqual([], [start for start in starts if start not in sources])
 
-    def test_run_without_skips_passes(self):
+    def test_run_without_skips_passes_and_names_no_test(self):
         status, lines = self.run_ci([])
         self.assertEqual((0, "1 passed, 0 failed"), (status, lines[-1]))
+        self.assertNotIn("test_passes", str(lines))
+
+    def test_failed_test_is_named_before_the_report_with_its_traceback(self):
+        status, lines = self.run_ci([], body="def test_fails(self): self.fail('on purpose')")
+        self.assertEqual((1, "0 passed, 1 failed"), (status, lines[-1]))
+        self.assertLess(lines.index("FAIL: sample.Tests.test_fails"), lines.index("[FAIL]"))
+        self.assertIn("builtins.AssertionError: on purpose", lines)
+
+    def test_parallel_run_without_tests_fails(self):
+        status, lines = self.run_ci([], "--jobs=2", body="pass")
+        self.assertEqual((1, "0 passed, 0 failed"), (status, lines[-1]))
+        self.assertIn("No tests found in sample.", lines)
 
     def test_listed_skips_are_counted_and_do_not_fail_the_run(self):
         status, lines = self.run_ci([ALLOWED, ALLOWED, "needs chromedriver and Chromium"])
         self.assertEqual((0, "1 passed, 0 failed, 3 skipped"), (status, lines[-1]))
+        self.assertIn(f"Skipped 2: {ALLOWED}", lines)
 
     def test_unlisted_skips_fail_a_parallel_run_and_are_named(self):
         status, lines = self.run_ci(["needs a tool", ALLOWED, f"{ALLOWED}\n\nand more"], "--jobs=2")
         self.assertEqual((1, "1 passed, 2 failed, 1 skipped"), (status, lines[-1]))
-        self.assertEqual("    sample.Tests.test_0", lines[lines.index("Unexpected skip: needs a tool") + 1])
+        self.assertIn("Unexpected skip: needs a tool", lines)
 
-    def test_ci_run_fails_if_a_skipped_test_is_counted_but_not_named_in_the_trial_output(self):
-        status, lines = self.run_ci([ALLOWED], pipe="| grep -v SKIPPED")
+    def test_ci_run_fails_if_a_skipped_test_is_counted_but_its_reason_is_not_reported(self):
+        status, lines = self.run_ci([ALLOWED], pipe="| grep -v Skipped")
         self.assertEqual((1, "1 passed, 1 failed"), (status, lines[-1]))

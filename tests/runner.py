@@ -1,0 +1,57 @@
+"""Run trial with a report that is short unless a test fails: ``python -m tests.runner [ARGUMENT...]``."""
+
+import sys
+import time
+from collections import Counter
+from functools import partial
+
+from twisted.scripts import trial
+from twisted.trial.reporter import Reporter
+
+PROGRESS_INTERVAL_SECONDS = 60
+
+
+class BriefReporter(Reporter):
+    """Reports progress periodically, names a failed test at once, and counts the skips by reason."""
+
+    def __init__(self, *arguments, total, **keywords):
+        super().__init__(*arguments, **keywords)
+        self._total = total
+        self._progress_due = time.monotonic() + PROGRESS_INTERVAL_SECONDS
+
+    def addFailure(self, test, failure):
+        super().addFailure(test, failure)
+        self._writeln(f"FAIL: {test.id()}")
+
+    def addError(self, test, error):
+        super().addError(test, error)
+        self._writeln(f"ERROR: {test.id()}")
+
+    def stopTest(self, test):
+        super().stopTest(test)
+        if time.monotonic() >= self._progress_due:
+            self._progress_due = time.monotonic() + PROGRESS_INTERVAL_SECONDS
+            self._writeln(f"{self.testsRun} of {self._total} tests, at {test.id().rsplit('.', 2)[0]}")
+
+    def _printResults(self, flavor, results, formatter):
+        if results is not self.skips:
+            super()._printResults(flavor, results, formatter)
+            return
+        # .ci/skips.py parses these lines.
+        for reason, count in Counter(" ".join(str(reason).split()) for _, reason in results).most_common():
+            self._writeln(f"Skipped {count}: {reason}")
+
+
+def main():
+    options = trial.Options()
+    options.parseOptions()
+    suite = trial._getSuite(options)
+    # With --jobs, trial would hang.
+    if not suite.countTestCases():
+        sys.exit(f"No tests found in {' '.join(options['tests'])}.")
+    options["reporter"] = partial(BriefReporter, total=suite.countTestCases())
+    sys.exit(not trial._makeRunner(options).run(suite).wasSuccessful())
+
+
+if __name__ == "__main__":
+    main()
