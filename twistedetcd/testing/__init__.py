@@ -2,8 +2,8 @@
 Test support for twistedetcd, its plugins and the applications that use it.
 
 - ``server``, ``cluster``, ``fixtures``: a real member and an in-memory cluster for application tests;
-- ``applier``, ``backend``, ``wal``, ``files``, ``snapshotter``, ``peertransport``, ``channel``: conformance
-  suites;
+- ``applier``, ``backend``, ``wal``, ``files``, ``snapshotter``, ``peertransport``,
+  ``channel``: conformance suites;
 - ``simulated_files``, ``memory_wal``, ``memory_snapshots``, ``network``, ``memorynet``, ``peers``, ``clock``:
   test doubles;
 - ``simulation``: full clusters with clients and fault injection; ``raftsim``: the Raft core only;

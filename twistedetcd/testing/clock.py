@@ -83,8 +83,8 @@ class MachineClock(Timers):
 
     Attributes:
         paused: Whether scheduled calls are held back.
-        failed: Called in the ``except`` clause when a call raises.  If unset, the exception propagates from
-            `run_until`.
+        failed: Called in the ``except`` clause when a call raises.  If unset,
+            the exception propagates from `run_until`.
     """
 
     def __init__(self, world: SimulatedClock, rate: float = 1.0, shown: float = 0.0) -> None:

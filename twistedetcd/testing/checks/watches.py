@@ -26,8 +26,8 @@ def check_watches(history: History, witness: Witness | None, settled: bool) -> I
     Args:
         history: The recorded operations and watches.
         witness: The changes that were committed; without it only the order of events is checked.
-        settled: Whether the cluster had time at the end to send all events to the watches that are still
-            open.
+        settled: Whether the cluster had time at the end to send all events to the watches
+            that are still open.
     """
     compactions = RunningMaximum(
         [

@@ -3,8 +3,8 @@ A runner for data-driven Raft tests in the text format of etcd-io/raft's test da
 
 ``python -m twistedetcd.testing.vectors DIR...`` runs every ``*.txt`` under the directories.  A file is a
 sequence of *directives*: a command, optional input, ``----``, and the expected output.  Its commands
-determine its kind: cluster interactions (`commands`), configuration changes (`changes`) or quorums
-(`quorums`).
+determine its kind: cluster interactions (`commands`),
+configuration changes (`changes`) or quorums (`quorums`).
 
 The format is extended with the commands ``read-index ID WORD`` and
 ``report-snapshot ID TO status=finish|failure``, and the ``add-nodes`` options ``inflight-bytes``,
