@@ -1,5 +1,8 @@
 """The tests, which ``trial`` runs."""
 
+import gc
+import os
+
 from twisted.python import log
 
 from tests import examples  # puts the plugins below examples/ on Python's path, before a test imports them
@@ -12,3 +15,7 @@ for observer in log.theLogPublisher.observers:
     if getattr(observer, "__qualname__", "") == "WorkerLogObserver.emit":
         log.removeObserver(observer)
         log.addObserver(log.FileLogObserver(open("worker.log", "a", errors="backslashreplace")).emit)  # noqa: SIM115
+        # Each worker has its own directory, in which Hypothesis would analyze the whole source again.
+        os.environ.setdefault("HYPOTHESIS_STORAGE_DIRECTORY", os.path.abspath("../.hypothesis"))
+        if hasattr(gc, "set_threshold"):  # not on PyPy
+            gc.set_threshold(10_000)  # Simulations allocate much, and a worker has a large heap to traverse.

@@ -5,6 +5,7 @@ from random import Random
 from google.protobuf.message_factory import GetMessageClass
 
 from tests.api.calls import APICase
+from tests.interop.servers import LONG
 from tests.server.harness import Client, HeldWAL, MemberHarness
 from twistedetcd.apply import request as kinds
 from twistedetcd.auth.store import Caller
@@ -34,7 +35,7 @@ PADDED = b"\n\x01k\x12" + padded_varint(200) + b"v" * 200 + field(0x7A, bytes(16
 
 class CanonicalRequestTests(APICase):
     def test_unusually_encoded_requests_are_logged_in_canonical_form(self):
-        random, logged = Random(1), set()
+        random, logged, rounds = Random(1), set(), 150 if LONG else 50
         for path, method in METHODS.items():
             if self.methods[path.encode()].unary is None or "Cluster" in path:
                 continue
@@ -42,7 +43,7 @@ class CanonicalRequestTests(APICase):
             self.running.propose(kinds.AUTH_USER_ADD, pb.AuthUserAddRequest(name="root"))
             self.running.propose(kinds.AUTH_ROLE_ADD, pb.AuthRoleAddRequest(name="root"))
             self.running.propose(kinds.LEASE_GRANT, pb.LeaseGrantRequest(ID=1, TTL=100))
-            for _ in range(10 if "password" in method.request.DESCRIPTOR.fields_by_name else 150):
+            for _ in range(10 if "password" in method.request.DESCRIPTOR.fields_by_name else rounds):
                 self.begin(path, noncanonical_encoding(random, random_message(random, method.request)))
                 self.running.end_turn()
             self.assertEqual([], self.running.failures, path)

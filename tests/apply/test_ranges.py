@@ -11,6 +11,7 @@ from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.apply.harness import ApplierHarness
+from tests.interop.servers import LONG
 from twistedetcd.apply import ranges
 from twistedetcd.apply.ranges import execute_range, range_end_to_store_end
 from twistedetcd.apply.responses import range_response
@@ -150,7 +151,7 @@ class FilterTests(RangeCase):
         self.assertEqual(("ad", False, 4), self.find(min_mod_revision=6, limit=2))
         self.assertEqual(("d", False, 4), self.find(min_mod_revision=7, limit=1))
 
-    @settings(derandomize=True, deadline=None, database=None, max_examples=200)
+    @settings(derandomize=True, deadline=None, database=None, max_examples=200 if LONG else 100)
     @given(
         limit=st.integers(-1, 5),
         order=st.sampled_from([NONE, ASCEND, DESCEND]),

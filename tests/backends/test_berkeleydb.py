@@ -54,7 +54,7 @@ class BerkeleyDBConformanceTests(BackendKit, SynchronousTestCase):
             for offset in range(-2, 3)
         ]
         keys = [b"k" + bytes(number) for number in range(len(lengths))]  # These resemble fragment keys.
-        for _ in range(3):
+        for _ in range(3 if LONG else 2):
             random.shuffle(lengths)
             values = dict(zip(keys, map(random.randbytes, lengths), strict=True))
             self.backend.write({TEST_BUCKET_NAME: values})

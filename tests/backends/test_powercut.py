@@ -14,6 +14,7 @@ from twisted.trial.unittest import SkipTest, SynchronousTestCase
 from tests import examples
 from tests.backends.powercut import COMMAND, SECTOR, Disk
 from tests.backends.writing import BUCKET, OPENED, batches, compaction_batches, factory_named
+from tests.interop.servers import LONG, if_long
 from tests.mvcc.stores import Stack, run
 from twistedetcd.backends.berkeleydb import PAGE_BYTES, db
 from twistedetcd.errors import BackendError
@@ -111,8 +112,10 @@ class PowerCutTests(PowerCutCase):
         if db is None:
             raise SkipTest("needs berkeleydb")
         factory = "twistedetcd.backends.berkeleydb:BerkeleyDBFactory"
+        self.cuts = CUTS if LONG else CUTS // 3
         self.check(factory, PAGE_BYTES)
-        self.check(factory, may_report_corruption=True)
+        if LONG:
+            self.check(factory, may_report_corruption=True)
 
     def test_sqlite_example_keeps_acknowledged_batches_after_power_loss(self) -> None:
         self.check("twistedetcd_parts.engine:SQLiteFactory")
@@ -146,6 +149,7 @@ class CompactionPowerCutTests(PowerCutCase):
         self.check("twistedetcd.backends.lmdb:LMDBFactory")
         self.assertGreater(self.resumed_count, 0)
 
+    @if_long
     def test_berkeleydb_store_resumes_its_compaction(self) -> None:
         if db is None:
             raise SkipTest("needs berkeleydb")

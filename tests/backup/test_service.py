@@ -727,6 +727,7 @@ class SettingsTests(BackupCase):
         self.assertRaises(BackupError, targets.open_target, "s3://abc")
 
     def test_regular_file_as_target_is_reported_by_the_member_and_the_tools(self):
+        self.patch(targets, "RETRY_DELAYS_SECONDS", (0, 0, 0))
         self.source.touch()
         self.start()
         self.assertIn("Not a directory", "".join(self.warnings))

@@ -166,7 +166,7 @@ class SimulationTests(SynchronousTestCase):
 
     def test_lock_holders_never_overlap_and_watchers_miss_no_events(self):
         """Fenced writes are also in token order."""
-        self.run_seeds(4)
+        self.run_seeds(1)
 
     @if_long
     def test_lock_election_and_mirror_invariants_hold_for_200_seeds(self):

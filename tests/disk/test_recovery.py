@@ -12,6 +12,7 @@ from twisted.internet.defer import Deferred
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.disk.harness import CONFIG, DiskMember, RecordingClient
+from tests.interop.servers import LONG
 from tests.logs import captured_logs
 from tests.server.harness import Client
 from twistedetcd.apply import request as kinds
@@ -405,7 +406,8 @@ class KnownFailureTests(DiskCase):
 
     def test_crash_at_any_step_of_a_snapshot_loses_no_acknowledged_put(self) -> None:
         for step in range(60):
-            for keep_probability in (0.0, 0.5, 1.0):
+            probabilities = (0.0, 0.5, 1.0)
+            for keep_probability in probabilities if LONG else [probabilities[step % 3]]:
                 self.setUp()
                 member = self.start(files_kept=1)
                 self.put(member, 30)

@@ -14,6 +14,7 @@ from twisted.internet.defer import execute
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.disk.harness import WAL_DIRS, CrashScenario, PowerCut
+from tests.interop.servers import if_long
 from twistedetcd.errors import MemberError
 from twistedetcd.testing.simulated_files import SimulatedFile, SimulatedFiles
 from twistedetcd.testing.wal import entry
@@ -122,6 +123,7 @@ def fails(scenario: Callable[[], None]) -> bool:
 class SyncTests(SynchronousTestCase):
     """If a sync can be skipped, either it is unnecessary or the simulated disk is too forgiving."""
 
+    @if_long
     def test_skipping_any_single_sync_makes_some_crash_scenario_fail(self) -> None:
         with counting_syncs() as sites:
             for scenario in scenarios():

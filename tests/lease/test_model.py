@@ -13,6 +13,7 @@ from hypothesis.stateful import (
 )
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.interop.servers import LONG
 from twistedetcd.backends.memory import MemoryBackend
 from twistedetcd.errors import LeaseExistError, LeaseNotFoundError
 from twistedetcd.lease.lessor import Lessor
@@ -190,7 +191,7 @@ class ModelTests(SynchronousTestCase):
         run_state_machine_as_test(
             LessorMachine,
             settings=settings(
-                max_examples=100,
+                max_examples=100 if LONG else 30,
                 stateful_step_count=40,
                 derandomize=True,
                 deadline=None,

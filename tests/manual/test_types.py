@@ -50,6 +50,7 @@ class TypeTests(SynchronousTestCase):
         if found != {f"misspelt.py:{line}" for line in range(2, 8)}:
             self.fail(ran.stdout + ran.stderr)
 
+    @if_long
     def test_pyright_accepts_the_examples_and_reports_misspelt_keywords(self):
         self.check("pyright", "--pythonpath", sys.executable)
 

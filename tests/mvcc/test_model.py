@@ -19,6 +19,7 @@ from hypothesis.stateful import (
 )
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.interop.servers import LONG
 from tests.mvcc.model import Model, Record
 from tests.mvcc.stores import Stack, run
 from twistedetcd.backends.lmdb import LMDBBackend
@@ -321,7 +322,7 @@ class ModelTests(SynchronousTestCase):
     """
 
     def test_store_matches_the_model_on_the_memory_backend(self) -> None:
-        check(StoreMachine, examples=80, steps=40)
+        check(StoreMachine, examples=80 if LONG else 40, steps=40)
 
     def test_store_matches_the_model_on_lmdb(self) -> None:
-        check(LMDBMachine, examples=20, steps=30)
+        check(LMDBMachine, examples=20 if LONG else 8, steps=30)

@@ -14,6 +14,7 @@ from typing import Any, NamedTuple
 
 from twisted.trial.unittest import FailTest, SynchronousTestCase
 
+from tests.interop.servers import LONG
 from tests.mvcc.model import Model, Record, in_range
 from tests.mvcc.watch_harness import Receiver, WatchedStack, parse_events
 from twistedetcd.mvcc import catchup, txn, watch
@@ -23,7 +24,9 @@ from twistedetcd.mvcc.watch_index import Watch
 from twistedetcd.pb.kv_pb2 import Event
 
 # Any others may be tried with WATCH_SEEDS=5,6,7.
-SEEDS = [int(seed) for seed in os.environ.get("WATCH_SEEDS", "1,2,3,4,5,6,7,8").split(",")]
+SEEDS = [
+    int(seed) for seed in os.environ.get("WATCH_SEEDS", "1,2,3,4,5,6,7,8" if LONG else "1,2,3,4").split(",")
+]
 STEPS = 1000
 KEYS = [b"a", b"ab", b"b", b"c", b"d"]
 ENDS = [None, None, b"", b"b", b"c", b"d"]
@@ -427,15 +430,13 @@ class FalselySynced(Faulty):
 class MutationTests(GuaranteesCase):
     """The checker detects deliberately broken implementations."""
 
-    def violations(self, faulty: Callable[..., Watches]) -> set[str]:
-        """Return the violations detected over several seeds."""
-        problems = set()
+    def violations(self, faulty: Callable[..., Watches]) -> Iterator[str]:
+        """Yield the violations detected over several seeds, running no more seeds than the caller needs."""
         for seed in range(1, 6):
             try:
                 Simulation(seed, faulty).run(STEPS)
             except FailTest as problem:
-                problems.add(str(problem))
-        return problems
+                yield str(problem)
 
     def test_checker_detects_every_injected_watch_bug(self) -> None:
         for faulty in (
@@ -449,10 +450,12 @@ class MutationTests(GuaranteesCase):
             IgnoringBackpressure,
             FalselySynced,
         ):
-            self.assertTrue(self.violations(faulty), faulty.__name__)
+            self.assertTrue(any(self.violations(faulty)), faulty.__name__)
 
     def test_checker_names_the_violated_guarantee(self) -> None:
         self.assertIn(
             "told of something after it was compacted away", self.violations(DeliveringAfterCompaction)
         )
-        self.assertEqual({"a revision came twice, in two parts, or too late"}, self.violations(Splitting))
+        self.assertEqual(
+            {"a revision came twice, in two parts, or too late"}, set(self.violations(Splitting))
+        )

@@ -9,13 +9,14 @@ from functools import cache
 
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.interop.servers import LONG
 from twistedetcd.raft.log import RaftLog
 from twistedetcd.testing.raftsim.__main__ import main
 from twistedetcd.testing.raftsim.rules import Invariant
 from twistedetcd.testing.raftsim.simulation import SimulationResult, run
 from twistedetcd.testing.raftsim.world import COVERAGE_COUNTER_NAMES
 
-SEEDS = 72
+SEEDS = 72 if LONG else 18
 """`make fuzz-raft` runs more."""
 
 _run = cache(run)
@@ -50,8 +51,12 @@ class SeedTests(SynchronousTestCase):
         self.check_shard(5)
 
     def test_simulation_seeds_together_reach_every_tracked_raft_scenario(self) -> None:
-        reached = sum((_run(seed).coverage for seed in range(SEEDS)), Counter[str]())
-        self.assertEqual([], [name for name in COVERAGE_COUNTER_NAMES if not reached[name]])
+        reached = Counter[str]()
+        for seed in range(72):
+            reached += _run(seed).coverage
+            if not (missing := [name for name in COVERAGE_COUNTER_NAMES if not reached[name]]):
+                break
+        self.assertEqual([], missing)
 
 
 class ReplayTests(SynchronousTestCase):

@@ -7,6 +7,7 @@ from typing import Any
 
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.interop.servers import LONG
 from tests.server.harness import (
     ELECTION_SECONDS,
     TIMEOUT_SECONDS,
@@ -440,7 +441,7 @@ class CheckpointTests(LeaseCase):
 class CrashTests(LeaseCase):
     """Leases honor every acknowledged TTL, however often the member crashes."""
 
-    SEEDS = 25
+    SEEDS = 25 if LONG else 6
     LEASES = 6
 
     def test_no_lease_expires_before_its_acknowledged_ttl_across_crashes(self) -> None:

@@ -15,7 +15,7 @@ from twisted.internet.testing import MemoryReactorClock
 from twisted.python.failure import Failure
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.interop.servers import free_ports
+from tests.interop.servers import LONG, free_ports
 from tests.service.support import (
     ServiceCase,
     config_of,
@@ -109,7 +109,7 @@ class LifecycleTests(ServiceCase):
         self.assert_nothing_left()
 
     @inlineCallbacks
-    def test_fifty_restarts_leak_no_descriptors_threads_or_timers(self) -> Any:
+    def test_restarts_leak_no_descriptors_threads_or_timers(self) -> Any:
         pair = []
         for name in ("one", "two"):
             # A restart reuses its ports, and another process can take an ephemeral one in between.
@@ -119,7 +119,7 @@ class LifecycleTests(ServiceCase):
             pair.append(EtcdService(config, reactor))
         self.services += pair
         left = set()
-        for cycle in range(50):
+        for cycle in range(50 if LONG else 8):
             for etcd in pair:
                 etcd.startService()
             for etcd in pair:

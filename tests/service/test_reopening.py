@@ -11,7 +11,7 @@ from twisted.internet.defer import gatherResults
 from twisted.internet.task import deferLater
 from twisted.python.failure import Failure
 
-from tests.interop.servers import free_ports, if_long
+from tests.interop.servers import LONG, free_ports, if_long
 from tests.service.support import ServiceCase, no_file, reactor
 from twistedetcd import prefix
 from twistedetcd.config import parse
@@ -154,7 +154,7 @@ class ReopeningTests(AutoCase):
             etcd.startService()
             await etcd.ready
             self.assertEqual(str(step).encode(), (await etcd.client.get("key")).value)
-            turns += 1 + turns // 2
+            turns += 1 + (turns // 2 if LONG else 2 * turns)
         self.assertEqual([], self.failures)
 
     async def test_stop_from_a_call_that_the_outage_fails_leaves_nothing_open(self):

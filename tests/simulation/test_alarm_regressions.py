@@ -15,7 +15,7 @@ from twistedetcd.testing.simulation.machine import Machine
 
 QUOTA_BYTES = 200_000
 VALUE_BYTES = 2000
-CHECK_SECONDS = 60.0
+CHECK_SECONDS = 15.0
 
 
 class AlarmScenario(MembershipScenario):
@@ -272,7 +272,11 @@ class PeriodicCorruptionCheckTests(CorruptionScenario):
 class CompactHashCheckTests(PeriodicCorruptionCheckTests):
     """The corruption tests with the check that follows a compaction."""
 
-    flags = (*AlarmScenario.flags, "--feature-gates=CompactHashCheck=true")
+    flags = (
+        *AlarmScenario.flags,
+        "--feature-gates=CompactHashCheck=true",
+        f"--compact-hash-check-time={CHECK_SECONDS:g}s",
+    )
 
     def corrupt_value(self, machine: Machine) -> None:
         """Corrupt a value, then compact."""

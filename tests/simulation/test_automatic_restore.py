@@ -6,7 +6,7 @@ from dataclasses import replace
 from twisted.internet.defer import Deferred
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.interop.servers import if_long
+from tests.interop.servers import LONG, if_long
 from tests.simulation.test_auto_cluster import AutoScenario
 from twistedetcd.backup import rehearsal
 from twistedetcd.backup.catalog import find_timelines
@@ -115,7 +115,7 @@ class RestoreTests(RestoreScenario):
         self.assertNotIn("as requested", " ".join(self.log))
 
     def test_chosen_point_is_restored_once_and_refused_at_the_next_disaster(self):
-        for is_time in (False, True):
+        for is_time in (False, True) if LONG else (True,):
             self.create()
             self.form()
             point = format_time(round(1000 * self.machine.read_wall_clock())) if is_time else "2"

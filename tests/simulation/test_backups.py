@@ -4,6 +4,8 @@ from collections import Counter
 
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.interop.servers import LONG
+from tests.simulation.detection import until_detected
 from twistedetcd.backup.confirmation import QuorumConfirmation
 from twistedetcd.backup.coverage import Coverage, DatedPeriod
 from twistedetcd.backup.writer import TimelineWriter
@@ -18,7 +20,7 @@ SEEDS = range(1, 9)
 class BackupSeedTests(SynchronousTestCase):
     def test_restores_obey_the_rule_under_random_faults(self):
         total = Counter()
-        for seed, members in ((1, 1), (1, 3), (2, 3), (4, 3)):
+        for seed, members in ((1, 1), (1, 3), (2, 3), (4, 3))[: 4 if LONG else 2]:
             result = run_with_backups(seed, SECONDS, members)
             self.assertTrue(result.passed, f"--backups --members {members}: {describe(result)}")
             total += result.counts
@@ -36,9 +38,10 @@ class BackupSeedTests(SynchronousTestCase):
 class BackupMutationTests(SynchronousTestCase):
     """Each test puts a bug back, which one of the seeds must detect."""
 
-    def assert_detected(self, text, *kinds, seeds=SEEDS):
-        problems = (one for seed in seeds for one in run_with_backups(seed, SECONDS, 3, kinds).problems)
-        self.assertTrue(any(text in problem for problem in problems))
+    def assert_detected(self, text, *kinds, seeds=SEEDS, seconds=SECONDS):
+        problems = (one for seed in seeds for one in run_with_backups(seed, seconds, 3, kinds).problems)
+        with until_detected(text):
+            self.assertTrue(any(text in problem for problem in problems))
 
     def test_detects_coverage_that_advances_without_a_quorum(self):
         async def confirm(self):
@@ -59,4 +62,4 @@ class BackupMutationTests(SynchronousTestCase):
             self._advance_to(self._list_timeline(self._state).all_segments[-1])
 
         self.patch(TimelineWriter, "_leave_timeline_to_other_writer", adopt_newest_segment)
-        self.assert_detected("restoring")
+        self.assert_detected("restoring", seeds=range(2, 40), seconds=12.0)

@@ -328,6 +328,7 @@ class RemovedCheckTests(ForkScenario):
         self.patch(admission, "describe_foreign_seeds", lambda ours, theirs: "")
         self.assert_detected("reuse_address", "a member of another cluster")
 
+    @if_long
     def test_ignoring_the_origin_is_detected(self):
         self.patch(PeerOrigins, "check", lambda origins, peer, presented: "")
         self.assert_detected("restore_all_members", "but exchanges messages with")

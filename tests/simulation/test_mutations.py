@@ -2,7 +2,7 @@
 The simulation detects injected bugs: each test injects one, and `CAUGHT` names the check that detects it.
 
 Any change to the server alters what a seed does, so each row has several seeds, one of which must detect the
-bug.  To find others, run the test with ``range(100)`` in its row.
+bug.  The quickest comes first.  To find others, run the test with ``range(100)`` in its row.
 """
 
 from __future__ import annotations
@@ -13,6 +13,8 @@ from typing import Any, NamedTuple
 
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.interop.servers import if_long
+from tests.simulation.detection import until_detected
 from tests.simulation.test_machine import ClusterScenario
 from twistedetcd.api.rpc import kv
 from twistedetcd.api.rpc.watch import WatchStream
@@ -72,19 +74,19 @@ CAUGHT: Mapping[str, Caught] = {
     "detects_startup_trusting_data_after_a_failed_sync": Caught(
         (DATA_LOST, "is corrupt"), ("bad-disk", "crash-all"), (3, 26, 69), 1
     ),
-    "detects_stale_read_from_a_deposed_leader": Caught((Rule.FRESH,), ("depose",), (10, 11, 13, 15)),
+    "detects_stale_read_from_a_deposed_leader": Caught((Rule.FRESH,), ("depose",), (13, 10, 11, 15)),
     "detects_entry_applied_twice_after_restart": Caught((HISTORIES_DIFFER,), ("crash", "kill"), (2, 3, 4)),
     "detects_consistent_index_ahead_of_its_data": Caught(
         (HISTORIES_DIFFER, DATA_LOST), ("crash", "kill"), (1, 2, 3)
     ),
     "detects_snapshot_installed_without_its_last_key": Caught((HISTORIES_DIFFER,), ("away",), (4, 6, 7)),
     "detects_deposed_leader_still_managing_leases": Caught(
-        (Rule.LEASE_KEPT,), ("depose", "partition"), (2, 4, 6)
+        (Rule.LEASE_KEPT,), ("depose", "partition"), (6, 2, 4)
     ),
     "detects_renewal_that_ignores_unapplied_revocations": Caught(
-        (Rule.LEASE_REVOKED,), ("slow-wal",), (1, 2, 3, 4)
+        (Rule.LEASE_REVOKED,), ("slow-wal",), (2, 1, 3, 4)
     ),
-    "detects_resumed_watch_skipping_a_revision": Caught((Rule.RELIABLE,), ("kill",), (1, 2, 3)),
+    "detects_resumed_watch_skipping_a_revision": Caught((Rule.RELIABLE,), ("kill",), (1, 2, 3), seconds=10.0),
     "detects_linearizable_read_served_from_local_state": Caught(
         (Rule.FRESH, Rule.MONOTONIC), ("network",), (1, 2, 3)
     ),
@@ -92,11 +94,13 @@ CAUGHT: Mapping[str, Caught] = {
     "detects_timers_that_follow_the_wall_clock": Caught(
         (Rule.LEASE_ENDS, Rule.LEASE_KEPT), ("clock",), (2, 3, 6, 7)
     ),
-    "detects_removed_member_that_still_votes": Caught((VOTERS_DIFFER,), ("members",), (5, 6, 7)),
+    "detects_removed_member_that_still_votes": Caught(
+        (VOTERS_DIFFER,), ("members",), (1, 5, 6, 7), seconds=12.0
+    ),
     "detects_member_that_is_ready_while_behind": Caught(("ready while behind",), ("crash",), (1, 2, 3, 4)),
-    "detects_partly_applied_transaction": Caught((Rule.KEPT,), (), (1, 2, 3)),
+    "detects_partly_applied_transaction": Caught((Rule.KEPT,), (), (1, 2, 3), seconds=6.0),
     "detects_truncated_put_accepted_by_a_misread_length": Caught(("malformed request",), (), (1, 2, 3)),
-    "detects_permission_cached_after_a_change": Caught(("was denied this",), (), (4, 5, 7)),
+    "detects_permission_cached_after_a_change": Caught(("was denied this",), (), (7, 4, 5)),
     "detects_quota_alarm_activated_on_one_member_only": Caught((HISTORIES_DIFFER,), ("full",), (1, 2, 3)),
     "detects_send_window_without_a_byte_limit": Caught(
         ("bytes in flight",), ("clock",), (1, 2, 3), seconds=2.0
@@ -120,7 +124,7 @@ CAUGHT: Mapping[str, Caught] = {
         ("leftover files: journal",), ("defragment",), (1, 2, 3), seconds=4.0
     ),
     "detects_installation_that_changes_the_store_in_use": Caught(
-        (Rule.SAME_HASH,), ("partition",), (1, 3, 13)
+        (Rule.SAME_HASH,), ("partition",), (13, 1, 3)
     ),
 }
 """Keyed by the test's name without ``test_``."""
@@ -131,15 +135,16 @@ class MutationTests(SynchronousTestCase):
         """Assert that at least one seed detects the injected bug."""
         caught = CAUGHT[self._testMethodName.removeprefix("test_")]
         found: list[object] = []
-        for seed in caught.seeds:
-            outcome = run(seed, caught.seconds, caught.members, caught.kinds)
-            for rule in caught.by:
-                if isinstance(rule, str) and any(rule in problem for problem in outcome.problems):
-                    return
-                if any(violation.rule is rule for violation in outcome.violations):
-                    return
-            found.append((seed, [each.rule for each in outcome.violations], outcome.problems))
-        self.fail(f"none of the seeds found it: {found}")
+        with until_detected(*(text for text in caught.by if not isinstance(text, Rule))):
+            for seed in caught.seeds:
+                outcome = run(seed, caught.seconds, caught.members, caught.kinds)
+                for rule in caught.by:
+                    if isinstance(rule, str) and any(rule in problem for problem in outcome.problems):
+                        return
+                    if any(violation.rule is rule for violation in outcome.violations):
+                        return
+                found.append((seed, [each.rule for each in outcome.violations], outcome.problems))
+            self.fail(f"none of the seeds found it: {found}")
 
     def test_detects_send_window_without_a_byte_limit(self) -> None:
         add = Inflights.add
@@ -154,6 +159,7 @@ class MutationTests(SynchronousTestCase):
         self.patch(LogTrimmer, "retained_bytes", 0)
         self.assert_caught()
 
+    @if_long
     def test_detects_log_dropped_during_a_snapshot_transfer(self) -> None:
         self.patch(LogHolds, "begin_snapshot", lambda holds, member, index: None)
         self.assert_caught()

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 
+from tests.interop.servers import LONG
 from tests.simulation.test_alarm_regressions import AlarmScenario
 from twistedetcd.apply import request as kinds
 from twistedetcd.cluster.alarms import NOSPACE
@@ -85,7 +86,7 @@ class HistoryTests(QuotaScenario):
 
     def test_bursts_wait_on_leaders_and_followers_without_an_alarm(self):
         alarms, written_at = self.record_alarms(), {}
-        for number in range(24):
+        for number in range(24 if LONG else 12):
             machine = self.cluster.machines[number % 3]
             outcomes = [self.send_request(self.put_request(), machine) for _ in range(20)]
             while not all(outcomes):
@@ -114,7 +115,7 @@ class HistoryTests(QuotaScenario):
         self.assertEqual((self.compact_revision(), self.alarms()), (-1, {()}))
 
     def test_leader_changes_at_any_step_raise_no_alarm(self):
-        for delay in range(8):
+        for delay in range(0, 8, 1 if LONG else 3):
             while self.share() < 0.89:
                 self.overwrite(1)
             for _ in range(15):

@@ -6,6 +6,7 @@ from twisted.internet.defer import Deferred, gatherResults
 from twisted.internet.task import deferLater
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.interop.servers import LONG, if_long
 from twistedetcd.client.inspection import parse_dump, revert
 from twistedetcd.client.txn import prefix, put
 from twistedetcd.testing.cluster import SimulatedCluster
@@ -132,11 +133,12 @@ class RevertPropertyTests(SynchronousTestCase):
         self.assertTrue(any(violation in self.run_seed(seed).violations for seed in range(5)))
 
     def test_plans_change_only_their_own_keys_and_never_give_a_lock_two_holders(self):
-        for seed in range(3):
+        for seed in range(3 if LONG else 1):
             scenario = self.run_seed(seed)
             self.assertEqual(set(), scenario.violations, f"seed {seed}")
             self.assertGreater(min(len(scenario.executions), scenario.acquisitions), 3, f"seed {seed}")
 
+    @if_long
     def test_a_planner_that_writes_leased_keys_is_detected(self):
         sort = revert._sort_into_plan
         self.patch(

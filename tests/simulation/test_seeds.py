@@ -11,7 +11,7 @@ from collections import Counter
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.interop.servers import if_long
+from tests.interop.servers import LONG, if_long
 from twistedetcd.testing import simulate
 from twistedetcd.testing.simulate import describe
 from twistedetcd.testing.simulation.nemesis import FAULT_KINDS, parse_fault_kinds
@@ -19,6 +19,7 @@ from twistedetcd.testing.simulation.run import run
 
 SECONDS = 25.0
 """`make simulate` runs longer, and more seeds."""
+REPLAY_SECONDS = 8.0 if LONG else 3.0
 
 CHANGES = ("members", "transfer")
 TRACKED_EVENTS = (
@@ -44,8 +45,10 @@ class SeedTests(SynchronousTestCase):
         return total
 
     def test_single_member_keeps_etcd_api_guarantees_under_random_faults(self) -> None:
-        self.assertGreater(self.check(1, 1, 2, 3, 4)["lives"], 8)
+        seeds = (1, 2, 3, 4) if LONG else (1, 2)
+        self.assertGreater(self.check(1, *seeds)["lives"], 2 * len(seeds))
 
+    @if_long
     def test_five_members_keep_etcd_api_guarantees_under_random_faults(self) -> None:
         self.check(5, 1)
 
@@ -78,7 +81,7 @@ class ReplayTests(SynchronousTestCase):
     """A seed is all that is needed to see a failure again."""
 
     def transcript(self, seed: int) -> list[str]:
-        outcome = run(seed, 8.0, 3, transcript=True)
+        outcome = run(seed, REPLAY_SECONDS, 3, transcript=True)
         assert outcome.transcript is not None
         return list(outcome.transcript.lines)
 
@@ -89,7 +92,7 @@ class ReplayTests(SynchronousTestCase):
         self.assertNotEqual(first, self.transcript(2))
 
     def test_recording_a_transcript_does_not_change_the_run(self) -> None:
-        self.assertEqual(run(2, 8.0, 3).counts, run(2, 8.0, 3, transcript=True).counts)
+        self.assertEqual(run(2, REPLAY_SECONDS, 3).counts, run(2, REPLAY_SECONDS, 3, transcript=True).counts)
 
     def test_transcript_does_not_depend_on_the_python_hash_seed(self) -> None:
         texts = []

@@ -8,6 +8,7 @@ from typing import Any
 
 from twisted.internet.defer import Deferred, execute
 
+from tests.interop.servers import LONG
 from tests.simulation.members import MembershipScenario
 from twistedetcd.cluster.legacytree import decode_membership
 from twistedetcd.pb.rpc_pb2 import (
@@ -120,7 +121,7 @@ class SnapshotInstallTests(SnapshotScenario):
 
     def test_defragmentation_and_a_snapshot_may_overlap_in_any_way(self) -> None:
         self.patch(store_copy, "COPY_BATCH_KEYS_MAX", 2)
-        for steps in range(0, 60, 6):
+        for steps in range(0, 60, 6 if LONG else 18):
             away = self.fall_behind(prefix=b"%d-" % steps, count=30)
             self.heal()
             self.images.clear()
@@ -161,7 +162,7 @@ class SnapshotInstallTests(SnapshotScenario):
             away.cut_power_after(syncs, only_syncs=True)
             self.heal()
             self.wait_until(lambda away=away: away.start_count > 1 or self.caught_up(away))
-            syncs, crashed = syncs + 1, away.start_count > 1
+            syncs, crashed = syncs + (1 if LONG else 3), away.start_count > 1
             away.cut_power_after(1_000_000)
             self.wait_until(lambda away=away: self.caught_up(away))
             self.assertEqual(1, len(self.kv_hashes()))

@@ -5,6 +5,7 @@ from contextlib import closing
 from twisted.internet.task import deferLater
 from twisted.python.failure import Failure
 
+from tests.interop.servers import LONG
 from tests.simulation.members import MembershipScenario
 from tests.simulation.test_auto_cluster import AutoScenario
 from tests.simulation.test_warnings import WarningAssertions, WarningScenario
@@ -50,7 +51,7 @@ class DropInTests(WarningScenario):
 
     def test_writes_compactions_and_defragmentations_during_scans_cause_no_warning(self):
         self.write_keys(400)
-        for _ in range(12):
+        for _ in range(12 if LONG else 4):
             self.write_keys(30)
             revision = self.request_and_wait(pb.PutRequest(key=b"k"), self.leader).header.revision
             self.send_request(pb.CompactionRequest(revision=revision), self.leader)

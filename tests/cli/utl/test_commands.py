@@ -18,6 +18,7 @@ from twistedetcd.backends import berkeleydb
 from twistedetcd.cli.commands import find_command
 from twistedetcd.cli.errors import CommandError
 from twistedetcd.cli.printing import format_size
+from twistedetcd.cli.utl import members
 from twistedetcd.cli.utl.commands import UTL_TOOL
 from twistedetcd.cli.utl.main import run
 from twistedetcd.mvcc.hash import KeyValueHash
@@ -41,6 +42,7 @@ class UtlCase(ServiceCase):
     @inlineCallbacks
     def setUp(self) -> Any:
         super().setUp()
+        self.patch(members, "LogOptions", self._small_segment_options)
         etcd = yield self.started()
         yield propose(etcd, "lease_grant", LeaseGrantRequest(ID=7, TTL=1000))
         for number in range(30):

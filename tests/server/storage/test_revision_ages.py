@@ -76,6 +76,7 @@ class RevisionAgeTests(SynchronousTestCase):
         self.assert_age(8 * HOUR + 60, at_most=8 * HOUR + 60)
 
     def test_ages_reach_further_back_than_the_revision_times_in_bounded_space(self):
+        self.patch(revision_ages, "SAVE_INTERVAL_SECONDS", DAY / 4)  # Saving every sample would be slow.
         self.write(20_000, 600)
         self.journal.clear()
         self.restart()

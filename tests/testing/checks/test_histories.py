@@ -4,12 +4,13 @@ from __future__ import annotations
 
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.interop.servers import LONG
 from tests.testing.checks.mutations import SEEDS, world
 from tests.testing.checks.world import World
 from twistedetcd.testing.checks import Change, Rule, Violation, Witness, check
 from twistedetcd.testing.checks.model import ReferenceModel
 
-MORE_SEEDS = range(len(SEEDS), 120)
+MORE_SEEDS = range(len(SEEDS), 120 if LONG else 60)
 
 
 def descriptions(violations: list[Violation]) -> list[str]:
@@ -40,7 +41,7 @@ class HistoryTests(SynchronousTestCase):
             )
             expired += simulated.expired
         for reached in (unknown, resumed, compacted, expired):
-            self.assertGreater(reached, 100)
+            self.assertGreater(reached, 100 if LONG else 50)
 
     def test_valid_histories_pass_with_a_partial_or_missing_server_change_log(self) -> None:
         for seed in SEEDS[:20]:
