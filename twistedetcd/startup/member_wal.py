@@ -1,8 +1,8 @@
 """
 A member's WAL while the member starts, with the raft snapshot from which it was read.
 
-That is the newest snapshot that the WAL records. Unrecorded snapshots are skipped, and corrupt ones are set
-aside.
+That is the newest snapshot that the WAL records. Unrecorded snapshots are skipped,
+and corrupt ones are set aside.
 """
 
 from __future__ import annotations
