@@ -17,6 +17,7 @@ from twisted.trial.unittest import SkipTest, SynchronousTestCase
 from tests.certificates import Authority
 from tests.interop.servers import (
     ENVIRONMENT,
+    LONG,
     READY,
     READY_SECONDS_MAX,
     Server,
@@ -40,6 +41,8 @@ from twistedetcd.pb.rpc_pb2 import (
 
 FAST_ELECTIONS = ("--heartbeat-interval=50", "--election-timeout=500")
 ELECTION_SECONDS = 0.5  # the election timeout in those flags
+QUICK_CHANGES = () if LONG else ("--strict-reconfig-check=false",)
+"""Flags that save the five seconds for which members must be connected before the membership can change."""
 COMMAND_SECONDS_MAX = 30.0
 RETRIED_CALL_SECONDS_MAX = 2.0
 CHANGE_SECONDS_MAX = 20.0

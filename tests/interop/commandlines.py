@@ -76,7 +76,7 @@ class Runner:
         self._directory = Path(directory).absolute()
         self._context = get_context("forkserver")
         modules = {f"twistedetcd.cli.ctl.{name}" for name in (*MODULE_BY_COMMAND.values(), "connecting")}
-        self._context.set_forkserver_preload(sorted(modules))
+        self._context.set_forkserver_preload([__name__, *sorted(modules)])
 
     def run(self, group: Sequence[dict[str, Any]]) -> list[dict[str, Any]]:
         """Run steps concurrently and return their results."""

@@ -88,6 +88,7 @@ class ForkServer:
     def __init__(self) -> None:
         python = os.environ.get("MEMBERS_PYTHON", sys.executable)
         environment = dict(os.environ)
+        environment.pop("PYTHONDONTWRITEBYTECODE", None)  # or each member compiles what it imports late
         if python != sys.executable:
             environment.pop("PYTHONPATH", None)  # trial's workers have this interpreter's own modules there
         self._process = subprocess.Popen(
@@ -100,12 +101,17 @@ class ForkServer:
         self._lock = Lock()
 
     def start(
-        self, flags: Sequence[str], log: Path, directory: Path, environment: Mapping[str, str]
+        self,
+        flags: Sequence[str],
+        log: Path,
+        directory: Path,
+        environment: Mapping[str, str],
+        constants: Mapping[str, float],
     ) -> Child:
-        """Fork a member with these flags, working directory and environment; its output replaces ``log``."""
+        """Fork a member with these settings, as `Server` describes them; its output replaces ``log``."""
         log.write_bytes(b"")
         member = {"flags": flags, "log": str(log), "directory": str(directory), "environment": environment}
-        return Child(self, self.request(**member))
+        return Child(self, self.request(**member, constants=constants))
 
     def request(self, **arguments: Any) -> Any:
         """Send a request to the fork server and return its response."""
@@ -159,7 +165,13 @@ def _save_coverage_before_fatal_signals() -> None:
     signal.signal(SAVE_AND_DIE, lambda *_: save_and_kill(os.getpid(), signal.SIGKILL))
 
 
-def _set_up_child(flags: Sequence[str], log: str, directory: str, environment: Mapping[str, str]) -> None:
+def _set_up_child(
+    flags: Sequence[str],
+    log: str,
+    directory: str,
+    environment: Mapping[str, str],
+    constants: Mapping[str, float],
+) -> None:
     """Set up a forked child as if the console script had been run with these arguments."""
     signal.signal(signal.SIGINT, signal.default_int_handler)
     if MEASURES_COVERAGE:
@@ -177,6 +189,10 @@ def _set_up_child(flags: Sequence[str], log: str, directory: str, environment: M
     if packages := environment.get("PLUGIN_PACKAGES"):  # PYTHONPATH has been read before the fork
         sys.path.append(packages)
         import_module("twisted.plugins").__path__.append(f"{packages}/twisted/plugins")
+    for path, value in constants.items():
+        module, _, name = path.rpartition(".")
+        assert hasattr(import_module(module), name), f"there is no {path}"
+        setattr(import_module(module), name, value)
     sys.argv = [str(script), *flags]
 
 

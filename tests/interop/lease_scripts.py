@@ -641,13 +641,9 @@ SCRIPTS: tuple[Callable[[Recorder], None], ...] = (
     keys_of_a_lease,
     ttl_of_missing_lease,
     listing,
-    listing_after_a_renewal,
     renewals,
     no_renewal_at_all,
     expiry,
-    grant_again_after_expiry,
-    renew_beyond_the_first_ttl,
-    move_key_before_expiry,
     compaction,
     lock_and_unlock,
     lock_errors,
@@ -658,3 +654,10 @@ SCRIPTS: tuple[Callable[[Recorder], None], ...] = (
     election_errors,
     observation,
 )
+SLOW_SCRIPTS: tuple[Callable[[Recorder], None], ...] = (
+    listing_after_a_renewal,
+    grant_again_after_expiry,
+    renew_beyond_the_first_ttl,
+    move_key_before_expiry,
+)
+"""Further scripts that wait for time to pass."""

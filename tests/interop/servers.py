@@ -42,8 +42,15 @@ CALL_SECONDS_MAX = 30.0
 RECONNECT_MILLISECONDS = 200
 RECEIVED_BYTES_MAX = 64 * 1024 * 1024
 SUPPORTED_SERIES = ("3.5", "3.6", "3.7")
-# The environment without the developer's own etcd settings.
-ENVIRONMENT = {name: value for name, value in os.environ.items() if not name.startswith("ETCD")}
+# The environment without the developer's own etcd settings.  Bytecode is always cached: compiling the source
+# at each start would take longer than most tests.
+ENVIRONMENT = {
+    name: value
+    for name, value in os.environ.items()
+    if not name.startswith(("ETCD", "PYTHONDONTWRITEBYTECODE"))
+}
+QUICK_START = ("--heartbeat-interval=20", "--election-timeout=100")
+"""Flags for a single Go etcd member, which otherwise waits up to a second before it elects itself."""
 
 
 def if_long(test: Any) -> Any:
@@ -95,6 +102,10 @@ class Server:
         command: The program and its flags; `start` takes further flags.
         port: The client port.
         use_exec: Execute the program at each start, instead of forking it from the fork server.
+
+    Attributes:
+        environment: The environment of the next start.
+        constants: New values for constants of a forked member, by qualified name, to shorten fixed waits.
     """
 
     def __init__(self, directory: Path, command: Sequence[str], port: int, use_exec: bool = False) -> None:
@@ -103,6 +114,7 @@ class Server:
         self.port = port
         self.process: subprocess.Popen[bytes] | Child | None = None
         self.environment = ENVIRONMENT
+        self.constants: Mapping[str, float] = {}
         self._command = list(command)
         self._use_exec = use_exec or command[0] != script("twistedetcd")
         self._channel: grpc.Channel | None = None
@@ -128,8 +140,11 @@ class Server:
         assert self.process is None, "one process at a time"
         if not self._use_exec:
             all_flags = [*self._command[1:], *flags]
-            self.process = fork_server().start(all_flags, self.log, self.directory, self.environment)
+            self.process = fork_server().start(
+                all_flags, self.log, self.directory, self.environment, self.constants
+            )
             return self.process
+        assert not self.constants, "only a forked member can have other constants"
         with self.log.open("wb") as log:
             self.process = subprocess.Popen(
                 [*self._command, *flags],
@@ -255,17 +270,21 @@ def our_server(
     return Server(home, command, client, use_exec)
 
 
-def reference_server(directory: str, scheme: str = "http") -> Server:
-    """Return a Go etcd member that is not started yet; the arguments are as for `our_server`."""
+def reference_server(directory: str, scheme: str = "http", timing: Sequence[str] = QUICK_START) -> Server:
+    """
+    Return a Go etcd member that is not started yet.
+
+    Args:
+        directory: Created for the member.
+        scheme: As for `our_server`.
+        timing: Its election flags, which also determine the minimum TTL of a lease.
+    """
     program = reference_etcd()
     home = Path(directory).absolute()
     home.mkdir(parents=True)
     client, peer = free_ports(2)
-    return Server(
-        home,
-        [program, *_flags(home, client, peer, scheme), f"--initial-cluster=m1=http://127.0.0.1:{peer}"],
-        client,
-    )
+    flags = [*_flags(home, client, peer, scheme), f"--initial-cluster=m1=http://127.0.0.1:{peer}", *timing]
+    return Server(home, [program, *flags], client)
 
 
 def _flags(home: Path, client: int, peer: int, scheme: str = "http") -> list[str]:

@@ -308,4 +308,5 @@ class ProcessTests(SynchronousTestCase):
             "pytest",
             "-p",
             "no:cacheprovider",
+            "--assert=plain",  # Rewriting the assertions of the installed plugins takes seconds.
         )

@@ -35,7 +35,7 @@ class APIServerTests(SynchronousTestCase):
     def setUp(self) -> None:
         self.server = our_server(self.mktemp())
         self.addCleanup(self.server.clean_up)
-        self.server.start()
+        self.server.start("--unsafe-no-fsync")
 
     def txn(self, key: bytes, seen: int, change: RequestOp) -> TxnResponse:
         """Change an object unless it has changed since a revision; else read it."""

@@ -15,7 +15,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from tests.interop.clusters import ClusterCase
 from tests.interop.servers import free_ports, if_long, our_server, wait_until
 from tests.interop.test_auto_cluster import AUTO, HEALING_SECONDS_MAX
-from tests.interop.test_backup import SeaweedFSMixin, put, served_state, wait_for_log
+from tests.interop.test_backup import SHORT_QUIET_PERIOD, SeaweedFSMixin, put, served_state, wait_for_log
 from twistedetcd import sync
 from twistedetcd.errors import EtcdError
 
@@ -29,6 +29,7 @@ class SingleMemberTests(SynchronousTestCase):
 
     def test_member_waits_for_its_target_while_alive_and_later_restores_itself(self):
         server, [port] = self.server, free_ports(1)
+        server.constants = SHORT_QUIET_PERIOD
         server.run(*self.flags, f"--listen-metrics-urls=http://127.0.0.1:{port}")
         wait_for_log(server, "the directory does not exist")
         with urlopen(f"http://127.0.0.1:{port}/livez") as response:
@@ -75,6 +76,7 @@ class SingleMemberTests(SynchronousTestCase):
             server.run(*flags)
             wait_until(lambda name=name: list(server.data.glob(name)), name, server.log)
             server.stop(SIGKILL)
+        server.constants = SHORT_QUIET_PERIOD
         server.start(*flags)
         self.assertEqual(state, list(served_state(server)[1:]))
 

@@ -21,6 +21,7 @@ from tests.backup.case import ranges, utl
 from tests.interop.clusters import ClusterCase
 from tests.interop.servers import (
     ENVIRONMENT,
+    LONG,
     free_ports,
     if_long,
     our_server,
@@ -48,7 +49,13 @@ from twistedetcd.pb.kv_pb2 import KeyValue
 from twistedetcd.schema import AUTH_USERS, LEASE
 from twistedetcd.util.work import run_to_completion
 
+STEPS = 60 if LONG else 24  # changes between two restarts
 KEY_ID, SECRET = "dummy-key-id", "dummy-secret"
+SHORT_QUIET_PERIOD = {
+    "twistedetcd.backup.restore_decision.QUIET_SECONDS": 1.0,
+    "twistedetcd.startup.restoring.automatic.PAUSE_SECONDS_MIN": 0.5,
+}
+"""Constants with which ``--restore-if-empty`` does not watch the backup for half a minute."""
 
 
 def call(server, method, request):
@@ -131,11 +138,11 @@ class AnyTarget:
             server.start(f"--backup-to={self.source}", f"--backup-interval={interval}", "--backup-keep=99")
             if restarts in (0, 2):
                 wait_for_log(server, "saved backup snapshot")
-            for step in range(60):
+            for step in range(STEPS):
                 revision, _, leases, users = state = served_state(server)
                 states[revision] = state
                 call(server, *random_change(random, leases, users))
-                if step == 30:
+                if step == STEPS // 2:
                     call(server, "KV/Compact", pb.CompactionRequest(revision=revision - random.randrange(5)))
             state = served_state(server)
             states[state[0]] = state
@@ -143,7 +150,7 @@ class AnyTarget:
             self.assertNotRegex(server.log.read_text(), "Traceback|backup failed")
         self.assertEqual(1, len(ranges(self.source)))
         utl("backup", "verify", self.source)
-        for revision in random.sample(sorted(states), 20):
+        for revision in random.sample(sorted(states), STEPS // 3):
             path = self.restore(f"--to={revision}")
             self.assertEqual(states[revision], stored_state(path))
         target, full = open_target(self.source), Path(self.mktemp())
@@ -367,6 +374,7 @@ class S3Tests(SeaweedFSMixin, AnyTarget, SynchronousTestCase):
         for number in range(1010):  # These sort between the snapshot and its segments.
             target.write(f"{directory}/filler-{number}", BytesIO())
         shutil.rmtree(server.data)
+        server.constants = SHORT_QUIET_PERIOD
         self.assertEqual(state, list(served_state(server.start(*flags))[1:]))
 
     def test_multipart_snapshot_beyond_the_first_listing_page_is_restored(self):

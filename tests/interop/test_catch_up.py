@@ -22,6 +22,7 @@ TICK_SECONDS = 0.1  # of the default --heartbeat-interval
 ROOT = Path(__file__).parents[2]
 
 
+@if_long
 class CatchUpTests(ClusterCase):
     """A snapshot transfer disturbs neither clients nor other members."""
 
@@ -104,7 +105,6 @@ class CatchUpTests(ClusterCase):
         self.wait_until_caught_up(load, lagging)
         self.finish(load)
 
-    @if_long
     def test_replacement_for_a_wiped_member_catches_up_from_a_snapshot(self) -> None:
         members = self.members
         load = self.start_load()

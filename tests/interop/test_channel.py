@@ -12,7 +12,7 @@ from twisted.internet.threads import deferToThread
 from twisted.trial.unittest import TestCase
 
 from tests.interop.clusters import FAST_ELECTIONS, PUT, RANGE, Members
-from tests.interop.servers import Server, our_server, reference_server
+from tests.interop.servers import LONG, Server, our_server, reference_server
 from twistedetcd.client.channel import NetworkChannel, connect
 from twistedetcd.errors import Code, EmptyKeyError, EtcdError, PermissionDeniedError
 from twistedetcd.pb import rpc_pb2 as pb
@@ -21,7 +21,7 @@ AUTH = "/etcdserverpb.Auth"
 WATCH = "/etcdserverpb.Watch/Watch"
 VALUE_BYTES = 1_400_000
 """Just below etcd's request size limit."""
-PUTS = 600
+PUTS = 600 if LONG else 150
 
 
 class ServerCase(TestCase):

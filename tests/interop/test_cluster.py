@@ -6,6 +6,7 @@ import os
 from time import sleep
 
 from tests.interop.clusters import FAST_ELECTIONS, ClusterCase
+from tests.interop.servers import if_long
 
 ROUNDS = int(os.environ.get("CLUSTER_ROUNDS", "1"))
 PUTS = 30  # acknowledged before anything else happens
@@ -53,6 +54,7 @@ class FaultTests(ClusterCase):
             load.wait_for_more(PUTS, *members.servers)
         self.stop_load_and_verify(load)
 
+    @if_long
     def test_paused_leader_loses_no_write_and_paused_follower_causes_no_election(self) -> None:
         """A stale leader loses no write, and a follower causes no election."""
         members = self.create_cluster()
@@ -75,6 +77,7 @@ class FaultTests(ClusterCase):
             self.assertEqual(term, members.status(members.leader()).raftTerm)
         self.stop_load_and_verify(load)
 
+    @if_long
     def test_five_members_serve_without_the_leader_and_one_follower(self) -> None:
         members = self.create_cluster(("m1", "m2", "m3", "m4", "m5"), FAST_ELECTIONS)
         members.start()
@@ -92,6 +95,7 @@ class FaultTests(ClusterCase):
 
 
 class ReplacementTests(ClusterCase):
+    @if_long
     def test_cluster_survives_replacing_all_of_its_initial_members(self) -> None:
         members = self.create_cluster(flags=[*FAST_ELECTIONS, *SNAPSHOTS])
         members.start()

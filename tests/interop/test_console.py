@@ -18,7 +18,7 @@ from pathlib import Path
 from twisted.trial.unittest import SkipTest, SynchronousTestCase
 
 from tests.interop.clusters import Members
-from tests.interop.servers import if_long, wait_until
+from tests.interop.servers import LONG, if_long, wait_until
 from twistedetcd import sync
 from twistedetcd.cli.moments import parse_revision_or_time
 from twistedetcd.client.txn import delete, prefix, put
@@ -175,16 +175,12 @@ class ConsoleTests(BrowserCase):
 
     def test_console_scenarios_work_without_script_errors_or_policy_violations(self):
         self.run_scenarios(
-            self.planner_cases,
-            self.login,
-            self.browsing,
-            self.conflicting_edit,
-            self.reverting,
-            self.unusual_keys,
-            self.usage_and_leases,
-            self.restricted_user,
-            self.leader_change,
+            self.planner_cases, self.login, self.browsing, self.conflicting_edit, self.reverting
         )
+        if LONG:
+            self.run_scenarios(
+                self.unusual_keys, self.usage_and_leases, self.restricted_user, self.leader_change
+            )
 
     def planner_cases(self):
         """The planner agrees with the table of cases that the Python planner also runs."""
@@ -394,6 +390,7 @@ class SingleMemberCase(BrowserCase):
 
 
 class InteractionTests(SingleMemberCase):
+    @if_long
     def test_refreshes_and_stray_keys_lose_nothing_and_undo_stays_within_its_revision(self):
         self.run_scenarios(self.focus_and_selection, self.undo, self.editor, self.expired_token)
 

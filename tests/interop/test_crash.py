@@ -13,7 +13,7 @@ from tests.interop.servers import LONG, Server, our_server
 from twistedetcd.backends import berkeleydb
 from twistedetcd.pb.rpc_pb2 import HashKVRequest, PutRequest, RangeRequest
 
-KILLS = 25 if LONG else 8
+KILLS = 25 if LONG else 3
 WRITERS = 4
 ACKNOWLEDGED_MAX = 400  # puts between two kills
 RUN_SECONDS_MAX = 20.0
@@ -104,7 +104,7 @@ class CrashTests(SynchronousTestCase):
 
 class BerkeleyDBCrashTests(CrashTests):
     flags = ("--backend=berkeleydb",)
-    kills = KILLS if LONG else 3
+    kills = KILLS if LONG else 1
 
     def setUp(self) -> None:
         if berkeleydb.db is None:

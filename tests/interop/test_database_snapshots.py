@@ -12,7 +12,15 @@ from random import Random
 from bcrypt import checkpw, gensalt, hashpw
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.interop.servers import Server, reference_server, reference_tool, reference_version, run
+from tests.interop.servers import (
+    LONG,
+    Server,
+    if_long,
+    reference_server,
+    reference_tool,
+    reference_version,
+    run,
+)
 from tests.mvcc.stores import Stack
 from twistedetcd.auth.store import AuthStore
 from twistedetcd.backends.lmdb import LMDBFactory
@@ -39,11 +47,11 @@ from twistedetcd.util.work import run_to_completion
 
 KV = "/etcdserverpb.KV/"
 LEASE = "/etcdserverpb.Lease/"
-PUTS = 3000
-KEYS = 700
+PUTS = 3000 if LONG else 600
+KEYS = 700 if LONG else 200
 LARGE = bytes(1024 * 1024)
-LEASES = range(1, 301)
-COMPACTED = 1500
+LEASES = range(1, PUTS // 10 + 1)
+COMPACTED = PUTS // 2
 INDEX = 5000
 PREFIX_END = b"l"  # all keys begin with k
 
@@ -95,6 +103,7 @@ def filled(backend: IBackend) -> Stack:
 class ExportTests(SynchronousTestCase):
     """Go etcd reads our snapshots."""
 
+    @if_long
     def test_etcd_restores_a_snapshot_of_the_memory_backend(self) -> None:
         self.restored(MemoryFactory())
 
@@ -140,7 +149,7 @@ class ExportTests(SynchronousTestCase):
             f"--data-dir={server.data}",
             *[f"--{name}={server.flag(name)}" for name in flags],
         )
-        server.start()
+        server.start("--unsafe-no-fsync")
         etcdctl = reference_tool("etcdctl")
         # This also shows that the users were restored.
         run(etcdctl, f"--endpoints={server.endpoint}", "--user=root:secret", "auth", "disable")
@@ -148,7 +157,7 @@ class ExportTests(SynchronousTestCase):
         # Let etcd write its own pages among ours, then check them all.
         for key, value, _ in changes():
             server.call(f"{KV}Put", PutRequest(key=key, value=value or b""))
-        server.call(f"{KV}DeleteRange", DeleteRangeRequest(key=b"k", range_end=b"k05"))
+        server.call(f"{KV}DeleteRange", DeleteRangeRequest(key=b"k", range_end=b"k%04d" % (KEYS * 2 // 3)))
         server.call(f"{KV}Compact", CompactionRequest(revision=stack.store.revision + PUTS, physical=True))
         saved = str(server.directory / "saved")
         run(etcdctl, f"--endpoints={server.endpoint}", "snapshot", "save", saved)
@@ -165,7 +174,7 @@ class ExportTests(SynchronousTestCase):
             (ours.hash, ours.compact_revision, ours.revision),
             (theirs.hash, theirs.compact_revision, theirs.header.revision),
         )
-        for revision in (0, COMPACTED, COMPACTED + 700):
+        for revision in (0, COMPACTED, COMPACTED + PUTS // 4):
             request = RangeRequest(key=b"k", range_end=PREFIX_END, revision=revision)
             found = server.call(f"{KV}Range", request).kvs
             self.assertEqual(stack.items(b"k", PREFIX_END, revision), list(found))

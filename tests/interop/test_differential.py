@@ -12,7 +12,14 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.interop.requests import KV, Case, Requests, case
 from tests.interop.responses import Response, equivalent, normalised, rules_for
-from tests.interop.servers import CALL_SECONDS_MAX, Server, our_server, reference_server, reference_version
+from tests.interop.servers import (
+    CALL_SECONDS_MAX,
+    LONG,
+    Server,
+    our_server,
+    reference_server,
+    reference_version,
+)
 from twistedetcd.errors import Code
 from twistedetcd.pb.rpc_pb2 import (
     CompactionRequest,
@@ -25,9 +32,10 @@ from twistedetcd.pb.rpc_pb2 import (
 )
 
 # Any others may be tried with INTEROP_SEEDS=5,6,7.
-SEEDS = [int(seed) for seed in os.environ.get("INTEROP_SEEDS", "1,2,3,4").split(",")]
-REQUESTS_PER_SEED = 1500
-RESTARTS = {500: SIGTERM, 1000: SIGKILL}  # the signal that restarts twistedetcd before that request
+SEEDS = [int(seed) for seed in os.environ.get("INTEROP_SEEDS", "1,2,3,4" if LONG else "1").split(",")]
+REQUESTS_PER_SEED = 1500 if LONG else 600
+# The signal that restarts twistedetcd before that request.
+RESTARTS = {REQUESTS_PER_SEED // 3: SIGTERM, 2 * REQUESTS_PER_SEED // 3: SIGKILL}
 INVALID_SORT_OPTION = Response(Code.INVALID_ARGUMENT, "etcdserver: invalid sort option")
 KEY_NOT_FOUND = Response(Code.INVALID_ARGUMENT, "etcdserver: key not found")
 
@@ -55,7 +63,7 @@ class DifferentialTests(SynchronousTestCase):
         for seed in SEEDS:
             self.compare(seed, used)
         # Later patch releases of 3.5 have some of the changes of 3.6, so they need only some of its rules.
-        if "INTEROP_SEEDS" not in os.environ and not (3, 5, 1) < version < (3, 6):
+        if LONG and "INTEROP_SEEDS" not in os.environ and not (3, 5, 1) < version < (3, 6):
             self.assertEqual(set(self.rules), used, "a rule that nothing needs is wrong, or hides something")
 
     def compare(self, seed: int, used: set[str]) -> None:
@@ -171,7 +179,7 @@ class EtcdCrashingTransactionTests(SynchronousTestCase):
     def test_random_txns_mixing_delete_and_ignore_value_never_crash_the_member(self) -> None:
         requests = Requests(67)
         messages = set()
-        for _ in range(500):
+        for _ in range(500 if LONG else 200):
             sent = requests.txn_that_may_kill()
             response = send(self.server, sent)()
             self.assertIn(

@@ -77,6 +77,7 @@ class ProcedureTests(SynchronousTestCase):
             [*steps_of("tutorial.md", "Run a cluster"), *steps_of("tutorial.md", "Practice four emergencies")]
         )
 
+    @if_long
     def test_static_cluster_starts_replaces_a_member_and_serves_discovery(self) -> None:
         replace = [
             command.replace("https://10.0.0.3:2380", "http://127.0.0.1:23803")
@@ -96,6 +97,7 @@ class ProcedureTests(SynchronousTestCase):
             ]
         )
 
+    @if_long
     def test_procfile_starts_a_cluster(self) -> None:
         self.check(
             [

@@ -16,7 +16,7 @@ from tests.interop.clusters import ClusterCase
 from tests.interop.fork_server import ROOT
 from tests.interop.servers import ENVIRONMENT, if_long, script, wait_until
 from tests.interop.test_auto_cluster import AUTO, eventually
-from tests.interop.test_backup import wait_for_log
+from tests.interop.test_backup import SHORT_QUIET_PERIOD, wait_for_log
 from twistedetcd import sync
 from twistedetcd.backends.berkeleydb import db
 from twistedetcd.cli.utl.main import run
@@ -63,10 +63,12 @@ class Emergencies:
         storage: The plugin flags that offline commands take too.
         plugins: The other plugin flags.
         is_auto: Whether the cluster manages itself.
+        constants: As for `Server`.
     """
 
     storage = plugins = ()
     is_auto = has_unix_peers = False
+    constants = SHORT_QUIET_PERIOD
 
     def test_cluster_survives_every_emergency(self):
         self.start_cluster()
@@ -96,6 +98,7 @@ class Emergencies:
         members = self.create_cluster(flags=flags, tls=False)
         for server in members.servers.values():
             server.environment = {**ENVIRONMENT, "PLUGIN_PACKAGES": PARTS}
+            server.constants = self.constants
         members.start()
         for name in NAMES:
             wait_for_log(members[name], "saved backup snapshot")
@@ -309,7 +312,7 @@ class StaticUnixTransportAndPartsTests(Emergencies, ClusterCase):
 
 @if_long
 class DefaultTests(Emergencies, ClusterCase):
-    is_auto = True
+    is_auto, constants = True, {}
 
 
 @if_long

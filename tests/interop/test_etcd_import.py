@@ -14,6 +14,7 @@ from benchmarks.client.blocking import Client
 from tests.interop.servers import (
     Server,
     call,
+    if_long,
     open_channel,
     our_server,
     reference_series,
@@ -115,6 +116,7 @@ class EtcdImportTests(SynchronousTestCase):
         self.etcd.stop(signal.SIGKILL)
         ours = our_server(self.mktemp())
         self.addCleanup(ours.clean_up)
+        ours.constants = {"twistedetcd.server.coordination.versions.VERSION_POLL_SECONDS": 0.2}
         ours.start(f"--data-dir={self.etcd.data}")
         self.assertEqual(expected, content(ours))
         wait_until(lambda: has_version(ours, version), f"storage version {version}")
@@ -126,6 +128,7 @@ class EtcdImportTests(SynchronousTestCase):
         run(script("twistedetcdutl"), "convert", f"--data-dir={self.etcd.data}", "--to=etcd")
         self.assertEqual(expected, content(self.etcd.start()))
 
+    @if_long
     def test_import_and_export_refuse_the_directory_of_a_running_etcd(self) -> None:
         source, target = self.etcd.data, self.etcd.directory / "target"
         for command, argument, data_dir in (("import", source, target), ("export", target, source)):

@@ -11,7 +11,7 @@ from typing import Any, NamedTuple
 from google.protobuf.text_format import MessageToString
 from twisted.trial.unittest import SkipTest, SynchronousTestCase
 
-from tests.interop.servers import ENVIRONMENT, ID, Server, etcdctls, our_server, reference_server
+from tests.interop.servers import ENVIRONMENT, ID, Server, etcdctls, if_long, our_server, reference_server
 from twistedetcd.pb import rpc_pb2
 
 COMMAND_SECONDS_MAX = 30.0
@@ -241,12 +241,14 @@ NORMALISERS: Mapping[str, Normaliser] = {
 
 
 class EtcdctlTests(SynchronousTestCase):
+    @if_long
     def test_etcdctl_3_4_prints_the_same_as_with_etcd(self) -> None:
         self.compare("3.4")
 
     def test_etcdctl_3_5_prints_the_same_as_with_etcd(self) -> None:
         self.compare("3.5")
 
+    @if_long
     def test_etcdctl_check_datascale_passes(self) -> None:
         """It writes ten thousand keys, and reads the memory usage from ``/metrics``."""
         program = etcdctls().get("3.5")

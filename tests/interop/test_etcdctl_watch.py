@@ -10,7 +10,15 @@ from pathlib import Path
 from twisted.trial.unittest import SkipTest, SynchronousTestCase
 
 from tests.interop.requests import KV
-from tests.interop.servers import ENVIRONMENT, Server, etcdctls, our_server, reference_server, wait_until
+from tests.interop.servers import (
+    ENVIRONMENT,
+    Server,
+    etcdctls,
+    if_long,
+    our_server,
+    reference_server,
+    wait_until,
+)
 from tests.interop.test_etcdctl import NORMALISERS
 from twistedetcd.pb import rpc_pb2
 
@@ -85,6 +93,7 @@ def second_half(server: Server) -> None:
 
 
 class EtcdctlWatchTests(SynchronousTestCase):
+    @if_long
     def test_etcdctl_3_4_watch_prints_the_same_as_with_etcd(self) -> None:
         self.compare("3.4")
 

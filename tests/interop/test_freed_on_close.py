@@ -22,8 +22,10 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.certificates import Authority
 from tests.garbage import stop_collector, take_cycles
+from tests.interop.servers import LONG
 from tests.protocols.client import START, data, headers, message, request, reset, settings, window
 from twistedetcd.api.http.gateway.routes import GRPC_METHOD_BY_URL
+from twistedetcd.client.txn import put
 from twistedetcd.pb import rpc_pb2 as pb
 from twistedetcd.pb import v3election_pb2 as election
 from twistedetcd.pb import v3lock_pb2 as lock
@@ -78,6 +80,8 @@ CALLS = {
     name: (next(path for path in METHODS if path.endswith("." + suffix)), body)
     for name, (suffix, body) in CALLS.items()
 }
+SAMPLE = ("snapshot", "put", "failed put", "list", "watch that is behind", "keep-alive", "waiting lock")
+"""One call of each shape.  Only the long tests send every call in every encoding."""
 
 
 class Exchange(NamedTuple):
@@ -190,8 +194,8 @@ class FreedOnCloseCase(SynchronousTestCase):
         self.tls.load_verify_locations(os.path.join(os.path.dirname(cert_file), "authority.pem"))
         for number in range(30):
             self.client.put(b"a%d" % number, bytes(20_000))
-        for number in range(1500):
-            self.client.put(b"m%d" % number, b"")
+        for first in range(0, 1500, 100):
+            self.client.txn([], [put(b"m%d" % number, b"") for number in range(first, first + 100)])
         for lease in (LEASE, OTHER_LEASE):
             grant = grpc("/etcdserverpb.Lease/LeaseGrant", pb.LeaseGrantRequest(ID=lease, TTL=600))
             self.exchange_and_close(grant, is_clean=True, uses_tls=False)
@@ -237,15 +241,15 @@ class FreedOnCloseCase(SynchronousTestCase):
         if cycles:
             self.fail("\n".join(f"{sorted(set(names))}: {cycle}" for cycle, names in cycles.items()))
 
-    def assert_calls_freed(self, encode, uses_tls=False):
+    def assert_calls_freed(self, encode, uses_tls=False, names=CALLS if LONG else SAMPLE):
         is_grpc = encode.__name__.startswith("grpc")
-        calls = {name: call for name, call in CALLS.items() if is_grpc or call[0] in URL_BY_METHOD}
+        calls = {name: CALLS[name] for name in names if is_grpc or CALLS[name][0] in URL_BY_METHOD}
         self.assert_freed({name: encode(*call) for name, call in calls.items()}, uses_tls)
 
 
 class FreedOnCloseTests(FreedOnCloseCase):
     def test_grpc_calls_blocked_by_flow_control_are_freed(self):
-        self.assert_calls_freed(grpc)
+        self.assert_calls_freed(grpc, names=CALLS)
 
     def test_grpc_calls_over_tls_are_freed(self):
         self.assert_calls_freed(grpc_with_open_window, uses_tls=True)

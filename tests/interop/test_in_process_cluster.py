@@ -11,7 +11,7 @@ from twisted.internet.defer import Deferred, DeferredList, inlineCallbacks
 from twisted.internet.task import deferLater
 from twisted.trial.unittest import TestCase
 
-from tests.interop.servers import free_ports
+from tests.interop.servers import free_ports, if_long
 from tests.service.support import our_threads
 from twistedetcd.apply import request as kinds
 from twistedetcd.cluster.members import member_id
@@ -138,6 +138,7 @@ class MembersTests(TestCase):
         self.patch(SnapshotTransfer, "install", recording_install)
         return names
 
+    @if_long
     @inlineCallbacks
     def test_deleting_very_many_keys_causes_no_election(self) -> Any:
         """The three members share one thread."""

@@ -58,12 +58,14 @@ class ClientTests(SynchronousTestCase):
     def test_etcd3gw_keys_watches_leases_locks_and_transactions_work(self) -> None:
         self.run_steps("etcd3gw")
 
+    @if_long
     def test_tooz_groups_and_locks_work(self) -> None:
         self.run_steps("tooz")
 
     def test_txaioetcd_keys_watches_leases_and_transactions_work(self) -> None:
         self.run_steps("txaioetcd")
 
+    @if_long
     def test_patroni_elects_one_leader_and_fails_over(self) -> None:
         self.run_steps("patroni")
 

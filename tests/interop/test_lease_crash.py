@@ -10,7 +10,7 @@ from threading import Condition, Thread
 import grpc  # type: ignore[import-untyped]
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.interop.servers import Server, our_server
+from tests.interop.servers import Server, if_long, our_server
 from twistedetcd.pb.rpc_pb2 import (
     LeaseGrantRequest,
     LeaseKeepAliveRequest,
@@ -97,6 +97,7 @@ class LeaseCrashTests(SynchronousTestCase):
         self.server = our_server(self.mktemp())
         self.addCleanup(self.server.clean_up)
 
+    @if_long
     def test_lease_expires_neither_early_nor_much_later_after_kills(self) -> None:
         """The latest expiry is a TTL, an election timeout and 1.5 s after the restart."""
         random = Random(SEED)

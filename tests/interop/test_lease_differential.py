@@ -6,8 +6,8 @@ from concurrent.futures import ThreadPoolExecutor
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.interop.lease_scripts import RULES, SCRIPTS, Recorder, equivalent
-from tests.interop.servers import our_server, reference_server
+from tests.interop.lease_scripts import RULES, SCRIPTS, SLOW_SCRIPTS, Recorder, equivalent
+from tests.interop.servers import LONG, our_server, reference_server
 
 SCRIPTS_MIN = 25
 
@@ -15,12 +15,12 @@ SCRIPTS_MIN = 25
 class LeaseDifferentialTests(SynchronousTestCase):
     def test_lease_lock_and_election_scripts_get_the_same_responses_as_from_etcd(self) -> None:
         self.assertGreaterEqual(len(SCRIPTS), SCRIPTS_MIN)
-        servers = [make(self.mktemp()) for make in (reference_server, our_server)]
+        servers = [reference_server(self.mktemp(), timing=()), our_server(self.mktemp())]
         for server in servers:
             self.addCleanup(server.clean_up)
             server.start("--unsafe-no-fsync").connect()
         used: set[str] = set()
-        for script in SCRIPTS:
+        for script in SCRIPTS + SLOW_SCRIPTS if LONG else SCRIPTS:
             theirs, ours = recorders = [Recorder(server) for server in servers]
             with ThreadPoolExecutor() as threads:
                 for _ in threads.map(script, recorders):

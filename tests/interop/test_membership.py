@@ -9,7 +9,7 @@ from collections.abc import Callable
 import grpc  # type: ignore[import-untyped]
 from twisted.trial.unittest import SkipTest
 
-from tests.interop.clusters import FAST_ELECTIONS, PUT, ClusterCase, Members
+from tests.interop.clusters import FAST_ELECTIONS, PUT, QUICK_CHANGES, ClusterCase, Members
 from tests.interop.servers import ID, etcdctls, free_ports, if_long, reference_etcd, wait_until
 from tests.interop.test_etcdctl import NORMALISERS
 from twistedetcd.pb.rpc_pb2 import MemberListRequest, MemberPromoteRequest, PutRequest
@@ -75,7 +75,7 @@ RULES = [
 class LearnerTests(ClusterCase):
     def test_learner_is_promoted_only_once_caught_up_and_then_votes(self) -> None:
         """After the leader is killed, the quorum depends on the promoted member."""
-        members = self.create_cluster(("m1", "m2"), FAST_ELECTIONS)
+        members = self.create_cluster(("m1", "m2"), (*FAST_ELECTIONS, *QUICK_CHANGES))
         members.start()
         load = self.write()
         load.wait_for_more(10)
@@ -113,7 +113,7 @@ class LearnerTests(ClusterCase):
 class RemovedTests(ClusterCase):
     def test_removed_member_exits_with_status_0_at_every_start(self) -> None:
         """This holds for a stopped voter, a stopped learner and the running leader."""
-        members = self.create_cluster(flags=FAST_ELECTIONS)
+        members = self.create_cluster(flags=(*FAST_ELECTIONS, *QUICK_CHANGES))
         members.start()
         leader = members.leader()
         running, down = (name for name in members.servers if name != leader)
@@ -195,6 +195,7 @@ class RefusedStartTests(ClusterCase):
 
 
 class EtcdctlTests(ClusterCase):
+    @if_long
     def test_etcdctl_member_commands_print_the_same_as_with_etcd(self) -> None:
         if not etcdctls():
             raise SkipTest("needs etcdctl")

@@ -78,6 +78,7 @@ class PartitionTests(PartitionCase):
         self.assertEqual(("UNAVAILABLE", "etcdserver: request timed out"), self.read_error(leader))
         self.heal(load)
 
+    @if_long
     def test_leader_cut_off_in_one_direction_is_replaced(self) -> None:
         """If it cannot send, the others elect another; if it cannot receive, it steps down first."""
         load = self.start_under_load(*FAST_ELECTIONS)
@@ -126,6 +127,7 @@ class SlowNetworkTests(PartitionCase):
         self.assertEqual(term, self.members.status(leader).raftTerm)
         self.stop_load_and_verify(load)
 
+    @if_long
     def test_cluster_with_default_timeouts_recovers_from_a_slow_network(self) -> None:
         load = self.start_under_load()
         self.proxy.delay(SLOW_SECONDS)
@@ -134,6 +136,7 @@ class SlowNetworkTests(PartitionCase):
         load.wait_for_more(PUTS, *self.members.servers)
         self.stop_load_and_verify(load)
 
+    @if_long
     def test_reset_peer_connections_are_reopened_without_an_election(self) -> None:
         # Followers replace a leader that is disconnected for three ticks, which a busy machine may need.
         load = self.start_under_load("--heartbeat-interval=1000", "--election-timeout=5000")

@@ -11,7 +11,7 @@ from random import Random
 
 from tests.certificates import Authority
 from tests.interop.clusters import MEMBER_ADD, PUT, ClusterCase, Load, Members
-from tests.interop.servers import wait_until
+from tests.interop.servers import if_long, wait_until
 from twistedetcd.pb.rpc_pb2 import MemberAddRequest, PutRequest
 from twistedetcd.peers.native.connection import HANDSHAKE_TIMEOUT_SECONDS
 from twistedetcd.peers.native.frames import HELLO_BYTES_MAX, FrameKind, Hello, Lane, frame
@@ -121,6 +121,7 @@ class CertificateTests(PeerCase):
         self.assertEqual(5, len(self.rejections()))
         self.assert_undisturbed()
 
+    @if_long
     def test_member_with_a_foreign_certificate_is_excluded_until_it_is_fixed(self) -> None:
         load = self.start_under_load()
         leader = self.members.leader()
@@ -178,7 +179,7 @@ class CertificateTests(PeerCase):
 class PortTests(PeerCase):
     """Invalid input on a peer port closes its connection and does not disturb the cluster."""
 
-    def test_tls_peer_port_closes_plaintext_silent_and_foreign_cluster_connections(self) -> None:
+    def test_tls_peer_port_closes_plaintext_and_foreign_cluster_connections(self) -> None:
         self.start_under_load("m1", "m2")
         for data, reason in (
             (b"GET /members HTTP/1.1\r\n\r\n", "first record does not look like a TLS handshake"),
@@ -188,9 +189,6 @@ class PortTests(PeerCase):
                 connection.sendall(data)
                 self.assert_closed(connection)
             self.wait_for_rejection(reason)
-        with closing(self.dial()) as silent:
-            self.assert_closed(silent)
-        self.wait_for_rejection("the handshake did not end in time")
         good = self.members.authority.issue("visitor")
         with self.dial_tls(good) as connection:
             connection.sendall(self.hello(0xBAD))
@@ -198,7 +196,15 @@ class PortTests(PeerCase):
         self.wait_for_rejection("cluster ID mismatch: the sender is in cluster bad, ")
         self.assert_undisturbed()
 
-    def test_plaintext_peer_port_closes_malformed_and_trickling_connections(self) -> None:
+    @if_long
+    def test_tls_peer_port_closes_a_silent_connection(self) -> None:
+        self.start_under_load("m1", "m2")
+        with closing(self.dial()) as silent:
+            self.assert_closed(silent)
+        self.wait_for_rejection("the handshake did not end in time")
+        self.assert_undisturbed()
+
+    def test_plaintext_peer_port_closes_malformed_connections(self) -> None:
         self.start_under_load("m1", "m2", tls=False)
         for data, reason in (
             (
@@ -222,7 +228,11 @@ class PortTests(PeerCase):
         with closing(self.dial()) as connection:
             connection.sendall(b"x" + Random(SEED).randbytes(GARBAGE_BYTES))
             self.assert_closed(connection)
-        # A byte at a time, in real time: the handshake must finish within its timeout.
+        self.assert_undisturbed()
+
+    @if_long
+    def test_plaintext_peer_port_closes_a_trickling_connection(self) -> None:
+        self.start_under_load("m1", "m2", tls=False)
         with closing(self.dial()) as connection:
             connection.settimeout(TRICKLE_SECONDS)
             closed = False
@@ -241,6 +251,7 @@ class PortTests(PeerCase):
         self.wait_for_rejection(f"peer handshake timed out after {HANDSHAKE_TIMEOUT_SECONDS:g} s")
         self.assert_undisturbed()
 
+    @if_long
     def test_member_of_another_cluster_is_rejected(self) -> None:
         self.start_under_load("m1", "m2", tls=False)
         other = Members(self.mktemp(), ["x"], tls=False)

@@ -7,12 +7,12 @@ from signal import SIGKILL
 import grpc  # type: ignore[import-untyped]
 
 from tests.examples import PARTS
-from tests.interop.clusters import FAST_ELECTIONS, PUT, ClusterCase
-from tests.interop.servers import script, wait_until
+from tests.interop.clusters import FAST_ELECTIONS, PUT, QUICK_CHANGES, ClusterCase
+from tests.interop.servers import ENVIRONMENT, if_long, script, wait_until
 from twistedetcd.backends.berkeleydb import db
 from twistedetcd.pb.rpc_pb2 import PutRequest
 
-WITH_PLUGINS = ("env", f"PYTHONPATH={PARTS}", script("twistedetcd"))
+WITH_PLUGINS = {**ENVIRONMENT, "PLUGIN_PACKAGES": PARTS}
 STORAGE_FLAGS = {
     "m1": ("--backend=lmdb",),
     "m2": ("--backend=berkeleydb" if db else "--backend=lmdb",),
@@ -30,10 +30,10 @@ class PluginTests(ClusterCase):
 
     def test_members_with_different_backends_stay_identical_across_kills_and_joins(self) -> None:
         members = self.create_cluster(
-            flags=(*FAST_ELECTIONS, "--snapshot-count=100", "--snapshot-catchup-entries=10"),
-            program=WITH_PLUGINS,
+            flags=(*FAST_ELECTIONS, "--snapshot-count=100", "--snapshot-catchup-entries=10", *QUICK_CHANGES)
         )
         for name in members.servers:
+            members[name].environment = WITH_PLUGINS
             members[name].run(*STORAGE_FLAGS[name])
         for name in members.servers:
             members.wait_ready(name)
@@ -43,15 +43,16 @@ class PluginTests(ClusterCase):
             members[name].stop(SIGKILL)
             load.wait_for_more(50)
             self.run_with(name, *STORAGE_FLAGS[name])
-        members.wait_until_healthy()
-        members.add("m4")
+        members.add("m4").environment = WITH_PLUGINS
         self.run_with("m4", *STORAGE_FLAGS["m4"])
         wait_until(lambda: "applied snapshot" in members["m4"].log.read_text(), "a store", members["m4"].log)
         load.wait_for_more(50)
         self.stop_load_and_verify(load)
 
+    @if_long
     def test_applier_plugin_activates_once_all_members_have_it_and_is_then_required(self) -> None:
-        members = self.create_cluster(flags=FAST_ELECTIONS, program=WITH_PLUGINS)
+        program = ("env", f"PYTHONPATH={PARTS}", script("twistedetcd"))
+        members = self.create_cluster(flags=FAST_ELECTIONS, program=program)
         members.start()
         large_put = PutRequest(key=b"k", value=bytes(1001))
         for name in members.servers:

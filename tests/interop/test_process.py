@@ -16,7 +16,7 @@ from pathlib import Path
 import grpc  # type: ignore[import-untyped]
 from twisted.trial.unittest import SkipTest, SynchronousTestCase
 
-from tests.interop.servers import ENVIRONMENT, READY, Server, our_server, script, wait_until
+from tests.interop.servers import ENVIRONMENT, LONG, READY, Server, if_long, our_server, script, wait_until
 from twistedetcd.pb.rpc_pb2 import PutRequest, RangeRequest
 
 PUT = "/etcdserverpb.KV/Put"
@@ -28,15 +28,12 @@ MESSAGE_BYTES_MAX = 2_097_152
 class ProcessCase(SynchronousTestCase):
     """A test case with a twistedetcd process."""
 
-    use_exec = False
-    """Whether to execute the console script instead of forking the member."""
-
     def setUp(self) -> None:
         self.server = self.make()
 
-    def make(self, *program: str) -> Server:
-        """Create another member."""
-        server = our_server(self.mktemp(), program, use_exec=self.use_exec)
+    def make(self, *program: str, use_exec: bool = False) -> Server:
+        """Create another member; the arguments are as for `our_server`."""
+        server = our_server(self.mktemp(), program, use_exec=use_exec)
         self.addCleanup(server.clean_up)
         return server
 
@@ -64,18 +61,13 @@ class ProcessCase(SynchronousTestCase):
 
 
 class LifecycleTests(ProcessCase):
-    use_exec = True
-
     def test_console_script_exits_by_sigterm_or_sigint_and_keeps_its_data(self) -> None:
+        server = self.make(use_exec=True).start()
         for number in (signal.SIGTERM, signal.SIGINT):
-            self.server.start()
-            self.server.call(PUT, PutRequest(key=b"a", value=b"%d" % number))
-            self.assertEqual(-number, self.server.stop(number))
-            self.server.start()
-            self.assertEqual(
-                b"%d" % number, self.server.call(RANGE, RangeRequest(key=b"a")).kvs[0].value, number
-            )
-            self.server.stop()
+            server.call(PUT, PutRequest(key=b"a", value=b"%d" % number))
+            self.assertEqual(-number, server.stop(number))
+            server.start()
+            self.assertEqual(b"%d" % number, server.call(RANGE, RangeRequest(key=b"a")).kvs[0].value, number)
 
     def test_idle_client_connection_does_not_delay_shutdown(self) -> None:
         self.server.start()
@@ -134,8 +126,6 @@ class LifecycleTests(ProcessCase):
 class SignalTests(ProcessCase):
     """The process exits on signals as etcd does, without a traceback."""
 
-    use_exec = True
-
     def test_sigint_stops_a_member_that_inherited_it_as_ignored(self) -> None:
         server = self.make("sh", "-c", 'trap "" INT; exec "$@"', "sh", script("twistedetcd"))
         server.start()
@@ -159,6 +149,7 @@ class SignalTests(ProcessCase):
         self.assertGreater(logged.count("Thread 0x"), 1)
         self.assertIn("in mainLoop", logged)
 
+    @if_long
     def test_full_disk_at_shutdown_is_logged_as_one_fatal_message(self) -> None:
         # The limit stands for a full disk.  It counts for any file, so the log goes through a pipe.
         piped = 'sh -c \'echo $$ > pid; exec "$@"\' sh "$@" 2>&1 | cat'
@@ -275,7 +266,7 @@ class RefusedStartTests(ProcessCase):
         self.assertIn(str(self.server.data), self.fails_to_start(self.server))
 
     def test_unreadable_data_directory_is_named_in_the_error(self) -> None:
-        for path in ("", "member", "member/wal", "member/snap"):
+        for path in ("", "member", "member/wal", "member/snap") if LONG else ("", "member/wal"):
             server = self.make(*without_privileges(), script("twistedetcd"))
             directory = server.data / path
             directory.mkdir(parents=True)

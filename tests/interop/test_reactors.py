@@ -8,8 +8,10 @@ from pathlib import Path
 
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.interop.servers import ENVIRONMENT, LONG
+
 ROOT = Path(__file__).parents[2]
-REACTORS = ("epoll", "poll", "select", "asyncio")
+REACTORS = ("epoll", "poll", "select", "asyncio") if LONG else ("select", "asyncio")
 SECONDS_MAX = 60.0
 
 
@@ -25,7 +27,12 @@ class ReactorTests(SynchronousTestCase):
                 "tests.protocols.grpc.test_grpcio",
             ]
             running[reactor] = subprocess.Popen(
-                command, cwd=ROOT, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True
+                command,
+                cwd=ROOT,
+                env=ENVIRONMENT,
+                stdout=subprocess.PIPE,
+                stderr=subprocess.STDOUT,
+                text=True,
             )
         for reactor, process in running.items():
             output, _ = process.communicate(timeout=SECONDS_MAX)

@@ -17,7 +17,7 @@ import yaml
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.cli.daemon.test_notify import Manager
-from tests.interop.servers import ENVIRONMENT, READY, Server, our_server, script, wait_until
+from tests.interop.servers import ENVIRONMENT, READY, Server, if_long, our_server, script, wait_until
 from tests.interop.test_doc_procedures import DOCS
 from tests.service.support import config_of
 from twistedetcd.startup.coordination import request_timeout_seconds
@@ -82,6 +82,7 @@ class SystemdTests(SynchronousTestCase):
         self.assertEqual(("0", "on-failure"), (self.unit["StartLimitIntervalSec"], self.service["Restart"]))
         self.assertEqual("0", self.service["RestartPreventExitStatus"])
 
+    @if_long
     def test_watchdog_signal_dumps_the_threads(self) -> None:
         server = self.launch(script("twistedetcd"))
         self.wait_for_state(server, "READY=1")

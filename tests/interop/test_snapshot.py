@@ -14,6 +14,7 @@ from twisted.trial.unittest import SkipTest, SynchronousTestCase
 from tests.interop.servers import (
     Server,
     etcdctls,
+    if_long,
     open_channel,
     our_server,
     reference_server,
@@ -106,6 +107,7 @@ class SaveTests(SynchronousTestCase):
         for version, etcdctl in sorted(programs.items()):
             self.check_saved(version, etcdctl)
 
+    @if_long
     def test_memory_backend_snapshot_saved_under_load_restores_in_etcd(self) -> None:
         self.fill("--unsafe-no-fsync", "--backend=memory")
         self.check_saved("memory", reference_tool("etcdctl"))
@@ -172,10 +174,19 @@ class InterruptedSnapshotTests(SynchronousTestCase):
         """Assert that a new call receives a complete snapshot."""
         self.assertGreater(sum(len(response.blob) for response in self.snapshot()), 30 * len(VALUE))
 
-    def test_cancelled_snapshot_calls_do_not_block_later_ones_or_shutdown(self) -> None:
+    def cancel_snapshots(self) -> None:
+        """Cancel many snapshot calls after their first chunk."""
         for _ in range(20):
             self.partly_read_snapshot().cancel()
+
+    def test_cancelled_snapshot_calls_do_not_block_later_ones_or_shutdown(self) -> None:
+        self.cancel_snapshots()
         self.assert_complete_snapshot()
+        self.assertEqual(-SIGTERM, self.server.stop())
+
+    @if_long
+    def test_stalled_snapshot_call_fails_and_does_not_block_shutdown(self) -> None:
+        self.cancel_snapshots()
         self.assert_signal_fails_snapshot(SIGTERM)
 
     def assert_signal_fails_snapshot(self, number: int) -> None:

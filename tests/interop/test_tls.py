@@ -24,6 +24,7 @@ from twisted.trial.unittest import SkipTest, SynchronousTestCase
 from tests.certificates import CLIENT_ONLY, SERVER_ONLY, Authority
 from tests.interop.servers import (
     ENVIRONMENT,
+    LONG,
     Server,
     etcdctls,
     free_ports,
@@ -135,12 +136,17 @@ class TLSCase(SynchronousTestCase):
             raise SkipTest("needs etcdctl")
         program = etcdctls()[min(etcdctls())]
         return subprocess.run(
-            [program, f"--endpoints=https://{self.server.endpoint}", "--command-timeout=2s", *arguments],
+            [program, f"--endpoints=https://{self.server.endpoint}", *arguments],
             capture_output=True,
             text=True,
             timeout=COMMAND_SECONDS_MAX,
             env={**ENVIRONMENT, "ETCDCTL_API": "3"},
         )
+
+    def assert_etcdctl_fails(self, *flags: str) -> None:
+        """Assert that etcdctl cannot read; it retries the handshake until its timeout."""
+        done = self.etcdctl(f"--command-timeout={2000 if LONG else 300}ms", *flags, "get", "a")
+        self.assertNotEqual(0, done.returncode)
 
     def certificate_flags(self, files: Files) -> list[str]:
         """Return etcdctl's flags for presenting a certificate."""
@@ -267,7 +273,7 @@ class RefusedTests(TLSCase):
     def test_client_without_a_certificate_is_rejected(self) -> None:
         self.start_with_client_auth()
         self.assert_cannot_put()
-        self.assertNotEqual(0, self.etcdctl(f"--cacert={self.authority.ca_file}", "get", "a").returncode)
+        self.assert_etcdctl_fails(f"--cacert={self.authority.ca_file}")
         self.assertRaises(OSError, self.health, self.context())
         self.assert_rejected("^tls: client didn't provide a certificate$")
 
@@ -275,7 +281,7 @@ class RefusedTests(TLSCase):
         self.start_with_client_auth()
         untrusted = Authority(self.mktemp(), "other").issue("stranger")
         self.assert_cannot_put(untrusted)
-        self.assertNotEqual(0, self.etcdctl(*self.certificate_flags(untrusted), "get", "a").returncode)
+        self.assert_etcdctl_fails(*self.certificate_flags(untrusted))
         self.assert_rejected(f"{FAILED}certificate signed by unknown authority .*CN=stranger")
         self.put(self.client_files)
 
@@ -283,7 +289,7 @@ class RefusedTests(TLSCase):
         self.start_with_client_auth()
         expired = self.authority.issue("late", days=-1)
         self.assert_cannot_put(expired)
-        self.assertNotEqual(0, self.etcdctl(*self.certificate_flags(expired), "get", "a").returncode)
+        self.assert_etcdctl_fails(*self.certificate_flags(expired))
         self.assert_rejected(f"{FAILED}certificate has expired or is not yet valid: .*CN=late")
 
     def test_certificate_revoked_while_the_member_runs_is_rejected(self) -> None:
@@ -292,9 +298,7 @@ class RefusedTests(TLSCase):
         self.authority.revoke(self.client_files[0])
         self.authority.crl_file()
         self.assert_cannot_put(self.client_files)
-        self.assertNotEqual(
-            0, self.etcdctl(*self.certificate_flags(self.client_files), "get", "a").returncode
-        )
+        self.assert_etcdctl_fails(*self.certificate_flags(self.client_files))
         self.assert_rejected("^transport: certificate serial .* revoked .*CN=client")
 
     def test_client_certificate_must_match_an_allowed_hostname(self) -> None:

@@ -13,7 +13,7 @@ from typing import Any, NamedTuple
 from twisted.internet.defer import Deferred, execute
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.interop.servers import Server, our_server
+from tests.interop.servers import LONG, Server, our_server
 from twistedetcd.errors import WALCorruptError
 from twistedetcd.files.local import LocalFiles
 from twistedetcd.interfaces import Recovered
@@ -29,6 +29,7 @@ SEGMENT = "0000000000000000-0000000000000000.wal"
 ENTRY = 2
 SMALL_SEGMENT_BYTES = 16 * 1024
 END_SECONDS_MAX = 60.0
+STRIDE_BYTES = 1 if LONG else 7  # between damaged offsets; odd, to meet every alignment
 
 
 class Frame(NamedTuple):
@@ -93,7 +94,8 @@ class DamagedWALTests(SynchronousTestCase):
     def test_wal_truncated_at_any_byte_keeps_every_complete_entry(self) -> None:
         whole: list[Entry] = self.recovered(self.data).entries
         self.assertEqual(len(self.entries), len(whole))
-        for size in range(self.entries[-2].start, len(self.data) + 1):
+        sizes = range(self.entries[-2].start, len(self.data) + 1, STRIDE_BYTES)
+        for size in sorted({*sizes, *(frame.end for frame in self.entries[-2:])}):
             expected = sum(1 for frame in self.entries if frame.end <= size)
             found = self.recovered(self.data[:size])
             self.assertEqual(whole[:expected], found.entries, size)
@@ -120,7 +122,7 @@ class DamagedWALTests(SynchronousTestCase):
 
     def test_corrupt_byte_in_an_earlier_record_is_reported_with_file_and_offset(self) -> None:
         frame = self.entries[-3]
-        for at in range(frame.start, frame.padding):
+        for at in range(frame.start, frame.padding, STRIDE_BYTES):
             for bits in (0x01, 0x80):
                 with self.assertRaises(WALCorruptError) as caught:
                     self.recovered(flipped(self.data, at, bits))

@@ -12,6 +12,7 @@ from tests.interop.clusters import MEMBER_LIST, PUT
 from tests.interop.servers import (
     Server,
     free_ports,
+    if_long,
     our_server,
     reference_server,
     reference_tool,
@@ -67,6 +68,7 @@ class DiscoveryTests(SynchronousTestCase):
         three.start()
         three.call(PUT, PutRequest(key=b"a"))
 
+    @if_long
     def test_cluster_bootstraps_through_a_twistedetcd_discovery_service(self) -> None:
         """A restart afterwards does not need the service."""
         registry = our_server(self.mktemp())

@@ -7,7 +7,7 @@ from pathlib import Path
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.interop.servers import our_server, wait_until
+from tests.interop.servers import LONG, our_server, wait_until
 from twistedetcd.pb.rpc_pb2 import LeaseGrantRequest, PutRequest, RangeRequest
 
 APPLICATION = """
@@ -42,8 +42,8 @@ class WallClockTests(SynchronousTestCase):
         program.write_text(APPLICATION)
         server = our_server(self.mktemp(), [sys.executable, "-u", str(program), str(step)])
         self.addCleanup(server.clean_up)
-        server.start()
-        for seconds in (-HOUR, -3 * HOUR, HOUR):
+        server.start("--election-timeout=500")  # which allows a TTL of one second
+        for seconds in (-HOUR, -3 * HOUR, HOUR) if LONG else (-HOUR,):
             lease = server.call("/etcdserverpb.Lease/LeaseGrant", LeaseGrantRequest(TTL=1)).ID
             server.call("/etcdserverpb.KV/Put", PutRequest(key=KEY, lease=lease))
             step.write_text(str(seconds))

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 from twisted.trial.unittest import SynchronousTestCase
@@ -465,8 +466,9 @@ class WatchDifferentialTests(SynchronousTestCase):
         ours.start("--unsafe-no-fsync")
         for number, (name, lines) in enumerate(SCRIPTS.items()):
             prefix = b"%d/" % number
-            expected = Script(theirs, prefix).run(lines)
-            found = Script(ours, prefix).run(lines)
+            with ThreadPoolExecutor() as threads:
+                running = [threads.submit(Script(server, prefix).run, lines) for server in (theirs, ours)]
+            expected, found = (one.result() for one in running)
             self.assertEqual(len(expected), len(found), name)
             for position, (their, our) in enumerate(zip(expected, found, strict=True)):
                 self.assertEqual(by_watch(their), by_watch(our), f"{name}, the responses number {position}")

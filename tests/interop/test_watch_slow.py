@@ -12,7 +12,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from benchmarks.client.codec import request_headers
 from tests.interop.requests import KV
-from tests.interop.servers import Server, our_server
+from tests.interop.servers import Server, if_long, our_server
 from tests.interop.watch_scripts import WATCH, Stream
 from twistedetcd.pb import rpc_pb2
 from twistedetcd.pb.kv_pb2 import Event
@@ -108,6 +108,7 @@ class SlowReaderTests(SynchronousTestCase):
             expected += 1
         return expected
 
+    @if_long
     def test_stalled_watchers_use_bounded_memory_and_resume_or_see_compaction(self) -> None:
         stalled, full, quick = Stream(self.server), RawWatch(self.server), Stream(self.server)
         self.addCleanup(full.close)

@@ -10,7 +10,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.interop.clusters import Members
 from tests.interop.fork_server import ROOT
-from tests.interop.servers import ENVIRONMENT, STOP_SECONDS_MAX, free_ports, wait_until
+from tests.interop.servers import ENVIRONMENT, STOP_SECONDS_MAX, free_ports, if_long, wait_until
 from twistedetcd import sync
 
 COMMANDS = (
@@ -22,6 +22,7 @@ COMMANDS = (
 class WebExampleTests(SynchronousTestCase):
     root = ROOT
 
+    @if_long
     def test_fastapi_and_flask_examples_keep_working_after_the_leader_is_killed(self):
         members = Members(self.mktemp(), tls=False)
         self.addCleanup(members.clean_up)
