@@ -12,7 +12,7 @@ from tests.interop.servers import if_long, our_server, wait_until
 from tests.interop.test_auto_cluster import AUTO, HEALING_SECONDS_MAX
 from tests.interop.test_auto_operations import AutoCase
 from tests.interop.test_backup import call, put, served_state, wait_for_log
-from tests.interop.test_snapshot import RESTORE_FLAGS, SNAPSHOT
+from tests.interop.test_snapshot import SNAPSHOT
 from tests.interop.test_upgrade import (
     FIFTH_RELEASE,
     FIRST_RELEASE,
@@ -51,12 +51,9 @@ class SingleMemberTests(SynchronousTestCase):
             old.stop()
 
             new = self.make_server(ROOT)
-            utl(
-                "snapshot",
-                "restore",
-                path,
-                *(f"--{one}={new.flag(one)}" for one in ("data-dir", *RESTORE_FLAGS)),
-            )
+            url = new.flag("initial-advertise-peer-urls")
+            flags = "--name=m1", f"--initial-cluster=m1={url}", f"--initial-advertise-peer-urls={url}"
+            utl("snapshot", "restore", path, f"--data-dir={new.data}", *flags)
             new.start()
             self.assertEqual(
                 (expected.header.revision, list(expected.kvs), [7], []), served_state(new), commit
