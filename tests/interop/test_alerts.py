@@ -110,6 +110,17 @@ class RuleTests(SynchronousTestCase):
         ]
         self.check(inputs, queries)
 
+    @if_long
+    def test_backup_warning_alerts_even_if_all_uploads_succeed(self) -> None:
+        """The rehearsal of a restore changes no other metric."""
+        require("promtool")
+        inputs = [
+            {"series": f'{name}job="etcd",instance="m1"}}', "values": "1x9"}
+            for name in ("up{", 'twistedetcd_warnings{kind="backup",')
+        ]
+        firing = [{"labels": '{alertname="TwistedetcdWarning",job="etcd"}', "value": 1}]
+        self.check(inputs, [{"expr": FIRING, "eval_time": "8m", "exp_samples": firing}])
+
     def check_two_jobs(self, healthy: str, failing: str, firing: list[str], rules_file: Path) -> None:
         inputs = [
             {"series": series.replace("{", f'{{job="{job}",instance="m1",'), "values": values}

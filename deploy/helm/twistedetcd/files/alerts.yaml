@@ -66,7 +66,7 @@ groups:
           action: The member's log and the console say why.
       - alert: TwistedetcdWarning
         # The other kinds have rules of their own, which also cover members of earlier releases.
-        expr: twistedetcd_warnings{kind=~"fault_tolerance|file_descriptors|clock_drift|certificate|disk"} > 0
+        expr: twistedetcd_warnings{kind=~"fault_tolerance|file_descriptors|clock_drift|certificate|disk|backup"} > 0
         for: 5m
         labels: {severity: warning}
         annotations:
@@ -136,7 +136,7 @@ groups:
           summary: "{{ $labels.instance }} uses {{ $value | humanizePercentage }} of its quota."
           action: Compact, delete keys, or raise --quota-backend-bytes before writes fail with NOSPACE.
       - alert: TwistedetcdDiskNearlyFull
-        # The disk warning begins much earlier, but only for the backend's disk.
+        # For the backend's disk, the disk warning begins much earlier.
         expr: twistedetcd_disk_free_bytes < 128e6
         for: 5m
         labels: {severity: critical}
