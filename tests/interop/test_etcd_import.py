@@ -107,10 +107,9 @@ class EtcdImportTests(SynchronousTestCase):
             status = server.call("/etcdserverpb.Maintenance/Status", StatusRequest())
             return bool(status.storageVersion == f"{version}.0")
 
-        version, lower = "3.6", "3.5"
-        if reference_series() == "3.7":
-            version, lower = "3.7", "3.6"
-            wait_until(lambda: has_version(self.etcd, "3.7"), "etcd to set its version")
+        version, lower = ("3.7", "3.6") if reference_series() == "3.7" else ("3.6", "3.5")
+        if reference_series() != "3.5":  # which has no storage version
+            wait_until(lambda: has_version(self.etcd, version), "etcd to set its version")
         self.etcd.call(f"{KV}Put", PutRequest(key=b"last"))
         expected = content(self.etcd)
         self.etcd.stop(signal.SIGKILL)
