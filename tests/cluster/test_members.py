@@ -143,6 +143,11 @@ class ClusterTests(SynchronousTestCase):
             self.assertEqual(stored, self.pending.get(META, STORAGE_VERSION))
             self.assertEqual("3.6.0" if stored else "3.5.0", self.restored().storage_version)
 
+    def test_storage_version_that_etcd_had_not_written_yet_is_added(self) -> None:
+        self.cluster.set_version("3.6.0")
+        self.pending.delete(META, STORAGE_VERSION)
+        self.assertEqual("3.6.0", self.restored().storage_version)
+
     def test_storage_version_that_etcd_had_not_updated_yet_is_corrected(self) -> None:
         for version, outdated in (("3.6.0", b"3.7.0"), ("3.7.0", b"3.6.0")):
             self.cluster.set_version(version)

@@ -71,11 +71,8 @@ class Cluster(MemberRegistry):
             BackendError: A stored record is corrupt.
         """
         self._load()
-        # etcd updates its storage version seconds after the cluster version, so its data may have either.
-        is_outdated = self._write_buffer.get(META, STORAGE_VERSION) not in (
-            None,
-            self._matching_storage_version(),
-        )
+        # etcd updates its storage version seconds after the cluster version, so it may be old or missing.
+        is_outdated = self._write_buffer.get(META, STORAGE_VERSION) != self._matching_storage_version()
         if is_outdated and is_at_least(self.version, OLDEST_RECORDED_STORAGE_VERSION):
             self.set_version(self.version)
 
