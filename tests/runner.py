@@ -6,6 +6,7 @@ from collections import Counter
 from functools import partial
 
 from twisted.scripts import trial
+from twisted.trial._asyncrunner import _iterateTests
 from twisted.trial.reporter import Reporter
 
 PROGRESS_INTERVAL_SECONDS = 60
@@ -46,10 +47,11 @@ def main():
     options = trial.Options()
     options.parseOptions()
     suite = trial._getSuite(options)
-    # With --jobs, trial would hang.
-    if not suite.countTestCases():
+    # Unlike countTestCases, this includes the modules that failed to import, whose errors must be shown.
+    total = len(list(_iterateTests(suite)))
+    if not total:  # With --jobs, trial would hang.
         sys.exit(f"No tests found in {' '.join(options['tests'])}.")
-    options["reporter"] = partial(BriefReporter, total=suite.countTestCases())
+    options["reporter"] = partial(BriefReporter, total=total)
     sys.exit(not trial._makeRunner(options).run(suite).wasSuccessful())
 
 

@@ -52,6 +52,15 @@ class CIScriptTests(SynchronousTestCase):
         self.assertEqual((1, "0 passed, 0 failed"), (status, lines[-1]))
         self.assertIn("No tests found in sample.", lines)
 
+    def test_module_that_fails_to_import_is_reported_with_its_error(self):
+        status, lines = self.run_ci([], "--jobs=2", body="raise ValueError('on purpose')")
+        self.assertEqual((1, "0 passed, 1 failed"), (status, lines[-1]))
+        self.assertIn("builtins.ValueError: on purpose", lines)
+
+    def test_failed_check_is_counted_although_all_tests_pass(self):
+        status, lines = self.run_ci([], pipe="&& false")
+        self.assertEqual((1, "1 passed, 1 failed"), (status, lines[-1]))
+
     def test_listed_skips_are_counted_and_do_not_fail_the_run(self):
         status, lines = self.run_ci([ALLOWED, ALLOWED, "needs chromedriver and Chromium"])
         self.assertEqual((0, "1 passed, 0 failed, 3 skipped"), (status, lines[-1]))
