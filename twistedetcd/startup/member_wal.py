@@ -17,29 +17,15 @@ from twisted.internet.defer import execute
 from twisted.logger import Logger
 
 from twistedetcd.config import Config
-from twistedetcd.errors import (
-    DataDamagedError,
-    MemberError,
-    WALSnapshotError,
-)
+from twistedetcd.errors import DataDamagedError, MemberError, WALSnapshotError
 from twistedetcd.files.data_directory import DataDirectory
 from twistedetcd.files.identity import read_identity
-from twistedetcd.interfaces import (
-    IWAL,
-    IBoundedWAL,
-    IReadOnlyWALFactory,
-    LogOptions,
-    Recovered,
-)
+from twistedetcd.interfaces import IWAL, IBoundedWAL, IReadOnlyWALFactory, LogOptions, Recovered
 from twistedetcd.raft.types import Entry, HardState, Snapshot
 from twistedetcd.snap.files import SnapshotFiles
 from twistedetcd.startup.store.presence import absent_store_error, is_store_absent
 from twistedetcd.startup.wal_reading import read_committed_entries
-from twistedetcd.startup.wal_selection import (
-    SelectedWAL,
-    has_default_wal,
-    raise_deferred_failure,
-)
+from twistedetcd.startup.wal_selection import SelectedWAL, has_default_wal, raise_deferred_failure
 from twistedetcd.util.log_events import log_event
 from twistedetcd.wire import Metadata, decode_metadata, encode_metadata
 
@@ -124,15 +110,14 @@ class MemberWAL:
                 "replace this member or restore a backup"
             ) from error
 
-    def append(self, state: HardState, entries: list[Entry], applied_index: int) -> None:
-        """Make entries durable before raft is created, and read the WAL again."""
+    def append(self, state: HardState, entries: list[Entry]) -> None:
+        """Write entries before raft is created. This leaves the WAL closed: call `open` next."""
         # Reopen the WAL without threads, so that the save completes synchronously.
         self.close()
         inline_options = replace(self._options, run_sync=None, run_in_worker=execute)
         with closing(self.selected.open(self.snapshot.index, self.snapshot.term, inline_options)) as wal:
             wal.read_all()
             raise_deferred_failure(wal.save(state, entries))
-        self.open(lambda: applied_index)  # Reading the WAL also makes it durable.
 
     def read_earlier_entries(self, first_index: int, bytes_max: int, applied_index: int) -> list[Entry]:
         """Return the entries from an index up to those in `recovered`, or none if the WAL lacks one."""

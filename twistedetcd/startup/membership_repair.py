@@ -11,20 +11,12 @@ from twisted.logger import Logger
 
 from twistedetcd.cluster.members import Cluster, Member
 from twistedetcd.config import Config
-from twistedetcd.errors import (
-    MemberError,
-)
-from twistedetcd.interfaces import (
-    Batch,
-)
+from twistedetcd.errors import MemberError
+from twistedetcd.interfaces import Batch
 from twistedetcd.mvcc.write_buffer import WriteBuffer
 from twistedetcd.raft.errors import ConfChangeError
 from twistedetcd.raft.types import Snapshot
-from twistedetcd.server.bootstrap import (
-    ConsistentIndex,
-    consistent_index_records,
-    read_consistent_index,
-)
+from twistedetcd.server.bootstrap import ConsistentIndex, consistent_index_records, read_consistent_index
 from twistedetcd.server.force_new_cluster import force_new_cluster
 from twistedetcd.snap.bbolt.reading import DBSnapshotReader
 from twistedetcd.snap.files import SnapshotFiles
@@ -51,12 +43,13 @@ def remove_other_members(wal: MemberWAL, local_member: Member, cluster: Cluster,
     except (ConfChangeError, ValueError) as error:
         raise wal.inconsistency_error(error) from error
     if entries:
-        wal.append(state, entries, applied_index)
+        wal.append(state, entries)
         _log.warn(
             "forced a new cluster with {id} as its only member; new entries start at index {index}",
             id=f"{local_member.id:x}",
             index=entries[0].index,
         )
+        wal.open(lambda: applied_index)  # Reading the WAL also makes it durable.
 
 
 def repair_raft_configuration(

@@ -10,11 +10,7 @@ from twisted.logger import Logger
 
 from twistedetcd.config import Config
 from twistedetcd.files.probe import measure_median_fsync_seconds
-from twistedetcd.interfaces import (
-    IFiles,
-    LogOptions,
-    RunInThread,
-)
+from twistedetcd.interfaces import IFiles, LogOptions, RunInThread
 from twistedetcd.util.latency import DISK_BUSY_PERIOD_SECONDS, INLINE_FSYNC_SECONDS_MAX
 
 _log = Logger()
