@@ -42,7 +42,7 @@ class WallClockTests(SynchronousTestCase):
         program.write_text(APPLICATION)
         server = our_server(self.mktemp(), [sys.executable, "-u", str(program), str(step)])
         self.addCleanup(server.clean_up)
-        server.start("--election-timeout=500")  # which allows a TTL of one second
+        server.start()
         for seconds in (-HOUR, -3 * HOUR, HOUR) if LONG else (-HOUR,):
             lease = server.call("/etcdserverpb.Lease/LeaseGrant", LeaseGrantRequest(TTL=1)).ID
             server.call("/etcdserverpb.KV/Put", PutRequest(key=KEY, lease=lease))
