@@ -4,12 +4,14 @@ import sys
 import time
 from collections import Counter
 from functools import partial
+from textwrap import indent
 
 from twisted.scripts import trial
 from twisted.trial._asyncrunner import _iterateTests
 from twisted.trial.reporter import Reporter
 
 PROGRESS_INTERVAL_SECONDS = 60
+MESSAGE_CHARACTERS_MAX = 4000  # It may hold a whole log, which the final report shows.
 
 
 class BriefReporter(Reporter):
@@ -22,11 +24,16 @@ class BriefReporter(Reporter):
 
     def addFailure(self, test, failure):
         super().addFailure(test, failure)
-        self._writeln(f"FAIL: {test.id()}")
+        self._announce("FAIL", *self.failures[-1])
 
     def addError(self, test, error):
         super().addError(test, error)
-        self._writeln(f"ERROR: {test.id()}")
+        self._announce("ERROR", *self.errors[-1])
+
+    def _announce(self, outcome, test, failure):
+        """Include the message, so that a long run can be interrupted without losing it."""
+        self._writeln(f"{outcome}: {test.id()}")
+        self._writeln(indent(failure.getErrorMessage()[-MESSAGE_CHARACTERS_MAX:], "    "))
 
     def stopTest(self, test):
         super().stopTest(test)
