@@ -98,7 +98,7 @@ class Resources:
         return self.services.stopService()
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True, slots=True, eq=False)
 class OpenMember:
     """A member that `MemberOpener` has wired to the real machine, and that is not started yet."""
 
