@@ -99,8 +99,8 @@ class DeliberateBugTests(SynchronousTestCase):
         self.assert_detected("split_sites", "the restore waits unexpectedly")
 
     def test_rehearsal_that_ignores_the_requested_point_is_detected(self):
-        def survey_latest(config, target):
-            return survey.survey_target(replace(config, restore_if_empty="latest"), target)
+        def survey_latest(config, target, timelines):
+            return survey.survey_timelines(replace(config, restore_if_empty="latest"), target, timelines)
 
-        self.patch(rehearsal, "survey_target", survey_latest)
+        self.patch(rehearsal, "survey_timelines", survey_latest)
         self.assert_detected("point", "the outcome is point_unavailable, but the rehearsal predicted ''")

@@ -6,7 +6,7 @@ from tests.interop.servers import if_long
 from twistedetcd.server.storage import long_reads, space_policy
 from twistedetcd.server.storage.revision_ages import RevisionAges
 from twistedetcd.testing.simulate import describe
-from twistedetcd.testing.simulation.year import scenario
+from twistedetcd.testing.simulation.year import scenario, workload
 from twistedetcd.testing.simulation.year.scenario import YearSimulation
 
 
@@ -26,10 +26,14 @@ class YearTests(SynchronousTestCase):
         result = YearSimulation(1, extra_flags=["--auto-defrag-threshold=0"]).run()
         self.assertIn("refused a write for space", str(result.problems))
 
-    @if_long
     def test_deleted_keys_that_stay_in_memory_are_detected(self):
+        # Little else is written, or the compactions for space would free the memory too.
+        self.patch(workload, "TENANT_KEYS_PER_DAY", 0)
+        self.patch(workload, "STATUS_VALUE_BYTES", [10])
+        self.patch(workload, "LOCKS_PER_STORM", 100)
+        self.assertEqual([], YearSimulation(2).run(30).problems)
         self.patch(space_policy, "INDEX_SHARE", 100)
-        self.assertIn("index_history_bytes", str(YearSimulation(1).run().problems))
+        self.assertIn("index_history_bytes", str(YearSimulation(2).run(30).problems))
 
     def test_a_reader_that_is_never_ended_is_detected(self):
         self.patch(long_reads, "reason_to_end", lambda read: "")
