@@ -19,7 +19,10 @@ ROOT = Path(__file__).parents[1]
 def imported_by(program):
     """Run a program in a new interpreter, and return the names of the modules that it has imported."""
     program += "\nimport json, sys; print(json.dumps([*sys.modules]))"
-    environment = {name: value for name, value in os.environ.items() if not name.startswith("ETCD")}
+    # Under `make coverage`, a variable would make the interpreter import coverage.py and all that it needs.
+    environment = {
+        name: value for name, value in os.environ.items() if not name.startswith(("ETCD", "COVERAGE"))
+    }
     done = subprocess.run([sys.executable, "-c", program], env=environment, capture_output=True, timeout=120)
     assert done.returncode == 0, done.stderr.decode()
     return set(json.loads(done.stdout.splitlines()[-1]))

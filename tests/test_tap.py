@@ -27,6 +27,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.cli.daemon.test_notify import Manager
 from tests.logs import captured_logs
+from tests.unix_sockets import socket_path
 from twistedetcd import tap
 from twistedetcd.client.waiting import OneShotSignal
 from twistedetcd.errors import MemberError, MemberRemovedError
@@ -336,7 +337,7 @@ class ProcessTests(TapCase):
         self.assertEqual(3, len(calls))
 
     def test_service_manager_is_notified_when_ready_and_when_stopping(self) -> None:
-        manager = Manager(self.mktemp())
+        manager = Manager(socket_path(self))
         self.addCleanup(manager.close)
         os.environ["NOTIFY_SOCKET"] = manager.path
         process, _ = self.process()
