@@ -369,9 +369,9 @@ class RestoreTests(SynchronousTestCase):
             rejected += isinstance(state, str)
         self.assertEqual(60, rejected)
 
-    def test_cache_still_saves_searches_when_more_keys_are_overwritten_in_turn_than_it_holds(self) -> None:
-        self.patch(index_module, "OVERWRITTEN_KEYS_CACHED_IN_RESTORE_MAX", 90)
-        keys, overwrites, index, searched = 100, 9, KeyIndex(), list[bytes]()
+    def test_key_that_becomes_hot_after_the_cache_has_filled_is_searched_for_once(self) -> None:
+        self.patch(index_module, "OVERWRITTEN_KEYS_CACHED_IN_RESTORE_MAX", 2)
+        index, searched = KeyIndex(), list[bytes]()
         history_of = index._history_of
 
         def search(key: bytes) -> bytearray:
@@ -379,11 +379,11 @@ class RestoreTests(SynchronousTestCase):
             return history_of(key)
 
         self.patch(index, "_history_of", search)
-        for number in range(keys * (1 + overwrites)):
-            earlier_versions, key = divmod(number, keys)
-            stored = record(b"%d" % key, varint(2 + key), varint(2 + number), earlier_versions + 1, b"", 0)
-            index.restore([(record_key(2 + number, 0), stored)], {})
-        self.assertEqual(90 + 10 * overwrites, len(searched))
+        for main, key in enumerate([b"a", b"b"] * 2 + [b"hot"] * 10, 2):
+            created, version = index.number(key, "create_revision") or main, index.number(key, "version") + 1
+            stored = record(key, varint(created), varint(main), version, b"", 0)
+            index.restore([(record_key(main, 0), stored)], {})
+        self.assertEqual([b"a", b"b", b"hot"], searched)
 
     def test_restore_rejects_malformed_record_key(self) -> None:
         stored = record(b"k", varint(2), varint(2), 1, b"v", 0)

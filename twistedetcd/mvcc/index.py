@@ -64,9 +64,9 @@ OVERWRITTEN_KEYS_CACHED_MAX = 20_000
 """The cache of overwritten keys is cleared at this size, which takes about 2 ms and frees 4 MB."""
 OVERWRITTEN_KEYS_CACHED_IN_RESTORE_MAX = 170_000
 """
-While the index is loaded, the cache stops growing at this size.
+The same while the index is loaded, where a slice takes longer anyway.
 
-It is not cleared then, because keys that are overwritten in turn would leave it just before their next use.
+Keeping a full cache would help if more keys are overwritten in turn, but exclude keys that become hot later.
 """
 
 Entry = bytes | bytearray
@@ -118,9 +118,7 @@ class KeyIndex:
                 if before is record_key:
                     self._recent_key_count_deltas.append((record_key, key, 1))
                     return created, 1
-            if len(self._overwritten_keys) >= OVERWRITTEN_KEYS_CACHED_MAX:
-                self._overwritten_keys.clear()
-            cached = self._overwritten_keys[key] = self._prepare_overwrite(key, before)
+            cached = self._cache_overwritten_key(key, before, OVERWRITTEN_KEYS_CACHED_MAX)
         entry, slots, created = cached
         slots += _pack_history_slot(entry)
         self.history_bytes += SLOT_BYTES
@@ -128,13 +126,19 @@ class KeyIndex:
         _RECORD_KEY_AND_VERSION.pack_into(entry, 0, record_key, version)
         return created, version
 
-    def _prepare_overwrite(self, key: bytes, entry: Entry) -> tuple[bytearray, bytearray, bytes]:
-        """Give an existing key a mutable entry and a history if it lacks them; return its cache item."""
+    def _cache_overwritten_key(
+        self, key: bytes, entry: Entry, cached_max: int
+    ) -> tuple[bytearray, bytearray, bytes]:
+        """Give an existing key a mutable entry and a history if it lacks them, and cache them."""
         if not isinstance(entry, bytearray):
             if len(entry) == RECORD_KEY_BYTES:
                 entry += _PACKED_VERSIONS[b"\1"] + varint(main_revision_of(entry))
             entry = self._live_keys[key] = bytearray(entry)
-        return entry, self._history_of(key), bytes(entry[_CREATE_REVISION_OFFSET:])
+        if len(self._overwritten_keys) >= cached_max:
+            self._overwritten_keys.clear()
+        cached = entry, self._history_of(key), bytes(entry[_CREATE_REVISION_OFFSET:])
+        self._overwritten_keys[key] = cached
+        return cached
 
     def _history_of(self, key: bytes) -> bytearray:
         """Return a key's slots, to which the caller must add one."""
@@ -233,9 +237,7 @@ class KeyIndex:
             if (cached := overwritten.get(key)) is None:
                 if (before := self._live_keys.setdefault(key, entry)) is entry:
                     continue
-                cached = self._prepare_overwrite(key, before)
-                if len(overwritten) < OVERWRITTEN_KEYS_CACHED_IN_RESTORE_MAX:
-                    overwritten[key] = cached
+                cached = self._cache_overwritten_key(key, before, OVERWRITTEN_KEYS_CACHED_IN_RESTORE_MAX)
             current, slots, _ = cached
             slots += _pack_history_slot(current)
             self.history_bytes += SLOT_BYTES
