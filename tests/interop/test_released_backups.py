@@ -15,13 +15,10 @@ from tests.interop.test_backup import call, put, served_state, wait_for_log
 from tests.interop.test_snapshot import SNAPSHOT
 from tests.interop.test_upgrade import (
     FIFTH_RELEASE,
-    FIRST_RELEASE,
-    FOURTH_RELEASE,
     LINK,
+    RELEASES,
     ROOT,
     RUN,
-    SECOND_RELEASE,
-    THIRD_RELEASE,
     UpgradeCase,
     unpack_release,
 )
@@ -39,7 +36,7 @@ class SingleMemberTests(SynchronousTestCase):
         return server
 
     def test_snapshot_of_each_release_is_restored_with_its_history_and_leases(self):
-        for commit in (FIRST_RELEASE, SECOND_RELEASE, THIRD_RELEASE, FOURTH_RELEASE, FIFTH_RELEASE):
+        for commit in RELEASES:
             old = self.make_server(unpack_release(Path(self.mktemp()).absolute(), commit)).start()
             first_revision = put(old, b"first")
             put(old, bytes(100_000))

@@ -40,7 +40,8 @@ from twistedetcd.pb.rpc_pb2 import (
 )
 
 FIRST_RELEASE, SECOND_RELEASE, THIRD_RELEASE, FOURTH_RELEASE = "afc3bad", "aa6e551", "fc8cc14", "b5affc40"
-FIFTH_RELEASE = "819faa84"
+FIFTH_RELEASE, SIXTH_RELEASE = "819faa84", "c8acc0ad"
+RELEASES = (FIRST_RELEASE, SECOND_RELEASE, THIRD_RELEASE, FOURTH_RELEASE, FIFTH_RELEASE, SIXTH_RELEASE)
 NO_SPACE = NoSpaceError.message
 AUTH = "/etcdserverpb.Auth/"
 ALARM = "/etcdserverpb.Maintenance/Alarm"
@@ -369,7 +370,14 @@ class FourthReleaseTests(RollbackMixin, UpgradeCase):
     release = FOURTH_RELEASE
 
 
+@if_long
 class FifthReleaseTests(RollbackMixin, UpgradeCase):
     """Upgrades from 0.4.0."""
 
     release = FIFTH_RELEASE
+
+
+class SixthReleaseTests(RollbackMixin, UpgradeCase):
+    """Upgrades from 0.5.0."""
+
+    release = SIXTH_RELEASE
