@@ -16,6 +16,8 @@ from twistedetcd.util.descriptors import is_repeated
 
 SUMMARY_ENTRIES_MAX = 1000
 """Maximum number of entries in a request summary, to keep a large transaction's log line readable."""
+_VISITED_MESSAGES_MAX = 20 * SUMMARY_ENTRIES_MAX
+"""Bounds the search among messages that have nothing to log, such as empty nested transactions."""
 _SHORT_SUMMARY_ENTRIES_MAX = 10
 _LOGGABLE_FIELD_NAMES = (
     "key",
@@ -35,22 +37,29 @@ _LOGGABLE_FIELD_NAMES = (
 
 
 def summarize_requests(requests: Iterable[Message]) -> Iterator[dict[str, str | int]]:
-    """Yield the fields that are safe to log for each request and each of its nested messages."""
-    messages = list(requests)
-    count = 0
-    while messages and count < SUMMARY_ENTRIES_MAX:
-        message = messages.pop(0)
+    """
+    Return the fields that are safe to log for each request and each of its nested messages, depth first.
+
+    The work depends on the entries that are taken, not on the size of the requests.
+    """
+    entries = islice(_loggable_fields(requests), _VISITED_MESSAGES_MAX)
+    return islice(filter(None, entries), SUMMARY_ENTRIES_MAX)
+
+
+def _loggable_fields(messages: Iterable[Message]) -> Iterator[dict[str, str | int]]:
+    for message in messages:
         found: dict[str, str | int] = {}
+        nested = []
         for field, value in message.ListFields():
             if field.message_type is not None:
-                messages += list(value) if is_repeated(field) else [value]
+                nested.append(value if is_repeated(field) else [value])
             elif field.name in _LOGGABLE_FIELD_NAMES:
                 found[field.name] = (
                     _decode_with_backslash_escapes(value) if isinstance(value, bytes) else value
                 )
-        if found:
-            count += 1
-            yield found
+        yield found
+        for children in nested:
+            yield from _loggable_fields(children)
 
 
 def short_request_summary(requests: Iterable[Message]) -> str:
