@@ -903,7 +903,13 @@ class ITransaction(IReadView):
     """An MVCC read transaction that may span many reactor iterations.  The caller must call `end`."""
 
     def scan(
-        key: bytes, end: bytes | None, revision: int = 0, limit: int | None = None, keys_only: bool = False
+        key: bytes,
+        end: bytes | None,
+        revision: int = 0,
+        limit: int | None = None,
+        keys_only: bool = False,
+        descending: bool = False,
+        cache: bool = True,
     ) -> Iterator[tuple[list[bytes], int, int]]:
         """
         Read a range like `IReadView.range`, but incrementally, one chunk per ``next()``.
@@ -916,6 +922,8 @@ class ITransaction(IReadView):
             revision: The revision to read at; 0 or negative for the current one.
             limit: Maximum number of records; ``None`` for no limit, or 0 to only count the keys.
             keys_only: Omit the values from the records, and keep none of them in memory.
+            descending: Read from the last key to the first, so that ``limit`` selects the last keys.
+            cache: Whether to cache the records.  Pass false if most of them will be discarded.
 
         Raises:
             CompactedError: ``revision`` is below the compact revision.  Raised before iteration starts.

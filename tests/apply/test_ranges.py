@@ -10,7 +10,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.apply.harness import ApplierHarness
+from tests.apply.harness import ApplierHarness, op_put
 from tests.interop.servers import LONG
 from twistedetcd.apply import ranges
 from twistedetcd.apply.ranges import execute_range, range_end_to_store_end
@@ -162,6 +162,32 @@ class FilterTests(RangeCase):
     def test_combined_range_options_match_a_reference_model(
         self, limit: int, order: Any, target: Any, revision: int, bounds: tuple[int, int, int, int]
     ) -> None:
+        self.assert_matches_full_sort(limit, order, target, revision, bounds)
+
+    def test_sliced_range_matches_a_full_sort_at_any_revision(self) -> None:
+        self.patch(scanning, "SLICE_KEYS", 3)
+        self.patch(ranges, "KEYS_PER_SORT_SLICE", 4)
+        random = Random(3)
+        for _ in range(300):
+            keys = [b"%02d," % number for number in random.sample(range(40), 3)]
+            self.member.txn(*(op_put(key, b"%d" % random.randrange(3)) for key in keys))
+            if random.random() < 0.15:
+                self.member.delete(keys[0], keys[1])
+            newest = self.member.store.revision
+            for target in TARGETS:
+                self.assert_matches_full_sort(
+                    limit=random.choice((0, 1, 2, 3, 4, 9, 40, 2**63 - 2)),
+                    order=random.choice((NONE, ASCEND, DESCEND)),
+                    target=target,
+                    revision=random.choice((0, random.randint(1, newest))),
+                    bounds=tuple(
+                        newest - random.randrange(9) if random.random() < 0.15 else 0 for _ in range(4)
+                    ),
+                )
+
+    def assert_matches_full_sort(
+        self, limit: int, order: Any, target: Any, revision: int, bounds: tuple[int, ...]
+    ) -> None:
         items = self.member.stack.items(revision=revision)
         count = len(items)
         names = ("min_mod_revision", "max_mod_revision", "min_create_revision", "max_create_revision")
@@ -181,6 +207,35 @@ class FilterTests(RangeCase):
         expected = b"".join(each.key for each in (items[:limit] if more else items)).decode()
         found = self.find(limit=limit, sort_order=order, sort_target=target, revision=revision, **fields)
         self.assertEqual((expected, more, count), found)
+
+
+class CostTests(RangeCase):
+    def setUp(self) -> None:
+        self.patch(scanning, "SLICE_KEYS", 10)
+        self.member = ApplierHarness()
+        self.member.txn(*(op_put(b"%03d" % number) for number in range(500)))
+        self.member.delete(b"400", b"500")
+
+    def count_records_read(self, **fields: Any) -> int:
+        buffer = self.member.stack.pending
+        with mock.patch.object(buffer, "records", wraps=buffer.records) as read:
+            self.find(**fields)
+        return sum(len(call.args[0]) for call in read.call_args_list)
+
+    def test_page_in_either_key_order_reads_only_its_own_records(self) -> None:
+        for order in (NONE, ASCEND, DESCEND):
+            for revision in (0, 2):
+                self.assertEqual(25, self.count_records_read(limit=25, sort_order=order, revision=revision))
+
+    def test_filtered_page_in_key_order_stops_reading_when_it_is_full(self) -> None:
+        for order in (NONE, ASCEND, DESCEND):
+            self.assertLess(self.count_records_read(limit=25, sort_order=order, min_mod_revision=1), 40)
+
+    def test_sort_with_a_large_limit_sorts_each_record_only_a_few_times(self) -> None:
+        self.patch(scanning, "SLICE_KEYS", 1)
+        with mock.patch.object(ranges, "_sort_and_limit", wraps=ranges._sort_and_limit) as sort:
+            self.find(limit=200, sort_order=ASCEND, sort_target=RangeRequest.MOD)
+        self.assertLess(sum(len(call.args[0]) for call in sort.call_args_list), 5 * 400)
 
 
 class KeysOnlySortTests(RangeCase):

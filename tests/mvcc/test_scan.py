@@ -116,7 +116,10 @@ class ScanTests(SynchronousTestCase):
             view = store.read()
             found: list[bytes] = []
             keys = 0
-            for part, counted, _ in view.scan(key, end, revision, limit):
+            descending = seed % 2 == 1
+            if descending:
+                records.reverse()
+            for part, counted, _ in view.scan(key, end, revision, limit, descending=descending):
                 found += part
                 keys += counted
                 slices += 1

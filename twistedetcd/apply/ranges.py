@@ -19,16 +19,20 @@ KEYS_PER_SORT_SLICE = 4 * SLICE_KEYS
 """Maximum keys sorted in one step; larger ranges are merged from sorted runs of this size."""
 RUNS_PER_MERGE_MAX = 8
 """Sorted runs merged at once by a keys-only sort by value, which holds one value of each."""
+CANDIDATES_PER_RESULT_MAX = 1.25
+"""A sort drops the records beyond its limit at this ratio.  Doing so in every slice would be quadratic."""
 _UNBOUNDED_RANGE_END = b"\0"
 _INT64_MAX = 2**63 - 1
 
 _SORT_KEY_BY_TARGET: dict[int, Callable[[Any], Any]] = {
-    RangeRequest.KEY: attrgetter("key"),
     RangeRequest.VERSION: attrgetter("version"),
     RangeRequest.CREATE: attrgetter("create_revision"),
     RangeRequest.MOD: attrgetter("mod_revision"),
     RangeRequest.VALUE: attrgetter("value"),
 }
+
+_Selection = tuple[list[bytes], bool, int]
+"""The records of a response, whether the limit excluded any, and the number of keys in the range."""
 
 
 class RangeResult(NamedTuple):
@@ -72,46 +76,87 @@ def execute_range(view: ITransaction, request: RangeRequest, pace: SliceBudget) 
         if first is not None:
             return first
     # INT64_MAX means unlimited, because limit + 1 would overflow.
-    limit = request.limit if 0 < request.limit < _INT64_MAX else 0
-    filtered = (
-        request.min_mod_revision
-        or request.max_mod_revision
-        or request.min_create_revision
-        or request.max_create_revision
-    )
-    # Without an order or a filter the limit is applied to the keys, before any sorting.
-    plain = request.sort_order == RangeRequest.NONE and not filtered
-    scan_limit = 0 if request.count_only else limit + 1 if limit and plain else None
-    keys_only, descending = request.keys_only, request.sort_order == RangeRequest.DESCEND
-    sorts_by_omitted_value = keys_only and request.sort_target == RangeRequest.VALUE
-    sort_key = None
-    if (request.sort_target != RangeRequest.KEY or descending) and not sorts_by_omitted_value:
-        sort_key = _SORT_KEY_BY_TARGET[request.sort_target]
-    records: list[bytes] = []
-    sort_keys: list[Any] = []
+    limit = request.limit if 0 < request.limit < _INT64_MAX else None
+    if request.count_only:
+        return RangeResult([], False, (yield from _count_keys(view, request, pace)))
+    select = _select_by_key if request.sort_target == RangeRequest.KEY else _select_by_sorting
+    records, more, count = yield from select(view, request, limit, pace)
+    return RangeResult((yield from _encode_kvs(records, pace)), more, count)
+
+
+def _count_keys(view: ITransaction, request: RangeRequest, pace: SliceBudget) -> Work[int]:
     count = 0
     end = range_end_to_store_end(request.range_end)
-    for part, keys, cost in view.scan(request.key, end, request.revision, scan_limit, keys_only):
+    for _, keys, cost in view.scan(request.key, end, request.revision, 0):
         if pace.exhausted():
             yield
         pace.spend(cost)
         count += keys
-        if filtered and not request.count_only:
-            part = [
-                record for record in part if _passes_revision_filters(request, KeyValue.FromString(record))
-            ]
-        if sort_key is not None:
-            sort_keys += [sort_key(KeyValue.FromString(record)) for record in part]
+    return count
+
+
+def _select_by_key(
+    view: ITransaction, request: RangeRequest, limit: int | None, pace: SliceBudget
+) -> Work[_Selection]:
+    """Select records in either key order.  The index has that order, so reading stops at the limit."""
+    filtered = _has_revision_filters(request)
+    records: list[bytes] = []
+    count = 0
+    for part, keys, cost in view.scan(
+        request.key,
+        range_end_to_store_end(request.range_end),
+        request.revision,
+        None if filtered else limit,
+        request.keys_only,
+        descending=request.sort_order == RangeRequest.DESCEND,
+        cache=not filtered,
+    ):
+        if pace.exhausted():
+            yield
+        pace.spend(cost)
+        count += keys
+        records += _filter_by_revision(request, part) if filtered else part
+        if limit and len(records) > limit:
+            # Only a filtered scan passes the limit.  The count ignores filters, so the index can supply it.
+            return records[:limit], True, (yield from _count_keys(view, request, pace))
+    return records, not filtered and count > len(records), count
+
+
+def _select_by_sorting(
+    view: ITransaction, request: RangeRequest, limit: int | None, pace: SliceBudget
+) -> Work[_Selection]:
+    """Select records in an order that the index lacks, keeping only those that may be within the limit."""
+    filtered = _has_revision_filters(request)
+    descending = request.sort_order == RangeRequest.DESCEND
+    # Without an order or a filter, etcd takes one key more than the limit, and sorts only those.
+    scan_limit = limit + 1 if limit and request.sort_order == RangeRequest.NONE and not filtered else None
+    sorts_by_omitted_value = request.keys_only and request.sort_target == RangeRequest.VALUE
+    sort_key = _SORT_KEY_BY_TARGET[request.sort_target]
+    records: list[bytes] = []
+    sort_keys: list[Any] = []
+    count = match_count = 0
+    end = range_end_to_store_end(request.range_end)
+    for part, keys, cost in view.scan(
+        request.key, end, request.revision, scan_limit, request.keys_only, cache=not (filtered or limit)
+    ):
+        if pace.exhausted():
+            yield
+        pace.spend(cost)
+        count += keys
+        if filtered:
+            part = _filter_by_revision(request, part)
+        match_count += len(part)
         records += part
-    more = bool(limit) and not request.count_only and len(records) > limit
+        if not sorts_by_omitted_value:
+            sort_keys += [sort_key(KeyValue.FromString(record)) for record in part]
+            if limit and len(records) > limit * CANDIDATES_PER_RESULT_MAX:
+                # The survivors stay ahead of the keys that follow, so ties remain in key order.
+                records, sort_keys = yield from _sort_and_limit(records, sort_keys, descending, limit, pace)
     if sorts_by_omitted_value:
-        records = yield from _sort_by_stored_value(view, request.revision, records, descending, pace)
-    if sort_key is not None:
-        records = yield from _sort_and_limit(records, sort_keys, descending, limit or len(records), pace)
-    elif more:
-        records = records[:limit]
-    kvs = yield from _encode_kvs(records, pace)
-    return RangeResult(kvs, more, count)
+        records = yield from _sort_by_stored_value(view, request, records, limit, pace)
+    else:
+        records, _ = yield from _sort_and_limit(records, sort_keys, descending, limit, pace)
+    return records, match_count > len(records), count
 
 
 def _find_by_create_revision(view: ITransaction, request: RangeRequest) -> RangeResult | None:
@@ -136,9 +181,9 @@ def _find_by_create_revision(view: ITransaction, request: RangeRequest) -> Range
 
 
 def _sort_and_limit(
-    records: list[bytes], keys: list[Any], descending: bool, limit: int, pace: SliceBudget
-) -> Work[list[bytes]]:
-    """Return the first ``limit`` records after a stable sort by ``keys``."""
+    records: list[bytes], keys: list[Any], descending: bool, limit: int | None, pace: SliceBudget
+) -> Work[tuple[list[bytes], list[Any]]]:
+    """Return the first ``limit`` records after a stable sort by ``keys``, and their sort keys."""
     sort_key = keys.__getitem__
     runs = []
     for offset in range(0, len(records), KEYS_PER_SORT_SLICE):
@@ -147,26 +192,27 @@ def _sort_and_limit(
         run = range(offset, min(offset + KEYS_PER_SORT_SLICE, len(records)))
         pace.spend(len(run))
         runs.append(sorted(run, key=sort_key, reverse=descending))
-    if len(runs) < 2:
-        return [records[position] for run in runs for position in run[:limit]]
     ordered: list[bytes] = []
+    ordered_keys: list[Any] = []
     merged = islice(merge(*runs, key=sort_key, reverse=descending), limit)
     while part := list(islice(merged, SLICE_KEYS)):
         if pace.exhausted():
             yield
         pace.spend(len(part))
         ordered += [records[position] for position in part]
-    return ordered
+        ordered_keys += map(sort_key, part)
+    return ordered, ordered_keys
 
 
 def _sort_by_stored_value(
-    view: ITransaction, revision: int, records: list[bytes], descending: bool, pace: SliceBudget
+    view: ITransaction, request: RangeRequest, records: list[bytes], limit: int | None, pace: SliceBudget
 ) -> Work[list[bytes]]:
     """
-    Return keys-only ``records`` after a stable sort by their values at ``revision``.
+    Return the first ``limit`` keys-only ``records`` after a stable sort by their stored values.
 
     This is an external merge sort: it reads each value once per pass, and holds only a few at a time.
     """
+    revision, descending = request.revision, request.sort_order == RangeRequest.DESCEND
 
     def read_value(record: bytes) -> bytes:
         (stored,), _ = view.range(user_key_of(record), None, revision)
@@ -183,14 +229,14 @@ def _sort_by_stored_value(
         values[record] = read_value(record)
         size += len(values[record])
         if size >= SLICE_BYTES or len(values) == KEYS_PER_SORT_SLICE or position == len(records):
-            runs.append(sorted(values, key=values.__getitem__, reverse=descending))
+            runs.append(sorted(values, key=values.__getitem__, reverse=descending)[:limit])
             values, size = {}, 0
     while len(runs) > 1:
         shorter_runs, runs = runs, []
         for offset in range(0, len(shorter_runs), RUNS_PER_MERGE_MAX):
             runs.append([])
             group = shorter_runs[offset : offset + RUNS_PER_MERGE_MAX]
-            for record in merge(*group, key=read_value, reverse=descending):
+            for record in islice(merge(*group, key=read_value, reverse=descending), limit):
                 if pace.exhausted():
                     yield
                 pace.spend(1)  # `merge` reads no values once a single run is left
@@ -210,6 +256,19 @@ def _encode_kvs(records: list[bytes], pace: SliceBudget) -> Work[list[bytes]]:
         pace.spend(len(part))
         fields += encode_kvs_chunks(part)
     return fields
+
+
+def _has_revision_filters(request: RangeRequest) -> bool:
+    return bool(
+        request.min_mod_revision
+        or request.max_mod_revision
+        or request.min_create_revision
+        or request.max_create_revision
+    )
+
+
+def _filter_by_revision(request: RangeRequest, records: list[bytes]) -> list[bytes]:
+    return [record for record in records if _passes_revision_filters(request, KeyValue.FromString(record))]
 
 
 def _passes_revision_filters(request: RangeRequest, item: KeyValue) -> bool:

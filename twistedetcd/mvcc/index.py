@@ -392,6 +392,19 @@ class KeyIndex:
         past = islice(self._history_by_key.keys(key, last, False, last is not None), limit)
         return sorted({*live, *past})[:limit]
 
+    def tail_start(self, key: bytes, end: bytes, size: int) -> bytes:
+        """
+        Return where a range's last ``size`` keys begin, or ``key`` if it has no more than that.
+
+        Existing keys and keys with a history are counted separately, and the later start is returned.  The
+        tail therefore has at most twice ``size`` keys at any revision.  This costs about as much as `count`.
+        """
+        for tree in (self._live_keys, self._history_by_key):
+            names = tree.keys(key, end or None, False, end != b"")
+            if (count := len(names)) > size:
+                key = names[count - size]
+        return key
+
     def record_keys_before(self, key: bytes, before: bytes, limit: int) -> list[bytes]:
         """Return up to ``limit`` of a key's record keys below ``before``, newest first, with tombstones."""
         entry, slots = self._live_keys.get(key), self._history_by_key.get(key)

@@ -13,23 +13,26 @@ CREATION_ORDER_SCAN_KEYS_MAX = 10 * SLICE_KEYS
 
 ScanChunk = tuple[list[bytes], int, int]
 """
-One slice of a scan: its records in key order, its key count (including keys beyond the limit), and its cost
+One slice of a scan: its records or record keys, its key count (including keys beyond the limit), and its cost
 in keys (which also reflects keys absent at the revision and large records).
 """
 
 
-def scan(
-    index: KeyIndex,
-    pending: WriteBuffer,
-    key: bytes,
-    end: bytes,
-    limit: int | None,
-    main: int,
-    is_current: Callable[[], bool],
-    keys_only: bool,
+def read_records(
+    pending: WriteBuffer, chunks: Iterator[ScanChunk], keys_only: bool, cache: bool
+) -> Iterator[ScanChunk]:
+    """Replace the record keys in the chunks of a scan with their records."""
+    for record_keys, found, cost in chunks:
+        for records in pending.records_in_chunks(record_keys, keys_only, cache):
+            yield records, found, cost
+            found, cost = 0, SLICE_KEYS  # large records: each piece costs as much as a slice
+
+
+def scan_ascending(
+    index: KeyIndex, key: bytes, end: bytes, limit: int | None, main: int, is_current: Callable[[], bool]
 ) -> Iterator[ScanChunk]:
     """
-    Yield the records in [``key``, ``end``) at revision ``main``.  An empty ``end`` is unbounded.
+    Yield the record keys in [``key``, ``end``) at revision ``main``.  An empty ``end`` is unbounded.
 
     At most ``limit`` records are returned, but all keys are counted.  The store may change between slices,
     provided that ``main`` is not compacted.  Before each slice, ``is_current`` reports whether the index is
@@ -71,13 +74,39 @@ def scan(
                 record_keys = record_keys[:remaining]
         if remaining is not None:
             remaining -= len(record_keys)
-        for records in pending.records_in_chunks(record_keys, keys_only):
-            yield records, found, cost
-            found, cost = 0, SLICE_KEYS  # large records: each piece costs as much as a slice
+        yield record_keys, found, cost
         if next_key is None:
             return
         # Modifying a tree invalidates its iterators, so resume by key.
         key = next_key
+
+
+def scan_descending(
+    index: KeyIndex, key: bytes, end: bytes, limit: int | None, main: int, is_current: Callable[[], bool]
+) -> Iterator[ScanChunk]:
+    """
+    Like `scan_ascending`, but from the last key to the first.
+
+    The trees iterate only forwards, so this scans a tail of the range, reverses it, and repeats.
+    Finding a tail visits every leaf of the range.  The tails double in size, so that few are needed.
+    """
+    remaining, tail_size = limit, limit or SLICE_KEYS
+    while remaining != 0:
+        start = index.tail_start(key, end, tail_size)
+        slices = []
+        for record_keys, found, cost in scan_ascending(index, start, end, None, main, is_current):
+            slices.append(record_keys)
+            yield [], found, cost
+        while slices and remaining != 0:
+            record_keys = slices.pop()[::-1][:remaining]
+            if remaining is not None:
+                remaining -= len(record_keys)
+            yield record_keys, 0, len(record_keys)
+        if start == key:
+            return
+        end = start
+        tail_size *= 2
+    yield from scan_ascending(index, key, end, 0, main, is_current)
 
 
 def by_creation(

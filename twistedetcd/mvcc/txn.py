@@ -12,7 +12,7 @@ from twistedetcd.errors import CompactedError, FutureRevisionError
 from twistedetcd.interfaces import ITransaction, IWriteView
 from twistedetcd.mvcc import revision as revisions
 from twistedetcd.mvcc.index import KeyIndex
-from twistedetcd.mvcc.scan import ScanChunk, by_creation, scan
+from twistedetcd.mvcc.scan import ScanChunk, by_creation, read_records, scan_ascending, scan_descending
 from twistedetcd.mvcc.write_buffer import WriteBuffer
 from twistedetcd.util.varint import varint
 from twistedetcd.util.work import SLICE_KEYS
@@ -57,22 +57,17 @@ class ReadTransaction:
         revision: int = 0,
         limit: int | None = None,
         keys_only: bool = False,
+        descending: bool = False,
+        cache: bool = True,
     ) -> Iterator[ScanChunk]:
         main = self._resolve_read_revision(revision)
         if end is None:
             return _single_key_scan(self.range(key, None, main)[0], limit, keys_only)
         store = self._store
         store.ranges += 1
-        return scan(
-            self._index,
-            self._write_buffer,
-            key,
-            end,
-            limit,
-            main,
-            lambda: store.is_index_at_revision(main),
-            keys_only,
-        )
+        scan = scan_descending if descending else scan_ascending
+        chunks = scan(self._index, key, end, limit, main, lambda: store.is_index_at_revision(main))
+        return read_records(self._write_buffer, chunks, keys_only, cache)
 
     def by_creation(
         self, key: bytes, end: bytes, last: bool, created_max: int
@@ -208,13 +203,17 @@ class WriteTransaction:
         revision: int = 0,
         limit: int | None = None,
         keys_only: bool = False,
+        descending: bool = False,
+        cache: bool = True,
     ) -> Iterator[ScanChunk]:
         main = self._resolve_read_revision(revision)
         if end is None:
             return _single_key_scan(self.range(key, None, main)[0], limit, keys_only)
         self._store.ranges += 1
         is_current = main == self.revision
-        return scan(self._index, self._write_buffer, key, end, limit, main, lambda: is_current, keys_only)
+        scan = scan_descending if descending else scan_ascending
+        chunks = scan(self._index, key, end, limit, main, lambda: is_current)
+        return read_records(self._write_buffer, chunks, keys_only, cache)
 
     def by_creation(
         self, key: bytes, end: bytes, last: bool, created_max: int

@@ -169,22 +169,26 @@ class WriteBuffer:
                 return [next_read() if record is None else record for record in found]
         return [record or self.record(key, cache) for key, record in zip(record_keys, found, strict=True)]
 
-    def records_in_chunks(self, record_keys: list[bytes], keys_only: bool = False) -> Iterator[list[bytes]]:
+    def records_in_chunks(
+        self, record_keys: list[bytes], keys_only: bool = False, cache: bool = True
+    ) -> Iterator[list[bytes]]:
         """
         Yield the records for ``record_keys`` in one or more chunks, none of which stalls the reactor.
 
-        With ``keys_only``, values are removed as they are read, and are not cached.
+        With ``keys_only``, values are removed as they are read, and are not cached.  Without ``cache``,
+        the caller discards most records, so few are read at a time.
         """
+        cache = cache and not keys_only
         # Most stores have only small records, which can be read at once without summing their sizes.
-        bytes_per_read = KEYS_ONLY_BYTES_PER_READ_MAX if keys_only else RECORD_BYTES_PER_READ_MAX
+        bytes_per_read = RECORD_BYTES_PER_READ_MAX if cache else KEYS_ONLY_BYTES_PER_READ_MAX
         records_per_read = max(1, bytes_per_read // max(1, self.record_size_upper_bound))
-        if not record_keys or (len(record_keys) <= records_per_read and not keys_only):
+        if not record_keys or (len(record_keys) <= records_per_read and cache):
             yield self.records(record_keys)
             return
         piece: list[bytes] = []
         size = 0
         for offset in range(0, len(record_keys), records_per_read):
-            records = self.records(record_keys[offset : offset + records_per_read], cache=not keys_only)
+            records = self.records(record_keys[offset : offset + records_per_read], cache)
             piece += map(without_value, records) if keys_only else records
             size += sum(map(len, records))
             if size >= SLICE_BYTES:

@@ -1,4 +1,4 @@
-"""The memory that a keys-only range needs, on each route and backend."""
+"""The memory that a range needs for values that it does not return, on each route and backend."""
 
 from __future__ import annotations
 
@@ -94,6 +94,19 @@ class LMDBKeysOnlyTests(APICase):
         stream.receiver.message_received(keys_only().SerializeToString())
         chunks = map(RangeStreamResponse.FromString, self.finish(stream).messages())
         self.assert_keys(KEYS, *(chunk.range_response for chunk in chunks))
+
+    def test_sorted_or_filtered_range_drops_the_values_that_it_does_not_return(self) -> None:
+        self.patch(write_buffer, "SLICE_BYTES", BUFFER_BYTES)
+        cases: list[dict[str, Any]] = [
+            {"limit": 1, "sort_order": order, "sort_target": target, "revision": revision}
+            for order in (RangeRequest.ASCEND, RangeRequest.DESCEND)
+            for target in RangeRequest.SortTarget.values()
+            for revision in (0, len(KEYS))
+        ]
+        for fields in [*cases, {"limit": 1, "min_mod_revision": 1}, {"max_create_revision": 2}]:
+            request = RangeRequest(key=b"k", range_end=b"l", **fields)
+            [item] = RangeResponse.FromString(self.finish(self.begin(f"{KV}Range", request)).replied).kvs
+            self.assertEqual(VALUE_BYTES, len(item.value))
 
     def test_sort_by_value_holds_a_bounded_number_of_values(self) -> None:
         self.patch(write_buffer, "RECORD_CACHE_BYTES_MAX", BUFFER_BYTES)
