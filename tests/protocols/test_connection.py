@@ -10,8 +10,8 @@ from tests.protocols.client import START, data, headers, message, request, windo
 from tests.protocols.client import settings as setting
 from tests.protocols.portcase import STREAM, WAIT, Case, Transport
 from twistedetcd.errors import Code
-from twistedetcd.protocols import connection, port
-from twistedetcd.protocols.grpc import server
+from twistedetcd.protocols import connection
+from twistedetcd.protocols.grpc import response_buffers
 from twistedetcd.protocols.http2.framing import ACK, PING, WINDOW_MAX, frame
 from twistedetcd.protocols.port import (
     CHECK_INTERVAL_SECONDS,
@@ -315,9 +315,9 @@ class UnreadResponseTests(Case):
     """The memory used by unread responses is bounded."""
 
     def setUp(self) -> None:
+        self.patch(response_buffers, "QUEUED_RESPONSE_BYTES_MAX", 100_000)
+        self.patch(response_buffers, "CEILING_FACTOR", 1)
         super().setUp()
-        self.patch(server, "QUEUED_RESPONSE_BYTES_MAX", 100_000)
-        self.patch(port, "QUEUED_RESPONSE_BYTES_MAX", 100_000)
 
     def connect_with_open_windows(self) -> tuple[Any, Transport, Any]:
         """Open a connection whose client has maximal flow-control windows."""
@@ -359,8 +359,8 @@ class UnreadResponseTests(Case):
         self.assertEqual(0, producer.grpc.unread_response_bytes())
 
     def test_per_connection_response_buffer_limit_shrinks_while_the_total_is_too_large(self) -> None:
-        self.patch(port, "UNREAD_RESPONSE_BYTES_MAX", 150_000)
-        self.patch(port, "OVERLOAD_CONNECTION_UNREAD_MAX", 10_000)
+        self.patch(response_buffers, "UNREAD_RESPONSE_BYTES_MAX", 150_000)
+        self.patch(response_buffers, "OVERLOAD_CONNECTION_UNREAD_MAX", 10_000)
         opened = [self.connect_with_open_windows() for _ in range(3)]
         for protocol, _, producer in opened:
             producer.pauseProducing()

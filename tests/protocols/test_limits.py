@@ -12,10 +12,8 @@ from tests.protocols.client import (
     message,
     request,
     reset,
-    window,
 )
-from tests.protocols.client import settings as setting
-from tests.protocols.grpc.grpccase import ECHO, STREAM, WAIT, Case
+from tests.protocols.grpc.grpccase import STREAM, WAIT, Case
 from twistedetcd.errors import Code
 from twistedetcd.protocols.grpc import calls
 from twistedetcd.protocols.grpc import server as grpc
@@ -25,24 +23,6 @@ from twistedetcd.protocols.http2.framing import QUEUED_RESPONSE_BYTES_MAX
 
 class LimitTests(Case):
     """Limits on partial requests, unread responses and message size, and the in-flight count."""
-
-    def test_call_is_rejected_when_incomplete_messages_exceed_the_connections_byte_limit(self) -> None:
-        self.patch(grpc, "PARTIAL_BODY_BYTES_MAX", 50_000)
-        part = b"\0\0\1\0\0" + bytes(9_995)
-        for stream in (1, 3, 5, 7, 9):
-            self.send_frames(
-                headers(stream, request(STREAM if stream == 3 else WAIT)), data(stream, part, end=False)
-            )
-        self.assertEqual({}, self.responses)
-        self.send_frames(data(3, b"x", end=False))
-        code, text = self.responses[3].status
-        self.assertEqual(
-            (Code.RESOURCE_EXHAUSTED, "grpc: too many unfinished messages on this connection"), (code, text)
-        )
-        self.assertEqual(["cancelled"], self.receivers[0].events)
-        self.assertEqual(40_000, self.server._partial_body_bytes)
-        self.send_frames(reset(1), data(5, bytes(55_541)[:10_000]))
-        self.assertEqual(20_000, self.server._partial_body_bytes)
 
     def test_partial_body_and_queued_response_limits_are_48_mib(self) -> None:
         self.assertEqual(48 << 20, grpc.PARTIAL_BODY_BYTES_MAX)
@@ -56,48 +36,11 @@ class LimitTests(Case):
         """Return the status code of each finished call, by stream ID."""
         return {n: response.status[0] for n, response in self.responses.items() if response.ended}
 
-    def test_large_responses_fail_but_small_ones_pass_when_the_response_buffer_is_full(self) -> None:
-        for length in (3000, 50_000):
-            self.setUp()
-            self.server.unread_bytes_max = 100_000
-            self.send_frames(setting((4, 2**31 - 1)), window(0, 2**31 - 1 - 65535))
-            self.send_calls(*range(1, 101, 2))
-            for call, _ in self.waiting[:-1]:
-                call.reply(bytes(length))
-            self.waiting[-1][0].reply(bytes(100))
-            self.responses.take(b"".join(self.server.take_output()))
-            codes = list(self.codes().values())
-            passed = 100_000 // (length + 5) + 1  # a message has a prefix
-            self.assertEqual([0] * passed + [8] * (49 - passed) + [0], codes)
-            self.assertEqual(
-                (Code.RESOURCE_EXHAUSTED, "grpc: too many bytes of responses unread on this connection"),
-                self.responses[97].status,
-            )
-            self.assert_no_call_state()
-
-    def test_new_calls_are_rejected_while_the_client_leaves_too_many_response_bytes_unread(self) -> None:
-        self.server.unread_bytes_max = 72_000
-        self.send_calls(*range(1, 11, 2))
-        for call, _ in self.waiting[:4]:
-            call.reply(bytes(70_000))
-        self.send_frames()
-        self.assertEqual({5: 8, 7: 8}, self.codes())
-        self.send_calls(11, 13)
-        self.send_frames(headers(15, request(WAIT)), data(15, message(b"x"), end=False), data(15, b""))
-        self.assertEqual(5, len(self.waiting))
-        self.assertEqual({5: 8, 7: 8, 11: 8, 13: 8, 15: 8}, self.codes())
-        self.send_frames(window(0, 1 << 20), window(1, 1 << 20), window(3, 1 << 20))
-        self.send_calls(17)
-        self.assertEqual(6, len(self.waiting))
-        self.send_calls(19, path=ECHO)
-        self.assertEqual(0, self.codes()[19])
-        self.assertEqual(0, self.server.unread_response_bytes())
-
-    def test_bytes_buffered_by_the_transport_count_toward_the_response_buffer_limit(self) -> None:
+    def test_bytes_buffered_by_the_transport_count_toward_the_ceiling_for_responses(self) -> None:
         self.server.unread_bytes_max = 100_000
-        self.server.transport_buffered_bytes = 100_001
+        self.server.transport_buffered_bytes = 800_001
         self.send_calls(1)
-        self.waiting[0][0].reply(bytes(3000))
+        self.waiting[0][0].reply(bytes(30_000))
         self.send_frames()
         self.assertEqual({1: 8}, self.codes())
 

@@ -96,7 +96,7 @@ class NonGRPCCall(ServerCall):
 
     @property
     def again(self) -> Callable[[], object] | None:
-        """Always ``None``: these calls are never postponed, and the function would refer to the call."""
+        """``None`` by default: only HTTP/2 postpones calls, and the function would refer to the call."""
         return None
 
     @again.setter

@@ -55,6 +55,7 @@ class GRPCProtocol(Protocol):
             self._on_handler_failure,
             PingStrikes(factory.keepalive.ping_min_seconds),
             factory.counters,
+            factory.buffers,
         )
         self._call_counters = factory.counters
         self._keepalive_tracker = ConnectionLifetime(
@@ -145,7 +146,7 @@ class GRPCProtocol(Protocol):
                 "handler failed when its deadline expired; closing the connection"
             )
             return None
-        if self.grpc.postponed_read_calls:
+        if self.grpc.postponed_read_calls or self.grpc.waiting_streams:
             self._schedule_postponed_reads()  # the client may have cancelled calls with unread responses
         draining = self._drain_started_at is not None and not self.grpc.http2.draining
         if (
@@ -198,7 +199,7 @@ class GRPCProtocol(Protocol):
                 self._resume_reading()
             if self.grpc.http2.ready and not self._is_write_blocked:
                 self._resume_stream_output()
-        if self.grpc.postponed_read_calls:
+        if self.grpc.postponed_read_calls or self.grpc.waiting_streams:
             self._schedule_postponed_reads()
         if self.grpc.http2.closed or (self.grpc.http2.draining and not self.grpc.http2.streams):
             self._close_after_flush()

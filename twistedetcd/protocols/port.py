@@ -27,7 +27,8 @@ from zope.interface import implementer
 from twistedetcd.protocols.connection import GRPCProtocol
 from twistedetcd.protocols.grpc import server as grpc
 from twistedetcd.protocols.grpc.counting import CallCounters
-from twistedetcd.protocols.http2.framing import PREFACE, QUEUED_RESPONSE_BYTES_MAX
+from twistedetcd.protocols.grpc.response_buffers import UNREAD_RESPONSE_BYTES_MAX
+from twistedetcd.protocols.http2.framing import PREFACE
 from twistedetcd.protocols.http2.keepalive import KeepalivePolicy
 from twistedetcd.protocols.log_limit import LogLimiter
 from twistedetcd.protocols.tcp import enable_tcp_keepalive
@@ -49,8 +50,6 @@ PROTOCOL_DETECTION_SECONDS = (
 )
 TLS_HANDSHAKE_BYTE = b"\x16"  # the first byte of a TLS ClientHello record
 TLS_ON_PLAINTEXT_RESPONSE = b"HTTP/1.0 400 Bad Request\r\n\r\nThis is an https request to an http port.\n"
-UNREAD_RESPONSE_BYTES_MAX = 512 << 20  # unread response bytes across all connections
-OVERLOAD_CONNECTION_UNREAD_MAX = 1 << 20  # the per-connection limit while that total is exceeded
 
 
 @implementer(IHalfCloseableProtocol, IHandshakeListener)
@@ -206,7 +205,7 @@ class ClientPortFactory(Factory):
         self._are_timeout_checks_paused = False
         self._timeout_scheduler = TimeoutScheduler(clock.seconds())
         self._log_limiter = LogLimiter(clock)
-        self._connection_unread_bytes_max = QUEUED_RESPONSE_BYTES_MAX  # of each connection
+        self.buffers = grpc.PortBuffers()
 
     def buildProtocol(self, addr: IAddress | None) -> ClientPortProtocol | None:
         full = self.connections_max is not None and self.open_connections >= self.connections_max
@@ -242,7 +241,7 @@ class ClientPortFactory(Factory):
 
     def wake(self, connection: GRPCProtocol) -> None:
         """Resume timeout checks for an idle connection that has become active."""
-        connection.grpc.unread_bytes_max = self._connection_unread_bytes_max
+        connection.grpc.unread_bytes_max = self.buffers.responses.connection_bytes_max
         self._resume_timeout_checks(connection)
 
     def connection_lost(self, connection: GRPCProtocol) -> None:
@@ -279,14 +278,12 @@ class ClientPortFactory(Factory):
         now = self.clock.seconds()
         self._timeout_scheduler.begin_check_round(now)
         awake = list(self._timeout_scheduler.connections_to_check)  # the others have nothing unread
-        unread = sum([connection.grpc.unread_response_bytes() for connection in awake])
-        self._connection_unread_bytes_max = (
-            QUEUED_RESPONSE_BYTES_MAX
-            if unread <= UNREAD_RESPONSE_BYTES_MAX
-            else OVERLOAD_CONNECTION_UNREAD_MAX
-        )
+        try:
+            self.buffers.responses.check([connection.grpc for connection in awake])
+        except Exception:  # the stream has ended nevertheless
+            self._log.failure("handler failed when its stalled stream was ended")
         for connection in awake:
-            connection.grpc.unread_bytes_max = self._connection_unread_bytes_max
+            connection.grpc.unread_bytes_max = self.buffers.responses.connection_bytes_max
             due = connection.check_timeouts(now)
             if due is not None:
                 self._timeout_scheduler.suspend_timeout_checks(connection, due)

@@ -109,7 +109,7 @@ class ClientPorts(Service):
         self._config = config
         self._member = member = assembly.member
         collectors = [*collectors, DroppedLogLinesCollector()]
-        counters = CallCounters(label, assembly.client_traffic.traffic_of)
+        counters = CallCounters(label, assembly.client_traffic.traffic_of, member.overload_rejections.refuse)
         message_bytes_max = config.max_request_bytes + GRPC_OVERHEAD_BYTES
         gateway = None
         if config.enable_grpc_gateway:
@@ -159,10 +159,21 @@ class ClientPorts(Service):
         )
         self._tls_factory = self._wrap_factory_in_tls(self.factory)
         self.metrics_factory = ClientPortFactory(
-            reactor, assembly.turn, {}, self.sites[1], connections_max=METRICS_CONNECTIONS_MAX
+            reactor,
+            assembly.turn,
+            {},
+            self.sites[1],
+            connections_max=METRICS_CONNECTIONS_MAX,
+            counters=CallCounters(record_refusal=counters.record_refusal),
         )
         self.http_factory = ClientPortFactory(
-            reactor, assembly.turn, {}, self.sites[0], connections_max=connection_limit
+            reactor,
+            assembly.turn,
+            {},
+            self.sites[0],
+            message_bytes_max,
+            connections_max=connection_limit,
+            counters=CallCounters(record_refusal=counters.record_refusal),
         )
 
     def startService(self) -> None:

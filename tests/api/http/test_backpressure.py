@@ -102,7 +102,7 @@ class StreamTests(GatewayCase):
 class HTTP2Tests(GatewayCase):
     """JSON calls over HTTP/2."""
 
-    def test_requests_are_rejected_while_the_client_has_too_many_unread_response_bytes(self):
+    def test_reads_wait_while_the_client_has_too_many_unread_response_bytes(self):
         fields = [(b":method", b"POST"), (b":scheme", b"http"), (b":path", b"/v3/kv/range")]
         for size in (JSON_SLICE_BYTES // 2, JSON_SLICE_BYTES * 2):
             self.running.put(b"a", bytes(size))
@@ -125,6 +125,6 @@ class HTTP2Tests(GatewayCase):
             protocol.dataReceived(last)
             self.running.pump(0.1)
             responses = Responses().take(transport.value())
-            self.assertEqual(size > JSON_SLICE_BYTES, b"unread on this connection" in responses[59].body)
-            self.assertGreater(len(responses[61].body), size)
+            self.assertGreater(min(len(responses[n].body) for n in range(1, 63, 2)), size)
+            self.assertEqual(0, connection.pending_unary_call_count)
             self.assertEqual(0, connection.reserved_response_bytes)

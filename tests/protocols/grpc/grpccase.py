@@ -119,7 +119,7 @@ class Case(SynchronousTestCase):
             (0, 0, 0),
             (
                 self.server.streaming_call_count,
-                self.server._partial_body_bytes,
+                self.server.request_buffers.buffered_bytes,
                 self.server.pending_unary_call_count,
             ),
         )

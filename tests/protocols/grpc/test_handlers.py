@@ -20,7 +20,7 @@ from twistedetcd.protocols.grpc.handlers import (
     unary,
 )
 from twistedetcd.protocols.grpc.server import Call
-from twistedetcd.protocols.http2.framing import STREAM_RECEIVE_WINDOW
+from twistedetcd.protocols.http2.framing import REQUEST_WINDOW_BYTES
 
 CALL = b"/test.Text/Call"
 
@@ -218,10 +218,10 @@ class StreamingTests(HandlerCase):
             self.send_frames(data(1, message(bytes(10_000)), end=False))
             sent += 1
         self.assertGreater(sent, REQUESTS_QUEUED_MAX)
-        self.assertLess(sent * 10_005, STREAM_RECEIVE_WINDOW + 1)
+        self.assertLess((sent - REQUESTS_QUEUED_MAX) * 10_005, REQUEST_WINDOW_BYTES + 1)
         resume.callback(None)
         self.send_frames()
-        self.assertGreater(stream.receive_window, STREAM_RECEIVE_WINDOW // 2)
+        self.assertGreater(stream.receive_window, REQUEST_WINDOW_BYTES // 2)
         self.send_frames(data(1, b""))
         self.assertEqual([b"%d" % sent], self.responses[1].messages)
 

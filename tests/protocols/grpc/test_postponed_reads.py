@@ -7,8 +7,7 @@ from typing import Any
 from tests.protocols.client import START, reset, settings, window
 from tests.protocols.portcase import WAIT, Case, Transport
 from twistedetcd.errors import Code
-from twistedetcd.protocols import port
-from twistedetcd.protocols.grpc import server
+from twistedetcd.protocols.grpc import response_buffers
 from twistedetcd.protocols.grpc.server import Call
 from twistedetcd.protocols.http2 import sending
 from twistedetcd.protocols.http2.framing import WINDOW_MAX
@@ -23,9 +22,9 @@ class PostponedReadTests(Case):
     """The connection can buffer two large responses, and the client requests more."""
 
     def setUp(self) -> None:
-        super().setUp()
-        for module in (server, port, sending):
+        for module in (response_buffers, sending):
             self.patch(module, "QUEUED_RESPONSE_BYTES_MAX", 100_000)
+        super().setUp()
         self.executed: list[int] = []
 
     def connect_with_reads(self, count: int) -> tuple[Any, Transport]:
@@ -127,8 +126,17 @@ class PostponedReadTests(Case):
         self.assert_errors_logged()
         self.assertEqual({1: 0, 3: 0, 5: Code.INTERNAL, 7: 0}, self.codes(transport))
 
+    def test_fewer_reads_may_wait_if_their_requests_are_large(self) -> None:
+        self.patch(response_buffers, "POSTPONED_LARGE_REQUESTS_MAX", 1)
+        _, transport = self.connect_with_reads(5)
+        self.waiting[3].request_bytes = 20_000
+        for call in self.waiting:
+            self.read(call)
+        self.run_turns()
+        self.assertEqual({7: Code.RESOURCE_EXHAUSTED}, self.codes(transport))
+
     def test_reads_beyond_the_postponement_limit_are_rejected(self) -> None:
-        self.patch(server, "POSTPONED_READS_MAX", 2)
+        self.patch(response_buffers, "POSTPONED_READS_MAX", 2)
         protocol, transport = self.connect_with_reads(5)
         for call in self.waiting:
             self.read(call)

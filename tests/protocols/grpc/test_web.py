@@ -14,7 +14,7 @@ from zope.interface import implementer
 
 from tests.protocols.client import START, Response, data, headers, reset, settings, window
 from tests.protocols.portcase import Case
-from twistedetcd.protocols.grpc import web
+from twistedetcd.protocols.grpc import request_buffers, response_buffers, web
 from twistedetcd.protocols.http2.framing import ErrorCode
 from twistedetcd.protocols.http2.hpack import Header
 
@@ -180,13 +180,24 @@ class LimitTests(WebCase):
         response = self.get(1, window(0, RESPONSE_BYTES) + window(1, RESPONSE_BYTES))
         self.assertEqual((RESPONSE_BYTES, True), (len(response.body), response.ended))
 
-    def test_requests_are_reset_while_too_much_output_is_unread(self) -> None:
+    def test_large_responses_are_reset_at_the_ceiling_and_stalled_ones_never_look_complete(self) -> None:
         self.protocol, self.transport = self.connect(START + settings((4, 0)))
-        self.protocol._inner_protocol.grpc.unread_bytes_max = RESPONSE_BYTES - 1
-        self.assertIsNone(self.get(1, headers(1, http_request(b"/large"), end=True)).reset)
-        self.assertEqual(
-            ErrorCode.ENHANCE_YOUR_CALM, self.get(3, headers(3, http_request(b"/large")), data(3, b"x")).reset
-        )
+        self.patch(response_buffers, "QUEUED_RESPONSE_BYTES_MAX", RESPONSE_BYTES // 10)
+        self.clock.advance(0.1)
+        resets = [self.get(n, headers(n, http_request(b"/large"), end=True)).reset for n in (1, 3, 5)]
+        self.assertEqual([None, None, ErrorCode.ENHANCE_YOUR_CALM], resets)
+        self.assertTrue(self.get(7, headers(7, http_request(), end=True) + window(7, 1000)).ended)
+        self.clock.pump([0.1] * 50)
+        self.assertEqual((ErrorCode.ENHANCE_YOUR_CALM, False), (self.get(1).reset, self.get(1).ended))
+
+    def test_large_bodies_wait_for_the_same_budget_as_grpc_messages(self) -> None:
+        self.patch(request_buffers, "PARTIAL_BODY_BYTES_MAX", 4 << 18)
+        fields, streams = http_request(b"/", b"POST", (b"content-length", b"262144")), (1, 3, 5, 7, 9)
+        for stream in streams:
+            self.get(stream, headers(stream, fields), data(stream, bytes(16384), end=False) * 8)
+        self.assertEqual([1, 1, 1, 1, 0], list(map(self.window_updates, streams)))
+        self.get(1, data(1, bytes(16384), end=False) * 8, data(1, b""))
+        self.assertEqual(1, self.window_updates(9))
 
     def test_unfinished_request_times_out_as_over_http1(self) -> None:
         self.get(1, headers(1, http_request(b"/", b"POST")))
@@ -221,7 +232,7 @@ class LimitTests(WebCase):
         transport: Any = protocols[0].transport
         self.assertIsInstance(transport, web.HTTPBridge)
         transport.pauseProducing()
-        sent = [data(1, bytes(16384), end=False)] * 63
+        sent = [data(1, bytes(16384), end=False)] * 8
         self.get(1, *sent)
         updates = self.window_updates(1)
         transport.resumeProducing()

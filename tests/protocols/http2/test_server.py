@@ -32,9 +32,9 @@ from twistedetcd.protocols.http2.framing import (
     HEADERS,
     PADDED,
     PING,
+    REQUEST_WINDOW_BYTES,
     RST_STREAM,
     SETTINGS,
-    STREAM_RECEIVE_WINDOW,
     WINDOW_UPDATE,
     ErrorCode,
     frame,
@@ -53,7 +53,7 @@ class StartTests(Case):
         first, second = self.out()
         self.assertEqual((SETTINGS, 0, 0), first[:3])
         announced = dict(struct.iter_unpack(">HL", first.payload))
-        self.assertEqual({4: STREAM_RECEIVE_WINDOW, 6: 65536, 3: 7}, announced)
+        self.assertEqual({4: REQUEST_WINDOW_BYTES, 6: 65536, 3: 7}, announced)
         self.assertEqual((WINDOW_UPDATE, 0, 0), second[:3])
         self.assertEqual(
             CONNECTION_RECEIVE_WINDOW - DEFAULT_WINDOW_BYTES, int.from_bytes(second.payload, "big")
@@ -95,7 +95,7 @@ class FrameTests(Case):
         self.assertEqual([], self.send_frames(frame(DATA, PADDED, 1, b"\x02\0\0")))
         stream = self.server.streams[1]
         self.assertEqual(
-            (STREAM_RECEIVE_WINDOW - 10, 6), (stream.receive_window, stream.consumed_since_window_update)
+            (REQUEST_WINDOW_BYTES - 10, 6), (stream.receive_window, stream.consumed_since_window_update)
         )
         self.assertEqual([(ENDED, 1, None)], self.send_frames(frame(DATA, PADDED | END_STREAM, 1, b"\0")))
         self.assertEqual(11, self.server._bytes_since_window_update)
@@ -186,7 +186,7 @@ class StreamTests(Case):
             lambda stream: self.server.send_data(stream, b"data"),
             lambda stream: self.server.send_trailers(stream, OK.trailers),
             lambda stream: self.server.reset(stream, ErrorCode.CANCEL),
-            lambda stream: self.server.acknowledge_data(stream, STREAM_RECEIVE_WINDOW),
+            lambda stream: self.server.acknowledge_data(stream, REQUEST_WINDOW_BYTES),
         ):
             self.setUp()
             stream = self.open(1, ended=False)

@@ -11,7 +11,6 @@ from tests.protocols.client import (
     event_tuples,
     headers,
     request,
-    reset,
     window,
 )
 from tests.protocols.client import settings as setting
@@ -25,7 +24,7 @@ from twistedetcd.protocols.http2.framing import (
     FRAME_BYTES_MAX,
     HEADERS,
     QUEUED_RESPONSE_BYTES_MAX,
-    STREAM_RECEIVE_WINDOW,
+    REQUEST_WINDOW_BYTES,
     WINDOW_MAX,
     WINDOW_UPDATE,
     ErrorCode,
@@ -41,20 +40,20 @@ class ReceivingWindowTests(Case):
     def test_stream_window_is_replenished_when_half_is_consumed(self) -> None:
         stream = self.open(1, ended=False)
         part = data(1, bytes(FRAME_BYTES_MAX), end=False)
-        self.send_frames(part * (STREAM_RECEIVE_WINDOW // FRAME_BYTES_MAX))
+        self.send_frames(part * (REQUEST_WINDOW_BYTES // FRAME_BYTES_MAX))
         self.assertEqual(0, stream.receive_window)
-        self.server.acknowledge_data(stream, STREAM_RECEIVE_WINDOW // 2 - 1)
+        self.server.acknowledge_data(stream, REQUEST_WINDOW_BYTES // 2 - 1)
         self.assertEqual([], self.out())
         self.server.acknowledge_data(stream, 1)
         self.assertEqual(
-            [Frame(WINDOW_UPDATE, 0, 1, (STREAM_RECEIVE_WINDOW // 2).to_bytes(4, "big"))], self.out()
+            [Frame(WINDOW_UPDATE, 0, 1, (REQUEST_WINDOW_BYTES // 2).to_bytes(4, "big"))], self.out()
         )
-        self.assertEqual(STREAM_RECEIVE_WINDOW // 2, stream.receive_window)
+        self.assertEqual(REQUEST_WINDOW_BYTES // 2, stream.receive_window)
 
     def test_stream_window_overrun_is_a_stream_error(self) -> None:
         self.open(1, ended=False)
         self.send_frames(
-            data(1, bytes(FRAME_BYTES_MAX), end=False) * (STREAM_RECEIVE_WINDOW // FRAME_BYTES_MAX)
+            data(1, bytes(FRAME_BYTES_MAX), end=False) * (REQUEST_WINDOW_BYTES // FRAME_BYTES_MAX)
         )
         self.assert_stream_error(1, ErrorCode.FLOW_CONTROL_ERROR, data(1, b"x"))
 
@@ -81,10 +80,10 @@ class ReceivingWindowTests(Case):
 
     def test_last_frame_of_a_long_body_is_not_reported_as_the_whole_body(self) -> None:
         stream = self.open(1, ended=False)
-        for _ in range(STREAM_RECEIVE_WINDOW // 2 // FRAME_BYTES_MAX):
+        for _ in range(REQUEST_WINDOW_BYTES // 2 // FRAME_BYTES_MAX):
             self.send_frames(data(1, bytes(FRAME_BYTES_MAX), end=False))
             self.server.acknowledge_data(stream, FRAME_BYTES_MAX)
-        self.assertEqual(STREAM_RECEIVE_WINDOW, stream.receive_window)
+        self.assertEqual(REQUEST_WINDOW_BYTES, stream.receive_window)
         self.assertEqual([("DATA", 1, b"last"), (ENDED, 1, None)], self.send_frames(data(1, b"last")))
 
 
@@ -242,13 +241,11 @@ class SendingWindowTests(Case):
         self.assertEqual([(1, 100)], self.body())
         self.assertEqual([], self.server.resume_output())
 
-    def test_new_streams_are_refused_while_too_much_output_is_queued(self) -> None:
+    def test_new_streams_are_accepted_however_much_a_few_streams_have_queued(self) -> None:
         stream = self.open(1)
         self.server.send_data(stream, bytes(QUEUED_RESPONSE_BYTES_MAX))
         self.assertEqual([(OPENED, 3, None)], self.send_frames(headers(3, request())))
         self.server.send_data(self.server.streams[3], bytes(DEFAULT_WINDOW_BYTES))
-        self.assert_stream_error(5, ErrorCode.REFUSED_STREAM, headers(5, request()))
-        self.send_frames(reset(1))
         self.assertEqual([(OPENED, 7, None)], self.send_frames(headers(7, request())))
 
     def test_many_small_writes_queue_behind_a_closed_window_and_all_arrive(self) -> None:

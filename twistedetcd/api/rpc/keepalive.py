@@ -16,7 +16,12 @@ from twistedetcd.protocols.grpc.calls import ServerCall
 from twistedetcd.server.member import EtcdServer
 
 RENEWALS_IN_FLIGHT_MAX = 250  # in flight per stream
-UNREAD_RESPONSE_BYTES_MAX = 256 * 1024  # no renewal begins while a stream has more unread response bytes
+UNREAD_RESPONSE_BYTES_MAX = 4096
+"""
+No renewal begins while a stream has more unread response bytes.
+
+With the renewals in flight, this stays below the backlog for which a connection may end a stalled stream.
+"""
 STREAM_KIND = "lease-keepalive"
 """The stream kind under which the member counts open LeaseKeepAlive streams."""
 
@@ -41,7 +46,7 @@ class KeepAliveStream:
         self._authorizer = access
         self._renewals_in_flight: deque[_LeaseRenewal] = deque()
         self._queued_lease_ids = bytearray()
-        """The lease IDs of the requests that have not begun, packed: a window holds over 100,000."""
+        """The lease IDs of the requests that have not begun, packed: a window holds over 10,000."""
         self._is_backlogged = False
         self._is_reading_paused = False
         self._is_processing_renewals = False

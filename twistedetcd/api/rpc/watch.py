@@ -35,8 +35,8 @@ from twistedetcd.errors import (
 from twistedetcd.interfaces import IWatchReceiver
 from twistedetcd.mvcc.events import Batch, Options
 from twistedetcd.pb.rpc_pb2 import WatchCreateRequest, WatchRequest
-from twistedetcd.protocols.grpc import Method, Receiver
-from twistedetcd.protocols.grpc.calls import ServerCall
+from twistedetcd.protocols.grpc import Connection, Method, Receiver
+from twistedetcd.protocols.grpc.calls import SMALL_MESSAGE_BYTES_MAX, ServerCall
 from twistedetcd.protocols.grpc.counting import (
     UNATTRIBUTED_TRAFFIC_COUNTERS,
     ClientTrafficLookup,
@@ -157,6 +157,8 @@ class WatchStream:
         self._requests_awaiting_auth: list[bytes] | None = None
         """Requests queued behind one that awaits authorization."""
         self._unread_control_bytes = 0
+        self._is_waiting_for_space = False
+        """Whether events are delayed because the connection's other streams have filled its buffer."""
         self._fast_path_bytes_max = min(
             UNREAD_RESPONSE_BYTES_MAX, api.options.fragment_bytes - RESPONSE_OVERHEAD_BYTES_MAX
         )
@@ -333,11 +335,23 @@ class WatchStream:
     @property
     def ready(self) -> bool:
         queue = self._call.queue
-        return queue is None or queue.bytes <= UNREAD_RESPONSE_BYTES_MAX
+        return (queue is None or queue.bytes <= UNREAD_RESPONSE_BYTES_MAX) and not self._is_waiting_for_space
+
+    def _must_wait_for_space(self, length: int) -> bool:
+        connection = self._call.connection
+        if isinstance(connection, Connection):
+            self._is_waiting_for_space = connection.wait_for_space(length, self._on_space_available)
+        return self._is_waiting_for_space
+
+    def _on_space_available(self) -> None:
+        self._is_waiting_for_space = False
+        self._watch_registry.resume(self)
 
     def changed(self, watches: Sequence[Any], batch: Batch) -> Sequence[Any]:
-        queue = self._call.queue
-        if queue is not None and not self.ready:
+        may_have_to_wait = (
+            self._call.queue is not None or batch.bytes * len(watches) >= SMALL_MESSAGE_BYTES_MAX
+        )
+        if may_have_to_wait and (not self.ready or self._must_wait_for_space(batch.bytes)):
             return watches
         encoded = self._watch_api.encode_event_batch(batch)
         if len(encoded.events) * len(watches) <= self._fast_path_bytes_max:
@@ -381,6 +395,7 @@ class WatchStream:
         if self._call.send(message):
             self._unread_control_bytes += len(message)
             if self._unread_control_bytes > UNREAD_CONTROL_BYTES_MAX:
+                self._member.overload_rejections.refuse("stalled_streams")
                 self.end(UnreadResponsesError())
 
     def end(self, error: EtcdError) -> None:
@@ -394,6 +409,8 @@ class WatchStream:
     def _cancel_watches_and_timer(self) -> None:
         self._member.streams.remove(self.end)
         self._progress_timer.stop()
+        if isinstance(connection := self._call.connection, Connection):
+            connection.waiting_streams.pop(self._on_space_available, None)
         by_id, self._watches_by_id = self._watches_by_id, {}
         self._traffic_counters.watches -= len(by_id)
         self._progress_notify_watches = {}

@@ -45,6 +45,10 @@ def message_prefix(length: int) -> bytes:
     return b"\0" + length.to_bytes(4, "big")
 
 
+def _status_headers(code: Code, message: str) -> list[Header]:
+    return [(b"grpc-status", b"%d" % code), (b"grpc-message", percent_encode(message))]
+
+
 _MESSAGE_PREFIXES_BY_LENGTH = [message_prefix(length) for length in range(SMALL_MESSAGE_BYTES_MAX)]
 
 
@@ -192,6 +196,12 @@ class Call(Stream):
     Executes the call again. If a read handler sets it, a large response that exceeds the connection's buffer
     limit is discarded, and recomputed once the client has caught up.
     """
+    uses_backpressure = False
+    """Whether the response is a large one that could have been postponed."""
+    request_bytes = 0
+    """The size of the request, if it took several frames."""
+    owed_window_bytes = 0
+    """Request bytes whose window awaits a grant; negative while a grant covers bytes that are yet to come."""
     _is_response_compressed = False
     _response_metadata: tuple[Header, ...] = ()
     _withheld_window_bytes: int | None = None  # request bytes withheld from flow control while paused
@@ -202,16 +212,16 @@ class Call(Stream):
             return
         connection = self.connection
         length = len(message)
-        if not self.plain:
-            self.send(message)
-            self.finish()
-            return
         if length < SMALL_MESSAGE_BYTES_MAX:
             prefix = _MESSAGE_PREFIXES_BY_LENGTH[length]
         elif self._fail_or_postpone_response(length):
             return
         else:
             prefix = message_prefix(length)
+        if not self.plain:
+            self.send(message)
+            self.finish()
+            return
         self.done = True
         connection.pending_unary_call_count -= 1
         if not connection.has_output:
@@ -238,9 +248,9 @@ class Call(Stream):
         problem = None
         if self.again is None or length > SENT_MESSAGE_BYTES_MAX:
             problem = self._find_response_size_error(length)
-        elif self.connection.can_send_large_response(self):
+        elif self.connection.can_send_large_response(self, length):
             self.uses_backpressure = True
-        elif self.connection.postpone_read(self):
+        elif self.connection.postpone_read(self, length):
             return True
         else:
             problem = UNREAD_LIMIT_ERROR_MESSAGE
@@ -253,7 +263,7 @@ class Call(Stream):
         """Return an error message if the response is too large or the connection is overloaded."""
         if length > SENT_MESSAGE_BYTES_MAX:
             return f"grpc: trying to send message larger than max ({length} vs. {SENT_MESSAGE_BYTES_MAX})"
-        return UNREAD_LIMIT_ERROR_MESSAGE if self.connection.is_overloaded() else None
+        return None if self.connection.make_space_for_response(length) else UNREAD_LIMIT_ERROR_MESSAGE
 
     def set_metadata(self, metadata: Iterable[Header]) -> None:
         """
@@ -336,7 +346,7 @@ class Call(Stream):
         """
         if not self.done:
             self.request.calls.refused[code] += 1
-            status = [(b"grpc-status", b"%d" % code), (b"grpc-message", percent_encode(message))]
+            status = _status_headers(code, message)
             self._end_with_trailers(encode([*status, *validate_and_encode_metadata(trailers)]), http_status)
 
     def refuse(self, refusal: Refusal) -> None:
@@ -356,6 +366,21 @@ class Call(Stream):
             http2.send_headers(self, encode([*head, *self._response_metadata]) + trailers, end=True)
         self.connection.remove_call(self)
 
+    def discard_responses(self, code: Code, message: str) -> None:
+        """Drop what the client has not read, even within a message, and end the call with an error."""
+        http2 = self.connection.http2
+        http2.discard_queue(self)
+        if self.done:
+            self.connection.mark_output_pending()
+            http2.send_trailers(self, encode(_status_headers(code, message)))
+        else:
+            self.break_off(code, message)
+
+    @property
+    def is_paused(self) -> bool:
+        """Whether the handler has called `pause`."""
+        return self._withheld_window_bytes is not None
+
     def pause(self) -> None:
         """Stop replenishing the flow-control window. Data that still arrives is delivered."""
         if self._withheld_window_bytes is None:
@@ -367,6 +392,8 @@ class Call(Stream):
         if length and not self.done:
             self.connection.http2.acknowledge_data(self, length)
             self.connection.mark_output_pending()
+        if length is not None:
+            self.connection.request_buffers.request_grant(self)
 
     def taken(self, length: int) -> None:
         """Credit consumed request bytes to the flow-control window, deferring this while paused."""

@@ -87,6 +87,7 @@ class CallCounters:
         label: Returns the label that a request is counted under, or ``None`` if it is not to be counted.
             Called once for each distinct header list of a connection.
         traffic_of: Called when a call's metadata differs from the previous call's on its connection.
+        record_refusal: Called with the name of a limit, for each call that is refused or ended at it.
 
     Attributes:
         received_bytes: Bytes from clients, including framing.
@@ -98,7 +99,9 @@ class CallCounters:
         self,
         label: Callable[[Request], Hashable] = lambda request: None,
         traffic_of: ClientTrafficLookup = get_unattributed_counters,
+        record_refusal: Callable[[str], object] = lambda limit: None,
     ) -> None:
+        self.record_refusal = record_refusal
         self.traffic_of = traffic_of
         self._label_for_request = label
         self._call_counts_by_label: dict[Hashable, CallCountsForLabel] = {}

@@ -7,13 +7,14 @@ It follows PROTOCOL-HTTP2.md and otherwise grpc-go, whose messages and codes etc
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
+from dataclasses import dataclass, field
+from functools import partial
 from math import inf
 from typing import Any
 
 from twistedetcd.errors import Code
 from twistedetcd.protocols.grpc.calls import (
     SENT_MESSAGE_BYTES_MAX,
-    UNREAD_LIMIT_ERROR_MESSAGE,
     Call,
     Method,
     Receiver,
@@ -24,7 +25,12 @@ from twistedetcd.protocols.grpc.compression import DecompressionError, gunzip
 from twistedetcd.protocols.grpc.counting import (
     UNATTRIBUTED_TRAFFIC_COUNTERS,
     CallCounters,
-    get_unattributed_counters,
+)
+from twistedetcd.protocols.grpc.request_buffers import (
+    PARTIAL_BODY_BYTES_MAX,
+    UNFINISHED_LIMIT_ERROR_MESSAGE,
+    PortRequestBuffers,
+    RequestBuffers,
 )
 from twistedetcd.protocols.grpc.request_headers import (
     TIMEOUT_HEADER,
@@ -32,12 +38,19 @@ from twistedetcd.protocols.grpc.request_headers import (
     find_request_refusal,
     parse_timeout_header,
 )
-from twistedetcd.protocols.http2.framing import QUEUED_RESPONSE_BYTES_MAX, EventKind
+from twistedetcd.protocols.grpc.response_buffers import (
+    POSTPONED_READS_MAX,
+    PortResponseBuffers,
+    ResponseBuffers,
+)
+from twistedetcd.protocols.http2.framing import EventKind
 from twistedetcd.protocols.http2.keepalive import PingStrikes
 from twistedetcd.protocols.http2.server import ServerConnection
 
 __all__ = [
     "MESSAGE_BYTES_MAX",
+    "PARTIAL_BODY_BYTES_MAX",
+    "POSTPONED_READS_MAX",
     "SENT_MESSAGE_BYTES_MAX",
     "Call",
     "Code",
@@ -49,8 +62,6 @@ __all__ = [
 ]
 
 MESSAGE_BYTES_MAX = 4 * 1024 * 1024
-POSTPONED_READS_MAX = 1000  # reads postponed by backpressure, per connection
-PARTIAL_BODY_BYTES_MAX = 48 * 1024 * 1024  # bodies not complete yet, over all calls of a connection
 
 (
     _STREAM_OPENED_EVENT,
@@ -63,7 +74,15 @@ PARTIAL_BODY_BYTES_MAX = 48 * 1024 * 1024  # bodies not complete yet, over all c
 ) = EventKind
 
 
-class Connection:
+@dataclass(frozen=True)
+class PortBuffers:
+    """The memory limits that the connections of a port share."""
+
+    requests: PortRequestBuffers = field(default_factory=PortRequestBuffers)
+    responses: PortResponseBuffers = field(default_factory=PortResponseBuffers)
+
+
+class Connection(ResponseBuffers):
     """
     The server-side gRPC state of one client connection.
 
@@ -77,6 +96,7 @@ class Connection:
             INTERNAL.  If omitted, the exception propagates from `receive`.
         pings: Enforces the client's ping rate; `None` for no limit.
         counters: Counts the calls.
+        port_buffers: The limits that it shares with other connections.
     """
 
     def __init__(
@@ -89,85 +109,36 @@ class Connection:
         failed: Callable[[], None] | None = None,
         pings: PingStrikes | None = None,
         counters: CallCounters | None = None,
+        port_buffers: PortBuffers | None = None,
     ) -> None:
+        counters, port_buffers = counters or CallCounters(), port_buffers or PortBuffers()
         self.common_name: str | None = None
         """The common name of the client certificate, if one was presented."""
         self.peer: Any = None
         """The client's ``IAddress``."""
         self.traffic = UNATTRIBUTED_TRAFFIC_COUNTERS
         """The counters of the latest caller, to which the connection's bytes are attributed."""
-        self._get_traffic_counters = get_unattributed_counters if counters is None else counters.traffic_of
         self._last_caller_metadata: Any = None
         parser = RequestParser(methods, terms, counters)
         self._on_handler_failure = failed
         self.wake = wake
-        self._message_bytes_max = message_bytes_max
-        self.http2 = ServerConnection(
+        self.message_bytes_max = message_bytes_max
+        http2 = ServerConnection(
             parser.parse_request_headers,
             Call,
             max_concurrent_streams,
             TIMEOUT_HEADER,
             parse_timeout_header,
             pings,
+            partial(counters.record_refusal, "streams"),
         )
+        super().__init__(http2, port_buffers.responses, counters)
+        self.request_buffers = RequestBuffers(port_buffers.requests, message_bytes_max)
         self.has_output = True
         self.streaming_call_count = 0
         """Streaming calls in progress; they end when the client likes, so they do not count as load."""
-        self.pending_unary_call_count = 0
-        """The number of unary calls that await a handler's response."""
-        self.transport_buffered_bytes = (
-            0  # output returned by `take_output`, but not by the transport; the owner counts it
-        )
-        self.unread_bytes_max = QUEUED_RESPONSE_BYTES_MAX  # above it calls fail
-        self._was_unread_limit_exceeded = False  # as of the last large response
-        self.postponed_read_calls: dict[Call, None] = {}
-        """Reads to execute again, in order, once the client has consumed earlier responses."""
-        self._last_resumed_read: Call | None = None  # the most recently resumed read
         self._has_call_deadlines = False
         self.deadline = inf  # the earliest call deadline at the last `check_timeouts`
-        self._partial_body_bytes = 0
-
-    def unread_response_bytes(self) -> int:
-        """Return the unsent response bytes: blocked by flow control, queued, or awaiting the transport."""
-        return self.http2.queued_response_bytes + self.http2.output_body_bytes + self.transport_buffered_bytes
-
-    def is_overloaded(self) -> bool:
-        """Return whether the responses buffered without backpressure exceed `unread_bytes_max`."""
-        self._was_unread_limit_exceeded = (
-            self.unread_response_bytes() - self.http2.queued_backpressured_bytes > self.unread_bytes_max
-        )
-        return self._was_unread_limit_exceeded
-
-    def can_send_large_response(self, call: Call) -> bool:
-        """Return whether a large read response may be sent now. Postponed reads have priority."""
-        return call is self._last_resumed_read or (
-            not self.postponed_read_calls and self.unread_response_bytes() <= self.unread_bytes_max
-        )
-
-    def postpone_read(self, call: Call) -> bool:
-        """Queue a read RPC until buffer space is free for its response; return false if the queue is full."""
-        if len(self.postponed_read_calls) >= POSTPONED_READS_MAX:
-            return False
-        self.postponed_read_calls[call] = None
-        self.pending_unary_call_count -= (
-            1  # postponed calls must not stop WINDOW_UPDATE frames from being read
-        )
-        return True
-
-    def resume(self) -> None:
-        """Execute the oldest postponed read, if buffer space is free and the previous one has finished."""
-        is_free = self._last_resumed_read is None or self._last_resumed_read.done
-        if self.postponed_read_calls and is_free and self.unread_response_bytes() <= self.unread_bytes_max:
-            self._last_resumed_read = call = next(iter(self.postponed_read_calls))
-            del self.postponed_read_calls[call]
-            self.pending_unary_call_count += 1
-            assert call.again is not None, "only reads that can be repeated are postponed"
-            try:
-                call.again()
-            except Exception:
-                self._end_call_after_handler_error(call)
-            if call.done:
-                call.again = None
 
     def mark_output_pending(self) -> None:
         """Mark the connection as having pending output, and call `wake` if it had none."""
@@ -177,6 +148,8 @@ class Connection:
 
     def take_output(self) -> list[bytes | memoryview]:
         """Return and clear the pending output."""
+        if self.request_buffers.dispatched or self.request_buffers.waiting:
+            self.request_buffers.release_answered_calls()
         out = self.http2.out
         self.http2.out = []
         self.has_output = False
@@ -190,7 +163,7 @@ class Connection:
         ``now`` is in seconds, on the same clock as for `check_timeouts`.
         """
         served = 0
-        limit = self._message_bytes_max
+        limit = self.message_bytes_max
         for kind, call, argument in self.http2.receive(data, now):
             if kind is _STREAM_OPENED_EVENT:
                 call.connection = self
@@ -198,7 +171,7 @@ class Connection:
                 request.calls.started += 1
                 if request.terms != self._last_caller_metadata or self.traffic.is_stale:
                     self.traffic, self._last_caller_metadata = (
-                        self._get_traffic_counters(call),
+                        self.counters.traffic_of(call),
                         request.terms,
                     )
                 self.traffic.requests += 1
@@ -217,7 +190,6 @@ class Connection:
                     unary is not None
                     and argument[:1] == b"\0"
                     and int.from_bytes(argument[1:5], "big") == len(argument) - 5 <= limit
-                    and not self._was_unread_limit_exceeded
                 ):
                     served += 1
                     try:
@@ -225,10 +197,10 @@ class Connection:
                     except Exception:
                         self._end_call_after_handler_error(call)
                 else:
-                    self._on_data(call, argument)
+                    self._on_data(call, argument, now)
                     served += self._on_request_ended(call)
             elif kind is _DATA_RECEIVED_EVENT:
-                self._on_data(call, argument)
+                self._on_data(call, argument, now)
             elif kind is _STREAM_ENDED_EVENT:
                 served += self._on_request_ended(call)
             elif kind is _STREAM_RESET_EVENT:
@@ -263,13 +235,20 @@ class Connection:
         """
         Fail calls past their deadline, and close the connection if the client stalls within a frame.
 
-        This also releases a PING acknowledgement that has waited for a response.
+        This also frees the buffers of stalled streams for those that wait, and releases a PING
+        acknowledgement that has waited for a response.
 
         ``reading`` says whether the transport is currently being read.
         """
         for kind, call, _ in self.http2.check_timeouts(now, reading):
             if kind is _STREAM_RESET_EVENT:
                 call.cancel()
+        requests = self.request_buffers
+        # While only our own load keeps us from reading, we cannot see whether the client reads.
+        if self.has_pending_io and (reading or self.transport_buffered_bytes):
+            self._check_stalled_streams(now, bool(requests.waiting))
+        if requests.reservations or requests.waiting:
+            requests.check_stalls(now, reading or self.transport_buffered_bytes > 0)
         if self.http2.out:
             self.mark_output_pending()
         if self._has_call_deadlines:
@@ -287,6 +266,9 @@ class Connection:
             self.has_output
             or self.http2.has_incomplete_input
             or self.postponed_read_calls
+            or self.waiting_streams
+            or self.request_buffers.reservations
+            or self.request_buffers.waiting
             or self.unread_response_bytes() > 0
         )
 
@@ -299,7 +281,8 @@ class Connection:
         """
         calls = list(self.http2.streams.values())
         self.http2.discard_streams()
-        self.wake, self._on_handler_failure, self._last_resumed_read = _do_nothing, None, None
+        self.wake, self._on_handler_failure, self._resumed_read = _do_nothing, None, None
+        self.request_buffers.release_all()
         problem = None
         for call in calls:
             try:
@@ -312,16 +295,20 @@ class Connection:
     def remove_call(self, call: Call) -> None:
         """Release a finished call's buffer and update the call counts."""
         call.again = call.on_cancelled = None  # they may refer to the call
-        if call.partial is not None:
-            self._partial_body_bytes -= len(call.partial)
-            call.partial = None
+        call.partial = None
+        self.request_buffers.release(call)
+        was_postponed = self.postponed_read_calls.pop(call, None) is not None
         if call.receiver is not None:
             self.streaming_call_count -= 1
             call.receiver = None  # it refers to the call, and the cycle would wait for the garbage collector
-        elif call in self.postponed_read_calls:
-            del self.postponed_read_calls[call]
-        elif call.request.unary is not None and call.is_remote_closed and not call.rejected:
+        elif (
+            call.request.unary is not None and call.is_remote_closed and not (call.rejected or was_postponed)
+        ):
             self.pending_unary_call_count -= 1
+
+    def reject_unfinished_call(self, call: Call) -> None:
+        """End a call whose unfinished message must make way at the ceiling."""
+        call.reject(Code.RESOURCE_EXHAUSTED, UNFINISHED_LIMIT_ERROR_MESSAGE)
 
     def ping(self) -> None:
         """Ping the client, to see whether it is alive."""
@@ -359,7 +346,7 @@ class Connection:
         if call.receiver is not None and not call.done:
             call.receiver.writable()
 
-    def _on_data(self, call: Call, data: bytes) -> None:
+    def _on_data(self, call: Call, data: bytes, now: float) -> None:
         """Buffer request data and deliver complete messages."""
         if call.done:
             return
@@ -367,7 +354,7 @@ class Connection:
             call.receiver is not None
             and not call.partial
             and data[:1] == b"\0"
-            and int.from_bytes(data[1:5], "big") == len(data) - 5 <= self._message_bytes_max
+            and int.from_bytes(data[1:5], "big") == len(data) - 5 <= self.message_bytes_max
         ):
             # Fast path: the frame holds exactly one message.
             call.request.calls.received += 1
@@ -378,17 +365,20 @@ class Connection:
         if call.partial is None:
             call.partial = bytearray()
         call.partial += data
-        self._partial_body_bytes += len(data)
         if call.receiver is not None:
             while not call.done and (message := self._pop_request_message(call)) is not None:
+                self.request_buffers.release(call)
                 call.request.calls.received += 1
                 self.traffic.requests += 1
                 call.receiver.message_received(message)
-        elif len(call.partial) >= 5:
-            self._reject_if_message_oversized(call, int.from_bytes(call.partial[1:5], "big"))
-        if self._partial_body_bytes > PARTIAL_BODY_BYTES_MAX:
-            call.reject(Code.RESOURCE_EXHAUSTED, "grpc: too many unfinished messages on this connection")
-        call.taken(len(data))
+        if call.done:
+            return
+        buffered_bytes = len(call.partial)
+        size = int.from_bytes(call.partial[1:5], "big") + 5 if buffered_bytes >= 5 else 0
+        if 0 < size < buffered_bytes and size - 5 <= self.message_bytes_max:
+            call.reject(Code.INTERNAL, "grpc: a unary request has one message, more bytes followed it")
+        elif not self._reject_if_message_oversized(call, size - 5):
+            self.request_buffers.record_data(call, len(data), buffered_bytes, size, now)
 
     def _on_request_ended(self, call: Call) -> int:
         """Handle the end of a request; return 1 if a unary call was dispatched."""
@@ -407,12 +397,8 @@ class Connection:
         if message is None or unary is None:
             call.reject(Code.UNKNOWN, "unexpected EOF" if call.partial else "EOF")  # as grpc-go does
             return 0
-        if call.partial:
-            call.reject(Code.INTERNAL, "grpc: a unary request has one message, more bytes followed it")
-            return 0
-        if self._was_unread_limit_exceeded and self.is_overloaded():
-            call.reject(Code.RESOURCE_EXHAUSTED, UNREAD_LIMIT_ERROR_MESSAGE)
-            return 0
+        call.request_bytes = len(message)
+        self.request_buffers.finish_message(call)
         try:
             unary(call, message)
         except Exception:
@@ -428,16 +414,15 @@ class Connection:
 
     def _pop_request_message(self, call: Call) -> bytes | None:
         """Pop the next complete request message, if any; fail the call if it is invalid."""
-        partial = call.partial
-        if partial is None or len(partial) < 5:
+        buffer = call.partial
+        if buffer is None or len(buffer) < 5:
             return None
-        length = int.from_bytes(partial[1:5], "big")
-        if self._reject_if_message_oversized(call, length) or len(partial) < length + 5:
+        length = int.from_bytes(buffer[1:5], "big")
+        if self._reject_if_message_oversized(call, length) or len(buffer) < length + 5:
             return None
-        compressed = partial[0]
-        message = bytes(partial[5 : length + 5])
-        del partial[: length + 5]
-        self._partial_body_bytes -= length + 5
+        compressed = buffer[0]
+        message = bytes(buffer[5 : length + 5])
+        del buffer[: length + 5]
         if not compressed:
             return message
         if compressed != 1:
@@ -448,17 +433,17 @@ class Connection:
             return None
         call.compress()
         try:
-            return gunzip(message, self._message_bytes_max)
+            return gunzip(message, self.message_bytes_max)
         except DecompressionError as error:
             call.reject(error.code, str(error))
             return None
 
     def _reject_if_message_oversized(self, call: Call, length: int) -> bool:
-        if length <= self._message_bytes_max:
+        if length <= self.message_bytes_max:
             return False
         call.reject(
             Code.RESOURCE_EXHAUSTED,
-            f"grpc: received message larger than max ({length} vs. {self._message_bytes_max})",
+            f"grpc: received message larger than max ({length} vs. {self.message_bytes_max})",
         )
         return True
 

@@ -8,6 +8,7 @@ size limits and timeouts apply. Bodies stream in both directions.
 from __future__ import annotations
 
 from collections.abc import Callable
+from enum import Enum
 from typing import Any
 
 from twisted.internet.error import ConnectionDone, ConnectionLost
@@ -39,16 +40,22 @@ _CONNECTION_SPECIFIC_HEADERS = {
 """Fields that HTTP/2 does not have (RFC 9113, 8.2.2)."""
 
 
+class Reservation(Enum):
+    """The result of `HTTPBridge.reserve`."""
+
+    MADE = "send the response"
+    POSTPONED = "discard the response; it will be produced again"
+    REFUSED = "discard the response, and fail the call"
+
+
 class Connection(server.Connection):
     """
     An HTTP/2 connection that serves both gRPC and plain HTTP requests.
 
     Attributes:
         build_http_bridge: Serves a non-gRPC request; without it such requests are refused.
-        reserved_response_bytes: The size of the responses that are being prepared; see `HTTPBridge.reserve`.
     """
 
-    reserved_response_bytes = 0
     build_http_bridge: Callable[[server.Call], HTTPBridge] | None = None
 
     def connection_lost(self) -> None:
@@ -56,24 +63,47 @@ class Connection(server.Connection):
         super().connection_lost()
 
     def _on_stream_opened(self, call: server.Call) -> None:
-        refusal = call.request.refusal  # known once for each distinct header list
-        if self.build_http_bridge is None or refusal is None or refusal.http_status != _NON_GRPC_HTTP_STATUS:
+        if self.build_http_bridge is None or not _is_plain_http(call):
             super()._on_stream_opened(call)
-        elif self.is_overloaded():
-            call.done = True
-            self.http2.reset(call, ErrorCode.ENHANCE_YOUR_CALM)
         else:
             call.deadline = None  # grpc-timeout does not apply
             call.receiver = bridge = self.build_http_bridge(call)
             self.streaming_call_count += 1
             bridge.start_http_request()
 
-    def _on_data(self, call: server.Call, data: bytes) -> None:
-        if isinstance(call.receiver, HTTPBridge):
-            call.receiver.message_received(data)
-            call.taken(len(data))
+    def _on_data(self, call: server.Call, data: bytes, now: float) -> None:
+        bridge = call.receiver
+        if not isinstance(bridge, HTTPBridge):
+            super()._on_data(call, data, now)
+            return
+        call.request_bytes += len(data)
+        bridge.message_received(data)
+        if not call.done:
+            self.request_buffers.record_data(call, len(data), call.request_bytes, bridge.content_length, now)
+            if call.request_bytes == bridge.content_length:
+                self.request_buffers.finish_message(call)
+
+    def reject_unfinished_call(self, call: server.Call) -> None:
+        if _is_plain_http(call):
+            self._reset_for_load(call)
         else:
-            super()._on_data(call, data)
+            super().reject_unfinished_call(call)
+
+    def end_stalled_call(self, call: server.Call) -> None:
+        if _is_plain_http(call):
+            self._reset_for_load(call)  # trailers would make a truncated body look complete
+        else:
+            super().end_stalled_call(call)
+
+    def _reset_for_load(self, call: server.Call) -> None:
+        self.http2.reset(call, ErrorCode.ENHANCE_YOUR_CALM)
+        self.mark_output_pending()
+        call.cancel()
+
+
+def _is_plain_http(call: server.Call) -> bool:
+    refusal = call.request.refusal  # known once for each distinct header list
+    return refusal is not None and refusal.http_status == _NON_GRPC_HTTP_STATUS
 
 
 @implementer(ITransport, IConsumer, IPushProducer)
@@ -88,6 +118,9 @@ class HTTPBridge:
         self, call: server.Call, http: IProtocolFactory, transport: ITransport, clock: IReactorTime
     ) -> None:
         self._http2_call = call
+        length = int(call.request.metadata(b"content-length") or 0)
+        self.content_length = length if length <= 2 * call.connection.message_bytes_max else 0
+        """The body's size, if it is paced like a gRPC message. The site itself must limit any other body."""
         self._http_factory = http
         self._connection_transport = transport
         self._clock = clock
@@ -153,22 +186,28 @@ class HTTPBridge:
         """Whether the response is complete."""
         return self._http2_call.done
 
-    def reserve(self, length: int) -> bool:
+    def reserve(self, length: int, again: Callable[[], object] | None = None) -> Reservation:
         """
-        Count a response that takes several turns to prepare against the connection's limit.
+        Count a response that may take several turns to encode against the connection's limits.
 
-        Returns:
-            False if the limit is reached; the caller must then discard the response.
+        Args:
+            length: The size of the response.
+            again: Produces the response again, if that is possible; see `Call.again`.
         """
-        connection: Any = self._http2_call.connection
-        if (
-            connection.reserved_response_bytes + connection.unread_response_bytes()
-            > connection.unread_bytes_max
-        ):
-            return False
+        call = self._http2_call
+        connection = call.connection
+        if call.done or (again is None and not connection.make_space_for_response(length)):
+            return Reservation.REFUSED
+        if again is not None and not connection.can_send_large_response(call, length):
+            call.again = again
+            return Reservation.POSTPONED if connection.postpone_read(call, length) else Reservation.REFUSED
         connection.reserved_response_bytes += length
         self._reserved_response_bytes += length
-        return True
+        return Reservation.MADE
+
+    def _cancel_reservation(self) -> None:
+        self._http2_call.connection.reserved_response_bytes -= self._reserved_response_bytes
+        self._reserved_response_bytes = 0
 
     def write(self, data: bytes) -> None:
         """Forward HTTP/1.1 response bytes to the stream."""
@@ -179,13 +218,14 @@ class HTTPBridge:
         if (
             not self._has_response_body_started
             and len(data) >= SMALL_MESSAGE_BYTES_MAX
-            and self._http2_call.connection.is_overloaded()
+            and not self._reserved_response_bytes
+            and not self._http2_call.connection.make_space_for_response(len(data))
         ):
-            # Requests that arrive together are all admitted before any response is counted.
             self._mark_call_done()
             self._http2_call.connection.http2.reset(self._http2_call, ErrorCode.ENHANCE_YOUR_CALM)
         elif data:
             self._has_response_body_started = True
+            self._cancel_reservation()
             self._http2_call.connection.mark_output_pending()
             queued_bytes = self._http2_call.connection.http2.send_data(self._http2_call, data)
             if queued_bytes and self._response_producer is not None and self._is_producer_running:
@@ -234,9 +274,7 @@ class HTTPBridge:
         self._clock.callLater(0, self._notify_connection_lost, ConnectionDone())
 
     def _notify_connection_lost(self, reason: Exception) -> None:
-        connection: Any = self._http2_call.connection
-        connection.reserved_response_bytes -= self._reserved_response_bytes
-        self._reserved_response_bytes = 0
+        self._cancel_reservation()
         protocol, self._http1_protocol = self._http1_protocol, None
         self._response_producer = None
         if protocol is not None:

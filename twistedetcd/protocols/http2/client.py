@@ -55,6 +55,7 @@ class ClientStream(Stream):
         response_headers: The response headers; ``None`` until they arrive.
     """
 
+    initial_receive_window = receive_window = STREAM_RECEIVE_WINDOW
     half_closed = False
     response_headers: HeaderFields | None = None
 

@@ -33,7 +33,6 @@ from twistedetcd.protocols.http2.framing import (
     RST_STREAM,
     SETTINGS,
     SETTINGS_ENTRY_STRUCT,
-    STREAM_RECEIVE_WINDOW,
     WINDOW_MAX,
     WINDOW_UPDATE,
     ConnectionFaultError,
@@ -370,16 +369,16 @@ class BaseConnection(FrameSender):
     def acknowledge_data(self, stream: Stream, length: int) -> None:
         """Return ``length`` bytes that the caller has processed to the stream's receive window."""
         stream.consumed_since_window_update += length
-        if (
-            stream.consumed_since_window_update >= STREAM_RECEIVE_WINDOW // 2
-            and not stream.is_remote_closed
-            and stream.id in self.streams
-        ):
-            stream.receive_window += stream.consumed_since_window_update
-            self.out.append(
-                frame(WINDOW_UPDATE, 0, stream.id, stream.consumed_since_window_update.to_bytes(4, "big"))
-            )
+        if stream.consumed_since_window_update >= stream.initial_receive_window // 2:
+            self.open_receive_window(stream, stream.consumed_since_window_update)
             stream.consumed_since_window_update = 0
+
+    def open_receive_window(self, stream: Stream, length: int) -> None:
+        """Let the peer send ``length`` more bytes on a stream, unless it has finished sending."""
+        if not stream.is_remote_closed and stream.id in self.streams:
+            length = min(length, WINDOW_MAX - stream.receive_window)
+            stream.receive_window += length
+            self.out.append(frame(WINDOW_UPDATE, 0, stream.id, length.to_bytes(4, "big")))
 
     def _count_control_reply(self) -> None:
         """Bound the replies queued for a peer that does not read them (CVE-2019-9512, CVE-2019-9515)."""
@@ -438,6 +437,8 @@ class BaseConnection(FrameSender):
     def discard_streams(self) -> None:
         """Forget all streams and their unsent data, because the connection is ending."""
         self.streams.clear()
+        self.send_queues.clear()
+        self.queued_response_bytes = 0
         self._streams_ready_to_send.clear()
 
     def terminate(self, fault: ConnectionFaultError) -> None:

@@ -10,7 +10,13 @@ from typing import Any
 PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 
 FRAME_BYTES_MAX = 16384  # SETTINGS_MAX_FRAME_SIZE, left at its default in both directions
-STREAM_RECEIVE_WINDOW = 1 << 20  # receive window of each stream
+STREAM_RECEIVE_WINDOW = 1 << 20  # receive window of each stream of a client
+REQUEST_WINDOW_BYTES = 1 << 17
+"""
+The initial receive window of each stream of a server.
+
+Every call can send this much unasked, so it is small.  A larger request takes one more round trip.
+"""
 CONNECTION_RECEIVE_WINDOW = 1 << 24  # receive window of the connection
 HEADER_LIST_BYTES_MAX = 65536
 HEADER_BLOCK_BYTES_MAX = 65536  # encoded, over all CONTINUATION frames
@@ -21,7 +27,7 @@ CACHED_BLOCK_FIELDS_MAX = 64  # per cached block, since a single octet can expan
 INCOMPLETE_INPUT_SECONDS_MAX = 30.0  # for one frame, one header block, or the client's first SETTINGS
 CONTROL_REPLIES_MAX = 1000  # PING and SETTINGS acknowledgements not yet written
 STREAMS_MAX = 100_000  # on one connection, also when no limit was announced
-QUEUED_RESPONSE_BYTES_MAX = 48 * 1024 * 1024  # queued response bytes above which new streams are refused
+QUEUED_RESPONSE_BYTES_MAX = 48 * 1024 * 1024  # a connection's buffer for unread responses
 SEND_QUEUE_OVERHEAD_BYTES = 1024  # memory charged for each blocked stream, in addition to its data
 DEFAULT_WINDOW_BYTES = 65535
 HPACK_TABLE_BYTES = 4096  # SETTINGS_HEADER_TABLE_SIZE, left at its default by us
@@ -116,13 +122,15 @@ class SendQueue:
         parts: Pieces of the body, in order.
         bytes: The number of unsent bytes.
         trailers: The header block that ends the response, if it is known.
+        sent_bytes: The bytes sent since `FrameSender.count_stalls` last saw progress.
+        stalled_checks: How many of its checks in a row saw none.
     """
 
-    __slots__ = ("_first_part_offset", "bytes", "parts", "trailers")
+    __slots__ = ("_first_part_offset", "bytes", "parts", "sent_bytes", "stalled_checks", "trailers")
 
     def __init__(self) -> None:
         self.parts: deque[bytes] = deque()
-        self.bytes = 0
+        self.bytes = self.sent_bytes = self.stalled_checks = 0
         self.trailers: bytes | None = None
         self._first_part_offset = 0  # bytes of the first part already sent
 
@@ -135,6 +143,7 @@ class SendQueue:
         taken: list[bytes] = []
         left = min(bytes_max, self.bytes)
         self.bytes -= left
+        self.sent_bytes += left
         while left:
             first = self.parts[0]
             piece = first[self._first_part_offset : self._first_part_offset + left]
@@ -145,6 +154,12 @@ class SendQueue:
                 self.parts.popleft()
                 self._first_part_offset = 0
         return b"".join(taken)
+
+    def free_sent_data(self) -> None:
+        """Drop what was sent of the first part, if that is most of it: ``bytes`` no longer counts it."""
+        if self._first_part_offset > len(self.parts[0]) // 2:
+            self.parts[0] = self.parts[0][self._first_part_offset :]
+            self._first_part_offset = 0
 
 
 class Stream:
@@ -160,7 +175,6 @@ class Stream:
         expected_body_bytes: Body bytes still expected, if content-length was given.
         is_remote_closed: Whether the request is complete.
         has_sent_headers: Whether this side has sent headers.
-        uses_backpressure: Whether the response is paced; see `FrameSender.queued_backpressured_bytes`.
         queue: Data blocked by flow control, or ``None``.
     """
 
@@ -169,8 +183,7 @@ class Stream:
     expected_body_bytes: int | None = None
     per_call_header_value: Any = None
     has_sent_headers = False
-    uses_backpressure = False
-    receive_window = STREAM_RECEIVE_WINDOW
+    initial_receive_window = receive_window = REQUEST_WINDOW_BYTES
     consumed_since_window_update = 0
     queue: SendQueue | None = None
 

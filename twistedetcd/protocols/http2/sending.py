@@ -2,8 +2,8 @@
 The sending half of an HTTP/2 connection, with flow control.
 
 Most responses fit one DATA frame and are sent as precomputed fragments around the body.  Blocked data is
-queued per stream.  When too much is queued, new streams are refused; reading cannot be paused, because
-only the peer's WINDOW_UPDATE frames unblock the queues.
+queued per stream.  When too many streams are blocked, new ones are refused; reading cannot be paused,
+because only the peer's WINDOW_UPDATE frames unblock the queues.
 """
 
 from __future__ import annotations
@@ -36,6 +36,8 @@ from twistedetcd.protocols.http2.framing import (
 
 BODY_BYTES_PER_TURN_MAX = 1 << 20
 """Maximum body bytes in ``out``.  The rest waits for a later reactor turn, for fairness between streams."""
+SMALL_QUEUE_BYTES_MAX = SEND_QUEUE_OVERHEAD_BYTES + 2048
+"""What a blocked stream counts for at most when refusing new ones.  The layer above limits larger queues."""
 _HPACK_ZERO_SIZE_UPDATE = b"\x20"  # RFC 7541, 6.3
 
 
@@ -61,8 +63,8 @@ class FrameSender:
         "has_sent_goaway",
         "out",
         "output_body_bytes",
-        "queued_backpressured_bytes",
         "queued_response_bytes",
+        "send_queues",
         "send_window",
         "streams",
     )  # fmt: skip
@@ -86,8 +88,8 @@ class FrameSender:
         self.send_window = DEFAULT_WINDOW_BYTES
         self.queued_response_bytes = 0
         """Queued response bytes, plus a fixed overhead for each blocked stream."""
-        self.queued_backpressured_bytes = 0
-        """The part of ``queued_response_bytes`` produced with backpressure, which never causes refusals."""
+        self.send_queues: dict[Any, SendQueue] = {}
+        """The queue of each blocked stream."""
         self._configured_streams_max = streams_max
         self._effective_streams_max = streams_max  # 0 while no new stream may begin
         self._is_output_paused = False
@@ -131,11 +133,11 @@ class FrameSender:
         for part in parts:
             if part:
                 if queue is None:
-                    queue = stream.queue = SendQueue()
+                    queue = stream.queue = self.send_queues[stream] = SendQueue()
                     self._update_queued_bytes(SEND_QUEUE_OVERHEAD_BYTES)
                 queue.parts.append(part)
                 queue.bytes += len(part)
-                self._update_queued_bytes(len(part), stream.uses_backpressure)
+                self._update_queued_bytes(len(part))
         return self._send_queued_data(stream, queue) if queue is not None else 0
 
     def send_trailers(self, stream: Stream, block: bytes) -> None:
@@ -263,14 +265,12 @@ class FrameSender:
         piece = queue.take(min(FRAME_BYTES_MAX, stream.send_window, self.send_window))
         stream.send_window -= len(piece)
         self.send_window -= len(piece)
-        self._update_queued_bytes(-len(piece), stream.uses_backpressure)
+        self._update_queued_bytes(-len(piece))
         self.output_body_bytes += len(piece)
         self.has_sent_frames_since_ping = True
         self.out.append(frame(DATA, 0, stream.id, piece))
         if not queue.parts:
-            stream.queue = None
-            self._streams_ready_to_send.pop(stream.id, None)
-            self._update_queued_bytes(-SEND_QUEUE_OVERHEAD_BYTES)
+            self.discard_queue(stream)
             if queue.trailers is not None:
                 self.send_headers(stream, queue.trailers, end=True)
 
@@ -296,11 +296,27 @@ class FrameSender:
         """Remove a stream and its queue; return the stream, or ``None`` if it is unknown."""
         stream = self.streams.pop(stream_id, None)
         if stream is not None and stream.queue is not None:
-            self._update_queued_bytes(-stream.queue.bytes, stream.uses_backpressure)
-            self._update_queued_bytes(-SEND_QUEUE_OVERHEAD_BYTES)
-            stream.queue = None
-            self._streams_ready_to_send.pop(stream_id, None)
+            self.discard_queue(stream)
         return stream
+
+    def discard_queue(self, stream: Stream) -> None:
+        """Drop a stream's unsent data and trailers, if it has any."""
+        queue = self.send_queues.pop(stream, None)
+        if queue is not None:
+            stream.queue = None
+            self._streams_ready_to_send.pop(stream.id, None)
+            self._update_queued_bytes(-queue.bytes - SEND_QUEUE_OVERHEAD_BYTES)
+
+    def count_stalls(self) -> None:
+        """Update ``stalled_checks`` of each queue.  Less than a frame is no progress."""
+        is_sending = any(queue.sent_bytes >= FRAME_BYTES_MAX for queue in self.send_queues.values())
+        for stream, queue in self.send_queues.items():
+            # A stream with an open window only waits for its turn, unless the whole connection has stalled.
+            if queue.sent_bytes >= FRAME_BYTES_MAX or (is_sending and stream.send_window > 0):
+                queue.sent_bytes = queue.stalled_checks = 0
+            else:
+                queue.stalled_checks += 1
+                queue.free_sent_data()
 
     def _record_reset_stream(self, stream_id: int) -> None:
         """Record a locally reset stream, on which the peer may still be sending."""
@@ -312,12 +328,15 @@ class FrameSender:
             self.out.append(frame(RST_STREAM, 0, stream.id, int(ErrorCode.NO_ERROR).to_bytes(4, "big")))
             self._record_reset_stream(stream.id)
 
-    def _update_queued_bytes(self, change: int, paced: bool = False) -> None:
+    @property
+    def has_too_many_blocked_streams(self) -> bool:
+        """Whether so many streams are blocked that even small responses fill the buffer."""
+        small_bytes = min(self.queued_response_bytes, len(self.send_queues) * SMALL_QUEUE_BYTES_MAX)
+        return small_bytes > QUEUED_RESPONSE_BYTES_MAX
+
+    def _update_queued_bytes(self, change: int) -> None:
         self.queued_response_bytes += change
-        if paced:
-            self.queued_backpressured_bytes += change
-        refusing = (
-            self.draining
-            or self.queued_response_bytes - self.queued_backpressured_bytes > QUEUED_RESPONSE_BYTES_MAX
+        refusing = self.draining or (
+            self.queued_response_bytes > QUEUED_RESPONSE_BYTES_MAX and self.has_too_many_blocked_streams
         )
         self._effective_streams_max = 0 if refusing else self._configured_streams_max

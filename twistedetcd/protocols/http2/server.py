@@ -7,6 +7,8 @@ request: one HEADERS frame with a cached header block, followed by one DATA fram
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
 from twistedetcd.protocols.http2.control import BaseConnection
 from twistedetcd.protocols.http2.fields import find_trailers_error
 from twistedetcd.protocols.http2.floods import EMPTY_DATA_FRAME_LIMIT
@@ -22,9 +24,9 @@ from twistedetcd.protocols.http2.framing import (
     INCOMPLETE_INPUT_SECONDS_MAX,
     PADDED,
     PREFACE,
+    REQUEST_WINDOW_BYTES,
     SETTINGS,
     SETTINGS_ENTRY_STRUCT,
-    STREAM_RECEIVE_WINDOW,
     STREAMS_MAX,
     WINDOW_UPDATE,
     ConnectionFaultError,
@@ -64,6 +66,7 @@ class ServerConnection(BaseConnection):
         varying: The name of a header that differs per request and is not passed to ``interpret``.
         interpret_varying: Converts that header's value to the stream's ``per_call_header_value``.
         pings: Enforces the client's ping rate; ``None`` for no limit.
+        on_stream_refused: Called for each stream that is refused at a limit.
     """
 
     def __init__(
@@ -74,15 +77,17 @@ class ServerConnection(BaseConnection):
         varying: bytes = b"",
         interpret_varying: PerCallHeaderParser | None = None,
         pings: PingStrikes | None = None,
+        on_stream_refused: Callable[[], object] = lambda: None,
     ) -> None:
         super().__init__(
             STREAMS_MAX if max_concurrent_streams is None else min(STREAMS_MAX, max_concurrent_streams), pings
         )
         self._stream_class = stream_class
+        self._on_stream_refused = on_stream_refused
         self._request_header_reader = RequestHeaderReader(interpret, varying, interpret_varying)
         self._is_awaiting_preface = True
         self._input_incomplete_since: float | None = None
-        settings = [(4, STREAM_RECEIVE_WINDOW), (6, HEADER_LIST_BYTES_MAX)]
+        settings = [(4, REQUEST_WINDOW_BYTES), (6, HEADER_LIST_BYTES_MAX)]
         if max_concurrent_streams is not None:
             settings.append((3, max_concurrent_streams))
         self.out.append(
@@ -267,6 +272,8 @@ class ServerConnection(BaseConnection):
         self._highest_stream_id = stream_id
         request, extra = self._request_header_reader.request_for_header_block(stream_id, block)
         if len(self.streams) >= self._effective_streams_max:
+            if not self.draining:
+                self._on_stream_refused()
             raise StreamFaultError(
                 stream_id, ErrorCode.REFUSED_STREAM, "server accepts no more streams on this connection"
             )

@@ -299,7 +299,7 @@ def fuzz_grpc_messages(rng: random.Random) -> None:
         assert server.pending_unary_call_count == 0, "a call received no response"
         outs.append(_server_output_by_stream(b"".join(server.take_output())))
         server.connection_lost()
-        assert (server.streaming_call_count, server._partial_body_bytes) == (0, 0), (
+        assert (server.streaming_call_count, server.request_buffers.buffered_bytes) == (0, 0), (
             "call state leaked after close"
         )
     assert outs[0] == outs[1], "the result depends on input chunking"

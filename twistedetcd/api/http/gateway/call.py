@@ -19,8 +19,9 @@ from twistedetcd.api.http.gateway.mapping import (
     encode_in_slices,
 )
 from twistedetcd.errors import Code, EtcdError
-from twistedetcd.protocols.grpc.calls import UNREAD_LIMIT_ERROR_MESSAGE, Request
+from twistedetcd.protocols.grpc.calls import SMALL_MESSAGE_BYTES_MAX, UNREAD_LIMIT_ERROR_MESSAGE, Request
 from twistedetcd.protocols.grpc.counting import UNATTRIBUTED_TRAFFIC_COUNTERS, CallCounters
+from twistedetcd.protocols.grpc.web import Reservation
 from twistedetcd.protocols.http2.hpack import Header
 
 HTTP_STATUS_BY_GRPC_CODE = {
@@ -62,6 +63,7 @@ class JSONCall(NonGRPCCall):
     ``is_streaming`` selects a streaming response. ``run_in_slices`` encodes large responses in time slices.
     """
 
+    again: Callable[[], object] | None = None
     queue: _PausedWriteBacklog | None = None
     traffic = UNATTRIBUTED_TRAFFIC_COUNTERS
     _deadline_timer: IDelayedCall | None = None
@@ -117,12 +119,13 @@ class JSONCall(NonGRPCCall):
     # Responses.
 
     def reply(self, message: bytes) -> None:
-        if self.done:
+        again, self.again = self.again, None  # it refers to this call
+        if self.done or (
+            len(message) >= SMALL_MESSAGE_BYTES_MAX and not self._reserve_buffer(message, again)
+        ):
             return
         if len(message) <= JSON_SLICE_BYTES:
             self._send_complete_response(200, encode(self._parse_protobuf_response(message)))
-        elif not self._reserve_response_buffer(len(message)):
-            self.fail(Code.RESOURCE_EXHAUSTED, UNREAD_LIMIT_ERROR_MESSAGE)
         else:
             encoding = self._run_in_slices(
                 encode_in_slices(self._parse_protobuf_response(message)), call=self
@@ -131,10 +134,13 @@ class JSONCall(NonGRPCCall):
             encoding.addCallback(lambda chunks: self._send_complete_response(200, b"".join(chunks)))
             encoding.addErrback(self._on_json_encoding_failed)
 
-    def _reserve_response_buffer(self, length: int) -> bool:
-        """Reserve buffer space for a response. Only HTTP/2 multiplexes, so only it has a limit."""
+    def _reserve_buffer(self, message: bytes, again: Callable[[], object] | None) -> bool:
+        """Reserve space for a response, or else postpone or fail the call. Only HTTP/2 shares its buffer."""
         reserve = getattr(getattr(self._http_request, "transport", None), "reserve", None)
-        return reserve is None or bool(reserve(length))
+        reservation = Reservation.MADE if reserve is None else reserve(len(message), again)
+        if reservation is Reservation.REFUSED:
+            self.fail(Code.RESOURCE_EXHAUSTED, UNREAD_LIMIT_ERROR_MESSAGE)
+        return reservation is Reservation.MADE
 
     def _on_json_encoding_failed(self, failure: Failure) -> None:
         """Handle a disconnect or shutdown that interrupted the encoding of a response."""

@@ -1,0 +1,130 @@
+"""A stream that is not read harms only itself."""
+
+from types import SimpleNamespace
+
+from twisted.trial.unittest import SynchronousTestCase
+
+from tests.protocols.client import settings, window
+from tests.protocols.grpc.crowd import MIB, STREAM, WRITE, CrowdCase
+from twistedetcd.errors import Code
+from twistedetcd.protocols.grpc.response_buffers import STALLED_ERROR_MESSAGE, choose_streams_to_end
+from twistedetcd.protocols.http2 import sending
+
+
+class UnreadResponseTests(CrowdCase):
+    def stall(self, size, crowd=None, **behavior):
+        return (crowd or self.crowd).call(response_bytes=size, reads=False, **behavior)
+
+    def stall_stream(self, size):
+        caller = self.stall(0, path=STREAM)
+        self.streams[-1].call.send(bytes(size))
+        return caller
+
+    def test_smaller_calls_proceed_beside_a_response_of_any_size_which_is_kept(self):
+        stalled = self.stall(1000 * MIB)
+        self.run_for(10)
+        for size in (0, 5000, 5 * MIB):
+            self.assert_served([self.crowd.call(MIB, size)], within_seconds=0.2)
+            self.assert_served([self.crowd.call(MIB, size, path=WRITE)], within_seconds=0.2)
+        self.assert_served([self.crowd.call(response_bytes=20 * MIB, path=WRITE)])
+        self.assertIsNone(stalled.status)
+
+    def test_waiting_read_ends_the_longest_stalled_large_response_and_no_other(self):
+        paused_watch = self.stall_stream(MIB // 2)
+        self.run_for(1)
+        first = self.stall(45 * MIB)
+        self.run_for(1)
+        second = self.stall(8 * MIB)
+        self.assert_served([self.crowd.call(response_bytes=10 * MIB)], within_seconds=4)
+        self.assertEqual((Code.RESOURCE_EXHAUSTED, STALLED_ERROR_MESSAGE), (first.status, first.error))
+        self.assertIsNone(second.status)
+        self.assertIsNone(paused_watch.status)
+        self.assertEqual(["stalled_streams"], self.refusals)
+
+    def test_stalled_stream_ends_with_a_status_after_which_clients_resume(self):
+        watch = self.stall_stream(50 * MIB)
+        self.assert_served([self.crowd.call(response_bytes=10 * MIB)])
+        self.assertEqual((Code.UNAVAILABLE, STALLED_ERROR_MESSAGE), (watch.status, watch.error))
+        self.assertEqual("cancelled", self.streams[0].events[-1])
+
+    def test_slow_reader_is_not_ended_even_after_a_pause_of_the_server(self):
+        slow = self.stall(60 * MIB)
+        self.crowd.call(response_bytes=10 * MIB)
+        for _ in range(5):
+            self.run_for(2)
+            self.clock.advance(20)
+            self.crowd.protocol.dataReceived(window(slow.id, 20_000))
+        self.assertEqual([], self.refusals)
+
+    def test_client_that_pauses_as_a_whole_loses_nothing(self):
+        self.crowd.protocol.dataReceived(settings((4, 16 * MIB)))
+        callers = [self.crowd.call(response_bytes=MIB) for _ in range(100)]
+        self.crowd.step()
+        self.crowd.is_frozen = True
+        self.run_for(20)
+        self.crowd.is_frozen = False
+        self.assert_served(callers)
+
+    def test_response_that_fits_the_clients_window_does_not_wait(self):
+        self.crowd.protocol.dataReceived(settings((4, MIB)))
+        for _ in range(30):
+            self.stall(5 * MIB)
+        self.run_for(1)
+        self.assert_served([self.crowd.call(response_bytes=MIB - 100)], within_seconds=0.1)
+
+    def test_thousands_of_reads_wait_in_bounded_memory(self):
+        self.assert_served([self.crowd.call(response_bytes=100_000) for _ in range(3000)])
+        self.assertLess(self.crowd.peak_response_bytes, 50 * MIB)
+
+    def test_responses_to_writes_are_kept_up_to_the_ceiling_where_stalled_ones_make_way(self):
+        stalled = [self.stall(10 * MIB, path=WRITE) for _ in range(45)]
+        self.run_for(2)
+        self.assertEqual([None] * 40 + [Code.RESOURCE_EXHAUSTED] * 5, [one.status for one in stalled])
+        self.assert_served([self.crowd.call(response_bytes=10 * MIB, path=WRITE)])
+        self.assertEqual(["unread_responses"] * 5 + ["stalled_streams"], self.refusals)
+
+    def test_full_port_delays_only_very_large_reads_until_stalled_streams_are_ended(self):
+        self.run_for(0.2)
+        for _ in range(10):
+            self.stall(100 * MIB, self.connect())
+        self.run_for(2)
+        self.assertLess(sum(one.server.unread_response_bytes() for one in self.crowds), 712 * MIB)
+        self.assert_served([self.crowd.call(response_bytes=5 * MIB)], within_seconds=0.2)
+        self.assert_served([self.connect().call(response_bytes=20 * MIB)], within_seconds=10)
+        self.assertEqual({"stalled_streams"}, set(self.refusals))
+
+    def test_stalled_stream_does_not_keep_the_part_that_was_sent(self):
+        caller = self.stall_stream(10 * MIB)
+        self.crowd.protocol.dataReceived(window(caller.id, 9 * MIB))
+        self.run_for(2)
+        self.assertLess(sum(map(len, self.streams[0].call.queue.parts)), MIB)
+
+    def test_flood_of_small_unread_responses_gets_new_streams_refused(self):
+        self.patch(sending, "QUEUED_RESPONSE_BYTES_MAX", 30_000)
+        self.crowd.protocol.dataReceived(settings((4, 0)))
+        for _ in range(11):
+            last = self.stall(2000)
+            self.run_for(0.1)
+        self.assertEqual("reset", last.status)
+        self.assertEqual(["streams"], self.refusals)
+
+
+class ChoiceTests(SynchronousTestCase):
+    def test_large_streams_are_ended_first_and_small_open_ones_never(self):
+        streams = [
+            (SimpleNamespace(name=name, done=done), SimpleNamespace(bytes=size, stalled_checks=checks))
+            for name, done, size, checks in [
+                ("renewals", False, 32 * 1024, 99),
+                ("get", True, 100, 50),
+                ("watch", False, MIB, 60),
+                ("newer list", True, 9 * MIB, 7),
+                ("older list", True, 2 * MIB, 8),
+            ]
+        ]
+        for excess_bytes, expected in [
+            (0, []),
+            (1, ["older list"]),
+            (3 * MIB, ["older list", "newer list"]),
+            (99 * MIB, ["older list", "newer list", "watch", "get"]),
+        ]:
+            self.assertEqual(expected, [call.name for call in choose_streams_to_end(streams, excess_bytes)])
