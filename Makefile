@@ -29,6 +29,7 @@ TOOLS := nghttp:nghttp2-client h2load:nghttp2-client etcdctl:etcd-client strace:
 CONTAINER_TOOLS := buildah:buildah mmdebstrap:mmdebstrap bwrap:bubblewrap ip:iproute2 curl:curl
 KUBERNETES := $(abspath $(VENV))/kubernetes
 PROMETHEUS := $(abspath $(VENV))/prometheus
+PROXIES := $(abspath $(VENV))/proxies
 APT := DEBIAN_FRONTEND=noninteractive apt-get -qq -y
 
 # The reactors that the protocols are tested on.
@@ -48,7 +49,7 @@ RELEASE_ARCHIVE = etcd-v$(RELEASE)-linux-$(subst x86_64,amd64,$(subst aarch64,ar
 # How long each fuzzer runs.
 SECONDS ?= 60
 
-.PHONY: deployment-tools seaweedfs docs errors flags help run test test-long test-deploy test-reactors check bench bench-raft bench-large fuzz fuzz-raft fuzz-disk simulate proto tools
+.PHONY: deployment-tools proxies seaweedfs docs errors flags help run test test-long test-deploy test-reactors check bench bench-raft bench-large fuzz fuzz-raft fuzz-disk simulate proto tools
 .PHONY: coverage dist download-etcd metrics json-routes
 .DELETE_ON_ERROR:
 
@@ -99,8 +100,8 @@ coverage: $(VENV)/dev.stamp tools
 	    $(BIN)/coverage combine --quiet && $(BIN)/coverage report && $(BIN)/coverage html && exit $$status
 
 test-long: export INTEROP_LONG = 1
-test-long: export PATH := $(KUBERNETES)/bin:$(PATH):$(abspath $(VENV))/seaweedfs/bin:$(PROMETHEUS)/usr/bin
-test-long: seaweedfs deployment-tools test
+test-long: export PATH := $(KUBERNETES)/bin:$(PATH):$(abspath $(VENV))/seaweedfs/bin:$(PROMETHEUS)/usr/bin:$(PROXIES)/bin
+test-long: proxies seaweedfs deployment-tools test
 
 # The S3 server for the backup tests, which are skipped without it.
 seaweedfs: | $(BIN)/python
@@ -120,6 +121,22 @@ deployment-tools: | $(BIN)/python
 	@command -v promtool >/dev/null || [ -x $(PROMETHEUS)/usr/bin/promtool ] || ( mkdir -p $(PROMETHEUS) && cd $(PROMETHEUS) && \
 	    { [ "$$(id -u)" != 0 ] || apt-get -qq update; } && apt-get -qq download prometheus && dpkg -x prometheus_*.deb . && rm prometheus_*.deb \
 	) || echo 'Skipping the alert rule tests: they need promtool.'
+
+# The load balancers of docs/deployment.md. Debian's are only unpacked too, with the libraries that this system
+# lacks, and a script in bin/ runs each with those libraries.
+proxies: | $(BIN)/python
+	@mkdir -p $(PROXIES)/bin
+	@for name in nginx haproxy; do command -v $$name >/dev/null || [ -x $(PROXIES)/bin/$$name ] || ( cd $(PROXIES) && \
+	    { [ "$$(id -u)" != 0 ] || apt-get -qq update; } && \
+	    apt-get -qq download $$name $$(apt-get -s install --no-install-recommends $$name | awk '/^Inst lib/ { print $$2 }') && \
+	    for package in *.deb; do dpkg -x $$package . && rm $$package || exit; done && \
+	    printf '#!/bin/sh\nLD_LIBRARY_PATH=%s exec %s "$$@"\n' \
+	        $(PROXIES)/usr/lib/$$(uname -m)-linux-gnu $(PROXIES)/usr/sbin/$$name > bin/$$name && chmod +x bin/$$name \
+	) || echo "Skipping the tests that need $$name."; done
+	@command -v traefik >/dev/null || [ -x $(PROXIES)/bin/traefik ] || { command -v micromamba >/dev/null && \
+	    micromamba create --quiet --yes --prefix $(PROXIES)/traefik --override-channels -c conda-forge traefik && \
+	    ln -sf ../traefik/bin/traefik $(PROXIES)/bin; \
+	} || echo 'Skipping the tests that need traefik: install it, or micromamba.'
 
 # Each module gets a process, because the tests mostly wait, and --jobs would split the tests that share a cluster.
 DEPLOY_MODULES := $(subst /,.,$(basename $(wildcard tests/deploy/test_*.py)))
