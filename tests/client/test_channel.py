@@ -12,7 +12,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.client.channelcase import CALL_SECONDS, MEMBER_LIST, ChannelCase, failing_with, never_respond
 from tests.client.servers import Servers
-from twistedetcd.client.balancer import REDIAL_INTERVAL_SECONDS
+from twistedetcd.client.pool import REDIAL_INTERVAL_SECONDS
 from twistedetcd.client.retry import UnansweredError, UnsentError
 from twistedetcd.errors import (
     AuthOldRevisionError,

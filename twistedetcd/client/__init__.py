@@ -6,7 +6,7 @@ An etcd client for Twisted applications, and its gRPC transport.
   key namespaces (``prefixed``).
 - ``recipes``: work queues, semaphores and registrations.  They share ``timed_wait`` with locks.
 - ``admin``: its methods for members, maintenance, users and roles.
-- ``channel``: the network channel, with load balancing (``balancer``), ``retry`` and ``login``.
+- ``channel``: the network channel, with load balancing (``balancer``, ``pool``), ``retry`` and ``login``.
 - ``connection``, ``http2``, ``headers``, ``dialing``, ``tls``, ``addresses``: a single gRPC connection.
 
 A write is retried only if it was certainly not applied; a wrong rule in ``retry`` could apply it twice.

@@ -1,65 +1,51 @@
 """
 Round-robin load balancing over persistent connections to all endpoints of a cluster.
 
-An unreachable endpoint is redialed about once a second, with jitter so that clients do not all reconnect at
-the same time.
+An RPC that finds no free stream waits for one, while the pools open more connections.  Two rules keep a
+lease from expiring because of watches, which hold their streams indefinitely: watches leave some streams of
+each connection free, and a waiting renewal is served first.
 """
 
 from __future__ import annotations
 
+from collections import OrderedDict
 from collections.abc import Callable, Container, Iterable
-from typing import TYPE_CHECKING, Protocol
+from itertools import count
+from typing import TYPE_CHECKING, NamedTuple
 
 from twisted.internet.defer import CancelledError, Deferred
 from twisted.internet.error import ConnectingCancelledError
 from twisted.internet.interfaces import IReactorTime
-from twisted.internet.task import deferLater
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from twistedetcd.client.addresses import EndpointAddress
-from twistedetcd.client.waiting import Waiters
-from twistedetcd.errors import EtcdError
+from twistedetcd.client.pool import ConnectionPool, DialFunction
+from twistedetcd.util.timer import Timer
 
 if TYPE_CHECKING:
     from twistedetcd.client.connection import Connection
 
-REDIAL_INTERVAL_SECONDS = 1.0
-"""Interval between connection attempts, and therefore the delay in noticing that a member is back."""
-JITTER_FRACTION = 0.2
-"""The largest fraction by which jitter lengthens or shortens a delay."""
+WATCH_PATH = "/etcdserverpb.Watch/Watch"
+LEASE_KEEPALIVE_PATH = "/etcdserverpb.Lease/LeaseKeepAlive"
+Route = tuple[EndpointAddress, "Connection"]
 
 
-class DialFunction(Protocol):
-    """A function that connects to an endpoint or raises `EtcdError`, such as ``Dialer.connect``."""
-
-    async def __call__(self, target: EndpointAddress) -> Connection: ...
-
-
-def add_jitter(seconds: float, jitter: Callable[[], float]) -> float:
-    """Return ``seconds`` varied randomly by up to `JITTER_FRACTION`.  ``jitter`` is like `random.random`."""
-    return seconds * (1 + JITTER_FRACTION * (2 * jitter() - 1))
+def has_stream_for(connection: Connection, path: str) -> bool:
+    """Return whether an RPC to a method may start on a connection now."""
+    return connection.has_spare_streams if path == WATCH_PATH else connection.can_open_stream
 
 
-class EndpointState:
-    """
-    The connection state of one cluster endpoint.
+class _QueueKey(NamedTuple):
+    """What the RPCs of one queue have in common, so that if the first cannot start, none can."""
 
-    Attributes:
-        target: The endpoint's address.
-        connection: The connection that accepts new RPCs, or ``None`` while disconnected.
-        disconnect_reason: The reason why the endpoint is disconnected.
-    """
-
-    def __init__(self, target: EndpointAddress) -> None:
-        self.target = target
-        self.connection: Connection | None = None
-        self.disconnect_reason = f"still connecting to {target}"
+    avoid: frozenset[EndpointAddress]
+    path: str
 
 
 class Balancer:
     """
-    A pool with one connection per cluster endpoint, used in round-robin order.
+    A connection pool for each cluster endpoint, used in round-robin order.
 
     Args:
         dial: Opens a connection to an endpoint.
@@ -70,109 +56,139 @@ class Balancer:
     _log = Logger()
 
     def __init__(self, dial: DialFunction, clock: IReactorTime, jitter: Callable[[], float]) -> None:
-        self._dial_endpoint = dial
+        self._dial = dial
         self._clock = clock
-        self._jitter_source = jitter
-        self._endpoint_states: list[EndpointState] = []  # least recently picked first
-        self._reconnect_loops: dict[EndpointState, Deferred[None]] = {}
+        self._jitter = jitter
+        self._pools: list[ConnectionPool] = []  # least recently picked first
+        self._reconnect_loops: dict[ConnectionPool, Deferred[None]] = {}
         self._open_connections: set[Connection] = set()
         """All open connections, including those that are draining."""
-        self._connection_waiters: Waiters[None] = Waiters()
+        self._queues: dict[_QueueKey, OrderedDict[int, Deferred[Route]]] = {}
+        """The RPCs that wait for a stream, by arrival number.  No queue is empty."""
+        self._arrival_numbers = count()
+        self._dispatch_timer = Timer(clock)
 
     def __len__(self) -> int:
-        return len(self._endpoint_states)
+        return len(self._pools)
 
     @property
     def endpoint_addresses(self) -> list[EndpointAddress]:
         """The addresses of the current endpoints."""
-        return [endpoint.target for endpoint in self._endpoint_states]
+        return [pool.target for pool in self._pools]
 
     @property
     def connection_error_summary(self) -> str:
-        """The connection errors of all disconnected endpoints, joined into one message."""
-        return "; ".join(
-            endpoint.disconnect_reason for endpoint in self._endpoint_states if endpoint.connection is None
-        )
+        """The connection errors of all disconnected or full endpoints, joined into one message."""
+        return "; ".join(filter(None, (pool.unavailable_reason for pool in self._pools)))
+
+    @property
+    def has_waiters(self) -> bool:
+        """Whether any RPC is in `wait_for_connection`.  A new one must not take the stream it waits for."""
+        return bool(self._queues)
 
     def set_endpoints(self, targets: Iterable[EndpointAddress]) -> None:
         """Replace the set of endpoints.  RPCs in flight on removed endpoints are allowed to finish."""
         wanted = {str(target): target for target in targets}  # str() omits the http:// scheme
-        for endpoint in list(self._endpoint_states):
-            if wanted.pop(str(endpoint.target), None) is None:
-                self._endpoint_states.remove(endpoint)
-                self._reconnect_loops[endpoint].cancel()
-                if endpoint.connection is not None:
-                    endpoint.connection.retire()
+        for pool in list(self._pools):
+            if wanted.pop(str(pool.target), None) is None:
+                self._pools.remove(pool)
+                if pool in self._reconnect_loops:
+                    self._reconnect_loops[pool].cancel()
+                pool.retire()
         for target in wanted.values():
-            endpoint = EndpointState(target)
-            self._endpoint_states.append(endpoint)
-            connecting = Deferred.fromCoroutine(self._run_reconnect_loop(endpoint))
-            self._reconnect_loops[endpoint] = connecting
-            connecting.addErrback(self._on_reconnect_loop_ended, endpoint)
+            pool = ConnectionPool(target, self._connect, self._clock, self._jitter, self._schedule_dispatch)
+            self._pools.append(pool)
+            self._reconnect_loops[pool] = connecting = Deferred.fromCoroutine(pool.run())
+            connecting.addErrback(self._on_reconnect_loop_ended, pool)
 
-    def _on_reconnect_loop_ended(self, failure: Failure, endpoint: EndpointState) -> None:
-        del self._reconnect_loops[endpoint]
+    def _on_reconnect_loop_ended(self, failure: Failure, pool: ConnectionPool) -> None:
+        del self._reconnect_loops[pool]
         if not failure.check(CancelledError, ConnectingCancelledError):
-            endpoint.disconnect_reason = (
-                f"stopped reconnecting to {endpoint.target}: {failure.getErrorMessage()}"
-            )
-            self._log.failure("{fault}", failure, fault=endpoint.disconnect_reason)
+            pool.disconnect_reason = f"stopped reconnecting to {pool.target}: {failure.getErrorMessage()}"
+            self._log.failure("{fault}", failure, fault=pool.disconnect_reason)
 
-    async def _run_reconnect_loop(self, endpoint: EndpointState) -> None:
-        is_logged = False
-        while True:
-            started_at = self._clock.seconds()
-            try:
-                connection = await self._dial_endpoint(endpoint.target)
-            except EtcdError as error:
-                endpoint.disconnect_reason = str(error)
-            else:
-                self._open_connections.add(connection)
-                connection.lost.addCallback(self._on_connection_lost, connection)
-                endpoint.connection = connection
-                # Notify in a later reactor iteration: a waiter may close the channel, cancelling this task.
-                self._clock.callLater(0, self._connection_waiters.notify, None)
-                await connection.retired
-                endpoint.connection, endpoint.disconnect_reason = None, connection.retire_reason
-                if self._clock.seconds() - started_at > REDIAL_INTERVAL_SECONDS:
-                    is_logged = False
-                    continue  # the connection worked for a while, so the server may just be restarting
-            if not is_logged:
-                is_logged = True
-                self._log.warn(
-                    "etcd endpoint is unavailable; retrying: {fault}", fault=endpoint.disconnect_reason
-                )
-            delay = add_jitter(REDIAL_INTERVAL_SECONDS, self._jitter_source)
-            await deferLater(self._clock, max(0.0, started_at + delay - self._clock.seconds()))
+    async def _connect(self, target: EndpointAddress) -> Connection:
+        connection = await self._dial(target)
+        self._open_connections.add(connection)
+        connection.lost.addCallback(self._on_connection_lost, connection)
+        return connection
 
     def _on_connection_lost(self, _: None, connection: Connection) -> None:
         self._open_connections.discard(connection)
 
-    def pick_connection(self, avoid: Container[EndpointAddress]) -> tuple[EndpointAddress, Connection] | None:
+    def pick_connection(self, avoid: Container[EndpointAddress], path: str = "") -> Route | None:
         """
-        Return the next endpoint in round-robin order and its connection, or ``None`` if none is connected.
+        Return the next endpoint in round-robin order and its connection, or ``None`` if no stream is free.
+
+        An endpoint's oldest connections are filled first, so that the others can become unused.  An
+        unresponsive connection is picked only if all are unresponsive.
 
         Args:
             avoid: Endpoints to skip.
+            path: The gRPC method path.
         """
-        found: tuple[EndpointState, Connection] | None = None
-        for endpoint in self._endpoint_states:
-            connection = endpoint.connection
-            if connection is None or endpoint.target in avoid:
+        fallback: tuple[ConnectionPool, Connection] | None = None
+        is_any_responsive = False
+        for pool in self._pools:
+            if pool.target in avoid:
                 continue
-            found = endpoint, connection
-            if connection.can_open_stream and not connection.is_unresponsive:
-                break
-        if found is None:
-            return None
-        endpoint, connection = found
-        self._endpoint_states.remove(endpoint)
-        self._endpoint_states.append(endpoint)
-        return endpoint.target, connection
+            for connection in pool.connections:
+                if not connection.is_unresponsive:
+                    if has_stream_for(connection, path):
+                        return self._take_turn(pool, connection)
+                    is_any_responsive = True
+                elif has_stream_for(connection, path):
+                    fallback = pool, connection
+        return None if fallback is None or is_any_responsive else self._take_turn(*fallback)
 
-    def when_connected(self) -> Deferred[None]:
-        """Return a Deferred that fires the next time a connection to any endpoint is established."""
-        return self._connection_waiters.wait()
+    def _take_turn(self, pool: ConnectionPool, connection: Connection) -> Route:
+        self._pools.remove(pool)
+        self._pools.append(pool)
+        return pool.target, connection
+
+    def wait_for_connection(self, avoid: Iterable[EndpointAddress], path: str) -> Deferred[Route]:
+        """Queue an RPC until `pick_connection` has a result for it.  Cancelling leaves the queue."""
+        key, number = _QueueKey(frozenset(avoid), path), next(self._arrival_numbers)
+
+        def cancel(_: object) -> None:
+            self._dequeue(key, number)
+
+        waiter: Deferred[Route] = Deferred(cancel)
+        self._queues.setdefault(key, OrderedDict())[number] = waiter
+        self._schedule_dispatch()
+        return waiter
+
+    def _dequeue(self, key: _QueueKey, number: int) -> Deferred[Route]:
+        waiter = self._queues[key].pop(number)
+        if not self._queues[key]:
+            del self._queues[key]
+        if not self._queues:
+            self._dispatch_timer.stop()
+        return waiter
+
+    def _schedule_dispatch(self) -> None:
+        # Use a later reactor iteration: a waiter may close the channel, cancelling the task that calls this.
+        if self._queues and not self._dispatch_timer.is_pending:
+            self._dispatch_timer.start(0, self._dispatch)
+
+    def _dispatch(self) -> None:
+        """Start the waiting RPCs that have a stream, and ask for more connections for the rest."""
+        while self._start_next_waiter():
+            pass
+        for pool in self._pools:
+            if any(pool.target not in key.avoid for key in self._queues):
+                pool.grow()
+
+    def _start_next_waiter(self) -> bool:
+        """Start a lease renewal, or else the oldest RPC that can start; return whether there was one."""
+        first_numbers = {key: next(iter(queue)) for key, queue in self._queues.items()}
+        for key in sorted(
+            first_numbers, key=lambda key: (key.path != LEASE_KEEPALIVE_PATH, first_numbers[key])
+        ):
+            if (route := self.pick_connection(key.avoid, key.path)) is not None:
+                self._dequeue(key, first_numbers[key]).callback(route)
+                return True
+        return False
 
     async def close(self) -> None:
         """Stop reconnecting, close all connections, and wait until they are closed."""

@@ -23,8 +23,10 @@ from twisted.python.failure import Failure
 from zope.interface import implementer
 
 from twistedetcd.client.addresses import EndpointAddress, parse_tcp_or_unix_endpoint
-from twistedetcd.client.balancer import Balancer, DialFunction, add_jitter
+from twistedetcd.client.balancer import WATCH_PATH as WATCH_PATH
+from twistedetcd.client.balancer import Balancer, Route, has_stream_for
 from twistedetcd.client.login import PasswordAuthenticator
+from twistedetcd.client.pool import DialFunction, add_jitter
 from twistedetcd.client.retry import (
     NOT_EXECUTED_ERROR_ACTIONS,
     RetryAction,
@@ -65,7 +67,6 @@ REPLAY_BUFFER_REQUESTS_MAX = 100_000
 DIAL_TIMEOUT_SECONDS = 5.0
 """Timeout for establishing a connection, including the TLS and HTTP/2 handshakes."""
 MEMBER_LIST_PATH = "/etcdserverpb.Cluster/MemberList"
-WATCH_PATH = "/etcdserverpb.Watch/Watch"
 REQUIRE_LEADER_HEADER: Header = (b"hasleader", b"true")
 RpcAttemptFunction = Callable[["Connection", list["Header"]], Coroutine[Any, Any, Any]]
 
@@ -153,8 +154,13 @@ class _RpcRetryLoop:
             while True:
                 target, connection = await self._pick_connection()
                 try:
-                    return await attempt(connection, await self._obtain_auth_metadata(connection))
+                    metadata = await self._obtain_auth_metadata(connection)
+                    # The other RPCs that waited for the same login may have filled the connection.
+                    if has_stream_for(connection, self._method_path):
+                        return await attempt(connection, metadata)
                 except EtcdError as error:
+                    if self._has_crossed_goaway(error, connection) and self.remaining_seconds:
+                        continue
                     self._last_attempt_error = error
                     await self._prepare_retry_or_raise(error, target)
         except CancelledError:
@@ -162,13 +168,17 @@ class _RpcRetryLoop:
                 raise self._abort_reason_error from None
             raise
 
-    async def _pick_connection(self) -> tuple[EndpointAddress, Connection]:
-        balancer = self._channel.balancer
-        while (picked := balancer.pick_connection(self._excluded_learner_endpoints)) is None:
-            await balancer.when_connected().addTimeout(
-                self.remaining_seconds, self._channel.clock, self._on_connect_timeout
-            )
-        return picked
+    def _has_crossed_goaway(self, error: EtcdError, connection: Connection) -> bool:
+        """Return whether a working server ignored the request only because it wants a new connection."""
+        return isinstance(error, UnsentError) and connection.was_retired_gracefully and not self.has_response
+
+    async def _pick_connection(self) -> Route:
+        balancer, avoid, path = self._channel.balancer, self._excluded_learner_endpoints, self._method_path
+        if not balancer.has_waiters and (route := balancer.pick_connection(avoid, path)) is not None:
+            return route
+        return await balancer.wait_for_connection(avoid, path).addTimeout(
+            self.remaining_seconds, self._channel.clock, self._on_connect_timeout
+        )
 
     def _on_connect_timeout(self, result: object, seconds: float) -> Failure:
         fault = self._channel.balancer.connection_error_summary

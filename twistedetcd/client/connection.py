@@ -41,6 +41,8 @@ KEEPALIVE_CHECK_SECONDS_MIN = 0.001
 PING_INTERVAL_SECONDS_MIN = 10.0
 """Minimum keepalive ping interval, as in grpc-go.  etcd disconnects clients that ping too often."""
 GRPC_MESSAGE_PREFIX_BYTES = 5
+RESERVED_STREAMS_FRACTION = 0.1
+"""The streams that watches leave free, so that other RPCs work even if no more connections can be opened."""
 STREAM_ID_MAX = 2**31 - 1001
 """A connection is replaced once it has used this stream ID, shortly before HTTP/2's limit."""
 
@@ -197,6 +199,7 @@ class Connection(Protocol):
         retired: Fires when the connection stops accepting new RPCs.  Those in flight may continue.
         lost: Fires when the connection has closed.
         retire_reason: The reason why the connection accepts no new RPCs; empty while it is usable.
+        on_activity: Called after any input or output, which may have freed a stream.
     """
 
     transport: Any
@@ -214,6 +217,7 @@ class Connection(Protocol):
         self.retired: Deferred[None] = Deferred()
         self.lost: Deferred[None] = Deferred()
         self.retire_reason = ""
+        self.on_activity: Callable[[], None] | None = None
         self._clock = clock
         self._url_scheme = scheme
         self._message_bytes_max = message_bytes_max
@@ -233,6 +237,24 @@ class Connection(Protocol):
     def can_open_stream(self) -> bool:
         """Whether the connection is usable and below the server's concurrent stream limit."""
         return not self.retire_reason and self._http2_connection.can_open_stream
+
+    @property
+    def has_spare_streams(self) -> bool:
+        """Whether a stream can be opened without taking one of the `RESERVED_STREAMS_FRACTION`."""
+        http2 = self._http2_connection
+        return self.can_open_stream and len(http2.streams) < http2.streams_max * (
+            1 - RESERVED_STREAMS_FRACTION
+        )
+
+    @property
+    def has_calls(self) -> bool:
+        """Whether any RPC is in flight."""
+        return bool(self._http2_connection.streams)
+
+    @property
+    def was_retired_gracefully(self) -> bool:
+        """Whether the server accepted RPCs and then asked for a new connection, as nginx does after 1,000."""
+        return self._http2_connection.is_goaway_graceful
 
     @property
     def is_unresponsive(self) -> bool:
@@ -358,7 +380,13 @@ class Connection(Protocol):
             return
         now = self._keepalive_tracker.last_activity_at = self._clock.seconds()
         self._liveness_timeout_timer.stop()
-        for kind, stream, argument in self._http2_connection.receive(data, now):
+        events = self._http2_connection.receive(data, now)
+        # This comes first because a callback may start an RPC, which the server would silently ignore.
+        if self._http2_connection.goaway_reason is not None:
+            self._stop_accepting_calls(
+                f"the server is closing the connection (GOAWAY): {self._http2_connection.goaway_reason}"
+            )
+        for kind, stream, argument in events:
             if kind is EventKind.TERMINATED:
                 self._abort_connection(f"HTTP/2 protocol error: {argument.reason}")
                 return
@@ -366,10 +394,6 @@ class Connection(Protocol):
                 self._dispatch_stream_event(kind, stream.request, argument)
         if self._http2_connection.ready and not self.ready.called:
             self.ready.callback(None)
-        if self._http2_connection.goaway_reason is not None:
-            self._stop_accepting_calls(
-                f"the server is closing the connection (GOAWAY): {self._http2_connection.goaway_reason}"
-            )
         self._flush_frames()
 
     def _dispatch_stream_event(self, kind: EventKind, call: Call, argument: Any) -> None:
@@ -417,6 +441,8 @@ class Connection(Protocol):
             self._fail_all_calls(self.retire_reason)
             self.transport.unregisterProducer()
             self.transport.loseConnection()
+        if self.on_activity is not None:
+            self.on_activity()
 
     def _check_keepalive(self) -> None:
         now = self._clock.seconds()

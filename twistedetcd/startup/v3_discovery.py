@@ -22,9 +22,9 @@ from twisted.internet.task import deferLater
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
-from twistedetcd.client.balancer import DialFunction
 from twistedetcd.client.channel import ChannelDependencies, NetworkChannel
 from twistedetcd.client.dialing import Dialer
+from twistedetcd.client.pool import DialFunction
 from twistedetcd.cluster.member import member_id
 from twistedetcd.config import Config
 from twistedetcd.config.kinds import normalize_url

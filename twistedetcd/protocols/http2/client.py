@@ -70,12 +70,14 @@ class ClientConnection(BaseConnection):
 
     Attributes:
         goaway_reason: The reason given in the server's GOAWAY frame; ``None`` until one arrives.
+        is_goaway_graceful: Whether that frame reported no error, and accepted at least one of our streams.
         streams_max: The server's limit on concurrent streams.
     """
 
     def __init__(self) -> None:
         super().__init__(STREAMS_MAX, None)
         self.goaway_reason: str | None = None
+        self.is_goaway_graceful = False
         self.streams_max = STREAMS_MAX
         self._highest_stream_id = -1
         self._hpack_decoder = Decoder()
@@ -240,6 +242,7 @@ class ClientConnection(BaseConnection):
         super()._on_goaway(flags, stream_id, payload, events)
         last_id, code = int.from_bytes(payload[:4], "big") & WINDOW_MAX, int.from_bytes(payload[4:8], "big")
         self.goaway_reason = payload[8:].decode(errors="replace") or f"code {code}"
+        self.is_goaway_graceful = code == ErrorCode.NO_ERROR and min(last_id, self._highest_stream_id) > 0
         for stream in [stream for stream in self.streams.values() if stream.id > last_id]:
             self._remove_stream(stream.id)
             events.append((EventKind.RESET, stream, ErrorCode.REFUSED_STREAM))
