@@ -46,6 +46,7 @@ class GRPCProtocol(Protocol):
         self._turn_scheduler = factory.turn
         self._clock = factory.clock
         self._port_factory = factory
+        self._ping_strikes = PingStrikes(factory.keepalive.ping_min_seconds)
         self.grpc = web.Connection(
             factory.methods,
             self._on_output_pending,
@@ -53,7 +54,7 @@ class GRPCProtocol(Protocol):
             factory.max_concurrent_streams,
             factory.terms,
             self._on_handler_failure,
-            PingStrikes(factory.keepalive.ping_min_seconds),
+            self._ping_strikes,
             factory.counters,
             factory.buffers,
         )
@@ -82,6 +83,8 @@ class GRPCProtocol(Protocol):
         disable_nagle(self.transport)
         self.grpc.peer = self.transport.getPeer()
         if ISSLTransport.providedBy(self.transport):
+            if self._port_factory.http is not None:
+                self._ping_strikes.limit_only_floods()
             certificate: Any = self.transport.getPeerCertificate()
             self.grpc.common_name = (
                 None if certificate is None else common_name(certificate.to_cryptography())

@@ -4,13 +4,26 @@ from __future__ import annotations
 
 from typing import Any
 
+from twisted.internet.interfaces import ISSLTransport
+from twisted.internet.protocol import Factory
 from twisted.trial.unittest import SynchronousTestCase
+from zope.interface import implementer
 
 from tests.protocols.client import data, headers, message, request, window
 from tests.protocols.portcase import STREAM, WAIT, Case, Transport
-from twistedetcd.protocols.http2.framing import ACK, GOAWAY, PING, ConnectionFaultError, ErrorCode, frame
+from twistedetcd.protocols.http2.framing import (
+    ACK,
+    GOAWAY,
+    PING,
+    PREFACE,
+    SETTINGS,
+    ConnectionFaultError,
+    ErrorCode,
+    frame,
+)
 from twistedetcd.protocols.http2.keepalive import (
     IDLE_PING_INTERVAL_SECONDS_MIN,
+    PING_FLOOD_LIMIT,
     ConnectionLifetime,
     KeepaliveAction,
     KeepalivePolicy,
@@ -115,6 +128,20 @@ class LifetimeTests(SynchronousTestCase):
         self.assertTrue(all(9 <= count <= 11 for count in tenths), tenths)
 
 
+@implementer(ISSLTransport)
+class TLSTransport(Transport):
+    def getPeerCertificate(self) -> None:
+        """The client presented none."""
+
+    def setTcpNoDelay(self, *option: int) -> None:
+        """Ignore a socket option."""
+
+    setTcpKeepAlive = setsockopt = setTcpNoDelay
+
+    def getHandle(self) -> TLSTransport:
+        return self
+
+
 class ConnectionTests(Case):
     """Keepalive on a client port."""
 
@@ -146,6 +173,26 @@ class ConnectionTests(Case):
         self.assertEqual(GOAWAY, last.kind)
         self.assertEqual(b"\0\0\0\x01\0\0\0\x0btoo_many_pings", last.payload)
         self.assertEqual((True, False), (transport.disconnecting, other.disconnecting))
+
+    def survives_pings(self, transport: Transport, has_http: bool, count: int, seconds: float) -> bool:
+        self.factory.http = Factory() if has_http else None
+        client: Any = self.factory.buildProtocol(None)
+        client.makeConnection(transport)
+        client.dataReceived(PREFACE + frame(SETTINGS, 0, 0) + frame(SETTINGS, ACK, 0))
+        for _ in range(count):
+            client.dataReceived(CLIENT_PING)
+            self.clock.advance(seconds)
+        return not transport.disconnecting
+
+    def test_idle_client_may_ping_only_on_a_tls_port_that_also_serves_http(self) -> None:
+        self.assertTrue(self.survives_pings(TLSTransport(), has_http=True, count=20, seconds=1))
+        self.assertFalse(self.survives_pings(TLSTransport(), has_http=False, count=20, seconds=1))
+        self.assertFalse(self.survives_pings(Transport(), has_http=True, count=20, seconds=1))
+
+    def test_ping_flood_on_a_tls_port_is_stopped_even_if_the_client_reads(self) -> None:
+        transport, count = TLSTransport(), 2 * PING_FLOOD_LIMIT.burst
+        self.assertFalse(self.survives_pings(transport, has_http=True, count=count, seconds=0.001))
+        self.assertIn(b"too many pings", transport.value())
 
     def test_client_may_ping_with_every_call(self) -> None:
         client, transport = self.connect()

@@ -9,6 +9,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from enum import Enum
 
+from twistedetcd.protocols.http2.floods import FloodRateLimit, TokenBuckets
 from twistedetcd.protocols.http2.framing import ConnectionFaultError, ErrorCode
 
 __all__ = ["PING_STRIKES_MAX", "ConnectionLifetime", "KeepaliveAction", "KeepalivePolicy", "PingStrikes"]
@@ -17,6 +18,7 @@ PING_STRIKES_MAX = 2  # early pings tolerated before the connection is closed
 IDLE_PING_INTERVAL_SECONDS_MIN = 7200.0  # minimum client ping interval without active calls
 PING_INTERVAL_SECONDS_MIN = 1.0  # lower bound on the policy's ping interval
 TOO_MANY_PINGS_REASON = "too_many_pings"  # gRPC clients reduce their ping rate on this GOAWAY reason
+PING_FLOOD_LIMIT = FloodRateLimit("pings", 1000, 100)  # as for other frames that do no work; CVE-2019-9512
 MAX_AGE_JITTER_FRACTION = 0.1  # jitter on the maximum age, so that clients do not all reconnect at once
 _GOLDEN_RATIO = 0.618033988749895  # the fractional parts of its multiples are evenly distributed
 
@@ -54,6 +56,16 @@ class PingStrikes:
         self._min_ping_interval_seconds = ping_min_seconds
         self._last_ping_at: float | None = None
         self._early_ping_count = 0
+        self._flood_buckets: TokenBuckets | None = None
+
+    def limit_only_floods(self) -> None:
+        """
+        Replace the minimum interval with a rate limit that no keepalive reaches.
+
+        This is for a TLS port that also serves HTTP.  etcd serves such a port with Go's HTTP server, which
+        has no minimum interval, and clients such as jetcd rely on that by pinging without open calls.
+        """
+        self._flood_buckets = TokenBuckets()
 
     def record_ping(self, now: float, has_calls: bool, sent_since_ping: bool) -> None:
         """
@@ -65,11 +77,14 @@ class PingStrikes:
             sent_since_ping: Whether HEADERS or DATA were sent since the last ping.
 
         Raises:
-            ConnectionFaultError: More than `PING_STRIKES_MAX` pings arrived too early.
+            ConnectionFaultError: More than `PING_STRIKES_MAX` pings arrived too early, or a flood.
         """
         last, self._last_ping_at = self._last_ping_at, now
         if sent_since_ping:
             self._early_ping_count = 0
+            return
+        if self._flood_buckets is not None:
+            self._flood_buckets.spend_tokens(PING_FLOOD_LIMIT, now)
             return
         interval_min = self._min_ping_interval_seconds if has_calls else IDLE_PING_INTERVAL_SECONDS_MIN
         if last is not None and now - last < interval_min:
