@@ -5,9 +5,10 @@ from __future__ import annotations
 from typing import Any
 
 from twisted.internet.defer import Deferred, fail, succeed
+from twisted.internet.error import DNSLookupError
 from twisted.internet.task import Clock
 from twisted.names import dns
-from twisted.names.error import DNSNameError, DNSQueryTimeoutError
+from twisted.names.error import DNSNameError
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.sockets.test_discovery import service
@@ -19,6 +20,7 @@ from twistedetcd.sockets.discovery import (
     SearchDomains,
     SystemResolver,
     discover,
+    discover_client_endpoints,
 )
 
 
@@ -48,11 +50,9 @@ class FakeNameServers:
 
     def __init__(self) -> None:
         self.records: dict[str, Any] = {}
-        self.queried: list[str] = []
 
     def query(self, query: Any, timeout: Any) -> Deferred[Any]:
         name = str(query.name)
-        self.queried.append(name)
         found = self.records.get(name, DNSNameError())
         if isinstance(found, Exception):
             return fail(found)
@@ -92,10 +92,16 @@ class SystemResolverTests(ResolverCase):
         failure = self.failureResultOf(self.discover("http://nobody:2380"), ConfigError)
         self.assertIn("error looking up nobody: [Errno -2] Name or service not known", str(failure.value))
 
-    def test_name_server_timeout_stops_the_search_of_other_domains(self) -> None:
-        self.servers.records["_etcd-server-ssl._tcp.etcd.default.svc"] = DNSQueryTimeoutError(1)
-        self.failureResultOf(self.discover("http://10.0.0.1:2380"), ConfigError)
-        self.assertNotIn("_etcd-server-ssl._tcp.etcd", self.servers.queried)
+    def test_failure_in_one_search_domain_is_reported_only_if_no_other_has_records(self) -> None:
+        self.servers.records["_etcd-server._tcp.etcd.default.svc"] = DNSLookupError("SERVFAIL")
+        failure = self.failureResultOf(self.discover("http://10.0.0.1:2380"), ConfigError)
+        self.assertIn("_etcd-server._tcp.etcd: SERVFAIL", failure.getErrorMessage())
+        self.servers.records["_etcd-server._tcp.etcd"] = service("stack_m1:2380")
+        self.assertIn("one", self.successResultOf(self.discover("http://10.0.0.1:2380")).initial_cluster)
+
+    def test_malformed_domain_is_a_configuration_error(self) -> None:
+        found = Deferred.fromCoroutine(discover_client_endpoints(".example.com", "", self.resolver))
+        self.assertIn("not a valid domain name", self.failureResultOf(found, ConfigError).getErrorMessage())
 
     def test_hanging_address_lookup_times_out_like_a_dns_query(self) -> None:
         flags = ["--name=one", "--discovery-srv=etcd", "--initial-advertise-peer-urls=http://m6:2380"]

@@ -10,6 +10,7 @@ from __future__ import annotations
 import dataclasses
 import re
 from collections.abc import Iterable, Mapping, Sequence
+from contextlib import suppress
 from ipaddress import ip_address
 from itertools import count
 from types import MappingProxyType
@@ -20,7 +21,6 @@ from twisted.internet.defer import Deferred, TimeoutError
 from twisted.internet.error import DNSLookupError
 from twisted.internet.interfaces import IResolver
 from twisted.names import dns
-from twisted.names.client import Resolver
 from twisted.names.common import ResolverBase
 from twisted.names.error import (
     AuthoritativeDomainError,
@@ -33,6 +33,7 @@ from zope.interface import implementer
 from twistedetcd.config import Config, address
 from twistedetcd.config.flagtable import parse_url
 from twistedetcd.errors import ConfigError
+from twistedetcd.sockets.name_servers import NameServers
 from twistedetcd.sockets.resolver import HostResolver
 
 PEER_SRV_SERVICES = (("etcd-server-ssl", "https"), ("etcd-server", "http"))
@@ -146,13 +147,14 @@ def system_resolver(reactor: Any) -> IResolver:
             lines = [line.split() for line in file]
     except OSError as error:
         raise ConfigError(f"cannot read {RESOLV_CONF_PATH}: {error.strerror}") from error
-    servers = [(words[1], dns.PORT) for words in lines if words[:1] == ["nameserver"] and len(words) > 1]
+    servers: list[tuple[str, int]] = []
+    for words in lines:
+        if words[:1] == ["nameserver"] and len(words) > 1:
+            with suppress(ValueError):  # Go also skips a server that is not an IP address.
+                servers.append((str(ip_address(words[1])), dns.PORT))
     if not servers:
         raise ConfigError(f"{RESOLV_CONF_PATH} lists no name server; SRV discovery needs a nameserver line")
-    # Pass the servers explicitly: Twisted would otherwise reread the file every minute.
-    return SystemResolver(
-        reactor, HostResolver(reactor), Resolver(servers=servers, reactor=reactor), SearchDomains(lines)
-    )
+    return SystemResolver(reactor, HostResolver(reactor), NameServers(reactor, servers), SearchDomains(lines))
 
 
 class SearchDomains:
@@ -228,14 +230,19 @@ class SystemResolver(ResolverBase):
 
     async def _query_name_servers(self, name: str, cls: int, type: int, seconds: Sequence[int]) -> Any:
         missing: Exception | None = None
+        failed: Exception | None = None
         for candidate in self._search_domains.candidate_names(name):
             try:
                 response = await self._name_server_resolver.query(dns.Query(candidate, type, cls), seconds)
             except _NXDOMAIN_ERROR_TYPES as error:
                 missing = missing or error
+            except DNSLookupError as error:
+                failed = failed or error
             else:
                 if response[0]:
                     return response
+        if failed is not None:  # the records may exist, so this must not look like a missing name
+            raise failed
         if missing is not None:
             raise missing
         return [], [], []
@@ -379,6 +386,8 @@ class _RecordResolver:
             raise _DNSQueryError(f"error looking up {name}: timed out") from error
         except DNSLookupError as error:
             raise _DNSQueryError(f"error looking up {name}: {' '.join(error.args)}") from error
+        except UnicodeError as error:
+            raise _DNSQueryError(f"error looking up {name}: not a valid domain name") from error
         except _DNS_ERROR_TYPES as error:
             answer = type(error).__name__
             raise _DNSQueryError(f"error looking up {name}: the server responded with {answer}") from error
