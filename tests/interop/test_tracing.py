@@ -31,6 +31,7 @@ class Collector(TraceServiceServicer):  # type: ignore[misc]
 
     def __init__(self) -> None:
         self.received: list[Any] = []
+        self.headers: dict[str, str] = {}
         self.server = grpc.server(ThreadPoolExecutor(1))
         self.port = self.server.add_insecure_port("127.0.0.1:0")
         add_TraceServiceServicer_to_server(self, self.server)
@@ -38,6 +39,7 @@ class Collector(TraceServiceServicer):  # type: ignore[misc]
 
     def Export(self, request: Any, context: Any) -> ExportTraceServiceResponse:
         """Take spans."""
+        self.headers = dict(context.invocation_metadata())
         self.received += request.resource_spans
         return ExportTraceServiceResponse()
 
@@ -75,6 +77,26 @@ class TracingTests(ProcessCase):
             for member in collector.received
         }
         self.assertEqual({"service.name": "etcd", "service.instance.id": "m1"}, dict(resource))
+
+    def test_local_collector_gets_the_configured_headers_and_bypasses_the_proxy(self) -> None:
+        collector = Collector()
+        self.addCleanup(lambda: collector.server.stop(None).wait())
+        proxy = socket()
+        self.addCleanup(proxy.close)
+        proxy.bind(("127.0.0.1", 0))  # and it does not listen
+        self.server.environment = {
+            **{name: value for name, value in self.server.environment.items() if "proxy" not in name.lower()},
+            "http_proxy": f"http://127.0.0.1:{proxy.getsockname()[1]}",
+            "OTEL_EXPORTER_OTLP_HEADERS": "Authorization=Bearer%20secret",
+        }
+        self.server.start(
+            "--enable-distributed-tracing=true",
+            f"--distributed-tracing-address=localhost:{collector.port}",
+            "--distributed-tracing-sampling-rate=1000000",
+        )
+        self.server.call(PUT, PutRequest(key=b"a"))
+        wait_until(lambda: bool(collector.received), "a span", self.server.log)
+        self.assertEqual("Bearer secret", collector.headers["authorization"])
 
     def test_unreachable_collector_is_logged_once_and_clients_are_served(self) -> None:
         unused = socket()

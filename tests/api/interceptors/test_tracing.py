@@ -20,7 +20,7 @@ from tests.api.calls import FakeStream
 from tests.api.interceptors.test_interceptors import KV, WATCH, InterceptorCase
 from tests.logs import captured_logs
 from twistedetcd.api.interceptors import spans
-from twistedetcd.api.interceptors.spans import SpanQueue
+from twistedetcd.api.interceptors.spans import SpanQueue, collector_headers, is_loopback_target
 from twistedetcd.api.interceptors.tracing import SAMPLES_PER_MILLION_MAX, Tracing, build_tracer
 from twistedetcd.config import Config, parse
 from twistedetcd.errors import MemberError
@@ -257,3 +257,29 @@ class SpanQueueTests(SynchronousTestCase):
         self.queue.close()
         self.clock.advance(spans.EXPORT_INTERVAL_SECONDS)
         self.assertEqual(([], []), (self.clock.getDelayedCalls(), self.batches))
+
+
+class CollectorSettingsTests(SynchronousTestCase):
+    def test_headers_are_decoded_and_those_for_traces_take_precedence(self) -> None:
+        for general, traces, expected in (
+            ("", "", {}),
+            (" A = Basic b+c== ,d=%2C,e-bin=%ff,", " ", {"a": b"Basic b+c==", "d": b",", "e-bin": b"\xff"}),
+            ("a=1", "b=2", {"b": b"2"}),
+        ):
+            environment = {"OTEL_EXPORTER_OTLP_HEADERS": general, "OTEL_EXPORTER_OTLP_TRACES_HEADERS": traces}
+            self.assertEqual(expected, collector_headers(environment))
+
+    def test_malformed_header_is_skipped_with_a_warning_that_does_not_reveal_it(self) -> None:
+        for item in ("secret", "key: secret=", "=secret", "key=secret%0Ax", "key=secreté"):
+            with captured_logs() as events:
+                headers = collector_headers({"OTEL_EXPORTER_OTLP_HEADERS": f"a=1,{item}"})
+            self.assertEqual({"a": b"1"}, headers)
+            [warning] = map(formatEvent, events)
+            self.assertIn("item 2 of OTEL_EXPORTER_OTLP_HEADERS", warning)
+            self.assertNotIn("secret", warning)
+
+    def test_only_localhost_and_loopback_addresses_bypass_the_proxy(self) -> None:
+        for address in ("localhost:4317", "LOCALHOST", "127.0.0.2:1", "[::1]:1", "dns:///localhost:1"):
+            self.assertTrue(is_loopback_target(address), address)
+        for address in ("localhost.example.com:4317", "192.0.2.1:1", "[", ""):
+            self.assertFalse(is_loopback_target(address), address)

@@ -6,9 +6,13 @@ The SDK's processor and exporter are not used: they log through `logging` and ca
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+import os
+import re
+from collections.abc import Callable, Mapping, Sequence
 from functools import partial
+from ipaddress import ip_address
 from math import inf
+from urllib.parse import unquote_to_bytes, urlsplit
 
 from grpc import RpcError, StatusCode, insecure_channel  # type: ignore[import-untyped]
 from opentelemetry.exporter.otlp.proto.common.trace_encoder import encode_spans
@@ -33,6 +37,42 @@ FLUSH_TIMEOUT_SECONDS = 1.0
 """Time allowed for flushing spans at shutdown."""
 WARNING_INTERVAL_SECONDS = 300.0
 """Minimum interval between warnings about span export."""
+HEADER_VARIABLES = ("OTEL_EXPORTER_OTLP_TRACES_HEADERS", "OTEL_EXPORTER_OTLP_HEADERS")
+"""The environment variables with headers for the collector.  Only the first that is set counts."""
+
+_log = Logger()
+
+
+def collector_headers(environment: Mapping[str, str]) -> dict[str, bytes]:
+    """
+    Return the headers from `HEADER_VARIABLES`, skipping those that gRPC cannot send.
+
+    OpenTelemetry's parser is not used because it logs a malformed item, which is usually a credential.
+    """
+    variable = next((name for name in HEADER_VARIABLES if environment.get(name, "").strip()), None)
+    if variable is None:
+        return {}
+    headers = {}
+    for position, item in enumerate(environment[variable].split(","), 1):
+        name, separator, encoded = item.partition("=")
+        name = name.strip().lower()
+        value = unquote_to_bytes(os.fsencode(encoded)).strip()
+        is_value_valid = name.endswith("-bin") or re.fullmatch(b"[ -~]*", value)
+        if separator and re.fullmatch("[a-z0-9_.-]+", name) and is_value_valid:
+            headers[name] = value
+        elif item.strip():
+            message = "ignoring item {position} of {variable}: expected NAME=VALUE in printable ASCII"
+            _log.warn(message, position=position, variable=variable)
+    return headers
+
+
+def is_loopback_target(address: str) -> bool:
+    """Return whether a gRPC target, such as ``HOST:PORT`` or ``dns:///HOST:PORT``, is on the loopback."""
+    try:
+        host = urlsplit("//" + address.rpartition("/")[2]).hostname or ""
+        return host == "localhost" or ip_address(host).is_loopback
+    except ValueError:  # any other hostname
+        return False
 
 
 class TraceCollectorClient:
@@ -40,12 +80,17 @@ class TraceCollectorClient:
 
     def __init__(self, address: str) -> None:
         reconnect = ("grpc.max_reconnect_backoff_ms", int(RECONNECT_BACKOFF_SECONDS_MAX * 1000))
-        self._grpc_channel = insecure_channel(address, options=[reconnect])
+        # Unlike Go, grpcio would ask the proxy for localhost, which is a different machine there.
+        proxy = ("grpc.enable_http_proxy", int(not is_loopback_target(address)))
+        self._grpc_channel = insecure_channel(address, options=[reconnect, proxy])
+        self._metadata = tuple(collector_headers(os.environ).items())
         self._trace_service_stub = TraceServiceStub(self._grpc_channel)
 
     def export(self, spans: Sequence[ReadableSpan]) -> None:
         """Send spans and block until they are accepted; raise ``RpcError`` otherwise."""
-        self._trace_service_stub.Export(encode_spans(spans), timeout=EXPORT_TIMEOUT_SECONDS)
+        self._trace_service_stub.Export(
+            encode_spans(spans), timeout=EXPORT_TIMEOUT_SECONDS, metadata=self._metadata
+        )
 
     def close(self) -> None:
         """Close the connection, failing any `export` in flight."""
