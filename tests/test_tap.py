@@ -345,11 +345,11 @@ class ProcessTests(TapCase):
         self.patch(process._etcd_service, "startService", lambda: None)
         self.patch(process._etcd_service, "stopService", lambda: stopped)
         process.startService()
-        self.assertEqual([], manager.received())
+        self.assertEqual([], manager.received_states())
         process._etcd_service._ready_signal.fire()
-        self.assertEqual(["READY=1"], manager.received())
+        self.assertEqual(["READY=1"], manager.received_states())
         process.stopService()
-        self.assertEqual(["STOPPING=1"], manager.received())
+        self.assertEqual(["STOPPING=1"], manager.received_states())
 
     def test_watchdog_runs_only_while_the_member_is_ready_and_a_reopening_is_exempt(self) -> None:
         process, _ = self.process()

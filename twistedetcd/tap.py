@@ -211,11 +211,13 @@ class StandaloneProcess(MultiService):
         system.increase_descriptor_limit()
         clock: Any = reactor
         self._systemd_notifier.start(clock)
+        self._systemd_notifier.extend_start_timeout()
         if os.getpid() != 1:  # PID 1 would never receive the signal; it keeps the handler from `launcher`
             signal.signal(signal.SIGINT, signal.SIG_DFL)  # a start that is interrupted has no traceback
         try:
             super().startService()
         except BaseException:
+            self._systemd_notifier.stop_extending_timeout()
             flush_logs_before_exit()
             raise
         finally:
@@ -225,6 +227,7 @@ class StandaloneProcess(MultiService):
             self._twistd_startup_status.take_over_status_pipe()
 
     def stopService(self) -> Deferred[Any]:
+        self._systemd_notifier.stop_extending_timeout()
         self._systemd_notifier.stop_watchdog()
         self._systemd_notifier.notify("STOPPING=1")
         _log_shutdown_signal()
@@ -239,6 +242,7 @@ class StandaloneProcess(MultiService):
 
     def mark_ready(self) -> None:
         """Report readiness and, on CPython, exempt the long-lived startup objects from garbage collection."""
+        self._systemd_notifier.stop_extending_timeout()
         self._systemd_notifier.notify("READY=1")
         self._is_ready = True
         self._twistd_startup_status.succeed()

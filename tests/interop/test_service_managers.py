@@ -62,7 +62,7 @@ class SystemdTests(SynchronousTestCase):
         found: list[str] = []
 
         def has_arrived() -> bool:
-            found.extend(self.manager.received())
+            found.extend(self.manager.received_states())
             return state in found
 
         wait_until(has_arrived, state, server.log)
@@ -76,7 +76,15 @@ class SystemdTests(SynchronousTestCase):
         wait_until(lambda: READY in server.log.read_bytes(), "the log line", server.log)  # a thread writes it
         number = signal.Signals[self.service.get("KillSignal", "SIGTERM")]
         self.assertEqual(-number, server.stop(number))
-        self.assertEqual(["STOPPING=1"], self.manager.received())
+        self.assertEqual(["STOPPING=1"], self.manager.received_states())
+
+    def test_starting_member_asks_for_more_time(self) -> None:
+        server = our_server(self.mktemp())
+        self.addCleanup(server.clean_up)
+        server.environment = {**ENVIRONMENT, "NOTIFY_SOCKET": self.manager.path}
+        server.constants = {"twistedetcd.cli.daemon.start_progress.FIRST_INTERVAL_SECONDS": 0.0001}
+        server.start()
+        self.assertEqual("EXTEND_TIMEOUT_USEC=90000000", self.manager.wait())
 
     def test_unit_restarts_a_failed_member_for_ever_but_not_a_removed_one(self) -> None:
         self.assertEqual(("0", "on-failure"), (self.unit["StartLimitIntervalSec"], self.service["Restart"]))

@@ -13,6 +13,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.logs import captured_logs
 from tests.unix_sockets import socket_path
+from twistedetcd.cli.daemon import start_progress
 from twistedetcd.cli.daemon.notify import SEND_RETRY_DELAY_SECONDS, SystemdNotifier
 
 PID = os.getpid()
@@ -45,6 +46,10 @@ class Manager:
                 messages += self._socket.recv(4096).decode().split("\n")
             except BlockingIOError:
                 return messages
+
+    def received_states(self) -> list[str]:
+        """Like `received`, without the timeout extensions, whose number depends on the machine's speed."""
+        return [message for message in self.received() if not message.startswith("EXTEND_TIMEOUT_USEC=")]
 
 
 class NotifyCase(SynchronousTestCase):
@@ -118,6 +123,19 @@ class NotifyTests(NotifyCase):
         self.clock.advance(SEND_RETRY_DELAY_SECONDS)
         self.assertEqual(["WATCHDOG=1", "READY=1"], manager.received())
         self.assertEqual([], self.clock.getDelayedCalls())
+
+    def test_progress_extends_the_timeout_without_the_reactor_until_the_start_ends(self) -> None:
+        self.patch(start_progress, "FIRST_INTERVAL_SECONDS", 0.001)
+        self.patch(start_progress, "CPU_FRACTION_MIN", 0)
+        manager = self.manager()
+        notifier = self.notifier(NOTIFY_SOCKET=manager.path)
+        threads = set(threading.enumerate())
+        notifier.extend_start_timeout()
+        self.assertEqual("EXTEND_TIMEOUT_USEC=90000000", manager.wait())
+        [thread] = set(threading.enumerate()) - threads
+        notifier.stop_extending_timeout()
+        thread.join(60)
+        self.assertFalse(thread.is_alive())
 
     def test_daemonized_process_sends_its_main_pid(self) -> None:
         manager = self.manager()

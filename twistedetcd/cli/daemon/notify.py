@@ -18,6 +18,9 @@ from twisted.internet.interfaces import IDelayedCall, IReactorTime
 from twisted.internet.task import LoopingCall
 from twisted.logger import Logger
 
+from twistedetcd.cli.daemon.start_progress import monitor_progress
+
+START_EXTENSION_SECONDS = 90  # systemd's default timeout; it must cover the fsync of a whole store
 SEND_RETRY_DELAY_SECONDS = 0.5  # delay before retrying when the notification socket is full
 
 
@@ -47,6 +50,7 @@ class SystemdNotifier:
         """Notifications that have not been sent yet, in order."""
         self._watchdog_ping_loop: LoopingCall | None = None
         self._end_of_exemption = Event()
+        self._end_of_start = Event()
         self._send_retry_timer: IDelayedCall | None = None
         self._has_logged_send_failure = False
 
@@ -60,6 +64,20 @@ class SystemdNotifier:
         self._clock = clock
         if os.getpid() != self._main_process_id:
             self.notify(f"MAINPID={os.getpid()}")
+
+    def extend_start_timeout(self) -> None:
+        """Ask for more time whenever the process has made progress, until `stop_extending_timeout`."""
+        if self._socket_path:
+            arguments = self._send_extension, self._end_of_start.wait
+            Thread(target=monitor_progress, args=arguments, name="start progress", daemon=True).start()
+
+    def _send_extension(self) -> None:
+        with suppress(OSError):  # The next one may succeed, and `notify` reports a persistent failure.
+            self._send(f"EXTEND_TIMEOUT_USEC={START_EXTENSION_SECONDS * 1_000_000}")
+
+    def stop_extending_timeout(self) -> None:
+        """Stop asking for more time, which after the start would extend the unit's other timeouts."""
+        self._end_of_start.set()
 
     def start_watchdog(self) -> None:
         """Send keepalives from the reactor, so that they end if it hangs."""
