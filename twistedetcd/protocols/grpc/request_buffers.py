@@ -30,8 +30,8 @@ if TYPE_CHECKING:
 
 PARTIAL_BODY_BYTES_MAX = 48 * 1024 * 1024
 """A connection's budget for granted messages."""
-PORT_PARTIAL_BODY_BYTES_MAX = 256 * 1024 * 1024
-"""The budget of all connections together."""
+PORT_PARTIAL_BODY_BYTES_MAX = 128 * 1024 * 1024
+"""The budget of all connections together. A member's queues for writes hold as much."""
 CONCURRENT_GRANTS_MIN = 4
 """No message reserves more than this share of the budget, so that a huge, slow one does not block others."""
 CALLS_BELOW_CEILING = 1000
