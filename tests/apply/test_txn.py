@@ -234,7 +234,7 @@ class ValidationTests(TxnCase):
             before = sys.gettrace()
             sys.settrace(count)
             try:
-                txn.check(view, path, lambda put: None)
+                run_to_completion(txn.check(view, path, lambda put: None))
             finally:
                 sys.settrace(before)
             return counted

@@ -7,10 +7,13 @@ from typing import Any
 from zope.interface import implementer
 
 from twistedetcd.apply import request as kinds
-from twistedetcd.apply.costs import quota_cost_bytes
+from twistedetcd.apply.costs import quota_cost_bytes, txn_quota_bytes_in_slices
+from twistedetcd.apply.large_txn import examine_and_apply, is_large_txn
 from twistedetcd.apply.request import Request
+from twistedetcd.apply.txn import Transaction
 from twistedetcd.errors import CorruptError, NoSpaceError
 from twistedetcd.interfaces import IApplier
+from twistedetcd.util.work import SliceBudget, Work, begin
 
 
 @implementer(IApplier)
@@ -50,6 +53,13 @@ class NoSpaceApplier:
         self._next_applier = next_applier
 
     def apply(self, request: Request, context: Any) -> Any:
+        if is_large_txn(request, context):
+            return begin(examine_and_apply(_reject_growth, self._next_applier, request, context))
         if quota_cost_bytes(request.kind, request.message):
             raise NoSpaceError
         return self._next_applier.apply(request, context)
+
+
+def _reject_growth(transaction: Transaction, pace: SliceBudget) -> Work[None]:
+    if (yield from txn_quota_bytes_in_slices(transaction, pace)):
+        raise NoSpaceError

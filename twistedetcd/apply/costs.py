@@ -8,6 +8,7 @@ from typing import Any
 from twistedetcd.apply import request as kinds
 from twistedetcd.apply import txn
 from twistedetcd.apply.txn import Operation, Transaction, ensure_unpacked_txn
+from twistedetcd.util.work import SliceBudget, Work
 
 KEY_OVERHEAD_BYTES = 256  # overhead per key, in addition to the key and value
 LEASE_OVERHEAD_BYTES = 64
@@ -22,6 +23,23 @@ def quota_cost_bytes(kind: str, request: Any) -> int:
     if kind == kinds.TXN:
         return _txn_quota_bytes(ensure_unpacked_txn(request))
     return LEASE_OVERHEAD_BYTES if kind == kinds.LEASE_GRANT else 0
+
+
+def txn_quota_bytes_in_slices(transaction: Transaction, pace: SliceBudget) -> Work[int]:
+    """Like `quota_cost_bytes`, for a transaction of any size."""
+    largest = 0
+    for branch in (transaction.success, transaction.failure):
+        total = 0
+        for kind, request in branch:
+            if pace.exhausted():
+                yield
+            pace.spend(1)
+            if kind == txn.PUT:
+                total += _put_quota_bytes(request)
+            elif kind == txn.TXN:
+                total += yield from txn_quota_bytes_in_slices(request, pace)
+        largest = max(largest, total)
+    return largest
 
 
 def _put_quota_bytes(request: Any) -> int:

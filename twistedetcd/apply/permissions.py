@@ -15,6 +15,7 @@ from twistedetcd.auth.store import AuthStore, Caller
 from twistedetcd.errors import PermissionDeniedError
 from twistedetcd.interfaces import ILessor
 from twistedetcd.pb.rpc_pb2 import DeleteRangeRequest, RangeRequest
+from twistedetcd.util.work import SliceBudget, Work
 
 READ, WRITE = Access.READ, Access.WRITE
 ROOT_ONLY_REQUEST_KINDS = frozenset(
@@ -93,6 +94,14 @@ class Permissions:
             self._auth_store.check(caller, READ, compare.key, compare.range_end)
         self._check_txn_operations(caller, transaction.success)
         self._check_txn_operations(caller, transaction.failure)
+
+    def check_txn_in_slices(self, caller: Caller, transaction: Transaction, pace: SliceBudget) -> Work[None]:
+        """Like `check_txn`, for a transaction of any size."""
+        for part in txn.flat_parts(transaction):
+            if pace.exhausted():
+                yield
+            pace.spend(1 + sum(map(len, part)))
+            self.check_txn(caller, part)
 
     def _check_txn_operations(self, caller: Caller, operations: Sequence[Operation]) -> None:
         for kind, request in operations:

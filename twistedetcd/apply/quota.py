@@ -7,9 +7,12 @@ from typing import Any
 
 from zope.interface import implementer
 
-from twistedetcd.apply.costs import quota_cost_bytes
+from twistedetcd.apply.costs import quota_cost_bytes, txn_quota_bytes_in_slices
+from twistedetcd.apply.large_txn import is_large_txn
 from twistedetcd.apply.request import Request
+from twistedetcd.apply.txn import unpack_txn_in_slices
 from twistedetcd.interfaces import IApplier
+from twistedetcd.util.work import SliceBudget, Work, begin
 
 
 @implementer(IApplier)
@@ -26,6 +29,16 @@ class QuotaApplier:
         self._spend_quota = spend
 
     def apply(self, request: Request, context: Any) -> Any:
+        if is_large_txn(request, context):
+            return begin(self._apply_large_txn(request, context))
         response = self._next_applier.apply(request, context)
         self._spend_quota(quota_cost_bytes(request.kind, request.message))
         return response
+
+    def _apply_large_txn(self, request: Request, context: Any) -> Work[bytes]:
+        pace = SliceBudget()
+        transaction = yield from unpack_txn_in_slices(request.message, pace)
+        cost_bytes = yield from txn_quota_bytes_in_slices(transaction, pace)
+        response = self._next_applier.apply(request, context)
+        self._spend_quota(cost_bytes)
+        return response if isinstance(response, bytes) else (yield from response)

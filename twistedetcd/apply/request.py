@@ -31,6 +31,7 @@ from twistedetcd.util.varint import (
 _FIELD_NUMBER_BY_NAME = {field.name: field.number for field in InternalRaftRequest.DESCRIPTOR.fields}
 _NON_REQUEST_FIELDS = {"header", "ID"}
 _WIRE_TYPE_DELIMITED = 2
+_NESTING_PROBE_BYTES_MIN = 32 * 1024  # below this, visiting every operation takes only milliseconds
 _HEADER_TAG = varint(_FIELD_NUMBER_BY_NAME["header"] << 3 | _WIRE_TYPE_DELIMITED)
 
 PUT = "put"
@@ -176,9 +177,30 @@ def encode_canonically(message: Message, is_flat: bool = False) -> bytes:
     ``is_flat`` skips the search for nested transactions, if the caller knows that there are none.
     """
     message.DiscardUnknownFields()
-    if not is_flat and type(message) is TxnRequest:
-        _strip_nested_unknown_fields(message)
+    raw = message.SerializeToString()
+    if is_flat or type(message) is not TxnRequest or not _may_nest_deeply(raw):
+        return raw
+    _strip_nested_unknown_fields(message)
     return message.SerializeToString()
+
+
+def _may_nest_deeply(raw: bytes) -> bool:
+    """
+    Return whether an encoded transaction may have more levels than ``DiscardUnknownFields`` visits.
+
+    Visiting 100,000 operations in Python would block the reactor, so a large one is left to the parser: if
+    it is within the limit of 100 levels when wrapped in 40 more, it has at most 60.
+    """
+    if len(raw) < _NESTING_PROBE_BYTES_MIN:
+        return True
+    prefix = b""
+    for tag in (b"\x22", b"\x12") * 20:  # RequestOp.request_txn and TxnRequest.success
+        prefix = tag + varint(len(prefix) + len(raw)) + prefix
+    try:
+        TxnRequest.FromString(prefix + raw)
+    except DecodeError:
+        return True
+    return False
 
 
 def _strip_nested_unknown_fields(request: TxnRequest) -> None:

@@ -144,6 +144,8 @@ class StoreApplier:
         return responses.delete_range_response(header, deleted, previous)
 
     def _apply_txn(self, request: TxnRequest | Transaction, entry: Entry) -> bytes | Work[bytes]:
+        if len(entry.data) > txn.SMALL_TXN_BYTES_MAX and not isinstance(request, Transaction):
+            return begin(self._unpack_and_apply_txn(request, entry))
         compares, success, failure = unpacked = ensure_unpacked_txn(request)
         succeeded = txn.try_evaluate_compares(self._store, compares)
         if succeeded is not None:
@@ -160,6 +162,10 @@ class StoreApplier:
             elif txn.are_plain_puts(operations):
                 return self._apply_put_only_txn(operations, succeeded, entry)
         return begin(self._apply_txn_in_slices(unpacked, succeeded, entry))
+
+    def _unpack_and_apply_txn(self, request: TxnRequest, entry: Entry) -> Work[bytes]:
+        response = self._apply_txn((yield from txn.unpack_txn_in_slices(request, SliceBudget())), entry)
+        return response if isinstance(response, bytes) else (yield from response)
 
     def _apply_put_only_txn(self, puts: Sequence[txn.Operation], succeeded: bool, entry: Entry) -> bytes:
         """Apply a transaction branch that has only puts without options; return the encoded response."""
@@ -181,7 +187,7 @@ class StoreApplier:
         view = store.read()
         try:
             path = yield from txn.choose_branch(view, unpacked, pace, succeeded)
-            txn.check(view, path, self._check_lease_exists)
+            yield from txn.check(view, path, self._check_lease_exists)
         finally:
             view.end()
         transaction = store.write()

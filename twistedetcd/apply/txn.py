@@ -54,6 +54,13 @@ _INDEXED_COMPARE_FIELDS: dict[int, str] = {
 }
 """The fields that the store can compare without reading the record, by compare target."""
 
+SMALL_TXN_BYTES_MAX = 32 * 1024
+"""
+A transaction up to this size is unpacked and checked without yielding, in at most tens of milliseconds.
+
+The limit is in bytes, because counting the operations of nested transactions takes a pass of its own.
+"""
+
 RANGE, PUT, DELETE_RANGE, TXN = "request_range", "request_put", "request_delete_range", "request_txn"
 
 Operation = tuple[str | None, Any]
@@ -98,6 +105,43 @@ def unpack_txn(request: TxnRequest, operations_max: int = sys.maxsize) -> Transa
     )
 
 
+def try_unpack_short_txn(request: TxnRequest) -> Transaction | None:
+    """Unpack a transaction if it is flat and takes only one slice, however large its values are."""
+    length = max(len(request.compare), len(request.success), len(request.failure))
+    if length > SLICE_KEYS:
+        return None
+    transaction = unpack_txn(request, length)  # this limit leaves nested transactions packed
+    return transaction if is_flat(transaction) else None
+
+
+def unpack_txn_in_slices(
+    request: TxnRequest | Transaction, pace: SliceBudget, operations_max: int = sys.maxsize
+) -> Work[Transaction]:
+    """Like `unpack_txn`, for a request of any size.  One that is already unpacked is returned as it is."""
+    if isinstance(request, Transaction):
+        return request
+    operations_left = operations_max - max(len(request.compare), len(request.success), len(request.failure))
+    if operations_left < 0:
+        return unpack_txn(request, operations_max)
+    if (short := try_unpack_short_txn(request)) is not None:
+        pace.spend(sum(map(len, short)))
+        return short
+    success: list[Operation] = []
+    failure: list[Operation] = []
+    for packed, unpacked in ((request.success, success), (request.failure, failure)):
+        for operation in packed:
+            if pace.exhausted():
+                yield
+            pace.spend(1)
+            if operation.HasField("request_txn"):
+                nested = yield from unpack_txn_in_slices(operation.request_txn, pace, operations_left)
+                unpacked.append((TXN, nested))
+            else:
+                unpacked += _unpack_operations([operation], operations_left)
+    pace.spend(len(request.compare))
+    return Transaction(request.compare[:], success, failure)
+
+
 def is_flat(transaction: Transaction) -> bool:
     """Return whether neither branch has a nested transaction."""
     return TXN not in dict(transaction.success) and TXN not in dict(transaction.failure)
@@ -116,6 +160,18 @@ def requests(transaction: Transaction) -> Iterator[Any]:
             yield from requests(request)
         elif request is not None:
             yield request
+
+
+def flat_parts(transaction: Transaction) -> Iterator[Transaction]:
+    """Split the compares and operations of all branches into flat transactions of at most one slice each."""
+    compares, operations = transaction.compares, [*transaction.success, *transaction.failure]
+    for offset in range(0, max(1, len(compares), len(operations)), SLICE_KEYS):
+        part = operations[offset : offset + SLICE_KEYS]
+        flat = [operation for operation in part if operation[0] != TXN]
+        yield Transaction(compares[offset : offset + SLICE_KEYS], flat, ())
+        for kind, request in part:
+            if kind == TXN:
+                yield from flat_parts(request)
 
 
 ClientRequest = Message | PlainPut | Transaction
@@ -178,6 +234,9 @@ def choose_branch(
     if any(kind == TXN for kind, _ in operations):
         chosen: list[Operation] = []
         for kind, request in operations:
+            if pace.exhausted():
+                yield
+            pace.spend(1)
             chosen.append((kind, (yield from choose_branch(view, request, pace)) if kind == TXN else request))
         operations = chosen
     return ChosenBranch(succeeded, operations)
@@ -254,7 +313,7 @@ def _compare_holds(compare: Compare, item: KeyValue) -> bool:
     return operator(get(item), get(compare)) if get is not None else operator(0, 0)
 
 
-def check(store: IReadView, path: ChosenBranch, check_put: Callable[[Put], None]) -> None:
+def check(store: IReadView, path: ChosenBranch, check_put: Callable[[Put], None]) -> Work[None]:
     """
     Reject a transaction if any operation in its chosen branch would fail.
 
@@ -267,7 +326,9 @@ def check(store: IReadView, path: ChosenBranch, check_put: Callable[[Put], None]
         EtcdError: The transaction is refused; nothing was changed.
     """
     deleted: Intervals | None = None  # keys deleted and not put again; allocated on the first delete
-    for kind, request in _flattened_operations(path):
+    for count, (kind, request) in enumerate(_flattened_operations(path), 1):
+        if not count % SLICE_KEYS:
+            yield
         if kind == RANGE:
             _check_not_compacted(store, request.revision)
         elif kind == PUT:
@@ -310,6 +371,8 @@ def are_plain_puts(operations: Sequence[Operation]) -> bool:
 
 def are_single_key_gets(operations: Sequence[Operation]) -> bool:
     """Return whether each operation reads one whole key, and they are few enough to run without yielding."""
+    if len(operations) > SLICE_KEYS // 2:
+        return False
     for kind, request in operations:
         if (
             kind != RANGE
@@ -322,7 +385,7 @@ def are_single_key_gets(operations: Sequence[Operation]) -> bool:
             or request.max_create_revision
         ):
             return False
-    return len(operations) <= SLICE_KEYS // 2
+    return True
 
 
 def execute_single_key_gets(store: IReadView, gets: Sequence[Operation]) -> list[bytes]:
@@ -398,5 +461,5 @@ def read(view: ITransaction, transaction: Transaction) -> Work[tuple[bool, list[
     """
     pace = SliceBudget()
     path = yield from choose_branch(view, transaction, pace)
-    check(view, path, lambda put: None)
+    yield from check(view, path, lambda put: None)
     return path.succeeded, (yield from execute_branch(view, path, pace))

@@ -347,6 +347,10 @@ class EtcdServer:
         connection = getattr(call, "connection", None)
         return self._slow_read_scheduler.read(work, connection, restart, is_inspection).addBoth(finished)
 
+    def continue_large_request(self, work: Work[_ReadResult], group: object) -> Deferred[_ReadResult]:
+        """Continue to decode or check a request.  It waits only for others of its group, not for reads."""
+        return self._slow_read_scheduler.run(work, group, is_bulk=True)
+
     def wait_for_backend_commit(self) -> Deferred[None]:
         """
         Wait until everything applied so far is durable in the backend.

@@ -19,7 +19,7 @@ from twistedetcd.api.http.gateway.mapping import (
     decode,
     encode,
     encode_in_slices,
-    parse_json_documents,
+    parse_json_document,
 )
 from twistedetcd.api.http.gateway.resource import Gateway
 from twistedetcd.api.http.gateway.routes import GRPC_METHOD_BY_URL
@@ -32,13 +32,14 @@ from twistedetcd.pb.kv_pb2 import KeyValue
 from twistedetcd.pb.rpc_pb2 import Member
 from twistedetcd.pb.services import METHODS
 from twistedetcd.protocols.grpc.counting import CallCounters
+from twistedetcd.util.work import run_to_completion
 
 MESSAGE_BYTES_MAX = 100_000
 
 
 def parse_json(text: str, message: Any) -> Any:
     """Decode the first JSON document into ``message``."""
-    decode(next(parse_json_documents(text.encode())), message)
+    run_to_completion(decode(run_to_completion(parse_json_document(text.encode())), message))
     return message
 
 
@@ -72,8 +73,8 @@ class JSONMappingTests(SynchronousTestCase):
         ):  # fmt: skip
             self.assertRaises(JSONMappingError, parse_json, text, pb.RangeRequest())
         deep = b'{"a":' * 200_000 + b"1" + b"}" * 200_000  # Python 3.14 is limited only by the C stack
-        self.assertRaises(JSONMappingError, list, parse_json_documents(deep))
-        self.assertRaises(JSONMappingError, list, parse_json_documents(b'{"a": "\xff"}'))
+        self.assertRaises(JSONMappingError, run_to_completion, parse_json_document(deep))
+        self.assertRaises(JSONMappingError, run_to_completion, parse_json_document(b'{"a": "\xff"}'))
 
     def test_transactions_nested_beyond_the_recursion_limit_raise_mapping_error(self) -> None:
         """Which depths the JSON parser itself accepts depends on the Python version."""

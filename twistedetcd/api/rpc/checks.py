@@ -22,9 +22,12 @@ from twistedetcd.errors import (
 from twistedetcd.pb.rpc_pb2 import DeleteRangeRequest, RangeRequest
 from twistedetcd.util.intervals import Intervals
 from twistedetcd.util.trees import OOTreeSet
+from twistedetcd.util.work import SliceBudget, Work, run_to_completion
 
 _SORT_ORDERS = frozenset(RangeRequest.SortOrder.values())
 _SORT_TARGETS = frozenset(RangeRequest.SortTarget.values())
+_CONFLICT_CHECK_ORDER: dict[str | None, int] = {DELETE_RANGE: 0, TXN: 1, PUT: 2, RANGE: 3}
+"""A put conflicts with a delete even if it comes first, so all deletes are collected before any put."""
 
 
 def check_range(request: RangeRequest) -> None:
@@ -66,20 +69,46 @@ def check_txn(transaction: Transaction, operations_max: int) -> None:
         DuplicateKeyError: A branch writes a key twice, or writes one that it also deletes.
         EtcdError: An operation is invalid.
     """
-    _validate_txn_operations(transaction, operations_max)
+    _validate_txn(transaction, operations_max)
     for branch in transaction[1:]:
         # A single operation cannot conflict with another.
         if len(branch) > 1 or (branch and branch[0][0] == TXN):
             kinds = dict(branch)
             if TXN in kinds or DELETE_RANGE in kinds:
-                _check_write_conflicts(branch)
+                run_to_completion(_check_write_conflicts(branch, SliceBudget()))
             else:
                 keys = [request.key for kind, request in branch if kind == PUT]
                 if len(set(keys)) < len(keys):
                     raise DuplicateKeyError
 
 
-def _validate_txn_operations(transaction: Transaction, operations_max: int) -> None:
+def check_txn_in_slices(transaction: Transaction, operations_max: int, pace: SliceBudget) -> Work[None]:
+    """Like `check_txn`, for a transaction of any size."""
+    yield from _validate_txn_in_slices(transaction, operations_max, pace)
+    yield from _check_write_conflicts(transaction.success, pace)
+    yield from _check_write_conflicts(transaction.failure, pace)
+
+
+def _validate_txn_in_slices(transaction: Transaction, operations_max: int, pace: SliceBudget) -> Work[None]:
+    operations_left = _validate_size_and_compares(transaction, operations_max)
+    pace.spend(len(transaction.compares))
+    for kind, request in (*transaction.success, *transaction.failure):
+        if pace.exhausted():
+            yield
+        pace.spend(1)
+        if kind == TXN:
+            yield from _validate_txn_in_slices(request, operations_left, pace)
+        else:
+            _validate_operations([(kind, request)], operations_left)
+
+
+def _validate_txn(transaction: Transaction, operations_max: int) -> None:
+    operations_left = _validate_size_and_compares(transaction, operations_max)
+    _validate_operations((*transaction.success, *transaction.failure), operations_left)
+
+
+def _validate_size_and_compares(transaction: Transaction, operations_max: int) -> int:
+    """Return the operation limit that remains for nested transactions."""
     compares, success, failure = transaction
     operations = max(len(compares), len(success), len(failure))
     if operations > operations_max:
@@ -87,7 +116,11 @@ def _validate_txn_operations(transaction: Transaction, operations_max: int) -> N
     for compare in compares:
         if not compare.key:
             raise EmptyKeyError
-    for kind, request in (*success, *failure) if failure else success:
+    return operations_max - operations
+
+
+def _validate_operations(operations: Sequence[Operation], operations_left: int) -> None:
+    for kind, request in operations:
         if kind == PUT:
             if type(request) is not PlainPut or not request.key:
                 check_put(request)
@@ -96,7 +129,7 @@ def _validate_txn_operations(transaction: Transaction, operations_max: int) -> N
         elif kind == DELETE_RANGE:
             check_delete_range(request)
         elif kind == TXN:
-            _validate_txn_operations(request, operations_max - operations)
+            _validate_txn(request, operations_left)
         else:
             raise KeyNotFoundError
 
@@ -141,24 +174,26 @@ class _BranchWrites:
         self.deleted_ranges.update(other.deleted_ranges)
 
 
-def _check_write_conflicts(branch: Sequence[Operation]) -> _BranchWrites:
+def _check_write_conflicts(branch: Sequence[Operation], pace: SliceBudget) -> Work[_BranchWrites]:
     """Reject conflicting writes within a transaction branch, and return the branch's writes."""
     writes = _BranchWrites()
-    for kind, request in branch:
+    for kind, request in sorted(branch, key=lambda operation: _CONFLICT_CHECK_ORDER[operation[0]]):
+        if pace.exhausted():
+            yield
+        pace.spend(1)
         if kind == DELETE_RANGE:
             # As upstream's check sees it: an end of one zero byte is taken literally here, so that the
             # interval is inverted and covers nothing.
             writes.deleted_ranges.add(request.key, request.range_end or request.key + b"\0")
-    for kind, nested in branch:
-        if kind == TXN:
+        elif kind == TXN:
             # Only one branch is executed, so both may write the same key.
-            alternatives = _check_write_conflicts(nested.success), _check_write_conflicts(nested.failure)
-            if any(writes.conflicts_with(branch_writes) for branch_writes in alternatives):
+            success = yield from _check_write_conflicts(request.success, pace)
+            failure = yield from _check_write_conflicts(request.failure, pace)
+            if writes.conflicts_with(success) or writes.conflicts_with(failure):
                 raise DuplicateKeyError
-            for branch_writes in alternatives:
-                writes.absorb_writes(branch_writes)
-    for kind, request in branch:
-        if kind == PUT:
+            writes.absorb_writes(success)
+            writes.absorb_writes(failure)
+        elif kind == PUT:
             key = request.key
             if key in writes.put_keys or key in writes.deleted_ranges:
                 raise DuplicateKeyError

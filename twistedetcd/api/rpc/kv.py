@@ -15,7 +15,14 @@ from twistedetcd.api.calls import (
     respond_from_deferred,
     serve_sliced_read,
 )
-from twistedetcd.api.rpc.checks import check_delete_range, check_put, check_range, check_txn
+from twistedetcd.api.large_requests import LargeRequests
+from twistedetcd.api.rpc.checks import (
+    check_delete_range,
+    check_put,
+    check_range,
+    check_txn,
+    check_txn_in_slices,
+)
 from twistedetcd.api.security.access import Access, PermissionCheck
 from twistedetcd.apply import request as kinds
 from twistedetcd.apply import responses, txn
@@ -55,6 +62,7 @@ class KV:
         self._durations = member.slow_request_log.durations
         self._clock = member.clock
         self._txn_operations_max = txn_operations_max
+        self._large_requests = LargeRequests(member)
 
     def methods(self) -> dict[str, Method]:
         member = self._member
@@ -209,7 +217,15 @@ class KV:
         self._authorizer.propose(kinds.DELETE_RANGE, raw, request, call)
 
     def txn(self, call: ServerCall, raw: bytes, request: TxnRequest) -> None:
-        transaction = txn.unpack_txn(request, self._txn_operations_max)
+        transaction = (
+            txn.unpack_txn(request, self._txn_operations_max)
+            if len(raw) <= txn.SMALL_TXN_BYTES_MAX
+            else txn.try_unpack_short_txn(request)
+        )
+        if transaction is None:
+            preparing = self._prepare_large_txn(call, request)
+            self._large_requests.prepare(call, len(raw), preparing, lambda start: start())
+            return
         check_txn(transaction, self._txn_operations_max)
         if txn.is_read_only(transaction):
             self._start_read_only_txn(call, transaction)
@@ -218,28 +234,42 @@ class KV:
                 kinds.TXN, encode_canonically(request, txn.is_flat(transaction)), transaction, call
             )
 
-    def _start_read_only_txn(self, call: ServerCall, transaction: Transaction) -> None:
+    def _prepare_large_txn(self, call: ServerCall, request: TxnRequest) -> Work[Callable[[], None]]:
+        """Unpack and check a transaction in slices, and return the function that starts it."""
+        pace = SliceBudget()
+        transaction = yield from txn.unpack_txn_in_slices(request, pace, self._txn_operations_max)
+        yield from check_txn_in_slices(transaction, self._txn_operations_max, pace)
+        check = yield from self._authorizer.prepare_txn_check(call, transaction, pace)
+        if txn.is_read_only(transaction):
+            return partial(self._start_read_only_txn, call, transaction, check)
+        raw = encode_canonically(request, txn.is_flat(transaction))
+        return partial(self._authorizer.propose, kinds.TXN, raw, transaction, call, check=check)
+
+    def _start_read_only_txn(
+        self, call: ServerCall, transaction: Transaction, check: PermissionCheck | None = None
+    ) -> None:
+        check = check or partial(self._authorizer.permissions.check_txn, transaction=transaction)
         if not txn.is_serializable(transaction):
-            self._intake.read(self._serve_read_only_txn, call, transaction)
+            self._intake.read(partial(self._serve_read_only_txn, check), call, transaction)
         elif self._auth_store.enabled:
             self._admit_serializable_read(
                 READ_ONLY_TXN,
                 call,
-                lambda caller: self._authorizer.permissions.check_txn(caller, transaction),
+                check,
                 partial(self._read_txn_in_slices, transaction),
                 txn.requests(transaction),
             )
         else:
             began = self._clock.seconds()
-            outcome = self._serve_read_only_txn(call, transaction)
+            outcome = self._serve_read_only_txn(check, call, transaction)
             self._durations.record_serializable_read(READ_ONLY_TXN, outcome, began, self._clock.seconds)
 
-    def _serve_read_only_txn(self, call: ServerCall, transaction: Transaction) -> ReadOutcome:
+    def _serve_read_only_txn(
+        self, check: PermissionCheck, call: ServerCall, transaction: Transaction
+    ) -> ReadOutcome:
         caller = None
         if self._auth_store.enabled:
-            caller = self._authorize_read(
-                call, lambda caller: self._authorizer.permissions.check_txn(caller, transaction)
-            )
+            caller = self._authorize_read(call, check)
             if caller is None:
                 return False
         return self._serve_authorized_read(

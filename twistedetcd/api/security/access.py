@@ -19,7 +19,7 @@ from twistedetcd.api.security.identity import Identity
 from twistedetcd.apply import etcd_hazards
 from twistedetcd.apply.permissions import Permissions
 from twistedetcd.apply.request import TXN
-from twistedetcd.apply.txn import ensure_unpacked_txn
+from twistedetcd.apply.txn import Transaction, ensure_unpacked_txn, flat_parts
 from twistedetcd.auth.store import ANONYMOUS, Caller
 from twistedetcd.errors import AuthOldRevisionError, Code, EtcdError, UserEmptyError
 from twistedetcd.interfaces import Work
@@ -27,6 +27,7 @@ from twistedetcd.pb.rpc_pb2 import TxnRequest
 from twistedetcd.protocols.grpc.calls import ServerCall
 from twistedetcd.server.member import EtcdServer
 from twistedetcd.server.wait import Waiter
+from twistedetcd.util.work import SliceBudget
 
 PermissionCheck: TypeAlias = Callable[[Caller], None]
 """A permission check that raises `EtcdError` to deny the caller."""
@@ -132,13 +133,20 @@ class Access:
         return caught_up.addCallback(lambda _: self.check(call, check) if self.auth.enabled else None)
 
     def propose(
-        self, kind: str, raw: bytes, message: Any, call: ServerCall, waiter: Waiter | None = None
+        self,
+        kind: str,
+        raw: bytes,
+        message: Any,
+        call: ServerCall,
+        waiter: Waiter | None = None,
+        check: PermissionCheck | None = None,
     ) -> None:
         """
         Propose a request on behalf of its caller; see `RequestIntake.propose`.
 
         Permissions are checked here, so that a denied request costs no Raft entry, and again on apply, in
-        case they changed. ``waiter`` (default: ``call``) receives the outcome.
+        case they changed. ``waiter`` (default: ``call``) receives the outcome. ``check`` is the result of
+        `prepare_txn_check`, if there is one.
 
         Raises:
             EtcdError: The proposal is rejected while authentication is disabled.
@@ -154,7 +162,7 @@ class Access:
             return
         self.admit(
             call,
-            lambda caller: self._check_proposal_permissions(kind, caller, message),
+            lambda caller: self._check_proposal_permissions(kind, caller, message, check),
             lambda caller: propose(kind, raw, message, waiter, caller),
             partial(fail_with_etcd_error, waiter),
         )
@@ -174,10 +182,55 @@ class Access:
             message, raw = TxnRequest.FromString(raw), etcd_hazards.wrap_ranges_in_txns(raw)
         self._member.intake.propose(kind, raw, message, waiter, caller)
 
-    def _check_proposal_permissions(self, kind: str, caller: Caller, message: Any) -> None:
+    def _check_proposal_permissions(
+        self, kind: str, caller: Caller, message: Any, check: PermissionCheck | None
+    ) -> None:
         if caller is ANONYMOUS:  # also for requests that need no permission, such as a lease grant
             raise UserEmptyError
-        self.permissions.check(kind, caller, message)
+        if check is None:
+            self.permissions.check(kind, caller, message)
+        else:
+            check(caller)
+
+    def prepare_txn_check(
+        self, call: ServerCall, transaction: Transaction, pace: SliceBudget
+    ) -> Work[PermissionCheck | None]:
+        """
+        Check a large transaction's permissions in slices, and return a check that need not repeat that work.
+
+        This decides nothing, because users and roles may change before the call is admitted.  In that case
+        the returned check examines the whole transaction again.  The keys of a lease may change too, but they
+        matter only to writes, which are checked once more when they are applied.
+
+        Returns:
+            ``None`` if nothing could be checked in advance.
+        """
+        if not self.auth.enabled:
+            return None
+        try:
+            checked_caller = self.identity.caller(call)
+        except EtcdError:
+            return None  # admission reports it, after catching up with the cluster
+        revision, denied_part = self.auth.revision, None
+        for part in flat_parts(transaction):
+            if pace.exhausted():
+                yield
+                if not self.auth.enabled:
+                    return None
+            pace.spend(1 + sum(map(len, part)))
+            try:
+                self.permissions.check_txn(checked_caller, part)
+            except EtcdError:
+                denied_part = part
+                break
+
+        def check(caller: Caller) -> None:
+            if denied_part is not None:
+                self.permissions.check_txn(caller, denied_part)
+            if denied_part is not None or caller != checked_caller or self.auth.revision != revision:
+                self.permissions.check_txn(caller, transaction)
+
+        return check
 
     def fail_if_auth_changed(self, work: Work[Any], revision: int) -> Work[Any]:
         """Run ``work``, and reject its result if the auth revision is no longer ``revision``."""

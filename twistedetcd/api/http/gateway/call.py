@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Any
 
 from google.protobuf.message import Message
@@ -41,9 +42,12 @@ HTTP_STATUS_BY_GRPC_CODE = {
 }
 """HTTP status by gRPC code; 500 for unlisted codes."""
 
+SMALL_STREAM_MESSAGE_BYTES_MAX = 4 * JSON_SLICE_BYTES
+"""A larger stream message is encoded in slices.  A watch response exceeds it only for a large revision."""
+
 
 class _PausedWriteBacklog:
-    """Counts the bytes written while the transport is paused."""
+    """Counts the bytes written while the transport is paused, or while a message is being encoded."""
 
     def __init__(self) -> None:
         self.bytes = 0
@@ -68,6 +72,9 @@ class JSONCall(NonGRPCCall):
     traffic = UNATTRIBUTED_TRAFFIC_COUNTERS
     _deadline_timer: IDelayedCall | None = None
     _is_counted_as_running = False
+    _is_transport_paused = False
+    _stream_encoding: Deferred[Any] | None = None
+    """The encoding of a large stream message.  What the handler does meanwhile waits in ``_postponed``."""
 
     def __init__(
         self,
@@ -83,6 +90,7 @@ class JSONCall(NonGRPCCall):
         self._run_in_slices = run_in_slices
         self._held_unary_response: bytes | None = None
         self._has_sent_headers = False
+        self._postponed: list[Callable[[], object]] = []
         self.request = request
         http_request.notifyFinish().addErrback(self._on_connection_lost)
 
@@ -115,6 +123,7 @@ class JSONCall(NonGRPCCall):
         self._count_end(Code.CANCELLED)
         self._http_request = None  # it refers to this call
         self.abandon(reason)
+        self._cancel_stream_encoding()
 
     # Responses.
 
@@ -157,12 +166,50 @@ class JSONCall(NonGRPCCall):
         if not self._is_server_streaming:
             self._held_unary_response = message
             return 0
+        if self._stream_encoding is not None:
+            self._postponed.append(partial(self.send, message))
+            return self._add_to_backlog(len(message))
         self.request.calls.sent += 1
-        return self._write_body_line(b'{"result":%b}\n' % encode(self._parse_protobuf_response(message)))
+        response = self._parse_protobuf_response(message)
+        if len(message) <= SMALL_STREAM_MESSAGE_BYTES_MAX:
+            return self._write_body_line(b'{"result":%b}\n' % encode(response))
+        self._stream_encoding = encoding = self._run_in_slices(encode_in_slices(response), call=self)
+        encoding.addCallback(self._write_encoded_message).addErrback(self._on_stream_encoding_failed)
+        return self._add_to_backlog(len(message))
+
+    def _add_to_backlog(self, length: int) -> int:
+        """Make the handler wait as it does for a slow client, and return the size of the backlog."""
+        self.queue = self.queue or _PausedWriteBacklog()
+        self.queue.bytes += length
+        return self.queue.bytes
+
+    def _write_encoded_message(self, chunks: list[bytes]) -> None:
+        self._write_body_line(b"".join([b'{"result":', *chunks, b"}\n"]))
+        self._stream_encoding = None
+        # The receiver must not learn that it may send before these have run, or it would overtake them.
+        while self._postponed and self._stream_encoding is None:
+            self._postponed.pop(0)()
+        self._notify_if_writable()
+
+    def _on_stream_encoding_failed(self, failure: Failure) -> None:
+        self._stream_encoding = None
+        if isinstance(failure.value, EtcdError):
+            self.break_off(failure.value.code, failure.value.message)
+        else:
+            self.break_off(Code.INTERNAL, "internal error")  # does nothing if the call was cancelled
+            failure.trap(CancelledError)
+
+    def _cancel_stream_encoding(self) -> None:
+        self._postponed.clear()
+        if self._stream_encoding is not None:
+            self._stream_encoding.cancel()
 
     def finish(self, trailers: Sequence[Header] = ()) -> None:
         if not self._is_server_streaming:
             self.reply(self._held_unary_response or b"")
+        elif self._stream_encoding is not None:
+            self._release_handler()
+            self._postponed.append(self.finish)
         elif not self.done:
             if not self._has_sent_headers:
                 self._http_request.responseHeaders.removeHeader(b"Content-Type")
@@ -228,6 +275,7 @@ class JSONCall(NonGRPCCall):
     def _finish_http_response(self) -> None:
         self.done = True
         self._count_end(Code.OK)  # unless it has failed
+        self._cancel_stream_encoding()
         self._cancel_deadline_timer()
         # These refer to this call; the cycles would delay freeing the request and its connection.
         http_request = self._http_request
@@ -248,10 +296,17 @@ class JSONCall(NonGRPCCall):
 
     def pauseProducing(self) -> None:
         """Apply backpressure, because the client is not reading the response."""
+        self._is_transport_paused = True
         self.queue = self.queue or _PausedWriteBacklog()
 
     def resumeProducing(self) -> None:
         """Notify the receiver that the send buffer has drained."""
+        self._is_transport_paused = False
+        self._notify_if_writable()
+
+    def _notify_if_writable(self) -> None:
+        if self._is_transport_paused or self._stream_encoding is not None or self._postponed:
+            return
         self.queue = None
         if self.receiver is not None and not self.done:
             self.receiver.writable()

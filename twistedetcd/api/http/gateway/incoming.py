@@ -4,14 +4,22 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator
+from dataclasses import dataclass
 
 from google.protobuf.message import Message
 
 from twistedetcd.api.calls import NULL_RECEIVER
 from twistedetcd.api.http.gateway.call import JSONCall
-from twistedetcd.api.http.gateway.mapping import JSONMappingError, decode, parse_json_documents
+from twistedetcd.api.http.gateway.mapping import (
+    JSON_SLICE_BYTES,
+    JSONMappingError,
+    decode,
+    parse_json_document,
+)
+from twistedetcd.api.large_requests import LargeRequests
 from twistedetcd.errors import Code
 from twistedetcd.protocols.grpc.calls import Method
+from twistedetcd.util.work import Work, run_to_completion
 
 _JSON_WHITESPACE = b" \t\r\n"
 _JSON_DELIMITER_PATTERN = re.compile(rb'["{}\[\]]|\\.', re.DOTALL)
@@ -57,11 +65,20 @@ class JSONDocumentSplitter:
             yield rest
 
 
+@dataclass(frozen=True, slots=True)
+class RequestLimits:
+    """The bounds on a request's protobuf and JSON sizes, and where a large request is decoded."""
+
+    message_bytes_max: int
+    document_bytes_max: int
+    large_requests: LargeRequests
+
+
 class RequestBodyDecoder:
     """
     Decodes a JSON body into messages of class ``request_class`` and passes them to a gRPC method.
 
-    The two limits bound a request's protobuf and JSON sizes.
+    ``is_body_complete`` says that the whole body will arrive as one chunk.
     """
 
     def __init__(
@@ -70,15 +87,17 @@ class RequestBodyDecoder:
         method: Method,
         request_class: type[Message],
         client_streaming: bool,
-        message_bytes_max: int,
-        document_bytes_max: int,
+        limits: RequestLimits,
+        is_body_complete: bool,
     ) -> None:
         self._json_call = call
         self._grpc_method = method
         self._request_message_class = request_class
         self._is_client_streaming = client_streaming
-        self._message_bytes_max = message_bytes_max
-        self._document_bytes_max = document_bytes_max
+        self._message_bytes_max = limits.message_bytes_max
+        self._document_bytes_max = limits.document_bytes_max
+        self._large_requests = limits.large_requests
+        self._is_body_complete = is_body_complete
         self._document_splitter = JSONDocumentSplitter()
         self._has_request_ended = False
         if client_streaming:
@@ -89,6 +108,10 @@ class RequestBodyDecoder:
     def data_received(self, data: bytes) -> int:
         """Process a body chunk and return the number of bytes still buffered."""
         if self._is_request_or_call_ended:
+            return 0
+        if self._is_body_complete and len(data) > JSON_SLICE_BYTES and data.lstrip(_JSON_WHITESPACE):
+            # The parser finds the end of the document too, and unlike the splitter it works in slices.
+            self._deliver_json_document(data)
             return 0
         for document in self._document_splitter.split(data):
             self._deliver_json_document(document)
@@ -117,20 +140,32 @@ class RequestBodyDecoder:
     def _deliver_json_document(self, document: bytes) -> None:
         self._json_call.traffic.requests += 1
         self._json_call.traffic.received_bytes += len(document)
+        decoding = self._convert_to_protobuf(document)
+        if self._is_client_streaming or len(document) <= JSON_SLICE_BYTES:
+            self._deliver_message(run_to_completion(decoding))
+        else:
+            self._has_request_ended = True
+            self._large_requests.prepare(self._json_call, len(document), decoding, self._deliver_message)
+
+    def _convert_to_protobuf(self, document: bytes) -> Work[bytes | JSONMappingError]:
         request = self._request_message_class()
         try:
-            decode(next(parse_json_documents(document)), request)
+            yield from decode((yield from parse_json_document(document)), request)
         except JSONMappingError as error:
+            return error.with_traceback(None)  # its frames hold the document
+        return request.SerializeToString()
+
+    def _deliver_message(self, message: bytes | JSONMappingError) -> None:
+        if isinstance(message, JSONMappingError):
             if self._is_client_streaming:
                 self._end_request_stream()  # silently, as etcd's gateway does
             else:
-                self._json_call.fail(Code.INVALID_ARGUMENT, str(error))
+                self._json_call.fail(Code.INVALID_ARGUMENT, str(message))
             return
         if self._is_client_streaming:
             self._json_call.request.calls.received += 1
         else:
             self._json_call.count_start()
-        message = request.SerializeToString()
         if len(message) > self._message_bytes_max:
             self._fail_resource_exhausted(
                 f"grpc: received message larger than max ({len(message)} vs. {self._message_bytes_max})"

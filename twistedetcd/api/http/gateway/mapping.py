@@ -9,7 +9,7 @@ from __future__ import annotations
 import json
 from binascii import Error as Base64Error
 from binascii import a2b_base64, b2a_base64
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Mapping
 from decimal import Decimal, InvalidOperation
 from functools import cache
 from typing import Any, NamedTuple
@@ -17,8 +17,10 @@ from typing import Any, NamedTuple
 from google.protobuf.descriptor import Descriptor, FieldDescriptor
 from google.protobuf.message import Message
 
+from twistedetcd.api.http.gateway.sliced_json import SlicedJSONParser
 from twistedetcd.interfaces import Work
 from twistedetcd.util.descriptors import is_repeated
+from twistedetcd.util.work import SliceBudget
 
 _TOO_DEEP_MESSAGE = "proto: JSON is nested too deep"
 _INTEGER_BOUNDS_BY_TYPE = {
@@ -33,7 +35,7 @@ _QUOTED_INTEGER_TYPES = {
 }  # JSON's numbers have 53 bits
 _JSON_WHITESPACE = " \t\r\n"
 JSON_SLICE_BYTES = 128 * 1024
-"""Bytes encoded per time slice: about 3 ms with small keys."""
+"""Bytes encoded or parsed per time slice: about 3 ms with small keys."""
 
 
 class JSONMappingError(ValueError):
@@ -42,6 +44,8 @@ class JSONMappingError(ValueError):
 
 class _JSONObjectPairs(list[tuple[str, Any]]):
     """A JSON object stored as name-value pairs, so that duplicate names can be detected."""
+
+    __slots__ = ()
 
 
 def _reject_nan_or_infinity(text: str) -> None:
@@ -53,31 +57,23 @@ _JSON_DECODER = json.JSONDecoder(
 )
 
 
-def parse_json_documents(body: bytes) -> Iterator[Any]:
-    """Yield the JSON documents in a body; raise `JSONMappingError` for a malformed one."""
+def parse_json_document(body: bytes) -> Work[Any]:
+    """Parse the first JSON document in a body; raise `JSONMappingError` if it is malformed."""
     try:
         text = body.decode()
+        if len(text) <= JSON_SLICE_BYTES:
+            return _JSON_DECODER.raw_decode(text.lstrip(_JSON_WHITESPACE))[0]
+        return (yield from SlicedJSONParser(_JSON_DECODER, text, JSON_SLICE_BYTES).parse_value())
     except UnicodeDecodeError as error:
         raise JSONMappingError(f"proto: invalid UTF-8 in JSON: {error.reason}") from error
-    offset, end = 0, len(text)
-    while True:
-        while offset < end and text[offset] in _JSON_WHITESPACE:
-            offset += 1
-        if offset == end:
-            return
-        try:
-            document, offset = _JSON_DECODER.raw_decode(text, offset)
-        except json.JSONDecodeError as error:
-            raise JSONMappingError(f"proto: syntax error in JSON: {error}") from error
-        except RecursionError:
-            raise JSONMappingError(_TOO_DEEP_MESSAGE) from None
-        except (ValueError, InvalidOperation) as error:  # Python limits the digits and exponents of numbers
-            raise (
-                error
-                if isinstance(error, JSONMappingError)
-                else JSONMappingError("proto: a JSON number is too long or too large")
-            ) from None
-        yield document
+    except json.JSONDecodeError as error:
+        raise JSONMappingError(f"proto: syntax error in JSON: {error}") from error
+    except RecursionError:
+        raise JSONMappingError(_TOO_DEEP_MESSAGE) from None
+    except JSONMappingError:
+        raise
+    except (ValueError, InvalidOperation):  # Python limits the digits and exponents of numbers
+        raise JSONMappingError("proto: a JSON number is too long or too large") from None
 
 
 # Decoding.
@@ -100,7 +96,7 @@ def _field_parsers_by_name(message: Descriptor) -> Mapping[str, _FieldParser]:
     return fields_by_name
 
 
-def decode(document: Any, message: Message) -> None:
+def decode(document: Any, message: Message) -> Work[None]:
     """
     Populate a protobuf message from a JSON document, ignoring unknown fields.
 
@@ -108,12 +104,12 @@ def decode(document: Any, message: Message) -> None:
         JSONMappingError: The document is no object, or a value does not fit its field.
     """
     try:
-        _decode_message(document, message)
+        yield from _decode_message(document, message, SliceBudget())
     except RecursionError:  # the JSON parser accepts deeper nesting than this recursion does
         raise JSONMappingError(_TOO_DEEP_MESSAGE) from None
 
 
-def _decode_message(document: Any, message: Message) -> None:
+def _decode_message(document: Any, message: Message, pace: SliceBudget) -> Work[None]:
     if not isinstance(document, _JSONObjectPairs):
         raise JSONMappingError(
             f"proto: syntax error: unexpected token {json.dumps(document, default=str)[:20]}"
@@ -134,27 +130,34 @@ def _decode_message(document: Any, message: Message) -> None:
             if group.name in seen:
                 raise JSONMappingError(f"proto: error parsing {name}, oneof {group.full_name} is already set")
             seen.add(group.name)
-        _set_field_from_json(message, field, value)
+        if is_repeated(field.descriptor):
+            yield from _decode_repeated_field(message, field, value, pace)
+        elif field.descriptor.message_type is not None:
+            yield from _decode_message_field(message, field, value, pace)
+        elif (read := field.read(value)) is not None:
+            setattr(message, field.descriptor.name, read)
 
 
-def _set_field_from_json(message: Message, field: _FieldParser, value: Any) -> None:
-    descriptor, name = field.descriptor, field.descriptor.name
-    is_message = descriptor.message_type is not None
-    if is_repeated(descriptor):
-        if not isinstance(value, list) or isinstance(value, _JSONObjectPairs):
-            raise _build_invalid_value_error(descriptor, value)
-        repeated_field = getattr(message, name)
-        for item in value:
-            if is_message:
-                _decode_message(item, repeated_field.add())
-            elif (read := field.read(item)) is not None:
-                repeated_field.append(read)
-    elif is_message:
-        inner = getattr(message, name)
-        inner.SetInParent()
-        _decode_message(value, inner)
-    elif (read := field.read(value)) is not None:
-        setattr(message, name, read)
+def _decode_message_field(message: Message, field: _FieldParser, value: Any, pace: SliceBudget) -> Work[None]:
+    inner = getattr(message, field.descriptor.name)
+    inner.SetInParent()
+    yield from _decode_message(value, inner, pace)
+
+
+def _decode_repeated_field(
+    message: Message, field: _FieldParser, value: Any, pace: SliceBudget
+) -> Work[None]:
+    if not isinstance(value, list) or isinstance(value, _JSONObjectPairs):
+        raise _build_invalid_value_error(field.descriptor, value)
+    repeated_field = getattr(message, field.descriptor.name)
+    for item in value:
+        if pace.exhausted():
+            yield
+        pace.spend(1)
+        if field.descriptor.message_type is not None:
+            yield from _decode_message(item, repeated_field.add(), pace)
+        elif (read := field.read(item)) is not None:
+            repeated_field.append(read)
 
 
 def _build_invalid_value_error(field: FieldDescriptor, value: Any) -> JSONMappingError:

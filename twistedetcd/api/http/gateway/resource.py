@@ -10,10 +10,11 @@ from twisted.web.server import NOT_DONE_YET
 
 from twistedetcd.api.calls import NonGRPCClient
 from twistedetcd.api.http.gateway.call import JSONCall, grpc_request_from_metadata
-from twistedetcd.api.http.gateway.incoming import RequestBodyDecoder
+from twistedetcd.api.http.gateway.incoming import RequestBodyDecoder, RequestLimits
 from twistedetcd.api.http.gateway.mapping import encode_compact_json
 from twistedetcd.api.http.gateway.routes import GRPC_METHOD_BY_URL
 from twistedetcd.api.http.page import Page, error
+from twistedetcd.api.large_requests import LargeRequests
 from twistedetcd.errors import Code
 from twistedetcd.pb.services import METHODS
 from twistedetcd.protocols.grpc.calls import Method
@@ -53,9 +54,9 @@ class Gateway(Page):
         super().__init__(member)
         self._grpc_methods = methods
         self._counters = counters or CallCounters()
-        self._message_bytes_max = message_bytes_max
         self._uses_client_cert_auth = certificates
         self.body_bytes_max = 2 * message_bytes_max
+        self._limits = RequestLimits(message_bytes_max, self.body_bytes_max, LargeRequests(member))
 
     def serves(self, path: bytes) -> bool:
         return True
@@ -125,8 +126,9 @@ class Gateway(Page):
             grpc_method,
             spec.request,
             spec.client_streaming,
-            self._message_bytes_max,
-            self.body_bytes_max,
+            self._limits,
+            is_body_complete=not (spec.client_streaming or isinstance(request, WebSocket))
+            and request.received,
         )
         request.deliver_body(incoming)
         return NOT_DONE_YET
@@ -148,7 +150,7 @@ class Gateway(Page):
             call = JSONCall(http_request, grpc_request, spec.response, False, self._member.continue_long_read)
             self._set_call_origin(call, http_request.getClientAddress())
             incoming = RequestBodyDecoder(
-                call, grpc_method, spec.request, False, self._message_bytes_max, self.body_bytes_max
+                call, grpc_method, spec.request, False, self._limits, is_body_complete=True
             )
             incoming.data_received(body)
             incoming.half_closed()
