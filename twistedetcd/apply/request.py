@@ -178,18 +178,27 @@ def encode_canonically(message: Message, is_flat: bool = False) -> bytes:
     """
     message.DiscardUnknownFields()
     raw = message.SerializeToString()
-    if is_flat or type(message) is not TxnRequest or not _may_nest_deeply(raw):
+    if (
+        is_flat
+        or type(message) is not TxnRequest
+        or not _has_nested_txn(message)
+        or not _may_nest_deeply(raw)
+    ):
         return raw
     _strip_nested_unknown_fields(message)
     return message.SerializeToString()
+
+
+def _has_nested_txn(request: TxnRequest) -> bool:
+    return any(operation.HasField("request_txn") for operation in request.success[:] + request.failure[:])
 
 
 def _may_nest_deeply(raw: bytes) -> bool:
     """
     Return whether an encoded transaction may have more levels than ``DiscardUnknownFields`` visits.
 
-    Visiting 100,000 operations in Python would block the reactor, so a large one is left to the parser: if
-    it is within the limit of 100 levels when wrapped in 40 more, it has at most 60.
+    Visiting 100,000 nested transactions in Python would block the reactor, so a large one is left to the
+    parser: if it is within the limit of 100 levels when wrapped in 40 more, it has at most 60.
     """
     if len(raw) < _NESTING_PROBE_BYTES_MIN:
         return True
