@@ -50,7 +50,7 @@ from twistedetcd.server.coordination.origins import PeerOrigins
 from twistedetcd.server.coordination.records import PeerRecords
 from twistedetcd.server.messaging import rpc, snapshot_sender
 from twistedetcd.server.messaging.peers import SHUTDOWN_NOTICE_RPC, Peers
-from twistedetcd.server.messaging.receiver import PeerReceiver, ReceiverHooks
+from twistedetcd.server.messaging.receiver import LARGE_PROPOSAL_BYTES_MIN, PeerReceiver, ReceiverHooks
 from twistedetcd.server.messaging.sender import MessageSender
 from twistedetcd.server.messaging.snapshot_sender import (
     SNAPSHOT_BACKOFF_SECONDS_MAX,
@@ -109,6 +109,7 @@ class SpyRaftNode:
 
     def __init__(self) -> None:
         self.stepped: list[Message] = []
+        self.on_tick: list[Any] = []
         self.lost: list[int] = []
         self.snapshots: list[tuple[int, bool]] = []
 
@@ -270,6 +271,22 @@ class RaftMessageTests(PeersCase):
             self.node.stepped.clear()
             self.receiver.receive(Message(MessageType.PROP, to=SELF, sender=ONE, entries=entries))
             self.assertEqual(accepted, [message.entries for message in self.node.stepped])
+
+    def test_large_forwarded_proposal_waits_for_a_heartbeat_and_delays_only_later_proposals(self) -> None:
+        large, small = (
+            Message(MessageType.PROP, to=SELF, sender=ONE, entries=(Entry(0, 0, bytes(size)),))
+            for size in (LARGE_PROPOSAL_BYTES_MIN, 1)
+        )
+        response = Message(MessageType.HEARTBEAT_RESP, to=SELF, sender=ONE)
+        [tick] = self.node.on_tick
+        for _ in range(2):
+            self.node.stepped.clear()
+            for message in (large, small, response):
+                self.receiver.receive(message)
+            tick()
+            self.assertEqual([response], self.node.stepped)
+            tick()
+            self.assertEqual([response, large, small], self.node.stepped)
 
     def test_message_forwarded_for_a_removed_member_is_dropped_silently(self) -> None:
         """An error would make the forwarding follower believe that it was removed."""

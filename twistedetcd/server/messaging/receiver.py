@@ -46,6 +46,16 @@ from twistedetcd.server.storage.snapshot_transfer import SnapshotTransfer
 FORWARDED_MESSAGE_TYPES = frozenset({MessageType.PROP, MessageType.READ_INDEX, MessageType.TRANSFER_LEADER})
 """Message types that a follower forwards to the leader with the original sender's id."""
 
+LARGE_PROPOSAL_BYTES_MIN = 8 * 1024 * 1024
+"""
+A forwarded entry of this size is appended only after the next heartbeat.
+
+Validating it takes a tenth of a second or more, and so does writing and sending it.  Neither can be sliced,
+so the heartbeat keeps the two pauses from adding up to an election timeout.
+"""
+LARGE_PROPOSAL_DELAY_TICKS = 2
+"""The first tick queues the heartbeat, which the reactor writes only after that turn."""
+
 IS_ETCD_RPC_KIND = "is-etcd"
 """The peer RPC that the transport makes on behalf of a Go etcd member, before it delivers its messages."""
 
@@ -113,6 +123,10 @@ class PeerReceiver:
         self._snapshot_sender = snapshot_sender
         self._hooks = hooks
         self._has_unflushed_raft_messages = False
+        self._delayed_proposals: list[Message] = []
+        """A large proposal, and those that arrived after it and must not overtake it."""
+        self._delayed_tick_count = 0
+        node.on_tick.append(self._release_delayed_proposals)
         peers.rpc.handlers[SNAPSHOT_FORMATS_RPC] = lambda body: succeed(
             RECORD_STREAM_FORMAT if snapshot_transfer.accepts_record_streams else b""
         )
@@ -158,16 +172,36 @@ class PeerReceiver:
         if message.sender in (APPEND_THREAD, APPLY_THREAD) or message.type is MessageType.SNAP:
             self._log.warn("dropped an invalid {kind} message from a peer", kind=message.type.name)
             return
-        if message.type is MessageType.PROP:
-            entries = tuple(filter(None, map(self._hooks.validate_proposal, message.entries)))
-            if self._guard.may_have_go_etcd:
-                entries = tuple(
-                    entry for entry in entries if self._guard.may_accept_proposal(message.sender, entry)
-                )
-            if not entries:
-                return
+        if message.type is not MessageType.PROP:
+            self._step_raft_node(message)
+            return
+        entries = tuple(filter(None, map(self._hooks.validate_proposal, message.entries)))
+        message = message._replace(entries=entries)
+        if self._delayed_proposals or any(len(entry.data) >= LARGE_PROPOSAL_BYTES_MIN for entry in entries):
+            self._delayed_proposals.append(message)
+        else:
+            self._step_proposal(message)
+
+    def _release_delayed_proposals(self) -> None:
+        if not self._delayed_proposals:
+            return
+        self._delayed_tick_count += 1
+        if self._delayed_tick_count == LARGE_PROPOSAL_DELAY_TICKS:
+            self._delayed_tick_count = 0
+            delayed, self._delayed_proposals = self._delayed_proposals, []
+            for message in delayed:
+                if not self._cluster.is_removed(message.sender):
+                    self._step_proposal(message)
+            self.received()
+
+    def _step_proposal(self, message: Message) -> None:
+        if self._guard.may_have_go_etcd:
+            entries = tuple(
+                entry for entry in message.entries if self._guard.may_accept_proposal(message.sender, entry)
+            )
             message = message._replace(entries=entries)
-        self._step_raft_node(message)
+        if message.entries:
+            self._step_raft_node(message)
 
     def received(self) -> None:
         """Process the Raft work that results from a batch of received messages."""
