@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+from concurrent.futures import ThreadPoolExecutor
 from itertools import count
+from threading import Barrier
 
 import grpc  # type: ignore[import-untyped]
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.interop.control_plane import ControlPlane
 from tests.interop.requests import KV
-from tests.interop.servers import our_server
+from tests.interop.servers import if_long, our_server
 from tests.interop.watch_scripts import Stream
 from twistedetcd.pb.rpc_pb2 import (
     CompactionRequest,
@@ -131,3 +134,22 @@ class APIServerTests(SynchronousTestCase):
         found = [kv.key for chunk in chunks for kv in chunk.kvs]
         self.assertEqual([PODS + b"%02d" % number for number in range(20)], found)
         self.assertEqual((20, False), (chunks[-1].count, chunks[-1].more))
+
+
+class RealAPIServerTests(SynchronousTestCase):
+    @if_long
+    def test_150_large_config_maps_created_at_once_are_all_stored(self) -> None:
+        """kube-apiserver interleaves them on one connection, and does not retry a write."""
+        cluster = ControlPlane(self)
+        names, data = [f"large-{number}" for number in range(150)], {"text": "x" * 950_000}
+        barrier = Barrier(len(names))
+
+        def create(name: str) -> None:
+            barrier.wait()
+            cluster.request("POST", "configmaps", {"metadata": {"name": name}, "data": data})
+
+        with ThreadPoolExecutor(len(names)) as threads:
+            creations = [threads.submit(create, name) for name in names]
+        self.assertEqual([], [str(error) for creation in creations if (error := creation.exception())])
+        for name in names:
+            self.assertTrue(cluster.request("GET", f"configmaps/{name}")["data"] == data, name)
