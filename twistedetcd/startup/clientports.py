@@ -31,7 +31,6 @@ from twistedetcd.protocols.grpc.calls import Method
 from twistedetcd.protocols.grpc.counting import CallCounters
 from twistedetcd.protocols.http2.keepalive import KeepalivePolicy
 from twistedetcd.protocols.port import ClientPortFactory
-from twistedetcd.protocols.writing import close_underlying_socket
 from twistedetcd.sockets.listening import listen, wrap_in_tls
 from twistedetcd.sockets.reuse import ignore_stale_poll_events
 from twistedetcd.sockets.security import client_tls_options
@@ -268,9 +267,8 @@ class ClientPorts(Service):
             clients += [*factory.sniffing_connections, *factory.connections]
         if not clients:
             return None
-        for client in clients:
-            close_underlying_socket(client.transport)
-            if self._reactor.seconds() >= deadline:
+        if self._reactor.seconds() >= deadline:
+            for client in clients:
                 client.transport.abortConnection()
         return deferLater(
             self._reactor, CONNECTION_DRAIN_POLL_SECONDS, self._wait_until_connections_close, deadline

@@ -58,6 +58,22 @@ def drop_body_decoder(channel: Any) -> None:
     channel._transferDecoder = None
 
 
+class PromptCloseTLSMixin:
+    """
+    Makes a ``TLSMemoryBIOProtocol`` close its socket once its output and its close_notify are flushed.
+
+    Twisted would wait for the peer's close_notify, which TLS does not require (RFC 8446, 6.1).  grpcio never
+    sends one, and ignores ours, so its calls would stay silent instead of failing.
+    """
+
+    transport: Any
+
+    def _shutdownTLS(self) -> None:
+        super()._shutdownTLS()  # type: ignore[misc]
+        if not getattr(self, "_aborted", False):
+            self.transport.loseConnection()
+
+
 class AcyclicTLSMixin:
     """Makes a ``TLSMemoryBIOProtocol`` free itself and its buffers when its connection closes."""
 

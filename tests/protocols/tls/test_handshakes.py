@@ -47,6 +47,23 @@ class FakeTCPTransport(StringTransportWithDisconnection):
         return mock.Mock()
 
 
+class CloseTests(TLSCase):
+    def test_socket_closes_after_the_output_without_waiting_for_the_peers_close_notify(self) -> None:
+        for has_producer in (False, True):
+            harness = TLSHarness(self.server())
+            server, client = harness.connect_client(self.client())
+            tls: Any = server.transport
+            if has_producer:
+                tls.registerProducer(mock.Mock(), True)
+            tls.write(b"last words")
+            tls.loseConnection()
+            self.assertEqual(not has_producer, tls.transport.disconnecting)
+            tls.unregisterProducer()
+            self.assertTrue(tls.transport.disconnecting)
+            harness.flush()
+            self.assertEqual(b"last words", client.received)
+
+
 class PortTests(TLSCase):
     """A failed handshake closes only its own connection."""
 

@@ -393,11 +393,6 @@ class Channel(HTTPChannel):
         if is_only_input and self.persistent and entry.body_bytes <= FAST_PATH_BODY_BYTES_MAX:
             self.site.header_cache.add(self._request_header_block, self._uses_tls, entry)
 
-    def loseConnection(self) -> None:
-        if self._uses_tls and not self.transport.disconnecting:
-            self.transport.resumeProducing()  # TLS closes only once it has read the client's close_notify
-        super().loseConnection()
-
     def connectionLost(self, reason: Failure = connectionDone) -> None:
         self._pipelined_input = b""
         self._pipelined_input_timer.stop()

@@ -19,7 +19,7 @@ from twistedetcd.protocols.log_limit import LogLimiter
 from twistedetcd.protocols.tls.verification import VerifyingConnection, describe_tls_failure
 from twistedetcd.protocols.writing import write_and_flush
 from twistedetcd.util.log_events import format_address
-from twistedetcd.util.twisted_private import AcyclicTLSMixin
+from twistedetcd.util.twisted_private import AcyclicTLSMixin, PromptCloseTLSMixin
 
 __all__ = ["SecureFactory", "UnbufferedTLSTransport"]
 
@@ -68,7 +68,7 @@ class SecureFactory(TLSMemoryBIOFactory):
             self._on_handshake_failure(format_address(address) if host is None else host, reason)
 
 
-class UnbufferedTLSTransport(AcyclicTLSMixin, BufferingTLSTransport):
+class UnbufferedTLSTransport(PromptCloseTLSMixin, AcyclicTLSMixin, BufferingTLSTransport):
     """A TLS transport with an unbuffered write; ``write`` takes two reactor iterations to send."""
 
     def write_now(self, data: bytes) -> bool:
