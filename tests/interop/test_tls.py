@@ -17,7 +17,6 @@ from types import SimpleNamespace
 from unittest import mock
 
 import grpc  # type: ignore[import-untyped]
-from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding
 from twisted.trial.unittest import SkipTest, SynchronousTestCase
 
@@ -37,6 +36,7 @@ from tests.protocols.tls.test_callbacks import hardened
 from twistedetcd.cli.ctl.endpoints import http_get
 from twistedetcd.pb.rpc_pb2 import PutRequest, PutResponse
 from twistedetcd.protocols.tls.certificates import common_name
+from twistedetcd.protocols.tls.fields import Certificate
 
 PUT = "/etcdserverpb.KV/Put"
 COMMAND_SECONDS_MAX = 30.0
@@ -102,7 +102,7 @@ class TLSCase(SynchronousTestCase):
         with self.connect_tls(self.context(self.client_files)) as connection:
             der = connection.getpeercert(binary_form=True)
         assert der is not None
-        return common_name(x509.load_der_x509_certificate(der))
+        return common_name(Certificate(der))
 
     def put(self, files: Files | None = None) -> PutResponse:
         """Put a key with grpcio, on a connection of its own."""
@@ -343,7 +343,13 @@ class RefusedTests(TLSCase):
         self.start()
         directory = Path(self.mktemp())
         directory.mkdir()
-        flags = {"cacert": "", "cert": "", "insecure-skip-tls-verify": False, "command-timeout": 30}
+        flags = {
+            "cacert": "",
+            "cert": "",
+            "key": "",
+            "insecure-skip-tls-verify": False,
+            "command-timeout": 30,
+        }
         arguments = SimpleNamespace(global_flag_values=flags), f"https://{self.server.endpoint}", "/version"
         with mock.patch.dict(os.environ, SSL_CERT_DIR=str(directory)):
             self.assertRaises(OSError, http_get, *arguments)

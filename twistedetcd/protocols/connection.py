@@ -18,6 +18,7 @@ from twistedetcd.protocols.http2.keepalive import ConnectionLifetime, KeepaliveA
 from twistedetcd.protocols.tcp import disable_nagle
 from twistedetcd.protocols.timeouts import CHECK_INTERVAL_SECONDS
 from twistedetcd.protocols.tls.certificates import common_name
+from twistedetcd.protocols.tls.fields import Certificate
 from twistedetcd.protocols.writing import can_write_now, write_now
 
 if TYPE_CHECKING:
@@ -87,7 +88,7 @@ class GRPCProtocol(Protocol):
                 self._ping_strikes.limit_only_floods()
             certificate: Any = self.transport.getPeerCertificate()
             self.grpc.common_name = (
-                None if certificate is None else common_name(certificate.to_cryptography())
+                None if certificate is None else common_name(Certificate.from_openssl(certificate))
             )
         self.transport.registerProducer(self, True)
         if self._port_factory.http is not None:

@@ -18,14 +18,21 @@ from twistedetcd.config import Address, Config
 from twistedetcd.config.ciphers import CIPHER_SUITES
 from twistedetcd.files.data_directory import DataDirectory
 from twistedetcd.protocols.tls import TLSOptions
-from twistedetcd.protocols.tls.certificates import TLSFileError, read_certificates, read_key, renewal_time
+from twistedetcd.protocols.tls.certificates import (
+    TLSFileError,
+    is_key_pair,
+    read_certificates,
+    read_key,
+    renewal_time,
+)
+from twistedetcd.protocols.tls.fields import Certificate
 
 DAYS_PER_YEAR = 365
 CERTIFICATE_EXPIRY_MAX = datetime.max  # the latest possible certificate expiry
 ALPN_PROTOCOLS = (b"h2", b"http/1.1")
 """The ALPN protocols of a client port.  gRPC requires HTTP/2; everything else is served over both."""
 
-_CertificateTime = Callable[[x509.Certificate], datetime]
+_CertificateTime = Callable[[Certificate], datetime]
 
 _log = Logger()
 
@@ -166,7 +173,7 @@ def _is_key_pair_usable(cert_file: str, key_file: str, now: datetime, keep_until
     except TLSFileError as error:
         _log.warn("replacing unreadable self-signed certificate: {error}", error=error)
         return False
-    return now < keep_until(certificate) and key.public_key() == certificate.public_key()
+    return now < keep_until(certificate) and is_key_pair(certificate, key)
 
 
 def _generate_self_signed_certificate(

@@ -6,9 +6,6 @@ from collections.abc import Callable, Hashable, Iterator, Mapping, Sequence
 from datetime import UTC, datetime
 from typing import NamedTuple
 
-from cryptography import x509
-from cryptography.exceptions import UnsupportedAlgorithm
-
 from twistedetcd.config import Config
 from twistedetcd.protocols.tls.certificates import (
     TLSFileError,
@@ -17,6 +14,7 @@ from twistedetcd.protocols.tls.certificates import (
     renewal_time,
 )
 from twistedetcd.protocols.tls.contexts import ClientTLS, ServerTLS, TLSOptions, stat_fingerprint
+from twistedetcd.protocols.tls.fields import Certificate, comparable_name
 from twistedetcd.server.warnings.warning_list import MemberWarning, WarningKind
 from twistedetcd.sockets.security import (
     client_tls_options,
@@ -40,7 +38,7 @@ class CertificateFile(NamedTuple):
 
     flag: str
     path: str
-    certificates: Sequence[x509.Certificate]
+    certificates: Sequence[Certificate]
 
 
 class CertificateReport(NamedTuple):
@@ -116,11 +114,8 @@ def _read_file(flag: str, path: str) -> CertificateFile:
     return CertificateFile(flag, path, list({_identity_of(one): one for one in by_expiry}.values()))
 
 
-def _identity_of(certificate: x509.Certificate) -> Hashable:
-    try:
-        return certificate.subject, x509.SubjectKeyIdentifier.from_public_key(certificate.public_key())
-    except (ValueError, UnsupportedAlgorithm):  # OpenSSL accepts more than this library can parse.
-        return certificate
+def _identity_of(certificate: Certificate) -> Hashable:
+    return comparable_name(certificate.subject), certificate.key_info
 
 
 def certificate_warnings(report: CertificateReport, unix_time: float) -> Iterator[MemberWarning]:

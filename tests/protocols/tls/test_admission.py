@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from typing import Any
 
-from cryptography import x509
 from twisted.internet.defer import Deferred
 from twisted.internet.protocol import Factory
 from twisted.protocols.tls import TLSMemoryBIOFactory
@@ -12,6 +11,8 @@ from twisted.protocols.tls import TLSMemoryBIOFactory
 from tests.protocols.tls.handshake import Side, TLSHarness
 from tests.protocols.tls.test_contexts import TLSCase
 from twistedetcd.protocols.tls.admission import CertificateCheckFactory
+from twistedetcd.protocols.tls.certificates import describe_certificate
+from twistedetcd.protocols.tls.fields import Certificate
 
 
 class AdmissionTests(TLSCase):
@@ -39,8 +40,8 @@ class AdmissionTests(TLSCase):
         self.inner = Side()
         return self.inner
 
-    def check(self, certificate: x509.Certificate, host: str) -> Deferred[str]:
-        self.checks.append((certificate.subject.rfc4514_string(), Deferred()))
+    def check(self, certificate: Certificate, host: str) -> Deferred[str]:
+        self.checks.append((describe_certificate(certificate), Deferred()))
         return self.checks[-1][1]
 
     def dial(self) -> Side:

@@ -108,14 +108,15 @@ class SameNameTests(SynchronousTestCase):
         self.assert_rejected(self.new.issue("a", HOSTS, days=-1))
         self.assert_rejected(self.new.issue("a", HOSTS, begins_in_days=1))
 
-    def test_revocation_applies_to_the_verified_chain_but_not_the_other_ca(self):
+    def test_revocation_by_another_issuer_applies_only_to_presented_certificates(self):
         middle = Authority(self.mktemp(), "middle", self.new)
         pair = middle.issue("a", HOSTS)
         for path in (pair[0], middle.ca_file, self.new.ca_file, self.old.ca_file):
             lists = Authority(self.mktemp())
             lists.revoke(path)
             self.assertEqual(
-                {path == self.old.ca_file}, self.outcomes(pair, ["client"], crl_file=lists.crl_file())
+                {path in (self.old.ca_file, self.new.ca_file)},
+                self.outcomes(pair, ["client"], crl_file=lists.crl_file()),
             )
 
     def test_hostname_and_allowed_names_are_enforced_when_two_cas_share_a_name(self):

@@ -19,7 +19,7 @@ from zope.interface import implementer
 from tests.certificates import CLIENT_ONLY, SERVER_ONLY, Authority
 from tests.logs import captured_logs
 from tests.protocols.tls.handshake import Side, TLSHarness
-from twistedetcd.protocols.tls import system_cas, verification
+from twistedetcd.protocols.tls import chains, system_cas
 from twistedetcd.protocols.tls.contexts import ClientTLS, ServerTLS, TLSFileError, TLSOptions
 
 FAILED = "tls: failed to verify certificate: x509: "
@@ -113,6 +113,14 @@ class SystemCATests(TLSCase):
         self.assert_server_rejected(unknown_ca_error("CN=server"), self.client(trusted_ca_file=""))
         os.environ["SSL_CERT_DIR"] = f"missing::{self.directory}"
         self.assert_connected(TLSHarness(self.server()).connect_client(self.client(trusted_ca_file="")))
+
+    def test_each_environment_variable_replaces_only_its_own_default(self) -> None:
+        self.patch(system_cas, "SYSTEM_CA_BUNDLES", ("missing", self.authority.ca_file))
+        for bundle, directory in (("", "missing"), ("missing", "")):
+            os.environ.update(SSL_CERT_FILE=bundle, SSL_CERT_DIR=directory)
+            self.assert_connected(TLSHarness(self.server()).connect_client(self.client(trusted_ca_file="")))
+        os.environ["SSL_CERT_DIR"] = "missing"
+        self.assert_server_rejected(unknown_ca_error("CN=server"), self.client(trusted_ca_file=""))
 
     def test_ca_file_excludes_it(self) -> None:
         other = Authority(self.mktemp(), "other").ca_file
@@ -365,7 +373,7 @@ class AlertTests(TLSCase):
         self.assertEqual(f"remote error: tls: {alert}", client.reason, (files, version))
 
     def test_exception_during_verification_rejects_the_certificate(self) -> None:
-        self.patch(verification, "common_name", lambda certificate: 1 // 0)
+        self.patch(chains, "common_name", lambda certificate: 1 // 0)
         server, _ = TLSHarness(self.server(allowed_cns=("client",))).connect_client(self.client())
         self.assertFalse(server.handshake_completed)
         self.assertEqual(1, len(self.flushLoggedErrors(ZeroDivisionError)))

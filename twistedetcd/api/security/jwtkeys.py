@@ -10,7 +10,6 @@ from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import Any
 
-from cryptography import x509
 from cryptography.exceptions import UnsupportedAlgorithm
 from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
 from cryptography.hazmat.primitives.serialization import load_der_private_key, load_der_public_key
@@ -19,10 +18,11 @@ from jwt.algorithms import HMACAlgorithm
 
 from twistedetcd.config.tokens import SignedTokenOptions
 from twistedetcd.errors import MemberError
+from twistedetcd.protocols.tls.fields import Certificate
 
 _PEM_BODY_PATTERN = re.compile(rb"-----BEGIN [^\n]*?-----(.*?)-----END ", re.DOTALL)
 _PRIVATE_KEY_LOADERS = (partial(load_der_private_key, password=None),)
-_PUBLIC_KEY_LOADERS = (load_der_public_key, lambda der: x509.load_der_x509_certificate(der).public_key())
+_PUBLIC_KEY_LOADERS = (load_der_public_key, lambda der: Certificate(der).public_key())
 _KEY_TYPES_BY_ALGORITHM: dict[str, tuple[type, ...]] = {
     "RS": (rsa.RSAPrivateKey, rsa.RSAPublicKey),
     "PS": (rsa.RSAPrivateKey, rsa.RSAPublicKey),

@@ -2,11 +2,9 @@
 
 from __future__ import annotations
 
-import ssl
 from collections.abc import Iterator, Mapping, Sequence
-from contextlib import suppress
 from typing import Any
-from urllib.request import urlopen
+from urllib.request import build_opener
 
 from twistedetcd.cli.commands import Command
 from twistedetcd.cli.ctl.display import ResponseTable
@@ -75,21 +73,19 @@ def http_get(ctl: Invocation, endpoint: str, path: str) -> str:
     """Return the body of one of a member's HTTP endpoints. Blocks, and may raise `OSError`."""
     settings = ctl.global_flag_values
     url = endpoint if "://" in endpoint else f"http://{endpoint}"
-    context = None
+    handlers = []
     if url.startswith("https://"):
-        context = ssl.create_default_context(cafile=settings["cacert"] or None)
-        if not settings["cacert"]:
-            from twistedetcd.protocols.tls.system_cas import read_system_ca_directories
+        from twistedetcd.protocols.tls import ClientTLS, TLSOptions  # It loads OpenSSL.
+        from twistedetcd.protocols.tls.blocking import VerifyingHTTPSHandler
 
-            context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
-            for pem in read_system_ca_directories():
-                with suppress(ssl.SSLError):  # one malformed certificate must not disable the others
-                    context.load_verify_locations(cadata=pem.decode())
-        if settings["cert"]:
-            context.load_cert_chain(settings["cert"], settings["key"])
-        if settings["insecure-skip-tls-verify"]:
-            context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
-    with urlopen(f"{url}{path}", timeout=settings["command-timeout"], context=context) as response:
+        options = TLSOptions(
+            cert_file=settings["cert"],
+            key_file=settings["key"],
+            trusted_ca_file=settings["cacert"],
+            skip_verify=settings["insecure-skip-tls-verify"],
+        )
+        handlers.append(VerifyingHTTPSHandler(ClientTLS(options)))
+    with build_opener(*handlers).open(f"{url}{path}", timeout=settings["command-timeout"]) as response:
         return str(response.read().decode())
 
 

@@ -10,17 +10,19 @@ from __future__ import annotations
 import json
 import socket
 from collections.abc import Awaitable, Callable, Sequence
-from ipaddress import IPv4Address, IPv6Address, ip_address
+from ipaddress import IPv4Address, IPv6Address
 from typing import Any, Protocol
 
-from cryptography import x509
 from twisted.internet.threads import deferToThreadPool
 
 from twistedetcd.protocols.tls.certificates import (
     LOGGED_NAME_LENGTH_MAX,
     hostname_mismatch_message,
+    parse_ip,
     subject_alt_names,
 )
+from twistedetcd.protocols.tls.deviations import find_syntax_deviation, has_strict_extensions
+from twistedetcd.protocols.tls.fields import Certificate
 
 
 class Resolver(Protocol):
@@ -60,7 +62,7 @@ def _blocking_forward_lookup(name: str) -> list[str]:
     return [str(found[4][0]) for found in socket.getaddrinfo(name, None, type=socket.SOCK_STREAM)]
 
 
-async def find_address_mismatch(certificate: x509.Certificate, host: str, names: Resolver) -> str:
+async def find_address_mismatch(certificate: Certificate, host: str, names: Resolver) -> str:
     """
     Return etcd's error message if a certificate does not match an address, or else an empty string.
 
@@ -73,6 +75,8 @@ async def find_address_mismatch(certificate: x509.Certificate, host: str, names:
         listed, addresses = subject_alt_names(certificate)
     except ValueError as error:
         return f"tls: failed to parse certificate from the other side: {error}"
+    if not has_strict_extensions(certificate) and (deviation := find_syntax_deviation(certificate)):
+        return f"tls: failed to parse certificate from the other side: {deviation}"
     address = _parse_normalized_ip(host)
     if address in addresses or not (listed or addresses):
         return ""
@@ -107,5 +111,4 @@ def _matches_dns_wildcard(pattern: str, name: str) -> bool:
 
 def _parse_normalized_ip(host: str) -> IPv4Address | IPv6Address:
     """Parse an address, dropping its zone and unwrapping an IPv4-mapped IPv6 address."""
-    address = ip_address(host.partition("%")[0])
-    return getattr(address, "ipv4_mapped", None) or address
+    return parse_ip(host.partition("%")[0])

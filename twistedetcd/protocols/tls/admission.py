@@ -1,7 +1,7 @@
 """
 Asynchronous certificate checks after the handshake; no data is delivered until they finish.
 
-Synchronous checks belong in `twistedetcd.protocols.tls.verification`, where a rejected peer gets an alert.
+Synchronous checks belong in `twistedetcd.protocols.tls.chains`, where a rejected peer gets an alert.
 """
 
 from __future__ import annotations
@@ -9,7 +9,6 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from typing import Any
 
-from cryptography import x509
 from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IAddress, IHandshakeListener, IProtocolFactory, IReactorTime
 from twisted.internet.protocol import connectionDone
@@ -19,9 +18,10 @@ from twisted.python.failure import Failure
 from zope.interface import implementer
 
 from twistedetcd.protocols.log_limit import LogLimiter
+from twistedetcd.protocols.tls.fields import Certificate
 from twistedetcd.util.log_events import format_host_port
 
-CertificateCheck = Callable[[x509.Certificate, str], Awaitable[str]]
+CertificateCheck = Callable[[Certificate, str], Awaitable[str]]
 """Returns the reason to reject a certificate from an address, or an empty string to accept it."""
 
 
@@ -81,11 +81,11 @@ class _CertificateCheckProtocol(ProtocolWrapper):
         self._buffered_input = []
         self.transport.pauseProducing()
         checking = Deferred.fromCoroutine(
-            self._check_certificate(certificate.to_cryptography(), self.transport.getPeer())
+            self._check_certificate(Certificate.from_openssl(certificate), self.transport.getPeer())
         )
         checking.addErrback(self._on_check_exception)
 
-    async def _check_certificate(self, certificate: x509.Certificate, address: Any) -> None:
+    async def _check_certificate(self, certificate: Certificate, address: Any) -> None:
         problem = await self.factory.check(certificate, address.host)
         if self._buffered_input is None:
             return  # it was lost meanwhile

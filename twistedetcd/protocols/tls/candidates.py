@@ -9,46 +9,59 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterator, Sequence
+from typing import NamedTuple
 
-from cryptography import x509
 from OpenSSL import SSL, crypto
 
 from twistedetcd.protocols.tls.callbacks import set_trust_store_purpose
+from twistedetcd.protocols.tls.certificates import to_context_argument
+from twistedetcd.protocols.tls.fields import Certificate, comparable_name, ignore_parser_warnings
 
 
-def stores_for_same_name_cas(
-    trusted: Sequence[x509.Certificate], verifies_clients: bool
-) -> list[crypto.X509Store]:
-    """Return a trust store for each CA that shares its name with another."""
-    names = Counter(ca.subject for ca in trusted)
-    stores = []
+class CandidateCA(NamedTuple):
+    """A store that trusts one CA, and the errors of a handshake's verification that it does not look for."""
+
+    store: crypto.X509Store
+    waived_codes: set[int]
+
+
+def stores_for_same_name_cas(trusted: Sequence[Certificate], verifies_clients: bool) -> list[CandidateCA]:
+    """Return trust stores, with and without OpenSSL's purpose check, for each CA that shares its name."""
+    names = Counter(comparable_name(ca.subject) for ca in trusted)
+    candidates = []
     for ca in trusted:
-        if names[ca.subject] > 1 and _meets_openssl_security_level(ca):
-            store = crypto.X509Store()
-            store.set_flags(crypto.X509StoreFlags.PARTIAL_CHAIN)
-            store.add_cert(crypto.X509.from_cryptography(ca))
-            if set_trust_store_purpose(store, verifies_clients):  # key usage would otherwise go unchecked
-                stores.append(store)
-    return stores
+        if names[comparable_name(ca.subject)] > 1 and _meets_openssl_security_level(ca):
+            if set_trust_store_purpose(store := _store_of(ca), verifies_clients):
+                candidates.append(CandidateCA(store, set()))
+            candidates.append(CandidateCA(_store_of(ca), {SSL.X509VerificationCodes.ERR_INVALID_PURPOSE}))
+    return candidates
 
 
-def _meets_openssl_security_level(ca: x509.Certificate) -> bool:
+def _store_of(ca: Certificate) -> crypto.X509Store:
+    store = crypto.X509Store()
+    store.set_flags(crypto.X509StoreFlags.PARTIAL_CHAIN)
+    store.add_cert(ca.to_openssl())
+    return store
+
+
+def _meets_openssl_security_level(ca: Certificate) -> bool:
     """Return whether a CA meets the TLS security level, which a trust store alone does not enforce."""
     try:
-        SSL.Context(SSL.TLS_METHOD).use_certificate(ca)
+        with ignore_parser_warnings():
+            SSL.Context(SSL.TLS_METHOD).use_certificate(to_context_argument(ca))
     except SSL.Error:
         return False
     return True
 
 
 def iter_verified_chains(
-    stores: Sequence[crypto.X509Store], chain: Sequence[crypto.X509]
-) -> Iterator[list[crypto.X509]]:
-    """Yield each fully verified chain from ``chain[0]`` to a store's CA.  None of ``chain`` is trusted."""
+    candidates: Sequence[CandidateCA], chain: Sequence[crypto.X509]
+) -> Iterator[tuple[list[crypto.X509], set[int]]]:
+    """Yield each verified chain from ``chain[0]`` to a CA, and its waivers.  None of ``chain`` is trusted."""
     if not chain:
         return
-    for store in stores:
+    for store, waived_codes in candidates:
         try:
-            yield crypto.X509StoreContext(store, chain[0], chain[1:]).get_verified_chain()
+            yield crypto.X509StoreContext(store, chain[0], chain[1:]).get_verified_chain(), waived_codes
         except crypto.X509StoreContextError:
             continue

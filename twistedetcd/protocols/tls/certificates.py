@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import re
+from base64 import b64decode
 from collections.abc import Callable
 from datetime import datetime, timedelta
 from ipaddress import IPv4Address, IPv6Address, ip_address
@@ -14,22 +16,47 @@ from cryptography.hazmat.primitives.asymmetric.ed448 import Ed448PrivateKey
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from cryptography.hazmat.primitives.asymmetric.rsa import RSAPrivateKey
 from cryptography.hazmat.primitives.serialization import load_pem_private_key
-from cryptography.x509.oid import NameOID
+from cryptography.x509.oid import ExtensionOID, NameOID
+from OpenSSL import crypto
 
 from twistedetcd.errors import TLSFileError as TLSFileError
+from twistedetcd.protocols.tls.fields import (
+    DNS_NAME,
+    IP_NAME,
+    Certificate,
+    attribute_text,
+    comparable_name,
+    ignore_parser_warnings,
+    name_attributes,
+)
+from twistedetcd.protocols.tls.revocation import RevocationLists
 
 LOGGED_NAME_LENGTH_MAX = 200  # characters of a peer-supplied name to include in a message
 RENEWAL_PERIOD_MAX = timedelta(days=30)
 
-_CRL_PEM_HEADER = b"-----BEGIN X509 CRL-----"
+_CERTIFICATE_PATTERN = re.compile(rb"-----BEGIN (?:X509 )?CERTIFICATE-----(.*?)-----END ", re.DOTALL)
+_LABEL_BY_ATTRIBUTE = {
+    oid.dotted_string: label
+    for label, oid in {
+        "CN": NameOID.COMMON_NAME,
+        "O": NameOID.ORGANIZATION_NAME,
+        "OU": NameOID.ORGANIZATIONAL_UNIT_NAME,
+        "C": NameOID.COUNTRY_NAME,
+        "ST": NameOID.STATE_OR_PROVINCE_NAME,
+        "L": NameOID.LOCALITY_NAME,
+        "STREET": NameOID.STREET_ADDRESS,
+        "DC": NameOID.DOMAIN_COMPONENT,
+        "UID": NameOID.USER_ID,
+    }.items()
+}
 
 _ParsedFileT = TypeVar("_ParsedFileT")
 PrivateKey: TypeAlias = RSAPrivateKey | EllipticCurvePrivateKey | Ed25519PrivateKey | Ed448PrivateKey
 
 
-def read_certificates(path: str) -> list[x509.Certificate]:
+def read_certificates(path: str) -> list[Certificate]:
     """Load a PEM file's certificates; raise `TLSFileError` if there are none or one is malformed."""
-    return _read_and_parse_file(path, "certificate", x509.load_pem_x509_certificates)
+    return _read_and_parse_file(path, "certificate", _parse_certificates)
 
 
 def read_key(path: str) -> PrivateKey:
@@ -37,14 +64,10 @@ def read_key(path: str) -> PrivateKey:
     return _read_and_parse_file(path, "private key", _parse_private_key)
 
 
-def read_revoked_serials(path: str) -> frozenset[int]:
-    """
-    Return the revoked serial numbers of all CRLs in a PEM or DER file, without checking signatures.
-
-    Raises:
-        TLSFileError: The file contains no valid CRL.
-    """
-    return _read_and_parse_file(path, "revocation list", _parse_revoked_serials)
+def read_revocation_lists(path: str) -> RevocationLists:
+    """Load the CRLs of a PEM or DER file; raise `TLSFileError` if there are none or one is malformed."""
+    with ignore_parser_warnings():
+        return _read_and_parse_file(path, "revocation list", RevocationLists.parse)
 
 
 def _read_and_parse_file(path: str, what: str, parse: Callable[[bytes], _ParsedFileT]) -> _ParsedFileT:
@@ -67,53 +90,73 @@ def _parse_private_key(data: bytes) -> PrivateKey:
     return key
 
 
-def _parse_revoked_serials(data: bytes) -> frozenset[int]:
-    if b"-----BEGIN " in data:
-        _, *found = data.split(_CRL_PEM_HEADER)
-        if not found:
-            raise ValueError("no X509 CRL block found")
-        lists = [x509.load_pem_x509_crl(_CRL_PEM_HEADER + rest) for rest in found]
-    else:
-        lists = [x509.load_der_x509_crl(data)]
-    return frozenset(entry.serial_number for listed in lists for entry in listed)
+def _parse_certificates(data: bytes) -> list[Certificate]:
+    certificates = [Certificate(b64decode(text)) for text in _CERTIFICATE_PATTERN.findall(data)]
+    if not certificates:
+        raise ValueError("no CERTIFICATE block found")
+    for certificate in certificates:  # fail now, while the message can name the file
+        certificate.to_openssl()
+        comparable_name(certificate.subject)
+    return certificates
 
 
-def renewal_time(certificate: x509.Certificate) -> datetime:
+def to_context_argument(certificate: Certificate) -> x509.Certificate | crypto.X509:
+    """Convert a certificate for ``SSL.Context``, to pyOpenSSL's deprecated type only if that is necessary."""
+    try:
+        return certificate.to_cryptography()
+    except ValueError:
+        return certificate.to_openssl()
+
+
+def is_key_pair(certificate: Certificate, key: PrivateKey) -> bool:
+    """Return whether a private key belongs to a certificate."""
+    try:
+        return key.public_key() == certificate.public_key()
+    except (ValueError, UnsupportedAlgorithm):  # the private key was readable, so it is another one
+        return False
+
+
+def renewal_time(certificate: Certificate) -> datetime:
     """Return when to replace a certificate: 30 days before it expires, or a fifth of its life if shorter."""
     end = certificate.not_valid_after_utc
     return end - min(RENEWAL_PERIOD_MAX, (end - certificate.not_valid_before_utc) / 5)
 
 
-def common_name(certificate: x509.Certificate) -> str:
+def common_name(certificate: Certificate) -> str:
     """Return the last common name in the certificate's subject, or an empty string."""
-    names = certificate.subject.get_attributes_for_oid(NameOID.COMMON_NAME)
-    return str(names[-1].value) if names else ""
+    value = dict(name_attributes(certificate.subject)).get(NameOID.COMMON_NAME.dotted_string)
+    return "" if value is None else attribute_text(value)
 
 
-def describe_certificate(certificate: x509.Certificate) -> str:
+def describe_certificate(certificate: Certificate) -> str:
     """Return the certificate's subject, or else its serial number, sanitized for logging."""
-    return sanitize_for_log(
-        certificate.subject.rfc4514_string() or f"serial number {certificate.serial_number:x}"
+    try:
+        subject = ",".join(
+            _LABEL_BY_ATTRIBUTE.get(oid, oid) + "=" + re.sub(r"[,\\]", r"\\\g<0>", attribute_text(value))
+            for oid, value in reversed(name_attributes(certificate.subject))
+        )
+    except ValueError:
+        subject = ""
+    return sanitize_for_log(subject or f"serial number {certificate.serial_number:x}")
+
+
+def subject_alt_names(certificate: Certificate) -> tuple[list[str], list[IPv4Address | IPv6Address]]:
+    """Return the DNS and IP subject alternative names; raise `ValueError` if they are malformed."""
+    names = certificate.extension_items(ExtensionOID.SUBJECT_ALTERNATIVE_NAME)
+    return (
+        [name.content.decode() for name in names if name.tag == DNS_NAME],
+        # A network has twice the bytes of an address, and matches no host.
+        [parse_ip(one.content) for one in names if one.tag == IP_NAME and len(one.content) not in (8, 32)],
     )
 
 
-def subject_alt_names(certificate: x509.Certificate) -> tuple[list[str], list[IPv4Address | IPv6Address]]:
-    """Return the DNS and IP subject alternative names; raise `ValueError` if they are malformed."""
-    try:
-        names = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
-    except x509.ExtensionNotFound:
-        return [], []
-    except (x509.DuplicateExtension, x509.UnsupportedGeneralNameType) as error:
-        raise ValueError(str(error)) from error
-    addresses = [
-        address
-        for address in names.get_values_for_type(x509.IPAddress)
-        if isinstance(address, IPv4Address | IPv6Address)
-    ]
-    return names.get_values_for_type(x509.DNSName), addresses
+def parse_ip(address: str | bytes) -> IPv4Address | IPv6Address:
+    """Parse an address.  As in Go, an IPv4-mapped IPv6 address equals its IPv4 address."""
+    parsed = ip_address(address)
+    return getattr(parsed, "ipv4_mapped", None) or parsed
 
 
-def certificate_matches_host(certificate: x509.Certificate, host: str) -> bool:
+def certificate_matches_host(certificate: Certificate, host: str) -> bool:
     """
     Return whether a certificate's subject alternative names match a host.
 
@@ -128,7 +171,7 @@ def certificate_matches_host(certificate: x509.Certificate, host: str) -> bool:
     """
     names, addresses = subject_alt_names(certificate)
     try:
-        return ip_address(host.removeprefix("[").removesuffix("]")) in addresses
+        return parse_ip(host.removeprefix("[").removesuffix("]")) in addresses
     except ValueError:
         labels = host.lower().removesuffix(".").split(".")
     return all(labels) and any(_matches_dns_labels(name.lower().split("."), labels) for name in names)
@@ -138,7 +181,7 @@ def _matches_dns_labels(pattern: list[str], labels: list[str]) -> bool:
     return len(pattern) == len(labels) and pattern[0] in ("*", labels[0]) and pattern[1:] == labels[1:]
 
 
-def hostname_mismatch_message(certificate: x509.Certificate, host: str) -> str:
+def hostname_mismatch_message(certificate: Certificate, host: str) -> str:
     """Return Go's message for a hostname mismatch; raise `ValueError` if the names are malformed."""
     names, addresses = subject_alt_names(certificate)
     try:

@@ -12,12 +12,11 @@ from __future__ import annotations
 import os
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-from dataclasses import asdict, dataclass, replace
+from dataclasses import asdict, dataclass, field, replace
 from ipaddress import ip_address
 from pathlib import Path
 from typing import Any
 
-from cryptography import x509
 from OpenSSL import SSL, crypto
 from twisted.internet.interfaces import IOpenSSLClientConnectionCreator, IOpenSSLServerConnectionCreator
 from twisted.logger import Logger
@@ -25,16 +24,20 @@ from twisted.protocols.tls import TLSMemoryBIOProtocol
 from zope.interface import implementer
 
 from twistedetcd.protocols.tls.callbacks import set_alpn_preference
-from twistedetcd.protocols.tls.candidates import stores_for_same_name_cas
+from twistedetcd.protocols.tls.candidates import CandidateCA, stores_for_same_name_cas
 from twistedetcd.protocols.tls.certificates import (
     TLSFileError,
+    is_key_pair,
     read_certificates,
     read_key,
-    read_revoked_serials,
+    read_revocation_lists,
+    to_context_argument,
 )
-from twistedetcd.protocols.tls.system_cas import read_system_ca_directories
+from twistedetcd.protocols.tls.chains import CertificateRules
+from twistedetcd.protocols.tls.fields import Certificate, ignore_parser_warnings
+from twistedetcd.protocols.tls.revocation import RevocationLists
+from twistedetcd.protocols.tls.system_cas import read_system_cas
 from twistedetcd.protocols.tls.verification import (
-    CertificateRules,
     VerifyingConnection,
     describe_error,
     describe_tls_failure,
@@ -52,6 +55,8 @@ __all__ = [
 TLS_VERSIONS_BY_NAME = {"TLS1.2": SSL.TLS1_2_VERSION, "TLS1.3": SSL.TLS1_3_VERSION}
 """The supported TLS versions, in ascending order."""
 
+_CA_NAMES_BYTES_MAX = 63 * 1024
+"""A certificate request holds 64 KiB, including its list of signature algorithms."""
 _SSL_MODE_NO_AUTO_CHAIN = (
     0x8  # SSL_MODE_NO_AUTO_CHAIN: send the certificates in the file, not also trusted ones
 )
@@ -110,8 +115,8 @@ class TLSOptions:
 @dataclass(frozen=True, slots=True)
 class _LoadedTLSContext:
     context: SSL.Context
-    same_name_ca_stores: Sequence[crypto.X509Store]
-    revoked_serials: frozenset[int] = frozenset()
+    same_name_ca_stores: Sequence[CandidateCA]
+    revoked: RevocationLists = field(default_factory=RevocationLists)
 
 
 class _TLSContextCache:
@@ -185,8 +190,7 @@ class ServerTLS:
         trusted = []
         if self._requires_client_certificate and options.trusted_ca_file:
             trusted = _add_trusted_cas(context, options.trusted_ca_file)
-            for ca in trusted:
-                context.add_client_ca(ca)
+            _announce_cas(context, trusted)
         elif self._requires_client_certificate:
             _add_system_cas(context)
         # A resumed session would bypass the revocation check.
@@ -194,16 +198,22 @@ class ServerTLS:
         context.set_options(SSL.OP_NO_TICKET)
         if options.protocols:
             set_alpn_preference(context, options.protocols)
-        revoked = read_revoked_serials(options.crl_file) if options.crl_file else frozenset()
+        revoked = read_revocation_lists(options.crl_file) if options.crl_file else RevocationLists()
         return _LoadedTLSContext(context, stores_for_same_name_cas(trusted, verifies_clients=True), revoked)
 
     def serverConnectionForTLS(self, tlsProtocol: TLSMemoryBIOProtocol) -> SSL.Connection:
         """Create the OpenSSL connection for an accepted client."""
+        return self.new_connection()
+
+    def new_connection(self) -> VerifyingConnection:
+        """Return one connection on memory buffers, for use without Twisted."""
         options, loaded = self._tls_options, self._context_cache.current()
         connection = VerifyingConnection(loaded.context)
         if self._requires_client_certificate:
             connection.require_certificate(
-                CertificateRules(options.allowed_cns, options.allowed_hostnames, loaded.revoked_serials),
+                CertificateRules(
+                    options.allowed_cns, options.allowed_hostnames, loaded.revoked, is_client=True
+                ),
                 loaded.same_name_ca_stores,
             )
         return connection
@@ -244,6 +254,10 @@ class ClientTLS:
         """Return a connection creator that verifies ``host``, an IP address or a name also sent as SNI."""
         return _ClientConnectionCreator(self, host)
 
+    def new_connection(self, host: str) -> VerifyingConnection:
+        """Like `creator`, but return one connection on memory buffers, for use without Twisted."""
+        return _ClientConnectionCreator(self, host).new_connection()
+
 
 @implementer(IOpenSSLClientConnectionCreator)
 class _ClientConnectionCreator:
@@ -261,6 +275,9 @@ class _ClientConnectionCreator:
 
     def clientConnectionForTLS(self, tlsProtocol: TLSMemoryBIOProtocol) -> SSL.Connection:
         """Create the OpenSSL connection for an outgoing TLS handshake."""
+        return self.new_connection()
+
+    def new_connection(self) -> VerifyingConnection:
         options, loaded = self._client_tls.options, self._client_tls.context_cache.current()
         connection = VerifyingConnection(loaded.context)
         if self._sni_hostname:
@@ -278,6 +295,8 @@ class _ClientConnectionCreator:
 def _new_ssl_context(method: int, options: TLSOptions) -> SSL.Context:
     context = SSL.Context(method)
     context.set_mode(_SSL_MODE_NO_AUTO_CHAIN)
+    # A second handshake could present another certificate, and a `ChainVerifier` serves only one.
+    context.set_options(SSL.OP_NO_RENEGOTIATION)
     context.set_min_proto_version(TLS_VERSIONS_BY_NAME[options.min_version or "TLS1.2"])
     if options.max_version:
         context.set_max_proto_version(TLS_VERSIONS_BY_NAME[options.max_version])
@@ -299,31 +318,40 @@ def _load_key_pair(context: SSL.Context, cert_file: str, key_file: str) -> None:
             f"TLS needs both a certificate and its key, but got {cert_file or key_file or 'neither'}"
         )
     certificates, key = read_certificates(cert_file), read_key(key_file)
-    if key.public_key() != certificates[0].public_key():
+    if not is_key_pair(certificates[0], key):
         raise TLSFileError(f"the key in {key_file} does not belong to the certificate in {cert_file}")
     try:
-        context.use_certificate(certificates[0])
-        for certificate in certificates[1:]:
-            context.add_extra_chain_cert(certificate)
+        with ignore_parser_warnings():
+            context.use_certificate(to_context_argument(certificates[0]))
+            for certificate in certificates[1:]:
+                context.add_extra_chain_cert(to_context_argument(certificate))
         context.use_privatekey(key)
     except SSL.Error as error:
         raise TLSFileError(f"{cert_file} and {key_file} cannot be used: {describe_error(error)}") from error
 
 
-def _add_trusted_cas(context: SSL.Context, path: str) -> list[x509.Certificate]:
+def _add_trusted_cas(context: SSL.Context, path: str) -> list[Certificate]:
     """Trust every certificate in the file as a CA."""
     ca_certificates = read_certificates(path)
     store = _prepare_trust_store(context)
     for ca in ca_certificates:
-        store.add_cert(crypto.X509.from_cryptography(ca))
+        store.add_cert(ca.to_openssl())
     return ca_certificates
+
+
+def _announce_cas(context: SSL.Context, trusted: Sequence[Certificate]) -> None:
+    """Name the CAs to clients, if the names fit.  Without them, a client presents the certificate it has."""
+    if sum(2 + len(ca.subject.encoded) for ca in trusted) <= _CA_NAMES_BYTES_MAX:
+        with ignore_parser_warnings():
+            for ca in trusted:
+                context.add_client_ca(to_context_argument(ca))
 
 
 def _add_system_cas(context: SSL.Context) -> None:
     """Trust the system's CA bundle, and every certificate in its directories."""
     context.set_default_verify_paths()
     store = _prepare_trust_store(context)
-    for pem in read_system_ca_directories():
+    for pem in read_system_cas():
         with suppress(crypto.Error):  # one malformed certificate must not disable the others
             store.add_cert(crypto.load_certificate(crypto.FILETYPE_PEM, pem))
 

@@ -24,6 +24,21 @@ class BatchReadingConnection(SSL.Connection):
             self._next_errors.clear()
         return super().bio_write(buf)
 
+    def bio_read(self, bufsiz: int) -> bytes:
+        """
+        Return all bytes for the socket, even if they exceed ``bufsiz``.
+
+        Twisted reads 32 KiB once and then waits for the peer, which would wait for the rest of a handshake.
+        """
+        data = piece = super().bio_read(bufsiz)
+        while len(piece) == bufsiz:
+            try:
+                piece = super().bio_read(bufsiz)
+            except SSL.WantReadError:
+                break
+            data += piece
+        return data
+
     def recv(self, bufsiz: int, flags: int | None = None) -> bytes:
         """Return up to ``bufsiz`` bytes.  An error that follows some data is raised by the next call."""
         if self._next_errors:

@@ -1,25 +1,16 @@
-"""Certificate verification during the TLS handshake, and error messages for failed handshakes."""
+"""A TLS connection that verifies its peer, and error messages for failed handshakes."""
 
 from __future__ import annotations
 
-from collections.abc import Container, Sequence
-from dataclasses import dataclass
-from typing import NamedTuple
-from weakref import ref
+from collections.abc import Sequence
 
-from cryptography import x509
-from OpenSSL import SSL, crypto
+from OpenSSL import SSL
 from twisted.internet.error import ConnectionAborted
 from twisted.python.failure import Failure
 
-from twistedetcd.protocols.tls.callbacks import CertificateChainGetter, set_certificate_verifier
-from twistedetcd.protocols.tls.candidates import iter_verified_chains
-from twistedetcd.protocols.tls.certificates import (
-    certificate_matches_host,
-    common_name,
-    describe_certificate,
-    hostname_mismatch_message,
-)
+from twistedetcd.protocols.tls.callbacks import set_certificate_verifier
+from twistedetcd.protocols.tls.candidates import CandidateCA
+from twistedetcd.protocols.tls.chains import CertificateRules, ChainVerifier
 from twistedetcd.protocols.tls.reading import BatchReadingConnection
 
 
@@ -104,147 +95,28 @@ class VerifyingConnection(BatchReadingConnection):
         super().__init__(context)
         self.handshake_completed = False
         self.refusal_reason = ""
+        self._verifier: ChainVerifier | None = None
         self._retained_verify_callback: object = None
 
-    def require_certificate(
-        self, rules: CertificateRules, candidates: Sequence[crypto.X509Store] = ()
-    ) -> None:
-        """
-        Require a peer certificate that satisfies ``rules``.  Call this before the handshake.
+    def require_certificate(self, rules: CertificateRules, candidates: Sequence[CandidateCA] = ()) -> None:
+        """Require a peer certificate that `ChainVerifier` accepts.  Call this before the handshake."""
+        self._verifier = ChainVerifier(rules, candidates)
+        self._retained_verify_callback = set_certificate_verifier(self, self._verifier.on_result)
 
-        If OpenSSL's own choice of CA fails, the peer is accepted only if a chain to one of ``candidates``
-        passes OpenSSL's complete verification and satisfies ``rules`` throughout.
-        """
-        connection = ref(self)  # avoids a reference cycle through the callback
-
-        def verify(
-            presented: crypto.X509, openssl_code: int, depth: int, chain: CertificateChainGetter
-        ) -> int:
-            rejection = rules.verify(presented, openssl_code, depth)
-            if rejection is None:
-                return openssl_code  # OK
-            if candidates and openssl_code not in _WEAK_CERTIFICATE_CODES:
-                for verified in iter_verified_chains(candidates, chain()):
-                    rejections = (
-                        rules.verify(one, _X509VerifyCode.OK, level) for level, one in enumerate(verified)
-                    )
-                    if (first := next(filter(None, rejections), None)) is None:
-                        return int(_X509VerifyCode.OK)
-                    rejection = first
-            if (this := connection()) is not None:
-                this.refusal_reason = rejection.reason
-            return rejection.code
-
-        self._retained_verify_callback = set_certificate_verifier(self, verify)
+    @property
+    def certificate_rejection(self) -> str:
+        """Why this side rejected the peer's certificate; empty if it has not."""
+        return self._verifier.rejection_reason if self._verifier else ""
 
     def do_handshake(self) -> None:
         """Continue the handshake; an error says why it failed."""
         try:
             super().do_handshake()
+            if self._verifier and not self._verifier.finish(self.get_peer_cert_chain() or ()):
+                raise SSL.Error([("SSL routines", "", "certificate verify failed")])  # Twisted reads this
         except (SSL.WantReadError, SSL.WantWriteError, SSL.SysCallError, SSL.ZeroReturnError):
             raise
         except SSL.Error as error:
-            self.refusal_reason = self.refusal_reason or describe_error(error)
+            self.refusal_reason = self.refusal_reason or self.certificate_rejection or describe_error(error)
             raise HandshakeRefusedError(error, self.refusal_reason) from error
         self.handshake_completed = True
-
-
-_X509VerifyCode = SSL.X509VerificationCodes
-_UNKNOWN_AUTHORITY_CODES = {
-    _X509VerifyCode.ERR_DEPTH_ZERO_SELF_SIGNED_CERT,
-    _X509VerifyCode.ERR_SELF_SIGNED_CERT_IN_CHAIN,
-    _X509VerifyCode.ERR_UNABLE_TO_GET_ISSUER_CERT,
-    _X509VerifyCode.ERR_UNABLE_TO_GET_ISSUER_CERT_LOCALLY,
-    _X509VerifyCode.ERR_UNABLE_TO_VERIFY_LEAF_SIGNATURE,
-    _X509VerifyCode.ERR_CERT_SIGNATURE_FAILURE,
-}
-_WEAK_CERTIFICATE_CODES = (66, 67, 68)
-"""``EE_KEY_TOO_SMALL``, ``CA_KEY_TOO_SMALL`` and ``CA_MD_TOO_WEAK``, which only the handshake checks."""
-_BAD_CERTIFICATE_CODE = _X509VerifyCode.ERR_CERT_REJECTED
-"""The verification error code for which OpenSSL sends the alert ``bad certificate``."""
-_RFC3339 = "%Y-%m-%dT%H:%M:%SZ"
-
-
-class CertificateRejection(NamedTuple):
-    """Why a certificate is not accepted."""
-
-    reason: str
-    code: int = _BAD_CERTIFICATE_CODE
-    """The OpenSSL verification code, which determines the alert sent to the peer."""
-
-
-@dataclass(frozen=True, slots=True)
-class CertificateRules:
-    """
-    Requirements for a peer certificate, in addition to being signed by a trusted CA.
-
-    Attributes:
-        allowed_common_names: The allowed common names; empty allows all.
-        allowed_hostnames: The certificate must match one of these hosts; empty allows all.
-        revoked_serials: Serial numbers that are rejected anywhere in the chain.
-        host: The server's expected host, or ``None`` when verifying a client.
-    """
-
-    allowed_common_names: Sequence[str]
-    allowed_hostnames: Sequence[str]
-    revoked_serials: Container[int] = ()
-    host: str | None = None
-
-    def verify(self, presented: crypto.X509, openssl_code: int, depth: int) -> CertificateRejection | None:
-        """
-        Return the reason to reject a certificate, if any, given OpenSSL's result and the chain depth.
-
-        As in Go, only a server sends specific alerts for an unknown CA or an expired certificate.
-        """
-        try:
-            certificate = presented.to_cryptography()
-            rejection = self._find_certificate_rejection(certificate, openssl_code, depth)
-            name = describe_certificate(certificate)
-        except ValueError as error:
-            return CertificateRejection(f"tls: failed to parse certificate from the other side: {error}")
-        if rejection is None:
-            return None
-        code = rejection.code if self.host is None else _BAD_CERTIFICATE_CODE
-        return CertificateRejection(f"{rejection.reason} (certificate of {name})", code)
-
-    def _find_certificate_rejection(
-        self, certificate: x509.Certificate, openssl_code: int, depth: int
-    ) -> CertificateRejection | None:
-        if openssl_code != _X509VerifyCode.OK:
-            rejection = _translate_openssl_error(certificate, openssl_code)
-            return rejection._replace(reason=f"tls: failed to verify certificate: x509: {rejection.reason}")
-        if (serial := certificate.serial_number) in self.revoked_serials:
-            octets = serial.to_bytes((serial.bit_length() + 7) // 8, "big")
-            return CertificateRejection(f"transport: certificate serial {octets.hex()} revoked")
-        if depth:
-            return None
-        if self.host is not None and not certificate_matches_host(certificate, self.host):
-            return CertificateRejection(
-                f"tls: failed to verify certificate: {hostname_mismatch_message(certificate, self.host)}"
-            )
-        if (self.allowed_common_names and common_name(certificate) not in self.allowed_common_names) or (
-            self.allowed_hostnames
-            and not any(certificate_matches_host(certificate, allowed) for allowed in self.allowed_hostnames)
-        ):
-            return CertificateRejection("client certificate authentication failed")
-        return None
-
-
-def _translate_openssl_error(certificate: x509.Certificate, code: int) -> CertificateRejection:
-    """Translate an OpenSSL verification error into Go's message and alert."""
-    if code in _UNKNOWN_AUTHORITY_CODES:
-        return CertificateRejection(
-            "certificate signed by unknown authority", _X509VerifyCode.ERR_UNABLE_TO_GET_ISSUER_CERT_LOCALLY
-        )
-    if code in (_X509VerifyCode.ERR_CERT_HAS_EXPIRED, _X509VerifyCode.ERR_CERT_NOT_YET_VALID):
-        # Go includes the current time, which would defeat the log's duplicate suppression.
-        valid = (
-            f"{certificate.not_valid_before_utc:{_RFC3339}} to {certificate.not_valid_after_utc:{_RFC3339}}"
-        )
-        return CertificateRejection(
-            f"certificate has expired or is not yet valid: valid from {valid}",
-            _X509VerifyCode.ERR_CERT_HAS_EXPIRED,
-        )
-    if code == _X509VerifyCode.ERR_INVALID_PURPOSE:
-        return CertificateRejection("certificate specifies an incompatible key usage")
-    return CertificateRejection(f"OpenSSL's check {code} failed")

@@ -1,0 +1,49 @@
+"""Certificate revocation lists (CRLs).  As in etcd, their signatures and dates are not checked."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Hashable, Iterable
+
+from cryptography import x509
+
+from twistedetcd.protocols.tls import der
+from twistedetcd.protocols.tls.fields import Certificate, comparable_name
+
+_PEM_HEADER = b"-----BEGIN X509 CRL-----"
+
+
+class RevocationLists:
+    """The serial numbers that some CRLs revoke."""
+
+    def __init__(self, lists: Iterable[x509.CertificateRevocationList] = ()) -> None:
+        self._serials_by_issuer: dict[Hashable, set[int]] = defaultdict(set)
+        for one in lists:
+            fields = der.read(one.tbs_certlist_bytes).children()  # ``one.issuer`` fails for Latin-1
+            _, issuer, *_ = (field for field in fields if field.tag == der.SEQUENCE)
+            self._serials_by_issuer[comparable_name(issuer)].update(entry.serial_number for entry in one)
+
+    @classmethod
+    def parse(cls, data: bytes) -> RevocationLists:
+        """Read any number of lists in PEM, or one in DER; raise `ValueError` if there is none."""
+        if b"-----BEGIN " not in data:
+            return cls([x509.load_der_x509_crl(data)])
+        _, *found = data.split(_PEM_HEADER)
+        if not found:
+            raise ValueError("no X509 CRL block found")
+        return cls(x509.load_pem_x509_crl(_PEM_HEADER + rest) for rest in found)
+
+    def revokes_presented(self, certificate: Certificate) -> bool:
+        """Return whether any list has the serial number of a certificate that a peer sent, as etcd does."""
+        return any(certificate.serial_number in serials for serials in self._serials_by_issuer.values())
+
+    def revokes_trusted(self, ca: Certificate) -> bool:
+        """
+        Return whether a list of its own issuer revokes a certificate of the CA file.
+
+        Each CA numbers its certificates by itself, so its first client often shares its serial number.  For
+        the same reason, a root's number in the root's own list means a client.
+        """
+        if ca.is_self_issued:
+            return False
+        return ca.serial_number in self._serials_by_issuer.get(comparable_name(ca.issuer), ())
