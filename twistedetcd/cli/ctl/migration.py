@@ -89,7 +89,8 @@ async def _check_migration_command(ctl: Invocation) -> None:
             EXIT_BAD_ARGUMENTS,
         )
     survey = ClusterMigrationReport()
-    for listed in (await ctl.call("Cluster/MemberList", pb.MemberListRequest(linearizable=True))).members:
+    members = (await ctl.call("Cluster/MemberList", pb.MemberListRequest(linearizable=True))).members
+    for listed in members:
         member = MemberMigrationReport(listed.ID, listed.name or f"{listed.ID:x}", listed.isLearner)
         member.has_started = bool(listed.clientURLs)
         survey.members.append(member)
@@ -109,6 +110,8 @@ async def _check_migration_command(ctl: Invocation) -> None:
         one.implementation and not one.runs_incompatible_release for one in survey.members if one.has_started
     ):
         await _check_auth_compatibility(ctl, survey)
+    if target == TWISTEDETCD_NAME:
+        _check_certificates(ctl, survey, members)
     problems = dict.fromkeys([*survey.problems, *migration_blockers(survey, target)])
     warnings = [
         *survey.warnings,
@@ -312,6 +315,27 @@ async def _check_auth_compatibility(ctl: Invocation, survey: ClusterMigrationRep
             )
 
 
+def _check_certificates(ctl: Invocation, survey: ClusterMigrationReport, members: Sequence[Any]) -> None:
+    tls_urls = [
+        (member.name or f"{member.ID:x}", url, is_peer)
+        for member in members
+        for urls, is_peer in ((member.clientURLs, False), (member.peerURLs, True))
+        for url in map(str.strip, urls)
+        if url.startswith(("https:", "unixs:"))
+    ]
+    if not (tls_urls or ctl.global_flag_values["cert"]):
+        return
+    from twistedetcd.cli.ctl.migration_certificates import CertificateSurvey  # It loads OpenSSL.
+
+    certificates = CertificateSurvey(ctl.global_flag_values)
+    certificates.check_own_certificate()
+    for name, url, is_peer in tls_urls:
+        certificates.check_url(name, url, is_peer)
+    ctl.output.write_lines(certificates.accepted)
+    survey.problems += certificates.problems
+    survey.warnings += certificates.warnings
+
+
 def migration_blockers(survey: ClusterMigrationReport, target: str) -> Iterator[str]:
     """Yield a message for each problem that prevents a rolling migration to the ``target`` server."""
     for member in survey.members:
@@ -459,6 +483,6 @@ CHECK_MIGRATION_COMMAND = Command(
         Flag("to", TEXT_TYPE, TWISTEDETCD_NAME, "Migration target: twistedetcd, or etcd 3.5, 3.6 or 3.7"),
         Flag("http-endpoints", LIST_TYPE, "", "The members' --listen-client-http-urls, if they have any"),
     ),
-    "Contacts every member at its client URL, changes nothing, and prints the next step.",
+    "Contacts every member at its URLs, changes nothing, and prints the next step.",
     example="check migration --to=3.6",
 )
