@@ -9,7 +9,7 @@ from tests.interop.servers import ENVIRONMENT, QUICK_START, Server, free_ports, 
 from tests.protocols.tls.comparison.building import integer
 from tests.protocols.tls.comparison.cases import ANY_USAGE, BASE, ENCIPHERMENT, authority_id, usages
 
-UNUSUAL = BASE.changed("leaf", ku=ENCIPHERMENT, eku=usages(ANY_USAGE))
+UNUSUAL = BASE.changed("leaf", key_type="RSA2048", ku=ENCIPHERMENT, eku=usages(ANY_USAGE))
 """Python's `ssl` module rejects this chain, and we accept it."""
 STALE = BASE.changed("middle", aki=authority_id(integer(99, 0x82)))
 """etcd accepts this chain, and we do not."""
