@@ -76,6 +76,25 @@ class UnreadResponseTests(CrowdCase):
         self.assert_served([self.crowd.call(response_bytes=100_000) for _ in range(3000)])
         self.assertLess(self.crowd.peak_response_bytes, 50 * MIB)
 
+    def start_endless_stream(self):
+        """Start a stream that is read, and always has more to send, like a watch that is far behind."""
+        self.crowd.call(response_bytes=1000 * MIB, path=STREAM)
+        stream = self.streams[-1]
+
+        def send():
+            while stream.call.queue is None and not self.crowd.server.wait_for_space(4 * MIB, send):
+                stream.call.send(bytes(4 * MIB))
+
+        stream.writable = send
+        send()
+
+    def test_streams_that_keep_the_buffer_full_starve_neither_reads_nor_large_requests(self):
+        for _ in range(60):
+            self.start_endless_stream()
+        callers = [self.crowd.call(*sizes) for sizes in [(4, 2 * MIB), (2 * MIB, 0)] * 3]
+        self.assert_served(callers, within_seconds=1)
+        self.assertLess(self.crowd.peak_response_bytes, 104 * MIB)
+
     def test_responses_to_writes_are_kept_up_to_the_ceiling_where_stalled_ones_make_way(self):
         stalled = [self.stall(10 * MIB, path=WRITE) for _ in range(45)]
         self.run_for(2)

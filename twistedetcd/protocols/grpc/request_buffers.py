@@ -234,15 +234,17 @@ class RequestBuffers:
         return bool(self.waiting)
 
     def _fits(self, message: UnfinishedMessage) -> bool:
+        connection = message.call.connection
         return (
             self._reserved_bytes < PARTIAL_BODY_BYTES_MAX
             and self._port.reserved_bytes < PORT_PARTIAL_BODY_BYTES_MAX
             # A large write often has a large response, which cannot be postponed once the write is done.
-            and message.call.connection.has_space_for_response(message.size)
+            and (connection.has_space_for_response(message.size) or connection.is_request_overtaken)
         )
 
     def _grant(self, message: UnfinishedMessage) -> None:
         message.is_granted = True
+        message.call.connection.is_request_overtaken = False
         self._progressed_at, self._bytes_since_progress = self._now, 0
         self._reserve(message)
         # After the message, the stream has its initial window again.

@@ -36,6 +36,8 @@ POSTPONED_LARGE_REQUESTS_MAX = 1000
 """The limit for a read whose request exceeds a frame, because a waiting read holds its request."""
 CEILING_FACTOR = 8
 """Responses that cannot wait may fill so many buffers: 256 deletions that return 1.5 MiB each."""
+STREAM_BUFFERS = 2
+"""Postponed reads keep one buffer full, so streams would starve without a second one."""
 SMALL_SHARE_DIVISOR = 8
 """
 Beside n blocked streams, a response of up to 1/(8n) of the buffer is small.
@@ -123,6 +125,8 @@ class ResponseBuffers:
         postponed_read_calls: Reads to execute again, in order, with the size that each response had.
         waiting_streams: The callbacks of `wait_for_space`, with the size that each waits for.
         pending_unary_call_count: The number of unary calls that await a handler's response.
+        is_read_overtaken: Whether a stream has gone ahead of the postponed reads, so one of them is next.
+        is_request_overtaken: Likewise for the large requests that wait for space.
     """
 
     def __init__(self, http2: ServerConnection, port: PortResponseBuffers, counters: CallCounters) -> None:
@@ -135,6 +139,7 @@ class ResponseBuffers:
         self.waiting_streams: dict[Callable[[], None], int] = {}
         self._resumed_read: tuple[Call, int] | None = None
         self._next_stall_check_at = 0.0
+        self.is_read_overtaken = self.is_request_overtaken = False
 
     def unread_response_bytes(self) -> int:
         """Return the unsent response bytes: being encoded, blocked by flow control, or in the transport."""
@@ -219,14 +224,17 @@ class ResponseBuffers:
         """Return whether a stream should delay a message; if so, ``on_space`` is called later."""
         if self._has_space_for_message(length):
             self._port.admit(length)
+            if self.unread_bytes_max < self.unread_response_bytes() <= STREAM_BUFFERS * self.unread_bytes_max:
+                # Watches that are far behind never let the first buffer drain, so the others get turns.
+                self.is_read_overtaken = bool(self.postponed_read_calls)
+                self.is_request_overtaken = True
             return False
         self.waiting_streams[on_space] = length
         self.mark_output_pending()
         return True
 
     def _has_space_for_message(self, length: int) -> bool:
-        # Postponed reads keep one buffer full, so streams would starve without a second one.
-        return self.has_space_for_response(length, buffers=2) and self._port.has_space(length)
+        return self.has_space_for_response(length, STREAM_BUFFERS) and self._port.has_space(length)
 
     @property
     def resumed_read_bytes(self) -> int:
@@ -250,10 +258,11 @@ class ResponseBuffers:
 
     def _can_resume_read(self, call: Call, length: int) -> bool:
         has_space = self.unread_response_bytes() <= self.unread_bytes_max or self._may_overtake(call, length)
-        return has_space and self._port.has_space(length)
+        return (has_space or self.is_read_overtaken) and self._port.has_space(length)
 
     def _resume_read(self, call: Call, length: int) -> None:
         self._resumed_read = call, length
+        self.is_read_overtaken = False
         self._port.admit(length)
         del self.postponed_read_calls[call]
         if call.receiver is None:
