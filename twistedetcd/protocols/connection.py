@@ -203,6 +203,9 @@ class GRPCProtocol(Protocol):
                 self._resume_reading()
             if self.grpc.http2.ready and not self._is_write_blocked:
                 self._resume_stream_output()
+        elif not self._is_reading_enabled:
+            # Postponing calls lowers the load without output, and they wait for the client's window updates.
+            self._resume_reading()
         if self.grpc.postponed_read_calls or self.grpc.waiting_streams:
             self._schedule_postponed_reads()
         if self.grpc.http2.closed or (self.grpc.http2.draining and not self.grpc.http2.streams):

@@ -5,8 +5,9 @@ from types import SimpleNamespace
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.protocols.client import settings, window
-from tests.protocols.grpc.crowd import MIB, STREAM, WRITE, CrowdCase
+from tests.protocols.grpc.crowd import MIB, STREAM, WAIT, WRITE, CrowdCase, read
 from twistedetcd.errors import Code
+from twistedetcd.protocols.connection import CALLS_IN_FLIGHT_MAX
 from twistedetcd.protocols.grpc.response_buffers import STALLED_ERROR_MESSAGE, choose_streams_to_end
 from twistedetcd.protocols.http2 import sending
 
@@ -75,6 +76,17 @@ class UnreadResponseTests(CrowdCase):
     def test_thousands_of_reads_wait_in_bounded_memory(self):
         self.assert_served([self.crowd.call(response_bytes=100_000) for _ in range(3000)])
         self.assertLess(self.crowd.peak_response_bytes, 50 * MIB)
+
+    def test_reading_resumes_when_the_calls_that_paused_it_are_postponed_without_any_output(self):
+        self.stall(60 * MIB)
+        for _ in range(CALLS_IN_FLIGHT_MAX + 1):
+            self.crowd.call(path=WAIT)
+        self.run_for(0.2)
+        self.assertEqual("paused", self.crowd.transport.producerState)
+        for call in self.waiting:
+            read(call, (10 * MIB).to_bytes(4))
+        self.run_for(0.2)
+        self.assertEqual("producing", self.crowd.transport.producerState)
 
     def start_endless_stream(self):
         """Start a stream that is read, and always has more to send, like a watch that is far behind."""
