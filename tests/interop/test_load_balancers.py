@@ -71,6 +71,8 @@ def wait_until_serving(proxy: Server) -> None:
 
 
 class LoadBalancerCase(SynchronousTestCase):
+    uses_haproxy_http_mode = False
+
     def setUp(self) -> None:
         self.members = Members(self.mktemp())
         self.addCleanup(self.members.clean_up)
@@ -83,6 +85,9 @@ class LoadBalancerCase(SynchronousTestCase):
         files = documented_files({"10.0.0.9": port, **members})
         if traefik_routes:
             files["routes.toml"] = traefik_routes % self.members["m1"].endpoint
+        if self.uses_haproxy_http_mode:
+            settings = files["haproxy.cfg"].replace("mode tcp", "mode http")
+            files["haproxy.cfg"] = re.sub(r":\d+", r"\g<0> proto h2", settings)
         files["nginx.conf"] = NGINX_CONF
         files["traefik.toml"] += TRAEFIK_OFFLINE
         home = Path(self.mktemp()).absolute()
@@ -206,6 +211,28 @@ class NginxTests(TraefikHTTPRouterTests):
 
 class HAProxyTests(NginxTests):
     program = "haproxy"
+
+    def test_large_requests_and_large_responses_share_a_connection(self) -> None:
+        value = bytes(1_500_000)
+
+        async def main() -> None:
+            async with aio.connect(self.proxy.endpoint, call_seconds=30) as client:
+
+                async def write_and_read() -> None:
+                    for _ in range(3):
+                        await client.put("a", value)
+                        self.assertTrue(value == (await client.range("a", "b")).kvs[0].value)
+
+                await asyncio.gather(*(write_and_read() for _ in range(50)))
+
+        asyncio.run(main())
+
+
+class HAProxyHTTPModeTests(NginxTests):
+    """This mode allows only 100 streams on a connection."""
+
+    program = "haproxy"
+    uses_haproxy_http_mode = True
 
 
 class TraefikTests(NginxTests):
