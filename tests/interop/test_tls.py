@@ -456,3 +456,21 @@ class ReloadTests(TLSCase):
         self.put(self.client_files)
         output = self.server.log.read_text()
         self.assertEqual(1, output.count("cannot reload TLS files; keeping the previous ones: "), output)
+
+
+class CloseTests(TLSCase):
+    def test_client_that_is_still_sending_receives_the_whole_response(self) -> None:
+        self.start()
+        connection = HTTPSConnection(
+            self.server.endpoint, context=self.context(), timeout=COMMAND_SECONDS_MAX
+        )
+        self.addCleanup(connection.close)
+        for size, status in ((40_000_000, 413), (1_000_000, 200)):
+            connection.request("POST", "/v3/kv/put", json.dumps({"key": "YQ==", "value": "A" * size}))
+            with connection.getresponse() as response:
+                self.assertEqual(status, response.status, response.read())
+        tls = connection.sock
+        connection.request("POST", "/v3/kv/range", '{"key": "YQ=="}', {"Connection": "close"})
+        with connection.getresponse() as response:
+            tls.sendall(b"\r\n")
+            self.assertEqual(1_000_000, len(json.load(response)["kvs"][0]["value"]))

@@ -12,6 +12,7 @@ from twisted.internet.testing import MemoryReactorClock, StringTransport
 from twisted.trial.unittest import SynchronousTestCase
 
 from twistedetcd.protocols.writing import (
+    close_underlying_socket,
     flush_tcp_buffer,
     write_and_flush,
     write_now,
@@ -153,3 +154,19 @@ class SocketTests(SynchronousTestCase):
             self.assertEqual(observe(plain, *case)[0], state, case)
             if state[0] and not case[2]:
                 self.assertEqual(0, registrations, case)
+
+    def test_socket_is_closed_only_when_disconnecting_and_drained(self) -> None:
+        secure = Wrapper(self.connection)
+        self.connection.write(b"goodbye")
+        for is_closed, room, closes in (
+            (False, 0, False),
+            (True, 0, False),
+            (False, 7, False),
+            (True, 7, True),
+        ):
+            secure.disconnecting, self.socket.room = is_closed, room
+            if room:
+                flush_tcp_buffer(self.connection)
+            close_underlying_socket(secure)
+            self.assertEqual(closes, bool(self.connection.disconnecting))
+        close_underlying_socket(StringTransport())

@@ -15,6 +15,17 @@ def can_write_now(transport: Any) -> bool:
     return isinstance(transport, Connection) and is_write_buffer_empty(transport)
 
 
+def close_underlying_socket(transport: Any) -> None:
+    """
+    Close the TCP socket underlying a disconnecting transport, if its buffer is empty.
+
+    A TLS port would wait for the client to close its side, which an idle client does not do.
+    """
+    tcp_transport = _underlying_tcp_transport(transport)
+    if tcp_transport is not None and transport.disconnecting and can_write_now(tcp_transport):
+        tcp_transport.loseConnection()
+
+
 def set_socket_read_bytes(transport: Any, size: int) -> None:
     """Set how much the TCP connection underlying a transport, if any, reads per reactor iteration."""
     tcp_transport = _underlying_tcp_transport(transport)

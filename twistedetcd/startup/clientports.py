@@ -31,6 +31,7 @@ from twistedetcd.protocols.grpc.calls import Method
 from twistedetcd.protocols.grpc.counting import CallCounters
 from twistedetcd.protocols.http2.keepalive import KeepalivePolicy
 from twistedetcd.protocols.port import ClientPortFactory
+from twistedetcd.protocols.writing import close_underlying_socket
 from twistedetcd.sockets.listening import listen, wrap_in_tls
 from twistedetcd.sockets.reuse import ignore_stale_poll_events
 from twistedetcd.sockets.security import client_tls_options
@@ -267,9 +268,11 @@ class ClientPorts(Service):
             clients += [*factory.sniffing_connections, *factory.connections]
         if not clients:
             return None
-        if self._reactor.seconds() >= deadline:
-            for client in clients:
+        for client in clients:
+            if self._reactor.seconds() >= deadline:
                 client.transport.abortConnection()
+            else:
+                close_underlying_socket(client.transport)
         return deferLater(
             self._reactor, CONNECTION_DRAIN_POLL_SECONDS, self._wait_until_connections_close, deadline
         )

@@ -71,7 +71,10 @@ class PromptCloseTLSMixin:
     def _shutdownTLS(self) -> None:
         super()._shutdownTLS()  # type: ignore[misc]
         if not getattr(self, "_aborted", False):
-            self.transport.loseConnection()
+            self._close_socket()
+
+    def _close_socket(self) -> None:
+        self.transport.loseConnection()
 
 
 class AcyclicTLSMixin:

@@ -16,7 +16,7 @@ from tests.protocols.tls.test_contexts import TLSCase
 from twistedetcd.protocols import log_limit
 from twistedetcd.protocols.log_limit import SUPPRESS_REPEATS_SECONDS
 from twistedetcd.protocols.port import PROTOCOL_DETECTION_SECONDS, ClientPortFactory
-from twistedetcd.protocols.tls.handshakes import SecureFactory
+from twistedetcd.protocols.tls.handshakes import LINGER_SECONDS, SecureFactory
 from twistedetcd.protocols.turn import Turn
 
 PLAIN_TEXT = "tls: first record does not look like a TLS handshake"
@@ -53,6 +53,7 @@ class CloseTests(TLSCase):
             harness = TLSHarness(self.server())
             server, client = harness.connect_client(self.client())
             tls: Any = server.transport
+            tls.transport.loseWriteConnection = tls.transport.loseConnection  # the fake's does nothing
             if has_producer:
                 tls.registerProducer(mock.Mock(), True)
             tls.write(b"last words")
@@ -62,6 +63,24 @@ class CloseTests(TLSCase):
             self.assertTrue(tls.transport.disconnecting)
             harness.flush()
             self.assertEqual(b"last words", client.received)
+
+    def test_half_closed_socket_discards_input_until_the_client_closes_or_the_time_is_up(self) -> None:
+        for does_client_close in (False, True):
+            harness = TLSHarness(self.server())
+            server, _ = harness.connect_client(self.client())
+            tls: Any = server.transport
+            tcp = tls.transport = mock.Mock(disconnecting=False)
+            tls.loseConnection()
+            tls.dataReceived(b"not even a TLS record")
+            tcp.loseWriteConnection.assert_called_once()
+            tcp.resumeProducing.assert_called_once()
+            tcp.loseConnection.assert_not_called()
+            if does_client_close:
+                tls.connectionLost()
+                self.assertEqual([], harness.clock.getDelayedCalls())
+            else:
+                harness.clock.advance(LINGER_SECONDS)
+                tcp.loseConnection.assert_called_once()
 
 
 class PortTests(TLSCase):

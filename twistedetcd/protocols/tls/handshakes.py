@@ -7,6 +7,7 @@ from typing import Any
 
 from twisted.internet.interfaces import (
     IAddress,
+    IDelayedCall,
     IOpenSSLServerConnectionCreator,
     IProtocolFactory,
     IReactorTime,
@@ -22,6 +23,9 @@ from twistedetcd.util.log_events import format_address
 from twistedetcd.util.twisted_private import AcyclicTLSMixin, PromptCloseTLSMixin
 
 __all__ = ["SecureFactory", "UnbufferedTLSTransport"]
+
+LINGER_SECONDS = 30.0
+"""How long a client may take to close its side after ours; the default of nginx's ``lingering_time``."""
 
 
 class SecureFactory(TLSMemoryBIOFactory):
@@ -44,6 +48,7 @@ class SecureFactory(TLSMemoryBIOFactory):
     ) -> None:
         super().__init__(creator, False, wrapped, clock)
         self.protocol = _TLSServerProtocol
+        self.clock = clock
         self._on_handshake_failure = refused
         self._log_limiter = LogLimiter(clock)
 
@@ -82,9 +87,29 @@ class UnbufferedTLSTransport(PromptCloseTLSMixin, AcyclicTLSMixin, BufferingTLST
 
 class _TLSServerProtocol(UnbufferedTLSTransport):
     factory: SecureFactory
+    _linger_timer: IDelayedCall | None = None
+
+    def _close_socket(self) -> None:
+        """
+        Close only the sending side, and discard input until the client closes too (RFC 9112, 9.6).
+
+        Input on a fully closed socket, such as the rest of an upload or a WINDOW_UPDATE, makes the kernel
+        reset the connection and drop the part of the response that it has not delivered yet.
+        """
+        tcp = self.transport
+        if tcp.disconnecting or not hasattr(tcp, "loseWriteConnection"):
+            tcp.loseConnection()
+        elif self._linger_timer is None:
+            self._linger_timer = self.factory.clock.callLater(LINGER_SECONDS, tcp.loseConnection)
+            self.dataReceived = lambda data: None  # type: ignore[method-assign, assignment]
+            tcp.loseWriteConnection()
+            tcp.resumeProducing()
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:
         connection = self.getHandle()
         super().connectionLost(reason)
+        timer, self._linger_timer = self._linger_timer, None
+        if timer is not None and timer.active():
+            timer.cancel()
         if isinstance(connection, VerifyingConnection) and not connection.handshake_completed:
             self.factory.refused(self.getPeer(), connection.refusal_reason or describe_tls_failure(reason))
