@@ -155,7 +155,11 @@ class RecordTests(SynchronousTestCase):
     def test_record_is_what_etcd_and_the_release_answer(self):
         if reference_series() != "3.6":
             raise SkipTest("the certificate record needs etcd 3.6: set ETCD")
-        cases, directory, released = all_cases(), self.mktemp(), self.released_verdicts()
+        cases, directory = all_cases(), self.mktemp()
+        if os.environ.get("RECORD_CERTIFICATES") or verdicts.has_recorded_libraries():
+            released = self.released_verdicts()
+        else:  # the release's verdicts depend on the libraries, so only etcd's can be compared
+            released = {title: verdict for title, (_, verdict) in verdicts.read_record().items()}
         files = [case.write(directory, str(number)) for number, case in enumerate(cases.values())]
         batches = (files[at : at + CASES_PER_MEMBER] for at in range(0, len(files), CASES_PER_MEMBER))
         answers = [verdict for batch in batches for verdict in self.etcd_verdicts(batch)]
@@ -164,5 +168,5 @@ class RecordTests(SynchronousTestCase):
             about = dict(line.split(": ", 1) for line in run(reference_etcd(), "--version").splitlines())
             header = verdicts.HEADER.format(version=f"etcd {about['etcd Version']}, {about['Go Version']}")
             rows = (f"{' '.join(pair)} {title}\n" for title, pair in found.items())
-            verdicts.RECORD.write_text(header + "".join(rows))
+            verdicts.RECORD.write_text(header + verdicts.LIBRARIES + "".join(rows))
         self.assertEqual(set(verdicts.read_record().items()), set(found.items()))

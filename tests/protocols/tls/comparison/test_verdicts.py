@@ -1,7 +1,8 @@
 """
 We accept exactly the chains that etcd accepts, except as ``docs/differences.md`` lists.
 
-The verdicts of release 0.5.0 depend on OpenSSL's version, so a new ``cryptography`` can need a new record.
+The verdicts of release 0.5.0 depend on the libraries.  With versions other than the record's, a chain that
+etcd refuses may therefore be rejected instead of causing a warning.  All other rules hold with any version.
 """
 
 from fnmatch import fnmatchcase
@@ -10,7 +11,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.interop.servers import LONG
 from tests.protocols.tls.comparison.cases import DIRECT, all_cases
-from tests.protocols.tls.comparison.verdicts import ROLES, read_record, we_accept
+from tests.protocols.tls.comparison.verdicts import ROLES, has_recorded_libraries, read_record, we_accept
 from twistedetcd.protocols.tls import callbacks, chains
 
 ONLY_ETCD_ACCEPTS = (
@@ -39,12 +40,14 @@ VIOLATIONS = (
 """Where etcd rejects these, they violate a constraint, so it does not matter that 0.5.0 accepted them."""
 
 
-def allowed_outcomes(title, etcd_accepts, release_accepts):
+def allowed_outcomes(title, etcd_accepts, release_accepts, is_exact):
     def is_among(patterns):
         return any(fnmatchcase(title, pattern) for pattern in patterns)
 
     if not etcd_accepts:
-        return {"warned"} if release_accepts and not is_among(VIOLATIONS) else {"rejected"}
+        if not release_accepts or is_among(VIOLATIONS):
+            return {"rejected"}
+        return {"warned"} if is_exact else {"warned", "rejected"}
     if title.startswith("version: 1 with extensions") and release_accepts:
         return {"warned"}  # etcd ignores the extensions, which matters in some roles only
     return {"accepted", "rejected"} if is_among(ONLY_ETCD_ACCEPTS) and not release_accepts else {"accepted"}
@@ -54,7 +57,7 @@ class VerdictTests(SynchronousTestCase):
     def disagreements(self, titles, roles):
         directory, cases, record, warnings, found = self.mktemp(), all_cases(), read_record(), [], []
         self.patch(chains, "_warn_once", warnings.append)
-        own = DIRECT.write(directory, "own")
+        own, is_exact = DIRECT.write(directory, "own"), has_recorded_libraries()
         for number, title in enumerate(titles):
             files = cases[title].write(directory, str(number))
             for role in roles:
@@ -62,10 +65,18 @@ class VerdictTests(SynchronousTestCase):
                 outcome = (
                     ("warned" if warnings else "accepted") if we_accept(files, own, role) else "rejected"
                 )
-                if outcome not in allowed_outcomes(title, *(role in verdict for verdict in record[title])):
+                if outcome not in allowed_outcomes(
+                    title, *(role in verdict for verdict in record[title]), is_exact=is_exact
+                ):
                     found.append((title, role, outcome))
         self.assertEqual([], self.flushWarnings())
         return found
+
+    def test_other_libraries_may_reject_only_what_etcd_rejects(self):
+        self.assertEqual({"warned"}, allowed_outcomes("any", False, True, is_exact=True))
+        self.assertEqual({"warned", "rejected"}, allowed_outcomes("any", False, True, is_exact=False))
+        self.assertEqual({"rejected"}, allowed_outcomes("any", False, False, is_exact=False))
+        self.assertEqual({"accepted"}, allowed_outcomes("any", True, True, is_exact=False))
 
     def test_every_case_is_recorded(self):
         self.assertEqual(list(all_cases()), list(read_record()))

@@ -11,6 +11,7 @@ from contextlib import suppress
 from functools import partial
 from pathlib import Path
 
+import cryptography
 from cryptography.x509 import InvalidVersion
 from OpenSSL import SSL
 from twisted.internet.defer import Deferred
@@ -28,6 +29,12 @@ HEADER = """\
 #   C  by the client port, over TLS 1.3     c  by a client that dials 127.0.0.1, over TLS 1.3
 #   P  by the peer port, over TLS 1.2       p  by a member that dials the peer localhost, over TLS 1.3
 """
+LIBRARIES = f"# cryptography {cryptography.__version__}, OpenSSL {SSL.OPENSSL_VERSION_NUMBER:#x}\n"
+
+
+def has_recorded_libraries():
+    """Return whether the verdicts of release 0.5.0 were recorded with the installed libraries."""
+    return LIBRARIES in RECORD.read_text()
 
 
 def read_record():
@@ -79,7 +86,12 @@ class Loopback:
 
 def we_accept(files, own, role):
     """Return whether we accept a chain in one role.  As a server, we present the certificate of ``own``."""
-    peer = SSL.Connection(presenting_context(files, role))
+    try:
+        peer = SSL.Connection(presenting_context(files, role))
+    except SSL.Error:
+        if has_recorded_libraries():
+            raise
+        return False  # this OpenSSL cannot load the chain, so it could not verify it either
     try:
         if role.islower():
             creator = ClientTLS(TLSOptions(trusted_ca_file=files.ca_file)).creator(
