@@ -1,5 +1,6 @@
 """What the comparison with etcd does not cover: our own files, warnings, revocation and large handshakes."""
 
+import contextlib
 from datetime import UTC, datetime
 from pathlib import Path
 from random import Random
@@ -7,6 +8,7 @@ from random import Random
 from cryptography import x509
 from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.serialization import Encoding
+from OpenSSL import SSL
 from twisted.logger import formatEvent
 from twisted.trial.unittest import SynchronousTestCase
 
@@ -32,9 +34,10 @@ from tests.protocols.tls.comparison.cases import (
     dns,
     sans,
 )
+from tests.protocols.tls.comparison.verdicts import presenting_context, shake_hands
 from tests.protocols.tls.handshake import TLSHarness
 from twistedetcd.config import parse
-from twistedetcd.protocols.tls import ClientTLS, ServerTLS, TLSOptions
+from twistedetcd.protocols.tls import ClientTLS, ServerTLS, TLSOptions, der
 from twistedetcd.protocols.tls.certificates import common_name, read_certificates
 from twistedetcd.protocols.tls.chains import CertificateRules
 from twistedetcd.protocols.tls.deviations import find_chain_deviation
@@ -84,6 +87,13 @@ class ParsingTests(ChainCase):
         for tag, codec in ((T61, "latin-1"), (UTF8, "utf-8"), (BMP, "utf-16-be")):
             case = BASE.changed("leaf", common_name=(tag, "Jü".encode(codec)), attributes=((CN, UTF8, b"a"),))
             self.assertEqual("Jü", common_name(read_certificates(case.write(self.mktemp()).cert_file)[0]))
+
+    def test_encodings_that_only_the_asn1_library_tolerates_are_refused(self):
+        self.assertEqual("2.999.3", der.read(bytes.fromhex("0603883703")).oid())
+        for padded_or_truncated in ("06032a8003", "06022a83", "060183"):
+            self.assertRaises(ValueError, der.read(bytes.fromhex(padded_or_truncated)).oid)
+        for long_tag_or_indefinite in ("1f1f00", "30800000"):
+            self.assertRaises(ValueError, der.read, bytes.fromhex(long_tag_or_indefinite))
 
     def test_damaged_certificate_raises_only_value_error(self):
         random, cases, outcomes = Random(1), all_cases(), set()
@@ -151,6 +161,42 @@ class RevocationTests(ChainCase):
                     max_version=version,
                 )
                 self.assertRegex(reason, f"serial 0{serial} revoked" if is_revoked else "^$", row)
+
+
+class SecondHandshakeTests(SynchronousTestCase):
+    def setUp(self):
+        self.files = cert, key, ca = BASE.write(self.mktemp())
+        self.options = TLSOptions(cert_file=cert, key_file=key, trusted_ca_file=ca)
+
+    def deliver(self, sender, receiver):
+        with contextlib.suppress(SSL.WantReadError):
+            receiver.bio_write(sender.bio_read(2**16))
+            receiver.recv(1)
+
+    def test_neither_side_accepts_a_tls_1_2_renegotiation(self):
+        server, client = (
+            ServerTLS(self.options).new_connection(),
+            ClientTLS(self.options).new_connection("localhost"),
+        )
+        for ours in (server, client):
+            peer = SSL.Connection(presenting_context(self.files, "P"))
+            self.assertTrue(shake_hands(ours, peer) if ours is server else shake_hands(peer, ours))
+            self.assertTrue(peer.renegotiate())
+            with contextlib.suppress(SSL.WantReadError):
+                peer.do_handshake()
+            self.deliver(peer, ours)
+            self.assertIn("no renegotiation", str(self.assertRaises(SSL.Error, self.deliver, ours, peer)))
+
+    def test_client_that_offers_a_tls_1_3_session_is_verified_again(self):
+        tls, context = ServerTLS(self.options), presenting_context(self.files, "C")
+        server, first, second = tls.new_connection(), SSL.Connection(context), SSL.Connection(context)
+        self.assertTrue(shake_hands(server, first))
+        self.deliver(server, first)  # the session tickets
+        second.set_session(first.get_session())
+        checked = []
+        self.patch(CertificateRules, "check", lambda rules, chain: checked.append(chain))
+        self.assertTrue(shake_hands(tls.new_connection(), second))
+        self.assertEqual(1, len(checked))
 
 
 class LargeHandshakeTests(ChainCase):
