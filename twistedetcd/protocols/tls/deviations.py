@@ -32,6 +32,7 @@ from twistedetcd.protocols.tls.fields import (
 _RSA_KEY, _EC_KEY, _ED25519_KEY = "1.2.840.113549.1.1.1", "1.2.840.10045.2.1", "1.3.101.112"
 _NIST_CURVES = {"1.3.132.0.33", "1.2.840.10045.3.1.7", "1.3.132.0.34", "1.3.132.0.35"}  # P-224 to P-521
 _RSA_BITS_MAX, _RSA_EXPONENT_BITS_MAX = 8192, 31  # Go's limits
+_OID_NUMBER_MAX = 2**31 - 1  # Go's limit, except for policies; an OID made of a UUID exceeds it
 _UNCOMPRESSED_POINT = b"\x00\x04"
 _SIGNATURES = {
     SignatureAlgorithmOID.ED25519.dotted_string,
@@ -127,12 +128,22 @@ def _syntax_deviations(certificate: Certificate) -> Iterator[str]:
             yield "a subject or an issuer with an unsuitable string type"
     yield from _key_syntax_deviations(certificate)
     yield from _extension_syntax_deviations(certificate)
+    if any(int(number) > _OID_NUMBER_MAX for oid in _limited_oids(certificate) for number in oid.split(".")):
+        yield "an object identifier with a number of over 31 bits"
     if not all(map(_is_valid_name, certificate.extension_items(ExtensionOID.SUBJECT_ALTERNATIVE_NAME))):
         yield "a malformed subject alternative name"
     if certificate.extension(ExtensionOID.NAME_CONSTRAINTS):
         subtrees = name_constraints(certificate)
         if not subtrees or not all(map(_is_valid_subtree, subtrees)):
             yield "malformed name constraints"
+
+
+def _limited_oids(certificate: Certificate) -> Iterator[str]:
+    yield from (one.oid for one in certificate.extensions)
+    yield from (oid for name in (certificate.subject, certificate.issuer) for oid, _ in name_attributes(name))
+    yield from (one.oid() for one in certificate.extension_items(ExtensionOID.EXTENDED_KEY_USAGE))
+    for access in certificate.extension_items(ExtensionOID.AUTHORITY_INFORMATION_ACCESS):
+        yield access.first().oid()
 
 
 def _key_syntax_deviations(certificate: Certificate) -> Iterator[str]:

@@ -160,6 +160,14 @@ ANY_POSITION = {
     "extension: critical OCSP no-check": {"more": extension("1.3.6.1.5.5.7.48.1.5", NULL, critical=True)},
     "extension: critical key identifier": {"ski": subject_id(b"id", critical=True)},
     "extension: critical policies": {"policies": policies("1.2.3", critical=True)},
+    "large OID: 31 bits": {"more": extension(f"2.25.{2**31 - 1}", NULL)},
+    "large OID: extension": {"more": extension(f"2.25.{2**31}", NULL)},
+    "large OID: subject": {"attributes": ((f"2.25.{2**127}", UTF8, b"a"),)},
+    "large OID: usage": {"eku": usages(ANY_USAGE, f"2.25.{2**127}")},
+    "large OID: policy": {"policies": policies(f"2.25.{2**127}")},
+    "large OID: issuer access": {
+        "more": listing("1.3.6.1.5.5.7.1.1", sequence(oid(f"2.25.{2**127}"), uri(b"a")))
+    },
     "extension: duplicate policy": {"policies": policies("1.2.3", "1.2.3")},
     "extension: malformed policies": {"policies": extension("2.5.29.32", NULL)},
     "extension: malformed issuer access": {"more": listing("1.3.6.1.5.5.7.1.1", NULL)},
