@@ -101,7 +101,7 @@ class _TLSServerProtocol(UnbufferedTLSTransport):
             tcp.loseConnection()
         elif self._linger_timer is None:
             self._linger_timer = self.factory.clock.callLater(LINGER_SECONDS, tcp.loseConnection)
-            self.dataReceived = lambda data: None  # type: ignore[method-assign, assignment]
+            self.dataReceived = lambda data: None  # type: ignore[method-assign]
             tcp.loseWriteConnection()
             tcp.resumeProducing()
 
