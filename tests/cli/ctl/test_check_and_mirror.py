@@ -67,7 +67,7 @@ class CheckTests(CtlCase):
         pages = [b"a 1\nprocess_resident_memory_bytes 1e+06\n", b"process_resident_memory_bytes 3097152\n"]
         opened = mock.mock_open()
         opened.return_value.read.side_effect = pages
-        self.patch(endpoints, "urlopen", opened)
+        self.patch(endpoints, "build_opener", lambda: mock.Mock(open=opened))
         self.assertIn("PASS: Approximate system memory used : 2.00 MB.\n", self.run_ok("check datascale"))
         self.assertEqual("http://127.0.0.1:2379/metrics", opened.call_args[0][0])
 
