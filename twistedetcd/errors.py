@@ -15,6 +15,7 @@ from __future__ import annotations
 import builtins
 from enum import IntEnum
 from functools import cache
+from typing import Any
 
 __all__ = [
     "AppliedTooSlowlyError",
@@ -159,6 +160,8 @@ class EtcdError(Exception):
 
     code: Code = Code.UNKNOWN
     message: str = ""
+    remaining_plan: Any = None
+    """If this error stopped the client's ``revert``, the ``RevertPlan`` of the unwritten keys."""
 
     def __init__(self, message: str | None = None) -> None:
         if message is not None:

@@ -22,6 +22,7 @@ from tests.interop.servers import LONG, if_long, wait_until
 from twistedetcd import sync
 from twistedetcd.cli.moments import parse_revision_or_time
 from twistedetcd.client.txn import delete, prefix, put
+from twistedetcd.pb.rpc_pb2 import AlarmRequest
 
 MARKUP = "<img src=x onerror=alert(1)>"
 WAIT_MS = 30_000
@@ -575,6 +576,32 @@ class InteractionTests(SingleMemberCase):
         result = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
         self.assertEqual(0, result.returncode, result.stderr)
         self.assertEqual(expected, self.values("/p/"))
+
+
+class FullStoreTests(SingleMemberCase):
+    @if_long
+    def test_undo_that_meets_the_quota_offers_the_unwritten_keys_and_a_command_that_restores_them(self):
+        def run(line):
+            path = f"{Path(sys.executable).parent}:{os.environ['PATH']}"
+            environment = {"PATH": path, "ETCDCTL_ENDPOINTS": self.endpoint}
+            return subprocess.check_output(line, shell=True, text=True, cwd=directory, env=environment)
+
+        directory = Path(self.mktemp()).absolute()
+        self.transact(put("/q/it's/a", "1"), put("/q/it's/b", "2"), put("/q/item", "unrelated"))
+        expected = self.values("/q/")
+        mistake = self.transact(delete("/q/it's/a"), delete("/q/it's/b"))
+        alarm = AlarmRequest(action=AlarmRequest.ACTIVATE, memberID=1, alarm="NOSPACE")
+        self.client.call("/etcdserverpb.Maintenance/Alarm", alarm)
+        self.visit("keys?prefix=/q/")
+        self.history_row(mistake).get_by_role("button", name="Undo").click()
+        self.click("Revert 2 keys")
+        with self.page.expect_download() as download:
+            self.click("Download unwritten keys")
+        download.value.save_as(directory / download.value.suggested_filename)
+        self.screenshot("unwritten")
+        run(f"twistedetcdctl compaction {mistake} && twistedetcdctl alarm disarm")
+        run(run(self.dialog.locator("pre").inner_text()).splitlines()[-1])
+        self.assertEqual(expected, self.values("/q/"))
 
 
 class TimeFormatTests(SingleMemberCase):

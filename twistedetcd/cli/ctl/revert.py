@@ -6,7 +6,7 @@ import os
 import re
 import shlex
 import sys
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from pathlib import Path
 
 from twistedetcd.cli.commands import Command
@@ -28,6 +28,7 @@ from twistedetcd.cli.ctl.inspection_common import (
     print_json_or_lines,
 )
 from twistedetcd.cli.ctl.invocation import Invocation
+from twistedetcd.cli.ctl.revert_rescue import RescuedExecution
 from twistedetcd.cli.errors import CommandError, bad_arguments_error
 from twistedetcd.cli.flags import SWITCH_TYPE, TEXT_TYPE, UINT_TYPE, Flag
 from twistedetcd.client.inspection import (
@@ -39,6 +40,9 @@ from twistedetcd.client.inspection import (
     RevertResult,
     parse_dump,
 )
+from twistedetcd.client.inspection.dump import format_header
+from twistedetcd.client.inspection.history import KeyHistory
+from twistedetcd.client.inspection.revert import PlanExecution
 from twistedetcd.client.txn import prefix
 
 PREVIEW_KEYS_MAX = 50
@@ -46,8 +50,8 @@ PREVIEW_KEYS_MAX = 50
 _CREDENTIAL_FLAG_NAMES = ("password", "auth-jwt-token")
 
 
-def _confirmation_command_line(invocation: Invocation, command: str, flags: list[str]) -> str:
-    """Return the command line that executes a previewed plan, omitting passwords."""
+def _command_line(invocation: Invocation, command: str, arguments: Sequence[str], flags: list[str]) -> str:
+    """Return a command line with the global flags of this one, omitting passwords."""
     words = [invocation.program]
     for name, value in invocation.command_line_flags.items():
         if name in invocation.global_flag_values and name not in _CREDENTIAL_FLAG_NAMES:
@@ -56,15 +60,52 @@ def _confirmation_command_line(invocation: Invocation, command: str, flags: list
             elif isinstance(value, float):
                 value = f"{value}s"
             words.append(f"--{name}={value.partition(':')[0] if name == 'user' else value}")
-    switches = ("prefix", "include-leased", "keep-extra", "one-per-revision")
-    flags = [*(f"--{name}" for name in switches if invocation.flags.get(name)), *flags, "--yes"]
-    if invocation.flags["match"]:
-        flags.insert(0, f"--match={invocation.flags['match']}")
-    arguments = invocation.positionals
     is_like_flag = any(argument.startswith("-") for argument in arguments)
     return shlex.join(
         [*words, command, *([*flags, "--", *arguments] if is_like_flag else [*arguments, *flags])]
     )
+
+
+def _given_switches(invocation: Invocation, *names: str) -> list[str]:
+    return [f"--{name}" for name in names if invocation.flags.get(name)]
+
+
+def _confirmation_command_line(invocation: Invocation, command: str, flags: list[str]) -> str:
+    """Return the command line that executes a previewed plan."""
+    switches = _given_switches(invocation, "prefix", "include-leased", "keep-extra", "one-per-revision")
+    flags = [*switches, *flags, "--yes"]
+    if invocation.flags["match"]:
+        flags.insert(0, f"--match={invocation.flags['match']}")
+    return _command_line(invocation, command, invocation.positionals, flags)
+
+
+async def _execute_plan(
+    invocation: Invocation,
+    client: InspectionClient,
+    plan: RevertPlan,
+    key: bytes | None,
+    progress: Callable[[int], None],
+) -> RevertResult:
+    """Make a plan's writes.  ``key`` is the command's key argument, if it has one."""
+    execution = PlanExecution(client, plan, progress)
+    if not plan.writes:
+        return execution.result
+    flags = _given_switches(invocation, "prefix", "include-leased", "one-per-revision")
+    if key is None:
+        # The finishing command reads its whole range, so narrow it as far as a command line can say.
+        common = os.path.commonprefix([write.key for write in plan.writes])  # noqa: RUF071 - keys, not paths
+        key, flags = re.split(rb"[^ -~]", common or b"")[0], ["--prefix", *flags]
+    history = KeyHistory(client, *(prefix(key) if "--prefix" in flags else (key, None)))
+    dump_header = format_header(history.selection, plan.to, (await history.fetch_header()).cluster_id)
+
+    def finishing_command(path: Path) -> str:
+        # The dump lacks the restored and the unrelated keys, which only --keep-extra spares.
+        return _command_line(
+            invocation, "revert", [os.fsdecode(key)], [*flags, "--keep-extra", f"--to-dump={path}"]
+        )
+
+    await RescuedExecution(invocation, execution, dump_header, finishing_command).run()
+    return execution.result
 
 
 def _note_lines(invocation: Invocation, notes: Iterable[tuple[str, list[bytes], str]]) -> Iterator[str]:
@@ -130,7 +171,12 @@ def _print_plan(invocation: Invocation, plan: RevertPlan, target: str, command: 
 
 
 async def _print_or_execute_plan(
-    invocation: Invocation, client: InspectionClient, plan: RevertPlan, command: str, conflict_advice: str
+    invocation: Invocation,
+    client: InspectionClient,
+    plan: RevertPlan,
+    key: bytes | None,
+    command: str,
+    conflict_advice: str,
 ) -> None:
     target = f"revision {plan.to}"
     if path := invocation.flags.get("to-dump"):
@@ -155,7 +201,7 @@ async def _print_or_execute_plan(
                 f"{handled} of {len(plan.writes)} keys ({handled / len(plan.writes):.0%})"
             )
 
-    result = await client.revert(plan, report_revert_progress, check=False)
+    result = await _execute_plan(invocation, client, plan, key, report_revert_progress)
     reverted, transactions = (
         pluralize(result.reverted, "key"),
         pluralize(result.transactions, "transaction"),
@@ -216,7 +262,9 @@ async def _revert_command(invocation: Invocation) -> None:
         invocation, "revert", ["--unchanged-since", str(plan.unchanged_since), *target]
     )
     advice = "to overwrite, repeat without --unchanged-since"
-    await _print_or_execute_plan(invocation, client, plan, command, advice)
+    await _print_or_execute_plan(
+        invocation, client, plan, os.fsencode(invocation.positionals[0]), command, advice
+    )
     if not (plan.writes or plan.conflicts or plan.expired or plan.leased or plan.kept):
         await hint_at_prefix_flag(invocation, client, to.records if isinstance(to, Dump) else ())
 
@@ -225,10 +273,10 @@ async def _undo_command(invocation: Invocation) -> None:
     arguments, flags = invocation.positionals, invocation.flags
     if not 1 <= len(arguments) <= 2 or not re.fullmatch("[0-9]{1,18}", arguments[0]) or int(arguments[0]) < 2:
         raise bad_arguments_error("undo needs a revision that history lists, and takes at most one key")
-    key, end = None, None
+    argument = key = end = None
     if len(arguments) == 2:
-        key = os.fsencode(arguments[1])
-        key, end = prefix(key) if flags["prefix"] else (key, None)
+        argument = os.fsencode(arguments[1])
+        key, end = prefix(argument) if flags["prefix"] else (argument, None)
     elif flags["prefix"]:
         raise bad_arguments_error("--prefix needs a key after the revision")
     match, client = parse_match_flag(invocation), await connect_inspection_client(invocation)
@@ -242,7 +290,7 @@ async def _undo_command(invocation: Invocation) -> None:
     )
     command = _confirmation_command_line(invocation, "undo", [])
     advice = f"to overwrite one, use revert KEY --to {plan.to}"
-    await _print_or_execute_plan(invocation, client, plan, command, advice)
+    await _print_or_execute_plan(invocation, client, plan, argument, command, advice)
     if key is not None and end is None and key.endswith(b"/"):
         invocation.print_notice("Only one key was selected. Add --prefix for the keys that start with it.")
 

@@ -206,7 +206,9 @@ class InspectionClient(AdminClient):
 
         Raises:
             EtcdError: The server refused a key, such as with `RequestTooLargeError`, and the others were
-                written.  Errors that concern the whole cluster stop the revert at once.
+                written.  Errors that concern the whole cluster stop the revert at once.  Pass their
+                ``remaining_plan`` to this method later: after `NoSpaceError`, making space compacts the
+                history, so that plan may hold the only copy of the unwritten values.
         """
         return Deferred.fromCoroutine(apply_revert_plan(self, plan, progress, check))
 

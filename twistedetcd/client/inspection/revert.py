@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Callable, Collection, Iterator
 from contextlib import aclosing
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from datetime import datetime
 from typing import NamedTuple
 
@@ -228,14 +229,18 @@ async def apply_revert_plan(
     client: AdminClient, plan: RevertPlan, progress: Callable[[int], object] | None, check: bool
 ) -> RevertResult:
     """Execute the writes of a revert plan, one batch at a time.  With ``check``, then raise any refusal."""
-    first_refusal = None
-    result, handled = RevertResult(list(plan.conflicts), list(plan.expired), leased=list(plan.leased)), 0
-    for batch in _split_into_txn_batches(plan):
-        refusal = await _write_revert_batch(client, batch, result)
-        first_refusal = first_refusal or refusal
-        handled += len(batch)
-        if progress is not None:
-            progress(handled)
+    execution = PlanExecution(client, plan, progress)
+    result = execution.result
+    try:
+        await execution.run()
+    except EtcdError as error:
+        error.remaining_plan = execution.remaining_plan()
+        error.add_note(
+            f"The revert stopped after {result.reverted} of {len(plan.writes)} keys. To finish it, pass this "
+            "error's remaining_plan to revert(). Do not plan again: the history may be compacted by then."
+        )
+        raise
+    first_refusal = execution.first_refusal
     if check and first_refusal is not None:
         first_refusal.add_note(
             f"The revert wrote {result.reverted} of {len(plan.writes)} keys. The server refused "
@@ -259,41 +264,98 @@ def _split_into_txn_batches(plan: RevertPlan) -> Iterator[list[Difference]]:
         yield batch
 
 
-async def _write_revert_batch(
-    client: AdminClient, batch: list[Difference], result: RevertResult
-) -> EtcdError | None:
+class PlanExecution:
     """
-    Write a batch atomically.  If it is rejected, halve it until the keys at fault are isolated.
+    Makes the writes of a plan.  After an error, `run` can be called again to continue.
 
-    Returns:
-        The error of the first key that was added to ``result.failed``, if any.
+    Attributes:
+        result: The outcome so far.
+        first_refusal: The error of the first key in ``result.failed``.
     """
+
+    def __init__(
+        self, client: AdminClient, plan: RevertPlan, progress: Callable[[int], object] | None
+    ) -> None:
+        self._client = client
+        self._plan = plan
+        self._progress = progress
+        self._batches = _split_into_txn_batches(plan)
+        self._parts: deque[list[Difference]] = deque()
+        """What is left of the current batch."""
+        self._handled_count = 0
+        self._refused_writes: list[Difference] = []
+        self._possibly_written_keys: set[bytes] = set()
+        self.result = RevertResult(list(plan.conflicts), list(plan.expired), leased=list(plan.leased))
+        self.first_refusal: EtcdError | None = None
+
+    def remaining_plan(self) -> RevertPlan:
+        """Return a plan of the writes that were refused, or are not known to have been made."""
+        return replace(
+            self._plan,
+            writes=self._refused_writes + self._plan.writes[self._handled_count :],
+            conflicts=list(self.result.conflicts),
+            expired=list(self.result.expired),
+        )
+
+    async def run(self) -> None:
+        """Write each batch atomically.  If one is rejected, halve it until the keys at fault are isolated."""
+        while self._handled_count < len(self._plan.writes):
+            if not self._parts:
+                self._parts.append(next(self._batches))
+            is_handled = await self._write(self._parts[0])
+            part = self._parts.popleft()
+            if is_handled:
+                self._handled_count += len(part)
+            else:
+                self._parts.extendleft((part[len(part) // 2 :], part[: len(part) // 2]))
+            if not self._parts and self._progress is not None:
+                self._progress(self._handled_count)
+
+    async def _write(self, writes: list[Difference]) -> bool:
+        """Try one transaction, and return whether the outcome of each of its keys is now in the result."""
+        result, key, is_single = self.result, writes[0].key, len(writes) == 1
+        request = _build_guarded_txn(writes)
+        if is_single and key in self._possibly_written_keys:
+            request.failure.add(request_range={"key": key})
+        try:
+            response = await self._client.call("/etcdserverpb.KV/Txn", request)
+        except LeaseNotFoundError:
+            if is_single:
+                result.expired.append(key)
+            return is_single
+        except EtcdError as error:
+            if not _is_caused_by_one_key(error):
+                # A timeout leaves the outcome unknown, and etcd applies the write that fills its quota.
+                self._possibly_written_keys.update(write.key for write in writes)
+                raise
+            if is_single:
+                result.failed.append((key, error.message))
+                self._refused_writes += writes
+                self.first_refusal = self.first_refusal or error
+            return is_single
+        if response.succeeded:
+            result.reverted += len(writes)
+            result.transactions += 1
+            return True
+        found = [next(iter(one.response_range.kvs), None) for one in response.responses]
+        if found and not records_differ(found[0], writes[0].after):
+            result.reverted += 1
+        elif is_single:
+            result.conflicts.append(key)
+        return is_single
+
+
+def _build_guarded_txn(writes: list[Difference]) -> TxnRequest:
     request = TxnRequest()
-    for key, before, after in batch:
+    for key, before, after in writes:
         request.compare.add(key=key, target=Compare.MOD, mod_revision=before.mod_revision if before else 0)
         if after is None:
             request.success.add(request_delete_range={"key": key})
         else:
             request.success.add(request_put={"key": key, "value": after.value, "lease": after.lease})
-    skipped = result.conflicts
-    try:
-        if (await client.call("/etcdserverpb.KV/Txn", request)).succeeded:
-            result.reverted += len(batch)
-            result.transactions += 1
-            return None
-    except LeaseNotFoundError:
-        skipped = result.expired
-    except EtcdError as error:
-        exceeds_grpc_limit = error.code is Code.RESOURCE_EXHAUSTED and "larger than max" in error.message
-        # Other errors concern the whole cluster, or leave it unknown whether the batch was written.
-        if not exceeds_grpc_limit and error.code not in (Code.INVALID_ARGUMENT, Code.PERMISSION_DENIED):
-            raise
-        if len(batch) == 1:
-            result.failed.append((batch[0].key, error.message))
-            return error
-    if len(batch) == 1:
-        skipped.append(batch[0].key)
-        return None
-    first = await _write_revert_batch(client, batch[: len(batch) // 2], result)
-    second = await _write_revert_batch(client, batch[len(batch) // 2 :], result)
-    return first or second
+    return request
+
+
+def _is_caused_by_one_key(error: EtcdError) -> bool:
+    exceeds_grpc_limit = error.code is Code.RESOURCE_EXHAUSTED and "larger than max" in error.message
+    return exceeds_grpc_limit or error.code in (Code.INVALID_ARGUMENT, Code.PERMISSION_DENIED)

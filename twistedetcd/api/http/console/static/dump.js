@@ -14,6 +14,28 @@ function bytesField(name, base64) {
 
 const keyLine = ({ key, value, lease }) => line({ ...bytesField("key", key), ...bytesField("value", value), lease: lease && hexID(lease) });
 
+function save(name, range, revision, parts, signal) {
+  const header = line({
+    format: "twistedetcd-dump", version: 1, ...bytesField("key", range.key), ...bytesField("range_end", range.range_end),
+    match: null, revision, cluster_id: hexID(state.overview.header.cluster_id),
+  });
+  const href = URL.createObjectURL(new Blob([header, ...parts, line({ end: true })], { type: "application/jsonl" }));
+  signal.addEventListener("abort", () => URL.revokeObjectURL(href));
+  h("a", { href, download: name }).click();
+}
+
+/** Offer the puts that a revert did not make, in key order, as a dump: making space may compact their history. */
+export function unwrittenKeysNotice(puts, revision, signal) {
+  const first = atob(puts[0].key), last = atob(puts.at(-1).key), name = `unwritten-keys-${revision}-${Date.now()}.jsonl`;
+  let [prefix] = first.match(/^[ -&(-~]*/); // what a shell takes literally between single quotes
+  while (!last.startsWith(prefix)) prefix = prefix.slice(0, -1);
+  const lines = () => puts.map(({ key, after }) => keyLine({ ...after, key }));
+  return notice("warn", `${count(puts.length, "key")} not restored. Download them before you close this dialog, because a compaction can destroy their history.`,
+    h("p", button("Download unwritten keys", () => save(name, rangeOf(prefix, true), Number(revision), lines(), signal))),
+    h("p", "To finish, run this with your connection flags. It shows its plan first, and deletes nothing."),
+    h("pre.value", `twistedetcdctl revert --prefix --keep-extra --to-dump=${name} ${prefix.startsWith("-") ? "-- " : ""}'${prefix}'`));
+}
+
 async function download(prefix, wanted, onProgress, signal) {
   const range = rangeOf(prefix, true), parts = [];
   let keys = 0, bytes = 0, revision;
@@ -23,14 +45,8 @@ async function download(prefix, wanted, onProgress, signal) {
     if (bytes > BYTES_MAX) throw new Error("This prefix is too large for the console. Use twistedetcdctl dump.");
     onProgress(keys);
   }
-  const header = line({
-    format: "twistedetcd-dump", version: 1, ...bytesField("key", range.key), ...bytesField("range_end", range.range_end),
-    match: null, revision, cluster_id: hexID(state.overview.header.cluster_id),
-  });
   const name = `${prefix.match(/\w+/g)?.join("-").slice(0, 60) ?? "keys"}-${revision}.jsonl`;
-  const href = URL.createObjectURL(new Blob([header, ...parts, line({ end: true })], { type: "application/jsonl" }));
-  signal.addEventListener("abort", () => URL.revokeObjectURL(href));
-  h("a", { href, download: name }).click();
+  save(name, range, revision, parts, signal);
   return `Downloading ${count(keys, "key")} at revision ${revision} as ${name}.`;
 }
 

@@ -2,6 +2,7 @@
 
 import { call, rangeOf } from "./api.js";
 import { diff } from "./diff.js";
+import { unwrittenKeysNotice } from "./dump.js";
 import { count, fromBase64, hexID, label, number, time } from "./format.js";
 import { inBatches, makePlan, writeBatch } from "./plan.js";
 import { readDeletion, readRevert, readUndo } from "./states.js";
@@ -68,12 +69,13 @@ function planDialog({ title, verb, done, revision, read }) {
       const stopped = new AbortController(), stop = button("Stop", () => stopped.abort(new Error("You stopped it.")));
       keepOpenWhile(() => true);
       fill(body, h(".stack", progress, h(".actions", stop)));
-      let outcome;
+      let outcome, finished = 0;
       try {
         for (const [at, batch] of batches.entries()) {
           stopped.signal.throwIfAborted();
           fill(progress, h("p", `Writing transaction ${at + 1} of ${batches.length}…`), bar(at / batches.length));
           await writeBatch(batch, result);
+          finished += 1;
         }
         const isClean = !skipped(result).some(Boolean);
         keepOpenWhile(() => !isClean);
@@ -81,7 +83,13 @@ function planDialog({ title, verb, done, revision, read }) {
       } catch (error) {
         // A transaction whose response was lost may have been applied.
         const extent = `${error.isTransient ? "at least " : ""}${count(result.written, "key")}`;
-        outcome = notice("bad", `${error.message} Stopped after ${extent}; run it again to resume.`);
+        const spared = new Set([...result.conflicts, ...result.expired].map(({ key }) => key));
+        const rest = batches.slice(finished).flat().filter(({ key }) => !spared.has(key)), puts = rest.filter(({ after }) => after);
+        outcome = [
+          notice("bad", `${error.message} Stopped after ${extent}${puts.length ? "" : "; run it again to resume"}.`),
+          puts.length && unwrittenKeysNotice(puts, revision, signal),
+          keysNotice("warn", rest.filter(({ after }) => !after), "not deleted."),
+        ];
       }
       finish(outcome, skipped(result));
     }

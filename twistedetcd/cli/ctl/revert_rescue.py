@@ -1,0 +1,143 @@
+"""
+Keeps the unwritten keys of a ``revert`` or ``undo`` safe when it cannot continue.
+
+Restoring a large deletion can fill the quota.  Space is then made by compacting the history that the plan
+came from, so this process may hold the only copy of the remaining values.
+"""
+
+from __future__ import annotations
+
+import os
+import tempfile
+from collections.abc import Callable
+from pathlib import Path
+
+from twisted.internet.defer import CancelledError, Deferred
+
+from twistedetcd.cli.ctl.inspection_common import format_key_or_value, pluralize
+from twistedetcd.cli.ctl.invocation import Invocation
+from twistedetcd.cli.errors import CommandError
+from twistedetcd.client.inspection.dump import END_LINE, format_record
+from twistedetcd.client.inspection.revert import PlanExecution
+from twistedetcd.client.retry import is_transient_error
+from twistedetcd.errors import EtcdError, NoSpaceError
+from twistedetcd.pb.kv_pb2 import KeyValue
+
+RETRY_SECONDS_MAX = 600.0
+"""Twice the five minutes of history that a self-managing member keeps before it compacts for space."""
+RETRY_INTERVAL_SECONDS = 2.0
+
+
+class RescuedExecution:
+    """
+    Executes a plan, waits for space if necessary, and saves what it could not write.
+
+    Args:
+        invocation: The running command.
+        execution: The plan's execution.
+        dump_header: The first line of the dump.
+        finishing_command: Returns the command line that restores the keys from a dump's path.
+    """
+
+    def __init__(
+        self,
+        invocation: Invocation,
+        execution: PlanExecution,
+        dump_header: str,
+        finishing_command: Callable[[Path], str],
+    ) -> None:
+        self._invocation = invocation
+        self._execution = execution
+        self._dump_header = dump_header
+        self._finishing_command = finishing_command
+        self._dump_path: Path | None = None
+
+    async def run(self) -> None:
+        """
+        Make the writes.
+
+        Raises:
+            EtcdError: The cluster failed, or did not make space in time.
+            CommandError: The user interrupted the command.
+        """
+        interrupted = self._invocation.runtime.when_interrupted()
+        writing = Deferred.fromCoroutine(self._write_with_retries())
+        interrupted.addCallback(lambda _: writing.cancel())
+        try:
+            await writing
+        except (EtcdError, CancelledError) as error:
+            self._save_unwritten_keys()
+            self._list_pending_deletions()
+            if isinstance(error, CancelledError):
+                raise CommandError("interrupted before all keys were reverted") from error
+            raise
+        if self._dump_path is not None:
+            self._save_unwritten_keys()  # only those that the server refused, if any
+
+    async def _write_with_retries(self) -> None:
+        now, deadline = self._invocation.runtime.reactor.seconds, None
+        while True:
+            try:
+                return await self._execution.run()
+            except EtcdError as error:
+                is_full = isinstance(error, NoSpaceError)
+                if is_full and deadline is None:
+                    deadline = now() + RETRY_SECONDS_MAX
+                    self._save_unwritten_keys()
+                    self._invocation.print_notice(
+                        "The store is full. Retrying for up to ten minutes. Unless the members make space by "
+                        "themselves, compact, defragment and disarm the alarm meanwhile."
+                    )
+                # A member that is making space lets writes wait, so they can also time out.
+                if deadline is None or now() >= deadline or not (is_full or is_transient_error(error)):
+                    raise
+            await self._invocation.pause(RETRY_INTERVAL_SECONDS)
+
+    def _save_unwritten_keys(self) -> None:
+        """Write the dump, or shorten it, so that it cannot overwrite later changes to restored keys."""
+        records = [after for _, _, after in self._execution.remaining_plan().writes if after is not None]
+        if not records:
+            if self._dump_path is not None:
+                self._dump_path.unlink(missing_ok=True)
+                self._invocation.print_notice(f"Removed {self._dump_path}, which is no longer needed.")
+            return
+        # In a container, the current directory is often read-only.  None is the temporary directory.
+        for directory in [self._dump_path.parent] if self._dump_path else [Path(), None]:
+            try:
+                self._write_dump(directory, records)
+                break
+            except OSError as error:
+                self._invocation.print_notice(f"Could not save the unwritten keys: {error}")
+        count = pluralize(len(records), "unwritten key")
+        if self._dump_path is None:
+            self._invocation.print_notice(f"If this command stops, a compaction can destroy the {count}.")
+        else:
+            self._invocation.print_notice(
+                f"Saved {count} in {self._dump_path}. If this command does not finish, use the following "
+                f"one, which shows its plan first and deletes nothing:\n  "
+                f"{self._finishing_command(self._dump_path)}"
+            )
+
+    def _write_dump(self, directory: Path | None, records: list[KeyValue]) -> None:
+        # Values can be secrets, and only its owner can read a file from mkstemp.
+        descriptor, name = tempfile.mkstemp(".jsonl", "unwritten-keys-", directory)
+        path = Path(name).absolute()
+        try:
+            with open(descriptor, "w", encoding="utf-8") as file:
+                file.write(self._dump_header)
+                file.writelines(map(format_record, records))
+                file.write(END_LINE)
+                file.flush()
+                os.fsync(descriptor)
+            self._dump_path = path.replace(self._dump_path or path)
+        except OSError:
+            path.unlink()
+            raise
+
+    def _list_pending_deletions(self) -> None:
+        keys = [key for key, _, after in self._execution.remaining_plan().writes if after is None]
+        if keys:
+            self._invocation.print_notice(f"{pluralize(len(keys), 'pending deletion')}, to make with del:")
+            self._invocation.error_output.write_lines(
+                f"not deleted {format_key_or_value(self._invocation, key)}" for key in keys
+            )
