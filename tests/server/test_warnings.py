@@ -7,7 +7,7 @@ from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.logs import captured_logs
-from twistedetcd.server.storage.usage import QuotaUsage
+from twistedetcd.server.space.usage import QuotaUsage
 from twistedetcd.server.warnings.conditions import descriptor_warnings, rival_warnings
 from twistedetcd.server.warnings.quota import quota_warnings
 from twistedetcd.server.warnings.sampling import SAMPLE_SECONDS, Sampler

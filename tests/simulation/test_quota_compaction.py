@@ -14,9 +14,9 @@ from twistedetcd.server import apply_loop
 from twistedetcd.server.consensus import intake
 from twistedetcd.server.consensus.catch_up_log import CatchUpLimits
 from twistedetcd.server.coordination.capabilities import Capabilities
-from twistedetcd.server.storage import space_manager, space_policy
+from twistedetcd.server.space import space_manager, space_policy
+from twistedetcd.server.space.space_reports import SPACE_REPORT_RPC, SPACE_REPORT_STRUCT
 from twistedetcd.server.storage.revision_ages import RevisionAges
-from twistedetcd.server.storage.space_reports import SPACE_REPORT_RPC, SPACE_REPORT_STRUCT
 from twistedetcd.startup.housekeeping import Housekeeping
 from twistedetcd.testing.simulation.pages import PageLayout
 from twistedetcd.testing.simulation.replacement import JournalReplacementStore

@@ -3,7 +3,8 @@
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.interop.servers import if_long
-from twistedetcd.server.storage import long_reads, space_policy
+from twistedetcd.server.space import space_policy
+from twistedetcd.server.storage import long_reads
 from twistedetcd.server.storage.revision_ages import RevisionAges
 from twistedetcd.testing.simulate import describe
 from twistedetcd.testing.simulation.year import scenario, workload

@@ -13,13 +13,13 @@ from twistedetcd.files.small import read_checked_json, replace_checked_json
 from twistedetcd.server.alarms import AlarmController
 from twistedetcd.server.member import ConsensusComponents, MemberState, PeriodicTask, StorageComponents
 from twistedetcd.server.revision_times import RevisionSampler
+from twistedetcd.server.space.autodefrag import AutoDefragmentation, DefragmentationContext
+from twistedetcd.server.space.space_manager import SpaceManager, SpaceTools
+from twistedetcd.server.space.space_reports import SpaceReports
+from twistedetcd.server.space.usage import UsageEstimator
 from twistedetcd.server.storage.autocompaction import AutoCompaction, CompactionRetention
-from twistedetcd.server.storage.autodefrag import AutoDefragmentation, DefragmentationContext
 from twistedetcd.server.storage.quota import DEFAULT_QUOTA_BYTES, Quota
 from twistedetcd.server.storage.revision_ages import RevisionAges, SavedAges
-from twistedetcd.server.storage.space_manager import SpaceManager, SpaceTools
-from twistedetcd.server.storage.space_reports import SpaceReports
-from twistedetcd.server.storage.usage import UsageEstimator
 from twistedetcd.startup.disk import MemberDisk
 from twistedetcd.startup.host import HostEnvironment
 

@@ -8,10 +8,11 @@ from typing import Any
 from twistedetcd.apply import request as kinds
 from twistedetcd.apply.costs import QUOTA_COST_PER_BYTE_MAX, quota_cost_bytes
 from twistedetcd.errors import NoSpaceError, RequestTooLargeError
-from twistedetcd.server.storage.space_policy import START_SHARE
 
 DEFAULT_QUOTA_BYTES = 2 * 1024**3
 """The quota if ``--quota-backend-bytes`` is 0."""
+HEADROOM_LIMIT_SHARE = 0.9
+"""NOSPACE is cleared only below this share of the quota, or the next few writes would raise it again."""
 KEY_WRITE_KINDS = frozenset({kinds.PUT, kinds.DELETE_RANGE, kinds.TXN, kinds.LEASE_GRANT})
 """The requests that need space, or that must not overtake those that do."""
 
@@ -68,7 +69,7 @@ class Quota:
     def has_headroom(self) -> bool:
         """Whether at least a tenth of the quota is free."""
         quota = self.bytes_max
-        return quota is None or quota - self._estimated_free_bytes < START_SHARE * quota
+        return quota is None or quota - self._estimated_free_bytes < HEADROOM_LIMIT_SHARE * quota
 
     @property
     def is_exceeded(self) -> bool:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from twistedetcd.server.storage.usage import QuotaUsage
+from twistedetcd.server.space.usage import QuotaUsage
 from twistedetcd.server.warnings.space import format_megabytes
 from twistedetcd.server.warnings.warning_list import MemberWarning, WarningKind
 

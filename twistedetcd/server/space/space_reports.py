@@ -22,8 +22,8 @@ from twistedetcd.pb.inspect_pb2 import MemberOverview
 from twistedetcd.schema import FINISHED_COMPACTION_KEY, META
 from twistedetcd.server.messaging.peers import Peers
 from twistedetcd.server.messaging.rpc import RPC_TIMEOUT_SECONDS, decode_uint64
+from twistedetcd.server.space.space_policy import WRITE_WAIT_SECONDS
 from twistedetcd.server.storage.quota import Quota
-from twistedetcd.server.storage.space_policy import WRITE_WAIT_SECONDS
 
 SPACE_REPORT_RPC = "space-report"
 """The peer RPC that returns a `SpaceReport`, given an age in milliseconds in eight bytes."""

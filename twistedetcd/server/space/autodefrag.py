@@ -19,9 +19,9 @@ from twisted.python.failure import Failure
 from twistedetcd.errors import StoppedError
 from twistedetcd.server.automation import AutomaticActions
 from twistedetcd.server.member import MemberState
-from twistedetcd.server.storage import space_policy
+from twistedetcd.server.space import space_policy
+from twistedetcd.server.space.space_reports import SpaceReports
 from twistedetcd.server.storage.defragmentation import Defragmentation
-from twistedetcd.server.storage.space_reports import SpaceReports
 from twistedetcd.util.log_events import log_event
 from twistedetcd.util.timer import Timer
 

@@ -7,7 +7,7 @@ from twisted.internet.defer import fail, succeed
 from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
-from twistedetcd.server.storage.autodefrag import AutoDefragmentation, DefragmentationContext
+from twistedetcd.server.space.autodefrag import AutoDefragmentation, DefragmentationContext
 
 FILE_BYTES = 32 * 1024 * 1024
 

@@ -23,10 +23,10 @@ from twistedetcd.raft.types import NO_MEMBER
 from twistedetcd.server.alarms import AlarmController
 from twistedetcd.server.automation import AutomaticActions
 from twistedetcd.server.member import ConsensusComponents, MemberState, StorageComponents
-from twistedetcd.server.storage.autodefrag import AutoDefragmentation
-from twistedetcd.server.storage.space_policy import Demand, Remedies, SpaceState, decide
-from twistedetcd.server.storage.space_reports import SpaceReport, SpaceReports
-from twistedetcd.server.storage.usage import UNMEASURED, UsageEstimator
+from twistedetcd.server.space.autodefrag import AutoDefragmentation
+from twistedetcd.server.space.space_policy import Demand, Remedies, SpaceState, decide
+from twistedetcd.server.space.space_reports import SpaceReport, SpaceReports
+from twistedetcd.server.space.usage import UNMEASURED, UsageEstimator
 from twistedetcd.server.wait import DeferredWaiter
 from twistedetcd.util.timer import Timer
 

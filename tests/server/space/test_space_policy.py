@@ -5,8 +5,8 @@ from math import inf
 from twisted.trial.unittest import SynchronousTestCase
 
 from twistedetcd.mvcc.sizes import RecordSizes
-from twistedetcd.server.storage import space_policy
-from twistedetcd.server.storage.space_policy import Decision, Demand, Remedies, SpaceState
+from twistedetcd.server.space import space_policy
+from twistedetcd.server.space.space_policy import Decision, Demand, Remedies, SpaceState
 
 MIB = 1024 * 1024
 HAS_SPACE, MAKING_SPACE, FULL = SpaceState
@@ -177,7 +177,8 @@ class SpacePolicyTests(SynchronousTestCase):
         self.assertEqual({row: space_policy.has_much_free_space(*row) for row in SHRINK_TABLE}, SHRINK_TABLE)
 
     def test_each_threshold_decides_a_row(self):
-        thresholds = {name for name in vars(space_policy) if name.isupper()}
+        thresholds = {name for name in vars(space_policy) if name.isupper() and not name.endswith("_ROWS")}
+        thresholds.remove("HEADROOM_LIMIT_SHARE")  # imported as the value of START_SHARE
         self.assertEqual(thresholds, NEUTRAL_VALUES.keys() | TESTED_IN_SIMULATION)
         for name, values in NEUTRAL_VALUES.items():
             for value in values:
