@@ -1,5 +1,8 @@
 """Configurations from keyword arguments and from a file."""
 
+import copy
+import pickle
+from dataclasses import asdict
 from datetime import timedelta
 from pathlib import Path
 
@@ -16,6 +19,12 @@ class OptionTests(SynchronousTestCase):
     def test_options_declares_exactly_the_supported_flags(self):
         names = {flag.name.replace("-", "_") for flags in SUPPORTED_FLAGS.values() for flag in flags}
         self.assertEqual(names | {"address", "peers"}, set(Options.__annotations__))
+
+    def test_config_can_be_pickled_and_copied(self):
+        for options in ({}, {"address": "a", "peers": "a,b"}, {"feature_gates": "InitialCorruptCheck=true"}):
+            config = Config.from_options(data_dir="mine", **options)
+            self.assertEqual([config] * 2, [pickle.loads(pickle.dumps(config)), copy.deepcopy(config)])
+            self.assertEqual("mine", asdict(config)["data_dir"])
 
     def test_options_module_matches_the_flag_table(self):
         self.assertEqual(options_source(), OPTIONS_PATH.read_text(encoding="utf-8"), "run `make flags`")

@@ -10,7 +10,6 @@ from __future__ import annotations
 import re
 from collections.abc import Mapping
 from ipaddress import ip_address
-from types import MappingProxyType
 from typing import Any
 from urllib.parse import urlsplit
 
@@ -69,7 +68,7 @@ def validate_config_fields(fields: dict[str, Any], warnings: list[str]) -> None:
     fields["wal_dir"] = fields["wal_dir"] or None
     if fields["initial_cluster_state"] == "auto":
         _check_auto_cluster_flags(fields, warnings)
-    fields["initial_cluster"] = MappingProxyType(_initial_peer_urls_by_name(fields, warnings))
+    fields["initial_cluster"] = _initial_peer_urls_by_name(fields, warnings)
     if fields["restore_if_empty"]:
         _check_automatic_restore(fields)
 

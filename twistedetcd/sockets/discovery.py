@@ -13,7 +13,6 @@ from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from ipaddress import ip_address
 from itertools import count
-from types import MappingProxyType
 from typing import Any, NamedTuple
 from urllib.parse import urlsplit
 
@@ -286,9 +285,9 @@ class _SRVDiscovery:
         }
         return dataclasses.replace(
             config,
-            initial_cluster=MappingProxyType(
-                {name: tuple(sorted(urls)) for name, urls in sorted(self._peer_urls_by_member_name.items())}
-            ),
+            initial_cluster={
+                name: tuple(sorted(urls)) for name, urls in sorted(self._peer_urls_by_member_name.items())
+            },
             initial_advertise_peer_urls=tuple(sorted(own_urls)),
             warnings=(*config.warnings, *self._discovery_warnings),
         )

@@ -13,7 +13,6 @@ import struct
 from collections.abc import Callable, Iterable
 from fcntl import ioctl
 from ipaddress import IPv4Address
-from types import MappingProxyType
 
 from twisted.logger import Logger
 
@@ -57,7 +56,7 @@ def with_advertise_address(config: Config, detect_host: Callable[[], str]) -> Co
     log_event(_log.info, "detected default host for advertise", host=host)
     listening = address(config.listen_peer_urls[0])
     urls = (f"{'https' if listening.tls else 'http'}://{host}:{listening.port}",)
-    cluster = MappingProxyType({config.name: urls}) if listed_urls else config.initial_cluster
+    cluster = {config.name: urls} if listed_urls else config.initial_cluster
     return dataclasses.replace(
         config,
         initial_advertise_peer_urls=urls,

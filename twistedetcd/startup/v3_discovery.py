@@ -13,7 +13,6 @@ import re
 from collections.abc import Sequence
 from itertools import islice
 from posixpath import normpath
-from types import MappingProxyType
 from typing import Any
 
 from twisted.internet.defer import Deferred
@@ -249,9 +248,7 @@ class _DiscoveryRegistration:
         log_event(_log.info, "discovery joined cluster successfully", cluster=",".join(values))
         return dataclasses.replace(
             self._config,
-            initial_cluster=MappingProxyType(
-                {name: tuple(sorted(urls_by_name[name])) for name in sorted(urls_by_name)}
-            ),
+            initial_cluster={name: tuple(sorted(urls_by_name[name])) for name in sorted(urls_by_name)},
             initial_cluster_token=self._config.discovery_token,
         )
 
