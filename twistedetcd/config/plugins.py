@@ -7,10 +7,12 @@ Plugins are discovered through Twisted's plugin system; there is no hard-coded l
 from __future__ import annotations
 
 from collections.abc import Mapping
+from functools import cache
 from typing import Any
 
 from twisted.plugin import getPlugins
 
+import twisted.plugins
 from twistedetcd.errors import ConfigError
 from twistedetcd.interfaces import (
     IApplierFactory,
@@ -31,7 +33,21 @@ PLUGIN_FLAGS = {
 
 
 def installed_plugins(interface: Any) -> dict[str, Any]:
-    """Return all installed plugins that provide an interface, by name."""
+    """
+    Return all installed plugins that provide an interface, by name.
+
+    They are looked up once, because a reinstallation may remove their files while a member runs.
+    """
+    return _loaded_plugins(interface, tuple(twisted.plugins.__path__))
+
+
+@cache
+def _loaded_plugins(interface: Any, search_path: tuple[str, ...]) -> dict[str, Any]:
+    """Cache by ``search_path`` too, which an application may extend before it starts another member."""
+    return _scan_plugins(interface)
+
+
+def _scan_plugins(interface: Any) -> dict[str, Any]:
     return {
         entry.name: entry.plugin if isinstance(entry, LazyPlugin) else entry
         for entry in getPlugins(interface)
@@ -55,6 +71,8 @@ def select_plugin(flag: str, spec: str) -> tuple[Any, dict[str, Any]]:
     name, _, settings = spec.partition(":")
     interface, kind = PLUGIN_FLAGS[flag]
     installed = installed_plugins(interface)
+    if name not in installed:  # It may have been installed since; the loaded plugins stay as they are.
+        installed.update(_scan_plugins(interface) | installed)
     if name not in installed:
         names = ", ".join(sorted(installed)) or "none"
         raise ConfigError(f"unknown {kind} {name!r}; available: {names}")
