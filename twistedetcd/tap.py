@@ -1,5 +1,5 @@
 """
-The twistd plugin, which also applies the process-wide settings of a standalone member.
+The plugin for twistd and twist, which also applies the process-wide settings of a standalone member.
 
 ``twistd etcd FLAGS`` passes the raw flags to `twistedetcd.config.parse`.  Garbage collection, logging,
 signals, the exit status and systemd notifications are handled here, because an application that embeds
@@ -156,14 +156,15 @@ class StandaloneProcess(MultiService):
 
     Args:
         own_log: Whether to log in etcd's format instead of using twistd's log.
-        twistd: The options of twistd, if it runs the process.
+        twistd: The options of twistd or twist, if one runs the process.
     """
 
     def __init__(self, own_log: bool, twistd: Any = None) -> None:
         super().__init__()
         self._uses_etcd_log_format = own_log
-        self._twistd_options = twistd
-        self._twistd_startup_status = StartupStatusReporter(twistd or {})
+        self._is_run_by_twist = _is_twist(twistd)
+        self._twistd_options = None if self._is_run_by_twist else twistd
+        self._twistd_startup_status = StartupStatusReporter(self._twistd_options or {})
         self._log_buffers: list[LogBuffer[Any]] = []
         self._log_observer: ILogObserver | None = None
         self._is_ready = False
@@ -181,7 +182,7 @@ class StandaloneProcess(MultiService):
 
     def _start_buffering_log_outputs(self) -> None:
         """Keep log destinations from blocking the reactor, including those that twistd has set up."""
-        if isinstance(self._twistd_options, TwistedOptions):
+        if self._is_run_by_twist or isinstance(self._twistd_options, TwistedOptions):
             for other in get_log_observers(globalLogPublisher):
                 if other is not self._log_observer:
                     buffered = BufferedLogObserver("twistd", other)
@@ -200,7 +201,11 @@ class StandaloneProcess(MultiService):
     def startService(self) -> None:
         from twisted.internet import reactor
 
-        self._start_buffering_log_outputs()
+        clock: Any = reactor
+        if self._is_run_by_twist:  # It opens its log only after it has started the service.
+            clock.callWhenRunning(self._start_buffering_log_outputs)
+        else:
+            self._start_buffering_log_outputs()
         yielding.is_standalone_process = True
         tune_allocator()
         use_monotonic_clock()
@@ -209,7 +214,6 @@ class StandaloneProcess(MultiService):
         dump_threads_on_sigquit()
         ignore_signals()
         system.increase_descriptor_limit()
-        clock: Any = reactor
         self._systemd_notifier.start(clock)
         self._systemd_notifier.extend_start_timeout()
         if os.getpid() != 1:  # PID 1 would never receive the signal; it keeps the handler from `launcher`
@@ -263,7 +267,7 @@ class MemberProcess(StandaloneProcess):
     Args:
         config: The member's configuration.
         own_log: Whether to log in etcd's format instead of using twistd's log.
-        twistd: The options of twistd, if it runs the process.
+        twistd: The options of twistd or twist, if one runs the process.
     """
 
     def __init__(self, config: Config, own_log: bool, twistd: Any = None) -> None:
@@ -374,7 +378,7 @@ class GatewayProcess(StandaloneProcess):
     Args:
         config: The gateway's configuration.
         own_log: Whether to log in etcd's format instead of using twistd's log.
-        twistd: The options of twistd, if it runs the process.
+        twistd: The options of twistd or twist, if one runs the process.
     """
 
     def __init__(self, config: GatewayConfig, own_log: bool, twistd: Any = None) -> None:
@@ -384,6 +388,11 @@ class GatewayProcess(StandaloneProcess):
 
         super().__init__(own_log, twistd)
         GatewayService(config, reactor, exit_with_failure, on_ready=self.mark_ready).setServiceParent(self)
+
+
+def _is_twist(runner_options: Any) -> bool:
+    """Return whether these are the options of ``twist``, whose class is private, and not of ``twistd``."""
+    return runner_options is not None and "logFile" in runner_options
 
 
 def _twistd_log_path(twistd: Any) -> str | None:
@@ -548,14 +557,16 @@ def makeService(options: Options) -> IService:
 
 def _build_process(options: Options) -> StandaloneProcess:
     twistd: Any = options.parent
-    path = _twistd_log_path(twistd)
-    own_log = path is None
+    is_twist = _is_twist(twistd)
+    path = None if is_twist else _twistd_log_path(twistd)
+    own_log = path is None and not is_twist
     if options.gateway is not None:
         return GatewayProcess(options.gateway, own_log, twistd)
     config = options.config
     if options.has_log_flags and twistd:
-        if twistd.get("logger") or (twistd.get("syslog") and not own_log):
-            warning = "--log-level, --log-format and --log-outputs are ignored with --logger or --syslog"
+        if is_twist or twistd.get("logger") or (twistd.get("syslog") and not own_log):
+            cause = "twist: put its own logging options before 'etcd'" if is_twist else "--logger or --syslog"
+            warning = f"--log-level, --log-format and --log-outputs are ignored with {cause}"
             config = replace(config, warnings=(*config.warnings, warning))
         else:
             own_log = path != "-" or bool(twistd["nodaemon"])  # twistd refuses stdout for a daemon

@@ -65,6 +65,10 @@ class BlockedLogTests(SynchronousTestCase):
         self.assert_serves_and_exits(script("twistd"), "-n", "--logfile=-", "etcd")
 
     @if_long
+    def test_full_log_pipe_does_not_block_a_member_under_twist(self):
+        self.assert_serves_and_exits(script("twist"), "--log-format=text", "etcd")
+
+    @if_long
     def test_exit_waits_a_bounded_time_to_write_the_fatal_message_to_a_full_log_pipe(self):
         """A reader that resumes late still gets the message."""
         self.is_full_at_start = True

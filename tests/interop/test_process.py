@@ -95,6 +95,28 @@ class LifecycleTests(ProcessCase):
         wait_until(lambda: not pid_file.exists(), "the daemon to end", log)
         self.assertNotIn("Traceback", log.read_text())
 
+    def test_twist_runs_a_member_with_its_own_log(self) -> None:
+        log = Path(self.mktemp()).absolute()
+        server = self.make(script("twist"), f"--log-file={log}", "--log-format=text", "etcd")
+        server.run("--log-level=error")
+        wait_until(
+            lambda: log.exists() and b"serving client traffic" in log.read_bytes(),
+            "the member to serve",
+            server.log,
+        )
+        server.call(PUT, PutRequest(key=b"a", value=b"1"))
+        self.assertEqual(-signal.SIGTERM, server.stop(signal.SIGTERM))
+        for text in ("are ignored with twist", "closed etcd server"):
+            self.assertEqual(1, log.read_text().count(text), text)
+        self.assertNotIn("Traceback", log.read_text())
+
+    def test_twist_reports_why_a_member_cannot_start(self) -> None:
+        server = self.make(script("twist"), "etcd")
+        self.assertEqual(1, server.run("--backend=nosql").wait(END_SECONDS_MAX))
+        server.process = None
+        self.assertIn("unknown backend 'nosql'", server.log.read_text())
+        self.assertNotIn("Traceback", server.log.read_text())
+
     def test_twistd_daemon_that_cannot_start_reports_it_and_leaves_no_pid_file(self) -> None:
         pid_file, log = Path(self.mktemp()).absolute(), Path(self.mktemp()).absolute()
         server = self.make(script("twistd"), f"--pidfile={pid_file}", f"--logfile={log}", "etcd")
