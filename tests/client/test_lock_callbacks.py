@@ -5,8 +5,10 @@ from contextvars import Context
 
 from twisted.internet.defer import Deferred, DeferredList, inlineCallbacks, maybeDeferred
 from twisted.internet.task import deferLater
+from twisted.logger import formatEvent
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.logs import captured_logs
 from twistedetcd import errors, prefix
 from twistedetcd.client.lease import LEASE_REVOKE_RPC_PATH
 from twistedetcd.pb.rpc_pb2 import LeaseRevokeRequest
@@ -30,6 +32,23 @@ class LockCallbackTests(ClusterMixin, SynchronousTestCase):
 
     def revoke_unnoticed(self, held):
         return self.client.call(LEASE_REVOKE_RPC_PATH, LeaseRevokeRequest(ID=held.lease.id))
+
+    def test_release_warns_only_if_it_leaves_this_object_holding_the_lock(self):
+        def warns():
+            with captured_logs() as events:
+                self.result(self.lock.release())
+            return any("held.release()" in formatEvent(event) for event in events)
+
+        other = self.result(self.client.lock("L", 3).acquire())
+        self.assertFalse(self.result(self.lock.try_acquire()))
+        self.assertFalse(warns())
+        self.result(other.release())
+        held = self.result(Context().run(self.lock.acquire))
+        self.assertEqual((True, [held.key]), (warns(), self.keys()))
+        self.result(held.release())
+        self.assertEqual((False, []), (warns(), self.keys()))
+        self.result(self.lock.acquire())
+        self.assertEqual((False, []), (warns(), self.keys()))
 
     def test_holder_releases_while_a_caller_that_timed_out_waits_to_retry(self):
         def request():

@@ -206,7 +206,8 @@ class Lock:
 
         The lock recognizes a task by its `contextvars` context:
 
-        - If the task's attempt failed or is still waiting, or its lock was lost, this does nothing.
+        - If the task's attempt failed or is still waiting, or its lock was lost, this does nothing.  It
+          logs a warning if this object holds the lock through another acquisition.
         - A task that made no attempt acts for the one that started it or, if that made none either, releases
           the current holder's acquisition.  So does `asyncio.to_thread`, which copies the context each time.
         - If the call could mean either a lost acquisition or the current one, it releases nothing and
@@ -222,7 +223,9 @@ class Lock:
         """
         require_reactor_thread(self._client.clock)
         is_known, held = self._callbacks.own_acquisition()
-        if not is_known:
+        if is_known:
+            self._ownership.warn_if_lock_stays_held(held)
+        else:
             held = self._ownership.choose_for_release()
         return held.release() if held else succeed(None)
 

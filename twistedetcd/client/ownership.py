@@ -18,6 +18,8 @@ from types import FrameType
 from typing import TYPE_CHECKING, Generic, TypeVar
 from weakref import WeakKeyDictionary
 
+from twisted.logger import Logger
+
 if TYPE_CHECKING:
     from twistedetcd.client.lock import HeldLock
 
@@ -25,6 +27,7 @@ AMBIGUOUS_OWNER_MESSAGE = (
     "cannot tell which acquisition of the lock {name!r} to release, because an earlier one was lost or its "
     "block is still open; nothing was released: use run(), or the HeldLock that acquire() returns"
 )
+_log = Logger()
 SlotT = TypeVar("SlotT")
 _CONTEXT_MANAGER_METHODS = ("__enter__", "__exit__", "__aenter__", "__aexit__")
 
@@ -153,7 +156,21 @@ class LockOwnership:
                     # Count this call against a lost acquisition, so that the last release frees the lock.
                     self._acquisitions.remove(outstanding[0])
                     raise RuntimeError(AMBIGUOUS_OWNER_MESSAGE.format(name=self._lock_name))
-            return self.current()
+            held = self.current()
+        self.warn_if_lock_stays_held(held)
+        return held
+
+    def warn_if_lock_stays_held(self, chosen: HeldLock | None) -> None:
+        """Log a warning if a ``release()`` that refers to ``chosen`` leaves this object holding the lock."""
+        with self._mutex:
+            latest = self._acquisitions[-1][1] if self._acquisitions else None
+        if latest is not None and latest is not chosen and not (latest.is_released or latest.is_lost):
+            _log.warn(
+                "release() left the lock {name!r} held, because another task, thread or helper acquired it; "
+                "to release a specific acquisition, keep the result of lock.acquire() as `held`, and call "
+                "held.release()",
+                name=self._lock_name,
+            )
 
     def enter_block(self, frame: FrameType, held: HeldLock) -> None:
         """Record that ``frame`` entered a block that acquired ``held``."""
