@@ -13,6 +13,7 @@ from twisted.web.client import Agent, readBody
 
 from tests.manual import programs
 from tests.service.support import config_of
+from twistedetcd import EtcdService
 from twistedetcd.client.channel import connect
 from twistedetcd.errors import StoppedError
 from twistedetcd.testing.cluster import SimulatedCluster
@@ -55,7 +56,7 @@ class EmbeddingTests(TestCase):
 
     @inlineCallbacks
     def test_embedding_docs_example_increments_its_counter_on_each_http_request(self) -> Any:
-        [program] = programs("embedding.md")
+        program, _ = programs("embedding.md")
         names: dict[str, Any] = {}
         config = config_of(self.mktemp())
         with mock.patch("twistedetcd.Config.from_options", return_value=config):
@@ -70,3 +71,20 @@ class EmbeddingTests(TestCase):
             response = yield Agent(reactor).request(b"GET", b"http://127.0.0.1:%d/visits" % port)
             body = yield readBody(response)
             self.assertEqual(b"visit %d\n" % number, body)
+
+    @inlineCallbacks
+    def test_child_service_of_the_member_can_write_while_it_stops(self) -> Any:
+        names: dict[str, Any] = {}
+        config = config_of(self.mktemp())
+        with mock.patch("twistedetcd.Config.from_options", return_value=config):
+            exec(compile("\n".join(programs("embedding.md")), "visits.tac", "exec"), names)
+        application = IService(names["application"])
+        application.startService()
+        yield names["etcd"].ready
+        yield application.stopService()
+        restarted = EtcdService(config)
+        restarted.startService()
+        self.addCleanup(restarted.stopService)
+        yield restarted.ready
+        response = yield restarted.client.range(b"status")
+        self.assertEqual([b"stopped"], [one.value for one in response.kvs])
