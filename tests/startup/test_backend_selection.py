@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
 import signal
 from collections.abc import Callable
@@ -12,8 +13,10 @@ from unittest import mock
 
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.examples import install_plugins
 from twistedetcd.backends import berkeleydb
 from twistedetcd.backends.lmdb import LMDBBackend
+from twistedetcd.config.plugins import select_plugin
 from twistedetcd.errors import BackendError, MemberError, StoreInDoubtError
 from twistedetcd.files import copies, removal
 from twistedetcd.files.store_directory import StoreDirectory
@@ -302,3 +305,45 @@ class UnusableLibraryTests(SynchronousTestCase):
         with mock.patch("lmdb.version", return_value=(1, 0, 2)):
             self.assertRaisesRegex(BackendError, "needs LMDB 0.9", open_backend, "lmdb", directory)
         self.assertEqual([], os.listdir(directory))
+
+
+class FirstPluginStoreTests(SynchronousTestCase):
+    def setUp(self):
+        install_plugins(self)
+        self.factory, _ = select_plugin("--backend", "sqlite")
+        self.make_directory()
+
+    def make_directory(self):
+        self.path = self.mktemp()
+        os.mkdir(self.path)
+
+    def test_first_store_has_its_own_directory_whichever_sync_failed_before(self):
+        for call in range(1, 10):
+            self.make_directory()
+            with syncing_with(failing_fsync(call, 1000)), contextlib.suppress(BackendError):
+                open_backend("sqlite", self.path).close()
+            open_backend("sqlite", self.path).close()
+            self.assertEqual(["backend", "store-1"], sorted(os.listdir(self.path)))
+
+    def test_defragmentation_removes_all_files_of_the_first_store(self):
+        backend = open_backend("sqlite", self.path)
+        Path(self.path, "store-1", "000001.table").touch()
+        defragment_offline(backend, ReplacementStore("sqlite", self.path)).close()
+        self.assertEqual([], list(Path(self.path).rglob("*.table")))
+
+    def test_store_of_an_earlier_release_opens_in_place_with_or_without_its_marker(self):
+        with closing(self.factory.open(self.path)) as backend:
+            backend.write({b"key": {b"k": b"v"}})
+        for _ in range(2):
+            with closing(open_backend("sqlite", self.path)) as backend, closing(backend.read()) as view:
+                self.assertEqual(b"v", view.get(b"key", b"k"))
+
+    def test_backend_that_refuses_to_open_leaves_the_directory_empty(self):
+        with mock.patch.object(self.factory, "open", side_effect=BackendError("no library")):
+            self.assertRaises(BackendError, open_backend, "sqlite", self.path)
+        self.assertEqual([], os.listdir(self.path))
+
+    def test_backend_that_proves_volatile_leaves_no_marker(self):
+        with mock.patch.object(self.factory, "open", select_plugin("--backend", "memory")[0].open):
+            open_backend("sqlite", self.path).close()
+        self.assertEqual([], os.listdir(self.path))

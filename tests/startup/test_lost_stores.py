@@ -200,7 +200,16 @@ class SubdirectoryLayoutTests(LostStoreTestsMixin, ServiceCase):
 class BerkeleyDBTests(LostStoreTestsMixin, ServiceCase):
     skip = "needs berkeleydb" if berkeleydb.db is None else None
     backend = "berkeleydb"
+    file_name = f"store-1/{berkeleydb.BERKELEYDB_FILE_NAME}"
+
+
+class TopLevelBerkeleyDBTests(BerkeleyDBTests):
+    """The layout of releases before 0.6.0."""
+
     file_name = berkeleydb.BERKELEYDB_FILE_NAME
+
+    def prepare_layout(self):
+        (self.snap / "backend").write_text("berkeleydb\n")
 
 
 class RestoredMemberTests(UtlCase):

@@ -74,8 +74,9 @@ class LMDBTests(SynchronousTestCase):
     def test_path_of_a_store_that_a_start_has_installed_is_not_reused(self):
         """Version 2 of the lmdb package refuses a path that it has open, even after a rename."""
         self.patch(replacement, "_subdirectory_number_counter", count(1))
+        active = set(self.directory.subdirectories())
         self.receive()
-        [first] = self.directory.subdirectories()
+        [first] = set(self.directory.subdirectories()) - active
         self.patch(replacement, "_subdirectory_number_counter", count(1))  # a new process
         store = self.find()
         with closing(store.open()):

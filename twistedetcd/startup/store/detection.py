@@ -1,14 +1,16 @@
 """
 Works out from the marker file and the files present which store a directory holds.
 
-A backend starts in ``member/snap``. Defragmentation moves it to ``member/snap/store-1`` and so on; the marker
-file names the plugin and that subdirectory. LMDB is the exception, unless an earlier release created the
-directory: its file is always ``member/snap/db``, where tools expect etcd's database.
+A backend starts in ``member/snap/store-1``, or in ``member/snap`` itself before 0.6.0. Defragmentation moves
+it to the next subdirectory; the marker file names the plugin and that subdirectory. LMDB is the exception,
+unless an earlier release created the directory: its file is always ``member/snap/db``, where tools expect
+etcd's database.
 """
 
 from __future__ import annotations
 
 import os
+import re
 from contextlib import suppress
 
 from twistedetcd.backends.lmdb import LMDB_FILE_NAME, is_lmdb_file
@@ -22,6 +24,7 @@ from twistedetcd.snap.bbolt.pages import MAGIC as BBOLT_MAGIC
 
 ETCD_STORE_NAME = "etcd"
 """The value in the backend marker file meaning that ``db`` is Go etcd's and all other stores are obsolete."""
+_NON_STORE_NAME_PATTERN = re.compile(r".*\.(snap|snap\.db|tmp|broken)|db\.etcd-\d+|store-\d+|lost\+found")
 
 
 def read_active_store_marker(directory: StoreDirectory) -> StoreLocation | None:
@@ -64,11 +67,18 @@ def check_store_marker_not_missing(directory: StoreDirectory) -> None:
     Creating a new store would cause the existing one to be removed.
     """
     for name in directory.subdirectories():
+        if not directory.files.list(directory.child(name)):
+            continue  # The first start was interrupted before it wrote the marker.
         raise MemberError(
             f"{directory.path} has a store in {name}, but no file {BACKEND_MARKER_FILE_NAME} "
             "naming its backend; create it "
             f"with a line such as: lmdb {name}"
         )
+
+
+def has_unmarked_store(directory: StoreDirectory) -> bool:
+    """Return whether a directory without a marker has files that may be an earlier release's first store."""
+    return not all(map(_NON_STORE_NAME_PATTERN.fullmatch, directory.files.list(directory.path)))
 
 
 def has_top_level_lmdb_store(directory: StoreDirectory) -> bool:

@@ -265,6 +265,9 @@ def _ignoring_sigint() -> Iterator[None]:
 
 def activate_staged_store(directory: StoreDirectory) -> None:
     """Make the closed store in ``directory.staged_store_path`` the active one."""
+    active = read_active_store_marker(directory)
+    if active is not None and active.subdirectory in directory.subdirectories():
+        return  # An interrupted start has moved the store, but not removed the staging directory.
     staging = StoreDirectory(directory.staged_store_path, directory.files)
     location = read_active_store_marker(staging)
     if location is None:
@@ -277,7 +280,8 @@ def activate_staged_store(directory: StoreDirectory) -> None:
         directory.rename_into_directory(staging.database, DATABASE_FILE)
     else:
         directory.write_backend_marker(StoreLocation(location.name, subdirectory_name(1)))
-        directory.rename_into_directory(staging.path, subdirectory_name(1))
+        source = staging.child(location.subdirectory) if location.subdirectory else staging.path
+        directory.rename_into_directory(source, subdirectory_name(1))
 
 
 def activate_staged_etcd_database(directory: StoreDirectory) -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 from contextlib import closing
+from typing import Any
 
 from twisted.logger import Logger
 
@@ -13,6 +14,7 @@ from twistedetcd.errors import BackendError, MemberError
 from twistedetcd.files.store_directory import (
     StoreDirectory,
     StoreLocation,
+    subdirectory_name,
 )
 from twistedetcd.interfaces import IBackend, IBackendFactory
 from twistedetcd.server.bootstrap import read_consistent_index
@@ -20,6 +22,7 @@ from twistedetcd.startup.store.detection import (
     check_store_marker_not_missing,
     has_etcd_database,
     has_top_level_lmdb_store,
+    has_unmarked_store,
     read_active_store_marker,
     store_path,
 )
@@ -69,7 +72,12 @@ def open_backend(spec: str, snap_dir: str, free_bytes_max: int = 0) -> IBackend:
         ):
             _create_lmdb(spec, directory)
             location = StoreLocation("lmdb")
-        backend = IBackend(factory.open(path, **options))
+        backend = None
+        if location is None and getattr(factory, "durable", True) and not has_unmarked_store(directory):
+            backend = _create_in_subdirectory(factory, options, directory)
+            location = read_active_store_marker(directory)
+        if backend is None:
+            backend = IBackend(factory.open(path, **options))
         try:
             if location != read_active_store_marker(directory) or (location is None and backend.durable):
                 directory.write_backend_marker(location or StoreLocation(factory.name))
@@ -107,6 +115,43 @@ def _create_lmdb(spec: str, directory: StoreDirectory) -> None:
             replacement.make_active()
     finally:
         replacement.discard()
+
+
+def _create_in_subdirectory(
+    factory: Any, options: dict[str, Any], directory: StoreDirectory
+) -> IBackend | None:
+    """
+    Create a first store in its own directory, where its files cannot be confused with the server's.
+
+    The marker is written while that directory is empty.  A crash therefore leaves neither a marker without
+    its directory nor a store without a marker, both of which the next start would refuse.
+
+    Returns:
+        The backend; ``None`` if it proves to be volatile, which its factory need not declare.
+    """
+    location = StoreLocation(factory.name, subdirectory_name(1))
+    path = directory.child(location.subdirectory)
+    directory.files.make_directory(path)
+    directory.sync()
+    directory.write_backend_marker(location)
+    try:
+        backend = IBackend(factory.open(path, **options))
+    except Exception:
+        if not os.listdir(path):  # After a refusal, the marker would keep other backends out.
+            directory.write_backend_marker(None)
+            directory.discard(path)
+        raise
+    if not backend.durable:
+        backend.close()
+        directory.write_backend_marker(None)
+        directory.discard(path)
+        return None
+    try:
+        directory.sync_subdirectory(path)  # A backend need not sync its names.
+    except BaseException:
+        backend.close()
+        raise
+    return backend
 
 
 def find_active_store(directory: StoreDirectory) -> StoreLocation | None:
