@@ -35,7 +35,7 @@ CLUSTER = b"cluster"
 
 CLUSTER_VERSION = b"clusterVersion"  # text, "3.6.0"
 DOWNGRADE_INFO_KEY = b"downgrade"  # JSON, {"target-version":"3.5.0","enabled":true}
-REQUIRED_APPLIERS_KEY = b"appliers"  # text in --applier syntax; a twistedetcd extension
+REQUIRED_APPLIERS_KEY = b"appliers"  # see cluster.appliers; a twistedetcd extension
 
 LEASE = b"lease"
 """Bucket owned by lease: lease ID, 8 bytes big-endian → ``leasepb.Lease``."""

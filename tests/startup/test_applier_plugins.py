@@ -5,14 +5,19 @@ from __future__ import annotations
 from types import SimpleNamespace
 from typing import Any
 
+from twisted.logger import LogLevel
 from twisted.trial.unittest import SynchronousTestCase
 from zope.interface import implementer
 
+from tests.apply.uppercase import Uppercase, quiet_txn
+from tests.logs import captured_logs
 from twistedetcd.apply import request as kinds
+from twistedetcd.apply.alarmed import NoSpaceApplier
 from twistedetcd.apply.chain import chain
 from twistedetcd.apply.request import PlainPut, Request, RequestEncoder
-from twistedetcd.apply.txn import PUT, Transaction
-from twistedetcd.errors import EmptyKeyError, MemberError
+from twistedetcd.apply.txn import PUT, Transaction, requests_in
+from twistedetcd.cluster.appliers import AgreedAppliers
+from twistedetcd.errors import EmptyKeyError, MemberError, NoSpaceError
 from twistedetcd.interfaces import IApplier
 from twistedetcd.pb.rpc_pb2 import DeleteRangeRequest, PutRequest, RequestOp, TxnRequest
 from twistedetcd.raft.types import Entry
@@ -93,3 +98,62 @@ class ApplierPluginTests(SynchronousTestCase):
             self.assertIn("plugin 'broken' failed on log entry 42 (put): ZeroDivisionError", str(error))
             self.assertEqual(1, len(self.flushLoggedErrors(ZeroDivisionError)))
             self.assertRaises(EmptyKeyError, run, apply, EmptyKeyError())
+
+
+@implementer(IApplier)
+class Postponed:
+    """Calls the next applier only in its second slice."""
+
+    def __init__(self, next_applier):
+        self.next_applier = next_applier
+
+    def apply(self, request, context):
+        yield
+        result = self.next_applier.apply(request, context)
+        return result if isinstance(result, bytes) else (yield from result)
+
+
+class ContractTests(SynchronousTestCase):
+    def install(self, link, changes_results):
+        factory = SimpleNamespace(name="mine", changes_results=changes_results, link=link)
+        self.patch(applier_plugins, "select_plugin", lambda flag, word: (factory, {}))
+        self.plugins = applier_plugins.ApplierPlugins("mine")
+
+    def apply(self, store, agreed):
+        applier = Postponed(chain(store, self.plugins.applier_wrappers(agreed.to_text())))
+        self.request = Request(kinds.TXN, quiet_txn(b"k"))
+        run_to_completion(applier.apply(self.request, Entry(1, 42)))
+
+    def test_rewrites_take_effect_in_any_slice_but_only_for_a_declared_plugin_after_the_switch(self):
+        for link in (Uppercase, lambda following: Postponed(Uppercase(following))):
+            for agreed, expected in [
+                (AgreedAppliers(), b"quiet"),
+                (AgreedAppliers("mine"), b"quiet"),
+                (AgreedAppliers("mine", True), b"QUIET"),
+            ]:
+                self.install(link, changes_results=bool(agreed.plugins))
+                self.apply(store := Recorder(), agreed)
+                self.assertEqual([expected], [put.value for put in requests_in(*store.seen[0][:2])])
+
+    def test_store_does_not_see_a_late_change_before_the_switch(self):
+        self.install(Recorder, changes_results=True)
+        self.apply(store := Recorder(), AgreedAppliers("mine"))
+        self.request.message.success[0].request_put.value = b"late"
+        self.assertEqual([b"quiet"], [put.value for put in requests_in(*store.seen[0][:2])])
+
+    def test_undeclared_rejection_is_logged_once(self):
+        for link in (NoSpaceApplier, lambda following: Postponed(NoSpaceApplier(following))):
+            self.install(link, changes_results=False)
+            with captured_logs() as events:
+                for _ in range(2):
+                    self.assertRaises(NoSpaceError, self.apply, Recorder(), AgreedAppliers())
+            self.assertEqual(
+                [("mine", LogLevel.error)], [(one["plugin"], one["log_level"]) for one in events]
+            )
+            self.assertEqual(1, len(self.plugins.warnings()))
+
+    def test_plugin_is_not_blamed_for_a_rejection_by_the_store(self):
+        self.install(Recorder, changes_results=False)
+        for store in (NoSpaceApplier(Recorder()), Postponed(NoSpaceApplier(Recorder()))):
+            self.assertRaises(NoSpaceError, self.apply, store, AgreedAppliers())
+        self.assertEqual([], self.plugins.warnings())

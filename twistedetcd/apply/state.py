@@ -90,14 +90,14 @@ def build_applier_chain(
         state: The state that the chain changes.
         header: Encodes the headers of responses.
         compact: Receives the revision and the physical work of each compaction.
-        plugins: Returns the plugins named in ``--applier`` syntax.
+        plugins: Returns the plugins for the text of a `twistedetcd.cluster.appliers.AgreedAppliers`.
         observers: Returns this member's own interceptors, which must not change any result.
     """
     store = StoreApplier(state.store, state.lessor, state.cluster, state.auth, state.alarms, header, compact)
 
     def interceptors() -> list[ApplierWrapper]:
         enforcing = alarm_and_auth_interceptors(state.alarms, state.auth, state.lessor)
-        return [*enforcing, *observers(), *plugins(state.cluster.appliers)]
+        return [*enforcing, *observers(), *plugins(state.cluster.agreed_appliers.to_text())]
 
     chain = ApplierChain(store, interceptors)
     for listeners in (state.alarms.on_changed, state.auth.on_changed, state.cluster.on_appliers_changed):

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Callable, Iterator, Sequence
+from contextvars import ContextVar
 from operator import attrgetter, eq, gt, lt, ne
 from typing import Any, NamedTuple
 
@@ -184,15 +185,40 @@ def messages(request: ClientRequest) -> Iterator[Any]:
         yield item.message() if isinstance(item, PlainPut) else item
 
 
+copies_plain_puts: ContextVar[bool] = ContextVar("copies_plain_puts", default=False)
+"""
+Whether `requests_in` yields copies of a transaction's plain puts, as it did before 0.6.0.
+
+It is set around each call of a plugin.  It cannot be an argument, because existing plugins do not pass one.
+"""
+
+
 def requests_in(kind: str, message: Any) -> Iterator[Any]:
     """
     Yield a committed request itself or, for a transaction, each compare and operation.
+
+    An applier that declares ``changes_results`` may change them in place, before it passes the request on.
 
     Args:
         kind: The request's field name in ``InternalRaftRequest``.
         message: The request, which may already be unpacked.
     """
-    return messages(ensure_unpacked_txn(message) if kind == "txn" else message)
+    if kind != "txn":
+        return messages(message)
+    if isinstance(message, Transaction) or copies_plain_puts.get():
+        return messages(ensure_unpacked_txn(message))
+    return iter(list(_submessages(message)))  # The caller may add operations while it iterates.
+
+
+def _submessages(request: TxnRequest) -> Iterator[Message]:
+    """Like `requests`, but yield the parts of the protobuf message itself."""
+    yield from request.compare
+    for operation in request.success[:] + request.failure[:]:
+        kind = operation.WhichOneof("request")
+        if kind == TXN:
+            yield from _submessages(operation.request_txn)
+        elif kind is not None:
+            yield getattr(operation, kind)
 
 
 def _unpack_operations(operations: Sequence[RequestOp], operations_max: int) -> Sequence[Operation]:

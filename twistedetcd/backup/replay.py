@@ -26,7 +26,7 @@ COMPACT_EVERY = 500_000
 """Entries between physical compactions.  Each visits every key, and none changes a request's result."""
 
 PluginLoader = Callable[[str], Sequence[ApplierWrapper]]
-"""Loads the plugins named in ``--applier`` syntax, or raises `BackupError`."""
+"""Loads the plugins that the cluster has recorded, or raises `BackupError`."""
 
 
 class ReplayGoal(NamedTuple):

@@ -6,6 +6,7 @@ import json
 from collections.abc import Callable
 from typing import cast
 
+from twistedetcd.cluster.appliers import AgreedAppliers
 from twistedetcd.cluster.member import Member, cluster_id, member_id
 from twistedetcd.cluster.roster import LEARNERS_MAX, MemberRegistry
 from twistedetcd.cluster.version import NEWEST_SERVER_VERSION, Version, is_at_least
@@ -44,8 +45,8 @@ class Cluster(MemberRegistry):
         """The cluster version, such as ``3.6.0``; empty until the members agreed on one."""
         self.downgrade = ""
         """The version that the cluster is being downgraded to, such as ``3.5.0``; usually empty."""
-        self.appliers = ""
-        """The applier plugins that all members run, in ``--applier`` syntax; usually empty."""
+        self.agreed_appliers = AgreedAppliers()
+        """The applier plugins that all members run."""
         self.on_attributes_published: list[Callable[[], None]] = []
         """Called after a member has published its name and client URLs."""
         self.on_appliers_changed: list[Callable[[], None]] = []
@@ -140,14 +141,19 @@ class Cluster(MemberRegistry):
             CLUSTER, DOWNGRADE_INFO_KEY, json.dumps(fields, separators=(",", ":")).encode()
         )
 
+    @property
+    def appliers(self) -> str:
+        """The applier plugins that all members run, in ``--applier`` syntax; usually empty."""
+        return self.agreed_appliers.plugins
+
     def set_appliers(self, appliers: str) -> None:
-        """Store the applier plugins that all members must run."""
+        """Store the applier plugins that all members must run, given as `AgreedAppliers.to_text`."""
         self._write_buffer.put(CLUSTER, REQUIRED_APPLIERS_KEY, appliers.encode())
         self._set_appliers_and_notify(appliers)
 
     def _set_appliers_and_notify(self, appliers: str) -> None:
-        if appliers != self.appliers:
-            self.appliers = appliers
+        if (agreed := AgreedAppliers.from_text(appliers)) != self.agreed_appliers:
+            self.agreed_appliers = agreed
             for callback in self.on_appliers_changed:
                 callback()
 

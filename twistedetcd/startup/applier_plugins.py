@@ -3,18 +3,19 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from functools import partial
 from typing import Any
 
 from twisted.logger import Logger
-from zope.interface import implementer
 
 from twistedetcd.apply.chain import ApplierWrapper
-from twistedetcd.apply.request import PlainPut, Request, decode
-from twistedetcd.apply.txn import Transaction
+from twistedetcd.cluster.appliers import AgreedAppliers
 from twistedetcd.config.plugins import select_plugin
-from twistedetcd.errors import BackendError, ConfigError, EtcdError, MemberError
-from twistedetcd.interfaces import IApplier, Work
+from twistedetcd.errors import ConfigError, MemberError
+from twistedetcd.interfaces import IApplier
 from twistedetcd.raft.types import Entry
+from twistedetcd.server.applier_wrappers import EagerUnpacker, PluginApplier, RejectionMonitor
+from twistedetcd.server.warnings.warning_list import MemberWarning, WarningKind
 
 
 class ApplierPlugins:
@@ -28,76 +29,69 @@ class ApplierPlugins:
         ConfigError: A plugin name, option or value is invalid.
     """
 
+    _log = Logger()
+
     def __init__(self, spec: str) -> None:
         words = spec.split()
         factories = [select_plugin("--applier", word) for word in words]
         self.required_appliers_spec = " ".join(
             word for word, (factory, _) in zip(words, factories, strict=True) if factory.changes_results
         )
-        self._local_appliers = [
-            _build_applier_wrapper(*one) for one in factories if not one[0].changes_results
+        self._warnings_by_plugin: dict[str, MemberWarning] = {}
+        # No entry activates these, so there is none at which all members could start to honor their rewrites.
+        self._local_appliers: list[ApplierWrapper] = [
+            partial(
+                RejectionMonitor,
+                _build_applier_wrapper(factory, options, rewrites_txn_puts=False),
+                partial(self._report_undeclared_rejection, factory.name),
+            )
+            for factory, options in factories
+            if not factory.changes_results
         ]
 
     def applier_wrappers(self, cluster_spec: str) -> Sequence[ApplierWrapper]:
         """
-        Return the locally configured appliers, then the cluster-wide ``cluster_spec`` ones, outermost first.
+        Return the locally configured appliers, then the cluster-wide ones, outermost first.
+
+        Args:
+            cluster_spec: The text of the cluster's `AgreedAppliers`.
 
         Raises:
             MemberError: An agreed plugin is not installed.
         """
+        agreed = AgreedAppliers.from_text(cluster_spec)
         try:
-            return [
-                *self._local_appliers,
-                *(_build_applier_wrapper(*select_plugin("--applier", word)) for word in cluster_spec.split()),
+            wrappers = [
+                _build_applier_wrapper(*select_plugin("--applier", word), agreed.rewrites_txn_puts)
+                for word in agreed.plugins.split()
             ]
         except ConfigError as error:
             raise MemberError(
-                f"the cluster requires the applier plugins {cluster_spec!r}; install them on this "
+                f"the cluster requires the applier plugins {agreed.plugins!r}; install them on this "
                 f"member: {error}"
             ) from error
+        if wrappers and not agreed.rewrites_txn_puts:
+            wrappers.append(EagerUnpacker)
+        return [*self._local_appliers, *wrappers]
 
+    def warnings(self) -> list[MemberWarning]:
+        """Return a warning for each plugin that has rejected a request without ``changes_results``."""
+        return list(self._warnings_by_plugin.values())
 
-def _build_applier_wrapper(factory: Any, options: dict[str, Any]) -> ApplierWrapper:
-    return lambda next_applier: _PluginApplier(factory.name, IApplier(factory.link(next_applier, **options)))
-
-
-@implementer(IApplier)
-class _PluginApplier:
-    """Wraps a plugin's applier: passes requests as protobuf messages, and names the plugin on failure."""
-
-    _log = Logger()
-
-    def __init__(self, name: str, applier: IApplier) -> None:
-        self._name = name
-        self._plugin = applier
-
-    def apply(self, request: Request, context: Entry) -> Any:
-        message = request.message
-        if isinstance(message, Transaction):
-            request = request._replace(message=decode(context.data).message)
-        elif isinstance(message, PlainPut):
-            request = request._replace(message=message.message())
-        try:
-            result = self._plugin.apply(request, context)
-        except (EtcdError, BackendError, MemberError):
-            raise
-        except Exception as error:
-            raise self._wrap_plugin_exception(request, context, error) from error
-        return (
-            result if isinstance(result, bytes) else self._finish_incremental_apply(result, request, context)
+    def _report_undeclared_rejection(self, name: str, entry: Entry) -> None:
+        if name in self._warnings_by_plugin:
+            return  # Otherwise a client could flood the log.
+        message = (
+            f"The applier plugin {name!r} rejected log entry {entry.index} without declaring "
+            "changes_results, so members without it, and restores from a backup, apply that entry. "
+            "Set changes_results = True in its factory and restart each member, then compare the members "
+            "with `twistedetcdctl endpoint hashkv --cluster`."
         )
+        self._warnings_by_plugin[name] = MemberWarning(WarningKind.APPLIER, message, subject=name)
+        self._log.error("{detail}", detail=message, plugin=name)
 
-    def _finish_incremental_apply(self, work: Work[bytes], request: Request, entry: Entry) -> Work[bytes]:
-        try:
-            return (yield from work)
-        except (EtcdError, BackendError, MemberError):
-            raise
-        except Exception as error:
-            raise self._wrap_plugin_exception(request, entry, error) from error
 
-    def _wrap_plugin_exception(self, request: Request, entry: Entry, error: Exception) -> MemberError:
-        self._log.failure("exception in applier plugin {plugin}", plugin=self._name)
-        return MemberError(
-            f"applier plugin {self._name!r} failed on log entry {entry.index} ({request.kind}): {error!r}; "
-            "fix the plugin and restart the member, which applies the entry again"
-        )
+def _build_applier_wrapper(factory: Any, options: dict[str, Any], rewrites_txn_puts: bool) -> ApplierWrapper:
+    return lambda next_applier: PluginApplier(
+        factory.name, IApplier(factory.link(next_applier, **options)), rewrites_txn_puts
+    )

@@ -216,6 +216,7 @@ class MemberAssembly:
             self.member.warnings.sources.append(self.backups.warnings)
         if self.auto_membership is not None:
             self.member.warnings.sources.append(partial(rival_warnings, self.auto_membership.describe_rivals))
+        self.member.warnings.sources.append(self._applier_plugins.warnings)
         self.methods = self._build_grpc_methods(identity, links)
 
     def start(self) -> Deferred[None]:

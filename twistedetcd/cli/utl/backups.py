@@ -33,6 +33,7 @@ from twistedetcd.cli.utl.members import stage_member_data_dir
 from twistedetcd.cli.utl.restore import RestoreOptions, membership_from_options, restore_into_staging_dir
 from twistedetcd.cli.utl.status import compute_store_hashes
 from twistedetcd.cli.utl.stores import require_path_exists
+from twistedetcd.cluster.appliers import AgreedAppliers
 from twistedetcd.errors import BackupError, MemberError
 from twistedetcd.files.local import LocalFiles, adding_path_to_errors
 from twistedetcd.files.space import require_free_space
@@ -332,5 +333,6 @@ def _load_applier_plugins(spec: str) -> Sequence[ApplierWrapper]:
         return ApplierPlugins("").applier_wrappers(spec)
     except MemberError as error:
         raise BackupError(
-            f"install the applier plugins {spec!r} to replay the backup: {error.__cause__}"
+            f"install the applier plugins {AgreedAppliers.from_text(spec).plugins!r} "
+            f"to replay the backup: {error.__cause__}"
         ) from error

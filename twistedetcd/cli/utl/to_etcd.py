@@ -28,6 +28,7 @@ from twistedetcd.cli.utl.convert import (
 from twistedetcd.cli.utl.members import open_member_data_dir
 from twistedetcd.cli.utl.wal_conversion import rewrite_wal
 from twistedetcd.cli.utl.wal_replay import apply_wal_entries, save_raft_snapshot
+from twistedetcd.cluster.appliers import AgreedAppliers
 from twistedetcd.cluster.members import Cluster, Member
 from twistedetcd.conventions.peer_urls import is_valid_etcd_peer_url
 from twistedetcd.errors import MemberError, MemberRemovedError
@@ -120,8 +121,8 @@ def _apply_committed_entries(disk: MemberDisk) -> list[Entry]:
 
 
 def _reject_applier_plugins(appliers: str) -> Sequence[ApplierWrapper]:
-    if appliers:
-        raise MemberError(f"etcd cannot run the cluster's applier plugins: {appliers}")
+    if plugins := AgreedAppliers.from_text(appliers).plugins:
+        raise MemberError(f"etcd cannot run the cluster's applier plugins: {plugins}")
     return ()
 
 

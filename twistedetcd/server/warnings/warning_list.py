@@ -30,6 +30,7 @@ class WarningKind(StrEnum):
     STORAGE_STALLED = auto()
     DAMAGE = auto()
     RIVAL = auto()
+    APPLIER = auto()
     FAULT_TOLERANCE = auto()
     QUOTA = auto()
     DISK = auto()

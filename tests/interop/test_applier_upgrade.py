@@ -1,0 +1,115 @@
+"""An applier that rewrites transactions, in a cluster that is upgraded from release 0.5.0."""
+
+import shutil
+import subprocess
+import sys
+from contextlib import closing
+from pathlib import Path
+
+from tests.apply import uppercase
+from tests.interop.clusters import FAST_ELECTIONS
+from tests.interop.fork_server import ROOT
+from tests.interop.servers import if_long, script, wait_until
+from tests.interop.test_upgrade import MORE_FLAGS, PUT, RUN, SIXTH_RELEASE, UpgradeCase, unpack_release
+from twistedetcd.cli.utl.stores import open_store_read_only
+from twistedetcd.cluster.appliers import REWRITES_MARKER
+from twistedetcd.pb.kv_pb2 import KeyValue
+from twistedetcd.pb.rpc_pb2 import PutRequest, RangeRequest
+
+NEW = Path(ROOT)
+
+
+class ApplierUpgradeTests(UpgradeCase):
+    def start_old_cluster(self, *flags):
+        self.home = Path(self.mktemp()).absolute()
+        self.old = unpack_release(self.home / "old", SIXTH_RELEASE)
+        (plugins := self.home / "twisted/plugins").mkdir(parents=True)
+        shutil.copy(uppercase.__file__, plugins)
+        (self.home / "backup").mkdir()
+        self.with_plugin = ["env", f"PYTHONPATH={self.home}"]
+        flags = (*FAST_ELECTIONS, "--strict-reconfig-check=false", "--applier=uppercase", *flags)
+        members = self.create_cluster(
+            flags=flags, program=[*self.with_plugin, sys.executable, "-c", RUN], tls=False
+        )
+        for name in members.servers:
+            self.install(name, self.old)
+        (members["m1"].directory / MORE_FLAGS).write_text(f"--backup-to={self.home}/backup")
+        members.start()
+        self.stored = {}
+        wait_until(self.is_applier_active, "the applier to be activated")
+
+    def value(self, key):
+        return self.members.call_any("/etcdserverpb.KV/Range", RangeRequest(key=key)).kvs[0].value
+
+    def is_applier_active(self):
+        self.members.call_any(PUT, PutRequest(key=b"probe", value=b"quiet"))
+        return self.value(b"probe") == b"QUIET"
+
+    def write_txn(self, is_large=False):
+        key = b"txn-%d" % len(self.stored)
+        self.members.call_any("/etcdserverpb.KV/Txn", uppercase.quiet_txn(key, is_large))
+        self.stored[key] = self.value(key)
+        return self.stored[key]
+
+    def assert_all_store(self, value):
+        self.assertEqual([value, value], [self.write_txn(), self.write_txn(is_large=True)])
+        self.assertEqual(1, len(set(self.members.hashes().values())))
+
+    def upgrade_all(self):
+        for name in self.members.servers:
+            self.assert_all_store(b"quiet")
+            self.restart(name, NEW)
+        wait_until(lambda: self.write_txn() == b"QUIET", "the switch")
+        self.assert_all_store(b"QUIET")
+
+    def assert_stops_until_upgraded(self, name):
+        self.install(name, self.old)
+        for _ in range(2):
+            status, log = self.wait_for_exit(self.members[name])
+            self.assertEqual(1, status, log)
+            self.assertIn(REWRITES_MARKER, log)
+        self.install(name, NEW)
+        self.members.start(name)
+        self.assert_all_store(b"QUIET")
+
+    @if_long
+    def test_wal_and_backup_replay_give_each_entry_its_original_result(self):
+        self.start_old_cluster("--backend-batch-interval=1h", "--backend-batch-limit=1000000")
+        self.upgrade_all()
+        self.members.kill("m2")
+        self.assert_stops_until_upgraded("m2")
+        self.members.stop("m1")
+        output = self.home / "restored.db"
+        restore = ["backup", "restore", self.home / "backup", f"--output={output}"]
+        subprocess.run(
+            [*self.with_plugin, script("twistedetcdutl"), *restore], check=True, capture_output=True
+        )
+        with open_store_read_only(str(output)) as store, closing(store.backend.read()) as view:
+            records = [KeyValue.FromString(record) for _, record in view.range(b"key", b"", None)]
+        self.assertEqual(self.stored, {one.key: one.value for one in records if one.key in self.stored})
+
+    @if_long
+    def test_old_member_stops_at_a_snapshot_or_store_from_after_the_switch(self):
+        self.start_old_cluster("--snapshot-count=5", "--snapshot-catchup-entries=2")
+        self.upgrade_all()
+        for _ in range(20):
+            self.write_txn()
+        self.members.stop("m2")
+        self.assert_stops_until_upgraded("m2")
+        self.members.add("m4")
+        self.assert_stops_until_upgraded("m4")
+
+    @if_long
+    def test_rollback_works_after_the_applier_is_removed(self):
+        self.start_old_cluster()
+        self.upgrade_all()
+        for name in self.members.servers:
+            (self.members[name].directory / MORE_FLAGS).write_text("--applier=")
+            self.restart(name, NEW)
+        wait_until(lambda: not self.is_applier_active(), "the applier to be removed")
+        self.assert_all_store(b"quiet")
+        for name in self.members.servers:
+            (self.members[name].directory / MORE_FLAGS).unlink()
+            self.restart(name, self.old)
+        wait_until(self.is_applier_active, "the applier to be activated")
+        self.assert_all_store(b"quiet")
