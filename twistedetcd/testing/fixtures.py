@@ -1,21 +1,24 @@
 """
 The ``etcd_server`` and ``etcd_cluster`` pytest fixtures, registered through an entry point.
 
+`server_fixture` and `emptied_fixture` make further fixtures, with options and any scope.
+
 Imports are lazy because pytest loads this module wherever twistedetcd is installed.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Literal, Unpack
 
 import pytest
 
 if TYPE_CHECKING:
+    from twistedetcd.config.options import Options
     from twistedetcd.sync import Member
     from twistedetcd.testing.cluster import SimulatedCluster
 
-__all__ = ["etcd_cluster", "etcd_server"]
+__all__ = ["emptied_fixture", "etcd_cluster", "etcd_server", "server_fixture"]
 
 
 @pytest.fixture
@@ -45,3 +48,46 @@ def etcd_server() -> Iterator[Member]:
 
     with temporary_member() as member:
         yield member
+
+
+def server_fixture(
+    scope: Literal["function", "class", "module", "package", "session"] = "function",
+    **options: Unpack[Options],
+) -> Any:
+    """
+    Make a fixture like ``etcd_server``.  It takes the name that you assign it to, such as in ``conftest.py``.
+
+    Args:
+        scope: The pytest scope whose tests share one member, and its data.
+        options: The member's flags, named with underscores, such as ``max_txn_ops=1000``.
+    """
+
+    @pytest.fixture(scope=scope)
+    def server() -> Iterator[Member]:
+        """Provide a real member with a ``url`` and a blocking ``client``."""
+        from twistedetcd.testing.server import temporary_member
+
+        with temporary_member(**options) as member:
+            yield member
+
+    return server
+
+
+def emptied_fixture(server_fixture_name: str) -> Any:
+    """
+    Make a fixture that provides a shared member, without the keys, leases, users and roles of earlier tests.
+
+    Args:
+        server_fixture_name: The name of a fixture that `server_fixture` made.
+    """
+
+    @pytest.fixture
+    def emptied(request: pytest.FixtureRequest) -> Member:
+        """Provide a shared member whose store was emptied for this test."""
+        from twistedetcd.testing.server import empty_store
+
+        member: Member = request.getfixturevalue(server_fixture_name)
+        empty_store(member)
+        return member
+
+    return emptied

@@ -3,14 +3,16 @@
 from __future__ import annotations
 
 from collections.abc import Generator
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from tempfile import TemporaryDirectory
 from typing import ClassVar, Unpack
 
 from twistedetcd import sync
 from twistedetcd.config.options import Options
+from twistedetcd.errors import LeaseNotFoundError
+from twistedetcd.pb.rpc_pb2 import LeaseLeasesRequest, LeaseRevokeRequest
 
-__all__ = ["ServerMixin", "temporary_member"]
+__all__ = ["ServerMixin", "empty_store", "temporary_member"]
 
 
 @contextmanager
@@ -30,12 +32,32 @@ def temporary_member(**options: Unpack[Options]) -> Generator[sync.Member, None,
             yield member
 
 
+def empty_store(member: sync.Member) -> None:
+    """
+    Remove a member's keys, leases, users, roles and alarms, and disable authentication.
+
+    The revision keeps counting, and the history remains until it is compacted.
+    """
+    client = member.client
+    for alarm in client.alarms():
+        client.disarm(alarm)
+    client.disable_auth()
+    for user in client.users():
+        client.delete_user(user)
+    for role in client.roles():
+        client.delete_role(role)
+    for lease in client.call("/etcdserverpb.Lease/LeaseLeases", LeaseLeasesRequest()).leases:
+        with suppress(LeaseNotFoundError):  # It has just expired.
+            client.call("/etcdserverpb.Lease/LeaseRevoke", LeaseRevokeRequest(ID=lease.ID))
+    client.delete(b"\0", b"\0")
+
+
 class ServerMixin:
     """
     Mixin that gives each trial or unittest test a member.  List it first in the base classes.
 
     Attributes:
-        etcd_options: Options for `temporary_member`.
+        etcd_options: The member's flags, named with underscores, such as ``{"max_txn_ops": 1000}``.
         etcd_server: The member, with its ``url`` and a blocking ``client``.
     """
 
