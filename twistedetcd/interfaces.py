@@ -134,8 +134,13 @@ class IBackend(Interface):
     """
     A synchronous storage backend: named buckets of ordered keys (1 to 500 bytes), on disk or in memory.
 
-    The server calls `write` from a single writer thread, and each write transaction begins and ends within
-    that call.  Read transactions are used concurrently on the reactor thread.
+    Buckets are independent key spaces.  Their names are case-sensitive, and one may be a prefix of another,
+    as with etcd's ``auth`` and ``authUsers``, so a name and a key cannot simply be concatenated.
+
+    A backend must not be bound to a thread.  The reactor thread opens the views that serve clients, while
+    another thread writes.  After a defragmentation or a snapshot, it uses a store that worker threads have
+    opened and filled, and on which they may have opened views.  Calls to `write` never overlap, but come from
+    different threads; each write transaction begins and ends within its call.
     """
 
     def read() -> IReadTransaction:
@@ -199,6 +204,9 @@ class IBackendFactory(Interface):
     A plugin that opens storage backends.  It must also provide `twisted.plugin.IPlugin`.
 
     Select it with ``--backend NAME`` or ``--backend NAME:OPTION=VALUE,OPTION=VALUE``.
+
+    A store's directory may be moved or renamed while the store is closed, as a restore does.  Keep all of the
+    store's files in it, and record no absolute path.
 
     Two further attributes are optional.  ``durable = False`` declares that the backend persists nothing,
     which allows the data directory to switch backends.  ``files`` lists the files and directories that the
@@ -673,6 +681,10 @@ class IApplier(Interface):
 
     An applier must be deterministic: the same requests in the same order produce the same results and state
     on every member.  It must not use clocks, randomness, or anything else that differs between members.
+
+    The next applier's result is not always bytes: a large delete, transaction or lease revocation returns
+    `Work`, a generator that has not finished the request yet.  Return it as it is.  To read the response,
+    return a generator of your own that gets it with ``response = yield from result``.
     """
 
     def apply(request: Request, context: Entry) -> bytes | Work[bytes]:
@@ -711,8 +723,10 @@ class IApplierFactory(Interface):
     help = Attribute("One-line description of the applier.")
     options = Attribute("Maps each option name (lower case, hyphenated) to its `PluginOption`.")
     changes_results = Attribute(
-        "Whether the applier can change a request's outcome.  If so, a raft entry enables or disables it "
-        "once all members are configured with the same appliers.  Otherwise it is a per-member setting."
+        "Whether the applier can change a request's outcome.  It must be true if the applier ever rejects or "
+        "changes a request, or members with and without the applier diverge.  If true, a raft entry enables "
+        "or disables it once all members are configured with the same appliers.  Otherwise it is a "
+        "per-member setting."
     )
 
     def link(following: IApplier, **options: Any) -> IApplier:

@@ -7,21 +7,16 @@ reference differs from 3.6, the test that sees the difference has a named rule f
 
 from __future__ import annotations
 
-import fcntl
 import os
 import re
 import shutil
 import signal
-import socket
 import subprocess
 import sys
-import tempfile
 import time
 from collections.abc import Callable, Mapping, Sequence
-from contextlib import suppress
 from functools import cache
 from pathlib import Path
-from random import randrange
 from typing import Any
 
 import grpc  # type: ignore[import-untyped]
@@ -29,6 +24,7 @@ from twisted.trial.unittest import SkipTest
 
 from tests.interop.fork_server import ROOT, Child, fork_server
 from twistedetcd.pb.services import METHODS
+from twistedetcd.testing.ports import free_ports as free_ports
 
 READY = b"ready to serve client requests"  # logged by both implementations
 READY_SECONDS_MAX = 60.0
@@ -64,33 +60,6 @@ def if_long(test: Any) -> Any:
 def script(name: str) -> str:
     """Return the path of a console script that is installed beside this interpreter."""
     return str(Path(sys.executable).parent / name)
-
-
-_reserved_ports: set[int] = set()
-_reservations = os.open(
-    Path(tempfile.gettempdir(), f"twistedetcd-test-ports-{os.getuid()}"), os.O_RDWR | os.O_CREAT, 0o600
-)
-
-
-def reserve_port(port: int) -> bool:
-    """Try to reserve a free loopback port until this process exits, by locking one byte of a shared file."""
-    with socket.socket() as probe, suppress(OSError):
-        # Lock first: even a brief bind could make another worker's server fail to start.
-        if port not in _reserved_ports:
-            fcntl.lockf(_reservations, fcntl.LOCK_EX | fcntl.LOCK_NB, 1, port)
-            _reserved_ports.add(port)
-            probe.bind(("127.0.0.1", port))
-            return True
-    return False
-
-
-def free_ports(count: int) -> list[int]:
-    """Reserve ports below the ephemeral range, where no outgoing connection can take them."""
-    ports: list[int] = []
-    while len(ports) < count:
-        if reserve_port(port := randrange(10_000, 32_000)):
-            ports.append(port)
-    return ports
 
 
 class Server:

@@ -11,21 +11,22 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.interop import servers
 from tests.interop.servers import free_ports
+from twistedetcd.testing import ports
 
 
 class PortTests(SynchronousTestCase):
     def test_port_is_never_allocated_twice(self) -> None:
         first, second = free_ports(2)
-        servers._reserved_ports -= {first, second}
+        ports._reserved_ports -= {first, second}
         candidates = chain([first], repeat(first, 3), repeat(second))
-        self.patch(servers, "randrange", lambda least, most: next(candidates))
+        self.patch(ports, "randrange", lambda least, most: next(candidates))
         self.assertEqual([[first], [second]], [free_ports(1), free_ports(1)])
 
 
 class ReservationTests(SynchronousTestCase):
     def test_reserved_port_is_refused_to_another_process(self) -> None:
         [port] = servers.free_ports(1)
-        program = f"from tests.interop.servers import reserve_port; print(reserve_port({port}))"
+        program = f"from twistedetcd.testing.ports import reserve_port; print(reserve_port({port}))"
         output = subprocess.check_output([sys.executable, "-c", program], cwd=Path(__file__).parents[2])
         self.assertEqual(b"False\n", output)
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import unittest
 from typing import Any
 
 from twisted.internet.defer import inlineCallbacks
@@ -11,7 +10,6 @@ from twisted.trial.unittest import SynchronousTestCase, TestCase
 
 from tests.manual import programs
 from tests.service.support import config_of
-from twistedetcd.backends.lmdb import LMDBFactory
 from twistedetcd.errors import Code, EtcdError
 from twistedetcd.service import EtcdService
 
@@ -26,25 +24,13 @@ class PortTests(SynchronousTestCase):
         self.assertEqual(50051, reactor.tcpServers[0][0])
 
 
-class ConformanceSuiteTests(SynchronousTestCase):
-    """The conformance suite example in docs/plugins.md."""
-
-    def test_conformance_suite_example_passes_with_lmdb(self) -> None:
-        names: dict[str, Any] = {"__name__": __name__, "MyFactory": LMDBFactory}
-        exec(compile(programs("plugins.md")[0], "plugins.md", "exec"), names)
-        result = unittest.TestResult()
-        unittest.defaultTestLoader.loadTestsFromTestCase(names["MyBackendTests"]).run(result)
-        self.assertGreater(result.testsRun, 10)
-        self.assertEqual(([], []), (result.errors, result.failures))
-
-
 class InterceptorTests(TestCase):
     """The interceptor example in docs/plugins.md."""
 
     @inlineCallbacks
     def test_interceptor_example_rejects_puts_and_allows_reads(self) -> Any:
         names: dict[str, Any] = {"EtcdService": EtcdService, "config": config_of(self.mktemp())}
-        exec(compile(programs("plugins.md")[1], "plugins.md", "exec"), names)
+        exec(compile(programs("plugins.md")[-1], "plugins.md", "exec"), names)
         etcd = names["etcd"]
         etcd.startService()
         self.addCleanup(etcd.stopService)

@@ -2,6 +2,7 @@
 
 import unittest
 from itertools import count
+from types import SimpleNamespace
 from unittest import mock
 
 from twisted.internet.defer import succeed
@@ -13,6 +14,7 @@ from tests.testing import test_network
 from twistedetcd.backends.memory import MemoryBackend, MemoryView
 from twistedetcd.errors import EtcdError
 from twistedetcd.interfaces import IApplier
+from twistedetcd.pb.rpc_pb2 import DeleteRangeResponse
 from twistedetcd.testing.applier import ApplierKit
 from twistedetcd.testing.network import SimulatedTransport
 from twistedetcd.testing.wal import WALKit
@@ -107,7 +109,12 @@ class BrokenPluginTests(SynchronousTestCase):
         """An applier may not keep state, refuse too late or too much, or mishandle the store's outcome."""
 
         class Suite(ApplierKit, SynchronousTestCase):
-            make = Forwarder
+            factory = SimpleNamespace(link=Forwarder, changes_results=False)
+
+        def rewrite(real, request, context):
+            if request.kind == "put":
+                request.message.value += b"!"
+            return real(request, context)
 
         def swallow(real, *call):
             try:
@@ -123,5 +130,33 @@ class BrokenPluginTests(SynchronousTestCase):
             ("what_members_need", refuse),
             ("returns_a_response", lambda real, *call: real(*call) and None),
             ("store_failure", swallow),
+            ("changes_are_declared", rewrite),
+            ("store_may_return_work", lambda real, *call: real(*call) and b""),
         ):
             self.assert_suite_catches(rule, Forwarder, "apply", broken)
+
+
+class DeleteCounter(Forwarder):
+    deleted = 0
+
+    def apply(self, request, context):
+        result = super().apply(request, context)
+        return self.count_deleted(result) if request.kind == "delete_range" else result
+
+    def count_deleted(self, result):
+        response = result if isinstance(result, bytes) else (yield from result)
+        self.deleted += DeleteRangeResponse.FromString(response).deleted
+        return response
+
+
+class CorrectApplierTests(ApplierKit, SynchronousTestCase):
+    """An applier that decodes responses as the interface describes passes."""
+
+    factory = SimpleNamespace(link=DeleteCounter, changes_results=False)
+
+    def test_helper_for_an_authors_tests_returns_the_bytes_of_earlier_releases(self):
+        self.assertEqual([b"response 1"], self.put_through(self.requests()[-1:])[0])
+
+    def test_declaration_is_not_checked_without_a_factory(self):
+        self.factory = None
+        self.assertRaises(unittest.SkipTest, self.test_changes_are_declared)

@@ -4,6 +4,7 @@ Test support for twistedetcd, its plugins and the applications that use it.
 - ``server``, ``cluster``, ``fixtures``: a real member and an in-memory cluster for application tests;
 - ``applier``, ``backend``, ``wal``, ``files``, ``snapshotter``, ``peertransport``,
   ``channel``: conformance suites;
+- ``plugin``: the conformance suite that runs real members, with its helpers ``processes`` and ``ports``;
 - ``simulated_files``, ``memory_wal``, ``memory_snapshots``, ``network``, ``memorynet``, ``peers``, ``clock``:
   test doubles;
 - ``simulation``: full clusters with clients and fault injection; ``raftsim``: the Raft core only;

@@ -1,14 +1,15 @@
 """
 Conformance suite for `IApplier`: checks that an applier is safe to run in every member's apply chain.
 
-Mix it into a trial test case and implement ``make``::
+Mix it into a trial test case and set the applier's factory::
 
     from twisted.trial.unittest import SynchronousTestCase
     from twistedetcd.testing.applier import ApplierKit
 
     class MyApplierTests(ApplierKit, SynchronousTestCase):
-        def make(self, following):
-            return MyApplier(following, limit=100)
+        factory = MyApplierFactory()
+
+To give the applier options, or to test one without a factory, override `ApplierKit.make`.
 
 The suite applies requests of every kind.  Override `ApplierKit.requests` to add those that your applier
 handles, and test their results separately: the suite checks only the rules common to all appliers.
@@ -17,9 +18,11 @@ handles, and test their results separately: the suite checks only the rules comm
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Iterator, Sequence
-from typing import TYPE_CHECKING, Any
+from collections.abc import Callable, Iterator, Sequence
+from copy import deepcopy
+from typing import TYPE_CHECKING, Any, cast
 
+from twisted.trial.unittest import SkipTest
 from zope.interface import implementer
 from zope.interface.verify import verifyObject
 
@@ -27,16 +30,19 @@ from twistedetcd.apply import request as kinds
 from twistedetcd.apply.request import Request, decode
 from twistedetcd.apply.txn import unpack_txn
 from twistedetcd.errors import EtcdError
-from twistedetcd.interfaces import IApplier
+from twistedetcd.interfaces import IApplier, Work
 from twistedetcd.pb.raft_internal_pb2 import InternalRaftRequest
 from twistedetcd.pb.rpc_pb2 import (
     Compare,
     DeleteRangeRequest,
     PutRequest,
+    PutResponse,
     RequestOp,
+    ResponseHeader,
     TxnRequest,
 )
 from twistedetcd.raft.types import Entry
+from twistedetcd.util.work import run_to_completion
 
 if TYPE_CHECKING:
     from twisted.trial.unittest import SynchronousTestCase as _TestCaseBase
@@ -72,6 +78,31 @@ class RecordingApplier:
         return b"response %d" % context.index
 
 
+@implementer(IApplier)
+class _RealisticStore:
+    """Like `RecordingApplier`, but its responses can be decoded, and it can treat requests as large."""
+
+    def __init__(self, returns_work: bool) -> None:
+        self.seen: list[Any] = []
+        self._returns_work = returns_work
+
+    def apply(self, request: Any, context: Any) -> bytes | Work[bytes]:
+        work = self._record(request, context)
+        if self._returns_work and request.kind in (kinds.DELETE_RANGE, kinds.LEASE_REVOKE, kinds.TXN):
+            return work
+        return run_to_completion(work)
+
+    def _record(self, request: Any, context: Any) -> Work[bytes]:
+        yield
+        self.seen.append((request, context))
+        # The header is the first field of every response, so this decodes as any of them.
+        return PutResponse(header=ResponseHeader(revision=context.index)).SerializeToString()
+
+
+def _finish(result: Any) -> Any:
+    return run_to_completion(cast("Work[bytes]", result)) if isinstance(result, Iterator) else result
+
+
 def requests_of_all_kinds() -> list[Request]:
     """Return an empty request of each kind, followed by two puts and a nested transaction."""
     put = PutRequest(key=b"k", value=b"v")
@@ -95,11 +126,22 @@ def requests_of_all_kinds() -> list[Request]:
 
 
 class ApplierKit(_TestCaseBase):
-    """Test case mixin that verifies an `IApplier` implementation."""
+    """
+    Test case mixin that verifies an `IApplier` implementation.
+
+    Attributes:
+        factory: The applier's `twistedetcd.interfaces.IApplierFactory`.  Without it, override `make`; the
+            test of ``changes_results`` is then skipped.
+    """
+
+    factory: Any = None
 
     def make(self, following: IApplier) -> IApplier:
         """Return a new applier that delegates to ``following``."""
-        raise NotImplementedError
+        if self.factory is None:
+            raise NotImplementedError("set the attribute factory, or override make")
+        applier: IApplier = self.factory.link(following)
+        return applier
 
     def requests(self) -> Sequence[Request]:
         """Return the requests to apply, in order."""
@@ -116,7 +158,17 @@ class ApplierKit(_TestCaseBase):
         Returns:
             The response or error for each request, and the calls that reached the store.
         """
-        store = RecordingApplier()
+        return self._apply_to(RecordingApplier(), requests, anew, lambda result: result)
+
+    def _apply_all(
+        self, requests: Sequence[Request], anew: bool = False, returns_work: bool = False
+    ) -> tuple[list[Any], list[Any]]:
+        """Apply requests as a member does.  They are copied, because an applier may change them in place."""
+        return self._apply_to(_RealisticStore(returns_work), deepcopy(list(requests)), anew, _finish)
+
+    def _apply_to(
+        self, store: Any, requests: Sequence[Request], anew: bool, finish: Callable[[Any], Any]
+    ) -> tuple[list[Any], list[Any]]:
         applier = self.make(store)
         results: list[Any] = []
         for index, request in enumerate(requests, 1):
@@ -124,7 +176,7 @@ class ApplierKit(_TestCaseBase):
                 applier = self.make(store)
             before = len(store.seen)
             try:
-                results.append(applier.apply(request, Entry(1, index, b"")))
+                results.append(finish(applier.apply(request, Entry(1, index, b""))))
             except EtcdError as error:
                 results.append((error.code, error.message))
                 self.assertEqual(before, len(store.seen), "a refused request must not reach the store")
@@ -136,30 +188,54 @@ class ApplierKit(_TestCaseBase):
 
     def test_same_everywhere(self) -> None:
         """Two instances must produce the same results for the same requests."""
-        self.assertEqual(self.put_through(self.requests()), self.put_through(self.requests()))
+        self.assertEqual(self._apply_all(self.requests()), self._apply_all(self.requests()))
 
     def test_made_anew(self) -> None:
         """Recreating the applier between requests, as a restart does, must not change the results."""
-        self.assertEqual(self.put_through(self.requests()), self.put_through(self.requests(), anew=True))
+        self.assertEqual(self._apply_all(self.requests()), self._apply_all(self.requests(), anew=True))
 
     def test_taken_apart(self) -> None:
         """A transaction must have the same result pre-parsed (on the proposing member) and as a protobuf."""
         for request in self.requests():
             if request.kind == kinds.TXN:
                 apart = request._replace(message=unpack_txn(request.message))
-                results = [self.put_through([one])[0] for one in (request, apart)]
+                results = [self._apply_all([one])[0] for one in (request, apart)]
                 self.assertEqual(results[0], results[1])
 
     def test_what_members_need(self) -> None:
         """The applier must pass requests of the ``INTERNAL_REQUEST_KINDS`` to the store unchanged."""
         own = [request for request in requests_of_all_kinds() if request.kind in INTERNAL_REQUEST_KINDS]
-        _, seen = self.put_through(own)
+        _, seen = self._apply_all(own)
         self.assertEqual(own, [request for request, _ in seen])
 
     def test_returns_a_response(self) -> None:
         """For an accepted request, the applier must return an encoded response or a generator for one."""
-        for result in self.put_through(self.requests())[0]:
-            self.assertIsInstance(result, (bytes, tuple, Iterator))
+        for result in self._apply_all(self.requests())[0]:
+            self.assertIsInstance(result, (bytes, tuple))
+
+    def test_store_may_return_work(self) -> None:
+        """A large delete, transaction or lease revocation returns `Work`, which must run to its end."""
+        try:
+            results, seen = self._apply_all(self.requests(), returns_work=True)
+        except (TypeError, AttributeError) as error:
+            self.fail(f"the store returned Work, a generator, instead of bytes; see IApplier.apply: {error}")
+        for result in results:
+            self.assertIsInstance(result, (bytes, tuple))
+        self.assertTrue(seen == self._apply_all(self.requests())[1], "the store's Work was not finished")
+
+    def test_changes_are_declared(self) -> None:
+        """An applier that rejects or changes a request must declare ``changes_results``."""
+        if not hasattr(self.factory, "link"):
+            raise SkipTest("set the attribute factory to check changes_results")
+        if self.factory.changes_results:
+            return
+        for request in self.requests():
+            _, seen = self._apply_all([request])
+            self.assertTrue(
+                [request] == [passed for passed, _ in seen],
+                f"the applier {'changed' if seen else 'rejected'} a {request.kind} request, so its factory "
+                "must set changes_results = True; otherwise members with and without it diverge",
+            )
 
     def test_store_failure(self) -> None:
         """An unexpected error of the store must stop the member, which would otherwise diverge."""
@@ -173,7 +249,7 @@ class ApplierKit(_TestCaseBase):
             store = FailingApplier()
             try:
                 with contextlib.suppress(EtcdError):
-                    self.make(store).apply(request, Entry(1, 1, b""))
+                    _finish(self.make(store).apply(request, Entry(1, 1, b"")))
             except Exception:
                 if not store.seen:
                     raise

@@ -18,6 +18,7 @@ from __future__ import annotations
 
 import os
 import random
+from concurrent.futures import ThreadPoolExecutor
 from hashlib import shake_128
 from threading import Thread
 from typing import TYPE_CHECKING, Any, ClassVar
@@ -26,6 +27,7 @@ from zope.interface.verify import verifyObject
 
 from twistedetcd.errors import BackendError
 from twistedetcd.interfaces import IBackend, IBackendFactory, IReadTransaction
+from twistedetcd.schema import SNAPSHOT_BUCKETS
 
 if TYPE_CHECKING:
     from twisted.trial.unittest import SynchronousTestCase as _TestCaseBase
@@ -184,6 +186,24 @@ class BackendKit(_TestCaseBase):
         self.assertEqual(b"1", view.get(b"one", b"k"))
         self.assertIsNone(view.get(b"two", b"k"))
         self.assertEqual([b"one", b"three", b"two"], view.buckets())
+
+    def test_bucket_names_of_etcd(self) -> None:
+        """Bucket names keep their case, and one may be a prefix of another: ``auth`` and ``authUsers``."""
+        # If names and keys are simply joined, "auth" + "Users1" collides with "authUsers" + "1".
+        keys = [b"1", b"Roles1", b"Users1", b"_removed1", b"removed_1"]
+        self.backend.write({bucket: dict.fromkeys(keys, bucket) for bucket in SNAPSHOT_BUCKETS})
+
+        def check() -> None:
+            view = self.view()
+            self.assertEqual(sorted(SNAPSHOT_BUCKETS), view.buckets())
+            for bucket in SNAPSHOT_BUCKETS:
+                self.assertEqual([(key, bucket) for key in keys], self.content(view, bucket))
+                self.assertEqual([bucket] * len(keys), [view.get(bucket, key) for key in keys])
+
+        check()
+        if self.durable:
+            self.reopen()
+            check()
 
     def test_keys_of_every_length(self) -> None:
         """Keys are arbitrary strings of 1 to 500 bytes, sorted bytewise."""
@@ -512,6 +532,30 @@ class BackendKit(_TestCaseBase):
         self.assertEqual([TEST_BUCKET_NAME, b"other"] if self.durable else [], self.view().buckets())
         self.write(d="4")
         self.assertEqual([*expected, (b"d", b"4")], self.content())
+
+    def test_directory_may_move_while_closed(self) -> None:
+        """A restore builds a store in one directory, and the member opens it in another."""
+        self.write(a="1")
+        self.close_all()
+        old, self.directory = self.directory, os.path.abspath(self.mktemp()) + "-moved"
+        os.rename(old, self.directory)
+        self.backend = self.open()
+        self.write(b="2")
+        self.reopen()
+        self.assertEqual([(b"a", b"1"), (b"b", b"2")] if self.durable else [], self.content())
+        self.assertFalse(os.path.exists(old), "the backend still uses its old directory")
+
+    def test_backend_belongs_to_no_thread(self) -> None:
+        """A worker thread opens and fills a new store; the reactor thread then reads and closes it."""
+        self.close_all()
+        with ThreadPoolExecutor(1) as worker:
+            self.backend = worker.submit(self.open).result()
+            worker.submit(self.write, a="1").result()
+            self.assertEqual([(b"a", b"1")], worker.submit(self.content).result())
+            self.assertEqual([(b"a", b"1")], self.content())
+            self.write(a="2")
+            self.assertEqual([(b"a", b"2")], self.content())
+            self.close_all()
 
     def test_open_twice(self) -> None:
         """Opening a durable backend twice raises a one-line `BackendError`; the first stays usable."""

@@ -375,6 +375,25 @@ class PeerTransportKit(_TestCaseBase):
         self.until(lambda: len(self.at_two.messages) == 3)
         self.assertEqual(since, self.one.active_since(TWO))
 
+    def test_new_urls_are_used(self) -> None:
+        """A peer that its old URLs do not reach must be reached on its new ones."""
+        moved = self.make(THREE)
+        self.addCleanup(lambda: self.wait_for(moved.stop()))
+        at_three = RecordingReceiver(THREE, CLUSTER_ID)
+        moved.start(at_three)
+        # Both sides begin with wrong URLs, because either of them may be the one that dials.
+        self.one.add_peer(THREE, self.urls(0x9999))
+        moved.add_peer(ONE, self.urls(0x9999))
+        self.advance(1.0)
+        self.one.add_peer(THREE, self.urls(THREE))
+        moved.add_peer(ONE, self.urls(ONE))
+
+        def has_message_arrived() -> bool:
+            self.one.send([self.append(1)._replace(to=THREE)])
+            return bool(at_three.messages)
+
+        self.until(has_message_arrived, "a message on the new URLs")
+
     def test_active_since(self) -> None:
         """`IPeerTransport.active_since` must return when a peer connected, or ``None`` if it is inactive."""
         self.assertIsNone(self.one.active_since(0x9999))

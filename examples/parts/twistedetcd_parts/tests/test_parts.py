@@ -17,7 +17,7 @@ from twistedetcd.testing.wal import WALKit
 from twistedetcd.wal.opening import LogOptions
 from twistedetcd_parts import engine
 from twistedetcd_parts.engine import SQLiteFactory
-from twistedetcd_parts.limit import ValueLimit
+from twistedetcd_parts.limit import ValueLimitFactory
 from twistedetcd_parts.log import SQLiteLogFactory
 
 LOG_OPTIONS = LogOptions(run_in_worker=execute)
@@ -58,8 +58,10 @@ class LogTests(WALKit, SynchronousTestCase):
 class LimitTests(ApplierKit, SynchronousTestCase):
     """`ValueLimit` conforms to `IApplier` and rejects oversized values."""
 
+    factory = ValueLimitFactory()
+
     def make(self, following):
-        return ValueLimit(following, 4000)
+        return self.factory.link(following, bytes=4000)
 
     def test_oversized_value_is_rejected_in_puts_and_nested_transactions(self) -> None:
         long, short = (PutRequest(key=b"k", value=bytes(length)) for length in (4001, 4000))

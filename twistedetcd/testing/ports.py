@@ -1,0 +1,37 @@
+"""Loopback ports that stay free while a member restarts, even if other tests run in parallel."""
+
+from __future__ import annotations
+
+import fcntl
+import os
+import socket
+import tempfile
+from contextlib import suppress
+from pathlib import Path
+from random import randrange
+
+_reserved_ports: set[int] = set()
+_reservations = os.open(
+    Path(tempfile.gettempdir(), f"twistedetcd-test-ports-{os.getuid()}"), os.O_RDWR | os.O_CREAT, 0o600
+)
+
+
+def reserve_port(port: int) -> bool:
+    """Try to reserve a free loopback port until this process exits, by locking one byte of a shared file."""
+    with socket.socket() as probe, suppress(OSError):
+        # Lock first: even a brief bind could make another worker's server fail to start.
+        if port not in _reserved_ports:
+            fcntl.lockf(_reservations, fcntl.LOCK_EX | fcntl.LOCK_NB, 1, port)
+            _reserved_ports.add(port)
+            probe.bind(("127.0.0.1", port))
+            return True
+    return False
+
+
+def free_ports(count: int) -> list[int]:
+    """Reserve ports below the ephemeral range, where no outgoing connection can take them."""
+    ports: list[int] = []
+    while len(ports) < count:
+        if reserve_port(port := randrange(10_000, 32_000)):
+            ports.append(port)
+    return ports
