@@ -16,7 +16,12 @@ from twistedetcd.server.storage.long_reads import ReadObservation, reason_to_end
 
 MB = 1_000_000
 HARMLESS = ReadObservation(
-    stalled_seconds=0, held_bytes=0, commit_bytes=0, free_bytes=10_000 * MB, quota_bytes=1000 * MB
+    stalled_seconds=0,
+    held_bytes=0,
+    commit_bytes=0,
+    free_bytes=10_000 * MB,
+    quota_bytes=1000 * MB,
+    used_bytes=200 * MB,
 )
 CONTINUES, STALLED, FILLS_DISK = "", "it stalled", "it would fill"
 DECISIONS = [
@@ -28,12 +33,12 @@ DECISIONS = [
     ({"held_bytes": 5000 * MB, "free_bytes": None}, CONTINUES),
     ({"free_bytes": 0}, CONTINUES),
     ({"held_bytes": -MB, "commit_bytes": MB, "free_bytes": 0}, CONTINUES),
-    ({"held_bytes": MB, "free_bytes": MB}, CONTINUES),
-    ({"held_bytes": MB, "free_bytes": MB - 1}, FILLS_DISK),
-    ({"held_bytes": 500 * MB, "free_bytes": 32 * MB}, CONTINUES),
-    ({"held_bytes": 500 * MB, "free_bytes": 32 * MB - 1}, FILLS_DISK),
-    ({"held_bytes": 500 * MB, "commit_bytes": 10 * MB, "free_bytes": 62 * MB}, CONTINUES),
-    ({"held_bytes": 500 * MB, "commit_bytes": 10 * MB, "free_bytes": 62 * MB - 1}, FILLS_DISK),
+    ({"held_bytes": MB, "free_bytes": 10 * MB}, CONTINUES),
+    ({"held_bytes": MB, "free_bytes": 10 * MB - 1}, FILLS_DISK),
+    ({"held_bytes": 500 * MB, "free_bytes": 300 * MB}, CONTINUES),
+    ({"held_bytes": 500 * MB, "free_bytes": 300 * MB - 1}, FILLS_DISK),
+    ({"held_bytes": 500 * MB, "commit_bytes": 10 * MB, "free_bytes": 330 * MB}, CONTINUES),
+    ({"held_bytes": 500 * MB, "commit_bytes": 10 * MB, "free_bytes": 330 * MB - 1}, FILLS_DISK),
     ({"stalled_seconds": 60, "held_bytes": 500 * MB, "free_bytes": 0}, FILLS_DISK),
 ]
 

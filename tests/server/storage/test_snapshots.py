@@ -242,6 +242,14 @@ class PurgeTests(SnapshotCase):
         self.running.clock.advance(PURGE_INTERVAL_SECONDS)
         self.assertEqual([5, 5], self.purge_calls)
 
+    def test_a_snapshot_for_the_size_of_the_wal_is_followed_by_a_purge_at_once(self) -> None:
+        snapshots = self.running.snapshots
+        source = snapshots._snapshot_source._replace(get_wal_entry_bytes=lambda: WAL_BYTES_PER_SNAPSHOT + 1)
+        self.patch(snapshots, "_snapshot_source", source)
+        self.put(1)
+        self.running.clock.advance(0)
+        self.assertIn(5, self.purge_calls)
+
     def test_snapshot_files_not_recorded_in_the_wal_do_not_count_towards_the_retention_limit(self) -> None:
         self.put(60)
         recorded = self.running.snapshots.snapshot_index

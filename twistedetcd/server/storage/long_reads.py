@@ -16,6 +16,7 @@ from twisted.internet.interfaces import IReactorTime
 from twistedetcd.interfaces import Batch
 from twistedetcd.server.automation import AutomaticActions
 from twistedetcd.server.storage.committer import Committer
+from twistedetcd.server.storage.snapshots import WAL_FREE_BYTES_MIN
 from twistedetcd.util.timer import Timer
 
 END_ACTION = "end_long_read"
@@ -23,8 +24,8 @@ STALLED_SECONDS_MIN = 60.0
 """Longer than a reader waits for a busy disk or for a network to recover."""
 HELD_QUOTA_SHARE_MIN = 0.1
 """A reader that holds less does no harm, so it may pause for any time."""
-RESERVE_BYTES_MAX = 32_000_000
-"""Two WAL segments, as for a copy of the store."""
+RESERVE_PER_HELD_BYTE = 10
+"""A read may hold a tenth of the free space in any case, so that a nearly full member can be backed up."""
 MARGIN_COMMITS = 3
 """Free space is measured before a commit. That one and the next must fit, and the next one's WAL entries."""
 CHECK_SECONDS = 5.0
@@ -41,6 +42,7 @@ class ReadObservation:
         commit_bytes: How much of that the last commit added.
         free_bytes: The disk's free space before that commit; ``None`` if it is unknown or there is no disk.
         quota_bytes: The member's quota.
+        used_bytes: The store's size in use, which is what a defragmentation copies.
     """
 
     stalled_seconds: float
@@ -48,14 +50,16 @@ class ReadObservation:
     commit_bytes: int
     free_bytes: int | None
     quota_bytes: int
+    used_bytes: int
 
 
 def reason_to_end(read: ReadObservation) -> str:
     """Return why a long read must end and what to do about it, or an empty string if it may continue."""
     if read.held_bytes <= 0:
         return ""
-    # The reserve is small while the read holds little, so that a nearly full member can still be backed up.
-    needed_bytes = min(read.held_bytes, RESERVE_BYTES_MAX) + MARGIN_COMMITS * read.commit_bytes
+    # Ending the read does not shrink the file. That takes a copy of the store, while the WAL keeps growing.
+    reserve_bytes = min(WAL_FREE_BYTES_MIN + read.used_bytes, RESERVE_PER_HELD_BYTE * read.held_bytes)
+    needed_bytes = reserve_bytes + MARGIN_COMMITS * read.commit_bytes
     if read.free_bytes is not None and read.free_bytes < needed_bytes:
         return (
             f"it would fill the member's disk: the store has grown by {read.held_bytes} bytes since it "
@@ -96,12 +100,14 @@ class MonitoredStore:
         committer: Writes to the store.
         measure_free_bytes: Returns the free space of its disk, or ``None`` if that is unknown. Blocks.
         quota_bytes: Its quota.
+        get_used_bytes: Returns its size in use.
     """
 
     long_reads: Collection[LongRead]
     committer: Committer
     measure_free_bytes: Callable[[], int | None]
     quota_bytes: int
+    get_used_bytes: Callable[[], int]
 
 
 @dataclass(slots=True)
@@ -168,4 +174,5 @@ class LongReadMonitor:
             commit_bytes=commit_bytes,
             free_bytes=self._free_bytes,
             quota_bytes=self._store.quota_bytes,
+            used_bytes=self._store.get_used_bytes(),
         )

@@ -30,6 +30,8 @@ from twistedetcd.util.timer import Timer
 PURGE_INTERVAL_SECONDS: Final = 30.0
 WAL_BYTES_PER_SNAPSHOT: Final = 64 * 1024 * 1024
 """Approximate size of the entries that triggers a raft snapshot."""
+WAL_FREE_BYTES_MIN: Final = 100_000_000
+"""The disk space that the WAL may yet need: it grows by that much, and by two segments of 16 MB."""
 _NEVER_SNAPSHOT_THRESHOLD: Final = (
     1 << 64
 )  # an unreachable threshold, while snapshots are disabled or one is in progress
@@ -111,6 +113,7 @@ class RaftSnapshotManager:
         )
         self._snapshot_and_purge_lock = DeferredLock()
         self._purge_timer = Timer(clock)
+        self._wal_bytes_at_early_purge = 0
         self._is_stopped = False
         self.save_duration_histogram = disk_latency_histogram()
 
@@ -155,6 +158,11 @@ class RaftSnapshotManager:
             self.snapshot_index = snapshot.index
             self._next_snapshot_index = snapshot.index + (self._entries_per_snapshot or 0)
             self._next_snapshot_at_wal_bytes = log_bytes + WAL_BYTES_PER_SNAPSHOT
+            # Under heavy writes, the WAL would outgrow `WAL_FREE_BYTES_MIN` before the periodic purge.
+            grown_bytes = log_bytes - self._wal_bytes_at_early_purge
+            if grown_bytes > WAL_BYTES_PER_SNAPSHOT and self._purge_timer.is_pending:
+                self._wal_bytes_at_early_purge = log_bytes
+                self._purge_timer.start(0, self._start_file_purge)
             log_event(self._log.info, "saved snapshot to disk", snapshot_index=snapshot.index)
 
     def _on_snapshot_failed(self, failure: Failure) -> None:

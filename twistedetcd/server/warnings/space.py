@@ -7,11 +7,10 @@ from typing import NamedTuple
 
 from twistedetcd.interfaces import IBackend, IFiles
 from twistedetcd.server.storage.quota import Quota
+from twistedetcd.server.storage.snapshots import WAL_FREE_BYTES_MIN
 from twistedetcd.server.warnings.warning_list import MemberWarning, WarningKind
 
 BACKEND_DISK, WAL_DISK = "backend", "wal"
-WAL_FREE_BYTES_MIN = 100_000_000
-"""The WAL grows by 64 MiB before a raft snapshot lets it release segments, and needs two more of 16 MB."""
 
 
 class FreeSpace(NamedTuple):
