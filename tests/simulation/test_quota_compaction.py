@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 from tests.interop.servers import LONG
+from tests.logs import captured_logs
 from tests.simulation.test_alarm_regressions import AlarmScenario
 from twistedetcd.apply import request as kinds
 from twistedetcd.cluster.alarms import NOSPACE
@@ -249,7 +250,7 @@ class DifferentMemberTests(QuotaScenario):
         self.assertEqual(self.compact_revision(), revision)
         view.end()
 
-    def test_nothing_happens_while_a_member_runs_go_etcd(self):
+    def test_nothing_is_compacted_while_a_member_runs_go_etcd(self):
         is_etcd, etcd_id = Capabilities.is_etcd, self.followers[0].member_id
         self.reconfigure(self.followers[0], quota_auto_compact_seconds=0.0)
         patch = self.patch(Capabilities, "is_etcd", lambda self, one: one == etcd_id or is_etcd(self, one))
@@ -369,13 +370,49 @@ class SingleMemberTests(QuotaScenario):
     def test_deleted_keys_are_compacted_for_memory_once_they_are_old(self):
         self.patch(space_policy, "INDEX_BYTES_MIN", 0)
         store = self.member().store
-        while store.index_history_bytes <= QUOTA_BYTES / 10:
+        while store.index_history_bytes - store.largest_deletion_bytes <= QUOTA_BYTES / 10:
             puts = [{"request_put": {"key": b"lock/%d/%d" % (store.revision, n)}} for n in range(20)]
             self.request_ok(pb.TxnRequest(success=puts))
             self.request_ok(pb.DeleteRangeRequest(key=b"lock/", range_end=b"lock0"))
         self.assertEqual(self.compact_revision(), -1)
         self.run_for(3.0)
         self.assertTrue(QUOTA_BYTES / 20 < store.index_history_bytes <= QUOTA_BYTES / 10)
+
+    def put_long_keys(self, batch, key_bytes):
+        keys = [(b"long/%d/%d" % (batch, number)).ljust(key_bytes) for number in range(10)]
+        puts = [{"request_put": {"key": key}} for key in keys]
+        return self.request_and_wait(pb.TxnRequest(success=puts))
+
+    def delete_long_keys(self):
+        return self.request_ok(pb.DeleteRangeRequest(key=b"long/", range_end=b"long0")).header.revision
+
+    def test_one_deletion_is_not_compacted_for_memory_even_after_a_restart(self):
+        self.patch(space_policy, "INDEX_BYTES_MIN", 0)
+        for batch in range(30):
+            self.put_long_keys(batch, 20)
+        revision = self.delete_long_keys()
+        self.overwrite(2, pause_seconds=5.0)
+        self.reconfigure(self.machine)
+        self.overwrite(2, pause_seconds=5.0)
+        self.assertGreater(self.member().store.index_history_bytes, QUOTA_BYTES / 10)
+        self.assertEqual(self.compact_revision(), -1)
+        self.request_ok(pb.CompactionRequest(revision=revision + 1, physical=True))
+        self.assertEqual(self.member().store.largest_deletion_bytes, 0)
+
+    def test_tombstones_that_fill_the_store_block_no_write_until_they_can_be_compacted(self):
+        self.reconfigure(self.machine, quota_auto_compact_seconds=30.0)
+        for batch in range(50):
+            self.put_long_keys(batch, 1000)
+        self.assertNotEqual(self.alarms(), {()})
+        revision = self.delete_long_keys()
+        self.wait_until(lambda: not self.member().alarms.active(), 40.0)
+        self.assertEqual(self.member().store.revision, revision)
+        self.assertGreater(self.share(), 0.9)
+        self.overwrite(20)
+        self.reconfigure(self.machine)
+        self.overwrite(20)
+        self.run_for(40.0)
+        self.assertLess(self.share(), 0.5)
 
     def test_a_compaction_that_writes_wait_for_shortens_its_pauses(self):
         self.reconfigure(self.machine, compaction_sleep_interval_seconds=1.0, compaction_batch_limit=1)
@@ -430,6 +467,32 @@ class SingleMemberTests(QuotaScenario):
         self.assertFalse(housekeeping.will_compact_history())
         self.reconfigure(self.machine, quota_auto_compact_seconds=2.0)
         self.assertTrue(built[1].will_compact_history())
+
+
+class LearnerTests(QuotaScenario):
+    members = 1
+
+    def overfill_learner(self, keep):
+        flags = f"--quota-backend-bytes={QUOTA_BYTES // 4}", f"--quota-auto-compact={keep}"
+        self.join(self.add(learner=True), *flags)
+        with captured_logs() as events:
+            for number in range(PUTS_PER_QUOTA // 2):
+                self.request_and_wait(self.put_request(b"live/%d" % number), self.leader)
+                self.run_for(0.1)
+        return [event for event in events if "learner exceeds its quota" in event["log_format"]]
+
+    def test_a_full_learner_without_the_flag_only_warns(self):
+        self.assertEqual(len(self.overfill_learner("off")), 1)
+        self.assertEqual(self.member().alarms.active(), [])
+
+    def test_a_full_learner_with_the_flag_only_warns(self):
+        self.assertEqual(len(self.overfill_learner("2s")), 1)
+        self.assertEqual(self.member().alarms.active(), [])
+
+    def test_a_full_learner_raises_the_alarm_if_no_member_has_the_flag(self):
+        self.reconfigure(self.machine, quota_auto_compact_seconds=0.0)
+        self.assertEqual(self.overfill_learner("off"), [])
+        self.assertNotEqual(self.member().alarms.active(), [])
 
 
 class SparsePageScenario(QuotaScenario):
@@ -509,6 +572,11 @@ class SparsePageTests(SparsePageScenario):
         self.fill_with_tenants(0.85)
         self.request_ok(pb.CompactionRequest(revision=self.delete_tenant(), physical=True))
         self.overwrite(25)
+
+    def test_gaps_are_closed_beside_go_etcd(self):
+        self.patch(Housekeeping, "_is_beside_etcd", lambda self: True)
+        self.reconfigure(self.machine)
+        self.test_gaps_are_closed_before_more_history_is_discarded()
 
     def test_a_store_without_gaps_is_not_copied(self):
         self.fill_with_tenants(0.85)

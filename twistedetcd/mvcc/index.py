@@ -26,6 +26,7 @@ from typing import Any
 from google.protobuf.message import DecodeError
 
 from twistedetcd.errors import BackendError
+from twistedetcd.mvcc.deletions import LargestDeletion
 from twistedetcd.mvcc.obsolete import ObsoleteRecords
 from twistedetcd.mvcc.revision import (
     FIELDS_AFTER_KEY_PATTERN,
@@ -100,6 +101,7 @@ class KeyIndex:
         """The size of the largest record that `restore` was given."""
         self.history_bytes = 0
         """The memory that a compaction of all history would free."""
+        self.largest_deletion = LargestDeletion()
 
     # Writes.  Record keys must be strictly increasing.
 
@@ -157,6 +159,7 @@ class KeyIndex:
         self._cached_key_lookup = None
         live, history, overwritten = self._live_keys, self._history_by_key, self._overwritten_keys
         deleted: list[bytes] = []
+        bytes_before = self.history_bytes
         for key in keys:
             entry = live.pop(key, None)
             if entry is not None:
@@ -168,6 +171,8 @@ class KeyIndex:
                     overwritten.pop(key, None)  # only a key with a history is cached
                 deleted.append(key)
         self.history_bytes += 2 * SLOT_BYTES * len(deleted)
+        if deleted:
+            self.largest_deletion.add(main_revision_of(tombstone_keys[0]), self.history_bytes - bytes_before)
         self._recent_key_count_deltas.extend(zip(tombstone_keys, deleted, repeat(-1)))
         return deleted
 
@@ -253,8 +258,10 @@ class KeyIndex:
         self._overwritten_keys.pop(key, None)
         before = self._live_keys.pop(key, None)
         added = record_key if before is None else _pack_slot_and_tombstone(before, record_key)
+        bytes_before = self.history_bytes
         self._history_of(key).extend(added)
         self.history_bytes += len(added)
+        self.largest_deletion.add(main_revision_of(record_key), self.history_bytes - bytes_before)
 
     # Current reads.  An unbounded range must not set excludemax, or the tree omits its last key.
 
@@ -477,6 +484,7 @@ class KeyIndex:
             if obsolete.count + SORTED_RECORDS_PER_SLICE_MAX > OBSOLETE_RECORDS_MAX:
                 while obsolete.count:
                     yield obsolete.take(batch)
+        self.largest_deletion.compact(main)
         while obsolete.count:
             yield obsolete.take(batch)
 

@@ -15,6 +15,7 @@ from operator import itemgetter
 from typing import NamedTuple
 
 from twistedetcd.mvcc.index import KeyIndex
+from twistedetcd.mvcc.revision import RECORD_KEY_BYTES, main_revision_of
 from twistedetcd.mvcc.write_buffer import WriteBuffer
 from twistedetcd.util.work import SLICE_BYTES, SLICE_KEYS, SliceBudget, Work
 
@@ -33,11 +34,14 @@ class RecordSizes(NamedTuple):
         live_bytes: The current version of every key.
         revisions: Compact revisions, ascending.
         freed_bytes: What a compaction at each of them deletes.
+        kept_tombstone_bytes: The part of the history that is tombstones at the compact revision. Only a
+            compaction at a later revision deletes them.
     """
 
     live_bytes: int
     revisions: Sequence[int]
     freed_bytes: Sequence[int]
+    kept_tombstone_bytes: int = 0
 
     @property
     def history_bytes(self) -> int:
@@ -91,7 +95,7 @@ class _Sampler:
         return size * self._stride
 
 
-def measure_records(index: KeyIndex, pending: WriteBuffer) -> Work[RecordSizes]:
+def measure_records(index: KeyIndex, pending: WriteBuffer, compact_revision: int) -> Work[RecordSizes]:
     """Estimate the sizes, in slices between which the store may be written and compacted."""
     live_bytes, sampler = 0, _Sampler(pending)
     for record_key in index.sample_live(sampler.next_gap):
@@ -100,12 +104,17 @@ def measure_records(index: KeyIndex, pending: WriteBuffer) -> Work[RecordSizes]:
         if record_key is None or sampler.budget.exhausted():
             yield
     samples, sampler = [], _Sampler(pending)
+    kept_tombstone_bytes = 0
     for sample in index.sample_history(sampler.next_gap):
         if sample is not None:
-            samples.append((sample[1], sampler.weigh(sample[0])))
+            record_key, dropping_revision = sample
+            size_bytes = sampler.weigh(record_key)
+            samples.append((dropping_revision, size_bytes))
+            if len(record_key) > RECORD_KEY_BYTES and main_revision_of(record_key) == compact_revision:
+                kept_tombstone_bytes += size_bytes
         if sample is None or sampler.budget.exhausted():
             yield
     samples.sort(key=itemgetter(0))
     yield
     revisions, sizes = map(itemgetter(0), samples), map(itemgetter(1), samples)
-    return RecordSizes(live_bytes, array("q", revisions), array("q", accumulate(sizes)))
+    return RecordSizes(live_bytes, array("q", revisions), array("q", accumulate(sizes)), kept_tombstone_bytes)

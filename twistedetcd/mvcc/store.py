@@ -126,6 +126,11 @@ class Store:
         """The memory that history takes in the index, including deleted keys."""
         return self._index.history_bytes
 
+    @property
+    def largest_deletion_bytes(self) -> int:
+        """The largest part of `index_history_bytes` that the deletions of one revision have added."""
+        return self._index.largest_deletion.size_bytes
+
     # Reading.
 
     def range(
@@ -189,7 +194,7 @@ class Store:
 
     def measure_records(self) -> Work[RecordSizes]:
         """Estimate the size of the live records and of the history."""
-        return measure_records(self._index, self._write_buffer)
+        return measure_records(self._index, self._write_buffer, self.compact_revision)
 
     @property
     def reading(self) -> int:

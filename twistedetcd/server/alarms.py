@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from math import inf
-from typing import Any, TypeAlias
+from typing import Any, NamedTuple, TypeAlias
 
 from twisted.internet.defer import Deferred, succeed
 from twisted.logger import Logger
@@ -38,13 +38,25 @@ _NO_HASH_MAJORITY_ADVICE = (
 _AlarmChange: TypeAlias = tuple[int, int, int]  # an action, a kind of alarm and a member
 
 
-class AlarmController:
+class NoSpaceConditions(NamedTuple):
     """
-    Proposes alarm changes for this member, and logs those that are applied.
+    What decides whether a member raises and disarms NOSPACE.
 
-    While ``auto_disarm()`` is true, the member's NOSPACE alarm is disarmed automatically once space is free.
-    While ``will_shrink()`` is true, the size of the store is out of date, and raises no alarm.
+    Attributes:
+        will_shrink: Whether the size of the store is out of date, so that it raises no alarm.
+        auto_disarm: Whether the alarm is disarmed automatically once space is free.
+        is_voter: Whether this member votes.
+        has_cluster_policy: Whether any member has ``--quota-auto-compact``.
     """
+
+    will_shrink: Callable[[], bool]
+    auto_disarm: Callable[[], bool]
+    is_voter: Callable[[], bool]
+    has_cluster_policy: Callable[[], Awaitable[bool]]
+
+
+class AlarmController:
+    """Proposes alarm changes for this member, and logs those that are applied."""
 
     _log = Logger()
 
@@ -56,8 +68,7 @@ class AlarmController:
         clustering: Clustering,
         propose: Callable[[str, Any, Waiter | None], None],
         quota: Quota,
-        will_shrink: Callable[[], bool],
-        auto_disarm: Callable[[], bool],
+        conditions: NoSpaceConditions,
     ) -> None:
         self._now = now
         self._local_id = local_id
@@ -67,8 +78,9 @@ class AlarmController:
         self._last_quota_warning_at = -inf
         self._propose_request = propose
         self._quota = quota
-        self._will_shrink = will_shrink
-        self.is_auto_disarm_enabled = auto_disarm
+        self._conditions = conditions
+        self._learner_check: Deferred[None] = succeed(None)
+        self.is_auto_disarm_enabled = conditions.auto_disarm
         self._last_logged_alarms = {(alarm.alarm, alarm.memberID) for alarm in alarms.active()}
         self._retry_at_by_alarm_change: dict[_AlarmChange, float] = {}
         """Alarm requests already made, with the earliest time at which each may be repeated."""
@@ -85,16 +97,30 @@ class AlarmController:
         return succeed(b"")
 
     def _on_quota_exceeded(self) -> None:
-        if self._go_etcd_guard.is_learner_among_etcd_voters():
-            if self._now() >= self._last_quota_warning_at + QUOTA_WARNING_INTERVAL_SECONDS:
-                self._last_quota_warning_at = self._now()
-                self._log.warn(
-                    "this learner exceeds its quota of {quota} bytes, and will raise NOSPACE for the cluster "
-                    "if it is promoted: {remedy}",
-                    quota=self._quota.bytes_max,
-                    remedy=_RAISE_QUOTA_ADVICE,
-                )
-        elif not self._will_shrink():
+        if self._conditions.is_voter():
+            self._raise_nospace()
+        elif (
+            self._learner_check.called
+            and self._now() >= self._last_quota_warning_at + QUOTA_WARNING_INTERVAL_SECONDS
+        ):
+            self._learner_check = Deferred.fromCoroutine(self._on_learner_exceeded_quota())
+
+    async def _on_learner_exceeded_quota(self) -> None:
+        # A learner is only a copy. It must stop neither the etcd cluster that it is tried out in, nor one
+        # whose voters keep their own stores near the quota by design. Elsewhere it does what etcd does.
+        if self._go_etcd_guard.may_have_etcd_voter() or await self._conditions.has_cluster_policy():
+            self._last_quota_warning_at = self._now()
+            self._log.warn(
+                "this learner exceeds its quota of {quota} bytes, and will raise NOSPACE for the cluster "
+                "if it is promoted: {remedy}; if the voters have --quota-auto-compact, give it that flag too",
+                quota=self._quota.bytes_max,
+                remedy=_RAISE_QUOTA_ADVICE,
+            )
+        else:
+            self._raise_nospace()
+
+    def _raise_nospace(self) -> None:
+        if not self._conditions.will_shrink():
             self.activate(NOSPACE, self._local_id)
 
     def activate(self, kind: int, member: int) -> None:

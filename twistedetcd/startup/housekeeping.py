@@ -10,7 +10,7 @@ from twistedetcd.config import Config
 from twistedetcd.config.retention import parse_compaction_retention
 from twistedetcd.files.data_directory import DataDirectory
 from twistedetcd.files.small import read_checked_json, replace_checked_json
-from twistedetcd.server.alarms import AlarmController
+from twistedetcd.server.alarms import AlarmController, NoSpaceConditions
 from twistedetcd.server.member import ConsensusComponents, MemberState, PeriodicTask, StorageComponents
 from twistedetcd.server.revision_times import RevisionSampler
 from twistedetcd.server.space.autodefrag import AutoDefragmentation, DefragmentationContext
@@ -46,17 +46,7 @@ class Housekeeping:
         sampler: RevisionSampler,
     ) -> None:
         self._config, self._host, self._clustering = config, host, consensus.clustering
-        clock, intake, guard = host.clock, consensus.intake, consensus.clustering.go_etcd_guard
-        self.alarm_controller = AlarmController(
-            clock.seconds,
-            state.identity.id,
-            state.alarms,
-            consensus.clustering,
-            intake.propose_internal,
-            storage.quota,
-            lambda: intake.is_catching_up() or state.store.is_freeing_space,
-            lambda: config.quota_auto_disarm or (config.disarms_nospace and not guard.may_have_go_etcd),
-        )
+        clock, intake = host.clock, consensus.intake
         storage.defragmentation.on_switched.append(storage.quota.refresh_free_bytes)
         self.usage = UsageEstimator(clock.seconds, state, storage)
         self.periodic_tasks: list[PeriodicTask] = []
@@ -74,22 +64,51 @@ class Housekeeping:
         reports = SpaceReports(
             state.pending, storage.quota, self._clustering.peers, revision_of_age, keep_seconds
         )
+        conditions = NoSpaceConditions(
+            will_shrink=lambda: intake.is_catching_up() or state.store.is_freeing_space,
+            auto_disarm=lambda: (
+                config.quota_auto_disarm or (config.disarms_nospace and not self._is_beside_etcd())
+            ),
+            is_voter=lambda: any(voter.id == state.identity.id for voter in state.cluster.voters),
+            has_cluster_policy=reports.has_cluster_policy,
+        )
+        self.alarm_controller = AlarmController(
+            clock.seconds,
+            state.identity.id,
+            state.alarms,
+            consensus.clustering,
+            intake.propose_internal,
+            storage.quota,
+            conditions,
+        )
         defragmentation = self._space_manager = None
         if config.auto_defrag_threshold or config.defragments_unused_space:
-            context = DefragmentationContext(
-                reports, lambda: guard.may_have_go_etcd, host.jitter, host.automatic_actions
-            )
+            context = DefragmentationContext(reports, host.jitter, host.automatic_actions)
             defragmentation = AutoDefragmentation(
                 clock, config.auto_defrag_threshold, state, storage.defragmentation, context
             )
             self.periodic_tasks.append(defragmentation)
         if keep_seconds:
             tools = SpaceTools(
-                self.usage, reports, self.alarm_controller, host.automatic_actions, defragmentation
+                self.usage,
+                reports,
+                self.alarm_controller,
+                host.automatic_actions,
+                defragmentation,
+                self._is_beside_etcd,
             )
             self._space_manager = SpaceManager(clock, state, storage, consensus, tools)
             storage.quota.on_space_changed.append(intake.admit_waiting_writes)
             self.periodic_tasks.append(self._space_manager)
+
+    def _is_beside_etcd(self) -> bool:
+        """Return whether compactions and alarms are left to the operator of a cluster with Go etcd."""
+        guard = self._clustering.go_etcd_guard
+        if self._config.initial_cluster_state == "auto":
+            # A peer that was down when this member joined can stay unknown for weeks, and no operator would
+            # make space meanwhile. If it does run etcd, it can apply compactions and alarm changes.
+            return bool(guard.etcd_peer_ids)
+        return guard.may_have_go_etcd
 
     def will_compact_history(self) -> bool:
         """Return whether this member compacts without a client's request."""

@@ -13,7 +13,7 @@ FILE_BYTES = 32 * 1024 * 1024
 
 
 class AutoDefragmentationTests(SynchronousTestCase):
-    def start(self, threshold_percent, compact_revision=-1, may_have_go_etcd=False):
+    def start(self, threshold_percent, compact_revision=-1):
         self.clock, self.size, self.used = Clock(), FILE_BYTES, 0
         self.store = SimpleNamespace(compacted=0, compact_revision=compact_revision)
         self.defragmentation = Mock(running=False)
@@ -22,7 +22,7 @@ class AutoDefragmentationTests(SynchronousTestCase):
             size_bytes=lambda: self.size, size_in_use_bytes=lambda: self.used, record_size_upper_bound=100
         )
         reports = Mock(poll=AsyncMock(return_value={}))
-        context = DefragmentationContext(reports, lambda: may_have_go_etcd, lambda: 0.5, Mock())
+        context = DefragmentationContext(reports, lambda: 0.5, Mock())
         member = Mock(store=self.store, pending=pending)
         automatic = AutoDefragmentation(self.clock, threshold_percent, member, self.defragmentation, context)
         automatic.start()
@@ -65,12 +65,6 @@ class AutoDefragmentationTests(SynchronousTestCase):
         self.runs_after_compaction(used=FILE_BYTES)
         self.used = 0
         self.assertEqual([0, 1], [self.runs_after(599), self.runs_after(1)])
-
-    def test_only_the_flag_acts_beside_go_etcd(self):
-        for threshold_percent, runs in (0, 0), (50, 1):
-            self.start(threshold_percent, may_have_go_etcd=True)
-            self.runs_after_compaction()
-            self.assertEqual(runs, self.runs_after(700))
 
     def test_a_request_for_space_has_no_pause(self):
         automatic = self.start(50)

@@ -22,11 +22,13 @@ def facts(**values):
     return values
 
 
-def decide(used, history=0, old=0, soon=0, gaps=0, overhead=1, quota=1000, **other):
+def decide(used, history=0, old=0, soon=0, gaps=0, overhead=1, quota=1000, tombstones=0, **other):
     """Decide with sizes in MiB. Each revision has made one MiB of records obsolete."""
     demand = Demand(
         quota_bytes=quota * MIB,
         used_bytes=used * MIB,
+        exempt_bytes=tombstones * overhead * MIB,
+        largest_deletion_bytes=other.pop("deletion", 0) * MIB,
         waiting_bytes=other.pop("waiting", 0) * MIB,
         index_history_bytes=other.pop("index", 0) * MIB,
         has_alarm=other.pop("alarm", False),
@@ -34,7 +36,9 @@ def decide(used, history=0, old=0, soon=0, gaps=0, overhead=1, quota=1000, **oth
     revisions = range(1, history + 1)
     live = int((used - gaps) / overhead) - history
     remedies = Remedies(
-        records=RecordSizes(live * MIB, revisions, [revision * MIB for revision in revisions]),
+        records=RecordSizes(
+            live * MIB, revisions, [revision * MIB for revision in revisions], tombstones * MIB
+        ),
         packed_overhead=overhead,
         sparse_bytes=gaps * MIB,
         revision=other.pop("revision", history),
@@ -127,6 +131,23 @@ TABLE = {
     "a_small_quota_allows_no_more_than_32_mib_of_index": (
         facts(used=40, history=40, old=40, index=33, quota=100),
         compact(10, HAS_SPACE),
+    ),
+    "one_deletion_is_not_compacted_for_memory": (
+        facts(used=400, history=400, old=400, index=900, deletion=800),
+        NOTHING,
+    ),
+    "one_deletion_does_not_excuse_other_history": (
+        facts(used=400, history=400, old=400, index=901, deletion=800),
+        compact(100, HAS_SPACE),
+    ),
+    "kept_tombstones_block_no_write": (facts(used=1100, waiting=50, history=900, tombstones=900), NOTHING),
+    "kept_tombstones_are_compacted_once_they_may_be": (
+        facts(used=950, history=900, old=900, tombstones=900),
+        compact(250),
+    ),
+    "live_data_fills_the_store_beside_kept_tombstones": (
+        facts(used=1100, history=100, tombstones=100),
+        REFUSE,
     ),
     "the_index_keeps_recent_history": (facts(used=400, history=400, old=99, index=900), NOTHING),
     "the_index_is_compacted_in_a_nearly_full_store_too": (

@@ -96,7 +96,7 @@ class GoEtcdGuard:
         """Raise `EtcdError` if promoting a learner would harm this mixed cluster."""
         if self.may_be_etcd(learner) and (error := self._error_if_any_older_release()) is not None:
             raise error
-        if self._has_go_etcd_voter() and not self._capabilities.is_etcd(learner.id):
+        if self.may_have_etcd_voter() and not self._capabilities.is_etcd(learner.id):
             try:
                 await self._peers.rpc.ask(learner.id, QUOTA_HEADROOM_RPC, b"", RPC_TIMEOUT_SECONDS)
             except EtcdError as failed:
@@ -105,12 +105,8 @@ class GoEtcdGuard:
                 if failed.code is not Code.UNIMPLEMENTED:  # earlier releases raise NOSPACE as learners too
                     raise LearnerNotReadyError from failed
 
-    def is_learner_among_etcd_voters(self) -> bool:
-        """Return whether this member is a learner beside etcd voters, whose writes it must not stop."""
-        local = self._cluster.member(self._peers.member_id)
-        return (local is None or local.is_learner) and self._has_go_etcd_voter()
-
-    def _has_go_etcd_voter(self) -> bool:
+    def may_have_etcd_voter(self) -> bool:
+        """Return whether any voter may run Go etcd."""
         return self.may_have_go_etcd and any(map(self.may_be_etcd, self._cluster.voters))
 
     def _error_if_any_older_release(self) -> NotCapableError | None:

@@ -32,7 +32,6 @@ class DefragmentationContext(NamedTuple):
     """What `AutoDefragmentation` knows about its cluster. ``jitter`` returns a random number below 1."""
 
     reports: SpaceReports
-    may_have_go_etcd: Callable[[], bool]
     jitter: Callable[[], float]
     actions: AutomaticActions
 
@@ -57,7 +56,7 @@ class AutoDefragmentation:
     ) -> None:
         self._clock, self._threshold_percent = clock, threshold_percent
         self._store, self._write_buffer, self._defragmentation = member.store, member.pending, defragmentation
-        self._reports, self._may_have_go_etcd, self._jitter, self._actions = context
+        self._reports, self._jitter, self._actions = context
         self._poll_timer = Timer(clock)
         self._attempt: Deferred[None] = succeed(None)
         self._compacted_at_last_run = 0
@@ -87,7 +86,7 @@ class AutoDefragmentation:
         if percent:
             is_due = self._store.compacted > self._compacted_at_last_run
         else:
-            is_due = now - self._well_used_at >= space_policy.SHRINK_SECONDS and not self._may_have_go_etcd()
+            is_due = now - self._well_used_at >= space_policy.SHRINK_SECONDS
         if is_due and now - max(self._finished_at, self.failed_at) >= space_policy.SHRINK_SECONDS:
             self.try_to_run()
 

@@ -7,6 +7,7 @@ writes that arrive at a member wait for its space. Those of its peers are applie
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from math import inf
 from typing import NamedTuple
 
@@ -26,7 +27,7 @@ from twistedetcd.server.member import ConsensusComponents, MemberState, StorageC
 from twistedetcd.server.space.autodefrag import AutoDefragmentation
 from twistedetcd.server.space.space_policy import Demand, Remedies, SpaceState, decide
 from twistedetcd.server.space.space_reports import SpaceReport, SpaceReports
-from twistedetcd.server.space.usage import UNMEASURED, UsageEstimator
+from twistedetcd.server.space.usage import UNMEASURED, Measurement, UsageEstimator
 from twistedetcd.server.wait import DeferredWaiter
 from twistedetcd.util.timer import Timer
 
@@ -41,6 +42,7 @@ class SpaceTools(NamedTuple):
     alarm_controller: AlarmController
     actions: AutomaticActions
     defragmentation: AutoDefragmentation | None
+    is_beside_etcd: Callable[[], bool]
 
 
 class SpaceManager:
@@ -63,7 +65,11 @@ class SpaceManager:
     ) -> None:
         self._clock, self._member, self._storage = clock, member, storage
         self._quota, self._intake, self._clustering = storage.quota, consensus.intake, consensus.clustering
-        self._usage, self._reports, self._alarm_controller, self._actions, self._defragmentation = tools
+        self._usage, self._reports, self._actions = tools.usage, tools.reports, tools.actions
+        self._alarm_controller, self._defragmentation = tools.alarm_controller, tools.defragmentation
+        self._is_beside_etcd = tools.is_beside_etcd
+        self._kept_tombstone_bytes = self._measured_compact_revision = 0
+        self._quota.get_exempt_bytes = self._get_exempt_bytes
         self._timer = Timer(clock)
         self._round: Deferred[None] = succeed(None)
         self._revision_when_ready: int | None = None
@@ -76,8 +82,8 @@ class SpaceManager:
 
     @property
     def is_active(self) -> bool:
-        """Whether no member may run Go etcd."""
-        return not self._clustering.go_etcd_guard.may_have_go_etcd
+        """Whether the member compacts and clears alarms. Defragmenting is local, so it always does that."""
+        return not self._is_beside_etcd()
 
     @property
     def awaits_write(self) -> bool:
@@ -103,12 +109,25 @@ class SpaceManager:
         if self._timer.is_pending:
             self._timer.start(0, self._check)  # not now, because an entry may be half applied
 
+    def _get_exempt_bytes(self) -> int:
+        is_current = self._measured_compact_revision == self._member.store.compact_revision
+        return self._kept_tombstone_bytes if is_current and self.is_active else 0
+
+    def _exempt_kept_tombstones(self, sizes: Measurement) -> None:
+        before = self._get_exempt_bytes()
+        self._measured_compact_revision = self._member.store.compact_revision
+        self._kept_tombstone_bytes = int(sizes.records.kept_tombstone_bytes * sizes.packed_overhead)
+        if self._get_exempt_bytes() != before:
+            self._quota.refresh_free_bytes()
+
     def _observe_demand(self) -> Demand:
         return Demand(
             quota_bytes=self._quota.bytes_max or inf,
             used_bytes=self._member.pending.size_in_use_bytes(),
+            exempt_bytes=self._get_exempt_bytes(),
             waiting_bytes=self._intake.first_waiting_write_bytes,
             index_history_bytes=self._member.store.index_history_bytes,
+            largest_deletion_bytes=self._member.store.largest_deletion_bytes,
             has_alarm=self._member.alarms.is_active(NOSPACE),
         )
 
@@ -121,7 +140,7 @@ class SpaceManager:
             self.state, self._defragmentation_wanted_since = SpaceState.HAS_SPACE, inf
         self._storage.compactions.set_urgent(demand.is_blocked or demand.needs_memory)
         needs_attention = demand.needs_space or demand.needs_memory or demand.has_alarm
-        if needs_attention and is_ready and self.is_active and self._round.called:
+        if needs_attention and is_ready and self._round.called:
             self._round = Deferred.fromCoroutine(self._run_round()).addErrback(self._on_failure)
         self._update_admission()
 
@@ -146,7 +165,7 @@ class SpaceManager:
         # A member must not decide on sizes that a committed compaction is about to change.
         await self._intake.wait_for_read_index(for_learners=True)
         reports = await self._reports.poll()
-        full_peer_quota_bytes = await self._clear_alarms(reports)
+        full_peer_quota_bytes = await self._clear_alarms(reports) if self.is_active else 0
         if self.awaits_write:
             return
         compact_revision = store.compact_revision
@@ -155,8 +174,10 @@ class SpaceManager:
         demand, sizes = self._observe_demand(), UNMEASURED
         if demand.needs_space or full_peer_quota_bytes:
             sizes = await self._usage.measure(demand.is_blocked and self.state is not SpaceState.FULL)
-        if not (self._timer.is_pending and self.is_active) or store.compact_revision != compact_revision:
+        if not self._timer.is_pending or store.compact_revision != compact_revision:
             return
+        if sizes is not UNMEASURED:
+            self._exempt_kept_tombstones(sizes)
         demand, now, defragmentation = self._observe_demand(), self._clock.seconds(), self._defragmentation
         ages = [self._reports.local_report(), *reports.values()]  # a new member has them only from peers
         remedies = Remedies(
@@ -165,8 +186,8 @@ class SpaceManager:
             sparse_bytes=sizes.sparse_bytes,
             revision=store.revision,
             compact_revision=compact_revision,
-            old_revision=max(report.old_revision for report in ages),
-            soon_old_revision=max(report.soon_old_revision for report in ages),
+            old_revision=max(report.old_revision for report in ages) if self.is_active else 0,
+            soon_old_revision=max(report.soon_old_revision for report in ages) if self.is_active else 0,
             deleted_bytes=defragmentation.deleted_bytes if defragmentation else 0,
             seconds_since_failure=now - defragmentation.failed_at if defragmentation else inf,
             turn_wait_seconds=now - self._defragmentation_wanted_since,
@@ -192,7 +213,8 @@ class SpaceManager:
                 continue
             report = reports.get(member_id) or await self._reports.ask_for_overview(member_id)
             if report is not None and not report.compacts_by_itself:
-                if Demand(quota_bytes=report.quota_bytes or inf, used_bytes=report.used_bytes).needs_space:
+                used_bytes = report.used_bytes - self._get_exempt_bytes()  # it has the same tombstones
+                if Demand(quota_bytes=report.quota_bytes or inf, used_bytes=used_bytes).needs_space:
                     full_peer_quota_bytes = report.quota_bytes
                 else:
                     self._alarm_controller.auto_disarm_nospace_of(member_id)

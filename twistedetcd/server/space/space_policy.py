@@ -67,9 +67,18 @@ class Demand:
     quota_bytes: float
     """Infinite without a quota."""
     used_bytes: int
+    exempt_bytes: int = 0
+    """
+    The part of that which is tombstones at the compact revision.
+
+    They can be compacted only once a later write is old enough, so they must not block writes. They still
+    count towards `needs_space`, so that they are compacted as soon as they may be.
+    """
     waiting_bytes: int = 0
     """The size of the first write that waits for space."""
     index_history_bytes: int = 0
+    largest_deletion_bytes: int = 0
+    """The largest part of that which the deletions of one revision have added."""
     has_alarm: bool = False
     """Whether any member has the NOSPACE alarm."""
 
@@ -81,12 +90,14 @@ class Demand:
     @property
     def needs_memory(self) -> bool:
         """Whether history takes too much of the index."""
-        return self.index_history_bytes > max(INDEX_SHARE * self.quota_bytes, INDEX_BYTES_MIN)
+        # One large deletion is the mistake that `undo` exists for, and its keys were in memory before it too.
+        accumulated_bytes = self.index_history_bytes - self.largest_deletion_bytes
+        return accumulated_bytes > max(INDEX_SHARE * self.quota_bytes, INDEX_BYTES_MIN)
 
     @property
     def is_blocked(self) -> bool:
         """Whether writes cannot proceed."""
-        return self.has_alarm or self.used_bytes + self.waiting_bytes >= self.quota_bytes
+        return self.has_alarm or self.used_bytes - self.exempt_bytes + self.waiting_bytes >= self.quota_bytes
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -143,7 +154,9 @@ class Situation:
     def records_exceed_quota(self) -> bool:
         """Whether the records that must stay, and the waiting write, exceed the quota in any backend."""
         records = self.remedies.records
-        kept_bytes = records.total_bytes - records.bytes_freed_at(self.remedies.soon_old_revision)
+        # Any compaction that frees something also frees the kept tombstones, so the two do not add up.
+        freed_bytes = records.bytes_freed_at(self.remedies.soon_old_revision)
+        kept_bytes = records.total_bytes - max(freed_bytes, records.kept_tombstone_bytes)
         return kept_bytes + self.demand.waiting_bytes >= self.demand.quota_bytes
 
     @property
@@ -154,7 +167,7 @@ class Situation:
     @property
     def alarm_outlasts_copy(self) -> bool:
         """Whether there is an alarm that closing the measured gaps would not end."""
-        packed_bytes = self.demand.used_bytes - self.remedies.sparse_bytes
+        packed_bytes = self.demand.used_bytes - self.demand.exempt_bytes - self.remedies.sparse_bytes
         return self.demand.has_alarm and packed_bytes >= START_SHARE * self.demand.quota_bytes
 
     @property

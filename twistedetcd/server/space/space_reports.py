@@ -80,6 +80,7 @@ class SpaceReports:
         self._write_buffer, self._quota, self._peers = pending, quota, peers
         self._revision_of_age, self._keep_seconds = revision_of_age, keep_seconds
         self.wants_to_defragment = False
+        self._has_policy_by_peer: dict[int, bool] = {}
         peers.rpc.handlers[SPACE_REPORT_RPC] = self._handle_report_rpc
 
     def _handle_report_rpc(self, body: bytes) -> Deferred[bytes]:
@@ -108,6 +109,14 @@ class SpaceReports:
             for peer_id, response in zip(ids, responses, strict=True)
             if len(response) >= SPACE_REPORT_STRUCT.size
         }
+
+    async def has_cluster_policy(self) -> bool:
+        """Return whether any member has ``--quota-auto-compact``. A silent peer's last report counts."""
+        if self._keep_seconds:
+            return True
+        for peer_id, report in (await self.poll()).items():
+            self._has_policy_by_peer[peer_id] = report.compacts_by_itself
+        return any(map(self._has_policy_by_peer.get, self._peers.urls))
 
     async def ask_for_overview(self, peer_id: int) -> SpaceReport | None:
         """Return the sizes of a peer that has sent no report, if it responds."""

@@ -36,6 +36,7 @@ class Quota:
         on_space_needed: Called instead of ``on_quota_exceeded`` while writes wait; see `set_waiting`.
         on_space_changed: Called when a waiting write may fit, or must no longer wait.
         has_seen_write: Whether a client has sent a write to this member while it was nearly full.
+        get_exempt_bytes: Returns the part of the store that the space policy does not count as used.
     """
 
     def __init__(
@@ -57,6 +58,7 @@ class Quota:
         self.on_space_needed: list[Callable[[], None]] = []
         self.on_space_changed: list[Callable[[], None]] = []
         self.has_seen_write = False
+        self.get_exempt_bytes: Callable[[], int] = lambda: 0
         self._may_wait = self._waits_for_disarm = False
         self.refresh_free_bytes()
 
@@ -81,7 +83,8 @@ class Quota:
         if self.bytes_max is not None:
             # What was written during a commit is in the next batch. Buffered deletions must not count.
             self._uncommitted_bytes = min(self._uncommitted_bytes, self._get_buffered_bytes())
-            self._estimated_free_bytes = self.bytes_max - self._get_store_bytes() - self._uncommitted_bytes
+            used_bytes = self._get_store_bytes() - self.get_exempt_bytes()
+            self._estimated_free_bytes = self.bytes_max - used_bytes - self._uncommitted_bytes
             self._on_limits_changed()
 
     def set_waiting(self, may_wait: bool, has_alarm: bool) -> None:
