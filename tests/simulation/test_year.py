@@ -1,12 +1,17 @@
 """A self-managing cluster that is left alone keeps accepting writes, in bounded space."""
 
+from twisted.internet.defer import succeed
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.interop.servers import if_long
+from twistedetcd.mvcc.deletions import LargestDeletion
 from twistedetcd.server.space import space_policy
+from twistedetcd.server.space.space_manager import SpaceManager
+from twistedetcd.server.space.space_reports import SpaceReports
 from twistedetcd.server.storage import long_reads
 from twistedetcd.server.storage.revision_ages import RevisionAges
 from twistedetcd.testing.simulate import describe
+from twistedetcd.testing.simulation.pages import PageLayout
 from twistedetcd.testing.simulation.year import scenario, workload
 from twistedetcd.testing.simulation.year.scenario import YearSimulation
 
@@ -35,6 +40,47 @@ class YearTests(SynchronousTestCase):
         self.assertEqual([], YearSimulation(2).run(30).problems)
         self.patch(space_policy, "INDEX_SHARE", 100)
         self.assertIn("index_history_bytes", str(YearSimulation(2).run(30).problems))
+
+    def run_mistakes(self):
+        self.patch(scenario, "MISTAKE_DAY", 2)
+        return YearSimulation(2).run(5).problems
+
+    def test_the_user_recovers_from_a_full_store_and_from_a_large_deletion(self):
+        self.assertEqual([], self.run_mistakes())
+
+    @if_long
+    def test_tombstones_that_keep_the_alarm_are_detected(self):
+        self.patch(SpaceManager, "_get_exempt_bytes", lambda manager: 0)
+        self.assertIn("space exceeded", str(self.run_mistakes()))
+
+    @if_long
+    def test_a_deletion_that_is_compacted_for_memory_is_detected(self):
+        self.patch(LargestDeletion, "add", lambda *arguments: None)
+        self.assertIn("has been compacted", str(self.run_mistakes()))
+
+    def test_a_member_compacts_although_it_has_never_reached_a_peer(self):
+        compact, had_unknown_peer = SpaceManager._compact, []
+
+        def record(manager, *arguments, **keywords):
+            had_unknown_peer.append(manager._clustering.go_etcd_guard.may_have_go_etcd)
+            return compact(manager, *arguments, **keywords)
+
+        self.patch(SpaceManager, "_compact", record)
+        self.patch(scenario, "OUTAGE_DAYS", range(2, 10))
+        # This seed replaces the first member. With the most overhead, it is the first to need space.
+        self.patch(scenario, "PAGE_LAYOUTS", (PageLayout(1024, 30), PageLayout(64), PageLayout(64)))
+        self.assertEqual([], YearSimulation(2).run(10).problems)
+        self.assertIn(True, had_unknown_peer)
+
+    @if_long
+    def test_a_voter_of_five_may_stay_down_while_another_is_replaced(self):
+        self.patch(scenario, "OUTAGE_DAYS", range(2, 42))
+        self.assertEqual([], YearSimulation(2, members=5).run(45).problems)
+
+    @if_long
+    def test_a_learner_that_raises_the_alarm_is_detected(self):
+        self.patch(SpaceReports, "has_cluster_policy", lambda reports: succeed(False))
+        self.assertIn("refused a write for space", str(YearSimulation(1).run(60).problems))
 
     def test_a_reader_that_is_never_ended_is_detected(self):
         self.patch(long_reads, "reason_to_end", lambda read: "")

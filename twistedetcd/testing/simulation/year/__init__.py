@@ -3,5 +3,7 @@ A year without an operator: self-management, backups, users and a small quota, w
 
 - ``scenario`` runs the days, and scales the timers to them.
 - ``workload`` chooses the writes.
+- ``mistakes`` fills and empties the store, and undoes a large deletion.
+- ``learner`` is a permanent learner.
 - ``footprint`` checks that the files and the memory of each member stay bounded.
 """

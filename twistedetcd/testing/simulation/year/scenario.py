@@ -28,7 +28,7 @@ from twistedetcd.backup.environment import BackupEnvironment
 from twistedetcd.backup.histories import find_histories
 from twistedetcd.errors import NoSpaceError
 from twistedetcd.mvcc import index
-from twistedetcd.pb.rpc_pb2 import LeaseGrantResponse, PutRequest, PutResponse
+from twistedetcd.pb.rpc_pb2 import LeaseGrantResponse, MemberAddRequest, PutRequest, PutResponse
 from twistedetcd.server import revision_times
 from twistedetcd.server.space import space_policy
 from twistedetcd.server.storage import long_reads, revision_ages
@@ -48,6 +48,8 @@ from twistedetcd.testing.simulation.threads import SimulatedThreads
 from twistedetcd.testing.simulation.world import World
 from twistedetcd.testing.simulation.year import workload
 from twistedetcd.testing.simulation.year.footprint import measure_files, measure_memory
+from twistedetcd.testing.simulation.year.learner import LEARNER_URL, PermanentLearner
+from twistedetcd.testing.simulation.year.mistakes import CarelessUser, RequestFailedError
 
 DAYS_PER_YEAR = 365
 DAY_SECONDS = 3.0
@@ -55,6 +57,10 @@ WRITES_PER_DAY = 8
 MEAN_DAYS_BETWEEN_RESTARTS, MEAN_DAYS_BETWEEN_LOSSES, MEAN_DAYS_BETWEEN_CLOCK_STEPS = 7, 25, 40
 MEAN_DAYS_BETWEEN_HUNG_READERS = 20
 DAYS_BETWEEN_MEASUREMENTS = 10
+OUTAGE_DAYS = range(70, 110)
+"""One member is down on these days, and another is replaced on the first. There are no other faults."""
+MISTAKE_DAY = 150
+"""The only day on which writes may be refused for space. It lasts until the user has recovered."""
 BACKUP_EXPIRY_DAYS = 70
 """Time enough to replace a member, and for its timeline to leave the retention window."""
 RECOVERY_TIMEOUT_SECONDS = 180.0
@@ -69,6 +75,7 @@ MEMBER_FLAGS = (
     f"--checksum-verify-interval={DAY_SECONDS:g}s",
     f"--backup-interval={7 * DAY_SECONDS:g}s",
     "--backup-keep=2",
+    "--max-learners=2",
     "--snapshot-count=100",
     "--auth-token-ttl=20",
     "--bcrypt-cost=4",
@@ -135,14 +142,19 @@ class YearSimulation:
         self._administrator = Administrator(
             self._new_caller("root"), self._new_caller("ward"), cluster.machines
         )
+        careless = self._new_caller("careless")
+        careless.user = UNRESTRICTED_USER
+        self._user = CarelessUser(cluster, careless, QUOTA_BYTES)
         self._holding_since_day = WeakKeyDictionary[object, int]()
         self._counts, self._peaks = Counter[str](), Counter[str]()
 
     def _new_caller(self, name: str) -> Caller:
         return Caller(self._world, name, self._world.random(name), NetworkConditions(), self._record)
 
-    def _create_backup_environment(self, process: MemberProcess) -> BackupEnvironment:
+    def _create_backup_environment(self, process: MemberProcess) -> BackupEnvironment | None:
         machine = process.machine
+        if isinstance(machine, PermanentLearner):
+            return None
         random = self._world.random(f"backups of run {process.number} of {machine.name}")
         faults = TargetFaults(self._world.clock, random)
         return BackupEnvironment(
@@ -163,7 +175,10 @@ class YearSimulation:
             stack.enter_context(small_constants(world.random("constants"), world.catch_up_limits))
             for (module, name), value in SCALED_CONSTANTS.items():
                 stack.enter_context(patch.object(module, name, value))
-            self._run_days(days)
+            try:
+                self._run_days(days)
+            except RequestFailedError as error:
+                world.problem("", str(error))
         counts = self._counts + self._cluster.action_counts
         counts.update({f"peak_{name}": peak for name, peak in self._peaks.items()})
         return SimulationResult(world.seed, world.problems, [], counts, world.transcript)
@@ -171,11 +186,20 @@ class YearSimulation:
     def _run_days(self, days: int) -> None:
         self._cluster.start()
         self._require_full_strength()
+        learner = self._add_learner()
+        # Three voters cannot replace one of them while another is down.
+        absent = self._cluster.machines[-1] if len(self._cluster.machines) >= 5 else learner
         self._administrator.run()
         for day in range(1, days + 1):
             if self._world.problems:
                 return
-            if 3 * day <= 2 * days:
+            absent.is_restart_disabled = day in OUTAGE_DAYS and day < days
+            learner.start_if_stopped()
+            if day == OUTAGE_DAYS.start and len(self._cluster.machines) >= 3:
+                self._replace_member_without(absent)
+            elif day == MISTAKE_DAY:
+                self._make_mistakes()
+            elif 3 * day <= 2 * days and day not in OUTAGE_DAYS:
                 self._inject_faults()
             self._write_daily_shapes(day)
             for _ in range(WRITES_PER_DAY):
@@ -188,6 +212,46 @@ class YearSimulation:
             self._counts["days"] += 1
         self._administrator.stop()
         self._check_end(days)
+        self._check_learner(learner)
+
+    def _add_learner(self) -> PermanentLearner:
+        added = self._user.ask(MemberAddRequest(peerURLs=[LEARNER_URL], isLearner=True))
+        # With every other seed, the operator has forgotten to give it the policy.
+        flags = [*self._cluster.flags, *(["--quota-auto-compact=off"] if self._world.seed % 2 else [])]
+        learner = PermanentLearner(self._cluster, added.member.ID, flags)
+        learner.page_layout = PAGE_LAYOUTS[0]
+        return learner
+
+    def _check_learner(self, learner: PermanentLearner) -> None:
+        learner.start_if_stopped()
+        revision = self._user.ask(PutRequest(key=b"end")).header.revision
+
+        def has_caught_up() -> bool:
+            running = learner.process.assembly if learner.process else None
+            return running is not None and running.member.store.revision >= revision
+
+        if not self._cluster.wait_until(has_caught_up, RECOVERY_TIMEOUT_SECONDS):
+            self._world.problem(learner.name, "has not caught up")
+
+    def _replace_member_without(self, absent: Machine) -> None:
+        """Replace a member while another is down, so that the new one never learns what that one runs."""
+        self._require_full_strength()
+        self._world.clock.advance(DAY_SECONDS)  # the last promotion reaches every disk
+        absent.kill()
+        replaced = self._random.choice([one for one in self._cluster.machines if one is not absent])
+        assert isinstance(replaced, AutoMachine)
+        self._losses.wipe(replaced)
+        self._counts["outages"] += 1
+        if not self._cluster.wait_until(lambda: replaced.is_serving, RECOVERY_TIMEOUT_SECONDS):
+            self._world.problem(replaced.name, f"was not replaced while {absent.name} was down")
+
+    def _make_mistakes(self) -> None:
+        self._require_full_strength()
+        self._check_refusals()
+        self._user.fill_and_empty()
+        self._user.delete_and_undo()
+        self._counts["mistakes"] += 2
+        self._counts["calls"] = len(self._record.operations)  # skips the refusals meanwhile
 
     def _write_daily_shapes(self, day: int) -> None:
         leader = self._cluster.leader()
@@ -244,7 +308,8 @@ class YearSimulation:
                 member = machine.process.assembly.member
                 sizes = {
                     "used_bytes": member.pending.size_in_use_bytes(),
-                    "index_history_bytes": member.store.index_history_bytes,
+                    "index_history_bytes": member.store.index_history_bytes
+                    - member.store.largest_deletion_bytes,
                     "reader_days": self._count_reader_days(machine.process.assembly),
                 }
                 self._check_limits(machine.name, sizes)

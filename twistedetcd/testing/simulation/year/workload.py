@@ -47,15 +47,16 @@ def choose_daily_writes(random: Random, day: int, live_share: float) -> Iterator
         yield DeleteRangeRequest(key=prefix + b"/", range_end=prefix + b"0")
     elif live_share < GROWTH_SHARE_MAX:
         keys = [b"tenant%d/%03d/%02d" % (n % TENANTS, day, n) for n in range(TENANT_KEYS_PER_DAY)]
-        yield _put_all(keys, bytes(TENANT_VALUE_BYTES))
+        yield put_all(keys, bytes(TENANT_VALUE_BYTES))
     if live_share < GROWTH_SHARE_MAX / 2 and random.random() < 1 / MEAN_DAYS_BETWEEN_LOCK_STORMS:
         for first in range(0, LOCKS_PER_STORM, 100):
-            yield _put_all([b"lock/%03d/%03d" % (day, n) for n in range(first, first + 100)], b"")
+            yield put_all([b"lock/%03d/%03d" % (day, n) for n in range(first, first + 100)], b"")
     else:
         yield DeleteRangeRequest(key=b"lock/", range_end=b"lock0")
 
 
-def _put_all(keys: Sequence[bytes], value: bytes) -> TxnRequest:
+def put_all(keys: Sequence[bytes], value: bytes) -> TxnRequest:
+    """Return a transaction that gives the keys one value."""
     request = TxnRequest()
     for key in keys:
         request.success.add(request_put=PutRequest(key=key, value=value))
