@@ -73,7 +73,9 @@ class ApplierPluginTests(SynchronousTestCase):
             Request(kinds.TXN, txn, "alice", 7),
         ]
         (recorder,) = recorders
-        self.assertEqual(({"size": 3}, expected, expected), (recorder.options, recorder.seen, store.seen))
+        self.assertEqual(({"size": 3}, expected), (recorder.options, recorder.seen))
+        self.assertEqual(expected[:3], store.seen[:3])
+        self.assertEqual([put], list(requests_in(*store.seen[3][:2])))
 
     def test_plugin_exception_is_reported_with_plugin_name_and_entry_index(self):
         """An etcd error that rejects the request passes through unchanged."""
@@ -135,11 +137,15 @@ class ContractTests(SynchronousTestCase):
                 self.apply(store := Recorder(), agreed)
                 self.assertEqual([expected], [put.value for put in requests_in(*store.seen[0][:2])])
 
-    def test_store_does_not_see_a_late_change_before_the_switch(self):
-        self.install(Recorder, changes_results=True)
-        self.apply(store := Recorder(), AgreedAppliers("mine"))
-        self.request.message.success[0].request_put.value = b"late"
-        self.assertEqual([b"quiet"], [put.value for put in requests_in(*store.seen[0][:2])])
+    def test_store_does_not_see_a_late_change_to_a_plain_put(self):
+        for agreed in (AgreedAppliers(), AgreedAppliers("mine"), AgreedAppliers("mine", True)):
+            self.install(Recorder, changes_results=bool(agreed.plugins))
+            self.apply(store := Recorder(), agreed)
+            self.request.message.success[0].request_put.value = b"late"
+            self.assertEqual([b"quiet"], [put.value for put in requests_in(*store.seen[0][:2])], agreed)
+
+    def test_member_without_plugins_adds_nothing_to_the_chain(self):
+        self.assertEqual([], applier_plugins.ApplierPlugins("").applier_wrappers(""))
 
     def test_undeclared_rejection_is_logged_once(self):
         for link in (NoSpaceApplier, lambda following: Postponed(NoSpaceApplier(following))):

@@ -128,8 +128,9 @@ class EagerUnpacker:
     """
     Unpacks a transaction of any size at once, as the store did before 0.6.0.
 
-    A plugin may change a request after passing it on, for example to undo its own rewrite.  A store that
-    unpacks in slices would see that change, and so differ from the members of an earlier release.
+    A plugin may change a request after passing it on, for example to undo its own rewrite or to redact
+    what it logs.  A store that unpacks in slices would apply that change to the later operations, and so
+    differ from the members of an earlier release and from those without the plugin.
     """
 
     def __init__(self, next_applier: IApplier) -> None:

@@ -70,9 +70,8 @@ class ApplierPlugins:
                 f"the cluster requires the applier plugins {agreed.plugins!r}; install them on this "
                 f"member: {error}"
             ) from error
-        if wrappers and not agreed.rewrites_txn_puts:
-            wrappers.append(EagerUnpacker)
-        return [*self._local_appliers, *wrappers]
+        plugins = [*self._local_appliers, *wrappers]
+        return [*plugins, EagerUnpacker] if plugins else []
 
     def warnings(self) -> list[MemberWarning]:
         """Return a warning for each plugin that has rejected a request without ``changes_results``."""
