@@ -36,6 +36,7 @@ def history(name, *ancestors, start=None, uploads=10, **facts):
         lineage_ids=(name, *ancestors),
         start=start or HistoryRecord(name, ancestor_ids=ancestors),
         timeline_ids=(f"of-{name}",),
+        our_timeline_id=f"of-{name}",
         upload_counts={f"of-{name}": uploads},
         **defaults | facts,
     )
@@ -227,8 +228,7 @@ class DecisionTests(SynchronousTestCase):
 
     def test_the_command_for_a_missing_snapshot_restores_the_parent(self):
         text = explain_wait(CONFIG, given(PARENT, YOUNG_CHILD), Reason.NO_SNAPSHOT)
-        self.assertIn("backup restore /backups --timeline=of-parent ", text)
-        self.assertIn("backup prune /backups --yes --timeline=of-child`", text)
+        self.assertIn("backup keep /backups --timeline=of-parent`", text)
 
     def test_replaced_data_includes_a_separate_wal(self):
         situation = given(restores=[RESTORE], local=OLD_VOLUME)
@@ -280,9 +280,9 @@ class RehearsalTests(SynchronousTestCase):
         [text] = self.warnings(given(PARENT, CHILD, restores=[RESTORE]), OLD_VOLUME).values()
         self.assertRegex(text, "replaced with child .* `twistedetcdutl recover ")
 
-    def test_a_history_beside_a_drill_is_told_to_prune_only_that(self):
-        [text] = self.warnings(given(RUNNING_PARENT, CHILD, restores=[RESTORE]), OLD_VOLUME).values()
-        self.assertEqual(["of-child"], re.findall(r"--timeline=([\w-]+)", text))
+    def test_the_way_back_to_the_other_history_comes_first(self):
+        text = self.warnings(given(RUNNING_PARENT, CHILD, restores=[RESTORE]), OLD_VOLUME)["rehearsal"]
+        self.assertEqual(["of-child", "of-parent"], re.findall(r"keep /backups --timeline=([\w-]+)", text))
 
     def test_a_loss_that_would_restore_another_history_is_reported(self):
         unused = replace(YOUNG_CHILD, has_writes=False)

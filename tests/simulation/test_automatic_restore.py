@@ -309,13 +309,7 @@ class WaitingTests(RestoreScenario):
         self.lose_all()
         self.assert_waits("several histories of this cluster")
         [reason] = {line for line in self.log if "several histories" in line}
-        self.assertEqual(2, reason.count("twistedetcdutl backup restore"))
-        for timeline in find_timelines(self.backups.storage):
-            self.assertIn(f"twistedetcdutl backup prune /backups --yes --timeline={timeline.id}", reason)
-        self.assertNotIn("--to", reason)
-        self.configure(restore_if_empty="2")
-        self.lose_all()
-        self.assert_waits("Their --to is the value of --restore-if-empty")
+        self.assertEqual(2, reason.count("twistedetcdutl backup keep"))
 
 
 class RecoveryTests(RestoreScenario):
@@ -443,8 +437,6 @@ class RehearsalTests(RestoreScenario):
         self.configure(restore_if_empty="latest")
         self.machine.kill()
         self.wait_until(lambda: self.machine.is_serving and "several histories" in self.warnings(), 60)
-        pruned = re.findall(r"backup prune /backups --yes --timeline=(\w+)", self.warnings())
-        self.assertEqual({name.split("/")[2] for name in old}, set(pruned))
         for name in old:
             del self.files[name]
         self.wait_until(lambda: not self.warnings(), 30)

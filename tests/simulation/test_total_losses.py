@@ -27,6 +27,9 @@ class TotalLossTests(SynchronousTestCase):
     def test_point_is_restored_once_and_its_refusal_is_predicted(self):
         self.assertEqual("", find_broken(seeds_of("point", 1)))
 
+    def test_wrong_clock_of_a_member_that_has_just_joined_does_not_hold_a_restore_back(self):
+        self.assertEqual("", find_broken([366]))
+
     @if_long
     def test_every_disaster_ends_in_an_exact_restore(self):
         self.assertEqual("", find_broken(range(2 * len(DISASTERS))))
@@ -91,12 +94,13 @@ class DeliberateBugTests(SynchronousTestCase):
         self.assert_detected("ordinary", "the restore waits unexpectedly")
 
     def test_advice_that_does_not_help_is_detected(self):
-        def format_first_timeline(config, histories):
-            return original(config, histories).partition(" && ")[0]
-
-        original = restore_advice.format_prune_command
-        self.patch(restore_advice, "format_prune_command", format_first_timeline)
+        self.patch(HistoryFacts, "is_replaced_by_keep", lambda history, record: False)
         self.assert_detected("split_sites", "the restore waits unexpectedly")
+
+    def test_command_that_the_parser_refuses_is_detected(self):
+        original = restore_advice.format_keep_command
+        self.patch(restore_advice, "format_keep_command", lambda *arguments: original(*arguments) + " --yes")
+        self.assert_detected("split_sites", "the advised command failed")
 
     def test_rehearsal_that_ignores_the_requested_point_is_detected(self):
         def survey_latest(config, target, timelines):

@@ -80,6 +80,12 @@ class Timeline:
         )
 
     @property
+    def target_root(self) -> str | None:
+        """The directory that the writer had as its target; ``None`` if the source is below that."""
+        parts = self.directory.split("/")[:-1]
+        return "".join(f"{part}/" for part in parts[:-3]) if len(parts) >= 3 else None
+
+    @property
     def present_snapshots(self) -> list[SnapshotFile]:
         """The `snapshots` whose files exist."""
         return [one for one in self.snapshots if one.name in self.file_names]

@@ -17,7 +17,6 @@ from twistedetcd.backup.catalog import find_timelines
 from twistedetcd.backup.coverage import Coverage
 from twistedetcd.backup.records import HistoryRecord
 from twistedetcd.backup.segments import RequestFingerprint, last_request_fingerprint
-from twistedetcd.backup.succession import Continuation, has_continued
 from twistedetcd.backup.targets import Target
 from twistedetcd.backup.time_spans import STALENESS_MS_MAX
 from twistedetcd.conventions.history import ANCESTORS_MAX
@@ -59,14 +58,6 @@ class BackupHistory(NamedTuple):
             name = timeline.id.partition(".")[0]
             counts[name] = max([counts.get(name, 0), *(file.sequence for file in timeline.all_segments[-1:])])
         return counts
-
-    def replaces(self, parent: BackupHistory) -> bool:
-        """Return whether this history descends from another that has not continued beside it."""
-        ancestor_ids = {one for record in self.records for one in record.ancestor_ids}
-        if self is parent or not ancestor_ids & {record.history_id for record in parent.records}:
-            return False
-        first = min(self.records, key=lambda one: one.time_ms)
-        return has_continued(parent.end_ms, parent.upload_counts, first) is Continuation.NO
 
 
 def find_histories(target: Target, warn: Callable[[str], None]) -> list[BackupHistory]:

@@ -8,6 +8,7 @@ from math import inf
 from twisted.logger import Logger
 
 from twistedetcd.backup.catalog import Timeline
+from twistedetcd.backup.restore_advice import format_backup_command
 from twistedetcd.raft.types import Entry
 from twistedetcd.server.member import EtcdServer
 from twistedetcd.server.warnings.warning_list import MemberWarning, WarningKind
@@ -19,8 +20,8 @@ class MissingWritesCheck:
 
     _log = Logger()
 
-    def __init__(self, member: EtcdServer) -> None:
-        self._member = member
+    def __init__(self, member: EtcdServer, location: str) -> None:
+        self._member, self._location = member, location
         self._start_revision: int | None = None
         """The revision before any new write, if this member has started as the only voter."""
         self._message, self._found_at = "", -inf
@@ -41,7 +42,8 @@ class MissingWritesCheck:
             log_event(
                 self._log.warn,
                 "the backup target has later revisions than this cluster; if the cluster has lost its data, "
-                "stop it and restore that timeline; see `twistedetcdutl backup list`",
+                "stop it and restore that timeline",
+                command=format_backup_command("list", self._location),
                 timeline=latest_first[0].id,
                 backup_revision=latest_first[0].highest_revision,
                 revision=member.store.revision,
@@ -52,10 +54,11 @@ class MissingWritesCheck:
         earlier = next((one for one in own if one.member_id not in peer_ids), None)
         if earlier is not None and start is not None and earlier.highest_revision > start:
             self._found_at = member.clock.seconds()
+            flags = f"--timeline={earlier.id}", "--output=lost-writes.db"
             self._message = (
                 f"The cluster has lost writes: it continued from revision {start}, but its backup had "
                 f"reached {earlier.highest_revision}. If you need them, get them with "
-                f"`twistedetcdutl backup restore --timeline={earlier.id} --output=FILE SOURCE`."
+                f"`{format_backup_command('restore', self._location, *flags)}`."
             )
 
     def warnings(self, age_seconds_max: float) -> Iterator[MemberWarning]:

@@ -21,6 +21,8 @@ from twistedetcd.errors import BackupError
 
 END_DIFFERENCE_MS_MAX = 30_000
 """The timelines of members that were lost together end at most this far apart."""
+JOIN_ENTRIES_MAX = 8
+"""Two members join with three entries each (add, publish, promote), and an election or two add one each."""
 
 
 class RestorePoint(NamedTuple):
@@ -119,7 +121,8 @@ def _best_incomplete_option(
         )
         return [best._replace(warnings=[*best.warnings, warning])]
     end_ms = max(one.last_activity_ms for one in history.timelines)
-    if end_ms - best.coverage.end_ms > END_DIFFERENCE_MS_MAX or (point.time_ms or end_ms) < end_ms:
+    is_recent = end_ms - best.coverage.end_ms <= END_DIFFERENCE_MS_MAX or _lacks_only_joins(history, best)
+    if not is_recent or (point.time_ms or end_ms) < end_ms:
         return []
     revision = max(one.highest_revision for one in history.timelines)
     warning = (
@@ -127,6 +130,30 @@ def _best_incomplete_option(
         f"up to revision {revision}, are only in a timeline that cannot restore them"
     )
     return [best._replace(warnings=[*best.warnings, warning])]
+
+
+def _lacks_only_joins(history: BackupHistory, best: _Option) -> bool:
+    """
+    Return whether the longer timelines seem to be those of members that joined just before the loss.
+
+    Such a timeline begins after a few entries that no member has uploaded yet.  Its times come from another
+    clock, which may be hours ahead, so the log decides: it has no later revision and no known change.
+    """
+    index = int(best.plan.goal.last_index)
+    try:
+        return all(
+            not one.snapshots
+            and one.last_index <= index + JOIN_ENTRIES_MAX
+            and one.highest_revision <= best.coverage.highest_revision
+            and all(
+                entry.type or not state_change_kind(entry)
+                for entry, _ in one.read_entries(index, one.last_index)
+            )
+            for one in (coverage.timeline for coverage in history.timelines)
+            if one.last_index > index
+        )
+    except BackupError:
+        return False  # The unreadable entries may be changes.
 
 
 def _describe_early_end(coverage: Coverage) -> str:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Sequence
 from hashlib import sha256
 from io import BytesIO
@@ -15,6 +16,13 @@ from twistedetcd.errors import BackupError
 
 RESTORES_DIRECTORY = "restores/"
 """Has the record of each automatic restore, written before the restored cluster serves."""
+KEEP_PREFIX = "kept-"
+"""
+``backup keep`` writes the record of a restore that has replaced the other histories.  Its ID is this prefix
+and the kept timeline.  With the kept history's own ID, release 0.5.0 would take the others for its ancestors.
+"""
+_PRUNED_PREFIX = "pruned-"
+"""``backup prune`` writes a record of no cluster, whose ID is this prefix and the revision to preserve."""
 
 
 class HistoryRecord(NamedTuple):
@@ -41,6 +49,11 @@ class HistoryRecord(NamedTuple):
     window_seconds: float = 0
     upload_counts: tuple[tuple[str, int], ...] = ()
 
+    @property
+    def kept_timeline_id(self) -> str:
+        """The argument of ``backup keep``, if that wrote the record; otherwise empty."""
+        return self.history_id.removeprefix(KEEP_PREFIX) if self.history_id.startswith(KEEP_PREFIX) else ""
+
     def belongs_to(self, token: str, seed_urls: Sequence[str]) -> bool:
         """Return whether a member with this token and these seeds wrote the record."""
         return self.token == token and are_equivalent_urls(self.seed_urls, seed_urls)
@@ -52,6 +65,50 @@ def write_restore_record(target: Target, record: HistoryRecord) -> None:
         write_record(target, RESTORES_DIRECTORY + record.history_id, record)
 
 
+def write_pruned_revision(target: Target, root: str, revision: int) -> None:
+    """Record in the target at the directory ``root`` that a revision was issued, unless that is recorded."""
+    record, directory = _pruned_record(revision), root + RESTORES_DIRECTORY
+    if not any(name.endswith(".json") for name in target.names(directory, prefix=f"{record.history_id}-")):
+        write_record(target, directory + record.history_id, record)
+
+
+def _pruned_record(revision: int) -> HistoryRecord:
+    return HistoryRecord(f"{_PRUNED_PREFIX}{revision}", first_revision=revision)
+
+
+def replace_keep_record(target: Target, record: HistoryRecord) -> None:
+    """
+    Remove a cluster's records of ``backup keep``, and write a new one.
+
+    In this order, an interruption leaves no choice rather than two, and no clock has to tell which is later.
+
+    Raises:
+        BackupError: An earlier record cannot be removed.
+    """
+    for path in _find_keep_records(target, record):
+        try:
+            target.delete(path)
+        except OSError as error:
+            raise BackupError(
+                f"cannot remove the earlier choice {path}: {error.strerror or error}; "
+                "run the command with permission to delete that file"
+            ) from error
+    if remaining := _find_keep_records(target, record):
+        raise BackupError(f"the earlier choice {remaining[0]} still exists after its deletion; try again")
+    write_record(target, RESTORES_DIRECTORY + record.history_id, record)
+
+
+def _find_keep_records(target: Target, owner: HistoryRecord) -> list[str]:
+    def may_be_ours(path: str) -> bool:
+        try:
+            return read_record(target, path).belongs_to(owner.token, owner.seed_urls)
+        except BackupError:
+            return True  # A damaged record makes every cluster wait, so none loses by its removal.
+
+    paths = [RESTORES_DIRECTORY + name for name in target.names(RESTORES_DIRECTORY, prefix=KEEP_PREFIX)]
+    return [path for path in sorted(paths) if path.endswith(".json") and may_be_ours(path)]
+
+
 def write_record(target: Target, path_prefix: str, record: HistoryRecord) -> None:
     """Write a record to a file whose path is a prefix and the record's digest."""
     fields = {name: one for name, one in record._asdict().items() if one or name != "upload_counts"}
@@ -59,12 +116,15 @@ def write_record(target: Target, path_prefix: str, record: HistoryRecord) -> Non
     target.write(f"{path_prefix}-{sha256(content).hexdigest()[:DIGEST_LENGTH]}.json", BytesIO(content))
 
 
-def read_restore_records(target: Target, damaged: dict[str, str]) -> list[HistoryRecord]:
-    """Return the records of all automatic restores.  ``damaged`` receives each error, by history ID."""
-    records = []
-    for name in sorted(name for name in target.names(RESTORES_DIRECTORY) if name.endswith(".json")):
+def read_restore_records(target: Target, damaged: dict[str, str], root: str = "") -> list[HistoryRecord]:
+    """Return the records in the `RESTORES_DIRECTORY` of ``root``.  ``damaged`` receives each error, by ID."""
+    records, directory = [], root + RESTORES_DIRECTORY
+    for name in sorted(name for name in target.names(directory) if name.endswith(".json")):
+        if match := re.match(f"{_PRUNED_PREFIX}([0-9]+)-", name):  # The name survives damage to the file.
+            records.append(_pruned_record(int(match[1])))
+            continue
         try:
-            records.append(read_record(target, RESTORES_DIRECTORY + name))
+            records.append(read_record(target, directory + name))
         except BackupError as error:
             damaged[name.rpartition("-")[0]] = str(error)
     return records

@@ -10,14 +10,17 @@ from twistedetcd.backup.catalog import Timeline
 from twistedetcd.backup.environment import BackupEnvironment
 from twistedetcd.backup.restore_advice import (
     describe_cause,
+    describe_choice,
     describe_end,
     describe_recovery,
-    format_prune_command,
+    describe_revival,
+    format_backup_command,
+    is_choice_damaged,
 )
 from twistedetcd.backup.restore_decision import Action, Reason, Situation, TargetFacts, decide
 from twistedetcd.backup.survey import requested_point, survey_timelines
 from twistedetcd.config import Config
-from twistedetcd.conventions.history import Beginning, History
+from twistedetcd.conventions.history import History
 from twistedetcd.server.coordination.history_names import HistoryNamer
 from twistedetcd.server.member import EtcdServer
 from twistedetcd.server.warnings.warning_list import MemberWarning, WarningKind
@@ -34,21 +37,21 @@ def rehearse(config: Config, target: TargetFacts, local: History, revision: int)
     restart = Situation(target=target, local=local)
     others = [one for one in target.histories if one.is_ours and local.id not in one.ids]
     if (reason := decide(restart).reason) is not None:
-        recovery = describe_recovery(config, target.highest_revision)
+        recovery = describe_revival(config, restart)
         cause = describe_cause(config, restart, reason)
         step = f"To continue that history, move every member's data aside. To keep this one, {recovery}."
         yield "replaced", f"This member serves stale data: {cause}. {step}"
         return
     own = [one for one in target.histories if local.id in one.ids]
-    unrelated = [one for one in others if not any(mine.descends_from(one) for mine in own)]
-    issued = max((one.highest_revision for one in unrelated), default=0)
-    if local.origin.startswith(Beginning.RECOVERED) and issued > revision:
+    issued = max((one.highest_revision for one in others), default=0)
+    if issued > max([revision, *(one.highest_revision for one in own)]):  # This member may only be lagging.
         recovery = describe_recovery(config, target.highest_revision)
-        cause = f"Another history of this cluster has issued revision {issued}"
-        yield "revisions", f"{cause}, so its clients can miss changes here. If it had clients, {recovery}."
+        cause = f"This member may be stale: another history of this cluster has issued revision {issued}"
+        step = f"If it had clients, and this history is the one to keep, {recovery}."
+        yield "revisions", f"{cause}, so its clients can miss changes here. {step}"
     loss = Situation(target=target, point=requested_point(config))
     action, reason = decide(loss)
-    rivals = [one for one in others if one in loss.current]
+    has_rivals = any(one in loss.current for one in others)
     if reason is not None:
         cause = describe_cause(config, loss, reason)
     elif action is Action.FORM:
@@ -59,18 +62,18 @@ def rehearse(config: Config, target: TargetFacts, local: History, revision: int)
         return
     if reason is Reason.UNREACHABLE:
         step = "Allow this member to list and read the whole target"
-    elif reason is Reason.DAMAGED:
-        step = f"Run `twistedetcdutl backup verify {config.backup_to}`, and prune the damaged timeline"
+    elif reason is Reason.DAMAGED and not is_choice_damaged(loss):
+        step = f"Run `{format_backup_command('verify', config.backup_to)}`, and prune the damaged timeline"
     elif reason is Reason.UNLINKED_SNAPSHOT:
         step = "Complete that timeline, or if this history is the one to keep, delete that file"
     elif not any(one.has_had_snapshot for one in own):
         step = "Run `twistedetcdctl backup now`, which reports why it fails"
-    elif unwanted := [loss.moved] if reason is Reason.MOVED and loss.moved else rivals:
-        step = f"If this history is the one to keep, run `{format_prune_command(config, unwanted)}`"
+    elif has_rivals or reason in (Reason.MOVED, Reason.DAMAGED):
+        step = describe_choice(config, loss, local.id)
     elif reason is Reason.POINT_UNAVAILABLE:
         step = "Restart the members with --restore-if-empty=latest, or if they have it, take a new snapshot"
     else:
-        step = f"See `twistedetcdutl backup list {config.backup_to}`"
+        step = f"See `{format_backup_command('list', config.backup_to)}`"
     yield "rehearsal", f"{_PREFIX}: {cause}. {step}."
 
 

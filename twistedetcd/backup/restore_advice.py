@@ -7,6 +7,7 @@ import shlex
 from collections.abc import Mapping, Sequence
 
 from twistedetcd.backup.coverage import format_time
+from twistedetcd.backup.records import KEEP_PREFIX
 from twistedetcd.backup.restore_decision import LATEST, QUIET_SECONDS, HistoryFacts, Reason, Situation
 from twistedetcd.config import Config
 
@@ -26,6 +27,11 @@ def describe_cause(config: Config, situation: Situation, reason: Reason) -> str:
     match reason:
         case Reason.UNRECORDED:
             return f"cannot record the restore in {target}: {it.target.error}"
+        case Reason.REPLACED if (record := it.replacing_restore) and record.kept_timeline_id:
+            return (
+                f"its data belongs to history {local_id}, which an operator replaced by keeping that of "
+                f"timeline {record.kept_timeline_id} at {format_time(record.time_ms)}"
+            )
         case Reason.REPLACED if record := it.replacing_restore:
             return (
                 f"its data belongs to history {local_id}, which the seeds replaced with {record.history_id} "
@@ -46,6 +52,8 @@ def describe_cause(config: Config, situation: Situation, reason: Reason) -> str:
             return (
                 f"{target} has the snapshot {snapshot.path}, but lacks its segments, as in an unfinished copy"
             )
+        case Reason.SEVERAL_HISTORIES if it.target.keeps and not it.candidates:
+            return "one of several histories of this cluster was kept, but it is gone or was replaced too"
         case Reason.SEVERAL_HISTORIES:
             return "the target has several histories of this cluster, and none replaces the others"
         case Reason.NO_SNAPSHOT:
@@ -88,10 +96,12 @@ def _describe_step(config: Config, situation: Situation, reason: Reason) -> str:
     by_hand = describe_manual_restore(config, revision)
     match reason:
         case Reason.REPLACED | Reason.RESTORED_TWICE:
-            paths = " and ".join(filter(None, (config.data_dir, config.wal_dir)))
+            record = situation.replacing_restore
+            is_rejected = record is not None and record.history_id in situation.target.rejected_ids
+            goal = "restore the history that was kept" if is_rejected else "continue that history"
             return (
-                f"to continue that history, move the data in {paths} aside; to keep this one "
-                f"instead, {describe_recovery(config, revision)}"
+                f"to {goal}, move the data in {_format_data_paths(config)} aside; to keep this one "
+                f"instead, {describe_revival(config, situation)}"
             )
         case Reason.UNLINKED_SNAPSHOT if snapshot := situation.unlinked_snapshot:
             path, download = posixpath.join(config.backup_to, snapshot.path), ""
@@ -105,22 +115,18 @@ def _describe_step(config: Config, situation: Situation, reason: Reason) -> str:
         case Reason.POINTS_DIFFER:
             return "restart the seeds with the same value"
         case Reason.SEVERAL_HISTORIES:
-            options = "; or ".join(
-                f"for the one that {describe_end(one)}, {_describe_restore_of(config, revision, one)} "
-                f"(or discard it with `{format_prune_command(config, [one])}`)"
-                for one in situation.candidates or situation.restorable
-            )
-            if situation.point != LATEST:
-                options += ". Their --to is the value of --restore-if-empty; omit it for the latest state"
-            return f"{options}. When only one is left, this member restores it"
+            return describe_choice(config, situation)
+        case Reason.DAMAGED if is_choice_damaged(situation):
+            return describe_choice(config, situation)
         case Reason.NO_SNAPSHOT if situation.candidates:
             return (
-                f"to lose those writes and restore its parent, which {describe_end(situation.chosen)}, run "
-                f"`{format_prune_command(config, situation.unfinished)}`, and this member continues; or "
-                f"{_describe_restore_of(config, revision, situation.chosen)}"
+                f"to lose those writes and restore its parent, which {describe_extent(situation.chosen)}, "
+                f"run `{format_keep_command(config.backup_to, situation.chosen)}`, and this member continues"
             )
         case Reason.NO_SNAPSHOT | Reason.OTHER_BACKUPS:
-            return f"for an empty cluster, start all seeds once without --restore-if-empty; {by_hand}"
+            step = "for an empty cluster, start all seeds once without --restore-if-empty"
+            has_snapshot = any(one.has_had_snapshot for one in situation.target.histories)
+            return f"{by_hand}; {step}" if has_snapshot else step
         case Reason.POINT_WITHOUT_BACKUP:
             return "check --backup-to, or for an empty cluster, remove the flag's value"
         case Reason.POINT_UNAVAILABLE if situation.point != LATEST:
@@ -139,38 +145,100 @@ def describe_end(history: HistoryFacts) -> str:
     return f"reaches revision {history.highest_revision} at {format_time(history.last_activity_ms)}"
 
 
-def describe_recovery(config: Config, highest_revision: int) -> str:
+def describe_extent(history: HistoryFacts) -> str:
+    """Like `describe_end`, with the beginning and the size too, by which an empty start is recognized."""
+    text = describe_end(history)
+    if start := history.start:
+        revision = f" with revision {start.first_revision}" if start.first_revision else ""
+        text = f"began at {format_time(start.time_ms)}{revision} and {text}"
+    if history.snapshot_bytes:
+        size = f"{history.snapshot_bytes / 1000:,.0f} kB"
+        text += f" (size: a snapshot of {size} and {history.later_entry_count} later log entries)"
+    return text
+
+
+def is_choice_damaged(loss: Situation) -> bool:
+    """Return whether a record of ``backup keep`` is damaged, so that the operator must choose again."""
+    return bool(loss.restorable) and any(
+        name.startswith(KEEP_PREFIX) for name in loss.target.damaged_restores
+    )
+
+
+def describe_choice(config: Config, loss: Situation, local_id: str = "") -> str:
+    """
+    Return the histories to choose from, each with its command.
+
+    Args:
+        config: The member's settings.
+        loss: The situation of an empty member.
+        local_id: The history that the member serves, if any.  It comes last, because it may be an accident,
+            and an operator in a hurry runs the first command.
+    """
+    choices = loss.candidates or [one for one in loss.restorable if not loss.successor_of(one)]
+    if not choices:
+        return describe_manual_restore(config, loss.target.highest_revision)
+    steps = [] if local_id else ["this member has no data, and restores the history that you keep"]
+    for one in sorted(choices, key=lambda one: (local_id in one.ids, -one.highest_revision)):
+        extent, command = describe_extent(one), format_keep_command(config.backup_to, one)
+        if not local_id:
+            steps.append(f"For the one that {extent}, run `{command}`")
+        elif local_id in one.ids:
+            steps.append(f"This member has the history that {extent}; to keep it, run `{command}`")
+        else:
+            steps.append(
+                f"Another history {extent}; to go back to it, stop all members, move the data in "
+                f"{_format_data_paths(config)} aside on each, run `{command}`, and start them"
+            )
+    return ". ".join([*steps, "That command deletes no backup"])
+
+
+def describe_revival(config: Config, situation: Situation) -> str:
+    """Return the steps that let a member serve its data, although that history was replaced."""
+    target, local = situation.target, situation.local
+    assert local is not None, "the directory has data"
+    if target.error:  # Any --bump-revision could be too small.
+        return f"let this member list the whole target, so that it can print the command ({target.error})"
+    own = (one for one in situation.restorable if local.id in one.ids and not situation.successor_of(one))
+    if (history := next(own, None)) is None:
+        recovery = describe_recovery(config, target.highest_revision)
+        return f"{recovery}; once it serves, keep its new timeline, as its backup warning then says"
+    return describe_recovery(config, target.highest_revision, format_keep_command(config.backup_to, history))
+
+
+def describe_recovery(config: Config, highest_revision: int, first_command: str = "") -> str:
     """Return the step that makes this member's data a new history above ``highest_revision``."""
     flags = {"wal-dir": config.wal_dir, "bump-revision": highest_revision + REVISION_BUMP}
     command = _format_command(["recover", config.data_dir, "--yes"], flags)
-    return f"stop all members, run `{command}` on one, and move the data of the others aside"
+    first = f"`{first_command}` and " if first_command else ""
+    return f"stop all members, run {first}`{command}` on one, and move the data of the others aside"
 
 
-def format_prune_command(config: Config, histories: Sequence[HistoryFacts]) -> str:
-    """Return the shell command that deletes histories from the target."""
-    words = ["twistedetcdutl", "backup", "prune", config.backup_to, "--yes"]
-    return " && ".join(
-        shlex.join([*words, f"--timeline={name}"]) for one in histories for name in one.timeline_ids
-    )
+def format_keep_command(location: str, history: HistoryFacts) -> str:
+    """Return the shell command that chooses one of this cluster's histories."""
+    return format_backup_command("keep", location, f"--timeline={history.our_timeline_id}")
+
+
+def format_backup_command(name: str, location: str, *flags: str) -> str:
+    """Return a ``twistedetcdutl backup`` command, quoted for a shell."""
+    return shlex.join(["twistedetcdutl", "backup", name, location, *flags])
+
+
+def _format_data_paths(config: Config) -> str:
+    return " and ".join(filter(None, (config.data_dir, config.wal_dir)))
 
 
 def describe_manual_restore(config: Config, highest_revision: int) -> str:
     """Return the steps that restore this member by hand, as a cluster of one above ``highest_revision``."""
-    listing = shlex.join(["twistedetcdutl", "backup", "list", config.backup_to])
+    listing = format_backup_command("list", config.backup_to)
     return (
         f"to restore by hand, stop this member, remove {config.data_dir}, choose a timeline with "
-        f"`{listing}`, and run `{_format_restore_command(config, highest_revision, 'ID')}`"
+        f"`{listing}`, and run `{_format_restore_command(config, highest_revision)}` with its ID"
     )
 
 
-def _describe_restore_of(config: Config, highest_revision: int, history: HistoryFacts) -> str:
-    command = _format_restore_command(config, highest_revision, history.timeline_ids[0])
-    return f"stop this member, remove {config.data_dir} and run `{command}`"
-
-
-def _format_restore_command(config: Config, highest_revision: int, timeline_id: str) -> str:
+def _format_restore_command(config: Config, highest_revision: int) -> str:
     point = "" if config.restore_if_empty == LATEST else config.restore_if_empty
-    flags = {"timeline": timeline_id, "to": point, **_new_member_flags(config, highest_revision)}
+    flags = {"timeline": "ID", "to": point, **_new_member_flags(config, highest_revision)}
     return _format_command(["backup", "restore", config.backup_to], flags)
 
 

@@ -1,6 +1,18 @@
 """
 The table that decides how a member with a backup target starts.  It does no I/O and reads no clock.
 
+Invariants:
+
+1. No empty cluster forms beside a backup, or while the target cannot be listed.
+2. A restore gives the requested point of the only history that nothing has replaced.  If there are two, or
+   if that one is damaged, the member waits.  It never falls back to an older history.
+3. Only a descendant or ``backup keep`` replaces a history, and only as it was then.  A history that uploads
+   afterwards is a rival again.
+4. A member does not start on a history that an automatic restore or ``backup keep`` has replaced, provided
+   that it can read the target.
+5. A restore begins above every revision that the target has seen, even in a history that was pruned.
+6. An ordinary loss needs no operator, and ending a wait never takes the deletion of a backup.
+
 Empty seeds, single members, returning volumes and the rehearsal all ask `decide`.  The first row that
 matches is the decision.  ``docs/automatic-restore.md`` shows the same rows.
 """
@@ -33,13 +45,19 @@ class HistoryFacts:
     start: HistoryRecord | None = None
     """The record of its automatic restore, or else its first one."""
     is_ours: bool = False
-    """Whether a member with this one's token and seeds has written it."""
+    """Whether the newest record of one of its timelines has this member's token and seeds."""
+    our_timeline_id: str = ""
+    """Such a timeline, from which ``backup keep`` learns the token and seeds."""
     timeline_ids: tuple[str, ...] = ()
     """The most complete comes first."""
     upload_counts: Mapping[str, int] = field(default_factory=dict)
     highest_revision: int = 0
     end_ms: int = 0
     last_activity_ms: int = 0
+    snapshot_bytes: int = 0
+    """The size of its newest snapshot.  It is read only if an operator has to choose; otherwise 0."""
+    later_entry_count: int = 0
+    """The number of log entries after that snapshot."""
     has_had_snapshot: bool = False
     has_writes: bool = False
     damage: str = ""
@@ -67,6 +85,19 @@ class HistoryFacts:
         """Like `replaces`, but also if it is unclear whether the other has continued."""
         return self._continuation_of(other) in (Continuation.NO, Continuation.UNCLEAR)
 
+    def is_rejected_by(self, record: HistoryRecord) -> bool:
+        """Return whether ``backup keep`` wrote a record to prefer another history to this one."""
+        # Timelines identify it, because two histories have one ID after a rollback of all members.
+        is_named = any(name in self.upload_counts for name, _ in record.upload_counts)
+        return is_named and record.kept_timeline_id not in ("", *self.timeline_ids)
+
+    def is_replaced_by_keep(self, record: HistoryRecord) -> bool:
+        """Return whether a record rejects this history, which has certainly not continued since."""
+        return (
+            self.is_rejected_by(record)
+            and has_continued(self.end_ms, self.upload_counts, record) is Continuation.NO
+        )
+
     def _continuation_of(self, other: HistoryFacts) -> Continuation | None:
         if self.start is None or not self.descends_from(other):
             return None
@@ -91,10 +122,26 @@ class TargetFacts:
     histories: Sequence[HistoryFacts] = ()
     unlinked_snapshots: Sequence[UnlinkedSnapshot] = ()
     our_restores: Sequence[HistoryRecord] = ()
-    """The records of the automatic restores with this member's token and seeds, the latest first."""
+    """The records with this member's token and seeds: automatic restores, the latest first, then `keeps`."""
     other_restores: Sequence[HistoryRecord] = ()
     damaged_restores: Mapping[str, str] = field(default_factory=dict)
     """The errors of the records that could not be read, by history ID."""
+
+    @property
+    def keeps(self) -> list[HistoryRecord]:
+        """This cluster's records of ``backup keep``.  There are two only if two commands ran at once."""
+        return [one for one in self.our_restores if one.kept_timeline_id]
+
+    @property
+    def rejected_ids(self) -> set[str]:
+        """The histories to which ``backup keep`` has preferred another."""
+        return {name for one in self.keeps for name in one.ancestor_ids}
+
+    @property
+    def unrejected_restores(self) -> list[HistoryRecord]:
+        """This cluster's automatic restores, except those that ``backup keep`` has rejected."""
+        rejected = self.rejected_ids
+        return [one for one in self.our_restores if not (one.kept_timeline_id or one.history_id in rejected)]
 
     @property
     def highest_revision(self) -> int:
@@ -137,7 +184,7 @@ class Situation:
 
     @cached_property
     def later_restores(self) -> dict[HistoryRecord, Continuation]:
-        """The automatic restores of the local history, each with whether that has continued since."""
+        """The records that replace the local history, each with whether that has continued since."""
         assert self.local is not None, "the directory has data"
         own = [one for one in self.target.histories if self.local.id in one.ids]
         end_ms = max((one.end_ms for one in own), default=0)
@@ -155,7 +202,7 @@ class Situation:
         """A restore of the same backup by another process.  Each writes its record before it reads."""
         local = self.local
         assert local is not None, "the directory has data"
-        others = (one for one in self.target.our_restores if one.history_id not in local.lineage_ids)
+        others = (one for one in self.target.unrejected_restores if one.history_id not in local.lineage_ids)
         return next((one for one in others if one.ancestor_ids[:1] == local.ancestor_ids[:1]), None)
 
     # An empty member.
@@ -165,15 +212,22 @@ class Situation:
         """This cluster's histories that have had a snapshot.  Losing it must not select the parent."""
         return [one for one in self.target.histories if one.is_ours and one.has_had_snapshot]
 
+    def successor_of(self, history: HistoryFacts) -> HistoryFacts | None:
+        """Return a restorable descendant that has replaced a history, which ``backup keep`` cannot undo."""
+        return next((one for one in self.restorable if one.replaces(history)), None)
+
     @cached_property
     def current(self) -> list[HistoryFacts]:
-        """The histories that none of those has replaced."""
-        histories = self.target.histories
-        return [one for one in histories if not any(other.replaces(one) for other in self.restorable)]
+        """The histories that neither a restorable descendant nor ``backup keep`` has replaced."""
+        return [
+            one
+            for one in self.target.histories
+            if not (self.successor_of(one) or any(map(one.is_replaced_by_keep, self.target.keeps)))
+        ]
 
     @cached_property
     def candidates(self) -> list[HistoryFacts]:
-        """The histories that are both."""
+        """The histories that a restore may choose from: ours, with a snapshot, and not replaced."""
         return [one for one in self.restorable if one in self.current]
 
     @property
@@ -186,6 +240,7 @@ class Situation:
     def damage(self) -> str:
         """A file that cannot be read, and that may belong to this cluster's newest history."""
         replaced_ids = {name for one in self.candidates for name in set(one.lineage_ids) - one.ids}
+        replaced_ids |= self.target.rejected_ids
         restores = (text for name, text in self.target.damaged_restores.items() if name not in replaced_ids)
         histories = (one.damage for one in self.current if one.is_ours or one.has_damaged_record)
         return next(filter(None, (*histories, *restores)), "")
@@ -234,7 +289,8 @@ class Situation:
     def ancestor_ids(self) -> tuple[str, ...]:
         """What a restore of the chosen history replaces, including restores that have left no snapshot."""
         first, *others = self.chosen.lineage_ids
-        restored = [one.history_id for one in self.target.our_restores]
+        # A rejected history must not become an ancestor, or no later choice could bring it back.
+        restored = [one.history_id for one in self.target.unrejected_restores]
         lost = [one for one in self.target.histories if one.is_ours and not one.has_had_snapshot]
         lost_ids = [name for one in lost for name in sorted(one.ids)]
         return tuple(dict.fromkeys((first, *restored, *lost_ids, *others)))[:ANCESTORS_MAX]

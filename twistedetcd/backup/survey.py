@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
+from functools import partial
 from typing import NamedTuple
 
 from twistedetcd.backup.catalog import Timeline, find_timelines
@@ -11,12 +12,16 @@ from twistedetcd.backup.coverage import Coverage, format_time
 from twistedetcd.backup.histories import BackupHistory, group_by_history
 from twistedetcd.backup.planning import RestorePlan, RestorePoint, plan_restores
 from twistedetcd.backup.records import HistoryRecord, read_restore_records
-from twistedetcd.backup.restore_decision import LATEST, HistoryFacts, TargetFacts, UnlinkedSnapshot
+from twistedetcd.backup.restore_decision import LATEST, HistoryFacts, Situation, TargetFacts, UnlinkedSnapshot
 from twistedetcd.backup.targets import Target
 from twistedetcd.backup.time_spans import state_change_kind
 from twistedetcd.config import Config
 from twistedetcd.config.backup import parse_restore_point
 from twistedetcd.errors import BackupError
+from twistedetcd.snap.bbolt.pages import decode_meta
+
+OwnerTest = Callable[[HistoryRecord], bool]
+"""Returns whether a record has the token and seeds of the cluster in question."""
 
 
 class Plans(NamedTuple):
@@ -49,10 +54,17 @@ def requested_point(config: Config) -> str:
 def read_restores(config: Config, target: Target) -> TargetFacts:
     """Return only the facts about automatic restores, which take a short listing."""
     damaged: dict[str, str] = {}
-    records = sorted(read_restore_records(target, damaged), key=lambda one: one.first_revision, reverse=True)
+    return describe_restores(partial(_is_ours, config), read_restore_records(target, damaged), damaged)
+
+
+def describe_restores(
+    is_ours: OwnerTest, records: Sequence[HistoryRecord], damaged: Mapping[str, str]
+) -> TargetFacts:
+    """Return the facts in the results of `read_restore_records`."""
+    records = sorted(records, key=lambda one: one.first_revision, reverse=True)
     return TargetFacts(
-        our_restores=[one for one in records if _is_ours(config, one)],
-        other_restores=[one for one in records if not _is_ours(config, one)],
+        our_restores=[one for one in records if is_ours(one)],
+        other_restores=[one for one in records if not is_ours(one)],
         damaged_restores=damaged,
     )
 
@@ -70,8 +82,13 @@ def survey_timelines(config: Config, target: Target, timelines: Sequence[Timelin
     damage: dict[Timeline, list[str]] = {one: [] for one in timelines}
     plans: dict[HistoryFacts, Plans] = {}
     names: dict[HistoryFacts, frozenset[str]] = {}
-    for history in group_by_history([Coverage(one, damage[one].append) for one in timelines]):
-        facts, planned = _describe(config, history, restores), None
+    histories = group_by_history([Coverage(one, damage[one].append) for one in timelines])
+    described = [describe_history(partial(_is_ours, config), one, restores) for one in histories]
+    rivals = [one for one in Situation(target=replace(restores, histories=described)).current if one.is_ours]
+    for history, facts in zip(histories, described, strict=True):
+        planned = None
+        if len(rivals) > 1 and facts in rivals:
+            facts = _with_size(facts, history)
         if facts.is_ours and facts.has_had_snapshot:
             try:
                 planned = _plan(config, history)
@@ -84,7 +101,8 @@ def survey_timelines(config: Config, target: Target, timelines: Sequence[Timelin
             plans[facts] = planned
     ours = [one for one in names if one.is_ours]
     watched = (names[one] for one in names if one.is_ours or any(map(one.descends_from, ours)))
-    file_digest = hash((frozenset(watched), len(restores.our_restores)))
+    # An operator's choice is no sign of a running member, so it does not restart the quiet period.
+    file_digest = hash((frozenset(watched), len(restores.our_restores) - len(restores.keeps)))
     return Survey(replace(restores, histories=list(names)), plans, file_digest)
 
 
@@ -95,17 +113,34 @@ def _is_ours(config: Config, record: HistoryRecord) -> bool:
 def _describe_unlinked(config: Config, timeline: Timeline) -> UnlinkedSnapshot:
     # Without a readable record, it may be ours.
     newest, records = timeline.unlinked_snapshots[-1], Coverage(timeline, lambda _: None).records
-    is_foreign = bool(records) and not any(_is_ours(config, one) for one in records)
+    is_foreign = bool(records) and not _is_ours(config, records[-1])
     return UnlinkedSnapshot(timeline.directory + newest.name, newest.revision, is_foreign)
 
 
-def _describe(config: Config, history: BackupHistory, restores: TargetFacts) -> HistoryFacts:
+def _with_size(facts: HistoryFacts, history: BackupHistory) -> HistoryFacts:
+    """Add a history's size to its facts.  A listing has only names, so this reads a snapshot's header."""
+    timeline = history.timelines[0].timeline
+    if not timeline.present_snapshots:
+        return facts
+    newest = timeline.present_snapshots[-1]
+    try:
+        meta = decode_meta(next(timeline.read_snapshot(newest, check=False), b""))
+    except (BackupError, ValueError):
+        return facts  # The size only helps an operator to choose.  A restore of this file reports the error.
+    entry_count = timeline.last_index - newest.last_index
+    return replace(facts, snapshot_bytes=meta.pages * meta.page_bytes, later_entry_count=entry_count)
+
+
+def describe_history(is_owner: OwnerTest, history: BackupHistory, restores: TargetFacts) -> HistoryFacts:
+    """Return the facts about a history, without its size, its damage and its obstacle."""
     coverages, ids = history.timelines, frozenset(one.history_id for one in history.records)
     timelines = [one.timeline for one in coverages]
     restore = [one for one in (*restores.our_restores, *restores.other_restores) if one.history_id in ids]
     restored_ids = (name for one in restore for name in one.ancestor_ids)
     highest_revision = max(one.highest_revision for one in coverages)
-    is_ours = any(_is_ours(config, one) for one in history.records)
+    # Only the newest record counts, so that an operator can correct a token that two clusters shared.
+    our_id = next((one.timeline.id for one in coverages if one.records and is_owner(one.records[-1])), "")
+    is_ours = bool(our_id)
     has_had_snapshot = any(
         one.snapshots or any(file.snapshot_digest for file in one.segments) for one in timelines
     )
@@ -114,6 +149,7 @@ def _describe(config: Config, history: BackupHistory, restores: TargetFacts) -> 
         ids=ids,
         start=min(restore or history.records, key=lambda one: one.time_ms, default=None),
         is_ours=is_ours,
+        our_timeline_id=our_id,
         timeline_ids=tuple(one.id for one in timelines),
         upload_counts=history.upload_counts,
         highest_revision=highest_revision,

@@ -23,6 +23,7 @@ class RangeRow(NamedTuple):
     Attributes:
         recommended: Whether this is the most complete timeline of the only history.
         unknown_times: The first and last time of each period in the range that cannot be restored by time.
+        highest_revision: The highest that the whole source has seen, so it is equal in all rows.
     """
 
     cluster: str
@@ -35,6 +36,7 @@ class RangeRow(NamedTuple):
     snapshots: int
     recommended: bool
     unknown_times: Sequence[tuple[str, str]]
+    highest_revision: int
 
 
 def list_ranges(source: BackupSource) -> list[RangeRow]:
@@ -51,7 +53,10 @@ def list_ranges(source: BackupSource) -> list[RangeRow]:
             source.warn(str(error))
         if coverage.timeline.is_copy:
             source.print_notice(f"{coverage.timeline.directory} is a copy of timeline {coverage.timeline.id}")
-        rows += [_build_row(coverage, one, coverage is recommended) for one in coverage.ranges]
+        rows += [
+            _build_row(coverage, one, coverage is recommended, source.highest_revision)
+            for one in coverage.ranges
+        ]
     if len(histories) > 1:
         source.warn(describe_histories(histories))
     elif recommended is not None and len(histories[0].timelines) > 1:
@@ -62,7 +67,9 @@ def list_ranges(source: BackupSource) -> list[RangeRow]:
     return rows
 
 
-def _build_row(coverage: Coverage, restorable: RestorableRange, is_recommended: bool) -> RangeRow:
+def _build_row(
+    coverage: Coverage, restorable: RestorableRange, is_recommended: bool, highest_revision: int
+) -> RangeRow:
     times, snapshot_ms = restorable.times, restorable.snapshots[-1].time_ms
     # Without dated periods, the columns show when the snapshot was taken, but do not offer that time.
     unknown = (
@@ -79,6 +86,7 @@ def _build_row(coverage: Coverage, restorable: RestorableRange, is_recommended: 
         len(restorable.snapshots),
         is_recommended,
         [(format_time(first), format_time(last)) for first, last in unknown],
+        highest_revision,
     )
 
 
@@ -112,9 +120,9 @@ def describe_end(coverage: Coverage) -> str:
 
 
 def format_ranges(rows: Sequence[RangeRow]) -> str:
-    """Format rows as a table, followed by the newest periods whose times are unknown."""
-    cells = [[*map(str, row[:-2]), "yes" if row.recommended else ""] for row in rows]
-    lines = [format_table(RangeRow._fields[:-1], cells)]
+    """Format rows as a table, followed by the newest unknown periods and the highest revision."""
+    cells = [[*map(str, row[:-3]), "yes" if row.recommended else ""] for row in rows]
+    lines = [format_table(RangeRow._fields[:-2], cells)]
     for row in rows:
         shown = row.unknown_times[-_UNKNOWN_PERIODS_SHOWN_MAX:]
         if omitted_count := len(row.unknown_times) - len(shown):
@@ -122,4 +130,5 @@ def format_ranges(rows: Sequence[RangeRow]) -> str:
         lines += [
             f"timeline {row.timeline}: times from {first} to {last} are unknown" for first, last in shown
         ]
+    lines += [f"highest revision that the target has seen: {row.highest_revision}" for row in rows[:1]]
     return "\n".join(lines)

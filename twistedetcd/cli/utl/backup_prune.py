@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import time
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from functools import cache, partial
 
 from twistedetcd.backup.catalog import Timeline
 from twistedetcd.backup.coverage import Coverage, Interval, format_time, subtract_intervals
+from twistedetcd.backup.names import parse_snapshot_names
+from twistedetcd.backup.records import KEEP_PREFIX, write_pruned_revision
 from twistedetcd.backup.retention import timeline_file_names
 from twistedetcd.cli.utl.backup_source import BackupSource
 from twistedetcd.errors import BackupError
@@ -51,10 +53,12 @@ def prune_timelines(
         if is_named:
             survivors = [one for one in originals if one.timeline.directory != timeline.directory]
         else:
-            survivors = [one for one in live if one.timeline.cluster_id == timeline.cluster_id]
+            survivors = [one for one in live if _is_successor(source, one, coverage)]
         if timeline.directory in live_directories:
             step = "if its member has stopped, add --older-than=0s" if is_named else "see --older-than"
             reason = f"it was in use after {format_time(cutoff_ms)}; {step}"
+        elif not is_named and _may_be_rejected(source, coverage):
+            reason = "a later `backup keep` may need its history; name it with --timeline to delete it"
         elif not is_named and not survivors:
             reason = "no timeline of its cluster is in use; name it with --timeline to delete it"
         elif not is_named and coverage.highest_revision > max(one.highest_revision for one in survivors):
@@ -91,10 +95,46 @@ def prune_timelines(
     elif not is_confirmed:
         report("Nothing was deleted. To confirm, run the command again with --yes.")
     else:
+        _preserve_highest_revisions(source, doomed)
         for timeline in doomed.values():
             for name in timeline_file_names(timeline):
                 source.target.delete(timeline.directory + name)
             report(f"deleted {timeline.directory}")
+
+
+def _is_successor(source: BackupSource, live: Coverage, unused: Coverage) -> bool:
+    """Return whether a timeline in use backs up the cluster of an unused one."""
+    new, old = source.facts_of(live), source.facts_of(unused)
+    if new.replaces(old):  # A restore can change the cluster ID.
+        return True
+    is_rejected = new is not old and any(map(new.is_rejected_by, source.facts.keeps))
+    return live.timeline.cluster_id == unused.timeline.cluster_id and not is_rejected
+
+
+def _may_be_rejected(source: BackupSource, coverage: Coverage) -> bool:
+    """Return whether ``backup keep`` has preferred another history, or a damaged record may say so."""
+    is_unknown = any(name.startswith(KEEP_PREFIX) for name in source.facts.damaged_restores)
+    return is_unknown or any(map(source.facts_of(coverage).is_rejected_by, source.facts.keeps))
+
+
+def _preserve_highest_revisions(source: BackupSource, directories: Collection[str]) -> None:
+    """Record each target's highest revision if only these directories show it: no restore may reuse it."""
+    for root in {one.timeline.target_root for one in source.all_timelines}:
+        deleted, remaining = [0], [0]
+        for one in (one for one in source.all_timelines if one.timeline.target_root == root):
+            if one.timeline.directory in directories:
+                snapshots = parse_snapshot_names(one.timeline.file_names)
+                deleted += [one.highest_revision, *(file.revision for file in snapshots)]
+            else:
+                remaining.append(one.highest_revision)
+        if max(deleted) <= max(remaining):
+            continue
+        if root is None:
+            raise BackupError(
+                f"nothing was deleted: revision {max(deleted)} must first be recorded at the top of the "
+                "target; give the value of --backup-to as the source"
+            )
+        write_pruned_revision(source.target, root, max(deleted))
 
 
 def _has_intact_snapshot(coverage: Coverage, warn: Callable[[str], None]) -> bool:

@@ -3,11 +3,16 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
+from dataclasses import replace
 from functools import cache, cached_property
 
 from twistedetcd.backup.catalog import find_timelines
 from twistedetcd.backup.coverage import Coverage
 from twistedetcd.backup.histories import BackupHistory, group_by_history
+from twistedetcd.backup.names import parse_snapshot_names
+from twistedetcd.backup.records import read_restore_records
+from twistedetcd.backup.restore_decision import HistoryFacts, TargetFacts
+from twistedetcd.backup.survey import OwnerTest, describe_history, describe_restores
 from twistedetcd.backup.targets import RetryingTarget, open_target
 from twistedetcd.errors import BackupError
 
@@ -33,11 +38,12 @@ class BackupSource:
     """
 
     def __init__(self, location: str, timeline_id: str, print_notice: Callable[[str], None]) -> None:
-        self.print_notice = print_notice
+        self.location, self.print_notice = location, print_notice
         self.is_timeline_named = bool(timeline_id)
         self.warn = cache(lambda text: print_notice(f"Warning: {text}"))
         self.target = RetryingTarget(open_target(location))
-        timelines = find_timelines(self.target)
+        self._listed = find_timelines(self.target, is_unlinked_kept=True)
+        timelines = [one for one in self._listed if one.snapshots or one.segments]
         if not any(one.snapshots for one in timelines):
             raise BackupError(f"no backups found in {location}")
         self.all_timelines = [Coverage(one, self.warn) for one in timelines]
@@ -52,6 +58,40 @@ class BackupSource:
     def histories(self) -> list[BackupHistory]:
         """All timelines, grouped by history."""
         return group_by_history(self.all_timelines)
+
+    def read_facts(self, is_ours: OwnerTest) -> TargetFacts:
+        """Return what a member of one cluster would see.  Its histories are in the order of `histories`."""
+        damaged: dict[str, str] = {}
+        roots = sorted({"", *(one.target_root or "" for one in self._listed if not one.is_copy)})
+        records = [one for root in roots for one in read_restore_records(self.target, damaged, root)]
+        for text in damaged.values():
+            self.warn(text)
+        restores = describe_restores(is_ours, records, damaged)
+        return replace(
+            restores, histories=[describe_history(is_ours, one, restores) for one in self.histories]
+        )
+
+    @cached_property
+    def facts(self) -> TargetFacts:
+        """The facts about all clusters at the location together."""
+        return self.read_facts(lambda record: True)
+
+    def facts_of(self, coverage: Coverage) -> HistoryFacts:
+        """Return the facts about the history that a timeline belongs to."""
+        return self.facts.histories[self.histories.index(self.history_of(coverage))]
+
+    @cached_property
+    def highest_revision(self) -> int:
+        """The highest revision that the location has seen, also in timelines that were pruned."""
+        snapshots = (file for one in self._listed for file in parse_snapshot_names(one.file_names))
+        revisions = [one.revision for one in snapshots] + [one.highest_revision for one in self.all_timelines]
+        try:
+            revisions.append(self.facts.highest_revision)
+        except OSError as error:  # This must not prevent a restore.
+            self.warn(
+                f"cannot read the records of restores, so higher revisions may have been issued: {error}"
+            )
+        return max(revisions)
 
     def history_of(self, coverage: Coverage) -> BackupHistory:
         """Return the history that a timeline belongs to."""

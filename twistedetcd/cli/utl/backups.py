@@ -21,6 +21,7 @@ from twistedetcd.backup.planning import (
     plan_restores,
 )
 from twistedetcd.backup.replay import Replay, ReplayGoal
+from twistedetcd.backup.restore_advice import REVISION_BUMP
 from twistedetcd.backup.targets import create_private_file
 from twistedetcd.cli.errors import bad_arguments_error
 from twistedetcd.cli.moments import parse_revision_or_time
@@ -41,7 +42,6 @@ from twistedetcd.interfaces import IBackend
 from twistedetcd.startup.applier_plugins import ApplierPlugins
 from twistedetcd.startup.conversion.etcd_data import copy_bbolt_to_backend, open_bbolt_file
 
-SUGGESTED_REVISION_BUMP = 1_000_000_000
 EXPIRED_SNAPSHOTS_MAX = 10
 """How often ``verify`` starts over with a timeline whose retention outpaces it."""
 
@@ -133,19 +133,20 @@ class BackupArchive:
             return False
         return any(other is not coverage for other, _ in plans)
 
+    def _is_replaced(self, coverage: Coverage) -> bool:
+        """Return whether another history, which can be restored, has taken the place of a timeline's."""
+        source, history = self._source, self._source.facts_of(coverage)
+        others = {source.facts_of(one) for one in source.all_timelines if one.ranges} - {history}
+        keeps = source.facts.keeps
+        if any(map(history.is_replaced_by_keep, keeps)):
+            return any(not any(map(one.is_replaced_by_keep, keeps)) for one in others)
+        return any(one.replaces(history) for one in others)
+
     def _age_problems(self, age_seconds_max: float) -> Iterator[str]:
         """Yield a problem for each cluster none of whose timelines is recent, unless it was replaced."""
         ends_ms: dict[str, int] = {}
-        histories = [] if self._source.is_timeline_named else self._source.histories
-        successors = [one for one in histories if one.timelines[0].ranges]
-        replaced = [
-            timeline
-            for history in histories
-            if any(one.replaces(history) for one in successors)
-            for timeline in history.timelines
-        ]
         for one in self._source.selected_timelines:
-            if one.ranges and one not in replaced:
+            if one.ranges and (self._source.is_timeline_named or not self._is_replaced(one)):
                 cluster = one.timeline.cluster_id
                 ends_ms[cluster] = max(one.end_ms, ends_ms.get(cluster, 0))
         for cluster, end_ms in ends_ms.items():
@@ -260,9 +261,9 @@ class BackupArchive:
         raise BackupError(last_error + advice)
 
     def _warn_of_reused_revisions(self, revision: int, action: str) -> None:
-        issued = max(one.highest_revision for one in self._source.all_timelines)
+        issued = self._source.highest_revision
         if issued > revision:
-            bump = SUGGESTED_REVISION_BUMP * (1 + issued // SUGGESTED_REVISION_BUMP)
+            bump = issued + REVISION_BUMP
             self._source.warn(
                 f"the restored cluster will reuse revisions up to {issued}, so clients that "
                 f"watch or cache keys can miss changes; to prevent this, {action} "

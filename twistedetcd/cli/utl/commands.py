@@ -72,6 +72,14 @@ COMMANDS = (
         example="backup verify /mnt/backups --max-age=10m",
     ),
     Command(
+        "backup keep",
+        "<source>",
+        "Choose the history that an automatic restore gives; deletes no backup",
+        _handler("backup:run_backup_keep"),
+        (_TIMELINE_FLAG,),
+        example="backup keep /mnt/backups --timeline=57d0ad7789e42fc7",
+    ),
+    Command(
         "backup prune",
         "<source>",
         "Delete the timelines to which no member writes any more",

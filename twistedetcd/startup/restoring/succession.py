@@ -15,7 +15,7 @@ from twisted.logger import Logger
 
 from twistedetcd.backup.records import HistoryRecord, write_restore_record
 from twistedetcd.backup.restore_advice import explain_wait
-from twistedetcd.backup.restore_decision import HistoryFacts, Reason, Situation, TargetFacts, decide
+from twistedetcd.backup.restore_decision import Reason, Situation, TargetFacts, decide
 from twistedetcd.backup.survey import read_restores, survey_target
 from twistedetcd.config import Config
 from twistedetcd.conventions.history import Beginning, History
@@ -48,8 +48,8 @@ class HistoryCheck:
         self._config, self._environment, self._directory = config, environment, directory
         self._known = TargetFacts()
         """What the target has last shown.  An outage does not end a wait."""
-        self._histories: list[HistoryFacts] = []
-        self._listed_id, self._next_listing_at = "", -inf
+        self._listings: dict[tuple[str, str], tuple[TargetFacts, float]] = {}
+        """Each listing with the time at which it expires, by the local history's ID and the directory."""
 
     async def require_current(self) -> None:
         """Raise `MustWait` unless the data may be opened, or is gone; `OSError` if disk I/O failed."""
@@ -60,10 +60,10 @@ class HistoryCheck:
             target=await self._read_restores(record), local=history, is_unrecorded=bool(record)
         )
         if decide(situation).reason is Reason.REPLACED:
-            target = replace(situation.target, histories=await self._list_histories(history))
-            situation = replace(situation, target=target)
+            own = await self._list(history, f"{history.cluster_id:x}/")
+            situation = replace(situation, target=replace(situation.target, histories=own.histories))
         if (reason := decide(situation).reason) is not None:
-            raise MustWait(explain_wait(self._config, situation, reason))
+            raise MustWait(await self._explain(situation, history, reason))
         if self._read_history() != before:
             raise MustWait("the data directory has changed")
         if problem := situation.target.error or next(iter(situation.target.damaged_restores.values()), ""):
@@ -72,7 +72,7 @@ class HistoryCheck:
             )
         for restore in situation.later_restores:
             self._log.warn(
-                "{restored} was restored from this history, which has continued since; while the target "
+                "{restored} was to replace this history, which has continued since; while the target "
                 "has backups of both, an automatic restore waits for an operator",
                 restored=restore.history_id,
             )
@@ -126,18 +126,30 @@ class HistoryCheck:
             return replace(self._known, error=str(error))
         return self._known
 
-    async def _list_histories(self, history: History) -> list[HistoryFacts]:
-        """Return the backups with a history's cluster ID.  That lists all their files, so it is cached."""
+    async def _explain(self, situation: Situation, history: History, reason: Reason) -> str:
+        if not situation.target.error:
+            # The printed --bump-revision must also pass the histories that have other cluster IDs.
+            whole = await self._list(history, "")
+            # The local history stays as the decision has seen it, so that the text matches the reason.
+            own = [one for one in situation.target.histories if history.id in one.ids]
+            target = replace(
+                situation.target,
+                histories=[*own, *(one for one in whole.histories if history.id not in one.ids)],
+                unlinked_snapshots=whole.unlinked_snapshots,
+                error=whole.error,
+            )
+            situation = replace(situation, target=target)
+        return explain_wait(self._config, situation, reason)
+
+    async def _list(self, history: History, below: str) -> TargetFacts:
+        """Return the backups below a directory.  That lists all their files, so it is cached."""
         now, work = self._environment.clock.seconds, self._new_work()
-        if history.id != self._listed_id or now() >= self._next_listing_at:
-            self._listed_id, self._histories = history.id, []
+        facts, expires_at = self._listings.get((history.id, below), (TargetFacts(), -inf))
+        if now() >= expires_at:
             try:
-                survey = await work.run(
-                    lambda: survey_target(self._config, work.target, f"{history.cluster_id:x}/")
-                )
+                facts = (await work.run(lambda: survey_target(self._config, work.target, below))).facts
             except (OSError, BackupError) as error:
                 self._log.warn("cannot list the backups of {id}: {error}", id=history.id, error=str(error))
-            else:
-                self._histories = list(survey.facts.histories)
-            self._next_listing_at = now() + LISTING_INTERVAL_SECONDS
-        return self._histories
+                facts = TargetFacts(error=str(error))
+            self._listings[history.id, below] = facts, now() + LISTING_INTERVAL_SECONDS
+        return facts

@@ -11,6 +11,7 @@ from twistedetcd.cli.utl.arguments import (
     RESTORE_FLAGS,
     ParsedCommandLine,
 )
+from twistedetcd.cli.utl.backup_keep import keep_history
 from twistedetcd.cli.utl.backup_list import format_ranges, list_ranges
 from twistedetcd.cli.utl.backup_prune import NAMED_TIMELINE_DEAD_AFTER_SECONDS, prune_timelines
 from twistedetcd.cli.utl.backup_source import BackupSource
@@ -46,6 +47,13 @@ def run_backup_verify(arguments: ParsedCommandLine) -> None:
     if age_seconds_max is not None and age_seconds_max <= 0:
         raise bad_arguments_error("--max-age must be positive, such as 10m")
     _open_backup_archive(arguments).verify(print, age_seconds_max)
+
+
+def run_backup_keep(arguments: ParsedCommandLine) -> str:
+    """Record which history an automatic restore chooses."""
+    if not arguments.flags["timeline"]:
+        raise bad_arguments_error("--timeline must name a timeline of the history to keep; see backup list")
+    return keep_history(_open_backup_source(arguments), round(1000 * time.time()))
 
 
 def run_backup_prune(arguments: ParsedCommandLine) -> None:

@@ -4,25 +4,22 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping
-from sys import maxsize
-from unittest.mock import patch
 
 from twisted.logger import ILogObserver, LogEvent
 from zope.interface import implementer
 
 from twistedetcd.backup.restore_decision import LATEST, Reason
-from twistedetcd.cli.utl import backup_source
-from twistedetcd.cli.utl.backup_prune import prune_timelines
-from twistedetcd.errors import BackupError
+from twistedetcd.testing.simulation.auto.shell import find_commands, run_command
 from twistedetcd.testing.simulation.auto.sites import Site
 
 CAUSE_PATTERNS: Mapping[Reason, str] = {
     Reason.UNRECORDED: "cannot record the restore",
-    Reason.REPLACED: "which the seeds replaced",
+    Reason.REPLACED: "which (the seeds|an operator) replaced",
     Reason.RESTORED_TWICE: "another process has restored",
     Reason.POINTS_DIFFER: "this seed has --restore-if-empty",
     Reason.UNREACHABLE: "cannot restore from",
-    Reason.SEVERAL_HISTORIES: "has several histories",
+    Reason.UNLINKED_SNAPSHOT: "but lacks its segments",
+    Reason.SEVERAL_HISTORIES: "several histories",
     Reason.NO_SNAPSHOT: "took writes, but has no verified snapshot",
     Reason.OTHER_BACKUPS: "has backups, but none|backup in .* has no verified snapshot",
     Reason.POINT_WITHOUT_BACKUP: "cannot be restored: .* has no backup",
@@ -64,16 +61,15 @@ class RestoreOperator:
         """Do what a waiting member of a site has logged."""
         site.world.note("operator", f"reads: {text}")
         self.waits.clear()
-        commands = [
-            re.findall(r"--timeline=(\w+)", one)
-            for one in re.findall("`(twistedetcdutl backup prune .*?)`", text)
-        ]
+        commands, storage = find_commands(text), site.backups.storage
         if "to lose those writes and restore its parent" in text:
-            self._prune(site, commands[0])
-        elif "or discard it with" in text:
-            names = site.backups.storage.content_by_name
-            wanted = {name.split("/")[2] for name in names if name.startswith(f"{self.wanted_cluster_id:x}/")}
-            self._prune(site, [name for one in commands if wanted.isdisjoint(one) for name in one])
+            run_command(site.machines[0], storage, commands[0])
+        elif "restores the history that you keep" in text:
+            prefix = f"{self.wanted_cluster_id:x}/"
+            wanted = {name.split("/")[2] for name in storage.content_by_name if name.startswith(prefix)}
+            for command in commands:
+                if any(name in command for name in wanted):
+                    run_command(site.machines[0], storage, command)
         elif "restart the seeds with the same value" in text or "change the flag" in text:
             site.request_point(self.wanted_point)
             site.restart()
@@ -88,17 +84,3 @@ class RestoreOperator:
             self.other_site.shut_down()
         else:
             site.world.problem("operator", f"cannot follow the advice: {text}")
-
-    def _prune(self, site: Site, timeline_ids: list[str]) -> None:
-        def note(text: str) -> None:
-            site.world.note("operator", text)
-
-        with patch.object(backup_source, "open_target", lambda location: site.backups.storage):
-            for name in timeline_ids:
-                try:
-                    # The operator has waited until the timeline counts as unused.
-                    prune_timelines(
-                        backup_source.BackupSource("/backups", name, note), maxsize, True, True, note
-                    )
-                except BackupError as error:
-                    site.world.problem("operator", f"the advised command failed: {error}")
