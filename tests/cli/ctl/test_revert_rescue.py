@@ -55,6 +55,13 @@ class RescueTests(CtlCase):
         self.assertEqual(["x", "y", "z", "o"], self.values())
         self.assertEqual([], list(self.directory.iterdir()))
 
+    def test_write_that_times_out_while_it_waits_for_space_is_retried(self):
+        self.outcomes = [None, CallTimeoutError]
+        result = self.run_line(UNDO)
+        self.assertEqual(0, result.status)
+        self.assertIn("Saved 2 unwritten keys", result.errors)
+        self.assertEqual(["x", "y", "z", "o"], self.values())
+
     def test_printed_command_finishes_and_spares_restored_and_unrelated_keys(self):
         self.patch(revert_rescue, "RETRY_SECONDS_MAX", 1)
         self.outcomes = [None, NoSpaceError, None, *[NoSpaceError] * 20]

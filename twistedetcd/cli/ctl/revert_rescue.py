@@ -26,6 +26,14 @@ from twistedetcd.pb.kv_pb2 import KeyValue
 RETRY_SECONDS_MAX = 600.0
 """Twice the five minutes of history that a self-managing member keeps before it compacts for space."""
 RETRY_INTERVAL_SECONDS = 2.0
+_FULL_NOTICE = (
+    "The store is full. Retrying for up to ten minutes. Unless the members make space by themselves, "
+    "compact, defragment and disarm the alarm meanwhile."
+)
+_TIMEOUT_NOTICE = (
+    "A write timed out: the member may be making space, or the cluster may be unavailable. "
+    "Retrying for up to ten minutes."
+)
 
 
 class RescuedExecution:
@@ -81,14 +89,11 @@ class RescuedExecution:
                 return await self._execution.run()
             except EtcdError as error:
                 is_full = isinstance(error, NoSpaceError)
-                if is_full and deadline is None:
+                # A member that is making space lets writes wait, so they can time out without any NOSPACE.
+                if deadline is None and (is_full or isinstance(error, TimeoutError)):
                     deadline = now() + RETRY_SECONDS_MAX
                     self._save_unwritten_keys()
-                    self._invocation.print_notice(
-                        "The store is full. Retrying for up to ten minutes. Unless the members make space by "
-                        "themselves, compact, defragment and disarm the alarm meanwhile."
-                    )
-                # A member that is making space lets writes wait, so they can also time out.
+                    self._invocation.print_notice(_FULL_NOTICE if is_full else _TIMEOUT_NOTICE)
                 if deadline is None or now() >= deadline or not (is_full or is_transient_error(error)):
                     raise
             await self._invocation.pause(RETRY_INTERVAL_SECONDS)
