@@ -18,6 +18,7 @@ from twistedetcd.server.coordination.capabilities import Capabilities
 from twistedetcd.server.space import space_manager, space_policy
 from twistedetcd.server.space.space_reports import SPACE_REPORT_RPC, SPACE_REPORT_STRUCT
 from twistedetcd.server.storage.revision_ages import RevisionAges
+from twistedetcd.startup import housekeeping
 from twistedetcd.startup.housekeeping import Housekeeping
 from twistedetcd.testing.simulation.pages import PageLayout
 from twistedetcd.testing.simulation.replacement import JournalReplacementStore
@@ -467,6 +468,49 @@ class SingleMemberTests(QuotaScenario):
         self.assertFalse(housekeeping.will_compact_history())
         self.reconfigure(self.machine, quota_auto_compact_seconds=2.0)
         self.assertTrue(built[1].will_compact_history())
+
+
+class DefaultQuotaTests(QuotaScenario):
+    members = 1
+
+    def restart_above_default_quota(self, **fields):
+        self.run_for(1.0)
+        self.patch(housekeeping, "DEFAULT_QUOTA_BYTES", QUOTA_BYTES // 2)
+        self.reconfigure(self.leader, quota_backend_bytes=0, **fields)
+        return self.member().quota.bytes_max
+
+    def test_a_store_that_is_mostly_history_keeps_its_quota_and_policy(self):
+        self.overwrite(70)
+        self.assertIsNotNone(self.restart_above_default_quota())
+        self.overwrite(PUTS_PER_QUOTA)
+
+    def test_a_store_with_an_alarm_keeps_its_quota(self):
+        self.fill_until_refused(lambda number: b"%d" % number)
+        self.assertIsNotNone(self.restart_above_default_quota(quota_auto_compact_seconds=0.0))
+
+    def test_history_that_nothing_would_compact_stays_writable(self):
+        self.overwrite(70)
+        self.assertIsNone(self.restart_above_default_quota(quota_auto_compact_seconds=0.0))
+
+    def test_live_data_that_grew_without_a_quota_stays_writable(self):
+        for number in range(70):
+            self.request_ok(self.put_request(b"%d" % number))
+        self.assertIsNone(self.restart_above_default_quota())
+
+
+class PromotionTests(QuotaScenario):
+    def test_only_a_voter_known_to_be_etcd_keeps_a_nearly_full_learner_from_promotion(self):
+        learner = self.join(self.add(learner=True))
+        while self.share() < 0.92:
+            self.request_ok(self.put_request(b"%d" % self.member().store.revision))
+            self.run_for(0.2)
+        known = {self.followers[0].member_id: True}
+        self.patch(Capabilities, "is_etcd", lambda self, one: known.get(one, False))
+        self.run_for(6.0)
+        self.assert_refused("over 90%", pb.MemberPromoteRequest(ID=learner.member_id))
+        known = dict.fromkeys(known)
+        self.run_for(1.0)
+        self.promote(learner.member_id)
 
 
 class LearnerTests(QuotaScenario):

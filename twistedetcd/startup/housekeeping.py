@@ -6,6 +6,7 @@ from functools import cached_property
 
 from twisted.logger import Logger
 
+from twistedetcd.cluster.alarms import NOSPACE
 from twistedetcd.config import Config
 from twistedetcd.config.retention import parse_compaction_retention
 from twistedetcd.files.data_directory import DataDirectory
@@ -22,6 +23,7 @@ from twistedetcd.server.storage.quota import DEFAULT_QUOTA_BYTES, Quota
 from twistedetcd.server.storage.revision_ages import RevisionAges, SavedAges
 from twistedetcd.startup.disk import MemberDisk
 from twistedetcd.startup.host import HostEnvironment
+from twistedetcd.util.work import run_to_completion
 
 _log = Logger()
 
@@ -139,18 +141,27 @@ class Housekeeping:
         return ages
 
 
+def _would_default_quota_stop_writes(config: Config, disk: MemberDisk) -> bool:
+    """Return whether the store accepts writes now, and would refuse them for good under the default quota."""
+    if disk.pending.size_in_use_bytes() < DEFAULT_QUOTA_BYTES or disk.state.alarms.is_active(NOSPACE):
+        return False
+    if not config.quota_auto_compact_seconds:
+        return True
+    # With the space policy, history and tombstones exceed the quota for a while in normal operation.
+    return run_to_completion(disk.store.measure_records()).live_bytes >= DEFAULT_QUOTA_BYTES
+
+
 def build_backend_quota(config: Config, disk: MemberDisk) -> Quota:
     """
     Build the backend quota.
 
-    The default quota is not enforced on a store that already exceeds it,
-    because the first release had no quota.
+    The default quota is not enforced on a store that has outgrown it, because the first release had none.
     """
     pending = disk.pending
     reported_bytes = config.quota_backend_bytes or DEFAULT_QUOTA_BYTES
     bytes_max: int | None = reported_bytes if reported_bytes > 0 else None
     size = pending.size_in_use_bytes()
-    if not config.quota_backend_bytes and size >= reported_bytes:
+    if not config.quota_backend_bytes and _would_default_quota_stop_writes(config, disk):
         _log.warn(
             "The store has {size} bytes, more than the default quota of {quota}, which is not applied: "
             "set --quota-backend-bytes",

@@ -96,7 +96,9 @@ class GoEtcdGuard:
         """Raise `EtcdError` if promoting a learner would harm this mixed cluster."""
         if self.may_be_etcd(learner) and (error := self._error_if_any_older_release()) is not None:
             raise error
-        if self.may_have_etcd_voter() and not self._capabilities.is_etcd(learner.id):
+        # An alarm cannot crash etcd, so a silent voter is no reason to keep a replacement from voting.
+        has_etcd_voter = any(self._capabilities.is_etcd(voter.id) for voter in self._cluster.voters)
+        if has_etcd_voter and not self._capabilities.is_etcd(learner.id):
             try:
                 await self._peers.rpc.ask(learner.id, QUOTA_HEADROOM_RPC, b"", RPC_TIMEOUT_SECONDS)
             except EtcdError as failed:
