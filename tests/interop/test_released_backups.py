@@ -19,6 +19,7 @@ from tests.interop.test_upgrade import (
     RELEASES,
     ROOT,
     RUN,
+    SIXTH_RELEASE,
     UpgradeCase,
     unpack_release,
 )
@@ -75,6 +76,34 @@ class SingleMemberTests(SynchronousTestCase):
         server.stop()
         shutil.rmtree(server.data)
         self.assertEqual(state, list(served_state(server.start(*flags))[1:]))
+
+    def test_0_5_0_waits_at_a_choice_and_later_restores_above_a_pruned_revision(self):
+        target = Path(self.mktemp()).absolute()
+        target.mkdir()
+        flags = [f"--backup-to={target}", "--restore-if-empty"]
+        server = self.make_server(unpack_release(Path(self.mktemp()).absolute(), SIXTH_RELEASE))
+        for count, values in enumerate(([b"other"] * 5, [b"kept"]), 1):
+            server.start(flags[0])
+            wait_until(lambda count=count: len(list(target.rglob("log-*-s*"))) == count, "a snapshot")
+            for value in values:
+                put(server, value)
+            server.stop()
+            server.data.rename(server.directory / values[0].decode())
+        other, kept = (f"--timeline={row['timeline']}" for row in ranges(target))
+        utl("backup", "keep", target, kept)
+
+        (server.directory / "other").rename(server.data)
+        server.run(*flags)
+        wait_for_log(server, "replaced with kept-")
+        server.stop()
+        shutil.rmtree(server.data)
+        server.run(*flags)
+        wait_for_log(server, "several histories")
+        server.stop()
+
+        utl("backup", "prune", target, other, "--older-than=0s", "--yes")
+        revision, [pair], *_ = served_state(server.start(*flags))
+        self.assertEqual((10**9 + 6, b"kept"), (revision, pair.value))
 
 
 @if_long

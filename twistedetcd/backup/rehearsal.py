@@ -15,7 +15,6 @@ from twistedetcd.backup.restore_advice import (
     describe_recovery,
     describe_revival,
     format_backup_command,
-    is_choice_damaged,
 )
 from twistedetcd.backup.restore_decision import Action, Reason, Situation, TargetFacts, decide
 from twistedetcd.backup.survey import requested_point, survey_timelines
@@ -62,10 +61,16 @@ def rehearse(config: Config, target: TargetFacts, local: History, revision: int)
         return
     if reason is Reason.UNREACHABLE:
         step = "Allow this member to list and read the whole target"
-    elif reason is Reason.DAMAGED and not is_choice_damaged(loss):
-        step = f"Run `{format_backup_command('verify', config.backup_to)}`, and prune the damaged timeline"
+    elif reason is Reason.DAMAGED and (not own or own[0].damage or local.id in target.damaged_restores):
+        step = (
+            f"Run `{format_backup_command('verify', config.backup_to)}`. If no member uses the damaged "
+            "timeline, prune it. Otherwise replace the file with a copy, or to begin a new history, "
+            + describe_recovery(config, target.highest_revision)
+        )
     elif reason is Reason.UNLINKED_SNAPSHOT:
-        step = "Complete that timeline, or if this history is the one to keep, delete that file"
+        # Deleting the file would also delete the evidence of its revision.
+        recovery = describe_recovery(config, target.highest_revision)
+        step = f"Complete that timeline, or if this history is the one to keep, {recovery}"
     elif not any(one.has_had_snapshot for one in own):
         step = "Run `twistedetcdctl backup now`, which reports why it fails"
     elif has_rivals or reason in (Reason.MOVED, Reason.DAMAGED):

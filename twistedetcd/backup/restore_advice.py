@@ -101,7 +101,7 @@ def _describe_step(config: Config, situation: Situation, reason: Reason) -> str:
             goal = "restore the history that was kept" if is_rejected else "continue that history"
             return (
                 f"to {goal}, move the data in {_format_data_paths(config)} aside; to keep this one "
-                f"instead, {describe_revival(config, situation)}"
+                f"instead, {describe_revival(config, situation)}{describe_rivals(situation)}"
             )
         case Reason.UNLINKED_SNAPSHOT if snapshot := situation.unlinked_snapshot:
             path, download = posixpath.join(config.backup_to, snapshot.path), ""
@@ -116,7 +116,7 @@ def _describe_step(config: Config, situation: Situation, reason: Reason) -> str:
             return "restart the seeds with the same value"
         case Reason.SEVERAL_HISTORIES:
             return describe_choice(config, situation)
-        case Reason.DAMAGED if is_choice_damaged(situation):
+        case Reason.DAMAGED if _is_choice_damaged(situation):
             return describe_choice(config, situation)
         case Reason.NO_SNAPSHOT if situation.candidates:
             return (
@@ -153,11 +153,20 @@ def describe_extent(history: HistoryFacts) -> str:
         text = f"began at {format_time(start.time_ms)}{revision} and {text}"
     if history.snapshot_bytes:
         size = f"{history.snapshot_bytes / 1000:,.0f} kB"
-        text += f" (size: a snapshot of {size} and {history.later_entry_count} later log entries)"
+        text += f" (size: a snapshot of {size} plus a log of length {history.later_entry_count})"
     return text
 
 
-def is_choice_damaged(loss: Situation) -> bool:
+def describe_rivals(situation: Situation) -> str:
+    """Return sentences to append to a message, about a member's history and those that may be restored."""
+    assert situation.local is not None, "the directory has data"
+    own = [one for one in situation.target.histories if situation.local.id in one.ids]
+    others = [one for one in situation.candidates if one not in own]
+    sentences = [f". Another history {describe_extent(one)}" for one in others]
+    return "".join(sentences + [f". This member's history {describe_extent(one)}" for one in own])
+
+
+def _is_choice_damaged(loss: Situation) -> bool:
     """Return whether a record of ``backup keep`` is damaged, so that the operator must choose again."""
     return bool(loss.restorable) and any(
         name.startswith(KEEP_PREFIX) for name in loss.target.damaged_restores
@@ -232,7 +241,8 @@ def describe_manual_restore(config: Config, highest_revision: int) -> str:
     listing = format_backup_command("list", config.backup_to)
     return (
         f"to restore by hand, stop this member, remove {config.data_dir}, choose a timeline with "
-        f"`{listing}`, and run `{_format_restore_command(config, highest_revision)}` with its ID"
+        f"`{listing}`, and run `{_format_restore_command(config, highest_revision)}` with its ID; "
+        "then start the member, and follow any backup warning that it gives"
     )
 
 

@@ -1,0 +1,161 @@
+"""``backup keep``, and what ``backup prune`` leaves of a choice and of the highest revision."""
+
+import shlex
+import time
+from contextlib import chdir
+from dataclasses import replace
+from random import Random
+
+from tests.backup.case import BackupCase, ranges, utl
+from tests.backup.test_restore import flip_one_bit
+from tests.disk.harness import CONFIG
+from twistedetcd.backup.restore_decision import Reason, Situation, decide
+from twistedetcd.backup.survey import survey_target
+from twistedetcd.backup.targets import DirectoryTarget
+from twistedetcd.testing.simulated_files import SimulatedFiles
+from twistedetcd.testing.simulation.auto.shell import find_commands
+
+
+class KeepCase(BackupCase):
+    def run_member(self, put_count=1, **settings):
+        """Start, write and stop; return the timeline."""
+        before = set(self.files("*.log"))
+        self.start(**settings)
+        self.put(put_count, wait=6)
+        self.stop()
+        return (set(self.files("*.log")) - before).pop().parent.name
+
+    def run_empty_member(self, put_count=1, **settings):
+        self.disk = SimulatedFiles(Random(0))
+        return self.run_member(put_count, **settings)
+
+    def keep(self, timeline, succeeds=True):
+        return utl("backup", "keep", self.source, f"--timeline={timeline}", succeeds=succeeds)
+
+    def facts(self, **settings):
+        return survey_target(replace(CONFIG, **settings), self.target).facts
+
+    def outcome(self, **settings):
+        loss = Situation(target=self.facts(**settings))
+        return decide(loss).reason or loss.chosen.timeline_ids[0]
+
+
+class KeepTests(KeepCase):
+    def test_later_choice_reverses_an_earlier_one_and_neither_deletes_a_backup(self):
+        timelines, files = [self.run_member(), self.run_empty_member()], self.files("*")
+        for timeline in timelines * 2:
+            self.keep(timeline)
+            self.assertEqual(timeline, self.outcome())
+        self.assertLess(set(files), set(self.files("*")))
+
+    def test_rivals_are_described_by_the_size_of_their_snapshots(self):
+        self.run_member()
+        self.run_empty_member()
+        self.assertEqual(
+            [path.stat().st_size - 32 for path in self.files("*.db")],  # without the SHA-256 trailer
+            [one.snapshot_bytes for one in self.facts().histories],
+        )
+
+    def test_history_that_uploads_afterwards_is_a_rival_again(self):
+        first, _ = self.run_member(), self.run_empty_member()
+        self.keep(first)
+        self.run_member()
+        self.assertIs(Reason.SEVERAL_HISTORIES, self.outcome())
+
+    def test_ancestor_of_a_rival_stays_replaced_when_that_is_pruned(self):
+        self.run_member()
+        rival, kept = self.run_member(force_new_cluster=True), self.run_empty_member()
+        self.keep(kept)
+        utl("backup", "prune", self.source, f"--timeline={rival}", "--yes")
+        self.assertEqual(kept, self.outcome())
+
+    def test_histories_with_one_id_are_told_apart(self):
+        first, copy = self.run_member(), self.disk.crashed(1.0)
+        self.run_member()
+        self.disk = copy
+        self.disk.remove(self.state_path)  # so that it cannot notice the rollback
+        second = self.run_member()
+        self.assertIs(Reason.SEVERAL_HISTORIES, self.outcome())
+        for timeline in first, second:
+            self.keep(timeline)
+            self.assertEqual(timeline, self.outcome())
+
+    def test_choice_of_another_cluster_stays(self):
+        kept = {}
+        for token in "ab":
+            kept[token], _ = (self.run_empty_member(initial_cluster_token=token) for _ in range(2))
+            self.keep(kept[token])
+        self.assertEqual(kept, {token: self.outcome(initial_cluster_token=token) for token in kept})
+
+    def test_timeline_belongs_to_the_token_of_its_newest_record(self):
+        first, second = self.run_member(), self.run_empty_member()
+        self.run_member(initial_cluster_token="new")
+        self.assertEqual((first, second), (self.outcome(), self.outcome(initial_cluster_token="new")))
+
+    def test_choice_fails_if_the_earlier_one_cannot_be_removed(self):
+        def refuse(target, name):
+            raise PermissionError("denied")
+
+        first, second = self.run_member(), self.run_empty_member()
+        self.keep(first)
+        for delete in refuse, lambda target, name: None:
+            self.patch(DirectoryTarget, "delete", delete)
+            self.assertIn("the earlier choice", self.keep(second, succeeds=False))
+            self.assertEqual(first, self.outcome())
+
+    def test_replaced_parent_is_refused_with_a_command_that_restores_it(self):
+        parent, _ = self.run_member(), self.run_member(force_new_cluster=True)
+        [command] = find_commands(self.keep(parent, succeeds=False))
+        with chdir(self.data_dir):
+            self.assertIn("restored revision 2 ", utl(*shlex.split(command)[1:], stderr=True))
+
+    def test_choice_that_no_member_could_follow_is_refused(self):
+        first, second = self.run_member(), self.run_empty_member()
+        self.assertIn("--timeline must name", self.keep("", succeeds=False))
+        for source in self.source.parent, next(self.source.iterdir()):
+            refusal = utl("backup", "keep", source, f"--timeline={first}", succeeds=False)
+            self.assertIn("give the value of --backup-to", refusal)
+        self.files(f"{first}/*.db")[0].unlink()
+        self.assertIn("no verified snapshot", self.keep(first, succeeds=False))
+        self.files(f"{second}/history-*")[0].unlink()
+        self.assertIn("no record shows", self.keep(second, succeeds=False))
+        self.assertEqual([], self.files("kept-*"))
+
+
+class PruneTests(KeepCase):
+    def run_expired_member(self):
+        timeline = self.run_member()
+        self.wall_clock.rightNow = time.time() - 100
+        return timeline
+
+    def test_plain_prune_spares_both_sides_of_a_choice(self):
+        for timeline in self.run_expired_member(), self.run_empty_member(2):
+            self.keep(timeline)
+            self.assertIn("Nothing to delete", utl("backup", "prune", self.source, "--yes"))
+        flip_one_bit(*self.files("kept-*"))
+        self.assertIn("Nothing to delete", utl("backup", "prune", self.source, "--yes"))
+
+    def test_plain_prune_deletes_an_expired_parent_with_another_cluster_id(self):
+        self.run_expired_member()
+        next(self.source.iterdir()).rename(self.source / "lost")
+        self.keep(child := self.run_member(force_new_cluster=True))
+        utl("backup", "prune", self.source, "--yes")
+        self.assertEqual([child], [row["timeline"] for row in ranges(self.source)])
+
+    def test_max_age_does_not_apply_to_a_history_that_keep_has_replaced(self):
+        self.run_expired_member()
+        next(self.source.iterdir()).rename(self.source / "lost")
+        self.keep(self.run_empty_member())
+        self.assertIn("replayed revisions", utl("backup", "verify", self.source, "--max-age=1h"))
+
+    def test_highest_revision_survives_prune_keep_and_damage(self):
+        highest, other = self.run_member(3), self.run_empty_member()
+        flags = f"--timeline={highest}", "--yes"
+        refusal = utl("backup", "prune", next(self.source.iterdir()), *flags, succeeds=False)
+        self.assertIn("nothing was deleted", refusal)
+        utl("backup", "prune", self.source.parent, *flags)
+        self.keep(other)
+        flip_one_bit(*self.files("pruned-*"))
+        self.assertEqual((other, 4), (self.outcome(), self.facts().highest_revision))
+        self.assertIn("the target has seen: 4\n", utl("backup", "list", self.source))
+        self.assertIn("--bump-revision=1000000004 ", self.restore_notices())
