@@ -12,7 +12,7 @@ from twistedetcd.backup import rehearsal
 from twistedetcd.backup.catalog import find_timelines
 from twistedetcd.backup.coverage import format_time
 from twistedetcd.backup.records import write_restore_record
-from twistedetcd.backup.restore_advice import REVISION_BUMP
+from twistedetcd.backup.restore_decision import REVISION_BUMP
 from twistedetcd.config import parse
 from twistedetcd.errors import ConfigError
 from twistedetcd.files.directories import make_directory

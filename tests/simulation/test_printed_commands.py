@@ -160,8 +160,10 @@ class ChoiceTests(AdviceScenario):
         self.assert_safe(b"kept")
 
     def test_first_command_in_the_warning_after_an_empty_start_brings_the_data_back(self):
+        self.write(b"kept")  # With a higher revision, there is a second warning.
         self.start_empty()
-        text = self.read_warning("to go back to it, stop all members, move the data")
+        self.read_warning("to go back to it, stop all members, move the data")
+        text = " ".join(self.warnings())
         self.lose_all()
         self.paste(find_commands(text)[0])
         self.assert_safe(b"kept")
@@ -224,6 +226,19 @@ class WaitTests(AdviceScenario):
     def test_damaged_record_ends_with_a_manual_restore(self):
         self.lose_all()
         self.damage("history-")
+        self.restore_by_hand(self.read_wait(Reason.DAMAGED), self.first)
+        self.keep_own_history()
+        self.assert_safe(b"kept")
+
+    def test_damaged_record_of_a_restore_without_uploads_does_not_hide_its_revisions(self):
+        self.lose_all()
+        self.backups.faults.refused_suffix = ".log"
+        self.wait_for_voters(1)
+        self.write_keys(10, self.machine)
+        self.issued_revision = self.revision()
+        self.lose_all()
+        self.backups.faults.refused_suffix = ""
+        self.damage("restores/")
         self.restore_by_hand(self.read_wait(Reason.DAMAGED), self.first)
         self.keep_own_history()
         self.assert_safe(b"kept")

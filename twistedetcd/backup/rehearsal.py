@@ -14,6 +14,7 @@ from twistedetcd.backup.restore_advice import (
     describe_end,
     describe_recovery,
     describe_revival,
+    describe_rivals,
     format_backup_command,
 )
 from twistedetcd.backup.restore_decision import Action, Reason, Situation, TargetFacts, decide
@@ -39,8 +40,9 @@ def rehearse(config: Config, target: TargetFacts, local: History, revision: int)
         recovery = describe_revival(config, restart)
         cause = describe_cause(config, restart, reason)
         step = f"To continue that history, move every member's data aside. To keep this one, {recovery}."
-        yield "replaced", f"This member serves stale data: {cause}. {step}"
+        yield "replaced", f"This member serves stale data: {cause}{describe_rivals(restart)}. {step}"
         return
+    yield from _rehearse_loss(config, target, local)  # first, because it has the way back to another history
     own = [one for one in target.histories if local.id in one.ids]
     issued = max((one.highest_revision for one in others), default=0)
     if issued > max([revision, *(one.highest_revision for one in own)]):  # This member may only be lagging.
@@ -48,9 +50,13 @@ def rehearse(config: Config, target: TargetFacts, local: History, revision: int)
         cause = f"This member may be stale: another history of this cluster has issued revision {issued}"
         step = f"If it had clients, and this history is the one to keep, {recovery}."
         yield "revisions", f"{cause}, so its clients can miss changes here. {step}"
+
+
+def _rehearse_loss(config: Config, target: TargetFacts, local: History) -> Iterator[tuple[str, str]]:
+    own = [one for one in target.histories if local.id in one.ids]
     loss = Situation(target=target, point=requested_point(config))
     action, reason = decide(loss)
-    has_rivals = any(one in loss.current for one in others)
+    has_rivals = any(one.is_ours and one not in own for one in loss.current)
     if reason is not None:
         cause = describe_cause(config, loss, reason)
     elif action is Action.FORM:

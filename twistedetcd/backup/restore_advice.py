@@ -8,11 +8,15 @@ from collections.abc import Mapping, Sequence
 
 from twistedetcd.backup.coverage import format_time
 from twistedetcd.backup.records import KEEP_PREFIX
-from twistedetcd.backup.restore_decision import LATEST, QUIET_SECONDS, HistoryFacts, Reason, Situation
+from twistedetcd.backup.restore_decision import (
+    LATEST,
+    QUIET_SECONDS,
+    REVISION_BUMP,
+    HistoryFacts,
+    Reason,
+    Situation,
+)
 from twistedetcd.config import Config
-
-REVISION_BUMP = 1_000_000_000
-"""More revisions than the lost cluster can have issued after its last upload."""
 
 
 def explain_wait(config: Config, situation: Situation, reason: Reason) -> str:

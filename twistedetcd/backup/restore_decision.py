@@ -26,11 +26,13 @@ from functools import cached_property
 from math import inf
 from typing import NamedTuple
 
-from twistedetcd.backup.records import HistoryRecord
+from twistedetcd.backup.records import KEEP_PREFIX, HistoryRecord
 from twistedetcd.backup.succession import Continuation, has_continued
 from twistedetcd.conventions.history import ANCESTORS_MAX, History
 
 LATEST = "latest"
+REVISION_BUMP = 1_000_000_000
+"""More revisions than the lost cluster can have issued after its last upload."""
 QUIET_SECONDS = 30.0
 """Even an idle member uploads a file every 20 seconds."""
 
@@ -145,10 +147,13 @@ class TargetFacts:
 
     @property
     def highest_revision(self) -> int:
-        """The highest revision that anything in the target has issued."""
+        """The highest revision that anything in the target has issued, or in doubt a higher one."""
         restored = (one.first_revision for one in (*self.our_restores, *self.other_restores))
         unlinked = (one.revision for one in self.unlinked_snapshots)
-        return max([0, *restored, *unlinked, *(one.highest_revision for one in self.histories)])
+        known = max([0, *restored, *unlinked, *(one.highest_revision for one in self.histories)])
+        # A damaged record can be the only trace of a restore, which has raised the revision too.
+        untraced = set(self.damaged_restores).difference(*(one.lineage_ids for one in self.histories))
+        return known + REVISION_BUMP * sum(not name.startswith(KEEP_PREFIX) for name in untraced)
 
     @property
     def our_revision(self) -> int:

@@ -8,11 +8,10 @@ from twistedetcd.backup.histories import BackupHistory
 from twistedetcd.backup.planning import no_snapshot_message
 from twistedetcd.backup.records import KEEP_PREFIX, HistoryRecord, replace_keep_record
 from twistedetcd.backup.restore_advice import (
-    REVISION_BUMP,
     describe_extent,
     format_backup_command,
 )
-from twistedetcd.backup.restore_decision import HistoryFacts, Situation, TargetFacts
+from twistedetcd.backup.restore_decision import REVISION_BUMP, HistoryFacts, Situation, TargetFacts
 from twistedetcd.cli.utl.backup_choice import choose_history
 from twistedetcd.cli.utl.backup_source import BackupSource
 from twistedetcd.errors import BackupError

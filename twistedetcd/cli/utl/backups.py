@@ -21,7 +21,7 @@ from twistedetcd.backup.planning import (
     plan_restores,
 )
 from twistedetcd.backup.replay import Replay, ReplayGoal
-from twistedetcd.backup.restore_advice import REVISION_BUMP
+from twistedetcd.backup.restore_decision import REVISION_BUMP
 from twistedetcd.backup.targets import create_private_file
 from twistedetcd.cli.errors import bad_arguments_error
 from twistedetcd.cli.moments import parse_revision_or_time

@@ -21,8 +21,8 @@ from twistedetcd.backup.coverage import format_time
 from twistedetcd.backup.names import SnapshotFile
 from twistedetcd.backup.planning import RestorePlan
 from twistedetcd.backup.replay import Replay
-from twistedetcd.backup.restore_advice import REVISION_BUMP, describe_manual_restore
-from twistedetcd.backup.restore_decision import LATEST, Situation
+from twistedetcd.backup.restore_advice import describe_manual_restore
+from twistedetcd.backup.restore_decision import LATEST, REVISION_BUMP, Situation
 from twistedetcd.backup.survey import Plans
 from twistedetcd.config import Config
 from twistedetcd.conventions.history import Beginning, new_history
