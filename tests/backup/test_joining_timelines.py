@@ -1,6 +1,5 @@
 """When a restore may skip the timeline of a member that joined just before the loss, with a wrong clock."""
 
-
 from tests.backup.case import BackupCase
 from twistedetcd.apply import request as kinds
 from twistedetcd.backup.histories import find_histories
