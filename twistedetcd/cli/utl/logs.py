@@ -9,6 +9,7 @@ from google.protobuf.message import DecodeError
 
 from twistedetcd.apply.request import decode
 from twistedetcd.apply.txn import requests_in
+from twistedetcd.cli.utl.ownership import as_owner_for_reading
 from twistedetcd.cli.utl.stores import require_path_exists
 from twistedetcd.conventions.request_summary import short_request_summary
 from twistedetcd.errors import WALError
@@ -65,7 +66,8 @@ def read_wal(directory: str, start: int) -> Recovered:
         OSError: Disk I/O failed.
     """
     require_path_exists(directory)
-    return read_from_index(require_wal(ReadOnlyFiles(), directory), start)
+    with as_owner_for_reading(directory):
+        return read_from_index(require_wal(ReadOnlyFiles(), directory), start)
 
 
 def unapplied_changes_warning(data_dir: str, applied: int) -> str:

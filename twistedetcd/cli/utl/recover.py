@@ -10,6 +10,7 @@ from typing import NamedTuple
 
 from twistedetcd.cli.utl.logs import read_wal
 from twistedetcd.cli.utl.members import open_member_data_dir
+from twistedetcd.cli.utl.ownership import as_member_owner
 from twistedetcd.cli.utl.revision_bump import RevisionBump, bump_revision
 from twistedetcd.cli.utl.stores import open_starting_store, require_twistedetcd_store, verify_backend
 from twistedetcd.cluster.members import Cluster, Member
@@ -136,7 +137,8 @@ def recover_from_quorum_loss(
             *([f"Its revision rises by {bump.amount}."] if bump else []),
             "Removed members must never restart; writes that only they have are lost.  Nothing was changed.",
         ]
-    revision = _force_new_cluster(best, bump)
+    with as_member_owner(best.directory, best.wal_dir):
+        revision = _force_new_cluster(best, bump)
     next_steps = (
         "Move the data of all other members aside.  Start this member with its usual flags, and the others "
         f"once it serves; they join it{'' if is_seed(best) else ', although it is not a seed'}."

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import os
 from collections.abc import Iterator, Sequence
-from contextlib import closing, contextmanager
+from contextlib import ExitStack, closing, contextmanager
 from itertools import dropwhile, takewhile
 from typing import NamedTuple
 
 from zope.interface import implementer
 
 from twistedetcd.backends.lmdb import LMDBBackend, is_lmdb_file
+from twistedetcd.cli.utl.ownership import as_owner_for_reading
 from twistedetcd.errors import BackendError, MemberError
 from twistedetcd.files.data_directory import DataDirectory
 from twistedetcd.files.local import ReadOnlyFiles
@@ -24,7 +25,7 @@ from twistedetcd.snap.files import SnapshotFiles
 from twistedetcd.snap.images import DBSnapshotFiles
 from twistedetcd.snap.install import partially_installed_index
 from twistedetcd.startup.conversion.etcd_data import open_bbolt_file
-from twistedetcd.startup.store.detection import database_is_lmdb
+from twistedetcd.startup.store.detection import database_is_lmdb, store_path
 from twistedetcd.startup.store.presence import check_store_present
 from twistedetcd.startup.store.reading import open_backend_for_reading
 from twistedetcd.startup.store.replacement import find_snapshot_subdirectory
@@ -147,12 +148,25 @@ def open_starting_store(
     Raises:
         MemberError: That store is unreadable, or only a start can produce it.
     """
-    with open_backend_for_reading(directory, location) as backend:
+    with _open_as_owner(directory, location) as backend:
         if subdirectory := _find_received_store(directory, backend, wal_dir):
-            with open_backend_for_reading(directory, StoreLocation(location.name, subdirectory)) as received:
+            with _open_as_owner(directory, StoreLocation(location.name, subdirectory)) as received:
                 yield received
         else:
             yield backend
+
+
+@contextmanager
+def _open_as_owner(directory: StoreDirectory, location: StoreLocation) -> Iterator[IBackend]:
+    """Open and close a store as its owner.  In between, root may write an export to its own directory."""
+    path, opened = store_path(directory, location), ExitStack()
+    with as_owner_for_reading(path):
+        backend = opened.enter_context(open_backend_for_reading(directory, location))
+    try:
+        yield backend
+    finally:
+        with as_owner_for_reading(path):
+            opened.close()
 
 
 def require_starting_store(directory: StoreDirectory, backend: IBackend) -> None:

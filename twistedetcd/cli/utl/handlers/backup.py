@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 import json
+import os
 import time
+from contextlib import AbstractContextManager, nullcontext
 
+from twistedetcd.backup.records import RESTORES_DIRECTORY
 from twistedetcd.cli.errors import bad_arguments_error
 from twistedetcd.cli.progress import make_progress_bar
 from twistedetcd.cli.utl.arguments import (
@@ -17,9 +20,11 @@ from twistedetcd.cli.utl.backup_prune import NAMED_TIMELINE_DEAD_AFTER_SECONDS, 
 from twistedetcd.cli.utl.backup_source import BackupSource
 from twistedetcd.cli.utl.backups import BackupArchive, parse_restore_point
 from twistedetcd.cli.utl.handlers.restore import parse_restore_options
+from twistedetcd.cli.utl.ownership import as_new_member_owner, as_owner
 from twistedetcd.cli.utl.restore import (
     membership_from_options,
 )
+from twistedetcd.config.backup import parse_backup_location
 
 
 def _open_backup_source(arguments: ParsedCommandLine) -> BackupSource:
@@ -28,6 +33,29 @@ def _open_backup_source(arguments: ParsedCommandLine) -> BackupSource:
 
 def _open_backup_archive(arguments: ParsedCommandLine) -> BackupArchive:
     return BackupArchive(_open_backup_source(arguments), make_progress_bar())
+
+
+def _local_directory(source: BackupSource) -> str | None:
+    bucket, path = parse_backup_location(source.location, "the backup location")
+    return None if bucket else path
+
+
+def _timeline_paths(source: BackupSource) -> list[str]:
+    if (root := _local_directory(source)) is None:
+        return []
+    originals = (one.timeline for one in source.selected_timelines if not one.timeline.is_copy)
+    return [os.path.join(root, one.directory) for one in originals]
+
+
+def _as_backup_owner(source: BackupSource, deletes_timelines: bool) -> AbstractContextManager[None]:
+    if os.geteuid() or (root := _local_directory(source)) is None:
+        return nullcontext()
+    timelines = _timeline_paths(source)
+    # Root may own the mount point, or a timeline that it has copied, although another user runs the members.
+    owned = next((path for path in (*timelines, root) if os.stat(path).st_uid), root)
+    tops = {one.timeline.target_root or "" for one in source.selected_timelines if not one.timeline.is_copy}
+    records = [os.path.join(root, top, RESTORES_DIRECTORY) for top in sorted(tops)]
+    return as_owner([owned, *records, *(timelines if deletes_timelines else ())])
 
 
 def run_backup_list(arguments: ParsedCommandLine) -> str:
@@ -53,7 +81,9 @@ def run_backup_keep(arguments: ParsedCommandLine) -> str:
     """Record which history an automatic restore chooses."""
     if not arguments.flags["timeline"]:
         raise bad_arguments_error("--timeline must name a timeline of the history to keep; see backup list")
-    return keep_history(_open_backup_source(arguments), round(1000 * time.time()))
+    source = _open_backup_source(arguments)
+    with _as_backup_owner(source, deletes_timelines=False):
+        return keep_history(source, round(1000 * time.time()))
 
 
 def run_backup_prune(arguments: ParsedCommandLine) -> None:
@@ -69,7 +99,8 @@ def run_backup_prune(arguments: ParsedCommandLine) -> None:
     if is_named and is_format_2 and "older-than" not in given:
         seconds = NAMED_TIMELINE_DEAD_AFTER_SECONDS
     cutoff_ms = max(0, int((time.time() - seconds) * 1000))
-    prune_timelines(source, cutoff_ms, is_named, flags["yes"], print)
+    with _as_backup_owner(source, deletes_timelines=True) if flags["yes"] else nullcontext():
+        prune_timelines(source, cutoff_ms, is_named, flags["yes"], print)
 
 
 def run_backup_restore(arguments: ParsedCommandLine) -> None:
@@ -81,7 +112,9 @@ def run_backup_restore(arguments: ParsedCommandLine) -> None:
             "Warning: --to is empty, so the latest state is restored, with any mistake in it"
         )
     if not flags["output"]:
-        _open_backup_archive(arguments).restore(goal, options)
+        source = _open_backup_source(arguments)
+        with as_new_member_owner(options.data_dir, options.wal_dir, _timeline_paths(source)):
+            BackupArchive(source, make_progress_bar()).restore(goal, options)
         if len(membership_from_options(options).members) > 1:
             arguments.print_notice(
                 "Warning: every member must be restored to the same state, or they refuse each other, and "

@@ -20,6 +20,7 @@ from twistedetcd.cli.utl.convert import (
     set_storage_version,
 )
 from twistedetcd.cli.utl.handlers.restore import check_size_against_quota
+from twistedetcd.cli.utl.ownership import as_member_owner
 from twistedetcd.cli.utl.recover import recover_from_quorum_loss
 from twistedetcd.cli.utl.revision_bump import BUMP_MAX, RevisionBump
 from twistedetcd.cli.utl.to_etcd import convert_to_etcd
@@ -32,7 +33,8 @@ def run_defrag(arguments: ParsedCommandLine) -> None:
     """Defragment a member's store."""
     data_dir = arguments.flags["data-dir"]
     try:
-        defragment(data_dir)
+        with as_member_owner(data_dir):
+            defragment(data_dir)
     except MemberError as error:
         raise MemberError(f"Failed to defragment etcd data[{data_dir}] ({error})") from error
     arguments.print_notice(f"finished defragmenting directory {data_dir}")
@@ -51,7 +53,8 @@ def run_migrate(arguments: ParsedCommandLine) -> None:
         raise bad_arguments_error(
             f'target version "{target}" not supported. Minimal "{OLDEST_STORAGE_VERSION}"'
         )
-    changed = set_storage_version(arguments.flags["data-dir"], target, arguments.flags["force"])
+    with as_member_owner(arguments.flags["data-dir"]):
+        changed = set_storage_version(arguments.flags["data-dir"], target, arguments.flags["force"])
     arguments.print_notice(
         f"{'updated storage version' if changed else 'storage version up-to-date'}: {target}"
     )
@@ -67,7 +70,8 @@ def run_convert(arguments: ParsedCommandLine) -> None:
     if flags["wal"]:
         if target or flags["from"]:
             raise bad_arguments_error("--wal cannot be used with --to or --from; convert one at a time")
-        old_files = convert_wal(data_dir, flags["wal-dir"], flags["wal"])
+        with as_member_owner(data_dir, flags["wal-dir"]):
+            old_files = convert_wal(data_dir, flags["wal-dir"], flags["wal"])
         arguments.print_notice(
             f"converted the WAL of {data_dir} to {flags['wal']}; unless you need any of its files, you can "
             f"delete {old_files}, which holds {', '.join(sorted(os.listdir(old_files)))}"
@@ -75,11 +79,14 @@ def run_convert(arguments: ParsedCommandLine) -> None:
             else f"the WAL of {data_dir} already has the type {flags['wal'].partition(':')[0]}"
         )
         return
-    if target == ETCD_STORE_NAME:
-        series = convert_to_etcd(data_dir, flags["wal-dir"], flags["from"], make_progress_bar(), check_size)
-        target = f"{ETCD_STORE_NAME} {series}".strip()
-    else:
-        convert_backend(data_dir, flags["from"], target, check_size)
+    with as_member_owner(data_dir, flags["wal-dir"]):
+        if target == ETCD_STORE_NAME:
+            series = convert_to_etcd(
+                data_dir, flags["wal-dir"], flags["from"], make_progress_bar(), check_size
+            )
+            target = f"{ETCD_STORE_NAME} {series}".strip()
+        else:
+            convert_backend(data_dir, flags["from"], target, check_size)
     arguments.print_notice(f"converted {data_dir} to {target}")
 
 

@@ -19,6 +19,8 @@ from twistedetcd.cli.utl.convert import (
 )
 from twistedetcd.cli.utl.handlers.restore import check_size_against_quota, parse_restore_options
 from twistedetcd.cli.utl.live_import import SourceEndpoint, import_live
+from twistedetcd.cli.utl.ownership import as_new_member_owner
+from twistedetcd.files.data_directory import DataDirectory
 
 
 def run_import(arguments: ParsedCommandLine) -> str:
@@ -28,16 +30,18 @@ def run_import(arguments: ParsedCommandLine) -> str:
     if not flags["from"]:
         source, data_dir = arguments.single_argument(), parse_restore_options(flags).data_dir
         wal_dirs = flags["from-wal-dir"], flags["wal-dir"]
-        for warning in import_etcd_data_dir(
-            source,
-            data_dir,
-            flags["backend"],
-            make_progress_bar(),
-            *wal_dirs,
-            check_size,
-            flags["wal"],
-        ):
-            arguments.print_notice(f"Warning: {warning}")
+        etcd = DataDirectory(source, flags["from-wal-dir"])
+        with as_new_member_owner(data_dir, flags["wal-dir"], [etcd.store.database, etcd.wal]):
+            for warning in import_etcd_data_dir(
+                source,
+                data_dir,
+                flags["backend"],
+                make_progress_bar(),
+                *wal_dirs,
+                check_size,
+                flags["wal"],
+            ):
+                arguments.print_notice(f"Warning: {warning}")
         arguments.print_notice(f"imported {source} to {data_dir}")
         return ""
     if arguments.positionals:
@@ -53,14 +57,16 @@ def run_import(arguments: ParsedCommandLine) -> str:
             f"Warning: the new member will have the peer URL {urls}, which other machines cannot reach; "
             "pass the member's --initial-advertise-peer-urls, or run `etcdctl member update` afterwards"
         )
-    result = import_live(
-        access,
-        options,
-        lambda: flags["yes"] or _enter_was_pressed(),
-        arguments.print_notice,
-        make_progress_bar(),
-        check_size,
-    )
+    tls_files = access.ca_file, access.cert_file, access.key_file
+    with as_new_member_owner(options.data_dir, options.wal_dir, tls_files):
+        result = import_live(
+            access,
+            options,
+            lambda: flags["yes"] or _enter_was_pressed(),
+            arguments.print_notice,
+            make_progress_bar(),
+            check_size,
+        )
     return (
         f"{options.data_dir} has all data up to revision {result.revision}.  The etcd at {access.url} has "
         f"rejected writes for {result.read_only_seconds:.1f} s: stop it and start the new member, "

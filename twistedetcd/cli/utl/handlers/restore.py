@@ -11,6 +11,7 @@ from twistedetcd.cli.utl.arguments import (
     QUOTA_FLAG,
     ParsedCommandLine,
 )
+from twistedetcd.cli.utl.ownership import as_new_member_owner
 from twistedetcd.cli.utl.restore import (
     RestoreOptions,
     restore,
@@ -23,7 +24,8 @@ def run_snapshot_restore(arguments: ParsedCommandLine) -> None:
     """Create a member's data directory from a snapshot."""
     path, flags = arguments.single_argument(), arguments.flags
     options = parse_restore_options(flags)
-    cluster = restore(path, options, make_progress_bar())
+    with as_new_member_owner(options.data_dir, options.wal_dir, [path]):
+        cluster = restore(path, options, make_progress_bar())
     for member in cluster.members:
         urls = ",".join(member.peer_urls)
         arguments.print_notice(f"added member {member.id:x} [{urls}] to cluster {cluster.cluster_id:x}")
