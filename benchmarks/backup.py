@@ -1,4 +1,4 @@
-"""``python -m benchmarks.backup``: measure the cost of archiving, or the duration of a large restore."""
+"""``python -m benchmarks.backup``: measure archiving, a large restore, or puts during a rehearsal."""
 
 from __future__ import annotations
 
@@ -8,21 +8,25 @@ import shlex
 import subprocess
 import sys
 import time
+from collections.abc import Callable
+from contextlib import suppress
 from pathlib import Path
 from random import randbytes
-from statistics import median
+from statistics import median, quantiles
 from tempfile import TemporaryDirectory
 
 from benchmarks.client.messages import PUT, key
 from benchmarks.harness.processes import BenchError, ChildProcesses, parse_stat
-from benchmarks.harness.programs import our_program
+from benchmarks.harness.programs import Program, our_program
 from benchmarks.harness.servers import Server, start
+from twistedetcd.backup.names import SegmentFile
 from twistedetcd.pb.rpc_pb2 import PutRequest
 
 BATCH = 50_000
 ROUNDS = 15
 SNAPSHOT_KEYS, SNAPSHOT_VALUE_BYTES = 800_000, 1200
 ENTRIES = 1_000_000
+REHEARSAL_FILES, REHEARSAL_ROUNDS = 100_000, 5
 MEASURES = ("elapsed time", "CPU time of all threads", "CPU time of the reactor thread")
 _BIN = Path(sys.executable).parent
 
@@ -41,10 +45,13 @@ def put_batch(server: Server, first: int = 0, value_bytes: int = 256) -> tuple[f
     return time.perf_counter() - started, server.settle() - cpu, parse_stat(stat.read_text()) - reactor
 
 
+def _backing_up_program(home: Path, *flags: str) -> Program:
+    return our_program(shlex.join([str(_BIN / "twistedetcd"), f"--backup-to={home / 'backups'}", *flags]))
+
+
 def start_with_backups(children: ChildProcesses, home: Path) -> Server:
     """Start a member that backs up to ``home``, and wait for its first snapshot."""
-    command = shlex.join([str(_BIN / "twistedetcd"), f"--backup-to={home / 'backups'}"])
-    server, deadline = start(children, our_program(command), home), time.monotonic() + 600
+    server, deadline = start(children, _backing_up_program(home), home), time.monotonic() + 600
     while not any(home.glob("backups/**/*.sha256")):
         if time.monotonic() > deadline:
             raise BenchError("The member took no snapshot.")
@@ -85,9 +92,63 @@ def restore(children: ChildProcesses, home: Path) -> None:
     print(f"{size:.2f} GB and {ENTRIES:,} entries: {seconds:.0f} s, {cpu:.0f} s of CPU")
 
 
+def _put_latencies_ms(server: Server, continues: Callable[[], bool]) -> list[float]:
+    request, latencies = PutRequest(key=key(0), value=bytes(256)).SerializeToString(), []
+    while continues():
+        for _ in range(20):
+            started = time.perf_counter()
+            server.client.call(PUT, request)
+            latencies.append(1000 * (time.perf_counter() - started))
+    return latencies
+
+
+def _measure_rehearsal(server: Server) -> float:
+    """Print the latency during a member's first rehearsal and as long afterwards; return the p99 ratio."""
+
+    def is_listing() -> bool:
+        for thread in Path(f"/proc/{server.pid}/task").iterdir():
+            with suppress(FileNotFoundError, ProcessLookupError):  # The thread has ended.
+                if (thread / "children").read_text():
+                    return True
+        return False
+
+    deadline = time.monotonic() + 60
+    _put_latencies_ms(server, lambda: not is_listing() and time.monotonic() < deadline)
+    started = time.monotonic()
+    if not (during := _put_latencies_ms(server, is_listing)):
+        raise BenchError("The member started no child process for its rehearsal.")
+    seconds = time.monotonic() - started
+    after = _put_latencies_ms(server, lambda: time.monotonic() < started + 2 * seconds and not is_listing())
+    during_p99, after_p99 = quantiles(during, n=100)[-1], quantiles(after, n=100)[-1]
+    print(
+        f"during {seconds:.1f} s of rehearsal: p50 {median(during):.2f} ms, p99 {during_p99:.2f} ms; "
+        f"afterwards: p50 {median(after):.2f} ms, p99 {after_p99:.2f} ms"
+    )
+    return during_p99 / after_p99
+
+
+def rehearsal(children: ChildProcesses, home: Path) -> None:
+    """Time sequential puts while a member lists a directory with `REHEARSAL_FILES` other segments."""
+    start_with_backups(children, home).stop()
+    for number in range(REHEARSAL_FILES):
+        previous, member = divmod(number, 3)
+        index, span = previous + 1, (5000 * previous, 5000 * previous + 5000)
+        file = SegmentFile(index, index, index, 1, span, "", f"{previous:016x}", f"{index:016x}")
+        directory = home / f"backups/f/{member:x}/{member:016x}"
+        directory.mkdir(parents=True, exist_ok=True)
+        (directory / file.name).touch()
+    os.sync()
+    ratios = []
+    for _ in range(REHEARSAL_ROUNDS):
+        server = start(children, _backing_up_program(home, "--restore-if-empty"), home)
+        ratios.append(_measure_rehearsal(server))
+        server.stop()
+    print(f"p99 during / afterwards: {median(ratios):.2f} ({min(ratios):.2f} to {max(ratios):.2f})")
+
+
 def main() -> None:
     """Run the selected benchmark in a temporary directory."""
-    benchmarks = {"archive": archive, "restore": restore}
+    benchmarks = {"archive": archive, "restore": restore, "rehearsal": rehearsal}
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("benchmark", choices=benchmarks)
     with TemporaryDirectory() as directory, ChildProcesses() as children:

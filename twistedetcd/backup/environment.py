@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import operator
 import os
 import secrets
 import time
@@ -9,6 +10,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from io import BufferedRandom
 from tempfile import TemporaryFile, gettempdir
+from typing import Any
 
 from twistedetcd.backup.targets import Target
 from twistedetcd.files.local import LOCAL_FILES
@@ -32,6 +34,8 @@ class BackupEnvironment:
     target: Target
     run_in_thread: RunInThread
     """Runs blocking work concurrently.  Cancelling the result must abandon the work."""
+    call_in_child_process: Callable[[Callable[[], Any]], Any] = operator.call
+    """Blocks for the result of picklable, CPU-bound work.  By default, the calling thread does the work."""
     files: IFiles = LOCAL_FILES
     """The file system of the data directory and the WAL."""
     wall_clock: Callable[[], float] = time.time

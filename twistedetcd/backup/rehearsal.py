@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator, Mapping
 from dataclasses import replace
+from functools import partial
 from math import inf
 
-from twistedetcd.backup.catalog import Timeline
 from twistedetcd.backup.environment import BackupEnvironment
+from twistedetcd.backup.listings import TargetListing, list_whole_target
 from twistedetcd.backup.restore_advice import (
     describe_cause,
     describe_choice,
@@ -17,10 +18,14 @@ from twistedetcd.backup.restore_advice import (
     describe_rivals,
     format_backup_command,
 )
-from twistedetcd.backup.restore_decision import Action, Reason, Situation, TargetFacts, decide
-from twistedetcd.backup.survey import requested_point, survey_timelines
+from twistedetcd.backup.restore_decision import LATEST, Action, Reason, Situation, TargetFacts, decide
+from twistedetcd.backup.seed_uploads import SeedUploads, track_uploads
+from twistedetcd.backup.survey import requested_point
+from twistedetcd.backup.writer import TimelineWriter
+from twistedetcd.cluster.members import Member
 from twistedetcd.config import Config
 from twistedetcd.conventions.history import History
+from twistedetcd.server.auto.recognition import have_common_url
 from twistedetcd.server.coordination.history_names import HistoryNamer
 from twistedetcd.server.member import EtcdServer
 from twistedetcd.server.warnings.warning_list import MemberWarning, WarningKind
@@ -30,6 +35,20 @@ RETRY_SECONDS = 20.0
 """A listing beside an upload or a deletion can mislead, so a finding counts once a second one confirms it."""
 
 _PREFIX = "The cluster would not restore itself after a total loss"
+_FORGOTTEN_POINT = (
+    "This member runs with --restore-if-empty={point}, so a total loss would return to that point and drop "
+    "all later writes. Restart the members with --restore-if-empty=latest."
+)
+_GAINED_PEERS = (
+    "This member has --restore-if-empty as a single member, but now has peers. If it loses its data, it can "
+    "restore itself beside them as a second cluster. Restart it without --restore-if-empty, or convert the "
+    "cluster to a self-managing one."
+)
+_UNSHARED_TARGET = (
+    "The backup target {target} receives no uploads from these running seeds: {seeds}. If they back up "
+    "elsewhere, a total loss can wait for an operator. Give all seeds the same bucket or shared mount in "
+    "--backup-to; if they have it, see their own warnings."
+)
 
 
 def rehearse(config: Config, target: TargetFacts, local: History, revision: int) -> Iterator[tuple[str, str]]:
@@ -64,6 +83,8 @@ def _rehearse_loss(config: Config, target: TargetFacts, local: History) -> Itera
     elif local.id not in loss.chosen.ids:
         cause = f"it would restore another history, which {describe_end(loss.chosen)}"
     else:
+        if loss.point != LATEST:
+            yield "point", _FORGOTTEN_POINT.format(point=config.restore_if_empty)
         return
     if reason is Reason.UNREACHABLE:
         step = "Allow this member to list and read the whole target"
@@ -96,27 +117,34 @@ class Rehearsal:
     ) -> None:
         self._member, self._config, self._environment, self._namer = member, config, environment, namer
         self._due_at, self._first_run_at = -inf, inf
-        self._has_assumed_snapshot = self._has_findings = False
+        self._has_assumed_snapshot = False
+        self._found_subjects: set[str] = set()
+        self._seen_voter_ids: set[int] = set()
+        self._seed_uploads: dict[str, SeedUploads] = {}
         self._warnings: list[MemberWarning] = []
 
     def is_due(self, has_snapshot: bool) -> bool:
         """Return whether it is time for `run`, given whether the member's timeline has a snapshot."""
-        is_time = self._member.clock.seconds() >= self._due_at or (
-            self._has_assumed_snapshot and has_snapshot
-        )
-        return is_time and bool(self._config.restore_if_empty)
+        if not self._config.restore_if_empty:
+            return False
+        now = self._member.clock.seconds()
+        if new_ids := {one.id for one in self._connected_voters()} - self._seen_voter_ids:
+            # The operator who has just set up a seed should not learn of a mistake ten minutes later.
+            self._seen_voter_ids |= new_ids
+            self._due_at = min(self._due_at, now + RETRY_SECONDS)
+        return now >= self._due_at or (self._has_assumed_snapshot and has_snapshot)
 
-    async def run(self, list_timelines: Callable[[], list[Timeline]], is_taking_snapshot: bool) -> bool:
+    async def run(self, writer: TimelineWriter, has_gap: bool, is_taking_snapshot: bool) -> bool:
         """Rehearse, and return whether the listing succeeded.  The member's timeline must be in it."""
         config, environment, local = self._config, self._environment, self._namer.history
         now = self._member.clock.seconds
         self._first_run_at, self._has_assumed_snapshot = min(self._first_run_at, now()), False
         may_lack_snapshot = now() < self._first_run_at + REHEARSAL_INTERVAL_SECONDS or is_taking_snapshot
+        findings: dict[str, str] = {}
         try:
-            survey = await environment.run_in_thread(
-                lambda: survey_timelines(config, environment.target, list_timelines())
-            )
-            facts = survey.facts
+            listing = await environment.run_in_thread(partial(self._list_target, writer, has_gap, local.id))
+            facts = listing.facts
+            findings.update(self._check_seed_uploads(listing.uploads_by_member))
         except OSError as error:
             facts = TargetFacts(error=str(error))
         if may_lack_snapshot:
@@ -125,17 +153,51 @@ class Rehearsal:
                 replace(one, has_had_snapshot=True) if one in young else one for one in facts.histories
             ]
             facts, self._has_assumed_snapshot = replace(facts, histories=histories), bool(young)
-        findings = dict(rehearse(config, facts, local, self._member.store.revision))
-        is_unconfirmed, self._has_findings = bool(findings) and not self._has_findings, bool(findings)
+        findings.update(rehearse(config, facts, local, self._member.store.revision))
+        is_unconfirmed = not findings.keys() <= self._found_subjects
         self._due_at = now() + (
             RETRY_SECONDS if is_unconfirmed or facts.error else REHEARSAL_INTERVAL_SECONDS
         )
-        if not is_unconfirmed:
-            self._warnings = [
-                MemberWarning(WarningKind.BACKUP, text, name) for name, text in findings.items()
-            ]
+        self._warnings = [
+            MemberWarning(WarningKind.BACKUP, text, subject)
+            for subject, text in findings.items()
+            if subject in self._found_subjects
+        ]
+        self._found_subjects = set(findings)
         return not facts.error
 
-    def warnings(self) -> list[MemberWarning]:
-        """Return the warnings of the last run."""
-        return self._warnings
+    def warnings(self) -> Iterator[MemberWarning]:
+        """Yield the warnings of the last run, and the one that needs no listing."""
+        yield from self._warnings
+        is_single = self._config.restore_if_empty and self._config.initial_cluster_state != "auto"
+        if is_single and len(self._member.cluster.members) > 1:
+            yield MemberWarning(WarningKind.BACKUP, _GAINED_PEERS, "peers")
+
+    def _list_target(self, writer: TimelineWriter, has_gap: bool, history_id: str) -> TargetListing:
+        """List the target, and check the member's chain unless that has a known gap.  This blocks."""
+        end = writer.read_chain_end()
+        listing: TargetListing = self._environment.call_in_child_process(
+            partial(list_whole_target, self._config, self._environment.target, end, history_id)
+        )
+        if not has_gap:
+            writer.handle_chain_status(end, listing.chain_status)
+        return listing
+
+    def _connected_voters(self) -> list[Member]:
+        """Return the other voters that run.  A learner may be too far behind to upload anything."""
+        member = self._member
+        others = (
+            one for one in member.cluster.members if one.id != member.identity.id and not one.is_learner
+        )
+        return [one for one in others if member.clustering.peers.active_since(one.id) is not None]
+
+    def _check_seed_uploads(self, uploads_by_member: Mapping[str, int]) -> Iterator[tuple[str, str]]:
+        counts = {
+            one.peer_urls[0]: uploads_by_member.get(f"{one.id:x}", 0)
+            for one in self._connected_voters()
+            if have_common_url(one.peer_urls, self._config.configured_seed_urls)
+        }
+        now = self._member.clock.seconds()
+        self._seed_uploads = track_uploads(self._seed_uploads, counts, now)
+        if absent := sorted(url for url, one in self._seed_uploads.items() if one.is_absent(now)):
+            yield "targets", _UNSHARED_TARGET.format(target=self._config.backup_to, seeds=", ".join(absent))

@@ -31,6 +31,10 @@ class S3Target:
         self._upload_check_lock = Lock()
         self._upload_check_name, self._are_uploads_checked = "", False
 
+    def __reduce__(self) -> tuple[type[S3Target], tuple[str, str]]:
+        """Pickle only the location: a child process looks up the credentials and connects by itself."""
+        return S3Target, (self._bucket, self._key_prefix)
+
     @property
     def _s3_client(self) -> Any:
         """Created on first use, because looking up credentials can block."""

@@ -340,12 +340,12 @@ class BackupService(Service):
         if not self._is_snapshot_known:
             await self._find_snapshot()
         elif writer.is_listed and self._rehearsal.is_due(has_snapshot=writer.snapshot is not None):
-            list_timelines = partial(writer.check_chain, self._has_archive_gap, is_whole_target=True)
-            if await self._rehearsal.run(list_timelines, self._snapshot_scheduler.is_snapshot_on_schedule):
+            is_taking_snapshot = self._snapshot_scheduler.is_snapshot_on_schedule
+            if await self._rehearsal.run(writer, self._has_archive_gap, is_taking_snapshot):
                 self._next_chain_check_time = now() + CHAIN_CHECK_INTERVAL_SECONDS
         elif now() >= self._next_chain_check_time and not self._has_archive_gap:
             self._next_chain_check_time = now() + CHAIN_CHECK_INTERVAL_SECONDS  # also if the listing fails
-            await self._environment.run_in_thread(partial(writer.check_chain, has_gap=False))
+            await self._environment.run_in_thread(writer.check_chain)
 
     async def _find_snapshot(self) -> None:
         writer, recorder = self._timeline_writer, self._recorder

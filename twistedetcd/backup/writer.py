@@ -27,6 +27,7 @@ from typing import NamedTuple
 from twistedetcd.backup.catalog import Timeline, find_timelines
 from twistedetcd.backup.coverage import Coverage
 from twistedetcd.backup.histories import group_by_history
+from twistedetcd.backup.listings import ChainEnd, ChainStatus, list_chain
 from twistedetcd.backup.names import (
     CHECKSUM_SUFFIX,
     DIGEST_LENGTH,
@@ -315,28 +316,24 @@ class TimelineWriter:
                     if self.snapshot is snapshot:  # otherwise retention has just deleted it
                         self._report_lost_files()
 
-    def check_chain(self, has_gap: bool, is_whole_target: bool = False) -> list[Timeline]:
-        """
-        Detect the loss of any file that the latest state needs, and return the timelines that were listed.
+    def check_chain(self) -> None:
+        """Detect the loss of any file that the latest state needs.  The archive must have no known gap."""
+        end = self.read_chain_end()
+        self.handle_chain_status(end, list_chain(self._backup_target, end))
 
-        Args:
-            has_gap: Whether the archive has a known gap, so that there is nothing to check.
-            is_whole_target: Whether to list more than this member's timeline, for another purpose.
-        """
+    def read_chain_end(self) -> ChainEnd:
+        """Return what a listing that begins now must show."""
         with self._chain_lock:
-            directory, last_segment, snapshot = self.directory, self._state.last_segment, self.snapshot
-        timelines = find_timelines(
-            self._backup_target, "" if is_whole_target else directory, is_unlinked_kept=True
-        )
-        names = next((one.file_names for one in timelines if one.directory == directory), ())
-        timeline = Timeline(self._backup_target, directory, names, last_segment)
+            return ChainEnd(self.directory, self._state.last_segment, self.snapshot)
+
+    def handle_chain_status(self, end: ChainEnd, status: ChainStatus) -> None:
+        """Have lost files replaced, unless a snapshot that was taken during the listing has done that."""
         with self._chain_lock:
-            if snapshot is not None and snapshot is self.snapshot and not has_gap:
-                if snapshot not in timeline.present_snapshots or not timeline.is_linked_to_end(snapshot):
+            if end.snapshot is not None and end.snapshot is self.snapshot:
+                if status is ChainStatus.BROKEN:
                     self._report_lost_files()
-                elif not timeline.record_names:
+                elif status is ChainStatus.WITHOUT_RECORD:
                     self.record = None
-        return timelines
 
     def add_snapshot(
         self, database: BufferedRandom, index: int, time_ms: int, chain_break_count: int

@@ -51,6 +51,7 @@ from twistedetcd.startup.store.cleanup import remove_inactive_stores
 from twistedetcd.startup.store.replacement import ReplacementStore
 from twistedetcd.startup.store.selection import open_backend
 from twistedetcd.startup.wal_options import log_options
+from twistedetcd.util.child_process import call_in_child_process
 
 MEGABYTE = 1 << 20
 _CPU_COUNT = len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
@@ -302,7 +303,11 @@ def _open_backup_environment(config: Config, reactor: Any) -> BackupEnvironment 
     if not config.backup_to:
         return None
     target = open_target(config.backup_to, must_exist=bool(config.restore_if_empty))
-    return BackupEnvironment(target=target, run_in_thread=partial(run_in_daemon_thread, reactor))
+    return BackupEnvironment(
+        target=target,
+        run_in_thread=partial(run_in_daemon_thread, reactor),
+        call_in_child_process=call_in_child_process,
+    )
 
 
 def _return_given_interceptor(interceptor: ICallLink, member: EtcdServer, identity: Identity) -> ICallLink:

@@ -1,0 +1,28 @@
+"""Finds the seeds that run, but whose uploads do not arrive in this member's target."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import NamedTuple
+
+SILENT_SECONDS = 120.0
+"""Even an idle seed uploads six times in this period, so a restart or a slow upload does not exceed it."""
+
+
+class SeedUploads(NamedTuple):
+    """How many segments the target has from a seed, and when a listing first showed that number."""
+
+    segment_count: int
+    since: float
+
+    def is_absent(self, now: float) -> bool:
+        """Return whether the seed has never written to the target, or has stopped."""
+        return not self.segment_count or now - self.since >= SILENT_SECONDS
+
+
+def track_uploads(
+    previous: Mapping[str, SeedUploads], counts: Mapping[str, int], now: float
+) -> dict[str, SeedUploads]:
+    """Add a listing's counts for the connected seeds.  Unlike file times, they need no agreeing clocks."""
+    unchanged = {name: one for name, one in previous.items() if one.segment_count == counts.get(name)}
+    return {name: SeedUploads(count, now) for name, count in counts.items()} | unchanged
