@@ -41,6 +41,7 @@ from twistedetcd.server.warnings.sampling import Sampler
 from twistedetcd.sockets.listener_watch import ClosedListenerMonitor
 from twistedetcd.startup.assembly import MemberAssembly
 from twistedetcd.startup.certificates import CertificateInspector, certificate_warnings
+from twistedetcd.startup.child_process import call_in_child_process
 from twistedetcd.startup.clientports import ClientPorts, connections_max
 from twistedetcd.startup.conversion.in_place import convert_from_etcd
 from twistedetcd.startup.freeports import allocate_free_client_ports
@@ -51,7 +52,6 @@ from twistedetcd.startup.store.cleanup import remove_inactive_stores
 from twistedetcd.startup.store.replacement import ReplacementStore
 from twistedetcd.startup.store.selection import open_backend
 from twistedetcd.startup.wal_options import log_options
-from twistedetcd.util.child_process import call_in_child_process
 
 MEGABYTE = 1 << 20
 _CPU_COUNT = len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1

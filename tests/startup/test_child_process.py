@@ -7,8 +7,8 @@ from functools import partial
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from twistedetcd.util import child_process
-from twistedetcd.util.child_process import call_in_child_process
+from twistedetcd.startup import child_process
+from twistedetcd.startup.child_process import call_in_child_process
 
 
 class ChildProcessTests(SynchronousTestCase):
