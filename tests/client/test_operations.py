@@ -1,0 +1,44 @@
+"""Operations that take several requests, or return what they replace."""
+
+from tests.client.test_failures import ClusterClientCase
+from twistedetcd import prefix
+
+
+class OperationTests(ClusterClientCase):
+    def test_swap_and_pop_return_the_previous_records(self):
+        self.assertIsNone(self.result(self.client.swap("a", "1")))
+        self.assertEqual(b"1", self.result(self.client.swap("a", "2")).value)
+        self.assertEqual([b"2"], [one.value for one in self.result(self.client.pop("a"))])
+
+    def test_all_pages_of_a_scan_have_one_revision(self):
+        async def scan(revision):
+            keys = []
+            async for record in self.client.scan(*prefix("k"), revision, page_size=3):
+                keys.append(record.key)
+                await self.client.put("k9", "")
+            return keys
+
+        keys = [b"k%d" % number for number in range(7)]
+        revisions = [self.result(self.client.put(key, "")) for key in keys]
+        self.assertEqual(keys, self.result(scan(0)))
+        self.assertEqual(keys[:5], self.result(scan(revisions[4])))
+
+    def test_transaction_whose_revision_is_compacted_starts_again(self):
+        attempts = []
+
+        async def remove(transaction):
+            attempts.append(await transaction.get("a"))
+            if len(attempts) == 1:
+                await self.client.compact(await self.client.put("b", ""))
+            await transaction.get("b")
+            transaction.delete("a")
+
+        self.put("a", "1")
+        self.result(self.client.atomically(remove))
+        self.assertEqual([b"1", b"1"], attempts)
+        self.assertIsNone(self.result(self.client.get("a")))
+
+    def test_lock_has_a_lease_of_a_minute_by_default(self):
+        held = self.result(self.client.lock("L").acquire())
+        self.assertEqual(60, held.lease.ttl_seconds)
+        self.result(held.release())
