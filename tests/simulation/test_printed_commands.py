@@ -351,6 +351,14 @@ class SeedTests(AdviceScenario):
         self.restart()
         self.assert_safe(b"kept", b"later")
 
+    def test_warning_of_an_unshared_target_ends_with_the_same_target(self):
+        self.backups.storage_by_machine[self.machines[1]] = MemoryTarget()
+        self.restart()
+        self.assertEqual([], find_commands(self.read_warning("Give all seeds the same bucket", 300)))
+        self.backups.storage_by_machine.clear()
+        self.restart()
+        self.assert_safe(b"kept")
+
     def test_warning_of_lost_writes_exports_them_and_that_of_revisions_passes_them(self):
         self.crash_and_hold(self.machine)
         self.run_for(8)
@@ -431,6 +439,13 @@ class WarningTests(AdviceScenario):
         self.backups.faults.refused_suffix = ""
         Deferred.fromCoroutine(self.assembly(self.machine).backups.take_snapshot())  # what its RPC calls
         self.assert_safe(b"kept", b"restored")
+
+    def test_forgotten_point_is_replaced_with_the_printed_value(self):
+        self.restart(restore_if_empty="2")
+        self.write(b"later")
+        [value] = re.findall(r"members with --restore-if-empty=(\w+)", self.read_warning("would return to"))
+        self.restart(restore_if_empty=value)
+        self.assert_safe(b"kept", b"later")
 
     def test_failing_target_needs_no_command(self):
         self.backups.faults.failure_probability = 1.0
