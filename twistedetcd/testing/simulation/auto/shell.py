@@ -28,6 +28,7 @@ def run_command(machine: Machine, target: Target, command: str) -> str:
     with (
         patch.object(backup_source, "open_target", {machine.config.backup_to: target}.__getitem__),
         patch.object(backup_handlers, "time", SimpleNamespace(time=machine.read_wall_clock)),
+        patch.object(backup_handlers, "_local_directory", lambda source: None),  # It has no owner.
         redirect_stdout(StringIO()) as output,
         redirect_stderr(output),
     ):
