@@ -1,7 +1,28 @@
-"""Operations that take several requests, or return what they replace."""
+"""Operations that take several requests or return what they replace, and the guards of all calls."""
+
+from inspect import signature
+from unittest.mock import Mock
+
+from twisted.trial.unittest import SynchronousTestCase
 
 from tests.client.test_failures import ClusterClientCase
-from twistedetcd import prefix
+from twistedetcd import connect, prefix
+from twistedetcd.client.connection import STREAM_ID_MAX
+from twistedetcd.client.waiting import require_reactor_thread
+from twistedetcd.errors import WrongThreadError
+
+
+class GuardTests(SynchronousTestCase):
+    def test_reactor_of_another_thread_is_refused_only_while_it_runs(self):
+        require_reactor_thread(Mock(thread_id=1, running=False))
+        self.assertRaises(WrongThreadError, require_reactor_thread, Mock(thread_id=1, running=True))
+
+    def test_last_stream_id_is_shortly_before_the_limit_of_http2(self):
+        self.assertIn(STREAM_ID_MAX, range(2**31 - 10_000, 2**31))
+
+    def test_only_the_endpoints_of_connect_may_be_positional(self):
+        signature(connect).bind(endpoints="host:2379")
+        self.assertRaises(TypeError, signature(connect).bind, "host:2379", None)
 
 
 class OperationTests(ClusterClientCase):
