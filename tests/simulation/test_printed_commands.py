@@ -387,6 +387,14 @@ class WarningTests(AdviceScenario):
         self.wait_for_voters(1)
         self.backups.faults.failure_probability = 0.0
 
+    def test_stale_member_warns_without_a_pause_when_its_history_becomes_a_rival(self):
+        self.serve_replaced_data()
+        self.backups.faults.refused_suffix = ".log"
+        self.read_warning("serves stale data")
+        self.backups.faults.refused_suffix = ""
+        self.wait_until(lambda: "serves stale data" not in " ".join(self.warnings()), 120)
+        self.assertIn("may be stale", " ".join(self.warnings()))
+
     def test_stale_member_warns_after_keep_until_it_is_recovered(self):
         self.serve_replaced_data()
         self.keep_own_history()

@@ -34,6 +34,9 @@ REHEARSAL_INTERVAL_SECONDS = 600.0
 RETRY_SECONDS = 20.0
 """A listing beside an upload or a deletion can mislead, so a finding counts once a second one confirms it."""
 
+_HISTORY_SUBJECTS = frozenset(("replaced", "revisions", "rehearsal"))
+"""These findings confirm each other, because a replaced history becomes a rival as its member uploads."""
+
 _PREFIX = "The cluster would not restore itself after a total loss"
 _FORGOTTEN_POINT = (
     "This member runs with --restore-if-empty={point}, so a total loss would return to that point and drop "
@@ -164,6 +167,8 @@ class Rehearsal:
             if subject in self._found_subjects
         ]
         self._found_subjects = set(findings)
+        if self._found_subjects & _HISTORY_SUBJECTS:
+            self._found_subjects |= _HISTORY_SUBJECTS
         return not facts.error
 
     def warnings(self) -> Iterator[MemberWarning]:
