@@ -61,6 +61,30 @@ class GoldenTests(SynchronousTestCase):
         self.check(AT_HALF, half=True)
 
 
+class CompactedStoreTests(SynchronousTestCase):
+    def test_hash_equals_that_from_a_search_for_every_record_at_each_stage_of_a_compaction(self) -> None:
+        for seed in range(20):
+            random, stack = Random(seed), Stack(compaction_batch=2)
+            store, compaction = stack.store, iter(())
+            for _ in range(150):
+                key, action = b"%d" % random.randrange(12), random.random()
+                if action < 0.4:
+                    store.put(key, b"v")
+                elif action < 0.55:
+                    stack.delete(key)
+                elif action < 0.65:
+                    stack.flush()
+                elif store.unfinished_compaction is not None:
+                    next(compaction, None)
+                elif action > 0.9 and store.revision > store.compact_revision:
+                    compaction = store.compact(max(1, store.compact_revision + 1, store.revision - seed % 3))
+                revision = random.randint(max(1, store.compact_revision), store.revision)
+                general = self.patch(store._index, "has_history", lambda key: True)
+                expected = stack.hash(revision)
+                general.restore()
+                self.assertEqual(expected, stack.hash(revision), seed)
+
+
 class HashTests(SynchronousTestCase):
     """What the hash covers, and what must not change it."""
 

@@ -341,12 +341,12 @@ class RestoreTests(SynchronousTestCase):
         try:
             for start in range(0, len(records) + slice_size, slice_size):
                 index.restore(records[start : start + slice_size], lease_of)
-                self.assertLessEqual(
-                    len(index._overwritten_keys), index_module.OVERWRITTEN_KEYS_CACHED_IN_RESTORE_MAX
-                )
+                if slice_size == 1:  # without the cache
+                    list(index.end_restore())
         except BackendError as error:
             return str(error)
-        self.assertEqual({}, index._overwritten_keys)
+        list(index.end_restore())
+        self.assertFalse(index._loading_entries or index._loading_histories)
         keys = {
             key: (index.record_keys_before(key, b"\xff", len(records)), put(index, key, 1 << 40))
             for key in index.keys_including_deleted(b"", b"", len(records))
@@ -360,17 +360,16 @@ class RestoreTests(SynchronousTestCase):
             if number % 2:
                 at, stored = records[position := random.randrange(len(records))]
                 records[position] = at, random.choice((stored[:-1], stored + b"\0"))
-            self.patch(index_module, "OVERWRITTEN_KEYS_CACHED_IN_RESTORE_MAX", random.choice((2, 100)))
+            self.patch(index_module, "_KEYS_FREED_PER_SLICE", random.choice((2, 100)))
             state = self.restored_state(records, random.randrange(1, 60))
-            self.patch(index_module, "OVERWRITTEN_KEYS_CACHED_IN_RESTORE_MAX", 1)
             general = self.patch(index_module, "REVISION_SEPARATOR_BYTE", -1)  # No record looks typical.
-            self.assertEqual(self.restored_state(records, len(records)), state)
+            self.assertEqual(self.restored_state(records, 1), state)
             general.restore()
             rejected += isinstance(state, str)
         self.assertEqual(60, rejected)
 
-    def test_key_that_becomes_hot_after_the_cache_has_filled_is_searched_for_once(self) -> None:
-        self.patch(index_module, "OVERWRITTEN_KEYS_CACHED_IN_RESTORE_MAX", 2)
+    def test_each_history_is_searched_for_once_however_many_keys_are_overwritten_in_turn(self) -> None:
+        self.patch(index_module, "OVERWRITTEN_KEYS_CACHED_MAX", 1)
         index, searched = KeyIndex(), list[bytes]()
         history_of = index._history_of
 
@@ -379,7 +378,7 @@ class RestoreTests(SynchronousTestCase):
             return history_of(key)
 
         self.patch(index, "_history_of", search)
-        for main, key in enumerate([b"a", b"b"] * 2 + [b"hot"] * 10, 2):
+        for main, key in enumerate([b"a", b"b"] * 5 + [b"hot"] * 10, 2):
             created, version = index.number(key, "create_revision") or main, index.number(key, "version") + 1
             stored = record(key, varint(created), varint(main), version, b"", 0)
             index.restore([(record_key(main, 0), stored)], {})

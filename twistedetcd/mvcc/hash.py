@@ -31,7 +31,7 @@ class _HashWithOlderReleaseVariant(KeyValueHash):
 
 
 def hash_records(
-    view: PinnedRecords, index: KeyIndex, revision: int, compact_revision: int
+    view: PinnedRecords, index: KeyIndex, revision: int, compact_revision: int, is_compaction_finished: bool
 ) -> Work[KeyValueHash]:
     """
     Hash the records up to ``revision``.
@@ -44,7 +44,7 @@ def hash_records(
     A key that was deleted and put again within ``revision`` does not count as live for etcd. It did for
     releases up to 0.2.0, so their hash is computed too if all live keys are of that kind.
     """
-    crc_of = partial(_crc_of_records, view, index, revision, compact_revision)
+    crc_of = partial(_crc_of_records, view, index, revision, compact_revision, is_compaction_finished)
     if (
         yield from _index_has_matching_key(
             index, lambda key: _is_key_live_in_etcd_index(index, key, revision)
@@ -64,14 +64,23 @@ def hash_records(
 
 
 def _crc_of_records(
-    view: PinnedRecords, index: KeyIndex, revision: int, compact_revision: int, live_at: int
+    view: PinnedRecords,
+    index: KeyIndex,
+    revision: int,
+    compact_revision: int,
+    is_compaction_finished: bool,
+    live_at: int,
 ) -> Work[int]:
     """Hash the records up to ``revision``; of the compacted ones, only those live at ``live_at``."""
     crc = crc32c(KEY)
     uncompacted = revisions.record_key(compact_revision + 1, 0)
     for pairs, _ in split_into_parts(view.range(b"", uncompacted), SLICE_KEYS, SLICE_BYTES):
         for record_key, record in pairs:
-            if index.get_at_revision(revisions.user_key_of(record), live_at) == record_key:
+            key = revisions.user_key_of(record)
+            # Once the compaction has finished, the index knows every record.  So a key without history has
+            # only its current one, and few keys have history, which makes this the cheaper search.
+            is_current = is_compaction_finished and not index.has_history(key)
+            if is_current or index.get_at_revision(key, live_at) == record_key:
                 crc = crc32c(record_key + record, crc)
         yield
     fitting = RECORD_BYTES_PER_READ_MAX // max(1, view.record_size_upper_bound)

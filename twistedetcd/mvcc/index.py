@@ -63,12 +63,7 @@ KEY_COUNT_DELTAS_MAX = 20_000
 """The number of recent key creations and deletions to keep; scanning them takes 1-2 ms."""
 OVERWRITTEN_KEYS_CACHED_MAX = 20_000
 """The cache of overwritten keys is cleared at this size, which takes about 2 ms and frees 4 MB."""
-OVERWRITTEN_KEYS_CACHED_IN_RESTORE_MAX = 170_000
-"""
-The same while the index is loaded, where a slice takes longer anyway.
-
-Keeping a full cache would help if more keys are overwritten in turn, but exclude keys that become hot later.
-"""
+_KEYS_FREED_PER_SLICE = 20_000  # a few milliseconds
 
 Entry = bytes | bytearray
 """A key's record key, followed by its version and create revision unless it was put only once."""
@@ -85,6 +80,13 @@ class KeyIndex:
         Caches a key's entry, history and create revision.
 
         The arrays are those in the trees, so a key must leave the cache when it leaves either tree.
+        """
+        self._loading_entries: dict[bytes, bytearray] = {}
+        self._loading_histories: dict[bytes, bytearray] = {}
+        """
+        The same for `restore`, without a limit: keys are overwritten in turn, so a smaller cache never hits.
+
+        Tuples would lie among the index's own objects, so their memory could not be returned afterwards.
         """
         self._cached_key_lookup: tuple[bytes, Entry | None] | None = None
         """
@@ -120,7 +122,7 @@ class KeyIndex:
                 if before is record_key:
                     self._recent_key_count_deltas.append((record_key, key, 1))
                     return created, 1
-            cached = self._cache_overwritten_key(key, before, OVERWRITTEN_KEYS_CACHED_MAX)
+            cached = self._cache_overwritten_key(key, before)
         entry, slots, created = cached
         slots += _pack_history_slot(entry)
         self.history_bytes += SLOT_BYTES
@@ -128,15 +130,17 @@ class KeyIndex:
         _RECORD_KEY_AND_VERSION.pack_into(entry, 0, record_key, version)
         return created, version
 
-    def _cache_overwritten_key(
-        self, key: bytes, entry: Entry, cached_max: int
-    ) -> tuple[bytearray, bytearray, bytes]:
-        """Give an existing key a mutable entry and a history if it lacks them, and cache them."""
+    def _mutable_entry(self, key: bytes, entry: Entry) -> bytearray:
         if not isinstance(entry, bytearray):
             if len(entry) == RECORD_KEY_BYTES:
                 entry += _PACKED_VERSIONS[b"\1"] + varint(main_revision_of(entry))
             entry = self._live_keys[key] = bytearray(entry)
-        if len(self._overwritten_keys) >= cached_max:
+        return entry
+
+    def _cache_overwritten_key(self, key: bytes, entry: Entry) -> tuple[bytearray, bytearray, bytes]:
+        """Give an existing key a mutable entry and a history if it lacks them, and cache them."""
+        entry = self._mutable_entry(key, entry)
+        if len(self._overwritten_keys) >= OVERWRITTEN_KEYS_CACHED_MAX:
             self._overwritten_keys.clear()
         cached = entry, self._history_of(key), bytes(entry[_CREATE_REVISION_OFFSET:])
         self._overwritten_keys[key] = cached
@@ -183,13 +187,13 @@ class KeyIndex:
         To speed up startup, puts without a lease are parsed by hand instead of by protobuf.
 
         Returns:
-            The last record's main revision, or ``None`` if there were no records, which ends the loading.
+            The last record's main revision, or ``None`` if there were no records.  Then run `end_restore`.
 
         Raises:
             BackendError: A record is corrupt.
         """
         self._cached_key_lookup = None
-        overwritten, insert = self._overwritten_keys, self._live_keys.insert
+        entries, histories, insert = self._loading_entries, self._loading_histories, self._live_keys.insert
         after_key = FIELDS_AFTER_KEY_PATTERN.match
         record_key, next_varint_boundary, main_bytes = None, b"", 0
         for record_key, record in records:
@@ -239,23 +243,33 @@ class KeyIndex:
             if entry is None:
                 self._restore_tombstone(key, record_key)
                 continue
-            if (cached := overwritten.get(key)) is None:
+            if (current := entries.get(key)) is None:
                 if (before := self._live_keys.setdefault(key, entry)) is entry:
                     continue
-                cached = self._cache_overwritten_key(key, before, OVERWRITTEN_KEYS_CACHED_IN_RESTORE_MAX)
-            current, slots, _ = cached
+                current = entries[key] = self._mutable_entry(key, before)
+                histories[key] = self._history_of(key)
+            slots = histories[key]
             slots += _pack_history_slot(current)
             self.history_bytes += SLOT_BYTES
             current[:] = entry
         if record_key is None:
-            overwritten.clear()
             return None
         self._newest_restored_key = record_key
         return main_revision_of(record_key)
 
+    def end_restore(self) -> Iterator[None]:
+        """Free the cache of `restore` in slices."""
+        for cache in (self._loading_entries, self._loading_histories):
+            while len(cache) > _KEYS_FREED_PER_SLICE:
+                for _ in range(_KEYS_FREED_PER_SLICE):
+                    cache.popitem()
+                yield
+            cache.clear()
+
     def _restore_tombstone(self, key: bytes, record_key: bytes) -> None:
         """Index a deletion.  A compaction may have removed the key's earlier records."""
-        self._overwritten_keys.pop(key, None)
+        if self._loading_entries.pop(key, None) is not None:
+            del self._loading_histories[key]
         before = self._live_keys.pop(key, None)
         added = record_key if before is None else _pack_slot_and_tombstone(before, record_key)
         bytes_before = self.history_bytes
@@ -339,6 +353,10 @@ class KeyIndex:
         if position < 0 or slots[position + RECORD_KEY_BYTES] != 0:
             return None
         return bytes(slots[position : position + RECORD_KEY_BYTES])
+
+    def has_history(self, key: bytes) -> bool:
+        """Return whether a key has any record besides its current one."""
+        return key in self._history_by_key
 
     def range_at_revision(self, key: bytes, end: bytes, main: int, limit: int = 0) -> tuple[list[bytes], int]:
         """Return up to ``limit`` record keys of a range at a revision, in key order, and the total count."""

@@ -85,6 +85,7 @@ class Store:
             fitting = _BYTES_PER_RESTORE_SLICE // max(1, self._index.largest_restored_record_bytes)
             count = max(_RECORDS_PER_RESTORE_SLICE_MIN, min(fitting, 2 * count, _RECORDS_PER_RESTORE_SLICE))
             yield
+        yield from self._index.end_restore()
         self._write_buffer.record_size_upper_bound = self._index.largest_restored_record_bytes
         # Compaction may have deleted the newest record, a tombstone; the revision must not decrease.
         self.compact_revision = max(
@@ -321,8 +322,9 @@ class Store:
 
     def _hash_in_slices(self, revision: int, compacted: int, pinned: PinnedRecords) -> Work[KeyValueHash]:
         try:
+            is_compaction_finished = self.unfinished_compaction is None
             yield
-            return (yield from hash_records(pinned, self._index, revision, compacted))
+            return (yield from hash_records(pinned, self._index, revision, compacted, is_compaction_finished))
         finally:
             self._reader_compact_revisions.remove(compacted)
             pinned.close()
