@@ -102,6 +102,23 @@ class LargeValueTests(SynchronousTestCase):
         list(scan)
         self.assertEqual(requested_bytes, self.requested_bytes)
 
+    def test_dense_sparse_and_clustered_keys_request_the_same_pages_as_a_search_for_each(self):
+        def request(keys):
+            self.requested, self.requested_bytes = set(), 0
+            list(self.view.prefetching(KEY, keys))
+            return self.requested, self.requested_bytes
+
+        random = Random(3)
+        for share, run in ((0.02, 1), (0.2, 1), (0.9, 1), (0.2, 20)):
+            starts = [start for start in range(0, RECORDS + 100, run) if random.random() < share]
+            keys = [key_of(start + offset) for start in starts for offset in range(run)]
+            general = self.patch(
+                lmdb_prefetch._Page, "find_nodes", lambda page, keys: sorted(set(map(page.find_node, keys)))
+            )
+            expected = request(keys)
+            general.restore()
+            self.assertEqual(expected, request(keys))
+
     def test_listed_keys_are_requested_before_they_are_yielded(self):
         keys = Random(2).sample(list(self.records), 50)
         yielded = []

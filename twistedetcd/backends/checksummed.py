@@ -6,7 +6,6 @@ from collections.abc import Iterable, Iterator, Mapping
 from contextlib import closing
 from dataclasses import replace
 from itertools import chain, islice
-from operator import itemgetter
 from typing import cast
 
 from twistedetcd.backends.pacing import paced_parts
@@ -17,7 +16,7 @@ from twistedetcd.record_checksum import Pair, Position, RecordChecksum, read_pos
 from twistedetcd.schema import INSTALLING_SNAPSHOT_INDEX, KEY, META, RECORD_CHECKSUM
 
 _RECORDS_PER_READ = 25  # Even of the default request limit, so many take less memory than a batch.
-_key_of = itemgetter(0)
+_RECORDS_PER_PREFETCH = 5000  # Each prefetch walks down from the root. Sorting so many takes no long pause.
 
 
 class ChecksummedBackend(ReplaceableBackend):
@@ -76,11 +75,13 @@ def _add_changes(
     checksum: RecordChecksum, view: IReadTransaction, bucket: bytes, values: Mapping[bytes, bytes | None]
 ) -> None:
     """Add the records that a batch writes to a bucket, and subtract those that it overwrites or deletes."""
+    remaining = iter(values)
+    while keys := list(islice(remaining, _RECORDS_PER_PREFETCH)):
+        # Most batches only append revisions. Confirming that for many at once saves a lookup per record.
+        if bucket != KEY or next(view.range(KEY, min(keys), None), None) is not None:
+            for names in paced_parts(prefetching(view, bucket, keys)):
+                checksum.add(bucket, chain.from_iterable(_read_existing(view, bucket, iter(names))), sign=-1)
     for part in paced_parts(values.items()):
-        # Most batches only append revisions. Confirming that once per part saves a lookup per record.
-        if bucket != KEY or next(view.range(KEY, min(map(_key_of, part)), None), None) is not None:
-            keys = prefetching(view, bucket, map(_key_of, part))
-            checksum.add(bucket, chain.from_iterable(_read_existing(view, bucket, iter(keys))), sign=-1)
         checksum.add(bucket, cast("list[Pair]", [item for item in part if item[1] is not None]))
 
 

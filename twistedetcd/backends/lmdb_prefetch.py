@@ -168,6 +168,18 @@ class _Page:
         """Return the index of the last node that is not above ``key``, or 0."""
         return max(bisect_right(self._offsets, key, key=self._key_at_offset) - 1, 0)
 
+    def find_nodes(self, keys: list[bytes]) -> list[int]:
+        """Return the distinct results of `find_node` for sorted keys."""
+        if len(keys) * self.node_count.bit_length() <= self.node_count:
+            return sorted(set(map(self.find_node, keys)))
+        # A compaction deletes most keys of a range.  Parsing each node once is then cheaper than searching.
+        bounds = [
+            0,
+            *[bisect_left(keys, key) for key in map(self._key_at_offset, self._offsets[1:])],
+            len(keys),
+        ]
+        return [node for node in range(self.node_count) if bounds[node] < bounds[node + 1]]
+
     def _key_at_offset(self, offset: int) -> bytes:
         start = offset + NODE_HEADER.size
         return self._data[start : start + NODE_HEADER.unpack_from(self._data, offset)[2]]
@@ -215,7 +227,7 @@ class KeyList(NamedTuple):
     def select_nodes(self, page: _Page) -> Iterable[int]:
         """Return the indexes of a page's nodes that may hold these keys, in ascending order."""
         keys = self.keys[bisect_left(self.keys, page.start) : bisect_left(self.keys, page.end)]
-        return sorted(set(map(page.find_node, keys)))
+        return page.find_nodes(keys)
 
 
 class TreeWalk:
