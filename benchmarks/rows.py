@@ -13,6 +13,7 @@ from benchmarks.workloads import (
     failover,
     go_client,
     history,
+    pauses,
     pipelined,
     python_clients,
     starting,
@@ -65,7 +66,7 @@ REPLACEMENTS = {
 def groups(keys: int, large_keys: int) -> list[Group]:
     """Return all groups in execution order, for the given values of ``--keys`` and ``--large-keys``."""
     servers = [go_client.GROUP, *bulk.groups(keys, large_keys), watches.GROUP, failover.GROUP]
-    servers += [starting.GROUP, history.group(keys), apiserver.group(keys)]
+    servers += [starting.GROUP, history.group(keys), pauses.group(keys), apiserver.group(keys)]
     return [*servers, pipelined.GROUP, pipelined.BACKEND_GROUP, python_clients.GROUP]
 
 

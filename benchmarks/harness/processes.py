@@ -98,6 +98,11 @@ def written_bytes(pid: int) -> int:
     return int(Path(f"/proc/{pid}/io").read_text().split("wchar:")[1].split()[0])
 
 
+def disk_read_bytes(pid: int) -> int:
+    """Return how much a process has read from disks, and not from the page cache."""
+    return int(Path(f"/proc/{pid}/io").read_text().split("read_bytes:")[1].split()[0])
+
+
 def cpu_seconds(*pids: int) -> float:
     """Return the total CPU time of running processes, including threads that have exited."""
     return sum(parse_stat(Path(f"/proc/{pid}/stat").read_text()) for pid in pids)

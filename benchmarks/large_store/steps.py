@@ -13,7 +13,7 @@ from http.client import HTTPConnection
 from pathlib import Path
 from typing import NamedTuple
 
-from benchmarks.harness.processes import BenchError, memory_mib
+from benchmarks.harness.processes import BenchError, disk_read_bytes, memory_mib
 from benchmarks.harness.programs import OURS
 from benchmarks.harness.servers import LOG_ENTRIES, Server
 from benchmarks.large_store.cluster import Cluster, status
@@ -77,8 +77,7 @@ def _restart_cold(cluster: Cluster) -> Figures:
             os.fsync(file.fileno())  # dirty pages cannot be evicted
             os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
     member = cluster.start(member.config)
-    read_bytes = int(Path(f"/proc/{member.pid}/io").read_text().split("read_bytes:")[1].split()[0])
-    return {"seconds": member.start_seconds, "read_mb": read_bytes / 1e6}
+    return {"seconds": member.start_seconds, "read_mb": disk_read_bytes(member.pid) / 1e6}
 
 
 def _restart_warm(cluster: Cluster) -> Figures:

@@ -13,7 +13,15 @@ from tempfile import TemporaryDirectory
 
 from benchmarks.client import messages
 from benchmarks.client.messages import FIRST_KEY, PUT, RANGE, RANGE_END, TXN
-from benchmarks.harness.processes import BenchError, ChildProcesses, memory_mib, run, written_bytes
+from benchmarks.harness import page_cache
+from benchmarks.harness.processes import (
+    BenchError,
+    ChildProcesses,
+    disk_read_bytes,
+    memory_mib,
+    run,
+    written_bytes,
+)
 from benchmarks.harness.programs import LARGE_QUOTA, Program, member_configs, membership_flags
 from benchmarks.harness.servers import TXN_BYTES_MAX, Server, start
 from benchmarks.harness.session import Group, Session
@@ -33,7 +41,8 @@ def write_order(keys: int) -> Iterator[list[int]]:
         yield from (numbers[first : first + step] for first in range(0, keys, step))
 
 
-def _fill(server: Server, keys: int) -> None:
+def fill(server: Server, keys: int) -> None:
+    """Write all versions of the keys."""
     value, batches = random.randbytes(VALUE_BYTES), write_order(keys)
     while requests := [messages.put_many(numbers, value) for numbers in islice(batches, 200)]:
         list(server.client.call_each(TXN, requests))
@@ -51,37 +60,65 @@ def _wait_until_serving(server: Server, keys: int) -> float:
     return seconds
 
 
-def _restore(children: ChildProcesses, program: Program, snapshot: Path, keys: int) -> float:
+def store_path(server: Server) -> Path:
+    return server.config.data / "member/snap/db"
+
+
+def run_ctl(server: Server, program: Program, *command: str) -> None:
+    run(
+        [
+            *program.tool("ctl"),
+            f"--endpoints={server.url('')}",
+            f"--command-timeout={STEP_SECONDS_MAX}s",
+            *command,
+        ]
+    )
+
+
+def _cost_of(server: Server, program: Program, *command: str, is_cold: bool = False) -> float:
+    if is_cold:
+        page_cache.evict(store_path(server), server.pid)
+    else:
+        page_cache.load(store_path(server))
+    before = server.settle()
+    run_ctl(server, program, *command)
+    return server.settle() - before
+
+
+def _compact(server: Server, program: Program, is_cold: bool) -> list[float]:
+    """Return the CPU time, and the megabytes read from the disk, which show whether the store was cached."""
+    read_before = disk_read_bytes(server.pid)
+    seconds = _cost_of(server, program, "compaction", "--physical", str(server.revision()), is_cold=is_cold)
+    return [seconds, (disk_read_bytes(server.pid) - read_before) / 1e6]
+
+
+def _restore_and_compact(
+    children: ChildProcesses, program: Program, snapshot: Path, keys: int
+) -> list[float]:
     [config] = member_configs(snapshot.with_name("restored"), 1)
     seconds = run([*program.tool("utl"), "snapshot", "restore", str(snapshot), *membership_flags(config)])
     server = Server(children, program, config)
-    seconds += _wait_until_serving(server, keys)
+    figures = [seconds + _wait_until_serving(server, keys), *_compact(server, program, is_cold=True)]
     server.stop(signal.SIGKILL)
     shutil.rmtree(config.data)
-    return seconds
+    return figures
 
 
 def _measure(parent: Path, keys: int, program: Program) -> list[float]:
     with TemporaryDirectory(dir=parent) as directory, ChildProcesses() as children:
         server = start(children, program.with_flags(LARGE_QUOTA), Path(directory))
-        snapshot = Path(directory, "snapshot.db")
-
-        def cost_of(*command: str) -> float:
-            flags = [f"--endpoints={server.url('')}", f"--command-timeout={STEP_SECONDS_MAX}s"]
-            before = server.settle()
-            run([*program.tool("ctl"), *flags, *command])
-            return server.settle() - before
-
-        _fill(server, keys)
+        snapshot, cost_of = Path(directory, "snapshot.db"), partial(_cost_of, server, program)
+        fill(server, keys)
         server.stop(signal.SIGKILL)
+        page_cache.load(store_path(server))
         server.launch()
         figures = [_wait_until_serving(server, keys), memory_mib(server.pid, "RssAnon")]
         figures += [cost_of("endpoint", "hashkv"), cost_of("snapshot", "save", str(snapshot))]
         figures.append(run([*program.tool("utl"), "snapshot", "status", str(snapshot)]))
-        figures.append(_restore(children, program.with_flags(LARGE_QUOTA), snapshot, keys))
+        figures += _restore_and_compact(children, program.with_flags(LARGE_QUOTA), snapshot, keys)
         written_before = written_bytes(server.pid)
-        figures.append(cost_of("compaction", "--physical", str(server.revision())))
-        figures.append((written_bytes(server.pid) - written_before) / 1e6)
+        figures += _compact(server, program, is_cold=False)
+        figures += [(written_bytes(server.pid) - written_before) / 1e6, cost_of("endpoint", "hashkv")]
         server.client.close()
         return figures
 
@@ -96,8 +133,12 @@ def group(keys_option: int) -> Group:
         Row("history-snapshot", "`snapshot save`", "CPU s"),
         Row("history-status", "`snapshot status`", "CPU s"),
         Row("history-restore", "`snapshot restore`, and the first start", "CPU s"),
-        Row("history-compaction", "Compaction", "CPU s"),
+        Row("history-cold", "Compaction of the restored store, cold cache", "CPU s"),
+        Row("history-cold-read", "Read from the disk by that compaction", "MB"),
+        Row("history-compaction", "Compaction, warm cache", "CPU s"),
+        Row("history-read", "Read from the disk by that compaction", "MB"),
         Row("history-written", "Written by that compaction", "MB"),
+        Row("history-compacted-hashkv", "`hashkv` after that compaction", "CPU s"),
     ]
 
     def run_group(session: Session) -> None:

@@ -130,7 +130,7 @@ class RunTests(SynchronousTestCase):
 
     @if_long
     def test_rows_that_need_no_other_program_are_valid_on_real_members(self):
-        self.assert_valid("bulk,kubernetes,large,watches,cluster,starting,history,pipelined,backends")
+        self.assert_valid("bulk,kubernetes,large,watches,cluster,starting,history,pauses,pipelined,backends")
 
     @if_long
     def test_rows_of_the_api_server_are_valid_on_real_members(self):
