@@ -3,13 +3,16 @@
 from inspect import signature
 from unittest.mock import Mock
 
+from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.client.test_failures import ClusterClientCase
-from twistedetcd import connect, prefix
-from twistedetcd.client.connection import STREAM_ID_MAX
+from twistedetcd import connect, errors, prefix, txn
+from twistedetcd.client import channel
+from twistedetcd.client.connection import STREAM_ID_MAX, Call
 from twistedetcd.client.waiting import require_reactor_thread
 from twistedetcd.errors import WrongThreadError
+from twistedetcd.pb.rpc_pb2 import PutRequest, PutResponse
 
 
 class GuardTests(SynchronousTestCase):
@@ -23,6 +26,40 @@ class GuardTests(SynchronousTestCase):
     def test_only_the_endpoints_of_connect_may_be_positional(self):
         signature(connect).bind(endpoints="host:2379")
         self.assertRaises(TypeError, signature(connect).bind, "host:2379", None)
+
+    def test_put_operation_takes_its_arguments_by_name(self):
+        self.assertEqual(txn.put("a", "b", 7), txn.put(key="a", value="b", lease=7))
+
+    def test_lost_stream_is_unsent_only_if_no_request_can_have_arrived(self):
+        for count, queue, error in (
+            (0, None, errors.UnsentError),
+            (1, [b"rest"], errors.UnsentError),
+            (1, None, errors.UnansweredError),
+            (2, [b"rest"], errors.UnansweredError),
+        ):
+            call = Call(Mock(), PutResponse, self.fail, 100)
+            call.stream = Mock(queue=queue)
+            for _ in range(count):
+                call.send(PutRequest(), lasts=True)
+            call.stream_lost("reset")
+            self.failureResultOf(call.ended, error)
+
+    def test_denied_watch_logs_in_again_but_one_with_another_error_does_not(self):
+        loop = channel._RpcRetryLoop(Mock(clock=Clock()), channel.WATCH_PATH, is_read_only=True, seconds=1)
+        loop.raise_if_token_stale(errors.CompactedError.message)
+        denial = f"rpc error: code = PermissionDenied desc = {errors.PermissionDeniedError.message}"
+        self.assertRaises(errors.InvalidAuthTokenError, loop.raise_if_token_stale, denial)
+
+    def test_dropped_channel_is_closed_with_a_warning_at_the_caller(self):
+        clock, on_dropped = Clock(), Mock()
+
+        def drop():
+            channel.connect(clock, ["127.0.0.1:1"], on_dropped=on_dropped).finalizer()
+
+        drop()
+        clock.advance(0)
+        on_dropped.assert_called_once_with()
+        self.assertEqual([ResourceWarning], [one["category"] for one in self.flushWarnings([drop])])
 
 
 class OperationTests(ClusterClientCase):
