@@ -100,6 +100,16 @@ class CoverageTests(FilesCase):
         self.assertEqual(5500, coverage.end_ms)
         self.assertEqual(8000, coverage.last_activity_ms)
 
+    def test_range_continues_through_a_snapshot_that_follows_a_lost_idle_segment(self):
+        files = self.new().snapshot().log("p").log("").snapshot().log("p")
+        [restorable] = files.delete(files.segments[2].name).coverage.ranges
+        self.assertEqual((500, 502), (restorable.first_revision, restorable.last_revision))
+
+    def test_snapshot_of_format_1_is_continued_by_the_first_segment_of_format_2(self):
+        name = SnapshotFile(1000, 500, 1).name
+        files = self.new().write(name).write(name + CHECKSUM_SUFFIX).log("p")
+        self.assertEqual(501, files.coverage.ranges[0].last_revision)
+
     def test_backup_without_spans_ends_with_its_last_snapshot(self):
         files = self.new().log("p")
         self.assertEqual((0, 0), (files.coverage.end_ms, files.coverage.last_activity_ms))

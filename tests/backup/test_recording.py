@@ -8,6 +8,7 @@ from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.backup.timelines import entry
+from tests.logs import captured_logs
 from twistedetcd.backup import recorder
 from twistedetcd.backup.confirmation import QuorumConfirmation
 from twistedetcd.backup.jobs import RetryingJob
@@ -178,6 +179,12 @@ class MissingWritesTests(RecordingCase):
             ]
         )
         return check
+
+    def test_only_a_later_revision_in_the_target_is_logged(self):
+        for revision in 499, 500, 501:
+            with captured_logs() as events:
+                self.check(revision)
+            self.assertEqual(revision == 501, bool(events))
 
     def test_only_a_sole_voter_that_began_below_its_own_backup_has_lost_writes(self):
         for change in (

@@ -59,6 +59,14 @@ class RehearsalTests(BackupCase):
         self.advance(20)
         self.assertEqual({}, self.texts())
 
+    def test_damage_in_the_own_timeline_is_reported_with_the_way_to_a_new_history(self):
+        self.start(backup_keep=5)
+        self.stop()
+        self.files("history-*")[0].write_bytes(b"damaged")
+        self.start(restore_if_empty="latest")
+        self.advance(25)
+        self.assertRegex(self.texts()["rehearsal"], "is damaged.*backup verify.*twistedetcdutl recover")
+
     def test_first_snapshot_may_be_missing_for_one_interval(self):
         self.patch(rehearsal, "REHEARSAL_INTERVAL_SECONDS", 30)
         self.patch(environment, "require_free_space", Mock(side_effect=OSError("full")))

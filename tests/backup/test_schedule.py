@@ -3,12 +3,15 @@
 from random import Random
 from unittest.mock import Mock, patch
 
-from twisted.internet.defer import fail
+from twisted.internet.defer import Deferred, fail
 
 from tests.backup.case import BackupCase
 from tests.backup.timelines import FilesCase, entry
 from twistedetcd.backup import replay, service, snapshots
 from twistedetcd.backup.catalog import find_timelines
+from twistedetcd.backup.listings import ChainStatus
+from twistedetcd.backup.names import FORMAT_MARKER_FILE
+from twistedetcd.backup.retention import RetentionPolicy
 from twistedetcd.backup.segments import Segment
 from twistedetcd.backup.state import TimelineState
 from twistedetcd.backup.time_spans import TimeSpan
@@ -96,6 +99,35 @@ class ScheduleTests(BackupCase):
         self.assertEqual(stopped_at, self.backups.status().last_success_time)
         self.assertEqual(502, self.backups.status().lag_seconds)
 
+    def test_restart_recovers_exactly_the_entries_after_the_archive(self):
+        def read(first, end, limit=None):
+            return [entry(index, "p") for index in range(first, end)]
+
+        log = Mock(first_index=lambda: 1010, entries=read)
+        for archived in range(1005, 1014):
+            backups = Mock(_timeline_writer=Mock(archived_index=archived), _member=Mock(applied_index=1015))
+            recovered = service.BackupService._recover_unarchived_entries(
+                backups, log, read(archived + 1, 1010)
+            )
+            self.assertEqual(read(archived + 1, 1016), recovered)
+
+    def test_restart_that_has_lost_unarchived_entries_takes_a_snapshot(self):
+        self.start()
+        self.put(3, wait=0)
+        self.stop(flush=False)
+        self.patch(service.BackupService, "_recover_unarchived_entries", lambda *_: [])
+        self.start()
+        self.assertEqual([(1, 1), (4, 4)], self.revision_ranges())
+
+    def test_listing_that_hangs_is_reported_in_minutes(self):
+        self.patch(service.BackupService, "_list_target", Mock(side_effect=self.hang))
+        self.start()
+        self.disk_member.clock.advance(720)
+        self.assertIn("has lasted 12 minutes", self.texts())
+
+    async def hang(self):
+        await Deferred()
+
     def test_one_turn_stages_8_mib_or_as_much_as_its_time_allows(self):
         for is_spent, size_bytes in (False, 2**23), (True, 2**23 - 1):
             chunks, budget = iter([bytes(2**23 - 1), b"a", b"b"]), Mock(is_spent=Mock(return_value=is_spent))
@@ -161,6 +193,38 @@ class WriterTests(FilesCase):
         uploaded = files.timeline.read_segment(files.timeline.segments[-1])
         self.assertEqual(segment.entries[3:], uploaded.entries)
         self.assertEqual((3, 4, 5, 6, 7), uploaded.times_ms)
+
+    def writer_with_two_snapshots(self):
+        files = self.new("0" * 16).snapshot(1000).log("p").snapshot(9000)
+        writer = self.open_writer(files, files.index)
+        writer.find_snapshot()
+        return files, writer
+
+    def test_listing_that_began_before_the_newest_snapshot_reports_no_loss(self):
+        files, writer = self.writer_with_two_snapshots()
+        end = writer.read_chain_end()._replace(snapshot=files.snapshots[0])
+        writer.handle_chain_status(end, ChainStatus.BROKEN)
+        self.assertEqual(files.snapshots[1], writer.snapshot)
+
+    def test_damaged_snapshot_does_not_displace_an_intact_one(self):
+        files, writer = self.writer_with_two_snapshots()
+        files.write(files.snapshots[1].name)
+        writer.apply_retention(RetentionPolicy(1, 1), verified=None)
+        self.assertIn(files.snapshots[0], files.timeline.present_snapshots)
+
+    def test_emptied_timeline_gets_its_format_marker_again(self):
+        files, writer = self.writer_with_two_snapshots()
+        for _ in range(2):
+            writer.add_segment(Segment(files.index + 1))
+            self.assertIn(FORMAT_MARKER_FILE, files.timeline.file_names)
+            self.target.content_by_name.clear()
+
+    def test_repeated_upload_is_noted_once(self):
+        files, writer = self.writer_with_two_snapshots()
+        self.patch(self.target, "write", Mock(side_effect=OSError))
+        for _ in range(3):
+            self.assertRaises(OSError, writer.add_segment, Segment(files.index + 1))
+        self.assertEqual(1, len(writer._state.unconfirmed_segments))
 
     def test_records_are_numbered_consecutively(self):
         names = self.new().log("p").record().record().record().timeline.record_names

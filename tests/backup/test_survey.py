@@ -7,8 +7,10 @@ from unittest.mock import Mock, patch
 from tests.backup.timelines import FilesCase, our_record
 from tests.disk.harness import CONFIG
 from twistedetcd.backup.coverage import format_time
+from twistedetcd.backup.listings import ChainEnd, ChainStatus, list_whole_target
 from twistedetcd.backup.names import CHECKSUM_SUFFIX
 from twistedetcd.backup.records import write_restore_record
+from twistedetcd.backup.restore_advice import describe_extent
 from twistedetcd.backup.restore_decision import Action, Reason, Situation, decide
 from twistedetcd.backup.survey import requested_point, survey_target
 
@@ -138,7 +140,7 @@ class SurveyTests(FilesCase):
             before = self.survey().file_digest
             files.log("p")
             self.assertEqual(files is foreign, before == self.survey().file_digest)
-        for name in "restored", "kept-a":
+        for name in "restored", "again", "kept-a":
             before = self.survey().file_digest
             write_restore_record(self.target, our_record(name))
             self.assertEqual(name == "kept-a", before == self.survey().file_digest)
@@ -151,6 +153,15 @@ class SurveyTests(FilesCase):
             facts = self.survey().facts.histories[0]
         self.assertEqual(7 * 4096, facts.snapshot_bytes)
         self.assertEqual(1100, facts.later_entry_count)
+        self.assertIn("a snapshot of 29 kB", describe_extent(facts))
+
+    def test_empty_target_has_revision_zero(self):
+        self.assertEqual((0, 0), (self.survey().facts.our_revision, self.survey().facts.highest_revision))
+
+    def test_each_member_finds_its_own_chain_in_a_shared_listing(self):
+        for files in [self.new(name).record().snapshot(at) for at, name in enumerate("bac", 1)]:
+            end = ChainEnd(files.directory, files.segments[-1], files.snapshots[-1])
+            self.assertIs(ChainStatus.INTACT, list_whole_target(CONFIG, self.target, end, "h").chain_status)
 
     def test_history_that_was_busy_is_restored_once_it_is_quiet(self):
         self.new().record().snapshot()
