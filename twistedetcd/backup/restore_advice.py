@@ -113,7 +113,7 @@ def _describe_step(config: Config, situation: Situation, reason: Reason) -> str:
                 path, download = posixpath.basename(path), ", download the file"
             command = _format_command(["snapshot", "restore", path], _new_member_flags(config, revision))
             return (
-                "finish the copy; or to lose any later write, stop this member, remove "
+                "finish the copy; or to lose any later write, stop this member, empty "
                 f"{config.data_dir}{download} and run `{command}`"
             )
         case Reason.POINTS_DIFFER:
@@ -244,7 +244,7 @@ def describe_manual_restore(config: Config, highest_revision: int) -> str:
     """Return the steps that restore this member by hand, as a cluster of one above ``highest_revision``."""
     listing = format_backup_command("list", config.backup_to)
     return (
-        f"to restore by hand, stop this member, remove {config.data_dir}, choose a timeline with "
+        f"to restore by hand, stop this member, empty {config.data_dir}, choose a timeline with "
         f"`{listing}`, and run `{_format_restore_command(config, highest_revision)}` with its ID; "
         "then start the member, and follow any backup warning that it gives"
     )
