@@ -37,6 +37,7 @@ class JoiningTimelineTests(BackupCase):
     def test_few_unknown_entries_are_skipped_with_a_warning(self):
         self.assertTrue(self.is_restorable(lambda: self.grant_leases(1)))
         self.assertIn("only in a timeline that cannot restore them", self.warnings[-1])
+        self.assertIn("users, roles and leases", self.warnings[-1])
 
     def test_more_entries_than_joins_explain_are_not_skipped(self):
         self.assertFalse(self.is_restorable(lambda: self.grant_leases(9)))

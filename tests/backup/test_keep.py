@@ -5,6 +5,7 @@ import time
 from contextlib import chdir
 from dataclasses import replace
 from random import Random
+from unittest.mock import patch
 
 from tests.backup.case import BackupCase, ranges, utl
 from tests.backup.test_restore import flip_one_bit
@@ -103,6 +104,15 @@ class KeepTests(KeepCase):
             self.assertIn("the earlier choice", self.keep(second, succeeds=False))
             self.assertEqual(first, self.outcome())
 
+    def test_choice_that_cannot_be_written_says_that_the_earlier_one_is_gone(self):
+        first, _ = self.run_member(), self.run_empty_member()
+        self.keep(first)
+        with patch.object(DirectoryTarget, "write", side_effect=PermissionError("denied")):
+            self.assertIn("no history is chosen now", self.keep(first, succeeds=False))
+        self.assertIs(Reason.SEVERAL_HISTORIES, self.outcome())
+        self.keep(first)
+        self.assertEqual(first, self.outcome())
+
     def test_replaced_parent_is_refused_with_a_command_that_restores_it(self):
         parent, _ = self.run_member(), self.run_member(force_new_cluster=True)
         [command] = find_commands(self.keep(parent, succeeds=False))
@@ -135,6 +145,69 @@ class PruneTests(KeepCase):
         flip_one_bit(*self.files("kept-*"))
         self.assertIn("Nothing to delete", utl("backup", "prune", self.source, "--yes"))
 
+    def test_plain_prune_spares_a_kept_history_beside_its_rejected_descendant(self):
+        kept = self.run_expired_member()
+        self.run_member(force_new_cluster=True, initial_cluster_token="drill")
+        self.keep(kept)
+        self.assertIn("Nothing to delete", utl("backup", "prune", self.source, "--yes"))
+
+    def test_plain_prune_spares_a_kept_history_beside_a_later_empty_start(self):
+        self.keep(self.run_expired_member())
+        self.run_empty_member(2)
+        self.assertIn("Nothing to delete", utl("backup", "prune", self.source, "--yes"))
+
+    def test_plain_prune_of_a_subdirectory_spares_a_rejected_history(self):
+        [rejected] = self.files(self.run_expired_member())
+        self.keep(self.run_empty_member(2))
+        (link := self.source.parent / "link").symlink_to(rejected.parent.absolute())
+        for source in (*rejected.parents[:2], link):
+            self.assertIn("Nothing to delete", utl("backup", "prune", source, "--yes"))
+
+    def test_subdirectory_of_an_unreadable_target_is_listed_but_not_pruned(self):
+        def names(target, directory, *arguments, original=DirectoryTarget.names):
+            if "restores/" in directory and list(original(target, directory)):
+                raise PermissionError("denied")
+            return original(target, directory, *arguments)
+
+        [rejected] = self.files(self.run_expired_member())
+        self.keep(self.run_empty_member(2))
+        self.patch(DirectoryTarget, "names", names)
+        self.assertIn("denied", utl("backup", "list", rejected.parent, stderr=True))
+        self.assertIn("Nothing to delete", utl("backup", "prune", rejected.parent, "--yes"))
+
+    def test_subdirectory_shows_and_preserves_the_highest_revision_of_its_target(self):
+        highest, [other] = self.run_member(3), self.files(self.run_empty_member())
+        self.assertIn("the target has seen: 4\n", utl("backup", "list", other))
+        utl("backup", "prune", other.parent, f"--timeline={highest}", "--yes")
+        self.assertEqual((other.name, 4), (self.outcome(), self.facts().highest_revision))
+        self.assertIn("the target has seen: 4\n", utl("backup", "list", other))
+
+    def test_unrelated_directories_beside_a_subdirectory_are_not_searched(self):
+        [timeline] = self.files(self.run_member())
+        (self.source / "loop").symlink_to("loop")
+        self.assertNotIn("Warning", utl("backup", "list", timeline, stderr=True))
+
+    def test_prune_that_is_interrupted_after_each_file_keeps_the_choice_and_the_highest_revision(self):
+        def delete(target, name, original=DirectoryTarget.delete):
+            original(target, name)
+            raise OSError("interrupted")
+
+        highest, kept = self.run_member(3), self.run_empty_member()
+        self.keep(kept)
+        self.patch(DirectoryTarget, "delete", delete)
+        while self.files(f"{highest}/*.log"):
+            error = utl("backup", "prune", self.source, f"--timeline={highest}", "--yes", succeeds=False)
+            self.assertIn("interrupted", error)
+            self.assertEqual((kept, 4), (self.outcome(), self.facts().highest_revision))
+
+    def test_prune_of_a_renamed_subdirectory_writes_nothing_outside_it(self):
+        highest, _ = self.run_member(3), self.run_empty_member()
+        copy = next(self.source.iterdir()).rename(self.source / "copy")
+        notices = utl("backup", "prune", copy, f"--timeline={highest}", "--yes", stderr=True)
+        self.assertIn("where no member finds it", notices)
+        self.assertEqual([copy], list(self.source.iterdir()))
+        self.assertIn("the target has seen: 4\n", utl("backup", "list", copy))
+
     def test_plain_prune_deletes_an_expired_parent_with_another_cluster_id(self):
         self.run_expired_member()
         next(self.source.iterdir()).rename(self.source / "lost")
@@ -151,8 +224,6 @@ class PruneTests(KeepCase):
     def test_highest_revision_survives_prune_keep_and_damage(self):
         highest, other = self.run_member(3), self.run_empty_member()
         flags = f"--timeline={highest}", "--yes"
-        refusal = utl("backup", "prune", next(self.source.iterdir()), *flags, succeeds=False)
-        self.assertIn("nothing was deleted", refusal)
         utl("backup", "prune", self.source.parent, *flags)
         self.keep(other)
         flip_one_bit(*self.files("pruned-*"))

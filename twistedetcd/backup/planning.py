@@ -127,7 +127,8 @@ def _best_incomplete_option(
     revision = max(one.highest_revision for one in history.timelines)
     warning = (
         f"timeline {best.coverage.timeline.id} ends at {format_time(best.coverage.end_ms)}; later changes, "
-        f"up to revision {revision}, are only in a timeline that cannot restore them"
+        f"up to revision {revision}, are only in a timeline that cannot restore them; they can include "
+        "changes to users, roles and leases, which take no revision"
     )
     return [best._replace(warnings=[*best.warnings, warning])]
 

@@ -12,7 +12,7 @@ from typing import Any, NamedTuple
 from twistedetcd.backup.names import DIGEST_LENGTH
 from twistedetcd.backup.targets import Target
 from twistedetcd.cluster.urls import are_equivalent_urls
-from twistedetcd.errors import BackupError
+from twistedetcd.errors import BackupError, MemberError
 
 RESTORES_DIRECTORY = "restores/"
 """Has the record of each automatic restore, written before the restored cluster serves."""
@@ -83,7 +83,7 @@ def replace_keep_record(target: Target, record: HistoryRecord) -> None:
     In this order, an interruption leaves no choice rather than two, and no clock has to tell which is later.
 
     Raises:
-        BackupError: An earlier record cannot be removed.
+        BackupError: An earlier record cannot be removed, or the new one cannot be written.
     """
     for path in _find_keep_records(target, record):
         try:
@@ -95,7 +95,13 @@ def replace_keep_record(target: Target, record: HistoryRecord) -> None:
             ) from error
     if remaining := _find_keep_records(target, record):
         raise BackupError(f"the earlier choice {remaining[0]} still exists after its deletion; try again")
-    write_record(target, RESTORES_DIRECTORY + record.history_id, record)
+    try:
+        write_record(target, RESTORES_DIRECTORY + record.history_id, record)
+    except (OSError, MemberError) as error:
+        raise BackupError(
+            f"cannot record the choice: {error}; any earlier one was removed, so assume that no history is "
+            "chosen now, and run the command again"
+        ) from error
 
 
 def _find_keep_records(target: Target, owner: HistoryRecord) -> list[str]:

@@ -160,6 +160,13 @@ class OwnershipTests(BackupCase):
         utl("backup", "keep", self.source, f"--timeline={timeline}")
         self.assertEqual({USER}, owners(self.source / "restores"))
 
+    def test_prune_of_a_subdirectory_records_the_revision_in_a_target_of_root(self):
+        timeline = self.add_second_history()
+        os.chown(self.source, *ROOT)
+        flags = f"--timeline={timeline}", "--yes"
+        self.assertIn("as root", utl("backup", "prune", next(self.source.iterdir()), *flags, stderr=True))
+        self.assertEqual([self.source / "restores"], [one.parent for one in self.files("pruned-*")])
+
     def test_prune_deletes_as_the_user(self):
         timeline, users, delete = self.add_second_history(), set(), DirectoryTarget.delete
         self.patch(DirectoryTarget, "delete", lambda *given: (users.add(os.geteuid()), delete(*given)))

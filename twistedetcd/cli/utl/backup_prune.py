@@ -12,6 +12,7 @@ from twistedetcd.backup.coverage import Coverage, Interval, format_time, subtrac
 from twistedetcd.backup.names import parse_snapshot_names
 from twistedetcd.backup.records import KEEP_PREFIX, write_pruned_revision
 from twistedetcd.backup.retention import timeline_file_names
+from twistedetcd.backup.targets import open_target
 from twistedetcd.cli.utl.backup_source import BackupSource
 from twistedetcd.errors import BackupError
 
@@ -105,10 +106,13 @@ def prune_timelines(
 def _is_successor(source: BackupSource, live: Coverage, unused: Coverage) -> bool:
     """Return whether a timeline in use backs up the cluster of an unused one."""
     new, old = source.facts_of(live), source.facts_of(unused)
+    if new is not old and any(map(new.is_rejected_by, source.facts.keeps)):
+        return False
     if new.replaces(old):  # A restore can change the cluster ID.
         return True
-    is_rejected = new is not old and any(map(new.is_rejected_by, source.facts.keeps))
-    return live.timeline.cluster_id == unused.timeline.cluster_id and not is_rejected
+    if new is not old and any(one.kept_timeline_id in old.timeline_ids for one in source.facts.keeps):
+        return False  # An empty start has the same cluster ID, but does not overrule the operator's choice.
+    return live.timeline.cluster_id == unused.timeline.cluster_id
 
 
 def _may_be_rejected(source: BackupSource, coverage: Coverage) -> bool:
@@ -129,12 +133,16 @@ def _preserve_highest_revisions(source: BackupSource, directories: Collection[st
                 remaining.append(one.highest_revision)
         if max(deleted) <= max(remaining):
             continue
-        if root is None:
-            raise BackupError(
-                f"nothing was deleted: revision {max(deleted)} must first be recorded at the top of the "
-                "target; give the value of --backup-to as the source"
+        if root is not None:
+            write_pruned_revision(source.target, root, max(deleted))
+        elif source.enclosing_location:
+            write_pruned_revision(open_target(source.enclosing_location), "", max(deleted))
+        else:
+            write_pruned_revision(source.target, "", max(deleted))
+            source.warn(
+                f"revision {max(deleted)} is recorded in {source.location}, where no member finds it; "
+                "if that is part of a target, copy its directory `restores` to the top of the target"
             )
-        write_pruned_revision(source.target, root, max(deleted))
 
 
 def _has_intact_snapshot(coverage: Coverage, warn: Callable[[str], None]) -> bool:

@@ -2,19 +2,26 @@
 
 from __future__ import annotations
 
+import os
+import re
 from collections.abc import Callable, Iterable
 from dataclasses import replace
 from functools import cache, cached_property
 
-from twistedetcd.backup.catalog import find_timelines
+from twistedetcd.backup.catalog import Timeline, find_timelines
 from twistedetcd.backup.coverage import Coverage
 from twistedetcd.backup.histories import BackupHistory, group_by_history
 from twistedetcd.backup.names import parse_snapshot_names
-from twistedetcd.backup.records import read_restore_records
+from twistedetcd.backup.records import KEEP_PREFIX, read_restore_records
 from twistedetcd.backup.restore_decision import HistoryFacts, TargetFacts
 from twistedetcd.backup.survey import OwnerTest, describe_history, describe_restores
 from twistedetcd.backup.targets import RetryingTarget, open_target
+from twistedetcd.config.backup import parse_backup_location
 from twistedetcd.errors import BackupError
+
+_HEX_ID = "[0-9a-f]{1,16}"
+_TIMELINE_PATH = re.compile(f"(.*/){_HEX_ID}/{_HEX_ID}/{_HEX_ID}/")
+"""A target, followed by the IDs of a cluster, a member and a timeline."""
 
 
 class BackupSource:
@@ -59,11 +66,31 @@ class BackupSource:
         """All timelines, grouped by history."""
         return group_by_history(self.all_timelines)
 
+    @cached_property
+    def enclosing_location(self) -> str:
+        """If the location is a subdirectory of a target, that target, which has the records; else empty."""
+        bucket, path = parse_backup_location(self.location, "the backup location")
+        for timeline in (one for one in self._listed if one.target_root is None):
+            if bucket:
+                bases = [f"s3://{bucket}/{path}"]
+            else:  # A symbolic link can lead out of the target, or into it.
+                bases = [f"{os.path.abspath(path)}/", f"{os.path.realpath(path)}/"]
+            for base in bases:
+                match = _TIMELINE_PATH.fullmatch(base + timeline.directory)
+                if match and match[1] != "s3://":
+                    return match[1]
+        return ""
+
     def read_facts(self, is_ours: OwnerTest) -> TargetFacts:
         """Return what a member of one cluster would see.  Its histories are in the order of `histories`."""
         damaged: dict[str, str] = {}
         roots = sorted({"", *(one.target_root or "" for one in self._listed if not one.is_copy)})
         records = [one for root in roots for one in read_restore_records(self.target, damaged, root)]
+        if top := self.enclosing_location:
+            try:
+                records += read_restore_records(open_target(top), damaged)
+            except OSError as error:  # Access may be limited to the subdirectory, so the choice is unknown.
+                damaged[KEEP_PREFIX] = f"cannot read the records of restores and choices in {top}: {error}"
         for text in damaged.values():
             self.warn(text)
         restores = describe_restores(is_ours, records, damaged)
@@ -82,20 +109,29 @@ class BackupSource:
 
     @cached_property
     def highest_revision(self) -> int:
-        """The highest revision that the location has seen, also in timelines that were pruned."""
+        """The highest revision that the target has seen, also in timelines that were pruned."""
         snapshots = (file for one in self._listed for file in parse_snapshot_names(one.file_names))
         revisions = [one.revision for one in snapshots] + [one.highest_revision for one in self.all_timelines]
         try:
             revisions.append(self.facts.highest_revision)
+            if top := self.enclosing_location:
+                revisions += [one.highest_revision for one in _find_enclosing_timelines(top)]
         except OSError as error:  # This must not prevent a restore.
-            self.warn(
-                f"cannot read the records of restores, so higher revisions may have been issued: {error}"
-            )
+            self.warn(f"cannot read the whole target, so higher revisions may have been issued: {error}")
         return max(revisions)
 
     def history_of(self, coverage: Coverage) -> BackupHistory:
         """Return the history that a timeline belongs to."""
         return next(one for one in self.histories if coverage in one.timelines)
+
+
+def _find_enclosing_timelines(location: str) -> list[Timeline]:
+    target = open_target(location)
+    if location.startswith("s3://"):
+        return find_timelines(target)
+    # A cluster's directory may have been copied to a home directory, which must not be searched.
+    clusters = [one.name for one in os.scandir(location) if re.fullmatch(_HEX_ID, one.name) and one.is_dir()]
+    return [one for name in clusters for one in find_timelines(target, f"{name}/")]
 
 
 def format_timeline_ids(timelines: Iterable[Coverage]) -> str:

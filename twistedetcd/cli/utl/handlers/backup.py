@@ -53,7 +53,8 @@ def _as_backup_owner(source: BackupSource, deletes_timelines: bool) -> AbstractC
     timelines = _timeline_paths(source)
     # Root may own the mount point, or a timeline that it has copied, although another user runs the members.
     owned = next((path for path in (*timelines, root) if os.stat(path).st_uid), root)
-    tops = {one.timeline.target_root or "" for one in source.selected_timelines if not one.timeline.is_copy}
+    originals = (one.timeline for one in source.selected_timelines if not one.timeline.is_copy)
+    tops = {one.target_root or source.enclosing_location for one in originals}
     records = [os.path.join(root, top, RESTORES_DIRECTORY) for top in sorted(tops)]
     return as_owner([owned, *records, *(timelines if deletes_timelines else ())])
 
