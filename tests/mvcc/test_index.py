@@ -346,7 +346,7 @@ class RestoreTests(SynchronousTestCase):
         except BackendError as error:
             return str(error)
         list(index.end_restore())
-        self.assertFalse(index._loading_entries or index._loading_histories)
+        self.assertFalse(index._loading_cache)
         keys = {
             key: (index.record_keys_before(key, b"\xff", len(records)), put(index, key, 1 << 40))
             for key in index.keys_including_deleted(b"", b"", len(records))

@@ -17,7 +17,7 @@ from __future__ import annotations
 
 import sys
 from bisect import bisect_left
-from collections import deque
+from collections import defaultdict, deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import islice, repeat, takewhile
 from struct import Struct
@@ -63,6 +63,8 @@ KEY_COUNT_DELTAS_MAX = 20_000
 """The number of recent key creations and deletions to keep; scanning them takes 1-2 ms."""
 OVERWRITTEN_KEYS_CACHED_MAX = 20_000
 """The cache of overwritten keys is cleared at this size, which takes about 2 ms and frees 4 MB."""
+_LOADING_CACHE_SHARDS = 256
+"""Resizing one dictionary of millions of keys would block the reactor for a second."""
 _KEYS_FREED_PER_SLICE = 20_000  # a few milliseconds
 
 Entry = bytes | bytearray
@@ -81,12 +83,14 @@ class KeyIndex:
 
         The arrays are those in the trees, so a key must leave the cache when it leaves either tree.
         """
-        self._loading_entries: dict[bytes, bytearray] = {}
-        self._loading_histories: dict[bytes, bytearray] = {}
+        self._loading_cache: defaultdict[int, tuple[dict[bytes, bytearray], dict[bytes, bytearray]]] = (
+            defaultdict(lambda: ({}, {}))
+        )
         """
-        The same for `restore`, without a limit: keys are overwritten in turn, so a smaller cache never hits.
+        The entries and the histories of the keys that `restore` has overwritten, in shards.
 
-        Tuples would lie among the index's own objects, so their memory could not be returned afterwards.
+        It has no limit: keys are overwritten in turn, so a smaller cache never hits.  A tuple for each key
+        would lie among the index's own objects, so its memory could not be returned afterwards.
         """
         self._cached_key_lookup: tuple[bytes, Entry | None] | None = None
         """
@@ -193,7 +197,7 @@ class KeyIndex:
             BackendError: A record is corrupt.
         """
         self._cached_key_lookup = None
-        entries, histories, insert = self._loading_entries, self._loading_histories, self._live_keys.insert
+        cache, insert = self._loading_cache, self._live_keys.insert
         after_key = FIELDS_AFTER_KEY_PATTERN.match
         record_key, next_varint_boundary, main_bytes = None, b"", 0
         for record_key, record in records:
@@ -240,7 +244,10 @@ class KeyIndex:
                 lease_of[key] = lease
             elif lease_of:
                 lease_of.pop(key, None)
+            entries, histories = cache[hash(key) % _LOADING_CACHE_SHARDS]
             if entry is None:
+                if entries.pop(key, None) is not None:
+                    del histories[key]
                 self._restore_tombstone(key, record_key)
                 continue
             if (current := entries.get(key)) is None:
@@ -259,17 +266,17 @@ class KeyIndex:
 
     def end_restore(self) -> Iterator[None]:
         """Free the cache of `restore` in slices."""
-        for cache in (self._loading_entries, self._loading_histories):
-            while len(cache) > _KEYS_FREED_PER_SLICE:
-                for _ in range(_KEYS_FREED_PER_SLICE):
-                    cache.popitem()
-                yield
-            cache.clear()
+        # Hashes differ between processes, but the number of slices must not, so that simulations replay.
+        key_count = sum(len(entries) for entries, _ in self._loading_cache.values())
+        slice_count = min(key_count // _KEYS_FREED_PER_SLICE, _LOADING_CACHE_SHARDS)
+        for first in range(slice_count):
+            for shard in range(first, _LOADING_CACHE_SHARDS, slice_count):
+                self._loading_cache.pop(shard, None)
+            yield
+        self._loading_cache.clear()
 
     def _restore_tombstone(self, key: bytes, record_key: bytes) -> None:
         """Index a deletion.  A compaction may have removed the key's earlier records."""
-        if self._loading_entries.pop(key, None) is not None:
-            del self._loading_histories[key]
         before = self._live_keys.pop(key, None)
         added = record_key if before is None else _pack_slot_and_tombstone(before, record_key)
         bytes_before = self.history_bytes
