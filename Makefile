@@ -24,7 +24,7 @@ ARGS ?=
 STEPS ?= 1000
 
 # Commands that tests call, and the Debian package of each.
-TOOLS := nghttp:nghttp2-client h2load:nghttp2-client etcdctl:etcd-client strace:strace chromium:chromium
+TOOLS := nghttp:nghttp2-client h2load:nghttp2-client etcdctl:etcd-client strace:strace chromium:chromium age:age
 # The same for the tests of deploy/, and the directories for the programs that they install privately.
 CONTAINER_TOOLS := buildah:buildah mmdebstrap:mmdebstrap bwrap:bubblewrap ip:iproute2 curl:curl
 KUBERNETES := $(abspath $(VENV))/kubernetes

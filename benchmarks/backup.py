@@ -1,22 +1,24 @@
-"""``python -m benchmarks.backup``: measure archiving, a large restore, or puts during a rehearsal."""
+"""``python -m benchmarks.backup``: measure archiving, a large restore, a rehearsal, or encryption."""
 
 from __future__ import annotations
 
 import argparse
 import os
 import shlex
+import shutil
 import subprocess
 import sys
 import time
 from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from random import randbytes
 from statistics import median, quantiles
 from tempfile import TemporaryDirectory
 
 from benchmarks.client.messages import PUT, key
-from benchmarks.harness.processes import BenchError, ChildProcesses, parse_stat
+from benchmarks.harness.processes import BenchError, ChildProcesses, memory_mib, parse_stat
 from benchmarks.harness.programs import Program, our_program
 from benchmarks.harness.servers import Server, start
 from twistedetcd.backup.names import SegmentFile
@@ -27,6 +29,7 @@ ROUNDS = 15
 SNAPSHOT_KEYS, SNAPSHOT_VALUE_BYTES = 800_000, 1200
 ENTRIES = 1_000_000
 REHEARSAL_FILES, REHEARSAL_ROUNDS = 100_000, 5
+ENCRYPTION_ROUNDS = 3
 MEASURES = ("elapsed time", "CPU time of all threads", "CPU time of the reactor thread")
 _BIN = Path(sys.executable).parent
 
@@ -49,9 +52,9 @@ def _backing_up_program(home: Path, *flags: str) -> Program:
     return our_program(shlex.join([str(_BIN / "twistedetcd"), f"--backup-to={home / 'backups'}", *flags]))
 
 
-def start_with_backups(children: ChildProcesses, home: Path) -> Server:
+def start_with_backups(children: ChildProcesses, home: Path, *flags: str) -> Server:
     """Start a member that backs up to ``home``, and wait for its first snapshot."""
-    server, deadline = start(children, _backing_up_program(home), home), time.monotonic() + 600
+    server, deadline = start(children, _backing_up_program(home, *flags), home), time.monotonic() + 600
     while not any(home.glob("backups/**/*.sha256")):
         if time.monotonic() > deadline:
             raise BenchError("The member took no snapshot.")
@@ -146,13 +149,74 @@ def rehearsal(children: ChildProcesses, home: Path) -> None:
     print(f"p99 during / afterwards: {median(ratios):.2f} ({min(ratios):.2f} to {max(ratios):.2f})")
 
 
+def _time_command(*command: object, member: Server | None = None) -> tuple[float, float]:
+    """Return a command's seconds, and the peak MiB of it or of a member, without mapped files."""
+    os.sync()
+    started, peak_mib = time.perf_counter(), 0.0
+    with subprocess.Popen(
+        list(map(str, command)), stdout=subprocess.PIPE, stderr=subprocess.STDOUT
+    ) as process:
+        while process.poll() is None:
+            with suppress(IndexError):  # A process that is exiting has no such field.
+                peak_mib = max(peak_mib, memory_mib((member or process).pid, "RssAnon"))
+            time.sleep(0.01)
+        if process.returncode:
+            raise BenchError(process.communicate()[0].decode())
+    return time.perf_counter() - started, peak_mib
+
+
+def _back_up_and_restore(children: ChildProcesses, home: Path, *key_files: Path) -> dict[str, float]:
+    server = start_with_backups(children, home, *(f"--backup-key-file={one}" for one in key_files))
+    server.settle()
+    backup_now = [str(_BIN / "twistedetcdctl"), "backup", "now", f"--endpoints={server.url('')}"]
+    figures: dict[str, float] = {}
+    figures["backup, s"], figures["backup, MiB"] = _time_command(*backup_now, member=server)
+    with subprocess.Popen(backup_now, stdout=subprocess.DEVNULL) as process:
+        latencies = _put_latencies_ms(server, lambda: process.poll() is None)
+    if process.returncode:
+        raise BenchError("The backup beside the puts failed.")
+    figures["p99 of puts during a backup, ms"] = quantiles(latencies, n=100)[-1]
+    server.stop()
+    figures["snapshot, MB"] = max(home.glob("backups/**/*.db")).stat().st_size / 1e6
+    flags = [f"--data-dir={home / 'new'}", *(f"--key-file={one}" for one in key_files)]
+    figures["restore, s"], figures["restore, MiB"] = _time_command(
+        _BIN / "twistedetcdutl", "backup", "restore", home / "backups", *flags
+    )
+    for name in ("backups", "new"):
+        shutil.rmtree(home / name)
+    return figures
+
+
+def encryption(children: ChildProcesses, home: Path, keys: int) -> None:
+    """Alternate between plain and encrypted backups of one store, and print the medians."""
+    subprocess.run(["age-keygen", "-o", key_file := home / "keys.txt"], capture_output=True, check=True)
+    server = start(children, our_program(""), home)
+    server.load(keys, randbytes(SNAPSHOT_VALUE_BYTES))
+    server.displace_log(BATCH)
+    server.stop()
+    rounds = [
+        (_back_up_and_restore(children, home), _back_up_and_restore(children, home, key_file))
+        for _ in range(ENCRYPTION_ROUNDS)
+    ]
+    for name in rounds[0][0]:
+        off, on = (median(one[name] for one in runs) for runs in zip(*rounds, strict=True))
+        print(f"{name}: {off:.1f} plain, {on:.1f} encrypted ({on / off:.2f} times, {on - off:+.1f})")
+
+
 def main() -> None:
     """Run the selected benchmark in a temporary directory."""
-    benchmarks = {"archive": archive, "restore": restore, "rehearsal": rehearsal}
+    benchmarks: dict[str, Callable[[ChildProcesses, Path], None]] = {
+        "archive": archive,
+        "restore": restore,
+        "rehearsal": rehearsal,
+    }
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("benchmark", choices=benchmarks)
+    parser.add_argument("benchmark", choices=[*benchmarks, "encryption"])
+    parser.add_argument("--keys", type=int, default=SNAPSHOT_KEYS, help="for encryption; the default is 1 GB")
+    arguments = parser.parse_args()
+    benchmarks["encryption"] = partial(encryption, keys=arguments.keys)
     with TemporaryDirectory() as directory, ChildProcesses() as children:
-        benchmarks[parser.parse_args().benchmark](children, Path(directory))
+        benchmarks[arguments.benchmark](children, Path(directory))
 
 
 if __name__ == "__main__":

@@ -15,7 +15,7 @@ FROM runtime AS build
 RUN apt-get update \
     && DEBIAN_FRONTEND=noninteractive apt-get install --yes --no-install-recommends \
         gcc libc6-dev libdb5.3-dev python3-dev python3-venv
-ARG EXTRAS=berkeleydb,s3,tracing
+ARG EXTRAS=berkeleydb,encryption,s3,tracing
 # Further packages to install, such as plugins.
 ARG PLUGINS
 # For a private package index.

@@ -56,7 +56,7 @@ def deferred_imports(module):
 
 class MemberTests(SynchronousTestCase):
     def test_plain_member_imports_no_optional_feature(self):
-        unneeded = {"yaml", "boto3", "twisted.names", *CONDITION_BY_MODULE}
+        unneeded = {"yaml", "boto3", "pyrage", "twisted.names", *CONDITION_BY_MODULE}
         unneeded |= ours("backup.catalog cli.tcp_proxy client.dialing startup.auto.opening")
         self.assertEqual(set(), unneeded & imported_by_plain_member())
 
@@ -73,6 +73,7 @@ class MemberTests(SynchronousTestCase):
             ({}, ""),
             ({"backup_to": "/backups"}, "backup.service"),
             ({"backup_to": "/backups", "restore_if_empty": True}, "backup.service startup.unattended"),
+            ({"backup_to": "/backups", "backup_key_file": "keys"}, "backup.service backup.encryption.keys"),
             ({"discovery_srv": "example.com"}, "sockets.discovery"),
             ({"discovery_token": "t", "discovery_endpoints": "example.com:1"}, "startup.v3_discovery"),
             (

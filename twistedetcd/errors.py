@@ -25,6 +25,7 @@ __all__ = [
     "BackendError",
     "BackupError",
     "BackupFailedError",
+    "BackupKeyError",
     "BackupsDisabledError",
     "BadAnswerError",
     "BadLeaderTransfereeError",
@@ -891,6 +892,10 @@ class SnapshotImageError(MemberError):
 
 class BackupError(MemberError):
     """A backup cannot be written or restored.  This never stops a running member."""
+
+
+class BackupKeyError(BackupError):
+    """A backup is encrypted with a key that was not given.  It is neither missing nor damaged."""
 
 
 class ConfigError(MemberError):

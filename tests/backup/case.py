@@ -16,7 +16,7 @@ from tests.disk.harness import CONFIG, DiskMember
 from tests.server.harness import Writer
 from twistedetcd.backup.environment import BackupEnvironment
 from twistedetcd.backup.names import parse_segment_names
-from twistedetcd.backup.targets import DirectoryTarget
+from twistedetcd.backup.targets import DirectoryTarget, load_keys
 from twistedetcd.cli.utl.main import run
 from twistedetcd.cli.utl.status import compute_kv_hash
 from twistedetcd.cli.utl.stores import open_store_read_only
@@ -66,7 +66,11 @@ class BackupCase(SynchronousTestCase):
         config = replace(CONFIG, data_dir=str(self.data_dir), **settings)
         self.thread = Writer()
         backups = BackupEnvironment(
-            target=self.target, run_in_thread=self.thread, wall_clock=self.wall_clock.seconds, files=self.disk
+            target=self.target,
+            keys=load_keys(config.backup_key_file),
+            run_in_thread=self.thread,
+            wall_clock=self.wall_clock.seconds,
+            files=self.disk,
         )
         self.disk_member = DiskMember(
             self.disk,

@@ -170,7 +170,7 @@ class MissingWritesTests(RecordingCase):
     def check(self, revision=501, cluster_id="c", member_id="1", term=3, is_sole_voter=True):
         self.member.cluster_id, self.member.clustering.peer_ids = 12, lambda: [2]
         self.member.node.raft = Mock(term=3, is_sole_voter=is_sole_voter)
-        check = MissingWritesCheck(self.member, "/backups")
+        check = MissingWritesCheck(self.member, "/backups", key_file="")
         self.loop.on_raft_entry[-1](Entry(term, 1001))
         check.compare(
             [

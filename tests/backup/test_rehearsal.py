@@ -87,7 +87,7 @@ class RehearsalTests(BackupCase):
         config = replace(
             CONFIG, restore_if_empty="latest", initial_cluster_state="auto", initial_cluster=seeds
         )
-        environment, connected = Mock(run_in_thread=execute), {}
+        environment, connected = Mock(run_in_thread=execute, keys=None), {}
         environment.call_in_child_process.return_value = TargetListing(
             ChainStatus.INTACT, TargetFacts(), {"a": 1}
         )

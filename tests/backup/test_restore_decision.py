@@ -157,6 +157,18 @@ TABLE = {
         given(PARENT, history("attempt", has_had_snapshot=False, last_activity_ms=HOUR_MS)),
         Reason.NO_SNAPSHOT,
     ),
+    "a_missing_key_never_selects_the_parent": (
+        given(PARENT, replace(CHILD, missing_key="no key")),
+        Reason.MISSING_KEY,
+    ),
+    "it_also_hides_whether_a_child_took_writes": (
+        given(PARENT, replace(YOUNG_CHILD, missing_key="no key")),
+        Reason.MISSING_KEY,
+    ),
+    "the_keys_of_replaced_and_foreign_histories_are_not_needed": (
+        given(replace(PARENT, missing_key="no key"), replace(FOREIGN, missing_key="no key"), CHILD),
+        CHILD,
+    ),
     "damage_in_the_newest_history_waits": (given(PARENT, replace(CHILD, damage="bad")), Reason.DAMAGED),
     "damage_in_a_replaced_history_does_not": (given(replace(PARENT, damage="bad"), CHILD), CHILD),
     "nor_does_its_unreadable_record": (

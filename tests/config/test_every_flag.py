@@ -43,6 +43,7 @@ REQUIRED_FLAGS = {
     **{cert: {key: "k"} for cert, key in KEY_FLAG_BY_CERT_FLAG.items()},
     **{key: {cert: "c"} for cert, key in KEY_FLAG_BY_CERT_FLAG.items()},
     "restore-if-empty": {"backup-to": "a"},
+    "backup-key-file": {"backup-to": "a"},
     "client-cert-auth": {"trusted-ca-file": "a"},
     "peer-client-cert-auth": {"peer-trusted-ca-file": "a"},
     "client-crl-file": {"trusted-ca-file": "a"},

@@ -29,6 +29,7 @@ OTHER_VALUES = (
     *("extraVolumes[0].name=keys", "extraVolumes[0].secret.secretName=keys"),
     *("extraVolumeMounts[0].name=keys", "extraVolumeMounts[0].mountPath=/keys"),
     *("serviceAccount.create=true", "serviceAccount.name=s3", "serviceAccount.annotations.role=arn"),
+    "backup.keySecret=backup-keys",
     "topologySpreadConstraints[0].maxSkew=1",
     "topologySpreadConstraints[0].topologyKey=zone",
     "topologySpreadConstraints[0].whenUnsatisfiable=DoNotSchedule",
@@ -81,6 +82,7 @@ class ValueTests(SynchronousTestCase):
             ["backup.s3=/var/backups"],
             ["backup.s3=s3://bucket", "backup.claim=backups"],
             ["backup.restoreIfEmpty=true"],
+            ["backup.keySecret=keys"],
             ["backup.restoreIfEmpty=5m", "backup.claim=backups"],
             ["backup.restoreIfEmpty=", "backup.claim=backups"],
             ["fullnameOverride=my.etcd"],
@@ -105,6 +107,13 @@ class ValueTests(SynchronousTestCase):
     def test_empty_extra_arguments_add_nothing(self) -> None:
         for value in ("{}", "null"):
             self.assertEqual(pod_template(), pod_template(f"extraArgs={value}"))
+
+    def test_key_secret_is_mounted_where_the_flag_points(self) -> None:
+        pod = pod_template("backup.claim=backups", "backup.keySecret=mine")["spec"]
+        [volume] = [one for one in pod["volumes"] if one.get("secret", {}).get("secretName") == "mine"]
+        [mount] = [one for one in pod["containers"][0]["volumeMounts"] if one["name"] == volume["name"]]
+        self.assertIn(f"--backup-key-file={mount['mountPath']}/keys.txt", pod["containers"][0]["command"])
+        self.assertNotIn("backup-key", render("backup.claim=backups"))
 
     def test_scaling_restarts_no_pod(self) -> None:
         self.assertEqual(pod_template(), pod_template("replicas=5"))

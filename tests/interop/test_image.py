@@ -142,7 +142,7 @@ class EntryPointTests(ContainerCase):
 
     def test_image_keeps_what_tracing_and_s3_with_a_role_need(self) -> None:
         program = """if True:
-            import boto3, twistedetcd.api.interceptors.spans
+            import boto3, pyrage, twistedetcd.api.interceptors.spans
             for service in ("s3", "sts", "sso", "sso-oidc"):
                 boto3.client(service, "us-east-1", aws_access_key_id="id", aws_secret_access_key="key")
             print("loaded")

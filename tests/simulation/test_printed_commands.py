@@ -24,6 +24,7 @@ from twistedetcd.cli.commands import find_command
 from twistedetcd.cli.ctl.commands import CTL_TOOL
 from twistedetcd.pb.rpc_pb2 import PutRequest
 from twistedetcd.testing.simulation.auto.forks import recover
+from twistedetcd.testing.simulation.auto.key_files import NEW_KEY_FILE
 from twistedetcd.testing.simulation.auto.restore_operator import CAUSE_PATTERNS
 from twistedetcd.testing.simulation.auto.shell import find_commands, run_command
 from twistedetcd.testing.simulation.backups.target import MemoryTarget
@@ -35,12 +36,14 @@ class AdviceScenario(RestoreScenario):
     """Begins with a history that has the key ``kept``, and whose timeline is ``first``."""
 
     members = 1
+    key_file = ""
 
     def setUp(self):
         super().setUp()
         self.patch(rehearsal, "REHEARSAL_INTERVAL_SECONDS", 20.0)
         self.world.on_assembled.remove(self.backups._check_beginning)  # It forbids the mistakes made here.
         self.issued_revision = 0
+        self.configure(backup_key_file=self.key_file)
         self.start()
         self.first = self.write(b"kept")
 
@@ -251,7 +254,7 @@ class WaitTests(AdviceScenario):
         self.paste(*(one for one in find_commands(self.read_wait(Reason.DAMAGED)) if self.first in one))
         self.assert_safe(b"kept")
 
-    def test_unlinked_snapshot_ends_with_a_restore_of_that_file(self):
+    def lose_all_but_snapshots(self):
         Deferred.fromCoroutine(self.assembly(self.machine).backups.take_snapshot())
         self.run_for(3)
         self.configure(backup_to=str(Path(self.mktemp()).absolute() / "with space"))
@@ -264,7 +267,26 @@ class WaitTests(AdviceScenario):
             path.write_bytes(content)
         text = self.read_wait(Reason.UNLINKED_SNAPSHOT)
         self.machine.wipe()
-        self.paste(*find_commands(text))
+        return text
+
+    def test_unlinked_snapshot_ends_with_a_restore_of_that_file(self):
+        self.paste(*find_commands(self.lose_all_but_snapshots()))
+        self.assert_safe(b"kept")
+
+    def lose_all_and_the_newest_key(self):
+        self.restart(backup_key_file=NEW_KEY_FILE)
+        self.write(b"later")
+        self.configure(backup_key_file=self.key_file)
+        self.lose_all()
+        return self.read_wait(Reason.MISSING_KEY)
+
+    def test_missing_key_ends_with_that_key(self):
+        self.assertIn("restart this member with that key", self.lose_all_and_the_newest_key())
+        self.restart(backup_key_file=NEW_KEY_FILE)
+        self.assert_safe(b"kept", b"later")
+
+    def test_missing_key_that_is_lost_ends_with_a_manual_restore_of_a_readable_timeline(self):
+        self.restore_by_hand(self.lose_all_and_the_newest_key(), self.first)
         self.assert_safe(b"kept")
 
     def test_no_snapshot_ends_with_the_parent(self):

@@ -5,11 +5,20 @@ from dataclasses import replace
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.interop.servers import if_long
-from twistedetcd.backup import rehearsal, restore_advice, restore_decision, survey
+from twistedetcd.backup import (
+    catalog,
+    listings,
+    planning,
+    restore_advice,
+    restore_decision,
+    survey,
+)
+from twistedetcd.backup.encryption import target as encrypted_target
 from twistedetcd.backup.restore_decision import HistoryFacts, Reason, TargetFacts
 from twistedetcd.backup.survey import Survey
 from twistedetcd.startup.restoring import automatic, staging
 from twistedetcd.testing.simulate import describe
+from twistedetcd.testing.simulation.auto import total_losses
 from twistedetcd.testing.simulation.auto.scenario import run_with_total_losses
 from twistedetcd.testing.simulation.auto.total_losses import DISASTERS
 
@@ -48,6 +57,31 @@ class DeliberateBugTests(SynchronousTestCase):
 
     def assert_detected(self, disaster, text):
         self.assertIn(text, find_broken(seeds_of(disaster)))
+
+    def always_change_key(self, name):
+        self.patch(total_losses, "KEY_CHANGE_PROBABILITY", 1.0)
+        self.patch(total_losses, "KEY_CHANGES", {name: total_losses.KEY_CHANGES[name]})
+
+    def test_restoring_an_older_plain_state_without_the_key_is_detected(self):
+        def plan_readable(history, point, warn):
+            readable = [one for one in history.timelines if not one.timeline.missing_key]
+            return planning.plan_restores(
+                history._replace(timelines=readable or history.timelines), point, warn
+            )
+
+        self.always_change_key("lost_key")
+        self.patch(survey, "plan_restores", plan_readable)
+        self.assert_detected("ordinary", "restored neither the requested point nor a recent")
+
+    def test_expiring_an_unreadable_timeline_is_detected(self):
+        self.always_change_key("replaced_key")
+        self.patch(catalog.Timeline, "missing_key", "")
+        results = (find_broken([seed]) for seed in seeds_of("ordinary"))
+        self.assertTrue(any("deletes a file whose key it lacks" in text for text in results))
+
+    def test_uploading_plain_segments_is_detected(self):
+        self.patch(encrypted_target, "ENCRYPTED_SUFFIXES", (".db",))
+        self.assert_detected("ordinary", "uploads plain data")
 
     def test_skipping_writes_without_a_snapshot_is_detected(self):
         self.remove_rows(Reason.NO_SNAPSHOT)
@@ -106,5 +140,5 @@ class DeliberateBugTests(SynchronousTestCase):
         def survey_latest(config, target, timelines):
             return survey.survey_timelines(replace(config, restore_if_empty="latest"), target, timelines)
 
-        self.patch(rehearsal, "survey_timelines", survey_latest)
+        self.patch(listings, "survey_timelines", survey_latest)
         self.assert_detected("point", "the outcome is point_unavailable, but the rehearsal predicted ''")

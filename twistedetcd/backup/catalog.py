@@ -17,18 +17,20 @@ from hashlib import sha256
 from itertools import pairwise
 
 from twistedetcd.backup.names import (
+    AGE_MAGIC,
     CHECKSUM_SUFFIX,
     FORMAT_1_POINTER_FILE,
     SegmentFile,
     SnapshotFile,
+    parse_key_id,
     parse_record_names,
     parse_segment_names,
     parse_snapshot_names,
 )
 from twistedetcd.backup.records import HistoryRecord, read_record
 from twistedetcd.backup.segments import Segment, decode_segment
-from twistedetcd.backup.targets import Target
-from twistedetcd.errors import BackupError
+from twistedetcd.backup.targets import Target, key_ids_of
+from twistedetcd.errors import BackupError, BackupKeyError
 from twistedetcd.raft.types import Entry
 
 
@@ -48,6 +50,7 @@ class Timeline:
         segments: The segments of this path, oldest first, beginning with those of format 1.
         last_index: The highest log index in any of them.
         record_names: The files with history records, oldest first.
+        key_id: The key that encrypts its snapshots and segments; empty if they are plain.
         is_copy: Whether `find_timelines` found its ID elsewhere, or its cluster nearer to the root.
     """
 
@@ -58,6 +61,7 @@ class Timeline:
         self.directory = directory
         self.id = directory.rstrip("/").rpartition("/")[2] or "."
         self.cluster_id, self.member_id = ["-", "-", *directory.split("/")[:-2]][-2:]
+        self.key_id = parse_key_id(directory)
         self.file_names = set(names)
         self.record_names = parse_record_names(self.file_names)
         self.is_copy = False
@@ -84,6 +88,15 @@ class Timeline:
         """The directory that the writer had as its target; ``None`` if the source is below that."""
         parts = self.directory.split("/")[:-1]
         return "".join(f"{part}/" for part in parts[:-3]) if len(parts) >= 3 else None
+
+    @property
+    def missing_key(self) -> str:
+        """Says which key the reader lacks; empty if it can read the snapshots and segments."""
+        key_ids = key_ids_of(self._backup_target)
+        if not self.key_id or self.key_id in key_ids:
+            return ""
+        cause = "which is not in the key file" if key_ids else "but no key file was given"
+        return f"timeline {self.id} is encrypted with the key {self.key_id}, {cause}"
 
     @property
     def present_snapshots(self) -> list[SnapshotFile]:
@@ -202,8 +215,16 @@ class Timeline:
             return read_record(self._backup_target, self.directory + name)
 
     def _read_file(self, name: str) -> Iterator[bytes]:
+        if self.missing_key:
+            raise BackupKeyError(self.missing_key)
         with self._naming_errors(name):
-            yield from self._backup_target.read(self.directory + name)
+            chunks = self._backup_target.read(self.directory + name)
+            if (first := next(chunks, b"")).startswith(
+                AGE_MAGIC
+            ):  # The directory was renamed, or is the source.
+                raise BackupKeyError(f"{self.directory}{name} is encrypted, but no key file was given")
+            yield first
+            yield from chunks
 
     @contextmanager
     def _naming_errors(self, name: str) -> Iterator[None]:

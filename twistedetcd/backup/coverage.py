@@ -12,7 +12,7 @@ from twistedetcd.backup.catalog import Timeline
 from twistedetcd.backup.names import SegmentFile, SnapshotFile
 from twistedetcd.backup.records import HistoryRecord
 from twistedetcd.backup.time_spans import TimeSpan
-from twistedetcd.errors import BackupError
+from twistedetcd.errors import BackupError, BackupKeyError
 from twistedetcd.server.revision_times import SAMPLE_INTERVAL_SECONDS, SAMPLE_RESOLUTION_MS
 
 UNIX_EPOCH = datetime.fromtimestamp(0, UTC)
@@ -67,6 +67,11 @@ class Coverage:
         self.timeline = timeline
         self._warn = warn
 
+    def _report_unusable(self, error: BackupError) -> None:
+        # A key that the listing shows to be missing is no damage, and the callers report it once.
+        if not (isinstance(error, BackupKeyError) and self.timeline.missing_key):
+            self._warn(str(error))
+
     @cached_property
     def records(self) -> list[HistoryRecord]:
         """The intact history records, oldest first."""
@@ -75,14 +80,16 @@ class Coverage:
             try:
                 records.append(self.timeline.read_record(name))
             except BackupError as error:
-                self._warn(str(error))
+                self._report_unusable(error)
         return records
 
     @property
     def window_seconds(self) -> float:
         """The retention window that the writer recorded last; 0 if that is unknown."""
-        is_known = self.records and len(self.records) == len(self.timeline.record_names)
-        return self.records[-1].window_seconds if is_known else 0
+        if not self.records or len(self.records) < len(self.timeline.record_names):
+            return 0
+        newest = self.records[-1]
+        return newest.encrypted_window_seconds if self.timeline.key_id else newest.window_seconds
 
     @property
     def last_activity_ms(self) -> int:
@@ -154,7 +161,7 @@ class Coverage:
         try:
             segment = self.timeline.read_segment(file)
         except BackupError as error:
-            self._warn(str(error))
+            self._report_unusable(error)
             return None
         return segment.revision, segment.times_ms[-1]
 
@@ -177,7 +184,7 @@ class Coverage:
                 try:
                     yield from self.timeline.read_segment(file).time_spans
                 except BackupError as error:
-                    self._warn(str(error))
+                    self._report_unusable(error)
 
     def _periods_between(self, previous: DatedPeriod, span: TimeSpan) -> Iterator[DatedPeriod]:
         """Yield what is known about a time in which the member was down, cut off or lagging."""
@@ -218,7 +225,7 @@ class Coverage:
                     for _, time_ms in self.timeline.read_entries(first_index - 1, first_index):
                         yield max(time_ms, period.start_ms), period.end_ms
                 except BackupError as error:
-                    self._warn(str(error))
+                    self._report_unusable(error)
 
     @cached_property
     def ambiguous_times(self) -> list[Interval]:

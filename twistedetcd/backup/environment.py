@@ -10,12 +10,15 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from io import BufferedRandom
 from tempfile import TemporaryFile, gettempdir
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from twistedetcd.backup.targets import Target
 from twistedetcd.files.local import LOCAL_FILES
 from twistedetcd.files.space import require_free_space
 from twistedetcd.interfaces import IFiles, RunInThread
+
+if TYPE_CHECKING:
+    from twistedetcd.backup.encryption.keys import BackupKeys
 
 RESERVED_DISK_BYTES = 128 * 1024 * 1024  # disk space that a staged snapshot must leave for the WAL
 
@@ -32,6 +35,8 @@ class BackupEnvironment:
     """The storage, threads, clock and randomness of a member's backups."""
 
     target: Target
+    keys: BackupKeys | None = None
+    """The service adds their encryption to the target."""
     run_in_thread: RunInThread
     """Runs blocking work concurrently.  Cancelling the result must abandon the work."""
     call_in_child_process: Callable[[Callable[[], Any]], Any] = operator.call

@@ -25,11 +25,13 @@ class HistoryRecorder:
         self, namer: HistoryNamer, config: Config, environment: BackupEnvironment, writer: TimelineWriter
     ) -> None:
         self._namer, self._environment, self.writer = namer, environment, writer
+        window_seconds = RetentionPolicy(config.backup_interval_seconds, config.backup_keep).window_seconds
         self._settings = HistoryRecord(
             "",
             config.initial_cluster_token,
             config.configured_seed_urls,
-            window_seconds=RetentionPolicy(config.backup_interval_seconds, config.backup_keep).window_seconds,
+            window_seconds=0 if environment.keys else window_seconds,
+            encrypted_window_seconds=window_seconds if environment.keys else 0,
         )
 
     @property

@@ -20,8 +20,8 @@ class MissingWritesCheck:
 
     _log = Logger()
 
-    def __init__(self, member: EtcdServer, location: str) -> None:
-        self._member, self._location = member, location
+    def __init__(self, member: EtcdServer, location: str, key_file: str) -> None:
+        self._member, self._location, self._key_file = member, location, key_file
         self._start_revision: int | None = None
         """The revision before any new write, if this member has started as the only voter."""
         self._message, self._found_at = "", -inf
@@ -43,7 +43,7 @@ class MissingWritesCheck:
                 self._log.warn,
                 "the backup target has later revisions than this cluster; if the cluster has lost its data, "
                 "stop it and restore that timeline",
-                command=format_backup_command("list", self._location),
+                command=format_backup_command("list", self._location, self._key_file),
                 timeline=latest_first[0].id,
                 backup_revision=latest_first[0].highest_revision,
                 revision=member.store.revision,
@@ -58,7 +58,7 @@ class MissingWritesCheck:
             self._message = (
                 f"The cluster has lost writes: it continued from revision {start}, but its backup had "
                 f"reached {earlier.highest_revision}. If you need them, get them with "
-                f"`{format_backup_command('restore', self._location, *flags)}`."
+                f"`{format_backup_command('restore', self._location, self._key_file, *flags)}`."
             )
 
     def warnings(self, age_seconds_max: float) -> Iterator[MemberWarning]:

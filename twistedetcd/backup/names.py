@@ -18,6 +18,11 @@ UPLOAD_CHECK_PREFIX = "upload-check-"
 """A file that tests a store.  It outlasts the test only after a crash or a failed request."""
 DIGEST_LENGTH = 16
 NO_PREDECESSOR = "0" * DIGEST_LENGTH
+AGE_MAGIC = b"age-encryption.org/"
+"""The start of an encrypted file.  Its name is that of a plain one."""
+KEY_ID_LENGTH = 16
+"""A key's ID is the start of its public key, by which an operator finds it in the key file."""
+KEY_ID_PATTERN = f"age1[0-9a-z]{{{KEY_ID_LENGTH - 4}}}"
 
 _INDEX, _NUMBER, _DIGEST = "([0-9]{20})", "(0|[1-9][0-9]{0,18})", f"([0-9a-f]{{{DIGEST_LENGTH}}})"
 _TIME = "(0|[1-9][0-9]{0,13})"
@@ -97,6 +102,12 @@ class SegmentFile(NamedTuple):
         hashed = sha256(f"{self._name_without_digest}\n".encode())
         hashed.update(content)
         return hashed.hexdigest()[:DIGEST_LENGTH]
+
+
+def parse_key_id(timeline: str) -> str:
+    """Return the key that a timeline's ID or directory names; empty if it is not encrypted."""
+    match = re.search(f"-({KEY_ID_PATTERN})/?$", timeline)
+    return match[1] if match else ""
 
 
 def segment_name_prefix(sequence: int) -> str:

@@ -17,7 +17,7 @@ from twistedetcd.backup.histories import BackupHistory
 from twistedetcd.backup.names import SnapshotFile
 from twistedetcd.backup.replay import ReplayGoal
 from twistedetcd.backup.time_spans import state_change_kind
-from twistedetcd.errors import BackupError
+from twistedetcd.errors import BackupError, BackupKeyError
 
 END_DIFFERENCE_MS_MAX = 30_000
 """The timelines of members that were lost together end at most this far apart."""
@@ -67,10 +67,11 @@ def plan_restores(
         warn: Receives the limits of the result.
 
     Raises:
+        BackupKeyError: Only a timeline whose key is missing may have the point.
         BackupError: No timeline can give the point.
     """
     options, errors = [], []
-    for coverage in history.timelines:
+    for coverage in (one for one in history.timelines if not one.timeline.missing_key):
         warnings: list[str] = []
         try:
             options.append(_Option(coverage, plan_restore(coverage, point, warnings.append), warnings))
@@ -79,6 +80,8 @@ def plan_restores(
     exact = [one for one in options if not _lacks_changes(history, one.plan)]
     # A member's own clock dates a state more accurately than the leader's samples.
     exact.sort(key=lambda one: (len(one.warnings), one.plan.goal.revision != inf))
+    if not exact:
+        _require_keys(history, options, [text for _, text in errors])
     usable = exact or _best_incomplete_option(history, point, options)
     if not usable:
         errors += [(one.coverage, _describe_early_end(one.coverage)) for one in options]
@@ -89,6 +92,15 @@ def plan_restores(
     for text in usable[0].warnings:
         warn(text)
     return [(one.coverage, one.plan) for one in usable if len(one.warnings) == len(usable[0].warnings)]
+
+
+def _require_keys(history: BackupHistory, incomplete: Sequence[_Option], errors: Sequence[str]) -> None:
+    """Raise `BackupKeyError` if another key may give a better result than the readable timelines have."""
+    reached_index = max((one.plan.goal.last_index for one in incomplete), default=-1)
+    for timeline in (one.timeline for one in history.timelines):
+        if timeline.missing_key and timeline.last_index > reached_index:
+            others = f" (without that timeline, {errors[0]})" if errors else ""
+            raise BackupKeyError(timeline.missing_key + others)
 
 
 def _lacks_changes(history: BackupHistory, plan: RestorePlan) -> bool:

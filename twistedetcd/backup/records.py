@@ -23,6 +23,7 @@ and the kept timeline.  With the kept history's own ID, release 0.5.0 would take
 """
 _PRUNED_PREFIX = "pruned-"
 """``backup prune`` writes a record of no cluster, whose ID is this prefix and the revision to preserve."""
+_OPTIONAL_FIELDS = ("upload_counts", "encrypted_window_seconds")
 
 
 class HistoryRecord(NamedTuple):
@@ -38,6 +39,8 @@ class HistoryRecord(NamedTuple):
         time_ms: When this was recorded.
         window_seconds: The member's ``--backup-interval`` times its ``--backup-keep``; 0 if unknown.
         upload_counts: For an automatic restore, each timeline of its ancestors with its number of segments.
+        encrypted_window_seconds: Replaces ``window_seconds`` in an encrypted timeline.  Earlier releases
+            cannot read such a timeline, and their retention spares one whose window is unknown.
     """
 
     history_id: str
@@ -48,6 +51,7 @@ class HistoryRecord(NamedTuple):
     time_ms: int = 0
     window_seconds: float = 0
     upload_counts: tuple[tuple[str, int], ...] = ()
+    encrypted_window_seconds: float = 0
 
     @property
     def kept_timeline_id(self) -> str:
@@ -117,7 +121,7 @@ def _find_keep_records(target: Target, owner: HistoryRecord) -> list[str]:
 
 def write_record(target: Target, path_prefix: str, record: HistoryRecord) -> None:
     """Write a record to a file whose path is a prefix and the record's digest."""
-    fields = {name: one for name, one in record._asdict().items() if one or name != "upload_counts"}
+    fields = {name: one for name, one in record._asdict().items() if one or name not in _OPTIONAL_FIELDS}
     content = json.dumps(fields).encode() + b"\n"
     target.write(f"{path_prefix}-{sha256(content).hexdigest()[:DIGEST_LENGTH]}.json", BytesIO(content))
 

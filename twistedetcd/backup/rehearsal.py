@@ -38,6 +38,11 @@ _HISTORY_SUBJECTS = frozenset(("replaced", "revisions", "rehearsal"))
 """These findings confirm each other, because a replaced history becomes a rival as its member uploads."""
 
 _PREFIX = "The cluster would not restore itself after a total loss"
+_ADD_KEY = "Restart this member with that key in --backup-key-file"
+_UNREADABLE_TIMELINE = (
+    "This member can neither restore nor expire a part of the backup: {cause}. {step}. If the key is lost "
+    "for good, remove the directory of that timeline from the target."
+)
 _FORGOTTEN_POINT = (
     "This member runs with --restore-if-empty={point}, so a total loss would return to that point and drop "
     "all later writes. Restart the members with --restore-if-empty=latest."
@@ -66,6 +71,8 @@ def rehearse(config: Config, target: TargetFacts, local: History, revision: int)
         return
     yield from _rehearse_loss(config, target, local)  # first, because it has the way back to another history
     own = [one for one in target.histories if local.id in one.ids]
+    if unreadable := [text for one in own for text in one.unreadable_timelines]:
+        yield "key", _UNREADABLE_TIMELINE.format(cause=min(unreadable), step=_ADD_KEY)
     issued = max((one.highest_revision for one in others), default=0)
     if issued > max([revision, *(one.highest_revision for one in own)]):  # This member may only be lagging.
         recovery = describe_recovery(config, target.highest_revision)
@@ -92,11 +99,14 @@ def _rehearse_loss(config: Config, target: TargetFacts, local: History) -> Itera
     if reason is Reason.UNREACHABLE:
         step = "Allow this member to list and read the whole target"
     elif reason is Reason.DAMAGED and (not own or own[0].damage or local.id in target.damaged_restores):
+        command = format_backup_command("verify", config.backup_to, config.backup_key_file)
         step = (
-            f"Run `{format_backup_command('verify', config.backup_to)}`. If no member uses the damaged "
+            f"Run `{command}`. If no member uses the damaged "
             "timeline, prune it. Otherwise replace the file with a copy, or to begin a new history, "
             + describe_recovery(config, target.highest_revision)
         )
+    elif reason is Reason.MISSING_KEY:
+        step = _ADD_KEY
     elif reason is Reason.UNLINKED_SNAPSHOT:
         # Deleting the file would also delete the evidence of its revision.
         recovery = describe_recovery(config, target.highest_revision)
@@ -108,7 +118,7 @@ def _rehearse_loss(config: Config, target: TargetFacts, local: History) -> Itera
     elif reason is Reason.POINT_UNAVAILABLE:
         step = "Restart the members with --restore-if-empty=latest, or if they have it, take a new snapshot"
     else:
-        step = f"See `{format_backup_command('list', config.backup_to)}`"
+        step = f"See `{format_backup_command('list', config.backup_to, config.backup_key_file)}`"
     yield "rehearsal", f"{_PREFIX}: {cause}. {step}."
 
 
@@ -150,6 +160,8 @@ class Rehearsal:
             findings.update(self._check_seed_uploads(listing.uploads_by_member))
         except OSError as error:
             facts = TargetFacts(error=str(error))
+        if environment.keys and (problem := await environment.run_in_thread(environment.keys.check_file)):
+            findings["key_file"] = f"{_PREFIX}: {problem}. Put the key back before this member stops."
         if may_lack_snapshot:
             young = [one for one in facts.histories if local.id in one.ids and not one.has_had_snapshot]
             histories = [

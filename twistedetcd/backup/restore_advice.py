@@ -7,6 +7,7 @@ import shlex
 from collections.abc import Mapping, Sequence
 
 from twistedetcd.backup.coverage import format_time
+from twistedetcd.backup.names import parse_key_id
 from twistedetcd.backup.records import KEEP_PREFIX
 from twistedetcd.backup.restore_decision import (
     LATEST,
@@ -60,6 +61,8 @@ def describe_cause(config: Config, situation: Situation, reason: Reason) -> str:
             return "one of several histories of this cluster was kept, but it is gone or was replaced too"
         case Reason.SEVERAL_HISTORIES:
             return "the target has several histories of this cluster, and none replaces the others"
+        case Reason.MISSING_KEY:
+            return it.missing_key
         case Reason.NO_SNAPSHOT:
             return f"timeline {it.unfinished[0].timeline_ids[0]} took writes, but has no verified snapshot"
         case Reason.OTHER_BACKUPS if (
@@ -111,10 +114,14 @@ def _describe_step(config: Config, situation: Situation, reason: Reason) -> str:
             path, download = posixpath.join(config.backup_to, snapshot.path), ""
             if config.backup_to.startswith("s3://"):
                 path, download = posixpath.basename(path), ", download the file"
+            decrypt = ""
+            if parse_key_id(posixpath.dirname(snapshot.path)):
+                words = ["age", "-d", "-i", config.backup_key_file or "KEY_FILE", "-o", "decrypted.db", path]
+                path, decrypt = "decrypted.db", f"`{shlex.join(words)}` and "
             command = _format_command(["snapshot", "restore", path], _new_member_flags(config, revision))
             return (
                 "finish the copy; or to lose any later write, stop this member, empty "
-                f"{config.data_dir}{download} and run `{command}`"
+                f"{config.data_dir}{download} and run {decrypt}`{command}`"
             )
         case Reason.POINTS_DIFFER:
             return "restart the seeds with the same value"
@@ -122,10 +129,15 @@ def _describe_step(config: Config, situation: Situation, reason: Reason) -> str:
             return describe_choice(config, situation)
         case Reason.DAMAGED if _is_choice_damaged(situation):
             return describe_choice(config, situation)
+        case Reason.MISSING_KEY:
+            step = "restart this member with that key in --backup-key-file. If the key is lost for good"
+            if any(one.is_ours and one.has_readable_snapshot for one in situation.target.histories):
+                return f"{step}, only the timelines that do not need it are left; {by_hand}"
+            return f"{step}, so is the backup; for an empty cluster, give all seeds a new --backup-to"
         case Reason.NO_SNAPSHOT if situation.candidates:
             return (
                 f"to lose those writes and restore its parent, which {describe_extent(situation.chosen)}, "
-                f"run `{format_keep_command(config.backup_to, situation.chosen)}`, and this member continues"
+                f"run `{format_keep_command(config, situation.chosen)}`, and this member continues"
             )
         case Reason.NO_SNAPSHOT | Reason.OTHER_BACKUPS:
             step = "for an empty cluster, start all seeds once without --restore-if-empty"
@@ -192,7 +204,7 @@ def describe_choice(config: Config, loss: Situation, local_id: str = "") -> str:
         return describe_manual_restore(config, loss.target.highest_revision)
     steps = [] if local_id else ["this member has no data, and restores the history that you keep"]
     for one in sorted(choices, key=lambda one: (local_id in one.ids, -one.highest_revision)):
-        extent, command = describe_extent(one), format_keep_command(config.backup_to, one)
+        extent, command = describe_extent(one), format_keep_command(config, one)
         if not local_id:
             steps.append(f"For the one that {extent}, run `{command}`")
         elif local_id in one.ids:
@@ -215,7 +227,7 @@ def describe_revival(config: Config, situation: Situation) -> str:
     if (history := next(own, None)) is None:
         recovery = describe_recovery(config, target.highest_revision)
         return f"{recovery}; once it serves, keep its new timeline, as its backup warning then says"
-    return describe_recovery(config, target.highest_revision, format_keep_command(config.backup_to, history))
+    return describe_recovery(config, target.highest_revision, format_keep_command(config, history))
 
 
 def describe_recovery(config: Config, highest_revision: int, first_command: str = "") -> str:
@@ -226,14 +238,17 @@ def describe_recovery(config: Config, highest_revision: int, first_command: str 
     return f"stop all members, run {first}`{command}` on one, and move the data of the others aside"
 
 
-def format_keep_command(location: str, history: HistoryFacts) -> str:
+def format_keep_command(config: Config, history: HistoryFacts) -> str:
     """Return the shell command that chooses one of this cluster's histories."""
-    return format_backup_command("keep", location, f"--timeline={history.our_timeline_id}")
+    return format_backup_command(
+        "keep", config.backup_to, config.backup_key_file, f"--timeline={history.our_timeline_id}"
+    )
 
 
-def format_backup_command(name: str, location: str, *flags: str) -> str:
+def format_backup_command(name: str, location: str, key_file: str, *flags: str) -> str:
     """Return a ``twistedetcdutl backup`` command, quoted for a shell."""
-    return shlex.join(["twistedetcdutl", "backup", name, location, *flags])
+    key_flags = [f"--key-file={key_file}"] if key_file else []
+    return shlex.join(["twistedetcdutl", "backup", name, location, *key_flags, *flags])
 
 
 def _format_data_paths(config: Config) -> str:
@@ -242,7 +257,7 @@ def _format_data_paths(config: Config) -> str:
 
 def describe_manual_restore(config: Config, highest_revision: int) -> str:
     """Return the steps that restore this member by hand, as a cluster of one above ``highest_revision``."""
-    listing = format_backup_command("list", config.backup_to)
+    listing = format_backup_command("list", config.backup_to, config.backup_key_file)
     return (
         f"to restore by hand, stop this member, empty {config.data_dir}, choose a timeline with "
         f"`{listing}`, and run `{_format_restore_command(config, highest_revision)}` with its ID; "
@@ -252,7 +267,12 @@ def describe_manual_restore(config: Config, highest_revision: int) -> str:
 
 def _format_restore_command(config: Config, highest_revision: int) -> str:
     point = "" if config.restore_if_empty == LATEST else config.restore_if_empty
-    flags = {"timeline": "ID", "to": point, **_new_member_flags(config, highest_revision)}
+    flags = {
+        "key-file": config.backup_key_file,
+        "timeline": "ID",
+        "to": point,
+        **_new_member_flags(config, highest_revision),
+    }
     return _format_command(["backup", "restore", config.backup_to], flags)
 
 

@@ -5,7 +5,7 @@ Invariants:
 
 1. No empty cluster forms beside a backup, or while the target cannot be listed.
 2. A restore gives the requested point of the only history that nothing has replaced.  If there are two, or
-   if that one is damaged, the member waits.  It never falls back to an older history.
+   if that one is damaged or its key is missing, the member waits.  It never falls back to an older history.
 3. Only a descendant or ``backup keep`` replaces a history, and only as it was then.  A history that uploads
    afterwards is a rival again.
 4. A member does not start on a history that an automatic restore or ``backup keep`` has replaced, provided
@@ -65,6 +65,11 @@ class HistoryFacts:
     damage: str = ""
     """Names a file that could not be read."""
     has_damaged_record: bool = False
+    unreadable_timelines: tuple[str, ...] = ()
+    """For each timeline whose key this member lacks, a text that says so."""
+    has_readable_snapshot: bool = False
+    missing_key: str = ""
+    """One of those texts, unless the other timelines give exactly the requested point."""
     obstacle: str = ""
     """Why it cannot give the requested point."""
 
@@ -272,6 +277,11 @@ class Situation:
             if not self.candidates or one.descends_from(self.chosen) or not self._is_before_chosen(one)
         ]
 
+    @cached_property
+    def missing_key(self) -> str:
+        """Names a key that the restore needs.  The keys of replaced histories do not matter."""
+        return next(filter(None, (one.missing_key for one in (*self.candidates, *self.unfinished))), "")
+
     def _is_before_chosen(self, history: HistoryFacts) -> bool:
         start = self.chosen.start
         assert start is not None, "a record has shown that it is ours"
@@ -321,6 +331,7 @@ class Reason(StrEnum):
     DAMAGED = auto()
     UNLINKED_SNAPSHOT = auto()
     SEVERAL_HISTORIES = auto()
+    MISSING_KEY = auto()
     NO_SNAPSHOT = auto()
     OTHER_BACKUPS = auto()
     POINT_WITHOUT_BACKUP = auto()
@@ -363,6 +374,7 @@ ROWS_WITHOUT_DATA: Sequence[Row] = (
     (lambda it: it.unlinked_snapshot, _wait(Reason.UNLINKED_SNAPSHOT)),
     # Histories that replace each other leave no candidate.
     (lambda it: it.restorable and len(it.candidates) != 1, _wait(Reason.SEVERAL_HISTORIES)),
+    (lambda it: it.missing_key, _wait(Reason.MISSING_KEY)),
     (lambda it: it.unfinished, _wait(Reason.NO_SNAPSHOT)),
     (lambda it: not it.restorable and _has_other_backups(it.target), _wait(Reason.OTHER_BACKUPS)),
     (lambda it: not it.restorable and it.point != LATEST, _wait(Reason.POINT_WITHOUT_BACKUP)),

@@ -100,7 +100,7 @@ def expired_timelines(
     """
     for coverage in history.timelines:
         timeline = coverage.timeline
-        if timeline.directory == own.timeline.directory or timeline.is_copy:
+        if timeline.directory == own.timeline.directory or timeline.is_copy or timeline.missing_key:
             continue
         window_ms = 1000 * max(own.window_seconds, coverage.window_seconds)
         is_old = (

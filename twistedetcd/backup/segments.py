@@ -72,7 +72,7 @@ def last_request_fingerprint(entries: Sequence[Entry]) -> RequestFingerprint | N
     return None
 
 
-def encode_segment(segment: Segment) -> bytes:
+def encode_segment(segment: Segment, salt: str = "") -> bytes:
     """Return a segment's file content.  Logins become empty entries, because they hold live tokens."""
     entries, size = segment.entries, len(segment.entries)
     payloads = [
@@ -86,6 +86,8 @@ def encode_segment(segment: Segment) -> bytes:
         "spans": segment.time_spans,
         "last_request": segment.last_request,
     }
+    if salt:  # The file's name has its hash, which would otherwise confirm a guess of an encrypted value.
+        header["salt"] = salt
     columns = [
         struct.pack(f"<{size}q", *segment.times_ms),
         struct.pack(f"<{size}Q", *[entry.term for entry in entries]),

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
+from dataclasses import replace
 from functools import partial
 from math import inf
 from typing import NamedTuple
@@ -17,11 +18,12 @@ from twistedetcd.backup.confirmation import QuorumConfirmation
 from twistedetcd.backup.environment import BackupEnvironment
 from twistedetcd.backup.history_recorder import HistoryRecorder
 from twistedetcd.backup.jobs import RetryingJob
+from twistedetcd.backup.key_warnings import KeyWarnings
 from twistedetcd.backup.recorder import QUEUE_BYTES_MAX, EntryRecorder
 from twistedetcd.backup.rehearsal import Rehearsal
 from twistedetcd.backup.snapshots import SnapshotScheduler
 from twistedetcd.backup.state import TimelineState
-from twistedetcd.backup.targets import DirectoryTarget
+from twistedetcd.backup.targets import DirectoryTarget, key_ids_of
 from twistedetcd.backup.time_spans import STALENESS_MS_MAX
 from twistedetcd.backup.writer import LogPosition, TimelineWriter
 from twistedetcd.config import Config
@@ -90,12 +92,14 @@ class BackupService(Service):
         namer: HistoryNamer,
         earlier_entries: Sequence[Entry] = (),
     ) -> None:
+        if isinstance(environment.target, DirectoryTarget):
+            environment.target.member_directories = (config.data_dir, config.wal_dir or config.data_dir)
+        if environment.keys is not None:
+            environment = replace(environment, target=environment.keys.wrap(environment.target))
         self._member, self._config, self._environment = member, config, environment
         self._clock = member.clock
         now = member.clock.seconds
         directory = DataDirectory(config.data_dir, config.wal_dir)
-        if isinstance(environment.target, DirectoryTarget):
-            environment.target.member_directories = (config.data_dir, config.wal_dir or config.data_dir)
         self._timeline_writer = writer = TimelineWriter(
             environment.target,
             f"{member.cluster_id:x}/{member.identity.id:x}",
@@ -122,6 +126,7 @@ class BackupService(Service):
         )
         self._snapshot_scheduler.on_snapshot_taken = self._archive_now
         self._rehearsal = Rehearsal(member, config, environment, namer)
+        self._key_warnings = KeyWarnings(member, key_ids_of(environment.target), writer.previous_key_id)
         self._listing_job = RetryingJob(
             self._list_target, partial(self._report_failure, "list"), now, ARCHIVE_INTERVAL_SECONDS
         )
@@ -204,6 +209,7 @@ class BackupService(Service):
             )
             yield MemberWarning(WarningKind.BACKUP, message, "listing")
         yield from self._snapshot_scheduler.missing_writes.warnings(INCIDENT_REMINDER_SECONDS)
+        yield from self._key_warnings.warnings(INCIDENT_REMINDER_SECONDS)
         yield from self._rehearsal.warnings()
 
     def _is_lagging(self, lag_seconds: float) -> bool:
@@ -278,6 +284,7 @@ class BackupService(Service):
     def _poll(self) -> None:
         self._poll_timer.start(POLL_SECONDS, self._poll)
         self._confirmation_job.start()
+        self._key_warnings.poll()
         self._start_due_jobs()
         self._report_incidents()
         now, lag = self._clock.seconds(), self.status().lag_seconds

@@ -75,7 +75,7 @@ class SnapshotScheduler:
         self._is_snapshot_due = False
         self._is_retention_due = True  # at startup too: a lower --backup-keep can free a full target
         self._must_compare_with_other_timelines = writer.is_new_timeline
-        self.missing_writes = MissingWritesCheck(member, config.backup_to)
+        self.missing_writes = MissingWritesCheck(member, config.backup_to, config.backup_key_file)
         self._requests: list[Deferred[SnapshotFile]] = []
 
     @property

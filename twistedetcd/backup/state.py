@@ -6,10 +6,11 @@ import json
 import re
 from typing import NamedTuple
 
-from twistedetcd.backup.names import SegmentFile, parse_segment_names
+from twistedetcd.backup.names import KEY_ID_PATTERN, SegmentFile, parse_segment_names
 
 _match_format_1 = re.compile(rb"([0-9a-f]{16}) ([0-9]+) ([0-9]+)\n").fullmatch
-_match_timeline_id = re.compile("[0-9a-f]{16}").fullmatch
+_match_timeline_id = re.compile(f"[0-9a-f]{{16}}(-{KEY_ID_PATTERN})?").fullmatch
+"""Earlier releases reject an ID with a key, so after a rollback they leave that timeline alone."""
 
 
 class TimelineState(NamedTuple):

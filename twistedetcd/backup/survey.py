@@ -17,7 +17,7 @@ from twistedetcd.backup.targets import Target
 from twistedetcd.backup.time_spans import state_change_kind
 from twistedetcd.config import Config
 from twistedetcd.config.backup import parse_restore_point
-from twistedetcd.errors import BackupError
+from twistedetcd.errors import BackupError, BackupKeyError
 from twistedetcd.snap.bbolt.pages import decode_meta
 
 OwnerTest = Callable[[HistoryRecord], bool]
@@ -92,8 +92,12 @@ def survey_timelines(config: Config, target: Target, timelines: Sequence[Timelin
         if facts.is_ours and facts.has_had_snapshot:
             try:
                 planned = _plan(config, history)
+            except BackupKeyError as error:
+                facts = replace(facts, missing_key=str(error))
             except BackupError as error:
                 facts = replace(facts, obstacle=str(error))
+        elif facts.unreadable_timelines:  # Only its entries can show whether it took writes.
+            facts = replace(facts, missing_key=facts.unreadable_timelines[0])
         own = [one.timeline for one in history.timelines]
         facts = replace(facts, damage=next((text for one in own for text in damage[one]), ""))
         names[facts] = frozenset(one.directory + name for one in own for name in one.file_names)
@@ -158,6 +162,8 @@ def describe_history(is_owner: OwnerTest, history: BackupHistory, restores: Targ
         has_had_snapshot=has_had_snapshot,
         has_writes=highest_revision > max([1, *(one.first_revision for one in history.records)])
         or (is_ours and not has_had_snapshot and any(map(_has_other_changes, timelines))),
+        unreadable_timelines=tuple(filter(None, (one.missing_key for one in timelines))),
+        has_readable_snapshot=any(one.snapshots and not one.missing_key for one in timelines),
         has_damaged_record=any(len(one.records) < len(one.timeline.record_names) for one in coverages),
     )
 
@@ -175,6 +181,8 @@ def _plan(config: Config, history: BackupHistory) -> Plans:
     point, warnings = RestorePoint(*parse_restore_point(config.restore_if_empty or LATEST)), list[str]()
     # The restored cluster could reach a later time, and would return to it at the next disaster.
     if point.time_ms is not None and point.time_ms > history.end_ms:
+        if missing_key := history.timelines[0].timeline.missing_key:  # Its segments may have a later end.
+            raise BackupKeyError(missing_key)
         raise BackupError(f"the backup ends at {format_time(history.end_ms)}")
     ways = plan_restores(history, point, warnings.append)
     return Plans(ways, warnings)

@@ -6,11 +6,13 @@ import errno
 import os
 import shutil
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
+from hashlib import sha256
 from importlib.util import find_spec
+from io import BufferedReader, RawIOBase
 from pathlib import Path
-from typing import IO, Protocol
+from typing import IO, TYPE_CHECKING, Protocol, runtime_checkable
 
 from twistedetcd.backup.s3 import S3Target
 from twistedetcd.config.backup import parse_backup_location
@@ -18,6 +20,9 @@ from twistedetcd.errors import BackupError
 from twistedetcd.files.directories import make_directory
 from twistedetcd.files.local import LocalFiles, adding_path_to_errors
 from twistedetcd.files.space import WAL_RESERVE_BYTES, require_free_space
+
+if TYPE_CHECKING:
+    from twistedetcd.backup.encryption.keys import BackupKeys
 
 CHUNK_BYTES = 1 << 20
 PARTIAL_SUFFIX = ".part"
@@ -28,7 +33,7 @@ class Target(Protocol):
     """Files with ``/``-separated names.  All methods block, are thread-safe, and may raise `OSError`."""
 
     def write(self, name: str, content: IO[bytes]) -> None:
-        """Create or replace a file, atomically and durably.  May close ``content``."""
+        """Create or replace a file atomically and durably.  May close ``content``; see `SizedStream`."""
 
     def read(self, name: str, offset: int = 0) -> Iterator[bytes]:
         """Yield a file's content from ``offset``, or raise `FileNotFoundError`."""
@@ -45,6 +50,64 @@ class Target(Protocol):
 
     def delete(self, name: str) -> None:
         """Delete a file if it exists."""
+
+
+@runtime_checkable
+class EncryptingLayer(Protocol):
+    """What the layer in ``encryption`` adds to a `Target`.  It must be the outermost one."""
+
+    key_ids: Sequence[str]
+
+    def write_verified(self, name: str, content: IO[bytes], digest: bytes) -> bool:
+        """See the function of this name."""
+
+
+class SizedStream(BufferedReader):
+    """The only content of a write that cannot seek.  It has at most ``size_bytes``."""
+
+    def __init__(self, raw: RawIOBase, size_bytes: int) -> None:
+        super().__init__(raw)
+        self.size_bytes = size_bytes
+
+
+def remaining_bytes(content: IO[bytes]) -> int:
+    """Return the size of the content of a write, without reading it."""
+    if isinstance(content, SizedStream):
+        return content.size_bytes
+    start = content.tell()
+    end = content.seek(0, os.SEEK_END)
+    content.seek(start)
+    return end - start
+
+
+def load_keys(path: str, flag: str = "--backup-key-file") -> BackupKeys | None:
+    """Return the keys in a file, or ``None`` if the path is empty.  Raises ``ConfigError``."""
+    if not path:
+        return None
+    from twistedetcd.backup.encryption.keys import read_keys  # It needs an optional library.
+
+    return read_keys(path, flag)
+
+
+def key_ids_of(target: Target) -> Sequence[str]:
+    """Return the keys of a target that encrypts.  It writes with the first."""
+    return target.key_ids if isinstance(target, EncryptingLayer) else ()
+
+
+def write_verified(target: Target, name: str, content: IO[bytes], digest: bytes) -> bool:
+    """Write a snapshot, read it back, and return whether its content has the SHA-256 ``digest``."""
+    if isinstance(target, EncryptingLayer):
+        return target.write_verified(name, content, digest)
+    target.write(name, content)
+    return read_digest(target, name) == digest
+
+
+def read_digest(target: Target, name: str) -> bytes:
+    """Return the SHA-256 of a file."""
+    digest = sha256()
+    for chunk in target.read(name):
+        digest.update(chunk)
+    return digest.digest()
 
 
 def open_target(location: str, must_exist: bool = False) -> Target:
@@ -139,9 +202,7 @@ class DirectoryTarget:
         self._files.sync_directory(str(path.parent))
 
     def _require_free_space(self, directory: str, content: IO[bytes]) -> None:
-        start = content.tell()
-        size = content.seek(0, os.SEEK_END) - start
-        content.seek(start)
+        size = remaining_bytes(content)
         member_devices = set()
         for one in self.member_directories:
             with suppress(OSError):  # A data directory that is gone or failing must not stop its backup.

@@ -12,6 +12,7 @@ In both cases, and without a state, the member starts a new timeline.  A state t
 safe for the same reason: the next start takes the segments that it does not name for another copy's.
 
 A timeline belongs to one history, so a member also starts a new one when its history is replaced.
+It also has one key or none, so the same happens when that changes.
 """
 
 from __future__ import annotations
@@ -37,6 +38,7 @@ from twistedetcd.backup.names import (
     SegmentFile,
     SnapshotFile,
     next_record_name_prefix,
+    parse_key_id,
     parse_segment_names,
     segment_name_prefix,
 )
@@ -52,7 +54,7 @@ from twistedetcd.backup.retention import (
 )
 from twistedetcd.backup.segments import Segment, encode_segment
 from twistedetcd.backup.state import TimelineState
-from twistedetcd.backup.targets import PARTIAL_SUFFIX, Target
+from twistedetcd.backup.targets import PARTIAL_SUFFIX, Target, key_ids_of, write_verified
 from twistedetcd.backup.time_spans import TimeSpan
 from twistedetcd.conventions.history import History
 from twistedetcd.errors import BackupError, StoppedError
@@ -93,6 +95,7 @@ class TimelineWriter:
         chain_break_count: How often the segments written so far have become useless for later snapshots.
         previous_run_end_ms: After `find_snapshot`, until when earlier runs confirmed the archive, or 0.
         is_new_timeline: Whether the data directory had no timeline to continue at startup.
+        previous_key_id: The key that the data directory's last run encrypted with, if any.
         has_diverged: Whether the archive has entries that the log may lack.  The caller resets it.
         record: The history record that the timeline is known to end with, without its time.
         incidents: Problems that did not stop the backup but need an operator.  The caller removes them.
@@ -112,6 +115,9 @@ class TimelineWriter:
         self._member_directory = member_directory
         self._files, self._state_path = files, state_path
         self._randrange = randrange
+        self._key_id = next(iter(key_ids_of(target)), "")
+        self._salt = f"{randrange(1 << 128):032x}" if self._key_id else ""
+        """Constant, so that a repeated upload has the same name."""
         self._chain_lock = Lock()
         self._has_format_marker = self._is_state_unsaved = self.is_closed = False
         self._lost_segment: SegmentFile | None = None
@@ -122,18 +128,20 @@ class TimelineWriter:
         self.chain_break_count = self.previous_run_end_ms = 0
         self.incidents: deque[str] = deque()
         state = TimelineState.decode(read_file(files, state_path))
+        self.previous_key_id = parse_key_id(state.timeline_id) if state else ""
         self.record: HistoryRecord | None = None
         if state is not None and _is_of_replaced_history(state, log_end.history):
             state = None
         self.has_diverged = state is not None and state.reserved_index > log_end.last_index
-        self.is_new_timeline = state is None or self.has_diverged
+        self.is_new_timeline = state is None or self.has_diverged or self.previous_key_id != self._key_id
         if state is None or self.is_new_timeline:
             state = self._new_state(log_end.history.id)
             replace_file(files, state_path, state.encode())  # before the log grows past the old reservation
         self._state = self._opened_state = state
 
     def _new_state(self, history_id: str) -> TimelineState:
-        return TimelineState(f"{self._randrange(1 << 64):016x}", history_id=history_id)
+        suffix = f"-{self._key_id}" if self._key_id else ""
+        return TimelineState(f"{self._randrange(1 << 64):016x}{suffix}", history_id=history_id)
 
     @property
     def archived_index(self) -> int:
@@ -262,7 +270,7 @@ class TimelineWriter:
     def _append(self, complete: Segment, snapshot_digest: str, reserved_index: int) -> None:
         """Upload a segment as the successor of the last one.  The caller holds the lock."""
         state, segment = self._state, complete.without_entries_through(self.archived_index)
-        content, previous = encode_segment(segment), state.last_segment
+        content, previous = encode_segment(segment, self._salt), state.last_segment
         file = SegmentFile(
             previous.sequence + 1 if previous else 1,
             segment.first_index,
@@ -301,7 +309,8 @@ class TimelineWriter:
     def _write_format_marker(self) -> None:
         if not self._has_format_marker:
             try:
-                list(self._backup_target.read(self.directory + FORMAT_MARKER_FILE))
+                with suppress(BackupError):  # It cannot be decrypted, but only its presence matters.
+                    list(self._backup_target.read(self.directory + FORMAT_MARKER_FILE))
             except FileNotFoundError:
                 self._upload_file(self.directory + FORMAT_MARKER_FILE, encode_segment(Segment(0)))
             self._has_format_marker = True
@@ -357,11 +366,8 @@ class TimelineWriter:
             revision = _snapshot_revision(DBSnapshotReader(LocalFile("for the backup", database.fileno())))
             file = SnapshotFile(index, revision, time_ms, digest.hexdigest()[:DIGEST_LENGTH])
             database.seek(0)
-            self._backup_target.write(directory + file.name, database)
-        stored = sha256()
-        for chunk in self._backup_target.read(directory + file.name):
-            stored.update(chunk)
-        if stored.digest() != digest.digest():
+            is_intact = write_verified(self._backup_target, directory + file.name, database, digest.digest())
+        if not is_intact:
             self._backup_target.delete(directory + file.name)
             raise BackupError(
                 f"{directory}{file.name} was damaged when it was read back; check the backup storage"

@@ -30,6 +30,14 @@ def parse_backup_location(text: str, what: str) -> tuple[str, str]:
     )
 
 
+def check_key_file_path(path: str, flag: str) -> None:
+    """Raise `ConfigError` if a flag that names a key file has an empty variable, or the key itself."""
+    if not path:
+        raise ConfigError(f"{flag} is empty; name the key file, or omit the flag for unencrypted backups")
+    if "AGE-SECRET-KEY-1" in path.upper():
+        raise ConfigError(f"{flag} takes the path of a file, not the key itself")
+
+
 def normalize_restore_point(text: str) -> str:
     """
     Return a value of ``--restore-if-empty`` as ``latest``, a revision, a time with its zone,

@@ -99,6 +99,8 @@ def _check_auto_cluster_flags(fields: Mapping[str, Any], warnings: list[str]) ->
 def _check_backup_flags(fields: Mapping[str, Any]) -> None:
     if fields["backup_to"]:
         parse_backup_location(fields["backup_to"], "--backup-to")
+    elif fields["backup_key_file"]:
+        raise ConfigError("--backup-key-file needs --backup-to")
     if fields["backup_interval_seconds"] < 1:
         raise ConfigError("--backup-interval must be at least 1s")
     if fields["backup_keep"] < 1:

@@ -736,6 +736,12 @@ SUPPORTED_FLAGS: Mapping[str, tuple[Flag, ...]] = MappingProxyType(
                 "Number of backup snapshots to keep, with the entries after them.",
             ),
             Flag(
+                "backup-key-file",
+                PATH_TYPE,
+                "",
+                "File of age keys for continuous backups. The first key encrypts, and all decrypt.",
+            ),
+            Flag(
                 "restore-if-empty",
                 ValueType(
                     "latest|TIME|REVISION",

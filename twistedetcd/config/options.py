@@ -135,6 +135,7 @@ class Options(TypedDict, total=False):
     backup_to: str | PathLike[str]
     backup_interval: str | timedelta
     backup_keep: int
+    backup_key_file: str | PathLike[str]
     restore_if_empty: bool | int | str
     feature_gates: str | Iterable[str]
     force_new_cluster: bool

@@ -12,6 +12,7 @@ from os import PathLike
 from typing import Any, Literal, NamedTuple, Unpack
 from urllib.parse import urlsplit
 
+from twistedetcd.config.backup import check_key_file_path
 from twistedetcd.config.checks import validate_config_fields
 from twistedetcd.config.file_keys import FILE_KEYS, ReadFileFunction
 from twistedetcd.config.flagtable import (
@@ -211,6 +212,7 @@ class Config:
     backup_to: str = ""
     backup_interval_seconds: float = 6 * 3600.0
     backup_keep: int = 8
+    backup_key_file: str = ""
     restore_if_empty: str = ""
     bootstrap_defrag_threshold_megabytes: int = 0
     corrupt_check_time_seconds: float = 0.0
@@ -393,6 +395,8 @@ def _parse_config(
             raise ConfigError(
                 "--advertise-client-urls is required when --listen-client-urls is set explicitly"
             )
+    if key_file := settings.get("backup-key-file"):
+        check_key_file_path(str(key_file.value), "--backup-key-file")
     fields = _build_config_fields(settings, warnings)
     validate_config_fields(fields, warnings)
     config = Config(

@@ -24,7 +24,7 @@ from twistedetcd.api.metrics.certificates import CertificateMetricsCollector
 from twistedetcd.api.metrics.durations import CallLatencyInterceptor
 from twistedetcd.api.security.identity import Identity
 from twistedetcd.backup.environment import BackupEnvironment
-from twistedetcd.backup.targets import open_target
+from twistedetcd.backup.targets import load_keys, open_target
 from twistedetcd.config import Config
 from twistedetcd.errors import MemberError
 from twistedetcd.files.descriptors import descriptor_soft_limit, open_descriptor_count
@@ -305,6 +305,7 @@ def _open_backup_environment(config: Config, reactor: Any) -> BackupEnvironment 
     target = open_target(config.backup_to, must_exist=bool(config.restore_if_empty))
     return BackupEnvironment(
         target=target,
+        keys=load_keys(config.backup_key_file),
         run_in_thread=partial(run_in_daemon_thread, reactor),
         call_in_child_process=call_in_child_process,
     )

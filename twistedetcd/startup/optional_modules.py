@@ -19,6 +19,7 @@ def _is_self_managing(config: Config) -> bool:
 
 
 CONDITION_BY_MODULE: Mapping[str, Callable[[Config], object]] = {
+    "twistedetcd.backup.encryption.keys": lambda config: config.backup_key_file,
     "twistedetcd.backup.service": lambda config: config.backup_to,
     "twistedetcd.server.auto.leader": _is_self_managing,
     "twistedetcd.server.auto.manager": _is_self_managing,

@@ -55,6 +55,8 @@ backup:
   claim: ""
   interval: 6h
   keep: 8
+  # An existing Secret whose entry keys.txt has the age keys that encrypt the backups. Keep a copy elsewhere.
+  keySecret: ""
   # Whether to restore the backup if all volumes are empty: true, false, or the revision or time to restore.
   # auto is true if backups are configured and the image tag is the chart's.
   restoreIfEmpty: auto

@@ -86,8 +86,9 @@ def _rejected_ids(kept: HistoryFacts, rivals: Sequence[HistoryFacts], target: Ta
 
 def _describe_restore(source: BackupSource, history: BackupHistory) -> str:
     flags = f"--timeline={history.timelines[0].timeline.id}", "--output=backup.db"
+    command = format_backup_command("restore", source.location, source.key_file, *flags)
     return (
-        f"to go back to it, run `{format_backup_command('restore', source.location, *flags)}`, and restore "
+        f"to go back to it, run `{command}`, and restore "
         f"that snapshot file with --bump-revision={source.highest_revision + REVISION_BUMP} --mark-compacted"
     )
 

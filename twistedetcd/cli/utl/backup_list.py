@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from itertools import pairwise
 from typing import NamedTuple
 
 from twistedetcd.backup.coverage import Coverage, RestorableRange, format_time
 from twistedetcd.backup.histories import BackupHistory
 from twistedetcd.backup.planning import no_snapshot_message
+from twistedetcd.backup.targets import key_ids_of
 from twistedetcd.cli.printing import format_table
 from twistedetcd.cli.utl.backup_source import BackupSource
 from twistedetcd.errors import BackupError
@@ -64,7 +65,26 @@ def list_ranges(source: BackupSource) -> list[RangeRow]:
             "the timelines belong to one history, so a restore needs no --timeline; "
             f"the most complete is {describe_end(recommended)}"
         )
+    for line in _describe_keys(source):
+        source.print_notice(line)
     return rows
+
+
+def _describe_keys(source: BackupSource) -> Iterator[str]:
+    """Say which timelines need each key, and which are plain, unless nothing is encrypted."""
+    used = sorted(one.key_id for one in source.listed if one.key_id)
+    if not (key_ids := dict.fromkeys((*key_ids_of(source.target), *used))):
+        return
+    if any(one.target_root is None for one in source.listed):
+        yield "to see which keys are needed, give the value of --backup-to as the source"
+        return
+    for key_id in key_ids:
+        if ids := [one.id for one in source.listed if one.key_id == key_id]:
+            yield f"key {key_id} is needed for these timelines: {', '.join(ids)}"
+        else:
+            yield f"key {key_id} is not needed for any timeline in {source.location}"
+    if ids := [one.id for one in source.listed if not one.key_id]:
+        yield f"these timelines are not encrypted: {', '.join(ids)}"
 
 
 def _build_row(

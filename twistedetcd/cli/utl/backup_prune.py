@@ -14,7 +14,7 @@ from twistedetcd.backup.records import KEEP_PREFIX, write_pruned_revision
 from twistedetcd.backup.retention import timeline_file_names
 from twistedetcd.backup.targets import open_target
 from twistedetcd.cli.utl.backup_source import BackupSource
-from twistedetcd.errors import BackupError
+from twistedetcd.errors import BackupError, BackupKeyError
 
 NAMED_TIMELINE_DEAD_AFTER_SECONDS = 120.0
 """A running member writes several times in this period, unless it is idle and runs release 0.2.0."""
@@ -55,7 +55,9 @@ def prune_timelines(
             survivors = [one for one in originals if one.timeline.directory != timeline.directory]
         else:
             survivors = [one for one in live if _is_successor(source, one, coverage)]
-        if timeline.directory in live_directories:
+        if missing_key := _find_missing_key(timeline):
+            reason = f"{missing_key}; if the key is lost for good, remove the timeline's directory yourself"
+        elif timeline.directory in live_directories:
             step = "if its member has stopped, add --older-than=0s" if is_named else "see --older-than"
             reason = f"it was in use after {format_time(cutoff_ms)}; {step}"
         elif not is_named and _may_be_rejected(source, coverage):
@@ -101,6 +103,16 @@ def prune_timelines(
             for name in timeline_file_names(timeline):
                 source.target.delete(timeline.directory + name)
             report(f"deleted {timeline.directory}")
+
+
+def _find_missing_key(timeline: Timeline) -> str:
+    """Like `Timeline.missing_key`, but also for a directory that was renamed."""
+    for file in timeline.segments[-1:]:
+        try:
+            timeline.read_segment(file)
+        except BackupError as error:  # Damage is a reason to prune.
+            return str(error) if isinstance(error, BackupKeyError) else ""
+    return timeline.missing_key
 
 
 def _is_successor(source: BackupSource, live: Coverage, unused: Coverage) -> bool:

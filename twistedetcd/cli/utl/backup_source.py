@@ -11,16 +11,16 @@ from functools import cache, cached_property
 from twistedetcd.backup.catalog import Timeline, find_timelines
 from twistedetcd.backup.coverage import Coverage
 from twistedetcd.backup.histories import BackupHistory, group_by_history
-from twistedetcd.backup.names import parse_snapshot_names
+from twistedetcd.backup.names import KEY_ID_PATTERN, parse_snapshot_names
 from twistedetcd.backup.records import KEEP_PREFIX, read_restore_records
 from twistedetcd.backup.restore_decision import HistoryFacts, TargetFacts
 from twistedetcd.backup.survey import OwnerTest, describe_history, describe_restores
-from twistedetcd.backup.targets import RetryingTarget, open_target
+from twistedetcd.backup.targets import RetryingTarget, Target, load_keys, open_target
 from twistedetcd.config.backup import parse_backup_location
 from twistedetcd.errors import BackupError
 
 _HEX_ID = "[0-9a-f]{1,16}"
-_TIMELINE_PATH = re.compile(f"(.*/){_HEX_ID}/{_HEX_ID}/{_HEX_ID}/")
+_TIMELINE_PATH = re.compile(f"(.*/){_HEX_ID}/{_HEX_ID}/{_HEX_ID}(?:-{KEY_ID_PATTERN})?/")
 """A target, followed by the IDs of a cluster, a member and a timeline."""
 
 
@@ -32,8 +32,10 @@ class BackupSource:
         location: A directory or S3 URL.
         timeline_id: The only timeline to select; empty for all.
         print_notice: Receives warnings, and a line at the start of each long step.
+        key_file: The value of ``--key-file``.
 
     Attributes:
+        listed: All timelines at the location, also those that have only unlinked snapshots.
         all_timelines: What each timeline at the location can restore.
         selected_timelines: Those that ``timeline_id`` selects.
         is_timeline_named: Whether ``timeline_id`` was given.
@@ -44,13 +46,16 @@ class BackupSource:
         OSError: It cannot be listed.
     """
 
-    def __init__(self, location: str, timeline_id: str, print_notice: Callable[[str], None]) -> None:
-        self.location, self.print_notice = location, print_notice
+    def __init__(
+        self, location: str, timeline_id: str, print_notice: Callable[[str], None], key_file: str = ""
+    ) -> None:
+        self.location, self.print_notice, self.key_file = location, print_notice, key_file
         self.is_timeline_named = bool(timeline_id)
         self.warn = cache(lambda text: print_notice(f"Warning: {text}"))
-        self.target = RetryingTarget(open_target(location))
-        self._listed = find_timelines(self.target, is_unlinked_kept=True)
-        timelines = [one for one in self._listed if one.snapshots or one.segments]
+        keys, retrying = load_keys(key_file, "--key-file"), RetryingTarget(open_target(location))
+        self.target: Target = keys.wrap(retrying) if keys else retrying
+        self.listed = find_timelines(self.target, is_unlinked_kept=True)
+        timelines = [one for one in self.listed if one.snapshots or one.segments]
         if not any(one.snapshots for one in timelines):
             raise BackupError(f"no backups found in {location}")
         self.all_timelines = [Coverage(one, self.warn) for one in timelines]
@@ -60,6 +65,8 @@ class BackupSource:
                 f"{location} has no timeline {timeline_id}; "
                 f"set --timeline to one of {format_timeline_ids(self.all_timelines)}"
             )
+        for one in {one.key_id: one for one in timelines if one.missing_key}.values():
+            self.warn(f"{one.missing_key}; to read it, give that key with --key-file")
 
     @cached_property
     def histories(self) -> list[BackupHistory]:
@@ -70,7 +77,7 @@ class BackupSource:
     def enclosing_location(self) -> str:
         """If the location is a subdirectory of a target, that target, which has the records; else empty."""
         bucket, path = parse_backup_location(self.location, "the backup location")
-        for timeline in (one for one in self._listed if one.target_root is None):
+        for timeline in (one for one in self.listed if one.target_root is None):
             if bucket:
                 bases = [f"s3://{bucket}/{path}"]
             else:  # A symbolic link can lead out of the target, or into it.
@@ -84,7 +91,7 @@ class BackupSource:
     def read_facts(self, is_ours: OwnerTest) -> TargetFacts:
         """Return what a member of one cluster would see.  Its histories are in the order of `histories`."""
         damaged: dict[str, str] = {}
-        roots = sorted({"", *(one.target_root or "" for one in self._listed if not one.is_copy)})
+        roots = sorted({"", *(one.target_root or "" for one in self.listed if not one.is_copy)})
         records = [one for root in roots for one in read_restore_records(self.target, damaged, root)]
         if top := self.enclosing_location:
             try:
@@ -110,7 +117,7 @@ class BackupSource:
     @cached_property
     def highest_revision(self) -> int:
         """The highest revision that the target has seen, also in timelines that were pruned."""
-        snapshots = (file for one in self._listed for file in parse_snapshot_names(one.file_names))
+        snapshots = (file for one in self.listed for file in parse_snapshot_names(one.file_names))
         revisions = [one.revision for one in snapshots] + [one.highest_revision for one in self.all_timelines]
         try:
             revisions.append(self.facts.highest_revision)

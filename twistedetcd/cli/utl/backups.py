@@ -35,7 +35,7 @@ from twistedetcd.cli.utl.restore import RestoreOptions, membership_from_options,
 from twistedetcd.cli.utl.status import compute_store_hashes
 from twistedetcd.cli.utl.stores import require_path_exists
 from twistedetcd.cluster.appliers import AgreedAppliers
-from twistedetcd.errors import BackupError, MemberError
+from twistedetcd.errors import BackupError, BackupKeyError, MemberError
 from twistedetcd.files.local import LocalFiles, adding_path_to_errors
 from twistedetcd.files.space import require_free_space
 from twistedetcd.interfaces import IBackend
@@ -88,6 +88,9 @@ class BackupArchive:
     ) -> bool:
         """Add a timeline's problems to a list, and return whether any of it could be replayed."""
         timeline = coverage.timeline
+        if timeline.missing_key:
+            problems.append(timeline.missing_key)
+            return False
         # A member that has just joined, or was removed at a bad moment, does not spoil its history's backup.
         report_incomplete = self._source.warn if self._is_covered_by_others(coverage) else problems.append
         if not timeline.snapshots:
@@ -281,6 +284,8 @@ class BackupArchive:
                 for chunk in timeline.read_snapshot(start, check):  # The archive does not list sizes.
                     require_free_space(LocalFiles(), os.path.dirname(path), len(chunk), "download the backup")
                     file.write(chunk)
+        except BackupKeyError:
+            raise  # The other snapshots have the same key.
         except BackupError as error:
             if not others:
                 raise BackupError(

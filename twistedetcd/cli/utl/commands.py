@@ -32,7 +32,10 @@ _TARGET_VERSION_FLAG = Flag("target-version", TEXT_TYPE, "", "Storage version to
 REQUIRED_FLAGS = (_DATA_DIR_FLAG, _TARGET_VERSION_FLAG)
 COMMANDS_WITH_WRITE_OUT = ("snapshot status", "hashkv", "backup list", "dump")
 """The commands that support ``--write-out``."""
-_TIMELINE_FLAG = Flag("timeline", TEXT_TYPE, "", "ID of the timeline to use, as shown by backup list")
+_BACKUP_FLAGS = (
+    Flag("timeline", TEXT_TYPE, "", "ID of the timeline to use, as shown by backup list"),
+    Flag("key-file", TEXT_TYPE, "", "File with the age keys of an encrypted backup"),
+)
 
 COMMANDS = (
     Command("snapshot", "<subcommand>", "Inspect and restore snapshot files"),
@@ -57,7 +60,7 @@ COMMANDS = (
         "<source>",
         "Show the restorable ranges",
         _handler("backup:run_backup_list"),
-        (_TIMELINE_FLAG,),
+        _BACKUP_FLAGS,
         example="backup list s3://bucket/prefix",
     ),
     Command(
@@ -66,7 +69,7 @@ COMMANDS = (
         "Replay the backups and compare hashes",
         _handler("backup:run_backup_verify"),
         (
-            _TIMELINE_FLAG,
+            *_BACKUP_FLAGS,
             Flag("max-age", _AGE_TYPE, "0s", "Fail if the backup ends longer ago than this"),
         ),
         example="backup verify /mnt/backups --max-age=10m",
@@ -76,7 +79,7 @@ COMMANDS = (
         "<source>",
         "Choose the history that an automatic restore gives; deletes no backup",
         _handler("backup:run_backup_keep"),
-        (_TIMELINE_FLAG,),
+        _BACKUP_FLAGS,
         example="backup keep /mnt/backups --timeline=57d0ad7789e42fc7",
     ),
     Command(
@@ -85,7 +88,7 @@ COMMANDS = (
         "Delete the timelines to which no member writes any more",
         _handler("backup:run_backup_prune"),
         (
-            _TIMELINE_FLAG,
+            *_BACKUP_FLAGS,
             Flag("older-than", _AGE_TYPE, "48h", "How long a timeline must be unused; 2m with --timeline"),
             Flag("yes", SERVER_SWITCH_TYPE, "false", "Delete them instead of printing the plan"),
         ),
@@ -98,7 +101,7 @@ COMMANDS = (
         _handler("backup:run_backup_restore"),
         (
             Flag("to", TEXT_TYPE, "", "Revision (42), age (5m) or timestamp; the latest state if empty"),
-            _TIMELINE_FLAG,
+            *_BACKUP_FLAGS,
             Flag("output", TEXT_TYPE, "", "Write this snapshot file instead of a data directory"),
             *RESTORE_FLAGS,
         ),

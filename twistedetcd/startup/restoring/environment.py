@@ -8,17 +8,20 @@ import time
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from functools import partial
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from twisted.internet.defer import execute
 
-from twistedetcd.backup.targets import RetryingTarget, Target, open_target
+from twistedetcd.backup.targets import RetryingTarget, Target, load_keys, open_target
 from twistedetcd.config import Config
 from twistedetcd.config.backup import parse_backup_location
 from twistedetcd.interfaces import IBackend, LogOptions, RunInThread
 from twistedetcd.snap.bbolt.reading import DBSnapshotReader
 from twistedetcd.startup.conversion.etcd_data import check_database_version, copy_bbolt_to_backend
 from twistedetcd.startup.services import run_in_daemon_thread
+
+if TYPE_CHECKING:
+    from twistedetcd.backup.encryption.keys import BackupKeys
 
 SnapshotLoader = Callable[[DBSnapshotReader, str, Callable[[float], None]], IBackend]
 """Creates a backend from a snapshot in a directory, and reports the completed fraction.  Blocks."""
@@ -29,6 +32,7 @@ class RestoreEnvironment:
     """The backup target, and the means to turn one of its snapshots into a member."""
 
     target: Target
+    keys: BackupKeys | None = None
     run_in_thread: RunInThread
     """Runs blocking work concurrently.  Cancelling the result must abandon the work."""
     load_snapshot: SnapshotLoader
@@ -57,6 +61,7 @@ def open_restore_environment(config: Config, reactor: Any) -> RestoreEnvironment
 
     return RestoreEnvironment(
         target=open_target(config.backup_to),
+        keys=load_keys(config.backup_key_file),
         with_retries=RetryingTarget,
         run_in_thread=partial(run_in_daemon_thread, reactor),
         load_snapshot=load_snapshot,

@@ -91,7 +91,8 @@ class TargetWork:
     def __init__(self, clock: IReactorTime, environment: RestoreEnvironment) -> None:
         self._environment, self._timer = environment, Timer(clock)
         self.watched = WatchedTarget(environment)
-        self.target: Target = environment.with_retries(self.watched)
+        retrying = environment.with_retries(self.watched)
+        self.target: Target = environment.keys.wrap(retrying) if environment.keys else retrying
 
     def run(
         self, work: Callable[[], _ResultT], seconds_max: float = STALLED_SECONDS_MAX

@@ -12,6 +12,9 @@
 {{- if and (include "twistedetcd.restorePoint" .) (not (or $backup.s3 $backup.claim)) }}
   {{- fail "backup.restoreIfEmpty needs backup.s3 or backup.claim" }}
 {{- end }}
+{{- if and $backup.keySecret (not (or $backup.s3 $backup.claim)) }}
+  {{- fail "backup.keySecret needs backup.s3 or backup.claim" }}
+{{- end }}
 {{- if and (.Values.serviceAccount).annotations (not .Values.serviceAccount.create) }}
   {{- fail "serviceAccount.annotations needs serviceAccount.create=true" }}
 {{- end }}

@@ -94,6 +94,9 @@ spec:
         - --backup-interval={{ $backup.interval }}
         - --backup-keep={{ $backup.keep }}
         {{- end }}
+        {{- if $backup.keySecret }}
+        - --backup-key-file=/etc/etcd/backup/keys.txt
+        {{- end }}
         {{- with include "twistedetcd.restorePoint" . }}
         - {{ print "--restore-if-empty=" . | quote }}
         {{- end }}
@@ -179,6 +182,9 @@ spec:
         {{- if $tls.peerSecret }}
         - {name: peer-tls, mountPath: /etc/etcd/peer, readOnly: true}
         {{- end }}
+        {{- if $backup.keySecret }}
+        - {name: backup-keys, mountPath: /etc/etcd/backup, readOnly: true}
+        {{- end }}
         {{- if $backup.claim }}
         - {name: backups, mountPath: /backups}
         {{- end }}
@@ -188,7 +194,7 @@ spec:
   volumes:
     - name: tmp
       emptyDir: {}
-    {{- range $volume, $secret := dict "client-tls" $tls.clientSecret "peer-tls" $tls.peerSecret }}
+    {{- range $volume, $secret := dict "client-tls" $tls.clientSecret "peer-tls" $tls.peerSecret "backup-keys" $backup.keySecret }}
     {{- if $secret }}
     - name: {{ $volume }}
       secret:

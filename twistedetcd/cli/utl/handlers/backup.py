@@ -28,7 +28,10 @@ from twistedetcd.config.backup import parse_backup_location
 
 
 def _open_backup_source(arguments: ParsedCommandLine) -> BackupSource:
-    return BackupSource(arguments.single_argument(), arguments.flags["timeline"], arguments.print_notice)
+    flags = arguments.flags
+    return BackupSource(
+        arguments.single_argument(), flags["timeline"], arguments.print_notice, flags["key-file"]
+    )
 
 
 def _open_backup_archive(arguments: ParsedCommandLine) -> BackupArchive:

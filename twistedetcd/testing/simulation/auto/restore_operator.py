@@ -20,6 +20,7 @@ CAUSE_PATTERNS: Mapping[Reason, str] = {
     Reason.UNREACHABLE: "cannot restore from",
     Reason.UNLINKED_SNAPSHOT: "but lacks its segments",
     Reason.SEVERAL_HISTORIES: "several histories",
+    Reason.MISSING_KEY: "is encrypted with the key",
     Reason.NO_SNAPSHOT: "took writes, but has no verified snapshot",
     Reason.OTHER_BACKUPS: "has backups, but none|backup in .* has no verified snapshot",
     Reason.POINT_WITHOUT_BACKUP: "cannot be restored: .* has no backup",
@@ -45,12 +46,14 @@ class RestoreOperator:
         waits: The last text of each reason to wait that was logged since the operator has acted.
         wanted_point: The value that all seeds should have.
         wanted_cluster_id: Whose history to keep, if there are several.
+        key_file: The operator's own copy of the keys.
         other_site: A site that the operator may shut down.
     """
 
     def __init__(self) -> None:
         self.waits: dict[Reason, str] = {}
         self.wanted_point, self.wanted_cluster_id = LATEST, 0
+        self.key_file = ""
         self.other_site: Site | None = None
 
     def __call__(self, event: LogEvent) -> None:
@@ -72,6 +75,9 @@ class RestoreOperator:
                     run_command(site.machines[0], storage, command)
         elif "restart the seeds with the same value" in text or "change the flag" in text:
             site.request_point(self.wanted_point)
+            site.restart()
+        elif "with that key in --backup-key-file" in text:
+            site.give_key_file(self.key_file)
             site.restart()
         elif "give all seeds that target" in text or "check --backup-to" in text:
             site.backups.storage_by_machine.clear()

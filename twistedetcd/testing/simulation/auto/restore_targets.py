@@ -3,15 +3,19 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from io import BytesIO
 from tempfile import TemporaryFile
+from typing import IO
 
 from twisted.internet.defer import execute
 
 from twistedetcd.backup.environment import BackupEnvironment
+from twistedetcd.backup.names import AGE_MAGIC, parse_key_id
 from twistedetcd.interfaces import IBackend
 from twistedetcd.snap.bbolt.reading import DBSnapshotReader
 from twistedetcd.snap.install import install
 from twistedetcd.startup.restoring.environment import RestoreEnvironment
+from twistedetcd.testing.simulation.auto.key_files import load_simulated_keys
 from twistedetcd.testing.simulation.auto.members import AutoCluster, AutoMachine
 from twistedetcd.testing.simulation.auto.restore_checks import RestoreChecks, TrueHistory
 from twistedetcd.testing.simulation.backups.target import FaultyTarget, MemoryTarget, TargetFaults
@@ -23,6 +27,26 @@ from twistedetcd.util.work import run_to_completion
 from twistedetcd.wal.opening import LogOptions
 
 RESTORE_FLAGS = ("--backup-to=/backups", "--restore-if-empty")
+
+
+class _KeyCheckingTarget(FaultyTarget):
+    """Checks what a process does to the storage, below the encryption, against the keys that it has."""
+
+    def __init__(self, storage: MemoryTarget, faults: TargetFaults, process: MemberProcess) -> None:
+        super().__init__(storage, faults, lambda: process.has_exited)
+        keys = load_simulated_keys(process.machine.config.backup_key_file)
+        self._machine, self._key_ids = process.machine, keys.ids if keys else ()
+
+    def write(self, name: str, content: IO[bytes]) -> None:
+        stored = content.read()
+        if self._key_ids and not (stored.startswith(AGE_MAGIC) or name.endswith((".json", ".sha256"))):
+            self._machine.world.problem(self._machine.name, f"has a key, but uploads plain data: {name}")
+        super().write(name, BytesIO(stored))
+
+    def delete(self, name: str) -> None:
+        if parse_key_id(name.rpartition("/")[0]) not in ("", *self._key_ids):
+            self._machine.world.problem(self._machine.name, f"deletes a file whose key it lacks: {name}")
+        super().delete(name)
 
 
 class SimulatedBackups:
@@ -55,7 +79,7 @@ class SimulatedBackups:
     def _connect(self, process: MemberProcess) -> tuple[FaultyTarget, SimulatedThreads]:
         random = self._world.random(f"backups of run {process.number} of {process.machine.name}")
         storage = self.storage_by_machine.get(process.machine, self.storage)
-        target = FaultyTarget(storage, self.faults, lambda: process.has_exited)
+        target = _KeyCheckingTarget(storage, self.faults, process)
         return target, SimulatedThreads(process.clock, process.machine.files, random, 2)
 
     def _create_backup_environment(self, process: MemberProcess) -> BackupEnvironment:
@@ -63,6 +87,7 @@ class SimulatedBackups:
         return BackupEnvironment(
             target=target,
             run_in_thread=threads,
+            keys=load_simulated_keys(machine.config.backup_key_file),
             files=machine.files,
             wall_clock=machine.read_wall_clock,
             randrange=machine.random.randrange,
@@ -82,6 +107,7 @@ class SimulatedBackups:
         return RestoreEnvironment(
             target=target,
             run_in_thread=threads,
+            keys=load_simulated_keys(process.machine.config.backup_key_file),
             load_snapshot=load_snapshot,
             wall_clock=process.machine.read_wall_clock,
             wal_options=LogOptions(run_in_worker=execute, segment_bytes=WAL_SEGMENT_BYTES),

@@ -18,6 +18,7 @@ from twistedetcd.pb.rpc_pb2 import PutRequest
 from twistedetcd.testing.checks import Violation
 from twistedetcd.testing.simulation.auto.disasters import FULL_STRENGTH_TIMEOUT_SECONDS, Disasters
 from twistedetcd.testing.simulation.auto.forks import take_backup
+from twistedetcd.testing.simulation.auto.key_files import OLD_KEY_FILE
 from twistedetcd.testing.simulation.auto.losses import DataLedger, DataLosses
 from twistedetcd.testing.simulation.auto.members import AutoCluster, AutoMachine, auto_configs
 from twistedetcd.testing.simulation.auto.restore_targets import RESTORE_FLAGS
@@ -141,7 +142,8 @@ class RestoringSimulation(AutoSimulation):
         # Retention would delete the requested point.
         intervals = ("6h",) if "point" in disaster else ("7s", "20s", "6h", "6h")
         interval = World(seed).random("backup flags").choice(intervals)
-        flags = (*RESTORE_FLAGS, f"--backup-interval={interval}", "--backup-keep=2")
+        key_flags = World(seed).random("encryption").choice([[], [f"--backup-key-file={OLD_KEY_FILE}"]])
+        flags = (*RESTORE_FLAGS, *key_flags, f"--backup-interval={interval}", "--backup-keep=2")
         super().__init__(seed, members, kinds, transcript, flags if kinds else (*flags, *SLOW_HEARTBEATS))
         self._site = Site(self.cluster, has_wrong_clocks=self._random.random() < 0.5)
 

@@ -13,6 +13,7 @@ from twistedetcd.backup.targets import Target
 from twistedetcd.cli.utl import backup_source
 from twistedetcd.cli.utl.handlers import backup as backup_handlers
 from twistedetcd.cli.utl.main import run
+from twistedetcd.testing.simulation.auto.key_files import load_simulated_keys
 from twistedetcd.testing.simulation.machine import Machine
 
 
@@ -27,6 +28,7 @@ def run_command(machine: Machine, target: Target, command: str) -> str:
     assert program == "twistedetcdutl", "a client needs a network"
     with (
         patch.object(backup_source, "open_target", {machine.config.backup_to: target}.__getitem__),
+        patch.object(backup_source, "load_keys", load_simulated_keys),
         patch.object(backup_handlers, "time", SimpleNamespace(time=machine.read_wall_clock)),
         patch.object(backup_handlers, "_local_directory", lambda source: None),  # It has no owner.
         redirect_stdout(StringIO()) as output,

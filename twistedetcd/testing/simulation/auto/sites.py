@@ -94,6 +94,11 @@ class Site:
         for machine in machines or self.machines:
             machine.config = replace(machine.config, restore_if_empty=point)
 
+    def give_key_file(self, path: str, machines: list[AutoMachine] | None = None) -> None:
+        """Give some or all machines a value of ``--backup-key-file``, from their next start."""
+        for machine in machines or self.machines:
+            machine.config = replace(machine.config, backup_key_file=path)
+
     def _set_clocks(self) -> None:
         for machine in self.machines if self.has_wrong_clocks else ():
             error = self._random.uniform(-CLOCK_ERROR_SECONDS_MAX, CLOCK_ERROR_SECONDS_MAX)

@@ -5,6 +5,8 @@ A self-managing cluster with backups and ``--restore-if-empty`` loses all its vo
 - A restore waits only for the reason that the disaster gives it, so an ordinary one never waits.  Once the
   operator has followed the logged advice, the cluster returns.
 - The rehearsal of a healthy cluster predicts whether its total loss waits, and why.
+- A member with a key uploads no plain data, and no member deletes a file whose key it lacks.  Some seeds
+  encrypt from the start, and some end with one of `KEY_CHANGES`.
 """
 
 from __future__ import annotations
@@ -20,6 +22,12 @@ from twistedetcd.backup.records import read_restore_records
 from twistedetcd.backup.rehearsal import RETRY_SECONDS
 from twistedetcd.backup.restore_decision import LATEST, QUIET_SECONDS, Reason
 from twistedetcd.files.data_directory import DataDirectory
+from twistedetcd.testing.simulation.auto.key_files import (
+    NEW_KEY_FILE,
+    OLD_KEY_FILE,
+    ROTATION_KEY_FILES,
+    WRONG_KEY_FILE,
+)
 from twistedetcd.testing.simulation.auto.restore_operator import RestoreOperator, recognize_cause
 from twistedetcd.testing.simulation.auto.sites import Site
 from twistedetcd.testing.simulation.backups.target import MemoryTarget
@@ -27,6 +35,7 @@ from twistedetcd.testing.simulation.backups.target import MemoryTarget
 TIMEOUT_SECONDS = 400.0
 REACTION_SECONDS = 4.0
 FINAL_LOSS_PROBABILITY = 0.4
+KEY_CHANGE_PROBABILITY = 0.6
 RECOVERY_STEPS = ("quiet", "download", "commit", "record", "before_snapshot", "after_snapshot", "joining")
 
 
@@ -48,6 +57,7 @@ class TotalLosses:
         """Run a disaster, and perhaps an ordinary loss, which must succeed whatever that has left behind."""
         self._name = name
         self._counts["wrong_clocks"] += self._site.has_wrong_clocks
+        self._counts["encrypted"] += bool(self._site.machines[0].config.backup_key_file)
         globalLogPublisher.addObserver(self._operator)
         try:
             self._serve()
@@ -56,6 +66,10 @@ class TotalLosses:
                 self._name = "afterwards"
                 self._serve()
                 self.lose_after_rehearsal()
+            if self._random.random() < KEY_CHANGE_PROBABILITY:
+                self._name = self._random.choice(list(KEY_CHANGES))
+                self._serve()
+                KEY_CHANGES[self._name](self)
         except _FailedError as error:
             self._world.problem("", f"{self._name}: {error}")
         finally:
@@ -313,7 +327,50 @@ class TotalLosses:
         self._operator.wanted_cluster_id = self._site.backups.history.cluster_id
         self.lose_after_rehearsal(Reason.SEVERAL_HISTORIES)
 
+    # The changes of keys.
 
+    def _roll_out(self, key_file: str) -> None:
+        """Restart the members with a key file, one at a time."""
+        self._operator.key_file = key_file
+        for machine in self._site.machines:
+            if machine.config.backup_key_file != key_file:
+                self._site.give_key_file(key_file, [machine])
+                machine.kill()
+                self._serve()
+
+    def lose_key(self, substitute: str) -> None:
+        """Lose the key with the volumes.  If encryption is new, an older plain state is still there."""
+        self._roll_out(OLD_KEY_FILE)
+        self._world.clock.advance(self._random.uniform(12.0, 25.0))
+        self._site.lose_volumes()
+        self._site.give_key_file(substitute)
+        self._require_return(Reason.MISSING_KEY)
+
+    def rotate_key(self) -> None:
+        """Rotate as the manual says, and lose everything when only some members use the new key."""
+        site, (added, switched) = self._site, ROTATION_KEY_FILES
+        self._roll_out(added)
+        for machine in self._random.sample(site.machines, self._random.randint(1, len(site.machines))):
+            site.give_key_file(switched, [machine])
+            machine.kill()
+            self._serve()
+        self.lose_after_rehearsal()
+
+    def replace_key(self) -> None:
+        """Lose the key for good while the cluster runs, and continue with a new one."""
+        self._roll_out(OLD_KEY_FILE)
+        self._roll_out(NEW_KEY_FILE)
+        self._site.restart()  # Otherwise the next rehearsal is ten minutes away.
+        self._serve()
+        self.lose_after_rehearsal()
+
+
+KEY_CHANGES: Mapping[str, Callable[[TotalLosses], None]] = {
+    "lost_key": partial(TotalLosses.lose_key, substitute=""),
+    "wrong_key": partial(TotalLosses.lose_key, substitute=WRONG_KEY_FILE),
+    "rotated_key": TotalLosses.rotate_key,
+    "replaced_key": TotalLosses.replace_key,
+}
 DISASTERS: Mapping[str, Callable[[TotalLosses], None]] = {
     "ordinary": TotalLosses.lose_after_rehearsal,
     **{f"again_{step}": partial(TotalLosses.lose_again, step=step) for step in RECOVERY_STEPS},

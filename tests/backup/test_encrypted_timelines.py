@@ -1,0 +1,144 @@
+"""A member whose key changes, and the ``backup`` commands on what it leaves."""
+
+import json
+from io import BytesIO
+
+from tests.backup.case import BackupCase, ranges, utl
+from tests.backup.keys import generate_key, join_keys
+from twistedetcd.backup.names import parse_segment_names
+from twistedetcd.backup.segments import decode_segment, encode_segment
+
+SHORT_WINDOW = {"backup_interval_seconds": 30, "backup_keep": 2}
+
+
+class EncryptedTimelineTests(BackupCase):
+    def setUp(self):
+        super().setUp()
+        self.old, self.new = generate_key(self), generate_key(self)
+        self.both = join_keys(self, self.new, self.old)
+
+    def run_with(self, key, puts=2, **settings):
+        """Run the member for a while, and return its timeline's directory."""
+        self.start(backup_key_file=str(key.path) if key else "", **settings)
+        self.put(puts)
+        self.state, self.messages = self.member_state(), [one.message for one in self.backups.warnings()]
+        self.stop()
+        return self.source / self.backups._timeline_writer.directory
+
+    def key_report(self, source=None):
+        return utl("backup", "list", source or self.source, self.both.flag, stderr=True)
+
+    def test_timeline_changes_only_with_the_first_key_and_all_stay_restorable(self):
+        directories, states = [], []
+        for key in (None, self.old, join_keys(self, self.old, self.new), self.both):
+            directories.append(self.run_with(key))
+            states.append(self.state)
+            self.assertEqual([], self.messages)
+        self.assertEqual([0, 1, 1, 3], list(map(directories.index, directories)))
+        for revision, state in zip((3, 5, 7, 9), states, strict=True):
+            self.assertEqual(state, self.restored_state(self.both.flag, f"--to={revision}"))
+        utl("backup", "verify", self.source, self.both.flag)
+
+    def test_records_stay_plain_and_hide_the_window_from_earlier_releases(self):
+        [path] = self.run_with(self.old).glob("*.json")
+        self.assertEqual(0, json.loads(path.read_text())["window_seconds"])
+
+    def test_name_of_a_segment_does_not_confirm_a_guess_of_its_content(self):
+        self.run_with(self.old)
+        path = self.entry_segments()[-1]
+        [file], content = parse_segment_names([path.name]), self.old.decrypt(path.read_bytes())
+        self.assertEqual(file.digest, file.compute_digest(content))
+        self.assertNotEqual(file.digest, file.compute_digest(encode_segment(decode_segment(content))))
+
+    def test_missing_or_wrong_key_is_no_damage_and_gives_no_older_state(self):
+        self.run_with(None)
+        self.run_with(self.old)
+        for flags in ([], [self.new.flag]):
+            errors = [utl("backup", "verify", self.source, *flags, succeeds=False)]
+            errors += [
+                self.failed_restore_errors(*flags, f"--to={to}") for to in ("", 4, self.now(-5), self.now(5))
+            ]
+            for text in errors:
+                self.assertIn(f"is encrypted with the key {self.old.id}", text.partition("Error")[2])
+                self.assertNotIn("damaged", text)
+
+    def test_plain_state_is_no_substitute_before_the_first_encrypted_snapshot_either(self):
+        self.run_with(None)
+        for path in self.run_with(self.old, 1).glob("*.db*"):
+            path.unlink()
+        self.assertIn("is encrypted", self.failed_restore_errors().partition("Error")[2])
+
+    def test_older_plain_state_is_restored_on_request_with_a_warning(self):
+        plain = self.run_with(None)
+        self.run_with(self.old)
+        self.assertIn("lacks later writes", self.restore_notices(f"--timeline={plain.name}"))
+        self.assertIn("restored revision 2", self.restore_notices("--to=2"))
+
+    def test_latest_state_needs_no_earlier_key(self):
+        self.run_with(self.old)
+        self.run_with(self.new)
+        self.assertEqual(self.state, self.restored_state(self.new.flag))
+
+    def test_timeline_as_the_source_needs_its_key_and_says_nothing_about_other_keys(self):
+        self.source = self.run_with(self.old)
+        self.assertEqual(self.state, self.restored_state(self.old.flag))
+        self.assertIn("no key file was given", self.failed_restore_errors())
+        self.assertIn("no key in the key file fits", self.failed_restore_errors(self.new.flag))
+        self.assertNotIn("not needed", self.key_report())
+
+    def test_old_key_is_needed_until_its_timeline_expires_like_a_plain_one(self):
+        plain, old, _ = (self.run_with(key, 1, **SHORT_WINDOW) for key in (None, self.old, self.both))
+        self.assertIn(f"key {self.old.id} is needed for these timelines: {old.name}\n", self.key_report())
+        self.assertIn(f"not encrypted: {plain.name}\n", self.key_report())
+        self.run_with(self.both, 10, **SHORT_WINDOW)
+        self.assertIn(f"key {self.old.id} is not needed", self.key_report())
+        self.assertNotIn("not encrypted", self.key_report())
+        utl("backup", "verify", self.source, self.new.flag)
+
+    def test_plain_timeline_is_pruned_only_with_the_key_of_its_successor(self):
+        plain = self.run_with(None)
+        self.run_with(self.old)
+        command = "backup", "prune", self.source, f"--timeline={plain.name}", "--yes"
+        self.assertIn("--key-file", utl(*command, succeeds=False))
+        utl(*command, self.old.flag)
+        self.assertFalse(plain.exists())
+        self.assertEqual(self.state, self.restored_state(self.old.flag))
+
+    def test_nothing_deletes_a_timeline_that_it_cannot_read(self):
+        old = self.run_with(self.old, **SHORT_WINDOW)
+        names = sorted(path.name for path in old.iterdir())
+        for key in (self.new, None):
+            self.run_with(key, 10, **SHORT_WINDOW)
+            self.assertIn("used to encrypt", self.messages[0])
+        for name in (old.name, old.name[:16]):
+            old = old.rename(old.with_name(name))
+            error = utl("backup", "prune", self.source, f"--timeline={name}", "--yes", succeeds=False)
+            self.assertRegex(error, "cannot be deleted: .* is encrypted")
+        self.assertEqual(names, sorted(path.name for path in old.iterdir()))
+
+    def test_list_and_keep_need_no_key(self):
+        timeline = self.run_with(self.old)
+        self.assertEqual([3], [row["last_revision"] for row in ranges(self.source)])
+        self.assertIn("Kept", utl("backup", "keep", self.source, f"--timeline={timeline.name}"))
+
+    def test_damaged_snapshot_is_replaced_by_an_older_one(self):
+        newest = max(self.run_with(self.old, 4, **SHORT_WINDOW).glob("*.db"))
+        newest.write_bytes(newest.read_bytes()[:-1])
+        self.assertEqual(self.state, self.restored_state(self.old.flag))
+        self.assertIn("is damaged", utl("backup", "verify", self.source, self.old.flag, succeeds=False))
+
+    def test_snapshot_that_the_storage_damages_is_deleted_and_reported(self):
+        def write(name, content):
+            original(name, BytesIO(content.read()[:-1]) if name.endswith(".db") else content)
+
+        original, self.target.write = self.target.write, write
+        self.run_with(self.old, 1)
+        self.assertEqual([], self.files("*.db*"))
+        self.assertIn("damaged when it was read back", " ".join(self.warnings))
+
+    def test_copy_that_age_has_decrypted_is_a_plain_backup(self):
+        timeline = self.run_with(self.old)
+        for path in (*self.files("*.db"), *self.files("*.log")):
+            path.write_bytes(self.old.decrypt(path.read_bytes()))
+        timeline.rename(timeline.with_name(timeline.name.partition("-")[0]))
+        self.assertEqual(self.state, self.restored_state())

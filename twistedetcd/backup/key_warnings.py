@@ -1,0 +1,70 @@
+"""Warns if a member lacks the key of a peer, even one with another target, or of its own last run."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator, Sequence
+from math import inf
+
+from twisted.internet.defer import Deferred, succeed
+
+from twistedetcd.backup.names import KEY_ID_PATTERN
+from twistedetcd.errors import EtcdError
+from twistedetcd.server.member import EtcdServer
+from twistedetcd.server.warnings.warning_list import MemberWarning, WarningKind
+
+BACKUP_KEY_RPC = "backup-key"
+ANNOUNCEMENT_INTERVAL_SECONDS = 10.0
+ANNOUNCEMENT_TTL_SECONDS = 60.0
+"""A warning outlasts a peer's restart, and ends soon after the peer stops encrypting."""
+
+_match_announcement = re.compile(f"([0-9a-f]{{1,16}}) ({KEY_ID_PATTERN})".encode()).fullmatch
+
+
+class KeyWarnings:
+    """Exchanges key IDs with the peers.  Only a member that has a key sends anything."""
+
+    def __init__(self, member: EtcdServer, key_ids: Sequence[str], previous_key_id: str) -> None:
+        self._member, self._key_ids = member, key_ids
+        self._previous_key_id, self._start_time = previous_key_id, member.clock.seconds()
+        self._next_announcement_time = -inf
+        self._announcements: dict[int, tuple[str, float]] = {}
+        """Each peer's key, and the time at which that information expires."""
+        member.clustering.peers.rpc.handlers[BACKUP_KEY_RPC] = self._handle_rpc
+
+    def poll(self) -> None:
+        """Announce the key that this member encrypts with, if that is due."""
+        clustering, now = self._member.clustering, self._member.clock.seconds()
+        if self._key_ids and now >= self._next_announcement_time:
+            self._next_announcement_time = now + ANNOUNCEMENT_INTERVAL_SECONDS
+            body = f"{self._member.identity.id:x} {self._key_ids[0]}".encode()
+            for peer in clustering.peer_ids():
+                response = clustering.peers.rpc.ask(peer, BACKUP_KEY_RPC, body, ANNOUNCEMENT_INTERVAL_SECONDS)
+                # The peer may be down, make no backups, or run etcd or an earlier release.
+                response.addErrback(lambda failure: failure.trap(EtcdError))
+
+    def _handle_rpc(self, body: bytes) -> Deferred[bytes]:
+        match = _match_announcement(body)
+        if match and (peer := int(match[1], 16)) in self._member.clustering.peer_ids():
+            expires_at = self._member.clock.seconds() + ANNOUNCEMENT_TTL_SECONDS
+            self._announcements[peer] = match[2].decode(), expires_at
+        return succeed(b"")
+
+    def warnings(self, reminder_seconds: float) -> Iterator[MemberWarning]:
+        """Yield the warnings.  Dropping a key may be intended, so that ends after ``reminder_seconds``."""
+        now = self._member.clock.seconds()
+        problem = "lacks that key" if self._key_ids else "has no key, and uploads its backup unencrypted"
+        if self._previous_key_id not in ("", *self._key_ids) and now < self._start_time + reminder_seconds:
+            message = (
+                f"This member used to encrypt its backup with the key {self._previous_key_id}, but now "
+                f"{problem}. Unless you intend that, restart it with that key in --backup-key-file."
+            )
+            yield MemberWarning(WarningKind.BACKUP, message, "previous_key")
+        for peer, (key_id, expires_at) in sorted(self._announcements.items()):
+            if key_id not in self._key_ids and now < expires_at:
+                message = (
+                    f"Member {peer:x} encrypts its backup with the key {key_id}, but this member {problem}. "
+                    "Restart it with that key in --backup-key-file."
+                )
+                yield MemberWarning(WarningKind.BACKUP, message, "peer_key")
+                return
