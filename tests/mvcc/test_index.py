@@ -11,7 +11,9 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from twistedetcd.errors import BackendError
 from twistedetcd.mvcc import index as index_module
+from twistedetcd.mvcc import index_loader
 from twistedetcd.mvcc.index import KeyIndex
+from twistedetcd.mvcc.index_loader import IndexLoader
 from twistedetcd.mvcc.revision import TOMBSTONE_MARK, main_revision_of, record, record_key, tombstones
 from twistedetcd.util.varint import varint
 
@@ -42,7 +44,7 @@ class HistoryMemoryTests(SynchronousTestCase):
         for dropped in compact(index, 200, batch=7):
             del records[dropped]
         restored = KeyIndex()
-        restored.restore(records.items(), {})
+        IndexLoader(restored).load(records.items())
         self.assertGreater(index.history_bytes, 0)
         self.assertEqual(index.history_bytes, restored.history_bytes)
         compact(index, 400)
@@ -211,12 +213,13 @@ class HistoryTests(SynchronousTestCase):
 
     def test_restore_rebuilds_key_history_from_records(self) -> None:
         index = KeyIndex()
+        loader = IndexLoader(index)
         for main, key in enumerate(self.all[2:], 3):
             stored = record(b"k", varint(4), varint(main), 1, b"v", 0) if main == 4 else b"\n\x01k"
-            self.assertEqual(main, index.restore([(key, stored)], {}))
+            self.assertEqual(main, loader.load([(key, stored)]))
             self.assertEqual(main == 4, index.get(b"k") is not None)
-        self.assertIsNone(index.restore([], {}))
-        index.restore([(record_key(6, 0), record(b"j", varint(2), varint(6), 7, b"", 0))], {})
+        self.assertIsNone(loader.load([]))
+        loader.load([(record_key(6, 0), record(b"j", varint(2), varint(6), 7, b"", 0))])
         self.assertEqual((varint(2), 8), put(index, b"j", 7))
         self.index = index
         self.assertEqual([0, 0, 0, 0, 4, 0, 0], self.visible_revisions())
@@ -249,7 +252,7 @@ class RecentRevisionTests(SynchronousTestCase):
         for main in range(2, 400):
             if main == 200:
                 index = KeyIndex()
-                index.restore(iter(records), {})
+                IndexLoader(index).load(records)
             for sub in range(random.choice((1, 1, 3))):
                 key, at = random.choice(names), record_key(main, sub)
                 if random.random() < 0.5:
@@ -310,8 +313,9 @@ class RestoreTests(SynchronousTestCase):
             stored = record(key, varint(created), varint(main), version, value, lease)
             records.append((record_key(main, 0), stored))
             expected[key] = created, version, lease
-        index, lease_of = KeyIndex(), dict[bytes, int]()
-        self.assertEqual(2999, index.restore(iter(records), lease_of))
+        loader = IndexLoader(index := KeyIndex())
+        lease_of = loader.lease_by_key
+        self.assertEqual(2999, loader.load(iter(records)))
         found = {
             key: (index.number(key, "create_revision"), index.number(key, "version"), lease_of.get(key, 0))
             for key in index.keys(b"\0", b"", len(records))
@@ -337,16 +341,17 @@ class RestoreTests(SynchronousTestCase):
         return records
 
     def restored_state(self, records: list[tuple[bytes, bytes]], slice_size: int) -> Any:
-        index, lease_of = KeyIndex(), dict[bytes, int]()
+        loader = IndexLoader(index := KeyIndex())
+        lease_of = loader.lease_by_key
         try:
             for start in range(0, len(records) + slice_size, slice_size):
-                index.restore(records[start : start + slice_size], lease_of)
+                loader.load(records[start : start + slice_size])
                 if slice_size == 1:  # without the cache
-                    list(index.end_restore())
+                    list(loader.free_cache())
         except BackendError as error:
             return str(error)
-        list(index.end_restore())
-        self.assertFalse(index._loading_cache)
+        list(loader.free_cache())
+        self.assertFalse(loader._cache)
         keys = {
             key: (index.record_keys_before(key, b"\xff", len(records)), put(index, key, 1 << 40))
             for key in index.keys_including_deleted(b"", b"", len(records))
@@ -360,9 +365,9 @@ class RestoreTests(SynchronousTestCase):
             if number % 2:
                 at, stored = records[position := random.randrange(len(records))]
                 records[position] = at, random.choice((stored[:-1], stored + b"\0"))
-            self.patch(index_module, "_KEYS_FREED_PER_SLICE", random.choice((2, 100)))
+            self.patch(index_loader, "_KEYS_FREED_PER_SLICE", random.choice((2, 100)))
             state = self.restored_state(records, random.randrange(1, 60))
-            general = self.patch(index_module, "REVISION_SEPARATOR_BYTE", -1)  # No record looks typical.
+            general = self.patch(index_loader, "REVISION_SEPARATOR_BYTE", -1)  # No record looks typical.
             self.assertEqual(self.restored_state(records, 1), state)
             general.restore()
             rejected += isinstance(state, str)
@@ -371,7 +376,7 @@ class RestoreTests(SynchronousTestCase):
     def test_each_history_is_searched_for_once_however_many_keys_are_overwritten_in_turn(self) -> None:
         self.patch(index_module, "OVERWRITTEN_KEYS_CACHED_MAX", 1)
         index, searched = KeyIndex(), list[bytes]()
-        history_of = index._history_of
+        loader, history_of = IndexLoader(index), index._history_of
 
         def search(key: bytes) -> bytearray:
             searched.append(key)
@@ -381,14 +386,14 @@ class RestoreTests(SynchronousTestCase):
         for main, key in enumerate([b"a", b"b"] * 5 + [b"hot"] * 10, 2):
             created, version = index.number(key, "create_revision") or main, index.number(key, "version") + 1
             stored = record(key, varint(created), varint(main), version, b"", 0)
-            index.restore([(record_key(main, 0), stored)], {})
+            loader.load([(record_key(main, 0), stored)])
         self.assertEqual([b"a", b"b", b"hot"], searched)
 
     def test_restore_rejects_malformed_record_key(self) -> None:
         stored = record(b"k", varint(2), varint(2), 1, b"v", 0)
         name = record_key(2, 0)
         for damaged in (b"", name[:-1], b"\xff" + name[1:], name[:8] + b"-" + name[9:], name + b"x"):
-            self.assertRaises(BackendError, KeyIndex().restore, iter([(name, stored), (damaged, stored)]), {})
+            self.assertRaises(BackendError, IndexLoader(KeyIndex()).load, [(name, stored), (damaged, stored)])
 
 
 class CostTests(SynchronousTestCase):

@@ -17,43 +17,33 @@ from __future__ import annotations
 
 import sys
 from bisect import bisect_left
-from collections import defaultdict, deque
+from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import islice, repeat, takewhile
 from struct import Struct
 from typing import Any
 
-from google.protobuf.message import DecodeError
-
-from twistedetcd.errors import BackendError
 from twistedetcd.mvcc.deletions import LargestDeletion
 from twistedetcd.mvcc.obsolete import ObsoleteRecords
 from twistedetcd.mvcc.revision import (
-    FIELDS_AFTER_KEY_PATTERN,
     RECORD_KEY_BYTES,
-    REVISION_SEPARATOR_BYTE,
     SLOT_BYTES,
     iterate_slots,
     main_revision_of,
-    parse_record_key,
     record_keys_of_slots,
 )
-from twistedetcd.pb.kv_pb2 import KeyValue
 from twistedetcd.util.trees import OOBTree
 from twistedetcd.util.varint import decode_varint, varint
 
 _INT64_STRUCT = Struct(">q")  # signed, because PyPy packs unsigned values through slow big integers
-_PACKED_VERSIONS = {varint(version): _INT64_STRUCT.pack(version) for version in range(0x80)}
+pack_version = _INT64_STRUCT.pack
 # These formats truncate an entry to its record key.
-_pack_history_slot = Struct(f"{RECORD_KEY_BYTES}sx").pack
+pack_history_slot = Struct(f"{RECORD_KEY_BYTES}sx").pack
 _pack_slot_and_tombstone = Struct(f"{RECORD_KEY_BYTES}sx{SLOT_BYTES}s").pack
 _record_key_of = Struct(f"{RECORD_KEY_BYTES}s").pack
 _RECORD_KEY_AND_VERSION = Struct(f">{RECORD_KEY_BYTES}sq")
 _HISTORY_KEY_BYTES = 150  # the objects for a key and its slots, and their place in the tree
 _CREATE_REVISION_OFFSET = RECORD_KEY_BYTES + 8
-_MAIN_REVISION_BYTES_MAX = 9  # a main revision has 63 bits
-_ENCODED_VERSION_ONE = b"\x20\x01*"
-"""The bytes in a record that encode version 1, followed by the tag of the value field."""
 _KEYS_PER_COMPACTION_SLICE = 2000  # keys scanned per compaction slice
 SORTED_RECORDS_PER_SLICE_MAX = 10_000  # sorting them takes about 3 ms
 OBSOLETE_RECORDS_MAX = 5_000_000
@@ -63,9 +53,6 @@ KEY_COUNT_DELTAS_MAX = 20_000
 """The number of recent key creations and deletions to keep; scanning them takes 1-2 ms."""
 OVERWRITTEN_KEYS_CACHED_MAX = 20_000
 """The cache of overwritten keys is cleared at this size, which takes about 2 ms and frees 4 MB."""
-_LOADING_CACHE_SHARDS = 256
-"""Resizing one dictionary of millions of keys would block the reactor for a second."""
-_KEYS_FREED_PER_SLICE = 20_000  # a few milliseconds
 
 Entry = bytes | bytearray
 """A key's record key, followed by its version and create revision unless it was put only once."""
@@ -83,15 +70,6 @@ class KeyIndex:
 
         The arrays are those in the trees, so a key must leave the cache when it leaves either tree.
         """
-        self._loading_cache: defaultdict[int, tuple[dict[bytes, bytearray], dict[bytes, bytearray]]] = (
-            defaultdict(lambda: ({}, {}))
-        )
-        """
-        The entries and the histories of the keys that `restore` has overwritten, in shards.
-
-        It has no limit: keys are overwritten in turn, so a smaller cache never hits.  A tuple for each key
-        would lie among the index's own objects, so its memory could not be returned afterwards.
-        """
         self._cached_key_lookup: tuple[bytes, Entry | None] | None = None
         """
         The last key and entry that `number` looked up, cached until the next write.
@@ -102,9 +80,8 @@ class KeyIndex:
         """Recent creations (1) and deletions (-1) as (record key, key, delta), oldest first."""
         self._obsolete_records = ObsoleteRecords()
         """Shared by all compactions, so that none deletes a tombstone before what another has dropped."""
-        self._newest_restored_key = b""  # the newest record key loaded by restore()
-        self.largest_restored_record_bytes = 0
-        """The size of the largest record that `restore` was given."""
+        self.newest_loaded_record_key = b""
+        """Creations and deletions up to this record were loaded, so their log lacks them."""
         self.history_bytes = 0
         """The memory that a compaction of all history would free."""
         self.largest_deletion = LargestDeletion()
@@ -128,7 +105,7 @@ class KeyIndex:
                     return created, 1
             cached = self._cache_overwritten_key(key, before)
         entry, slots, created = cached
-        slots += _pack_history_slot(entry)
+        slots += pack_history_slot(entry)
         self.history_bytes += SLOT_BYTES
         version = _INT64_STRUCT.unpack_from(entry, RECORD_KEY_BYTES)[0] + 1
         _RECORD_KEY_AND_VERSION.pack_into(entry, 0, record_key, version)
@@ -137,7 +114,7 @@ class KeyIndex:
     def _mutable_entry(self, key: bytes, entry: Entry) -> bytearray:
         if not isinstance(entry, bytearray):
             if len(entry) == RECORD_KEY_BYTES:
-                entry += _PACKED_VERSIONS[b"\1"] + varint(main_revision_of(entry))
+                entry += pack_version(1) + varint(main_revision_of(entry))
             entry = self._live_keys[key] = bytearray(entry)
         return entry
 
@@ -184,98 +161,19 @@ class KeyIndex:
         self._recent_key_count_deltas.extend(zip(tombstone_keys, deleted, repeat(-1)))
         return deleted
 
-    def restore(self, records: Iterable[tuple[bytes, bytes]], lease_of: dict[bytes, int]) -> int | None:
-        """
-        Index sorted (record key, record) pairs from the backend, and store each key's lease in ``lease_of``.
+    # Loading, for `twistedetcd.mvcc.index_loader`.
 
-        To speed up startup, puts without a lease are parsed by hand instead of by protobuf.
+    @property
+    def insert_entry(self) -> Callable[[bytes, Entry], int]:
+        """Adds a key's entry unless it has one, and returns whether it did.  It runs no Python code."""
+        insert: Callable[[bytes, Entry], int] = self._live_keys.insert
+        return insert
 
-        Returns:
-            The last record's main revision, or ``None`` if there were no records.  Then run `end_restore`.
+    def entry_and_history(self, key: bytes) -> tuple[bytearray, bytearray]:
+        """Return an existing key's entry and slots, to be changed in place.  The caller must add a slot."""
+        return self._mutable_entry(key, self._live_keys[key]), self._history_of(key)
 
-        Raises:
-            BackendError: A record is corrupt.
-        """
-        self._cached_key_lookup = None
-        cache, insert = self._loading_cache, self._live_keys.insert
-        after_key = FIELDS_AFTER_KEY_PATTERN.match
-        record_key, next_varint_boundary, main_bytes = None, b"", 0
-        for record_key, record in records:
-            size, entry, lease = len(record), None, 0
-            if size > self.largest_restored_record_bytes:
-                self.largest_restored_record_bytes = size
-            if record_key >= next_varint_boundary:  # the main revision's varint has grown by a byte
-                main_bytes = min(len(varint(main_revision_of(record_key))), _MAIN_REVISION_BYTES_MAX)
-                next_varint_boundary = (1 << 7 * main_bytes).to_bytes(8, "big")
-            if (
-                len(record_key) == RECORD_KEY_BYTES
-                and record_key[0] < 0x80
-                and record_key[8] == REVISION_SEPARATOR_BYTE
-                and record_key[9] < 0x80
-                and size > 2
-                and record[0] == 0x0A
-                and (end := record[1] + 2) < 0x82
-            ):
-                key = record[2:end]
-                # In a key's first put, both revisions have a known length,
-                # so the value length is at a known offset.
-                offset = end + 2 * main_bytes + 5
-                if (
-                    offset + 1 < size
-                    and record[offset - 3 : offset] == _ENCODED_VERSION_ONE
-                    and record[end + main_bytes + 1] == 0x18
-                ):
-                    value_size = record[offset]
-                    if value_size > 0x7F:
-                        offset += 1
-                        value_size = (
-                            value_size & 0x7F | record[offset] << 7 if record[offset] < 0x80 else size
-                        )
-                    if offset + 1 + value_size == size and insert(key, record_key):  # unless it exists
-                        continue
-                if (found := after_key(record, end)) is not None:
-                    created, version, encoded_size = found.groups(b"\0")
-                    if varint(size - found.end()) == encoded_size:
-                        packed = _PACKED_VERSIONS.get(version) or _INT64_STRUCT.pack(decode_varint(version))
-                        entry = record_key + packed + created
-            if entry is None:
-                key, entry, lease = _parse_record(record_key, record)
-            if lease:
-                lease_of[key] = lease
-            elif lease_of:
-                lease_of.pop(key, None)
-            entries, histories = cache[hash(key) % _LOADING_CACHE_SHARDS]
-            if entry is None:
-                if entries.pop(key, None) is not None:
-                    del histories[key]
-                self._restore_tombstone(key, record_key)
-                continue
-            if (current := entries.get(key)) is None:
-                if (before := self._live_keys.setdefault(key, entry)) is entry:
-                    continue
-                current = entries[key] = self._mutable_entry(key, before)
-                histories[key] = self._history_of(key)
-            slots = histories[key]
-            slots += _pack_history_slot(current)
-            self.history_bytes += SLOT_BYTES
-            current[:] = entry
-        if record_key is None:
-            return None
-        self._newest_restored_key = record_key
-        return main_revision_of(record_key)
-
-    def end_restore(self) -> Iterator[None]:
-        """Free the cache of `restore` in slices."""
-        # Hashes differ between processes, but the number of slices must not, so that simulations replay.
-        key_count = sum(len(entries) for entries, _ in self._loading_cache.values())
-        slice_count = min(key_count // _KEYS_FREED_PER_SLICE, _LOADING_CACHE_SHARDS)
-        for first in range(slice_count):
-            for shard in range(first, _LOADING_CACHE_SHARDS, slice_count):
-                self._loading_cache.pop(shard, None)
-            yield
-        self._loading_cache.clear()
-
-    def _restore_tombstone(self, key: bytes, record_key: bytes) -> None:
+    def load_tombstone(self, key: bytes, record_key: bytes) -> None:
         """Index a deletion.  A compaction may have removed the key's earlier records."""
         before = self._live_keys.pop(key, None)
         added = record_key if before is None else _pack_slot_and_tombstone(before, record_key)
@@ -374,7 +272,7 @@ class KeyIndex:
     def count_at_revision(self, key: bytes, end: bytes, main: int) -> int | None:
         """Count a range's keys at a revision, or return ``None`` if it is too old to count without a scan."""
         packed_revision, recent = main.to_bytes(8, "big"), self._recent_key_count_deltas
-        if packed_revision < self._newest_restored_key[:8] or (
+        if packed_revision < self.newest_loaded_record_key[:8] or (
             len(recent) == KEY_COUNT_DELTAS_MAX and packed_revision < recent[0][0][:8]
         ):
             return None
@@ -404,7 +302,7 @@ class KeyIndex:
                 PAGE_REWIND_CHANGES_MAX,
             )
         )
-        if packed_revision < self._newest_restored_key[:8] or len(since) == PAGE_REWIND_CHANGES_MAX:
+        if packed_revision < self.newest_loaded_record_key[:8] or len(since) == PAGE_REWIND_CHANGES_MAX:
             return None
         items = list(islice(self._live_keys.iteritems(key, end or None, False, end != b""), limit + 1))
         next_key = items.pop()[0] if len(items) > limit else None
@@ -554,17 +452,6 @@ class KeyIndex:
         ):
             keep -= SLOT_BYTES
         return keep
-
-
-def _parse_record(record_key: bytes, record: bytes) -> tuple[bytes, bytes | None, int]:
-    """Return a record's key, entry (``None`` for a tombstone) and lease; raise `BackendError` if corrupt."""
-    try:
-        _, _, is_tombstone = parse_record_key(record_key)
-        item = KeyValue.FromString(record)
-        entry = record_key + _INT64_STRUCT.pack(item.version) + varint(item.create_revision)
-    except (ValueError, DecodeError) as error:
-        raise BackendError(f"the store is damaged at record {record_key!r}: {error}") from error
-    return item.key, None if is_tombstone else entry, item.lease
 
 
 def _key_slices(tree: OOBTree[bytes, Any]) -> Iterator[list[bytes]]:

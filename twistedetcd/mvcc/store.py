@@ -12,6 +12,7 @@ from twistedetcd.interfaces import IKV, IStoreObservatory, Work
 from twistedetcd.mvcc import revision as revisions
 from twistedetcd.mvcc.hash import KeyValueHash, hash_records
 from twistedetcd.mvcc.index import KeyIndex
+from twistedetcd.mvcc.index_loader import IndexLoader
 from twistedetcd.mvcc.inspection import StoreInspection
 from twistedetcd.mvcc.sizes import RecordSizes, measure_records
 from twistedetcd.mvcc.txn import ReadTransaction, WriteTransaction
@@ -77,22 +78,22 @@ class Store:
             self._write_buffer.get(META, name) for name in (FINISHED_COMPACTION_KEY, SCHEDULED_COMPACTION_KEY)
         ]
         last = 1
-        lease_of: dict[bytes, int] = {}
+        loader = IndexLoader(self._index)
         records = observe(self._write_buffer.range(KEY, b"", None))
         count = _RECORDS_PER_RESTORE_SLICE_MIN
-        while (reached := self._index.restore(islice(records, count), lease_of)) is not None:
+        while (reached := loader.load(islice(records, count))) is not None:
             last = reached
-            fitting = _BYTES_PER_RESTORE_SLICE // max(1, self._index.largest_restored_record_bytes)
+            fitting = _BYTES_PER_RESTORE_SLICE // max(1, loader.largest_record_bytes)
             count = max(_RECORDS_PER_RESTORE_SLICE_MIN, min(fitting, 2 * count, _RECORDS_PER_RESTORE_SLICE))
             yield
-        yield from self._index.end_restore()
-        self._write_buffer.record_size_upper_bound = self._index.largest_restored_record_bytes
+        yield from loader.free_cache()
+        self._write_buffer.record_size_upper_bound = loader.largest_record_bytes
         # Compaction may have deleted the newest record, a tombstone; the revision must not decrease.
         self.compact_revision = max(
             revisions.main_revision_of(marker) if marker else -1 for marker in compact_markers
         )
         self.revision = max(last, self.compact_revision)
-        return lease_of
+        return loader.lease_by_key
 
     def replace_with(self, other: Store) -> None:
         """
