@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import time
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import Future, ThreadPoolExecutor
+from contextlib import closing
 from functools import partial
+from itertools import chain
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
 from benchmarks.client import messages
+from benchmarks.client.blocking import Client
 from benchmarks.client.messages import PUT, RANGE
 from benchmarks.harness import page_cache
 from benchmarks.harness.processes import ChildProcesses
@@ -16,27 +19,33 @@ from benchmarks.harness.programs import LARGE_QUOTA, Program
 from benchmarks.harness.servers import Server, start
 from benchmarks.harness.session import Group, Session
 from benchmarks.results import Row
-from benchmarks.workloads.history import KEYS_SHARE, fill, run_ctl, store_path
+from benchmarks.workloads.history import KEYS_SHARE, STEP_SECONDS_MAX, fill, run_ctl, store_path
 
 REQUESTS = {"put": (PUT, messages.put(b"other")), "get": (RANGE, messages.range_one(b"other"))}
 REQUEST_GAP_SECONDS = 0.001  # leaves the job most of the member's time
 JOBS = ("hash", "snapshot", "compaction")
 
 
+def _probe(port: int, job: Future[None], request: tuple[bytes, bytes]) -> tuple[float, float]:
+    """Repeat a request until a job ends, and return the 99th percentile and the maximum in milliseconds."""
+    latencies: list[float] = []
+    with closing(Client(port, STEP_SECONDS_MAX)) as client:
+        while not (job.done() and latencies):
+            time.sleep(REQUEST_GAP_SECONDS)
+            began = time.perf_counter()
+            client.call(*request)
+            latencies.append(1000 * (time.perf_counter() - began))
+    return sorted(latencies)[len(latencies) * 99 // 100], max(latencies)
+
+
 def _latencies_during(server: Server, program: Program, *command: str) -> list[float]:
-    """Return the 99th percentile and the maximum for each request while a command runs, in milliseconds."""
-    latencies: dict[str, list[float]] = {name: [] for name in REQUESTS}
+    """Probe with a client for each request, so that a stalled put does not hide what happens to gets."""
     page_cache.load(store_path(server))
-    with ThreadPoolExecutor(1) as threads:
+    with ThreadPoolExecutor(1 + len(REQUESTS)) as threads:
         job = threads.submit(run_ctl, server, program, *command)
-        while not (job.done() and latencies["get"]):
-            for name, request in REQUESTS.items():
-                time.sleep(REQUEST_GAP_SECONDS)
-                began = time.perf_counter()
-                server.client.call(*request)
-                latencies[name].append(1000 * (time.perf_counter() - began))
+        figures = threads.map(partial(_probe, server.port, job), REQUESTS.values())
         job.result()
-    return [ms for each in latencies.values() for ms in (sorted(each)[len(each) * 99 // 100], max(each))]
+        return list(chain.from_iterable(figures))
 
 
 def _measure(parent: Path, keys: int, program: Program) -> list[float]:
