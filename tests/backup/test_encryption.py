@@ -155,7 +155,7 @@ class LayerTests(SynchronousTestCase):
         digest = sha256(CONTENT).digest()
         self.assertFalse(targets.write_verified(self.target, self.name, BytesIO(CONTENT[1:]), digest))
         self.assertTrue(targets.write_verified(self.target, self.name, BytesIO(CONTENT), digest))
-        self.assertEqual(digest, targets.read_digest(self.target, self.name))
+        self.assertEqual(digest, sha256(self.read()).digest())
 
     def test_abandoned_download_leaves_no_thread(self):
         self.assertTrue(CONTENT.startswith(next(self.target.read(self.name))))

@@ -99,15 +99,10 @@ def write_verified(target: Target, name: str, content: IO[bytes], digest: bytes)
     if isinstance(target, EncryptingLayer):
         return target.write_verified(name, content, digest)
     target.write(name, content)
-    return read_digest(target, name) == digest
-
-
-def read_digest(target: Target, name: str) -> bytes:
-    """Return the SHA-256 of a file."""
-    digest = sha256()
+    stored = sha256()
     for chunk in target.read(name):
-        digest.update(chunk)
-    return digest.digest()
+        stored.update(chunk)
+    return stored.digest() == digest
 
 
 def open_target(location: str, must_exist: bool = False) -> Target:

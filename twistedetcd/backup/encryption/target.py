@@ -11,8 +11,9 @@ from typing import IO
 
 from twistedetcd.backup.encryption.streaming import ChunkReader, CopyFunction, stream_through
 from twistedetcd.backup.names import AGE_MAGIC, parse_key_id
-from twistedetcd.backup.targets import CHUNK_BYTES, SizedStream, Target, read_digest, remaining_bytes
+from twistedetcd.backup.targets import CHUNK_BYTES, SizedStream, Target, remaining_bytes
 from twistedetcd.errors import BackupError, BackupKeyError
+from twistedetcd.util.checksum import crc32c
 
 ENCRYPTED_SUFFIXES = (".db", ".log")
 
@@ -49,17 +50,20 @@ class EncryptedTarget:
 
     def write_verified(self, name: str, content: IO[bytes], digest: bytes) -> bool:
         """Check both what was encrypted and what was stored.  Decrypting would double the added time."""
-        plain_digest, encrypted_digest = self._write_encrypted(name, content)
-        return plain_digest == digest and read_digest(self._target, name) == encrypted_digest
+        plain_digest, written_checksum = self._write_encrypted(name, content)
+        stored = _Checksum()
+        for chunk in self._target.read(name):
+            stored.update(chunk)
+        return plain_digest == digest and stored.value == written_checksum
 
-    def _write_encrypted(self, name: str, content: IO[bytes]) -> tuple[bytes, bytes]:
-        """Return the SHA-256 of the content before and after its encryption."""
-        size_bytes, before, after = remaining_bytes(content), sha256(), sha256()
+    def _write_encrypted(self, name: str, content: IO[bytes]) -> tuple[bytes, int]:
+        """Return the SHA-256 of the content and the CRC-32C of the encrypted file."""
+        size_bytes, before, after = remaining_bytes(content), sha256(), _Checksum()
         size_bytes += size_bytes // 4096 + 1024  # age adds 16 bytes to each 64 KiB, and a header.
         plain = _observe(iter(partial(content.read, CHUNK_BYTES), b""), before.update)
         with closing(stream_through(self._encrypt, plain)) as encrypted:
             self._target.write(name, SizedStream(ChunkReader(_observe(encrypted, after.update)), size_bytes))
-        return before.digest(), after.digest()
+        return before.digest(), after.value
 
     def read(self, name: str, offset: int = 0) -> Iterator[bytes]:
         for chunk in self._read_from_start(name):  # pyrage cannot seek.
@@ -84,6 +88,13 @@ class EncryptedTarget:
 
     def delete(self, name: str) -> None:
         self._target.delete(name)
+
+
+class _Checksum:
+    value = 0
+
+    def update(self, chunk: bytes) -> None:
+        self.value = crc32c(chunk, self.value)
 
 
 def _observe(chunks: Iterator[bytes], observer: Callable[[bytes], None]) -> Iterator[bytes]:
