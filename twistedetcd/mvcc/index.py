@@ -44,9 +44,9 @@ _record_key_of = Struct(f"{RECORD_KEY_BYTES}s").pack
 _RECORD_KEY_AND_VERSION = Struct(f">{RECORD_KEY_BYTES}sq")
 _HISTORY_KEY_BYTES = 150  # the objects for a key and its slots, and their place in the tree
 _CREATE_REVISION_OFFSET = RECORD_KEY_BYTES + 8
-_KEYS_PER_COMPACTION_SLICE = 1000  # keys scanned per compaction slice
+_KEYS_PER_COMPACTION_SLICE = 2000  # keys scanned per compaction slice
 SORTED_RECORDS_PER_SLICE_MAX = 2500
-"""Requests wait 1 to 2 ms while so many are found and sorted.  Fewer would prolong a compaction."""
+"""Requests wait a few ms while so many are found and sorted.  Fewer would prolong a compaction."""
 OBSOLETE_RECORDS_MAX = 5_000_000
 """A compaction that has found this many (90 MB) deletes them before it looks for more."""
 PAGE_REWIND_CHANGES_MAX = 1000
