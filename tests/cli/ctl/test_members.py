@@ -12,6 +12,7 @@ from twisted.internet.defer import Deferred, fail, succeed
 from tests.cli.ctl import CtlCase
 from twistedetcd.errors import Code, EtcdError
 from twistedetcd.pb import rpc_pb2 as rpc
+from twistedetcd.pb.backup_pb2 import BackupNowResponse
 
 CLUSTER, MEMBER = 0xABC, 0xDEF
 
@@ -28,12 +29,14 @@ class StubChannel:
 
     def __init__(self, **responses: Any) -> None:
         self.requests: list[tuple[str, Any]] = []
+        self.timeout_seconds_by_method: dict[str, float | None] = {}
         self._responses = responses
 
     def call(self, path: str, request: Any, seconds: float | None = None) -> Deferred[Any]:
         """See `IChannel`."""
         method = path.rpartition("/")[2]
         self.requests.append((method, request))
+        self.timeout_seconds_by_method[method] = seconds
         response = self._responses[method]
         if isinstance(response, Exception):
             return fail(response)
@@ -218,6 +221,14 @@ class EndpointTests(StubChannelCase):
 
 class MaintenanceTests(StubChannelCase):
     """Alarms, versions, snapshots."""
+
+    def test_backup_now_waits_for_a_long_upload_unless_the_user_sets_a_timeout(self) -> None:
+        """To a channel, ``None`` means its default of five seconds."""
+        channel = self.stub_responses(Status=rpc.StatusResponse(), Now=BackupNowResponse())
+        self.run_ok("backup now")
+        self.assertEqual({"Status": 5, "Now": 24 * 3600}, channel.timeout_seconds_by_method)
+        self.run_ok("backup now --command-timeout=7s")
+        self.assertEqual({"Status": 7, "Now": 7}, channel.timeout_seconds_by_method)
 
     def test_alarm_disarm_deactivates_each_active_alarm(self) -> None:
         alarms = [rpc.AlarmMember(memberID=7, alarm=rpc.CORRUPT)]

@@ -9,6 +9,9 @@ from twistedetcd.errors import Code, EtcdError
 from twistedetcd.pb.backup_pb2 import BackupNowRequest
 from twistedetcd.pb.rpc_pb2 import StatusRequest
 
+UPLOAD_TIMEOUT_SECONDS = 24 * 3600.0
+"""A unary call always has a timeout, and the usual five seconds suffice only for a small store."""
+
 
 async def _backup_now_command(invocation: Invocation) -> None:
     if invocation.positionals:
@@ -16,10 +19,10 @@ async def _backup_now_command(invocation: Invocation) -> None:
     endpoints = await invocation.endpoints()
     if len(endpoints) != 1:
         raise bad_arguments_error("backup now needs exactly one endpoint: a member with --backup-to")
-    # This call notices an unreachable member.  The upload has no timeout unless the user sets one.
+    # This call notices an unreachable member long before the upload would time out.
     await invocation.call("Maintenance/Status", StatusRequest())
     channel = await invocation.channel()
-    seconds = invocation.explicit_flag_values.get("command-timeout")
+    seconds = invocation.explicit_flag_values.get("command-timeout", UPLOAD_TIMEOUT_SECONDS)
     try:
         response = await channel.call("/twistedetcdpb.Backup/Now", BackupNowRequest(), seconds)
     except EtcdError as error:
