@@ -72,6 +72,19 @@ class KeyFileTests(SynchronousTestCase):
             self.assertNotIn(self.key.secret, str(error))
         self.assertNotIn(self.key.secret, str(self.assertRaises(ConfigError, load_keys, self.key.secret)))
 
+    def test_setting_that_would_be_ignored_is_refused(self):
+        for flags, environment, cause in (
+            (["--backup-to=/backups"], {"ETCD_BACKUP_KEY_FILE": ""}, "is empty"),
+            (["--config-file=etcd.yml", "--backup-key-file=keys.txt"], {}, "in etcd.yml"),
+            (["--config-file=etcd.yml"], {"ETCD_BACKUP_KEY_FILE": "keys.txt"}, "in etcd.yml"),
+        ):
+            error = self.assertRaises(ConfigError, parse, flags, environment, lambda _: "backup-to: /backups")
+            self.assertIn(cause, str(error))
+
+    def test_empty_environment_variable_does_not_conflict_with_the_flag(self):
+        flags = ["--backup-to=/backups", "--backup-key-file=/keys.txt"]
+        self.assertEqual(parse(flags, {}, open), parse(flags, {"ETCD_BACKUP_KEY_FILE": ""}, open))
+
     def test_file_must_keep_the_key_that_encrypts(self):
         keys, other = self.load(self.key.path.read_bytes()), generate_key(self)
         self.path.write_text(f"{other.secret}\n{self.key.secret}")

@@ -385,10 +385,18 @@ def _parse_config(
     if _flag_value_or_empty(settings, "list-plugins"):
         raise EarlyExit(format_plugin_list())
     path = _flag_value_or_empty(settings, "config-file") or environment.get(env_var_name("config-file"))
+    # Other settings may be ignored as in etcd, but an unencrypted upload cannot be taken back.
+    key_variable = env_var_name("backup-key-file")
     if path:
         from twistedetcd.config.file import read_file_settings  # It loads YAML.
 
+        is_key_given = "backup-key-file" in settings or environment.get(key_variable)
         settings = read_file_settings(str(path), read_file, warnings)
+        if is_key_given and "backup-to" in settings and "backup-key-file" not in settings:
+            raise ConfigError(
+                "flags and environment variables are ignored beside a config file, so the backups would not "
+                f"be encrypted; set backup-key-file in {path}"
+            )
     else:
         settings |= _settings_from_environment(environment, settings, warnings)
         if "listen-client-urls" in settings and "advertise-client-urls" not in settings:
@@ -397,6 +405,8 @@ def _parse_config(
             )
     if key_file := settings.get("backup-key-file"):
         check_key_file_path(str(key_file.value), "--backup-key-file")
+    elif "backup-to" in settings and environment.get(key_variable) == "":
+        raise ConfigError(f"{key_variable} is empty; name the key file, or unset it for unencrypted backups")
     fields = _build_config_fields(settings, warnings)
     validate_config_fields(fields, warnings)
     config = Config(
