@@ -68,6 +68,15 @@ class EncryptedTimelineTests(BackupCase):
             path.unlink()
         self.assertIn("is encrypted", self.failed_restore_errors().partition("Error")[2])
 
+    def test_missing_key_does_not_hide_that_the_member_was_rolled_back(self):
+        self.run_with(None, 0)
+        earlier_disk = self.disk.crashed(1.0)
+        self.run_with(None, 9)
+        self.disk = earlier_disk
+        self.run_with(self.old, 1)
+        for flags in ([self.old.flag], [self.new.flag], []):
+            self.assertIn("histories of the timelines differ", self.failed_restore_errors(*flags))
+
     def test_older_plain_state_is_restored_on_request_with_a_warning(self):
         plain = self.run_with(None)
         self.run_with(self.old)

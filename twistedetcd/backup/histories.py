@@ -139,6 +139,12 @@ class _Candidate:
         # clocks were set back since, and must not become a second candidate for a restore.
         if self.timeline.member_id != longer.timeline.member_id:
             return False
+        # Without its key, a timeline has no requests or periods to compare, but its records and the names of
+        # its snapshots have times.  Otherwise the longer log from before a rollback would seem the latest.
+        if self.timeline.missing_key and longer._had_passed(
+            self.timeline.last_index, self.coverage.last_activity_ms
+        ):
+            return True
         for last in self.coverage.periods[-1:]:
             is_later = last.end_ms - CLOCK_SKEW_MS_MAX > longer.coverage.last_activity_ms > 0
             if last.is_confirmed and is_later and last.end_index < longer.timeline.last_index:
