@@ -188,6 +188,14 @@ class SliceTests(CompactionCase):
         self.assertEqual(15, len(self.revisions()))
 
 
+class SearchTests(CompactionCase):
+    def test_each_further_slice_sorts_2500_records_even_of_few_keys(self) -> None:
+        self.fill(rounds=1600)
+        store = self.stack.store
+        first, second, *_ = (store._index._obsolete_records.count for _ in store.compact(store.revision))
+        self.assertEqual(2500, second - first)
+
+
 class OrderTests(CompactionCase):
     """The order in which records are removed."""
 
