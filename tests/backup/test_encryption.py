@@ -81,6 +81,17 @@ class KeyFileTests(SynchronousTestCase):
             error = self.assertRaises(ConfigError, parse, flags, environment, lambda _: "backup-to: /backups")
             self.assertIn(cause, str(error))
 
+    def test_blank_value_in_the_config_file_is_refused(self):
+        for text in ("backup-key-file:", "Backup-Key-File:  # none", "backup-key-file: ''"):
+            files = {"etcd.yml": f"backup-to: /backups\n{text}"}
+            error = self.assertRaises(ConfigError, parse, ["--config-file=etcd.yml"], {}, files.get)
+            self.assertIn("is empty", str(error))
+
+    def test_key_in_a_flag_of_tls_is_not_repeated(self):
+        for flag in ("--key-file", "--peer-key-file", "--client-key-file"):
+            error = self.assertRaises(ConfigError, parse, [f"{flag}={self.key.secret}"], {}, open)
+            self.assertEqual(f"{flag} takes the path of a file, not the key itself", str(error))
+
     def test_empty_environment_variable_does_not_conflict_with_the_flag(self):
         flags = ["--backup-to=/backups", "--backup-key-file=/keys.txt"]
         self.assertEqual(parse(flags, {}, open), parse(flags, {"ETCD_BACKUP_KEY_FILE": ""}, open))

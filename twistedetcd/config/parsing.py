@@ -403,9 +403,11 @@ def _parse_config(
             raise ConfigError(
                 "--advertise-client-urls is required when --listen-client-urls is set explicitly"
             )
-    if key_file := settings.get("backup-key-file"):
-        check_key_file_path(str(key_file.value), "--backup-key-file")
-    elif "backup-to" in settings and environment.get(key_variable) == "":
+    for name, setting in settings.items():
+        # The backup commands call it --key-file, so the key may end up in a TLS flag, whose errors quote it.
+        if name == "backup-key-file" or (name.endswith("key-file") and setting.value):
+            check_key_file_path(str(setting.value), f"--{name}")
+    if "backup-to" in settings and "backup-key-file" not in settings and environment.get(key_variable) == "":
         raise ConfigError(f"{key_variable} is empty; name the key file, or unset it for unencrypted backups")
     fields = _build_config_fields(settings, warnings)
     validate_config_fields(fields, warnings)
