@@ -68,12 +68,26 @@ class EncryptedTimelineTests(BackupCase):
             path.unlink()
         self.assertIn("is encrypted", self.failed_restore_errors().partition("Error")[2])
 
-    def test_missing_key_does_not_hide_that_the_member_was_rolled_back(self):
+    def encrypt_after_a_rollback(self):
+        """Return the plain timeline from before the rollback, which stays the longest."""
         self.run_with(None, 0)
         earlier_disk = self.disk.crashed(1.0)
-        self.run_with(None, 9)
+        plain = self.run_with(None, 9)
         self.disk = earlier_disk
+        self.wall_clock.advance(2)
         self.run_with(self.old, 1)
+        return plain
+
+    def test_another_members_longer_log_is_no_substitute_for_a_later_timeline(self):
+        plain = self.encrypt_after_a_rollback()
+        (other_member := plain.parent.with_name("f" * 16)).mkdir()
+        plain.rename(other_member / plain.name)
+        for flags in ([], [self.new.flag], [f"--to={self.now(5)}"]):
+            self.assertIn("is encrypted", self.failed_restore_errors(*flags).partition("Error")[2])
+        self.assertIn("restored revision 10", self.restore_notices(f"--timeline={plain.name}"))
+
+    def test_missing_key_does_not_hide_that_the_member_was_rolled_back(self):
+        self.encrypt_after_a_rollback()
         for flags in ([self.old.flag], [self.new.flag], []):
             self.assertIn("histories of the timelines differ", self.failed_restore_errors(*flags))
 

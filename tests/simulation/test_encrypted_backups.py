@@ -4,6 +4,8 @@ import subprocess
 from contextlib import chdir
 from pathlib import Path
 
+from twisted.logger import globalLogPublisher
+
 from tests.interop.servers import if_long
 from tests.simulation import test_printed_commands as printed
 from twistedetcd.backup.encryption.keys import BackupKeys
@@ -35,6 +37,16 @@ class KeyTests(printed.AdviceScenario):
         self.backups.storage_by_machine[self.machine], self.issued_revision = MemoryTarget(), 0
         self.restart()
         self.assert_safe()
+
+    def test_restore_names_a_timeline_that_it_could_not_compare(self):
+        self.restart(backup_key_file=NEW_KEY_FILE)
+        self.run_for(60)
+        events = []
+        globalLogPublisher.addObserver(events.append)
+        self.addCleanup(globalLogPublisher.removeObserver, events.append)
+        self.lose_all()
+        self.assert_safe(b"kept")
+        self.assertRegex("\n".join(map(str, events)), f"{self.first} is encrypted .* could not be compared")
 
     def test_rehearsal_warns_of_an_unreadable_timeline_until_it_has_the_key_or_is_removed(self):
         self.restart(backup_key_file=NEW_KEY_FILE)

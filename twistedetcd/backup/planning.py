@@ -82,6 +82,8 @@ def plan_restores(
     exact.sort(key=lambda one: (len(one.warnings), one.plan.goal.revision != inf))
     if not exact:
         _require_keys(history, options, [text for _, text in errors])
+    if point.revision is None and options and all(one.plan.is_open_ended for one in options):
+        _require_keys_of_later_timelines(history, point)
     usable = exact or _best_incomplete_option(history, point, options)
     if not usable:
         errors += [(one.coverage, _describe_early_end(one.coverage)) for one in options]
@@ -101,6 +103,18 @@ def _require_keys(history: BackupHistory, incomplete: Sequence[_Option], errors:
         if timeline.missing_key and timeline.last_index > reached_index:
             others = f" (without that timeline, {errors[0]})" if errors else ""
             raise BackupKeyError(timeline.missing_key + others)
+
+
+def _require_keys_of_later_timelines(history: BackupHistory, point: RestorePoint) -> None:
+    """
+    Raise `BackupKeyError` if an unreadable timeline began after all readable ones had ended.
+
+    If the disks were rolled back, it has the latest state although its log is shorter.
+    """
+    end_ms = max(one.last_activity_ms for one in history.timelines if not one.timeline.missing_key)
+    for one in history.timelines:
+        if one.records and end_ms < one.records[0].time_ms <= (point.time_ms or inf):
+            raise BackupKeyError(one.timeline.missing_key)
 
 
 def _lacks_changes(history: BackupHistory, plan: RestorePlan) -> bool:

@@ -185,4 +185,9 @@ def _plan(config: Config, history: BackupHistory) -> Plans:
             raise BackupKeyError(missing_key)
         raise BackupError(f"the backup ends at {format_time(history.end_ms)}")
     ways = plan_restores(history, point, warnings.append)
+    warnings += [
+        f"{one.timeline.missing_key}; it seems to have no later writes, but its entries could not be compared"
+        for one in history.timelines
+        if one.timeline.missing_key
+    ]
     return Plans(ways, warnings)
