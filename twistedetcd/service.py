@@ -32,6 +32,9 @@ from twistedetcd.errors import MemberError, MemberRemovedError, StoppedError
 from twistedetcd.failures import is_system_error
 from twistedetcd.files.local import LocalFiles
 from twistedetcd.interfaces import ICallLink, IPeerTransport
+from twistedetcd.member_data.disk import is_data_locked_error
+from twistedetcd.member_data.initial_cluster import JoinInfo
+from twistedetcd.member_data.wal_selection import is_first_start
 from twistedetcd.peers.choice import ClockConvertingTransport, open_peer_network, open_transport
 from twistedetcd.protocols.grpc.calls import Method
 from twistedetcd.protocols.http1.client import HTTPClient, HTTPResponse
@@ -41,13 +44,10 @@ from twistedetcd.server.member import EtcdServer
 from twistedetcd.sockets.security import ensure_auto_tls_certificates
 from twistedetcd.startup.advertising import default_route_address, with_advertise_address
 from twistedetcd.startup.auto.reopening import LastRun, may_reopen, record_damage_for_next_start
-from twistedetcd.startup.disk import is_data_locked_error
-from twistedetcd.startup.initial_cluster import JoinInfo
 from twistedetcd.startup.joining import first_start_needs_network, prepare_first_start
 from twistedetcd.startup.open_member import MemberOpener, MemberOwner, OpenMember, Resources
 from twistedetcd.startup.optional_modules import import_optional_modules
 from twistedetcd.startup.paths import with_absolute_paths
-from twistedetcd.startup.wal_selection import is_first_start
 from twistedetcd.util.log_events import log_event
 from twistedetcd.util.monotonic import monotonic_reactor
 

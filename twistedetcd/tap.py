@@ -115,7 +115,7 @@ def _with_image_defaults(config: Config) -> Config:
     if not (candidates := os.environ.get("TWISTEDETCD_DEFAULT_DATA_DIRS")):
         return config
     from twistedetcd.files.local import LocalFiles
-    from twistedetcd.startup.nearby_data import with_default_data_directory
+    from twistedetcd.member_data.nearby_data import with_default_data_directory
 
     return with_default_data_directory(config, candidates, LocalFiles())
 

@@ -18,10 +18,10 @@ from twistedetcd.cli.utl.backup_source import BackupSource
 from twistedetcd.cli.utl.backups import BackupArchive
 from twistedetcd.cluster.member import Member
 from twistedetcd.errors import BackupError, NoLeaderError
+from twistedetcd.member_data import applier_plugins
 from twistedetcd.mvcc.write_buffer import WriteBuffer
 from twistedetcd.pb import rpc_pb2 as pb
 from twistedetcd.raft.types import ConfChange, ConfChangeType
-from twistedetcd.startup import applier_plugins
 from twistedetcd.testing.simulated_files import SimulatedFiles
 
 

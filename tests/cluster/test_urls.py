@@ -7,8 +7,8 @@ from twisted.trial.unittest import SynchronousTestCase
 from twistedetcd.cluster.urls import are_equivalent_urls, parse_peer_urls
 from twistedetcd.config import parse
 from twistedetcd.errors import ConfigError, MemberBadURLsError
+from twistedetcd.member_data.initial_cluster import compute_bootstrap_join_info
 from twistedetcd.peers.rafthttp.headers import PEER_URLS_HEADER, AdvertisedMemberInfo
-from twistedetcd.startup.initial_cluster import compute_bootstrap_join_info
 
 
 class PeerURLTests(SynchronousTestCase):

@@ -12,6 +12,9 @@ from tests.disk.harness import JournalBackend
 from twistedetcd.cluster.members import Member
 from twistedetcd.config import Config, parse
 from twistedetcd.errors import ConfigError, MemberError, MemberRemovedError
+from twistedetcd.member_data.disk import MemberDisk
+from twistedetcd.member_data.initial_cluster import JoinInfo, compute_bootstrap_join_info
+from twistedetcd.member_data.wal_selection import must_join_cluster
 from twistedetcd.raft.changebytes import decode_conf_change, encode_conf_change
 from twistedetcd.raft.types import (
     ConfChange,
@@ -22,9 +25,6 @@ from twistedetcd.raft.types import (
     Role,
     Snapshot,
 )
-from twistedetcd.startup.disk import MemberDisk
-from twistedetcd.startup.initial_cluster import JoinInfo, compute_bootstrap_join_info
-from twistedetcd.startup.wal_selection import must_join_cluster
 from twistedetcd.testing.simulated_files import SimulatedFiles
 from twistedetcd.wal.log import SegmentedWAL
 from twistedetcd.wal.opening import LogOptions

@@ -11,7 +11,15 @@ from types import MappingProxyType
 from twisted.internet.defer import execute
 
 from tests.disk.mirror import check_power_loss
-from tests.startup.test_etcd_conversion import ENTRIES, RECORD, SNAPSHOT, STATE, ConversionCase, ignore, utl
+from tests.member_data.test_etcd_conversion import (
+    ENTRIES,
+    RECORD,
+    SNAPSHOT,
+    STATE,
+    ConversionCase,
+    ignore,
+    utl,
+)
 from twistedetcd.backends.lmdb import LMDBBackend
 from twistedetcd.backends.memory import MemoryBackend
 from twistedetcd.backup.targets import DirectoryTarget
@@ -25,6 +33,11 @@ from twistedetcd.cli.utl.stores import open_store_read_only
 from twistedetcd.config import plugins
 from twistedetcd.errors import MemberError
 from twistedetcd.files.data_directory import STAGING_DIRECTORY_NAME, STAGING_MARKER_FILE_NAME
+from twistedetcd.member_data.conversion.etcd_data import read_etcd_data
+from twistedetcd.member_data.store.cleanup import remove_inactive_stores
+from twistedetcd.member_data.store.replacement import ReplacementStore, defragment_offline
+from twistedetcd.member_data.store.selection import open_backend
+from twistedetcd.member_data.wal_selection import raise_deferred_failure
 from twistedetcd.mvcc.revision import record_key
 from twistedetcd.pb.kv_pb2 import KeyValue
 from twistedetcd.pb.raft_internal_pb2 import InternalRaftRequest
@@ -36,11 +49,6 @@ from twistedetcd.server.storage.snapshot_sinks import RecordStreamSink
 from twistedetcd.server.storage.staged_store import StagedStore
 from twistedetcd.server.storage.store_copy import read_in_batches
 from twistedetcd.snap.record_stream import OutgoingRecordStream
-from twistedetcd.startup.conversion.etcd_data import read_etcd_data
-from twistedetcd.startup.store.cleanup import remove_inactive_stores
-from twistedetcd.startup.store.replacement import ReplacementStore, defragment_offline
-from twistedetcd.startup.store.selection import open_backend
-from twistedetcd.startup.wal_selection import raise_deferred_failure
 
 
 class PluginFactory:

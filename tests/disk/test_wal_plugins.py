@@ -13,7 +13,7 @@ from zope.interface import implementer
 from tests.disk.test_power_loss import PowerLossCase
 from tests.examples import install_plugins
 from tests.interop.servers import if_long
-from tests.startup.test_etcd_conversion import ENTRIES, RECORD, SNAPSHOT, STATE, utl
+from tests.member_data.test_etcd_conversion import ENTRIES, RECORD, SNAPSHOT, STATE, utl
 from twistedetcd.backup.restore_advice import describe_manual_restore
 from twistedetcd.cli.utl.logs import read_wal
 from twistedetcd.cli.utl.members import offline_wal_options, open_member_data_dir
@@ -26,12 +26,13 @@ from twistedetcd.files.data_directory import STAGING_DIRECTORY_NAME, STAGING_MAR
 from twistedetcd.files.local import LOCAL_FILES
 from twistedetcd.files.wal_directory import list_wal_files
 from twistedetcd.interfaces import IWAL, IWALFactory
+from twistedetcd.member_data import wal_reading, wal_selection
+from twistedetcd.member_data.conversion.etcd_data import read_etcd_data
+from twistedetcd.member_data.wal_selection import find_wal, has_default_wal, raise_deferred_failure
 from twistedetcd.mvcc.revision import record_key
 from twistedetcd.raft.types import Entry
 from twistedetcd.schema import KEY
-from twistedetcd.startup import unattended, wal_reading, wal_selection
-from twistedetcd.startup.conversion.etcd_data import read_etcd_data
-from twistedetcd.startup.wal_selection import find_wal, has_default_wal, raise_deferred_failure
+from twistedetcd.startup import unattended
 from twistedetcd.wal.factory import SegmentsFactory
 
 

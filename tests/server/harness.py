@@ -21,6 +21,9 @@ from twistedetcd.cluster.members import Member
 from twistedetcd.config import parse
 from twistedetcd.errors import Code
 from twistedetcd.interfaces import IWAL, Batch, Recovered
+from twistedetcd.member_data import disk, member_wal
+from twistedetcd.member_data.initial_cluster import JoinInfo
+from twistedetcd.member_data.wal_selection import SelectedWAL
 from twistedetcd.mvcc.hash import KeyValueHash
 from twistedetcd.pb import rpc_pb2
 from twistedetcd.peers.choice import NullPeerTransport
@@ -35,11 +38,8 @@ from twistedetcd.server.consensus.proposals import Proposals
 from twistedetcd.server.consensus.raftnode import RaftLog
 from twistedetcd.server.consensus.readindex import ReadIndex
 from twistedetcd.server.request_latency import SlowRequestLog
-from twistedetcd.startup import disk, member_wal
 from twistedetcd.startup.assembly import INITIAL_REQUEST_ID_BOUND, MemberAssembly
 from twistedetcd.startup.host import HostEnvironment
-from twistedetcd.startup.initial_cluster import JoinInfo
-from twistedetcd.startup.wal_selection import SelectedWAL
 from twistedetcd.testing.memory_snapshots import MemorySnapshotter
 from twistedetcd.testing.memory_wal import MemoryWAL
 from twistedetcd.testing.simulated_files import SimulatedFiles

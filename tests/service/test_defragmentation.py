@@ -21,11 +21,11 @@ from twistedetcd.errors import (
     StoreInDoubtError,
 )
 from twistedetcd.files.local import LocalFiles
+from twistedetcd.member_data.store.replacement import ReplacementStore
+from twistedetcd.member_data.store.selection import open_backend
 from twistedetcd.pb.rpc_pb2 import (
     CompactionRequest,
 )
-from twistedetcd.startup.store.replacement import ReplacementStore
-from twistedetcd.startup.store.selection import open_backend
 
 
 class DefragmentationTests(ServiceCase):

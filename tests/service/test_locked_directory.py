@@ -22,7 +22,7 @@ from twistedetcd.errors import (
     MemberError,
     StoppedError,
 )
-from twistedetcd.startup.store.selection import open_backend
+from twistedetcd.member_data.store.selection import open_backend
 
 
 class LockedDataDirectoryTests(ServiceCase):

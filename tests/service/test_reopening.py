@@ -17,12 +17,12 @@ from twistedetcd import prefix
 from twistedetcd.config import parse
 from twistedetcd.conventions.history import History
 from twistedetcd.errors import DataDamagedError, EtcdError, MemberRemovedError, StoppedError
+from twistedetcd.files.damage import read_damage
 from twistedetcd.files.data_directory import DataDirectory
 from twistedetcd.files.history import write_history
 from twistedetcd.server.auto import rivals
 from twistedetcd.service import EtcdService
-from twistedetcd.startup.auto.damage import read_damage
-from twistedetcd.startup.auto.volume import DirectoryChangedError
+from twistedetcd.startup.volume import DirectoryChangedError
 
 
 async def until(condition):

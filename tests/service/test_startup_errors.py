@@ -24,9 +24,9 @@ from twistedetcd.errors import (
     ConfigError,
     MemberError,
 )
+from twistedetcd.member_data.store.selection import open_backend
 from twistedetcd.service import EtcdService
 from twistedetcd.startup import clientports
-from twistedetcd.startup.store.selection import open_backend
 
 
 class StartupErrorTests(ServiceCase):

@@ -9,9 +9,9 @@ from tests.apply import uppercase
 from tests.simulation.members import MembershipScenario
 from twistedetcd.apply.alarmed import NoSpaceApplier
 from twistedetcd.cluster.appliers import AgreedAppliers
+from twistedetcd.member_data import applier_plugins
 from twistedetcd.pb.rpc_pb2 import PutRequest, RangeRequest, TxnResponse
 from twistedetcd.server.coordination.applier_negotiation import ApplierNegotiation, choose_appliers
-from twistedetcd.startup import applier_plugins
 
 NONE, OLD, NEW = AgreedAppliers(), AgreedAppliers("uppercase"), AgreedAppliers("uppercase", True)
 

@@ -8,6 +8,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from tests.interop.servers import if_long
 from tests.simulation.members import MembershipScenario
 from twistedetcd.cluster.member import Member, member_id
+from twistedetcd.files.damage import describe_damage, write_damage
 from twistedetcd.files.data_directory import DataDirectory
 from twistedetcd.files.identity import read_identity, write_identity
 from twistedetcd.pb.rpc_pb2 import MemberRemoveRequest, MemberRemoveResponse, PutRequest, PutResponse
@@ -27,8 +28,7 @@ from twistedetcd.server.auto.messages import (
 )
 from twistedetcd.server.auto.seeds import Seeds
 from twistedetcd.startup.auto import enrollment
-from twistedetcd.startup.auto.damage import describe_damage, write_damage
-from twistedetcd.startup.auto.waiting import SeedClient
+from twistedetcd.startup.auto.seed_client import SeedClient
 from twistedetcd.testing.simulate import describe
 from twistedetcd.testing.simulation.auto.members import AutoCluster, auto_configs
 from twistedetcd.testing.simulation.auto.scenario import run_in_auto_mode

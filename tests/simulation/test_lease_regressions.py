@@ -8,6 +8,7 @@ from typing import Any
 from tests.simulation.members import MembershipScenario, is_message
 from tests.simulation.test_snapshot_regressions import SnapshotScenario
 from twistedetcd.apply import request as kinds
+from twistedetcd.member_data import disk
 from twistedetcd.pb.rpc_pb2 import (
     CompactionRequest,
     CompactionResponse,
@@ -27,7 +28,6 @@ from twistedetcd.pb.rpc_pb2 import (
     TxnResponse,
 )
 from twistedetcd.raft.types import MessageType
-from twistedetcd.startup import disk
 from twistedetcd.testing.packets import Packet
 from twistedetcd.testing.simulation.machine import Machine
 

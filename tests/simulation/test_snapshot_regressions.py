@@ -11,6 +11,7 @@ from twisted.internet.defer import Deferred, execute
 from tests.interop.servers import LONG
 from tests.simulation.members import MembershipScenario
 from twistedetcd.cluster.legacytree import decode_membership
+from twistedetcd.member_data.disk import MemberDisk
 from twistedetcd.pb.rpc_pb2 import (
     DeleteRangeRequest,
     DeleteRangeResponse,
@@ -28,7 +29,6 @@ from twistedetcd.server.storage import store_copy
 from twistedetcd.server.storage.snapshot_transfer import SnapshotTransfer
 from twistedetcd.snap import builder
 from twistedetcd.snap.install import install
-from twistedetcd.startup.disk import MemberDisk
 from twistedetcd.testing import images
 from twistedetcd.testing.packets import Packet
 from twistedetcd.testing.peers import SimulatedTransport

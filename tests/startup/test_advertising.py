@@ -9,12 +9,12 @@ from twisted.trial.unittest import SynchronousTestCase
 from tests.logs import captured_logs
 from twistedetcd.config import Config, parse
 from twistedetcd.files.directories import make_directory
+from twistedetcd.member_data.initial_cluster import compute_bootstrap_join_info
 from twistedetcd.startup.advertising import (
     default_route_interface,
     needs_advertise_address,
     with_advertise_address,
 )
-from twistedetcd.startup.initial_cluster import compute_bootstrap_join_info
 from twistedetcd.startup.joining import first_start_needs_network
 from twistedetcd.testing.simulated_files import SimulatedFiles
 

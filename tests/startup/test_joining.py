@@ -15,8 +15,8 @@ from tests.logs import captured_logs
 from twistedetcd.cluster.member import member_id
 from twistedetcd.config import Config, parse
 from twistedetcd.errors import ConfigError, MemberError
+from twistedetcd.member_data.initial_cluster import JoinInfo, compute_bootstrap_join_info
 from twistedetcd.protocols.http1.client import HTTPRequestError, HTTPResponse
-from twistedetcd.startup.initial_cluster import JoinInfo, compute_bootstrap_join_info
 from twistedetcd.startup.joining import first_start_needs_network, prepare_first_start
 from twistedetcd.testing.simulated_files import SimulatedFiles
 

@@ -7,7 +7,7 @@ from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
 from twistedetcd.errors import StoppedError
-from twistedetcd.startup.restoring.environment import RestoreEnvironment
+from twistedetcd.startup.restore_environment import RestoreEnvironment
 from twistedetcd.startup.restoring.target_work import TargetWork
 
 

@@ -15,8 +15,8 @@ from tests.startup.test_joining import CLUSTER_ID, URLS, config, member_json
 from twistedetcd.cluster.member import member_id
 from twistedetcd.config import Config
 from twistedetcd.errors import MemberError
+from twistedetcd.member_data.initial_cluster import JoinInfo, compute_bootstrap_join_info
 from twistedetcd.protocols.http1.client import HTTPClient
-from twistedetcd.startup.initial_cluster import JoinInfo, compute_bootstrap_join_info
 from twistedetcd.startup.joining import PEER_QUERY_TIMEOUT_SECONDS, prepare_first_start
 from twistedetcd.testing.clock import SimulatedClock
 

@@ -12,9 +12,9 @@ from twistedetcd.client.channel import NetworkChannel
 from twistedetcd.client.retry import UnansweredError, UnsentError
 from twistedetcd.config import Config, parse
 from twistedetcd.errors import AuthFailedError, ConfigError, MemberError
+from twistedetcd.member_data.initial_cluster import compute_bootstrap_join_info
 from twistedetcd.pb.rpc_pb2 import PutResponse, RangeResponse, WatchResponse
 from twistedetcd.startup import v3_discovery
-from twistedetcd.startup.initial_cluster import compute_bootstrap_join_info
 from twistedetcd.startup.v3_discovery import discovery_dialer, register
 
 TOKEN_PREFIX = "/_etcd/registry/blue"

@@ -96,11 +96,11 @@ ADAPTERS_BY_MODULE: dict[str, Callable[[Any], None]] = {
     "client.channel": _adapt_channel,
     "client.election": lambda module: _accept_former_arguments(module.Leadership, position="place"),
     "client.lock": lambda module: _accept_former_arguments(module.HeldLock, position="place"),
-    "protocols.http2.keepalive": _adapt_keepalive,
-    "protocols.turn": _adapt_turn,
-    "startup.initial_cluster": lambda module: _accept_former_field(
+    "member_data.initial_cluster": lambda module: _accept_former_field(
         module.JoinInfo, "ourselves", "local_member"
     ),
+    "protocols.http2.keepalive": _adapt_keepalive,
+    "protocols.turn": _adapt_turn,
     "testing.clock": _adapt_clock,
     "testing.packets": lambda module: _accept_former_field(module.Packet, "part", "chunk_number"),
     "testing.simulation.calls": _adapt_simulated_calls,

@@ -37,7 +37,7 @@ MOVED_MODULES = {
     "auth.rights": "auth.permissions",
     "cli.utl.staging": "files.data_directory",
     "client.http2": "protocols.http2.client",
-    "cluster.founding": "startup.initial_cluster",
+    "cluster.founding": "member_data.initial_cluster",
     "commands": "cli",
     "commands.flags": "cli.flags",
     "commands.numbers": "cli.numbers",
@@ -124,12 +124,15 @@ MOVED_MODULES = {
     "server.times": "server.request_latency",
     "server.transfer": "server.coordination.transfer",
     "server.versions": "server.coordination.versions",
+    "startup.applier_plugins": "member_data.applier_plugins",
     "startup.discovery": "sockets.discovery",
-    "startup.engines": "startup.store.selection",
-    "startup.founding": "startup.initial_cluster",
-    "startup.links": "startup.applier_plugins",
-    "startup.logs": "startup.wal_selection",
+    "startup.engines": "member_data.store.selection",
+    "startup.founding": "member_data.initial_cluster",
+    "startup.initial_cluster": "member_data.initial_cluster",
+    "startup.links": "member_data.applier_plugins",
+    "startup.logs": "member_data.wal_selection",
     "startup.registry": "startup.v3_discovery",
+    "startup.wal_selection": "member_data.wal_selection",
     "statistics": "util.statistics",
     "steady": "util.monotonic",
     "subjects": "conventions.request_summary",
@@ -169,6 +172,9 @@ RENAMES_BY_MODULE = {
     "client.client": {"KV": "KV_SERVICE", "PUT": "PUT_PATH", "RANGE": "RANGE_PATH"},
     "config": {"Answered": "EarlyExit", "variable": "env_var_name"},
     "config.parsing": {"Answered": "EarlyExit"},
+    "member_data.applier_plugins": {"Links": "ApplierPlugins"},
+    "member_data.initial_cluster": {"Entrance": "JoinInfo", "found": "compute_bootstrap_join_info"},
+    "member_data.wal_selection": {"Log": "SelectedWAL"},
     "mvcc.watch_index": {"Group": "WatchGroup", "Interests": "WatchIndex"},
     "peers.native.rpc": {"Questions": "PeerRPC"},
     "peers.outbox": {"Waiting": "Outbox"},
@@ -223,9 +229,6 @@ RENAMES_BY_MODULE = {
     "server.storage.snapshot_stats": {"Shipments": "SnapshotStats"},
     "server.storage.snapshot_transfer": {"Exchange": "SnapshotTransfer"},
     "sockets.resolver": {"Names": "HostResolver"},
-    "startup.applier_plugins": {"Links": "ApplierPlugins"},
-    "startup.initial_cluster": {"Entrance": "JoinInfo", "found": "compute_bootstrap_join_info"},
-    "startup.wal_selection": {"Log": "SelectedWAL"},
     "testing.applier": {"MEMBERS_OWN": "INTERNAL_REQUEST_KINDS"},
     "testing.backend": {"BUCKET": "TEST_BUCKET_NAME", "Pairs": "KeyValuePairs"},
     "testing.channel": {
@@ -267,6 +270,7 @@ RENAMES_BY_MODULE = {
 
 MEMBER_RENAMES_BY_MODULE = {
     "client.channel": {"NetworkChannel": {"end_clock": "release_clock_callback", "login": "authenticator"}},
+    "member_data.initial_cluster": {"JoinInfo": {"ourselves": "local_member"}},
     "peers.native.transport": {
         "PeerTransport": {"ready": "on_send_queue_drained", "round_trip": "on_round_trip_measured"}
     },
@@ -307,7 +311,6 @@ MEMBER_RENAMES_BY_MODULE = {
     },
     "protocols.port": {"ClientPortFactory": {"undecided": "sniffing_connections"}},
     "protocols.tls.contexts": {"ClientTLS": {"files": "context_cache"}},
-    "startup.initial_cluster": {"JoinInfo": {"ourselves": "local_member"}},
     "testing.network": {
         "SimulatedNetwork": {
             "carry": "send_bypassing_holds",

@@ -87,7 +87,7 @@ async def discover(config: Config, resolver: IResolver) -> Config:
     """
     Discover the cluster's initial members from SRV records.
 
-    Call this before `twistedetcd.startup.initial_cluster`,
+    Call this before `twistedetcd.member_data.initial_cluster`,
     only if ``discovery_srv`` is set and there is no WAL.
 
     Args:

@@ -1,8 +1,10 @@
 """
-Member startup: cluster bootstrap and discovery, plugin selection, recovery from disk, and wiring.
+Starts a member: finds its place in a cluster, and connects its components.
 
-``disk`` opens the data directory through ``member_wal`` and ``store.selection``, and ``membership_repair``
-corrects it. ``assembly`` builds the member, with ``coordination``, and ``open_member`` adds real threads and
-sockets. ``conversion`` first converts a directory that Go etcd wrote. The order in which resources are opened
-matters, and missing data is an error: startup never guesses at it.
+``assembly`` builds the member on the data that `twistedetcd.member_data` opens, and ``open_member`` adds real
+threads and sockets.
+
+Before that, a new member finds its cluster through ``joining`` or ``v3_discovery``.  With ``unattended``, it
+instead enrolls itself (``auto``) or restores a backup (``restoring``).  Enrollment may end in a restore, so
+``auto`` uses ``restoring``; what both need is in ``waiting``, ``volume`` and ``restore_environment``.
 """

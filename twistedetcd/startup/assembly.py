@@ -42,6 +42,8 @@ from twistedetcd.interfaces import (
     ICallLink,
     IReadTransaction,
 )
+from twistedetcd.member_data.applier_plugins import ApplierPlugins
+from twistedetcd.member_data.disk import MemberDisk
 from twistedetcd.mvcc.watch import Watches
 from twistedetcd.peers.choice import NullPeerTransport
 from twistedetcd.protocols.grpc import Method
@@ -91,19 +93,17 @@ from twistedetcd.server.storage.snapshots import RaftSnapshotManager, SnapshotPo
 from twistedetcd.server.streams import StreamRegistry
 from twistedetcd.server.warnings.conditions import rival_warnings
 from twistedetcd.server.watching import WatchDriver
-from twistedetcd.startup.applier_plugins import ApplierPlugins
-from twistedetcd.startup.auto.volume import VolumeMonitor
 from twistedetcd.startup.coordination import (
     CoordinationAssembly,
     LocalMember,
     RaftNodePeers,
     request_timeout_seconds,
 )
-from twistedetcd.startup.disk import MemberDisk
 from twistedetcd.startup.host import HostEnvironment
 from twistedetcd.startup.housekeeping import Housekeeping, build_backend_quota
 from twistedetcd.startup.local_records import LocalRecords
 from twistedetcd.startup.monitoring import Monitoring
+from twistedetcd.startup.volume import VolumeMonitor
 
 if TYPE_CHECKING:
     from twistedetcd.backup.service import BackupService

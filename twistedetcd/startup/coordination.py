@@ -18,6 +18,7 @@ from twistedetcd.cluster.version import NEWEST_SERVER_VERSION
 from twistedetcd.config import ETCD_VERSION, Config
 from twistedetcd.files.data_directory import DataDirectory
 from twistedetcd.files.small import read_file, replace_file
+from twistedetcd.member_data.disk import MemberDisk
 from twistedetcd.protocols.turn import Turn
 from twistedetcd.raft.node import RawNode
 from twistedetcd.raft.types import NO_MEMBER, Message, Snapshot
@@ -55,7 +56,6 @@ from twistedetcd.server.refusals import OverloadRejections
 from twistedetcd.server.request_latency import SlowRequestLog
 from twistedetcd.server.storage.quota import DEFAULT_QUOTA_BYTES
 from twistedetcd.server.storage.snapshot_transfer import SnapshotTransfer
-from twistedetcd.startup.disk import MemberDisk
 from twistedetcd.startup.host import HostEnvironment
 
 FORWARDED_ENTRY_BYTES_MAX = 15 * 1024 * 1024

@@ -12,7 +12,6 @@ from twisted.python.failure import Failure
 from twistedetcd.api.interceptors.audit import Log
 from twistedetcd.api.security.identity import Identity
 from twistedetcd.backup.environment import BackupEnvironment
-from twistedetcd.files.store_directory import StoreDirectory
 from twistedetcd.interfaces import (
     IBackend,
     ICallLink,
@@ -21,15 +20,14 @@ from twistedetcd.interfaces import (
     LogOptions,
     RunInThread,
 )
+from twistedetcd.member_data.disk import ReceivedStoreFinder
+from twistedetcd.member_data.initial_cluster import JoinInfo
 from twistedetcd.protocols.yielding import CPUYieldFunction, never_yield
 from twistedetcd.server.auto.messages import SendFunction
 from twistedetcd.server.automation import AutomaticActions
 from twistedetcd.server.consensus.catch_up_log import CatchUpLimits
 from twistedetcd.server.member import EtcdServer
 from twistedetcd.server.storage.staged_store import ReplacementStore
-from twistedetcd.startup.initial_cluster import JoinInfo
-
-ReceivedStoreFinder = Callable[[StoreDirectory, int], ReplacementStore | None]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -63,7 +61,7 @@ class HostEnvironment:
     on_failure: Callable[[Failure], None]
     """Called if the member stops because of an error."""
     join_info: JoinInfo | None = None
-    """Its identity in the cluster it joins; see `twistedetcd.startup.wal_selection.must_join_cluster`."""
+    """Its identity in the cluster it joins; see `twistedetcd.member_data.wal_selection.must_join_cluster`."""
     send_auto_request: SendFunction | None = None
     """Reaches members without data; required with ``--initial-cluster-state=auto``."""
     run_in_password_thread: RunInThread = execute

@@ -11,6 +11,7 @@ from twistedetcd.config import Config
 from twistedetcd.config.retention import parse_compaction_retention
 from twistedetcd.files.data_directory import DataDirectory
 from twistedetcd.files.small import read_checked_json, replace_checked_json
+from twistedetcd.member_data.disk import MemberDisk
 from twistedetcd.server.alarms import AlarmController, NoSpaceConditions
 from twistedetcd.server.member import ConsensusComponents, MemberState, PeriodicTask, StorageComponents
 from twistedetcd.server.revision_times import RevisionSampler
@@ -21,7 +22,6 @@ from twistedetcd.server.space.usage import UsageEstimator
 from twistedetcd.server.storage.autocompaction import AutoCompaction, CompactionRetention
 from twistedetcd.server.storage.quota import DEFAULT_QUOTA_BYTES, Quota
 from twistedetcd.server.storage.revision_ages import RevisionAges, SavedAges
-from twistedetcd.startup.disk import MemberDisk
 from twistedetcd.startup.host import HostEnvironment
 from twistedetcd.util.work import run_to_completion
 

@@ -28,16 +28,16 @@ from twistedetcd.cluster.version import (
 from twistedetcd.config import Config
 from twistedetcd.errors import MemberError
 from twistedetcd.interfaces import IFiles
-from twistedetcd.protocols.http1.client import HTTPRequestError, HTTPResponse
-from twistedetcd.startup.advertising import needs_advertise_address
-from twistedetcd.startup.initial_cluster import (
+from twistedetcd.member_data.initial_cluster import (
     JoinInfo,
     check_not_bootstrapped,
     check_same_cluster,
     compute_bootstrap_join_info,
     join,
 )
-from twistedetcd.startup.wal_selection import is_first_start
+from twistedetcd.member_data.wal_selection import is_first_start
+from twistedetcd.protocols.http1.client import HTTPRequestError, HTTPResponse
+from twistedetcd.startup.advertising import needs_advertise_address
 
 PEER_QUERY_TIMEOUT_SECONDS = 3.0
 """

@@ -5,6 +5,7 @@ from __future__ import annotations
 from functools import partial
 
 from twistedetcd.config import Config
+from twistedetcd.member_data.disk import MemberDisk
 from twistedetcd.server.coordination.clocks import ClockDriftMonitor
 from twistedetcd.server.damage import DamageContext, DamageHandler
 from twistedetcd.server.failure_signal import FailureSignal
@@ -25,7 +26,6 @@ from twistedetcd.server.warnings.space import (
     wal_disk_warnings,
 )
 from twistedetcd.server.warnings.warning_list import WarningList
-from twistedetcd.startup.disk import MemberDisk
 from twistedetcd.startup.host import HostEnvironment
 from twistedetcd.startup.housekeeping import Housekeeping
 

@@ -30,6 +30,11 @@ from twistedetcd.errors import MemberError
 from twistedetcd.files.descriptors import descriptor_soft_limit, open_descriptor_count
 from twistedetcd.files.local import LocalFiles
 from twistedetcd.interfaces import ICallLink, IHTTPCarrier, IPeerTransport
+from twistedetcd.member_data.conversion.in_place import convert_from_etcd
+from twistedetcd.member_data.initial_cluster import JoinInfo
+from twistedetcd.member_data.store.cleanup import remove_inactive_stores
+from twistedetcd.member_data.store.replacement import ReplacementStore
+from twistedetcd.member_data.store.selection import open_backend
 from twistedetcd.peers.tcp import ETCD_COMPATIBLE_TRANSPORTS
 from twistedetcd.protocols import yielding
 from twistedetcd.protocols.grpc.calls import Method
@@ -43,14 +48,9 @@ from twistedetcd.startup.assembly import MemberAssembly
 from twistedetcd.startup.certificates import CertificateInspector, certificate_warnings
 from twistedetcd.startup.child_process import call_in_child_process
 from twistedetcd.startup.clientports import ClientPorts, connections_max
-from twistedetcd.startup.conversion.in_place import convert_from_etcd
 from twistedetcd.startup.freeports import allocate_free_client_ports
 from twistedetcd.startup.host import HostEnvironment
-from twistedetcd.startup.initial_cluster import JoinInfo
 from twistedetcd.startup.services import ThreadPoolService, TracingService, run_in_daemon_thread
-from twistedetcd.startup.store.cleanup import remove_inactive_stores
-from twistedetcd.startup.store.replacement import ReplacementStore
-from twistedetcd.startup.store.selection import open_backend
 from twistedetcd.startup.wal_options import log_options
 
 MEGABYTE = 1 << 20

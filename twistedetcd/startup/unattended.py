@@ -16,14 +16,14 @@ from twistedetcd.failures import is_system_error
 from twistedetcd.files.data_directory import DataDirectory
 from twistedetcd.files.local import LocalFiles
 from twistedetcd.interfaces import IPeerNetworkFactory
+from twistedetcd.member_data.initial_cluster import JoinInfo
 from twistedetcd.server.automation import AutomaticActions
 from twistedetcd.startup.auto.network import AutoNetwork
 from twistedetcd.startup.auto.opening import open_when_ready
 from twistedetcd.startup.auto.reopening import LastRun
-from twistedetcd.startup.auto.waiting import AutoEnvironment
-from twistedetcd.startup.initial_cluster import JoinInfo
-from twistedetcd.startup.restoring.environment import open_restore_environment
+from twistedetcd.startup.restore_environment import open_restore_environment
 from twistedetcd.startup.restoring.probes import WaitingProbes
+from twistedetcd.startup.waiting import AutoEnvironment
 
 _BUILT_IN_TRANSPORTS = ("auto", "tcp", "rafthttp", "none")
 _log = Logger()

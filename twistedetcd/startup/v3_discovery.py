@@ -46,7 +46,7 @@ async def register(config: Config, dial: DialFunction, clock: IReactorTime) -> C
     """
     Register with the discovery service and wait indefinitely for the other initial members.
 
-    Call this before `twistedetcd.startup.initial_cluster`, only if ``discovery_token`` is set and
+    Call this before `twistedetcd.member_data.initial_cluster`, only if ``discovery_token`` is set and
     there is no WAL.  A member that is already registered resumes waiting.
 
     Args:

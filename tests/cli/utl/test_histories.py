@@ -18,12 +18,12 @@ from twistedetcd.conventions.membership_notes import MembershipNotes
 from twistedetcd.errors import DataMissingError
 from twistedetcd.files.data_directory import DataDirectory
 from twistedetcd.files.history import write_membership_notes
+from twistedetcd.member_data.wal_selection import raise_deferred_failure
 from twistedetcd.mvcc.revision import record_key
 from twistedetcd.pb.kv_pb2 import KeyValue
 from twistedetcd.pb.rpc_pb2 import LeaseGrantRequest
 from twistedetcd.raft.types import Entry, Snapshot
 from twistedetcd.schema import KEY
-from twistedetcd.startup.wal_selection import raise_deferred_failure
 
 INITIAL_CLUSTER = ",".join(f"m{number}={PEER_URL_PREFIX}{number}" for number in (1, 2, 3))
 

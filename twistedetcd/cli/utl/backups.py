@@ -39,8 +39,8 @@ from twistedetcd.errors import BackupError, BackupKeyError, MemberError
 from twistedetcd.files.local import LocalFiles, adding_path_to_errors
 from twistedetcd.files.space import require_free_space
 from twistedetcd.interfaces import IBackend
-from twistedetcd.startup.applier_plugins import ApplierPlugins
-from twistedetcd.startup.conversion.etcd_data import copy_bbolt_to_backend, open_bbolt_file
+from twistedetcd.member_data.applier_plugins import ApplierPlugins
+from twistedetcd.member_data.conversion.etcd_data import copy_bbolt_to_backend, open_bbolt_file
 
 EXPIRED_SNAPSHOTS_MAX = 10
 """How often ``verify`` starts over with a timeline whose retention outpaces it."""

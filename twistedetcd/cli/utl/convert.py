@@ -24,20 +24,20 @@ from twistedetcd.files.local import LocalFiles, adding_path_to_errors
 from twistedetcd.files.space import require_free_space
 from twistedetcd.files.store_directory import StoreDirectory, StoreLocation
 from twistedetcd.interfaces import IReadTransaction
-from twistedetcd.schema import META, STORAGE_VERSION
-from twistedetcd.server.bootstrap import read_consistent_index
-from twistedetcd.snap.bbolt.writing import prepare_db_snapshot
-from twistedetcd.snap.stores import extra_records_for_etcd
-from twistedetcd.startup.conversion.etcd_data import (
+from twistedetcd.member_data.conversion.etcd_data import (
     OUTDATED_PEERS_MESSAGE,
     STALE_MEMBERS_MESSAGE,
     check_backend_durable,
     read_etcd_data,
 )
-from twistedetcd.startup.conversion.v2_keys import describe_v2_keys
-from twistedetcd.startup.store.replacement import ReplacementStore, defragment_offline
-from twistedetcd.startup.store.selection import find_active_store, open_backend
-from twistedetcd.startup.wal_selection import DEFAULT_WAL
+from twistedetcd.member_data.conversion.v2_keys import describe_v2_keys
+from twistedetcd.member_data.store.replacement import ReplacementStore, defragment_offline
+from twistedetcd.member_data.store.selection import find_active_store, open_backend
+from twistedetcd.member_data.wal_selection import DEFAULT_WAL
+from twistedetcd.schema import META, STORAGE_VERSION
+from twistedetcd.server.bootstrap import read_consistent_index
+from twistedetcd.snap.bbolt.writing import prepare_db_snapshot
+from twistedetcd.snap.stores import extra_records_for_etcd
 from twistedetcd.util.work import run_to_completion
 from twistedetcd.wire import decode_metadata
 

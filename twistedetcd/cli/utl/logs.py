@@ -16,10 +16,10 @@ from twistedetcd.errors import WALError
 from twistedetcd.files.data_directory import DataDirectory
 from twistedetcd.files.local import ReadOnlyFiles
 from twistedetcd.interfaces import Recovered
+from twistedetcd.member_data.wal_reading import read_from_index
+from twistedetcd.member_data.wal_selection import require_wal
 from twistedetcd.raft.changebytes import decode_conf_change
 from twistedetcd.raft.types import ConfChange, ConfChangeType, Entry
-from twistedetcd.startup.wal_reading import read_from_index
-from twistedetcd.startup.wal_selection import require_wal
 from twistedetcd.wire import decode_metadata
 
 

@@ -21,22 +21,22 @@ from twistedetcd.files.identity import read_identity, write_identity
 from twistedetcd.files.local import LocalFiles
 from twistedetcd.files.space import require_free_space
 from twistedetcd.interfaces import IBackend, LogOptions
-from twistedetcd.raft.types import Entry, HardState, Snapshot
-from twistedetcd.record_checksum import verify_store
-from twistedetcd.schema import META, RECORD_CHECKSUM
-from twistedetcd.server.storage.store_copy import read_in_batches
-from twistedetcd.startup.conversion.etcd_data import (
+from twistedetcd.member_data.conversion.etcd_data import (
     check_backend_durable,
     check_database_version,
     check_user_and_role_names,
     copy_bbolt_to_backend,
     open_bbolt_file,
 )
-from twistedetcd.startup.disk import MemberDisk
-from twistedetcd.startup.restoring.new_cluster import NewWAL, write_wal
-from twistedetcd.startup.store.replacement import ReplacementStore
-from twistedetcd.startup.store.selection import open_backend
-from twistedetcd.startup.wal_selection import DEFAULT_WAL, find_wal, select_wal
+from twistedetcd.member_data.disk import MemberDisk
+from twistedetcd.member_data.new_cluster import NewWAL, write_wal
+from twistedetcd.member_data.store.replacement import ReplacementStore
+from twistedetcd.member_data.store.selection import open_backend
+from twistedetcd.member_data.wal_selection import DEFAULT_WAL, find_wal, select_wal
+from twistedetcd.raft.types import Entry, HardState, Snapshot
+from twistedetcd.record_checksum import verify_store
+from twistedetcd.schema import META, RECORD_CHECKSUM
+from twistedetcd.server.storage.store_copy import read_in_batches
 from twistedetcd.wire import Metadata
 
 
@@ -93,7 +93,7 @@ class StagedDataDirectory:
     def write_wal(
         self, identity: Metadata, state: HardState, snapshot: Snapshot, entries: Sequence[Entry]
     ) -> None:
-        """Write the WAL and the raft snapshot; see `twistedetcd.startup.restoring.new_cluster.write_wal`."""
+        """Write the WAL and the raft snapshot; see `twistedetcd.member_data.new_cluster.write_wal`."""
         write_wal(self.wal, identity, state, snapshot, entries)
 
 

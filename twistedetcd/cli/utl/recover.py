@@ -16,13 +16,13 @@ from twistedetcd.cli.utl.stores import open_starting_store, require_twistedetcd_
 from twistedetcd.cluster.members import Cluster, Member
 from twistedetcd.conventions.history import recovered_history
 from twistedetcd.errors import MemberError
+from twistedetcd.files.damage import discard_damage
 from twistedetcd.files.data_directory import DataDirectory
 from twistedetcd.files.history import read_history, read_membership_notes, write_history
 from twistedetcd.files.identity import read_identity
 from twistedetcd.files.local import ReadOnlyFiles
 from twistedetcd.server.auto.recognition import have_common_url
 from twistedetcd.server.bootstrap import read_consistent_index
-from twistedetcd.startup.auto.damage import discard_damage
 from twistedetcd.wire import decode_metadata
 
 

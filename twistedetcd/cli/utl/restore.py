@@ -16,13 +16,13 @@ from twistedetcd.cli.utl.stores import require_path_exists
 from twistedetcd.config import parse
 from twistedetcd.conventions.history import Beginning, History, new_history
 from twistedetcd.interfaces import IBackend
+from twistedetcd.member_data.initial_cluster import JoinInfo, compute_bootstrap_join_info
+from twistedetcd.member_data.new_cluster import rewrite_for_new_cluster, write_first_wal
+from twistedetcd.member_data.wal_selection import DEFAULT_WAL
 from twistedetcd.schema import (
     AUTH,
     AUTH_ENABLED,
 )
-from twistedetcd.startup.initial_cluster import JoinInfo, compute_bootstrap_join_info
-from twistedetcd.startup.restoring.new_cluster import rewrite_for_new_cluster, write_first_wal
-from twistedetcd.startup.wal_selection import DEFAULT_WAL
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -17,11 +17,11 @@ from typing import NamedTuple
 from twistedetcd.cli.utl.wal_conversion import rewrite_wal
 from twistedetcd.cli.utl.wal_replay import apply_wal_entries, save_raft_snapshot
 from twistedetcd.interfaces import ISegmentedWAL
+from twistedetcd.member_data.applier_plugins import ApplierPlugins
+from twistedetcd.member_data.disk import MemberDisk
+from twistedetcd.member_data.new_cluster import revision_bump_batch
+from twistedetcd.member_data.wal_selection import raise_deferred_failure, require_wal
 from twistedetcd.raft.types import Entry
-from twistedetcd.startup.applier_plugins import ApplierPlugins
-from twistedetcd.startup.disk import MemberDisk
-from twistedetcd.startup.restoring.new_cluster import revision_bump_batch
-from twistedetcd.startup.wal_selection import raise_deferred_failure, require_wal
 
 BUMP_MAX = 10**18
 """A ninth of the highest revision, which is a signed 64-bit number."""

@@ -21,14 +21,14 @@ from twistedetcd.errors import BackendError, MemberError
 from twistedetcd.files.data_directory import DataDirectory
 from twistedetcd.files.locks import lock_database
 from twistedetcd.files.store_directory import StoreDirectory, StoreLocation
+from twistedetcd.member_data.store.detection import database_is_lmdb, read_active_store_marker, store_path
+from twistedetcd.member_data.store.presence import is_absent
+from twistedetcd.member_data.store.replacement import find_snapshot_subdirectory
 from twistedetcd.mvcc import revision as revisions
 from twistedetcd.pb.kv_pb2 import KeyValue
 from twistedetcd.record_checksum import Pair
 from twistedetcd.schema import KEY, META
 from twistedetcd.snap.files import SnapshotFiles
-from twistedetcd.startup.store.detection import database_is_lmdb, read_active_store_marker, store_path
-from twistedetcd.startup.store.presence import is_absent
-from twistedetcd.startup.store.replacement import find_snapshot_subdirectory
 
 
 def salvage_lines(path: str, selection: KeySelection, notify: Callable[[str], None]) -> Iterator[str]:

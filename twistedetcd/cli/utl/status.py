@@ -11,6 +11,7 @@ from google.protobuf.message import DecodeError
 from twistedetcd.cli.utl.stores import OpenedDatabase, SnapshotBackend
 from twistedetcd.errors import BackendError
 from twistedetcd.interfaces import IBackend
+from twistedetcd.member_data.conversion.etcd_data import checksum
 from twistedetcd.mvcc import revision as revisions
 from twistedetcd.mvcc.hash import KeyValueHash
 from twistedetcd.mvcc.store import Store
@@ -19,7 +20,6 @@ from twistedetcd.pb.kv_pb2 import KeyValue
 from twistedetcd.record_checksum import without_checksum
 from twistedetcd.schema import ALARM, AUTH_ROLES, AUTH_USERS, KEY, LEASE, META, STORAGE_VERSION
 from twistedetcd.snap.stores import extra_records_for_etcd
-from twistedetcd.startup.conversion.etcd_data import checksum
 from twistedetcd.util.checksum import crc32c
 from twistedetcd.util.work import run_to_completion
 

@@ -17,6 +17,14 @@ from twistedetcd.files.data_directory import DataDirectory
 from twistedetcd.files.local import ReadOnlyFiles
 from twistedetcd.files.store_directory import DATABASE_FILE, StoreDirectory, StoreLocation
 from twistedetcd.interfaces import Batch, IBackend, IReadTransaction
+from twistedetcd.member_data.conversion.etcd_data import open_bbolt_file
+from twistedetcd.member_data.store.detection import database_is_lmdb, store_path
+from twistedetcd.member_data.store.presence import check_store_present
+from twistedetcd.member_data.store.reading import open_backend_for_reading
+from twistedetcd.member_data.store.replacement import find_snapshot_subdirectory
+from twistedetcd.member_data.store.selection import find_active_store
+from twistedetcd.member_data.wal_reading import read_snapshots
+from twistedetcd.member_data.wal_selection import find_wal
 from twistedetcd.record_checksum import verify_store
 from twistedetcd.schema import SNAPSHOT_BUCKETS
 from twistedetcd.server.bootstrap import read_consistent_index
@@ -24,14 +32,6 @@ from twistedetcd.snap.bbolt.reading import DBSnapshotReader
 from twistedetcd.snap.files import SnapshotFiles
 from twistedetcd.snap.images import DBSnapshotFiles
 from twistedetcd.snap.install import partially_installed_index
-from twistedetcd.startup.conversion.etcd_data import open_bbolt_file
-from twistedetcd.startup.store.detection import database_is_lmdb, store_path
-from twistedetcd.startup.store.presence import check_store_present
-from twistedetcd.startup.store.reading import open_backend_for_reading
-from twistedetcd.startup.store.replacement import find_snapshot_subdirectory
-from twistedetcd.startup.store.selection import find_active_store
-from twistedetcd.startup.wal_reading import read_snapshots
-from twistedetcd.startup.wal_selection import find_wal
 
 SHA256_TRAILER_BYTES = 32
 """The size of the SHA-256 appended to a snapshot, whose length is otherwise a multiple of 512."""

@@ -33,15 +33,15 @@ from twistedetcd.cluster.members import Cluster, Member
 from twistedetcd.conventions.peer_urls import is_valid_etcd_peer_url
 from twistedetcd.errors import MemberError, MemberRemovedError
 from twistedetcd.files.data_directory import DataDirectory
+from twistedetcd.member_data.conversion.etcd_data import checksum, open_bbolt_file, verify_copy_checksum
+from twistedetcd.member_data.disk import MemberDisk
+from twistedetcd.member_data.store.cleanup import remove_leftover_twistedetcd_stores
+from twistedetcd.member_data.store.replacement import activate_staged_etcd_database
+from twistedetcd.member_data.voters import conf_state_from_membership
+from twistedetcd.member_data.wal_selection import DEFAULT_WAL, require_wal
 from twistedetcd.raft.changebytes import decode_conf_change
 from twistedetcd.raft.types import ConfChange, ConfChangeType, Entry
 from twistedetcd.snap.stores import extra_records_for_etcd
-from twistedetcd.startup.conversion.etcd_data import checksum, open_bbolt_file, verify_copy_checksum
-from twistedetcd.startup.disk import MemberDisk
-from twistedetcd.startup.store.cleanup import remove_leftover_twistedetcd_stores
-from twistedetcd.startup.store.replacement import activate_staged_etcd_database
-from twistedetcd.startup.voters import conf_state_from_membership
-from twistedetcd.startup.wal_selection import DEFAULT_WAL, require_wal
 
 
 def convert_to_etcd(

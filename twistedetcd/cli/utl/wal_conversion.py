@@ -13,11 +13,11 @@ from twistedetcd.files.data_directory import DataDirectory
 from twistedetcd.files.space import require_free_space
 from twistedetcd.files.wal_directory import OLD_WAL_NAME, finish_wal_replacement, staging_wal_replacement
 from twistedetcd.interfaces import IWAL, Recovered
+from twistedetcd.member_data.store.detection import has_etcd_database
+from twistedetcd.member_data.store.selection import find_active_store
+from twistedetcd.member_data.wal_reading import read_from_first_usable_snapshot
+from twistedetcd.member_data.wal_selection import raise_deferred_failure, require_wal, select_wal
 from twistedetcd.raft.types import ConfState
-from twistedetcd.startup.store.detection import has_etcd_database
-from twistedetcd.startup.store.selection import find_active_store
-from twistedetcd.startup.wal_reading import read_from_first_usable_snapshot
-from twistedetcd.startup.wal_selection import raise_deferred_failure, require_wal, select_wal
 
 _SAVE_BYTES = 1 << 20
 """The size of one save, so that a WAL with segments can start new ones, and later purge them."""

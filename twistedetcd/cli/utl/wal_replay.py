@@ -7,11 +7,11 @@ from collections.abc import Callable
 from twistedetcd.backup.replay import PluginLoader, ReplayStateMachine
 from twistedetcd.cluster.legacytree import encode_membership
 from twistedetcd.interfaces import ISegmentedWAL
+from twistedetcd.member_data.disk import MemberDisk
+from twistedetcd.member_data.voters import conf_state_from_membership
+from twistedetcd.member_data.wal_selection import raise_deferred_failure
 from twistedetcd.raft.changebytes import decode_conf_change
 from twistedetcd.raft.types import ConfChange, Entry, Snapshot
-from twistedetcd.startup.disk import MemberDisk
-from twistedetcd.startup.voters import conf_state_from_membership
-from twistedetcd.startup.wal_selection import raise_deferred_failure
 
 
 def apply_wal_entries(

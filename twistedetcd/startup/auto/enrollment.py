@@ -25,6 +25,7 @@ from twistedetcd.config import Config
 from twistedetcd.errors import MemberRemovedError
 from twistedetcd.files.data_directory import DataDirectory
 from twistedetcd.files.identity import IdentityRecord, new_identity, read_identity, write_identity
+from twistedetcd.member_data.initial_cluster import JoinInfo
 from twistedetcd.server.auto.leader import MustWait
 from twistedetcd.server.auto.messages import (
     STATUS_REQUEST,
@@ -43,15 +44,10 @@ from twistedetcd.server.auto.messages import (
 )
 from twistedetcd.server.auto.recognition import describe_foreign_seeds, is_listed, member_at
 from twistedetcd.server.auto.seeds import derive_member_id
-from twistedetcd.startup.auto.volume import DirectoryChangedError, DirectoryWatch
-from twistedetcd.startup.auto.waiting import (
-    AutoEnvironment,
-    SeedClient,
-    describe_seeds,
-    running_members,
-)
-from twistedetcd.startup.initial_cluster import JoinInfo
+from twistedetcd.startup.auto.seed_client import SeedClient, describe_seeds, running_members
 from twistedetcd.startup.restoring.automatic import AutomaticRestore
+from twistedetcd.startup.volume import DirectoryChangedError, DirectoryWatch
+from twistedetcd.startup.waiting import AutoEnvironment
 
 DIAL_WAIT_SECONDS = 4.0
 """How long a seed listens before it counts as empty.  A member's failed dial and backoff take three."""

@@ -11,14 +11,14 @@ from twistedetcd.errors import (
     MemberRemovedError,
     WALError,
 )
+from twistedetcd.files.damage import Damage, describe_damage, read_damage
 from twistedetcd.files.data_directory import DataDirectory
 from twistedetcd.files.history import read_history, read_membership_notes
 from twistedetcd.files.identity import read_identity
+from twistedetcd.member_data.wal_reading import read_metadata
+from twistedetcd.member_data.wal_selection import SelectedWAL, has_default_wal, misplaced_wal_error
 from twistedetcd.server.auto.messages import Status
-from twistedetcd.startup.auto.damage import Damage, describe_damage, read_damage
 from twistedetcd.startup.auto.replacement import UnusableData
-from twistedetcd.startup.wal_reading import read_metadata
-from twistedetcd.startup.wal_selection import SelectedWAL, has_default_wal, misplaced_wal_error
 from twistedetcd.wire import Metadata, decode_metadata
 
 

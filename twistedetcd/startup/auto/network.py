@@ -23,13 +23,13 @@ from twistedetcd.protocols.http1.client import HTTPClient, HTTPRequestError
 from twistedetcd.protocols.http1.site import BodyLimitingSite, RequestBodyPolicy
 from twistedetcd.protocols.log_limit import LogLimiter
 from twistedetcd.server.auto.messages import NotInAutoModeError, RequestError
-from twistedetcd.startup.auto.waiting import WaitingResponder
+from twistedetcd.startup.waiting import WaitingResponder
 
 _NO_DATA = "the member at this URL has no usable data, and is waiting to join the cluster"
 
 
 class AutoNetwork:
-    """Provides ``send`` and ``listen`` of `twistedetcd.startup.auto.waiting.AutoEnvironment`."""
+    """Provides ``send`` and ``listen`` of `twistedetcd.startup.waiting.AutoEnvironment`."""
 
     def __init__(self, config: Config, reactor: Any) -> None:
         self._config = config

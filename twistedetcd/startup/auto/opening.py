@@ -11,21 +11,21 @@ from twisted.logger import Logger
 from twistedetcd.config import Config
 from twistedetcd.config.plugins import select_plugin
 from twistedetcd.errors import DataDamagedError, MemberRemovedError
+from twistedetcd.files.damage import discard_damage
 from twistedetcd.files.data_directory import DataDirectory
+from twistedetcd.member_data.applier_plugins import ApplierPlugins
+from twistedetcd.member_data.initial_cluster import JoinInfo, check_seeds
+from twistedetcd.member_data.nearby_data import check_nearby_data
+from twistedetcd.member_data.wal_selection import select_configured_wal
 from twistedetcd.server.auto.leader import MustWait
-from twistedetcd.startup.applier_plugins import ApplierPlugins
-from twistedetcd.startup.auto.damage import discard_damage
 from twistedetcd.startup.auto.enrollment import Enrollment
 from twistedetcd.startup.auto.inspection import DirectoryInspection
 from twistedetcd.startup.auto.reopening import LastRun, is_proven_damage, record_damage
 from twistedetcd.startup.auto.replacement import Replacement
-from twistedetcd.startup.auto.volume import DirectoryChangedError, DirectoryWatch, wait_until_settled
-from twistedetcd.startup.auto.waiting import AutoEnvironment, WaitLog, lock_directory
-from twistedetcd.startup.initial_cluster import JoinInfo, check_seeds
-from twistedetcd.startup.nearby_data import check_nearby_data
 from twistedetcd.startup.restoring.automatic import restore_single_member
 from twistedetcd.startup.restoring.succession import HistoryCheck
-from twistedetcd.startup.wal_selection import select_configured_wal
+from twistedetcd.startup.volume import DirectoryChangedError, DirectoryWatch, wait_until_settled
+from twistedetcd.startup.waiting import AutoEnvironment, WaitLog, lock_directory
 
 HISTORY_RETRY_SECONDS = 3.0
 _OpenedT = TypeVar("_OpenedT")

@@ -8,11 +8,11 @@ from twisted.logger import Logger
 
 from twistedetcd.config import Config
 from twistedetcd.errors import DataDamagedError, DataMissingError, MemberRemovedError
+from twistedetcd.files.damage import describe_damage, read_damage, write_damage
 from twistedetcd.files.data_directory import DataDirectory
 from twistedetcd.interfaces import IFiles
 from twistedetcd.server.auto.messages import Status
-from twistedetcd.startup.auto.damage import describe_damage, read_damage, write_damage
-from twistedetcd.startup.auto.volume import DirectoryChangedError
+from twistedetcd.startup.volume import DirectoryChangedError
 
 _log = Logger()
 

@@ -17,6 +17,7 @@ from twisted.internet.defer import Deferred, succeed
 
 from twistedetcd.config import Config
 from twistedetcd.errors import MemberError, MemberRemovedError
+from twistedetcd.files.damage import Damage, write_damage
 from twistedetcd.files.data_directory import DataDirectory
 from twistedetcd.files.identity import new_identity
 from twistedetcd.server.auto.leader import MustWait
@@ -34,9 +35,9 @@ from twistedetcd.server.auto.messages import (
 )
 from twistedetcd.server.auto.recognition import describe_history, have_common_url, is_listed
 from twistedetcd.server.auto.removal_notices import gather_removal_evidence, other_member_urls
-from twistedetcd.startup.auto.damage import Damage, write_damage
-from twistedetcd.startup.auto.volume import DirectoryChangedError, DirectoryWatch
-from twistedetcd.startup.auto.waiting import AutoEnvironment, SeedClient, describe_seeds, running_members
+from twistedetcd.startup.auto.seed_client import SeedClient, describe_seeds, running_members
+from twistedetcd.startup.volume import DirectoryChangedError, DirectoryWatch
+from twistedetcd.startup.waiting import AutoEnvironment
 
 UNCONFIRMED_SECONDS_MAX = 10.0
 """How long a member waits for another to confirm its removal, before it opens its data again."""

@@ -1,1 +1,7 @@
-"""Turns a backup into a new member: for the restore commands, and for ``--restore-if-empty``."""
+"""
+The start of a member with ``--restore-if-empty``.
+
+``automatic`` watches the backup target, ``staging`` builds the restored member, and ``succession`` keeps a
+replaced history from being served.  They reach the target through ``target_work``, while ``probes`` responds
+to health checks.
+"""

@@ -20,13 +20,13 @@ from twistedetcd.backup.survey import Survey, requested_point, survey_target
 from twistedetcd.config import Config
 from twistedetcd.errors import BackupError
 from twistedetcd.files.data_directory import DataDirectory
+from twistedetcd.member_data.initial_cluster import JoinInfo, compute_bootstrap_join_info
+from twistedetcd.member_data.nearby_data import check_nearby_data
 from twistedetcd.server.auto.leader import MustWait
-from twistedetcd.startup.auto.volume import DirectoryWatch
-from twistedetcd.startup.auto.waiting import AutoEnvironment, InProgress, WaitLog
-from twistedetcd.startup.initial_cluster import JoinInfo, compute_bootstrap_join_info
-from twistedetcd.startup.nearby_data import check_nearby_data
 from twistedetcd.startup.restoring.staging import BuiltStore, Order, StagedRestore
 from twistedetcd.startup.restoring.target_work import TargetWork
+from twistedetcd.startup.volume import DirectoryWatch
+from twistedetcd.startup.waiting import AutoEnvironment, InProgress, WaitLog
 
 PAUSE_SECONDS_MIN, PAUSE_SECONDS_MAX = 3.0, 300.0
 

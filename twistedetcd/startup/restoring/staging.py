@@ -32,19 +32,19 @@ from twistedetcd.files.directories import sync_directory_tree
 from twistedetcd.files.history import write_history
 from twistedetcd.files.identity import read_identity, write_identity
 from twistedetcd.files.space import require_free_space
-from twistedetcd.snap.bbolt.reading import DBSnapshotReader
-from twistedetcd.startup.applier_plugins import ApplierPlugins
-from twistedetcd.startup.auto.volume import DirectoryWatch
-from twistedetcd.startup.auto.waiting import AutoEnvironment
-from twistedetcd.startup.initial_cluster import JoinInfo
-from twistedetcd.startup.restoring.new_cluster import (
+from twistedetcd.member_data.applier_plugins import ApplierPlugins
+from twistedetcd.member_data.initial_cluster import JoinInfo
+from twistedetcd.member_data.new_cluster import (
     NewWAL,
     RewrittenStore,
     rewrite_for_new_cluster,
     write_first_wal,
 )
+from twistedetcd.snap.bbolt.reading import DBSnapshotReader
 from twistedetcd.startup.restoring.succession import mark_unrecorded
 from twistedetcd.startup.restoring.target_work import TargetWork
+from twistedetcd.startup.volume import DirectoryWatch
+from twistedetcd.startup.waiting import AutoEnvironment
 
 
 class Order(NamedTuple):

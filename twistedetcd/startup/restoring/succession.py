@@ -25,8 +25,8 @@ from twistedetcd.files.history import read_history
 from twistedetcd.files.identity import read_identity
 from twistedetcd.files.small import read_checked_json, replace_checked_json
 from twistedetcd.server.auto.leader import MustWait
-from twistedetcd.startup.auto.waiting import AutoEnvironment
 from twistedetcd.startup.restoring.target_work import STALLED_SECONDS_MAX, TargetWork
+from twistedetcd.startup.waiting import AutoEnvironment
 
 TARGET_TIMEOUT_SECONDS = 5.0
 """How long a target that does not respond delays a member whose data is probably current."""

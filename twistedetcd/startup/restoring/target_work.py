@@ -13,7 +13,7 @@ from twisted.python.failure import Failure
 
 from twistedetcd.backup.targets import Target
 from twistedetcd.errors import StoppedError
-from twistedetcd.startup.restoring.environment import RestoreEnvironment
+from twistedetcd.startup.restore_environment import RestoreEnvironment
 from twistedetcd.util.timer import Timer
 
 STALLED_SECONDS_MAX = 60.0

@@ -6,8 +6,8 @@ from collections.abc import Callable, Mapping, Sequence
 
 from twistedetcd.config import Config, parse
 from twistedetcd.errors import MemberError
+from twistedetcd.member_data.initial_cluster import JoinInfo
 from twistedetcd.raft.types import Role
-from twistedetcd.startup.initial_cluster import JoinInfo
 from twistedetcd.testing.simulation.machine import Machine
 from twistedetcd.testing.simulation.process import MemberProcess
 from twistedetcd.testing.simulation.revision_history import RevisionHistory

@@ -11,9 +11,9 @@ from dataclasses import dataclass
 from twistedetcd.cluster.member import member_id
 from twistedetcd.config import Config
 from twistedetcd.files.data_directory import DataDirectory
+from twistedetcd.member_data.initial_cluster import JoinInfo
+from twistedetcd.member_data.wal_selection import must_join_cluster
 from twistedetcd.schema import KEY
-from twistedetcd.startup.initial_cluster import JoinInfo
-from twistedetcd.startup.wal_selection import must_join_cluster
 from twistedetcd.testing.simulated_files import SimulatedFiles
 from twistedetcd.testing.simulation.journal import JournalBackend
 from twistedetcd.testing.simulation.pages import PageLayout

@@ -11,9 +11,9 @@ from twisted.python.failure import Failure
 from twistedetcd.backends.memory import MemoryBackend
 from twistedetcd.errors import MemberError, MemberRemovedError, StoppedError
 from twistedetcd.failures import is_system_error
+from twistedetcd.member_data.initial_cluster import JoinInfo
 from twistedetcd.startup.assembly import MemberAssembly
 from twistedetcd.startup.host import HostEnvironment
-from twistedetcd.startup.initial_cluster import JoinInfo
 from twistedetcd.testing.clock import MachineClock
 from twistedetcd.testing.simulation.applications import WallClockReactor, monotonic_timers
 from twistedetcd.testing.simulation.journal import JournalBackend

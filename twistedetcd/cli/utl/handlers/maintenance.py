@@ -26,7 +26,7 @@ from twistedetcd.cli.utl.revision_bump import BUMP_MAX, RevisionBump
 from twistedetcd.cli.utl.to_etcd import convert_to_etcd
 from twistedetcd.cli.utl.wal_conversion import convert_wal
 from twistedetcd.errors import MemberError
-from twistedetcd.startup.store.detection import ETCD_STORE_NAME
+from twistedetcd.member_data.store.detection import ETCD_STORE_NAME
 
 
 def run_defrag(arguments: ParsedCommandLine) -> None:

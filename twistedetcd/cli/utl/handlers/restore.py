@@ -17,7 +17,7 @@ from twistedetcd.cli.utl.restore import (
     restore,
 )
 from twistedetcd.errors import MemberError
-from twistedetcd.startup.conversion.etcd_data import check_quota_headroom
+from twistedetcd.member_data.conversion.etcd_data import check_quota_headroom
 
 
 def run_snapshot_restore(arguments: ParsedCommandLine) -> None:

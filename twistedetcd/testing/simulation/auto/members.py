@@ -16,6 +16,7 @@ from twistedetcd.cluster.member import Member
 from twistedetcd.config import Config
 from twistedetcd.errors import DataDamagedError, MemberRemovedError, WALCorruptError
 from twistedetcd.files.data_directory import DataDirectory
+from twistedetcd.member_data.initial_cluster import JoinInfo
 from twistedetcd.raft.types import ConfChange, ConfChangeType, Message
 from twistedetcd.server.auto.messages import STATUS_REQUEST, RequestError, Responder, Status, decode, encode
 from twistedetcd.server.auto.seeds import Seeds
@@ -24,10 +25,9 @@ from twistedetcd.server.messaging.receiver import FORWARDED_MESSAGE_TYPES
 from twistedetcd.startup.assembly import MemberAssembly
 from twistedetcd.startup.auto.opening import open_when_ready
 from twistedetcd.startup.auto.reopening import LastRun, may_reopen, record_damage_for_next_start
-from twistedetcd.startup.auto.waiting import AutoEnvironment, WaitingResponder
 from twistedetcd.startup.host import HostEnvironment
-from twistedetcd.startup.initial_cluster import JoinInfo
-from twistedetcd.startup.restoring.environment import RestoreEnvironment
+from twistedetcd.startup.restore_environment import RestoreEnvironment
+from twistedetcd.startup.waiting import AutoEnvironment, WaitingResponder
 from twistedetcd.testing.network import HeldPacketQueue
 from twistedetcd.testing.simulated_files import SimulatedFiles
 from twistedetcd.testing.simulation.cluster import Cluster, build_member_config

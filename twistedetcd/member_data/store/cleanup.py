@@ -20,7 +20,7 @@ from twistedetcd.files.store_directory import (
     StoreLocation,
 )
 from twistedetcd.interfaces import IBackendFactory
-from twistedetcd.startup.store.detection import (
+from twistedetcd.member_data.store.detection import (
     check_store_marker_not_missing,
     database_is_lmdb,
     has_etcd_database,

@@ -8,8 +8,8 @@ from twistedetcd.cluster.legacytree import encode_membership
 from twistedetcd.cluster.member import Member
 from twistedetcd.cluster.roster import MemberRegistry
 from twistedetcd.errors import MemberError
+from twistedetcd.member_data.voters import check_conf_state_repairable
 from twistedetcd.raft.types import ConfState, Snapshot
-from twistedetcd.startup.voters import check_conf_state_repairable
 
 
 def subsets(items):

@@ -32,6 +32,17 @@ from twistedetcd.files.local import LocalFiles, ReadOnlyFiles, adding_path_to_er
 from twistedetcd.files.space import WAL_RESERVE_BYTES, missing_space_bytes, require_free_space
 from twistedetcd.files.store_directory import StoreDirectory
 from twistedetcd.interfaces import Batch, IBackend, IReadTransaction, Recovered
+from twistedetcd.member_data.conversion.v2_keys import is_v2_request, v2_keys
+from twistedetcd.member_data.store.selection import open_backend
+from twistedetcd.member_data.voters import (
+    BucketRecordsReader,
+    build_membership_batch,
+    check_conf_state_repairable,
+    conf_state_from_membership,
+    conf_state_matches_membership,
+    membership_in_snapshot,
+    stored_membership,
+)
 from twistedetcd.raft.changebytes import decode_conf_change
 from twistedetcd.raft.types import ConfChange, ConfChangeType, ConfState, Entry, Snapshot
 from twistedetcd.record_checksum import verify_store, without_checksum
@@ -51,17 +62,6 @@ from twistedetcd.snap.bbolt.reading import DBSnapshotReader
 from twistedetcd.snap.builder import StoreBuilder
 from twistedetcd.snap.files import SnapshotFiles
 from twistedetcd.snap.install import copy_records
-from twistedetcd.startup.conversion.v2_keys import is_v2_request, v2_keys
-from twistedetcd.startup.store.selection import open_backend
-from twistedetcd.startup.voters import (
-    BucketRecordsReader,
-    build_membership_batch,
-    check_conf_state_repairable,
-    conf_state_from_membership,
-    conf_state_matches_membership,
-    membership_in_snapshot,
-    stored_membership,
-)
 from twistedetcd.util.checksum import crc32c
 from twistedetcd.wal.reading import committed_snapshots, verify
 

@@ -20,8 +20,7 @@ from twistedetcd.cluster.version import OLDEST_TRUSTED_VERSION
 from twistedetcd.config import Config
 from twistedetcd.errors import MemberError
 from twistedetcd.files.data_directory import DataDirectory
-from twistedetcd.sockets.security import enforces_peer_sans
-from twistedetcd.startup.conversion.etcd_data import (
+from twistedetcd.member_data.conversion.etcd_data import (
     OUTDATED_PEERS_MESSAGE,
     STALE_MEMBERS_MESSAGE,
     EtcdData,
@@ -30,12 +29,13 @@ from twistedetcd.startup.conversion.etcd_data import (
     open_bbolt_file,
     read_etcd_data,
 )
-from twistedetcd.startup.conversion.v2_keys import describe_v2_keys
-from twistedetcd.startup.store.cleanup import remove_leftover_twistedetcd_stores
-from twistedetcd.startup.store.detection import has_etcd_database
-from twistedetcd.startup.store.replacement import activate_staged_store
-from twistedetcd.startup.store.selection import find_active_store
-from twistedetcd.startup.wal_selection import select_configured_wal
+from twistedetcd.member_data.conversion.v2_keys import describe_v2_keys
+from twistedetcd.member_data.store.cleanup import remove_leftover_twistedetcd_stores
+from twistedetcd.member_data.store.detection import has_etcd_database
+from twistedetcd.member_data.store.replacement import activate_staged_store
+from twistedetcd.member_data.store.selection import find_active_store
+from twistedetcd.member_data.wal_selection import select_configured_wal
+from twistedetcd.sockets.security import enforces_peer_sans
 from twistedetcd.util.log_events import log_event
 from twistedetcd.wal.segments import list_segments, lock_segment
 

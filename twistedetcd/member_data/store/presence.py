@@ -13,7 +13,11 @@ from twistedetcd.errors import BackendError, DataMissingError, MemberError
 from twistedetcd.files.local import LocalFiles
 from twistedetcd.files.store_directory import DATABASE_FILE, StoreDirectory, StoreLocation
 from twistedetcd.interfaces import IBackendFactory
-from twistedetcd.startup.store.detection import database_is_lmdb, has_etcd_database, read_active_store_marker
+from twistedetcd.member_data.store.detection import (
+    database_is_lmdb,
+    has_etcd_database,
+    read_active_store_marker,
+)
 
 _DATA_FILE_NAMES = {"lmdb": (DATABASE_FILE, LMDB_FILE_NAME), "berkeleydb": (BERKELEYDB_FILE_NAME,)}
 

@@ -21,11 +21,11 @@ from twistedetcd.errors import DataDamagedError, MemberError, WALSnapshotError
 from twistedetcd.files.data_directory import DataDirectory
 from twistedetcd.files.identity import read_identity
 from twistedetcd.interfaces import IWAL, IBoundedWAL, IReadOnlyWALFactory, LogOptions, Recovered
+from twistedetcd.member_data.store.presence import absent_store_error, is_store_absent
+from twistedetcd.member_data.wal_reading import read_committed_entries
+from twistedetcd.member_data.wal_selection import SelectedWAL, has_default_wal, raise_deferred_failure
 from twistedetcd.raft.types import Entry, HardState, Snapshot
 from twistedetcd.snap.files import SnapshotFiles
-from twistedetcd.startup.store.presence import absent_store_error, is_store_absent
-from twistedetcd.startup.wal_reading import read_committed_entries
-from twistedetcd.startup.wal_selection import SelectedWAL, has_default_wal, raise_deferred_failure
 from twistedetcd.util.log_events import log_event
 from twistedetcd.wire import Metadata, decode_metadata, encode_metadata
 

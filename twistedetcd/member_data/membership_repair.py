@@ -2,7 +2,7 @@
 Changes a member's stored membership before raft is created.
 
 ``--force-new-cluster`` removes the other members. The remaining steps make the stored raft configuration
-equal to the member list; `twistedetcd.startup.voters` decides when that is safe.
+equal to the member list; `twistedetcd.member_data.voters` decides when that is safe.
 """
 
 from __future__ import annotations
@@ -13,6 +13,14 @@ from twistedetcd.cluster.members import Cluster, Member
 from twistedetcd.config import Config
 from twistedetcd.errors import MemberError
 from twistedetcd.interfaces import Batch
+from twistedetcd.member_data.member_wal import MemberWAL
+from twistedetcd.member_data.voters import (
+    build_membership_repair_batch,
+    check_conf_state_repairable,
+    conf_state_from_membership,
+    conf_state_matches_membership,
+    describe_conf_state_mismatch,
+)
 from twistedetcd.mvcc.write_buffer import WriteBuffer
 from twistedetcd.raft.errors import ConfChangeError
 from twistedetcd.raft.types import Snapshot
@@ -20,14 +28,6 @@ from twistedetcd.server.bootstrap import ConsistentIndex, consistent_index_recor
 from twistedetcd.server.force_new_cluster import force_new_cluster
 from twistedetcd.snap.bbolt.reading import DBSnapshotReader
 from twistedetcd.snap.files import SnapshotFiles
-from twistedetcd.startup.member_wal import MemberWAL
-from twistedetcd.startup.voters import (
-    build_membership_repair_batch,
-    check_conf_state_repairable,
-    conf_state_from_membership,
-    conf_state_matches_membership,
-    describe_conf_state_mismatch,
-)
 
 _log = Logger()
 

@@ -14,7 +14,7 @@ from tests.service.support import ServiceCase, config_of, no_file
 from twistedetcd.config import parse
 from twistedetcd.errors import MemberError
 from twistedetcd.files.local import LocalFiles
-from twistedetcd.startup import nearby_data
+from twistedetcd.member_data import nearby_data
 
 
 class NearbyDataTests(ServiceCase):

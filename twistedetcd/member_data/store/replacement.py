@@ -27,19 +27,19 @@ from twistedetcd.files.store_directory import (
     subdirectory_number,
 )
 from twistedetcd.interfaces import IBackend
-from twistedetcd.server.storage.store_copy import read_in_batches
-from twistedetcd.startup.store.cleanup import (
+from twistedetcd.member_data.store.cleanup import (
     backend_file_paths,
     move_stray_bbolt_aside,
     remove_inactive_stores,
     remove_paths_logging_errors,
 )
-from twistedetcd.startup.store.detection import (
+from twistedetcd.member_data.store.detection import (
     ETCD_STORE_NAME,
     database_is_lmdb,
     has_top_level_lmdb_store,
     read_active_store_marker,
 )
+from twistedetcd.server.storage.store_copy import read_in_batches
 
 _subdirectory_number_counter = count(1)
 

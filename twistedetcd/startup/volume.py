@@ -16,8 +16,8 @@ from twistedetcd.files.data_directory import DataDirectory
 from twistedetcd.files.identity import read_identity
 from twistedetcd.files.small import read_file
 from twistedetcd.interfaces import IFiles
+from twistedetcd.member_data.store.presence import is_store_absent
 from twistedetcd.startup.host import HostEnvironment
-from twistedetcd.startup.store.presence import is_store_absent
 from twistedetcd.util.timer import Timer
 
 CHECK_SECONDS = 2.0

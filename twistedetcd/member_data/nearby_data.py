@@ -13,7 +13,7 @@ from twistedetcd.config import Config
 from twistedetcd.errors import MemberError
 from twistedetcd.files.data_directory import DataDirectory
 from twistedetcd.interfaces import IFiles
-from twistedetcd.startup.store.detection import has_etcd_database
+from twistedetcd.member_data.store.detection import has_etcd_database
 
 SYSTEMD_DATA_DIRECTORY = "/var/lib/etcd"
 """The data directory of ``docs/examples/etcd.service``."""

@@ -21,11 +21,11 @@ from twistedetcd.errors import BackendError, MemberError, StoreInDoubtError
 from twistedetcd.files import copies, removal
 from twistedetcd.files.store_directory import StoreDirectory
 from twistedetcd.interfaces import IBackend
+from twistedetcd.member_data.store import reading as store_reading
+from twistedetcd.member_data.store.cleanup import remove_inactive_stores
+from twistedetcd.member_data.store.replacement import ReplacementStore, defragment_offline
+from twistedetcd.member_data.store.selection import find_active_store, open_backend
 from twistedetcd.schema import CONSISTENT_INDEX, META
-from twistedetcd.startup.store import reading as store_reading
-from twistedetcd.startup.store.cleanup import remove_inactive_stores
-from twistedetcd.startup.store.replacement import ReplacementStore, defragment_offline
-from twistedetcd.startup.store.selection import find_active_store, open_backend
 
 FSYNC = os.fsync
 

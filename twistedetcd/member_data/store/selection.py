@@ -17,8 +17,7 @@ from twistedetcd.files.store_directory import (
     subdirectory_name,
 )
 from twistedetcd.interfaces import IBackend, IBackendFactory
-from twistedetcd.server.bootstrap import read_consistent_index
-from twistedetcd.startup.store.detection import (
+from twistedetcd.member_data.store.detection import (
     check_store_marker_not_missing,
     has_etcd_database,
     has_top_level_lmdb_store,
@@ -26,9 +25,10 @@ from twistedetcd.startup.store.detection import (
     read_active_store_marker,
     store_path,
 )
-from twistedetcd.startup.store.presence import check_database_header, is_absent
-from twistedetcd.startup.store.reading import open_backend_for_reading
-from twistedetcd.startup.store.replacement import ReplacementStore, defragment_offline
+from twistedetcd.member_data.store.presence import check_database_header, is_absent
+from twistedetcd.member_data.store.reading import open_backend_for_reading
+from twistedetcd.member_data.store.replacement import ReplacementStore, defragment_offline
+from twistedetcd.server.bootstrap import read_consistent_index
 from twistedetcd.util.log_events import log_event
 
 _log = Logger()

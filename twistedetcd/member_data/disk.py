@@ -39,6 +39,7 @@ from twistedetcd.files.space import (
     missing_space_bytes,
     require_free_space,
 )
+from twistedetcd.files.store_directory import StoreDirectory
 from twistedetcd.interfaces import (
     IWAL,
     IBackend,
@@ -46,6 +47,23 @@ from twistedetcd.interfaces import (
     LogOptions,
     Recovered,
     Work,
+)
+from twistedetcd.member_data.initial_cluster import JoinInfo, compute_bootstrap_join_info, member_from_config
+from twistedetcd.member_data.member_wal import MemberWAL
+from twistedetcd.member_data.membership_repair import (
+    build_received_database_repairs,
+    check_received_store,
+    remove_other_members,
+    repair_raft_configuration,
+)
+from twistedetcd.member_data.nearby_data import check_nearby_data
+from twistedetcd.member_data.store.detection import read_active_store_marker
+from twistedetcd.member_data.store.presence import absent_store_error, is_store_absent
+from twistedetcd.member_data.store.replacement import ReplacementStore
+from twistedetcd.member_data.wal_selection import (
+    has_default_wal,
+    misplaced_wal_error,
+    select_configured_wal,
 )
 from twistedetcd.mvcc.write_buffer import WriteBuffer
 from twistedetcd.raft.errors import ConfChangeError, InvariantError
@@ -66,30 +84,15 @@ from twistedetcd.server.bootstrap import (
     restore_raft,
 )
 from twistedetcd.server.consensus.catch_up_log import CatchUpLog
+from twistedetcd.server.storage import staged_store
 from twistedetcd.server.storage.snapshot_transfer import LoadedState
 from twistedetcd.server.storage.staged_store import StagedStore
 from twistedetcd.snap.images import DBSnapshotFiles
 from twistedetcd.snap.stores import DBSnapshotStore
-from twistedetcd.startup.host import ReceivedStoreFinder
-from twistedetcd.startup.initial_cluster import JoinInfo, compute_bootstrap_join_info, member_from_config
-from twistedetcd.startup.member_wal import MemberWAL
-from twistedetcd.startup.membership_repair import (
-    build_received_database_repairs,
-    check_received_store,
-    remove_other_members,
-    repair_raft_configuration,
-)
-from twistedetcd.startup.nearby_data import check_nearby_data
-from twistedetcd.startup.store.detection import read_active_store_marker
-from twistedetcd.startup.store.presence import absent_store_error, is_store_absent
-from twistedetcd.startup.store.replacement import ReplacementStore
-from twistedetcd.startup.wal_selection import (
-    has_default_wal,
-    misplaced_wal_error,
-    select_configured_wal,
-)
 from twistedetcd.util.work import run_to_completion
 from twistedetcd.wire import Metadata
+
+ReceivedStoreFinder = Callable[[StoreDirectory, int], staged_store.ReplacementStore | None]
 
 LEASE_CHECKPOINT_SECONDS = 300.0  # how often the remaining TTL of a long lease is recorded, if at all
 _UINT64_MAX = 2**64 - 1

@@ -16,8 +16,8 @@ from twistedetcd.backup.targets import RetryingTarget, Target, load_keys, open_t
 from twistedetcd.config import Config
 from twistedetcd.config.backup import parse_backup_location
 from twistedetcd.interfaces import IBackend, LogOptions, RunInThread
+from twistedetcd.member_data.conversion.etcd_data import check_database_version, copy_bbolt_to_backend
 from twistedetcd.snap.bbolt.reading import DBSnapshotReader
-from twistedetcd.startup.conversion.etcd_data import check_database_version, copy_bbolt_to_backend
 from twistedetcd.startup.services import run_in_daemon_thread
 
 if TYPE_CHECKING:

@@ -7,7 +7,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from twistedetcd.cluster.members import Member
 from twistedetcd.config import Config, parse
 from twistedetcd.errors import ConfigError, MemberError
-from twistedetcd.startup.initial_cluster import (
+from twistedetcd.member_data.initial_cluster import (
     check_not_bootstrapped,
     check_same_cluster,
     compute_bootstrap_join_info,

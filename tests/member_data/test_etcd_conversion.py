@@ -38,6 +38,13 @@ from twistedetcd.files.identity import IdentityRecord, read_identity, write_iden
 from twistedetcd.files.local import LocalFiles
 from twistedetcd.files.space import WAL_RESERVE_BYTES
 from twistedetcd.files.store_directory import StoreDirectory
+from twistedetcd.member_data.conversion import etcd_data
+from twistedetcd.member_data.conversion.etcd_data import open_bbolt_file, read_etcd_data
+from twistedetcd.member_data.conversion.in_place import convert_from_etcd
+from twistedetcd.member_data.disk import is_data_locked_error
+from twistedetcd.member_data.store.cleanup import remove_inactive_stores
+from twistedetcd.member_data.store.replacement import ReplacementStore, defragment_offline
+from twistedetcd.member_data.store.selection import open_backend
 from twistedetcd.mvcc.revision import record_key
 from twistedetcd.pb.etcdserver_pb2 import Request
 from twistedetcd.pb.kv_pb2 import KeyValue
@@ -60,13 +67,6 @@ from twistedetcd.schema import (
     STORAGE_VERSION,
 )
 from twistedetcd.server.bootstrap import read_consistent_index
-from twistedetcd.startup.conversion import etcd_data
-from twistedetcd.startup.conversion.etcd_data import open_bbolt_file, read_etcd_data
-from twistedetcd.startup.conversion.in_place import convert_from_etcd
-from twistedetcd.startup.disk import is_data_locked_error
-from twistedetcd.startup.store.cleanup import remove_inactive_stores
-from twistedetcd.startup.store.replacement import ReplacementStore, defragment_offline
-from twistedetcd.startup.store.selection import open_backend
 from twistedetcd.util.varint import varint
 from twistedetcd.wal.opening import LogOptions
 from twistedetcd.wal.reading import verify

@@ -18,8 +18,8 @@ from twistedetcd.files.copies import is_tree_writable, temporary_copy
 from twistedetcd.files.local import LocalFiles, ReadOnlyFiles
 from twistedetcd.files.wal_directory import list_wal_files
 from twistedetcd.interfaces import IReadOnlyWALFactory, LogOptions, Recovered
+from twistedetcd.member_data.wal_selection import SelectedWAL
 from twistedetcd.raft.types import Entry
-from twistedetcd.startup.wal_selection import SelectedWAL
 
 _SYNCHRONOUS = LogOptions(run_in_worker=execute)
 _NO_SNAPSHOT = (0, 0)

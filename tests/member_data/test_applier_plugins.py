@@ -19,9 +19,9 @@ from twistedetcd.apply.txn import PUT, Transaction, requests_in
 from twistedetcd.cluster.appliers import AgreedAppliers
 from twistedetcd.errors import EmptyKeyError, MemberError, NoSpaceError
 from twistedetcd.interfaces import IApplier
+from twistedetcd.member_data import applier_plugins
 from twistedetcd.pb.rpc_pb2 import DeleteRangeRequest, PutRequest, RequestOp, TxnRequest
 from twistedetcd.raft.types import Entry
-from twistedetcd.startup import applier_plugins
 from twistedetcd.util.work import run_to_completion
 
 

@@ -19,8 +19,8 @@ from twistedetcd.files.store_directory import (
     subdirectory_number,
 )
 from twistedetcd.interfaces import IBackend
-from twistedetcd.startup.store.detection import database_is_lmdb, store_path
-from twistedetcd.startup.store.presence import check_store_present
+from twistedetcd.member_data.store.detection import database_is_lmdb, store_path
+from twistedetcd.member_data.store.presence import check_store_present
 
 
 @contextmanager

@@ -11,8 +11,8 @@ from tests.service.support import ServiceCase, put
 from twistedetcd.backends import berkeleydb
 from twistedetcd.backends.lmdb import LMDBBackend
 from twistedetcd.errors import DataDamagedError, DataMissingError, MemberError
-from twistedetcd.startup.store.replacement import ReplacementStore, defragment_offline
-from twistedetcd.startup.store.selection import open_backend
+from twistedetcd.member_data.store.replacement import ReplacementStore, defragment_offline
+from twistedetcd.member_data.store.selection import open_backend
 
 
 class LostStoreTestsMixin:

@@ -8,6 +8,8 @@ from typing import NamedTuple
 from twistedetcd.cluster.legacytree import encode_membership
 from twistedetcd.files.data_directory import DataDirectory
 from twistedetcd.interfaces import Batch, IBackend, IReadTransaction, LogOptions
+from twistedetcd.member_data.initial_cluster import JoinInfo
+from twistedetcd.member_data.wal_selection import raise_deferred_failure, select_wal
 from twistedetcd.mvcc import revision as revisions
 from twistedetcd.raft.changebytes import encode_conf_change
 from twistedetcd.raft.types import ConfChange, ConfChangeType, ConfState, Entry, HardState, Snapshot
@@ -24,8 +26,6 @@ from twistedetcd.schema import (
 )
 from twistedetcd.server.bootstrap import consistent_index_records
 from twistedetcd.snap.files import SnapshotFiles
-from twistedetcd.startup.initial_cluster import JoinInfo
-from twistedetcd.startup.wal_selection import raise_deferred_failure, select_wal
 from twistedetcd.wire import Metadata, encode_metadata
 
 

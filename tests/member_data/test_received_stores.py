@@ -13,9 +13,9 @@ from twistedetcd.cli.utl.convert import convert_backend, defragment
 from twistedetcd.errors import MemberError
 from twistedetcd.files.removal import remove_path_gradually
 from twistedetcd.files.store_directory import StoreDirectory
-from twistedetcd.startup.store import replacement
-from twistedetcd.startup.store.replacement import ReplacementStore
-from twistedetcd.startup.store.selection import open_backend
+from twistedetcd.member_data.store import replacement
+from twistedetcd.member_data.store.replacement import ReplacementStore
+from twistedetcd.member_data.store.selection import open_backend
 
 INDEX = 7
 

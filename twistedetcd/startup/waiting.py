@@ -1,0 +1,100 @@
+"""What a member needs while it waits for the seeds or a backup: its environment, its lock and its log."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import suppress
+from typing import NamedTuple, Protocol
+
+from twisted.internet.defer import Deferred
+from twisted.internet.interfaces import IReactorTime
+from twisted.internet.task import deferLater
+from twisted.logger import Logger
+
+from twistedetcd.files.data_directory import DataDirectory
+from twistedetcd.files.directories import make_directory
+from twistedetcd.interfaces import IFile, IFiles
+from twistedetcd.server.auto.leader import MustWait
+from twistedetcd.server.auto.messages import (
+    Responder,
+    SendFunction,
+)
+from twistedetcd.server.automation import AutomaticActions
+from twistedetcd.startup.restore_environment import RestoreEnvironment
+
+RETRY_SECONDS = 0.5
+REPEAT_LOG_SECONDS = 60.0
+"""How often an unchanged reason for waiting is logged again."""
+_log = Logger()
+
+
+class WaitingResponder(Responder, Protocol):
+    """Serves the peer port of a member without usable data."""
+
+    def dialed(self) -> None:
+        """Note that a member of some cluster has tried to open a Raft connection."""
+
+
+class AutoEnvironment(NamedTuple):
+    """The machine on which a member waits: real in `twistedetcd.service`, simulated in tests."""
+
+    clock: IReactorTime
+    files: IFiles
+    randrange: Callable[[int], int]
+    send: SendFunction
+    listen: Callable[[WaitingResponder], Callable[[], Deferred[object]]]
+    """Serves the peer URLs, or raises `MemberError`.  Returns a function that closes them again."""
+    actions: AutomaticActions
+    on_waiting: Callable[[str], None] = lambda step: None
+    """Called with ``"lock"``, ``"seeds"``, ``"backup"`` or ``"quiet"`` before the member waits for them."""
+    backups: RestoreEnvironment | None = None
+
+
+class InProgress(MustWait):
+    """The member waits only for its own work, which needs no operator."""
+
+
+class WaitLog:
+    """Logs why a member waits, unless it has just done so."""
+
+    def __init__(self, clock: IReactorTime) -> None:
+        self._clock = clock
+        self._logged_at: dict[str, float] = {}
+
+    @property
+    def has_waited(self) -> bool:
+        """Whether `wait` was called."""
+        return bool(self._logged_at)
+
+    async def wait(self, goal: str, cause: str | MustWait, seconds: float = RETRY_SECONDS) -> None:
+        """Log the reason, and pause before the next attempt."""
+        now, reason = self._clock.seconds(), str(cause)
+        self._logged_at = {text: at for text, at in self._logged_at.items() if now - at < REPEAT_LOG_SECONDS}
+        if reason not in self._logged_at:
+            self._logged_at[reason] = now
+            if isinstance(cause, InProgress):
+                _log.info("{reason}", reason=reason)
+            else:
+                _log.warn("waiting to {goal}: {reason}", goal=goal, reason=reason)
+        await deferLater(self._clock, seconds)
+
+
+async def lock_directory(directory: DataDirectory, environment: AutoEnvironment) -> tuple[IFile, bool]:
+    """Take the lock that protects a directory while it has no open WAL.  Return whether that had to wait."""
+    files, has_waited = directory.files, False
+    while True:
+        make_directory(files, directory.member)
+        with suppress(FileExistsError):
+            files.open(directory.enrollment_lock_path, create=True).close()
+        file = files.open(directory.enrollment_lock_path)
+        try:
+            file.lock()
+        except BlockingIOError:
+            file.close()
+        else:
+            return file, has_waited
+        if not has_waited:
+            has_waited = True
+            _log.warn("data directory {path} is in use by another process; waiting", path=directory.path)
+            environment.on_waiting("lock")
+        await deferLater(environment.clock, RETRY_SECONDS)
