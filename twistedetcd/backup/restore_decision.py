@@ -69,7 +69,7 @@ class HistoryFacts:
     """For each timeline whose key this member lacks, a text that says so."""
     has_readable_snapshot: bool = False
     missing_key: str = ""
-    """One of those texts, unless the other timelines give exactly the requested point."""
+    """Names the key that the requested point needs; empty if the readable timelines give that point."""
     obstacle: str = ""
     """Why it cannot give the requested point."""
 
@@ -204,12 +204,16 @@ class Situation:
 
     @cached_property
     def replacing_restore(self) -> HistoryRecord | None:
-        """The latest of those after which it has not certainly continued."""
+        """The latest record that replaces the local history, unless that history has clearly continued."""
         return next((one for one, it in self.later_restores.items() if it is not Continuation.YES), None)
 
     @cached_property
     def twin_restore(self) -> HistoryRecord | None:
-        """A restore of the same backup by another process.  Each writes its record before it reads."""
+        """
+        A restore of the same backup by another process.
+
+        Each process writes its record before it reads the others, so at least one of two notices its twin.
+        """
         local = self.local
         assert local is not None, "the directory has data"
         others = (one for one in self.target.unrejected_restores if one.history_id not in local.lineage_ids)
@@ -219,7 +223,11 @@ class Situation:
 
     @cached_property
     def restorable(self) -> list[HistoryFacts]:
-        """This cluster's histories that have had a snapshot.  Losing it must not select the parent."""
+        """
+        This cluster's histories that have had a snapshot.
+
+        A history still counts if its snapshot is gone.  Otherwise its stale parent would be restored.
+        """
         return [one for one in self.target.histories if one.is_ours and one.has_had_snapshot]
 
     def successor_of(self, history: HistoryFacts) -> HistoryFacts | None:
@@ -285,7 +293,7 @@ class Situation:
     def _is_before_chosen(self, history: HistoryFacts) -> bool:
         start = self.chosen.start
         assert start is not None, "a record has shown that it is ours"
-        # A restore has counted the uploads of its ancestors only.
+        # A restore counts only the uploads of its ancestors.  This history is not one, so compare times.
         return (
             has_continued(history.last_activity_ms, {}, start._replace(upload_counts=())) is Continuation.NO
         )
@@ -381,7 +389,8 @@ ROWS_WITHOUT_DATA: Sequence[Row] = (
     (lambda it: not it.restorable, Decision(Action.FORM)),
     (lambda it: it.moved, _wait(Reason.MOVED)),
     (lambda it: it.chosen.obstacle, _wait(Reason.POINT_UNAVAILABLE)),
-    # The last uploads of a lost cluster arrive early.
+    # A lost cluster's last uploads can arrive just after the first listing.  Only files that keep arriving
+    # for a whole quiet period show that a member is alive.
     (lambda it: it.quiet_seconds < QUIET_SECONDS <= it.busy_seconds, _wait(Reason.STILL_WRITTEN)),
     (lambda it: it.quiet_seconds < QUIET_SECONDS, _wait(Reason.NOT_QUIET_YET)),
     (lambda it: it.newer_seed, _wait(Reason.NEWER_ELSEWHERE)),

@@ -8,7 +8,7 @@ from enum import Enum, auto
 from twistedetcd.backup.records import HistoryRecord
 
 LATE_UPLOADS_MAX = 1
-"""A member has one upload in flight, which can arrive after its loss.  Another shows that it has survived."""
+"""One late file may have been in flight when its member died.  A second proves that the member is alive."""
 OVERLAP_MS_MIN, OVERLAP_MS_MAX = 1000, 60_000
 """Without counts, two members' clocks are compared, whose difference can explain an overlap in this range."""
 

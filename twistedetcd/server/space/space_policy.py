@@ -28,14 +28,22 @@ TARGET_SHARE = 0.7
 WORTHWHILE_SHARE = 0.05
 """A compaction scans the whole index, so it frees at least this while writes still fit."""
 SPARSE_SHARE = 0.1
-"""Gaps in pages that justify a copy before it is the last remedy. It copies at most 9 bytes to free one."""
+"""
+With this much in gaps inside pages, a member defragments before its writes are blocked.
+
+The copy then writes at most nine bytes for each byte that it frees.
+"""
 NOTICEABLE_SHARE = 0.01
 """Less than this is not worth trying, or a full store would be scanned and copied for every few writes."""
 
 INDEX_SHARE, INDEX_BYTES_MIN = 0.1, 32 * 1024 * 1024
 """The memory that history may take in the index. Below the minimum, the process itself takes more."""
 INDEX_REVISIONS_SHARE = 0.25
-"""The revisions that a compaction for memory discards. It waits for all of them, to be worth its scan."""
+"""
+The share of the revisions that a compaction for memory discards.
+
+It waits until all of them are old enough, because a smaller step would not be worth a scan of the index.
+"""
 
 WRITE_WAIT_SECONDS = 5.0
 """Writes wait for history that may be compacted within this time, which is below the request timeout."""
@@ -49,7 +57,11 @@ SHRINK_FILE_BYTES_MIN = 32 * 1024 * 1024
 SHRINK_FREE_PERCENT = 50
 """Without ``--auto-defrag-threshold``, the free part of the file. Ordinary compactions leave less."""
 SHRINK_SECONDS = 600.0
-"""The pause between runs, and the time in which writes would have reused free pages that they need."""
+"""
+How long pages must stay free before the file is shrunk, and the least time between two such runs.
+
+Writes that needed those pages would have reused them by then.
+"""
 
 
 class SpaceState(Enum):
@@ -116,10 +128,10 @@ class Remedies:
     soon_old_revision: int
     """The same in `WRITE_WAIT_SECONDS`."""
     deleted_bytes: float = 0
-    """At least what compactions have deleted since the last defragmentation; 0 if that is disabled."""
+    """An upper bound on what compactions have deleted since the last defragmentation; 0 if that is off."""
     seconds_since_failure: float = inf
     turn_wait_seconds: float = 0
-    """For how long every decision has been to defragment."""
+    """For how long the member has wanted to defragment, for example while a peer has the turn."""
     full_peer_quota_bytes: int = 0
     """The quota of a peer that has raised NOSPACE and cannot compact by itself, or 0."""
 
