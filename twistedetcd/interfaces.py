@@ -1185,7 +1185,7 @@ class ILessor(Interface):
 class IWatch(Interface):
     """A server-side watch on a range of keys, created by `IWatchable.watch`."""
 
-    name = Attribute("The identifier that the receiver assigned to the watch.")
+    name = Attribute("The receiver's own state for this watch, as passed to `IWatchable.watch`.")
     key = Attribute("The start of the watched range, inclusive.")
     end = Attribute("The end of the watched range, as in `IReadView.range`.")
     next = Attribute("Events below this revision were delivered or are not wanted.  Exact while unsynced.")
@@ -1245,7 +1245,7 @@ class IWatchable(Interface):
             end: The end of the range, exclusive; ``b""`` for no upper bound; ``None`` for ``key`` only.
             receiver: The `IWatchReceiver` for the events.  It may have any number of watches.
             start: The first revision to deliver (past, current or future); 0 for the store's next revision.
-            name: An identifier for the receiver's own use.
+            name: Any state that the receiver wants to keep with the watch, such as an identifier.
             options: A `twistedetcd.mvcc.events.Options`; ``None`` for all events, without previous values.
 
         Returns:

@@ -46,6 +46,12 @@ class SyncedTests(WatchCase):
         verifyObject(IWatchReceiver, self.receiver)
         verifyObject(IWatch, self.watch())
 
+    def test_name_of_the_interface_reads_and_writes_the_context(self) -> None:
+        watch = self.watches.watch(b"a", None, self.receiver, name="first")
+        self.assertEqual("first", watch.name)
+        watch.name = "second"
+        self.assertEqual("second", watch.context)
+
     def test_events_of_one_revision_arrive_in_one_batch(self) -> None:
         watch = self.watch()
         self.stack.put(b"b", b"a", b"b")

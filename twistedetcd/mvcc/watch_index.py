@@ -18,11 +18,12 @@ class Watch:
     A watch on a key or key range.
 
     Attributes:
+        context: The receiver's own state for this watch, which it passed as ``name``.
         since: A lower bound on the next revision to deliver.
         place: The watch's current location within `Watches`; ``None`` once cancelled.
     """
 
-    __slots__ = ("end", "key", "name", "options", "place", "receiver", "since")
+    __slots__ = ("context", "end", "key", "options", "place", "receiver", "since")
 
     def __init__(
         self, key: bytes, end: bytes | None, receiver: Any, since: int, name: Any, options: Options
@@ -31,9 +32,18 @@ class Watch:
         self.end = end
         self.receiver = receiver
         self.since = since
-        self.name = name
+        self.context = name
         self.options = options
         self.place: object | None = None
+
+    @property
+    def name(self) -> Any:
+        """`context`, under the name that `IWatch` gives it."""
+        return self.context
+
+    @name.setter
+    def name(self, context: Any) -> None:
+        self.context = context
 
     @property
     def next(self) -> int:

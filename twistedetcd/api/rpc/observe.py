@@ -78,7 +78,7 @@ class ElectionObserver:
                 self._find_next_leader()
                 break
             self._send_leader(event.kv.mod_revision, event.kv)
-            if not watches[0].name:  # the first candidate leads
+            if not watches[0].context:  # the first candidate leads
                 self._cancel_watch()
                 self._watch_leader(event.kv.key, event.kv.mod_revision)
                 break

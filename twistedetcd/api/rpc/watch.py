@@ -355,14 +355,14 @@ class WatchStream:
             return watches
         encoded = self._watch_api.encode_event_batch(batch)
         if len(encoded.events) * len(watches) <= self._fast_path_bytes_max:
-            self._call.send_prefixed(encoded.messages([watch.name.id for watch in watches]), len(watches))
+            self._call.send_prefixed(encoded.messages([watch.context.id for watch in watches]), len(watches))
         else:
             for position, watch in enumerate(watches):
                 if not self.ready:
                     watches, rest = watches[:position], watches[position:]
                     self._mark_watches_not_idle(watches)
                     return rest
-                self._send_large_event_batch(encoded, watch.name)
+                self._send_large_event_batch(encoded, watch.context)
         self._mark_watches_not_idle(watches)
         return ()
 
@@ -376,11 +376,11 @@ class WatchStream:
     def _mark_watches_not_idle(self, watches: Sequence[Any]) -> None:
         if self._progress_notify_watches:
             for watch in watches:
-                watch.name.is_idle = False
+                watch.context.is_idle = False
 
     def compacted(self, watch: Any, compact_revision: int) -> None:
         # The id stays in use until the client cancels it, and there is no progress until then.
-        state: _WatchState = watch.name
+        state: _WatchState = watch.context
         self._send_control_response(
             watchbytes.encode_compacted_response(self._watch_api.header(0), state.id, compact_revision)
         )
