@@ -4,7 +4,8 @@ File system access, and the layout of the data directory.
 ``data_directory.py`` owns the names, locks and staging of a member's files; ``store_directory.py`` is its
 part for ``member/snap``.  ``local.py`` implements `twistedetcd.interfaces.IFiles`, the interface that other
 packages use; `twistedetcd.testing.simulated_files` simulates crashes.  ``probe.py`` times fsync for
-``--fsync-in=auto``.  ``space.py`` checks free space before the store is copied.
+``--fsync-in=auto``.  ``space.py`` checks free space before the store is copied.  ``identity.py``,
+``history.py`` and ``damage.py`` read and write the small records beside a member's data.
 
-WAL durability depends on this package.  It never retries a failed fsync or interprets file content.
+WAL durability depends on this package.  It never retries a failed fsync.
 """

@@ -16,7 +16,7 @@ class Config:
     id: int
     storage: Storage
     randrange: Callable[[int], int]
-    """``draw(n)`` picks one of 0 … n-1 at random: raft's only randomness, for the election timeout."""
+    """``randrange(n)`` picks one of 0 … n-1: raft's only randomness, for the election timeout."""
     election_ticks: int = 10
     """Ticks without a leader until an election; the real timeout is drawn up to twice as long."""
     heartbeat_ticks: int = 1

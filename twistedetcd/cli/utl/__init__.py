@@ -3,9 +3,10 @@
 
 - ``main``: entry point; ``commands``, ``arguments``, ``handlers``: the commands and their flags.
 - ``printing``: output formats.
-- ``stores``, ``status``, ``digest``, ``logs``: read-only inspection of databases and WALs.
-- ``members``: atomic creation of a data directory.
+- ``stores``, ``status``, ``digest``, ``dump``, ``salvage``, ``logs``: inspection of databases and WALs.
+- ``members``: creating or opening a data directory, through `twistedetcd.member_data`.
+- ``backups`` and the ``backup_*`` modules: the ``backup`` commands.
 - ``restore``, ``convert``, ``to_etcd``, ``live_import``, ``recover``: restore, migration and recovery.
 
-Output and exit statuses match ``etcdutl``, because scripts depend on them.  Source files are never modified.
+Output and exit statuses match ``etcdutl``, because scripts depend on them.
 """
