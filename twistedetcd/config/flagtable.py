@@ -57,6 +57,8 @@ class Flag:
         feature_gate: For a deprecated boolean flag, the feature gate that replaces it.
         unsupported_reason: Why a non-default value is rejected, and what to use instead.
         no_effect_reason: Why a non-default value has no effect.
+        if_unset: For a flag whose absence differs from passing ``default``, the rest of a sentence that
+            begins "If unset, ".  The manual prints this instead of a default that a user might copy.
     """
 
     name: str
@@ -69,6 +71,12 @@ class Flag:
     feature_gate: str = ""
     unsupported_reason: str = ""
     no_effect_reason: str = ""
+    if_unset: str = ""
+
+    @property
+    def description(self) -> str:
+        """The help text, followed by what omitting the flag means if no default value says that."""
+        return f"{self.help} If unset, {self.if_unset}" if self.if_unset else self.help
 
     @property
     def config_field(self) -> str:
@@ -204,8 +212,8 @@ SUPPORTED_FLAGS: Mapping[str, tuple[Flag, ...]] = MappingProxyType(
                 "snapshot-catchup-entries",
                 UINT_TYPE,
                 "5000",
-                "Applied entries kept in memory so that slow followers can catch up without a snapshot. "
-                "Unless this is set, up to 256 MiB more are kept while a member is absent or behind.",
+                "Applied entries kept in memory so that slow followers can catch up without a snapshot.",
+                if_unset="5000 are kept, and up to 256 MiB more while a member is absent or behind.",
                 value_used_if_zero="5000",
             ),
             Flag("max-snapshots", UINT_TYPE, "5", "Number of Raft snapshot files to keep; 0 keeps all."),
@@ -493,6 +501,8 @@ SUPPORTED_FLAGS: Mapping[str, tuple[Flag, ...]] = MappingProxyType(
                 "",
                 "Accept peers whose source address does not match their certificate's subject alternative "
                 "names (SANs).",
+                if_unset="addresses are checked, except in a data directory that was restored, converted "
+                "from etcd or created by an early release.",
             ),
             Flag(
                 "self-signed-cert-validity", UINT_TYPE, "1", "Lifetime of generated certificates, in years."
@@ -626,16 +636,17 @@ SUPPORTED_FLAGS: Mapping[str, tuple[Flag, ...]] = MappingProxyType(
                 "quota-auto-compact",
                 DURATION_OR_OFF_TYPE,
                 "",
-                "Discard the oldest history when the quota is nearly used, but always keep this much. "
-                "The default is 5m for a self-managing member and for serve(), unless "
+                "Discard the oldest history when the quota is nearly used, but always keep this much.",
+                if_unset="it is 5m for a self-managing member and for serve(), unless "
                 "--auto-compaction-retention is set to 0; otherwise it is off.",
             ),
             Flag(
                 "quota-auto-disarm",
                 BOOL_TYPE,
                 "false",
-                "Clear the NOSPACE alarm once 10% of the quota is free. "
-                "With --quota-auto-compact, the default is true.",
+                "Clear the NOSPACE alarm once 10% of the quota is free.",
+                if_unset="it is true while --quota-auto-compact is on, as on a self-managing member; "
+                "otherwise it is false.",
             ),
             Flag(
                 "slow-disk-leader-transfer",
@@ -647,15 +658,17 @@ SUPPORTED_FLAGS: Mapping[str, tuple[Flag, ...]] = MappingProxyType(
                 "auto-defrag-threshold",
                 make_integer_type(0, 99),
                 "0",
-                "Defragment after a compaction if this percentage of the database is free; 0 disables it. "
-                "Unless it is set to 0, --quota-auto-compact also defragments to make space.",
+                "Defragment after a compaction if this percentage of the database is free. "
+                "0 disables this, and also keeps --quota-auto-compact from defragmenting to make space.",
+                if_unset="a member defragments by itself only while --quota-auto-compact is on, as on a "
+                "self-managing member: to make space, or when half of the file stays free.",
             ),
             Flag(
                 "checksum-verify-interval",
                 DURATION_OR_OFF_TYPE,
                 "",
-                "Interval at which the member verifies its database's checksum in the background. "
-                "The default is 24h for a self-managing member and for serve(); otherwise it is off.",
+                "Interval at which the member verifies its database's checksum in the background.",
+                if_unset="it is 24h for a self-managing member and for serve(); otherwise it is off.",
             ),
             Flag(
                 "corrupt-check-time",
@@ -699,7 +712,10 @@ SUPPORTED_FLAGS: Mapping[str, tuple[Flag, ...]] = MappingProxyType(
                 STRING_TYPE,
                 "0",
                 "History that automatic compaction keeps: a duration such as 8h, or a number of revisions "
-                "(see --auto-compaction-mode); 0 disables it.",
+                "(see --auto-compaction-mode). 0 disables it, and also turns off an unset "
+                "--quota-auto-compact.",
+                if_unset="nothing is compacted on a schedule, but a self-managing member and serve() "
+                "still compact when the quota is nearly used.",
                 value_used_if_zero="0",
             ),
             Flag(

@@ -7,8 +7,9 @@ Type checkers read source files only, so `Options` cannot be built at run time.
 from __future__ import annotations
 
 from pathlib import Path
+from textwrap import indent, wrap
 
-from twistedetcd.config.flagtable import SUPPORTED_FLAGS
+from twistedetcd.config.flagtable import SUPPORTED_FLAGS, Flag
 
 OPTIONS_PATH = Path(__file__).with_name("options.py")
 
@@ -36,10 +37,15 @@ class Options(TypedDict, total=False):
 def options_source() -> str:
     """Return the source of ``options.py``."""
     return _OPTIONS_HEADER + "".join(
-        f"    {flag.name.replace('-', '_')}: {flag.kind.annotation}\n"
-        for flags in SUPPORTED_FLAGS.values()
-        for flag in flags
+        _option_source(flag) for flags in SUPPORTED_FLAGS.values() for flag in flags
     )
+
+
+def _option_source(flag: Flag) -> str:
+    lines = [f"{flag.name.replace('-', '_')}: {flag.kind.annotation}"]
+    if flag.if_unset:  # The type alone would suggest that 0 or False is the default.
+        lines += ['"""', *wrap(flag.description, 100, break_on_hyphens=False), '"""']
+    return indent("\n".join(lines), "    ") + "\n"
 
 
 if __name__ == "__main__":

@@ -28,6 +28,10 @@ class Options(TypedDict, total=False):
     initial_election_tick_advance: bool
     snapshot_count: int
     snapshot_catchup_entries: int
+    """
+    Applied entries kept in memory so that slow followers can catch up without a snapshot. If unset,
+    5000 are kept, and up to 256 MiB more while a member is absent or behind.
+    """
     max_snapshots: int
     max_wals: int
     max_txn_ops: int
@@ -88,6 +92,11 @@ class Options(TypedDict, total=False):
     peer_trusted_ca_file: str | PathLike[str]
     peer_auto_tls: bool
     peer_skip_client_san_verification: bool
+    """
+    Accept peers whose source address does not match their certificate's subject alternative names
+    (SANs). If unset, addresses are checked, except in a data directory that was restored, converted
+    from etcd or created by an early release.
+    """
     self_signed_cert_validity: int
     cipher_suites: str | Iterable[str]
     tls_min_version: str
@@ -115,10 +124,29 @@ class Options(TypedDict, total=False):
     distributed_tracing_sampling_rate: int
     quota_backend_bytes: int
     quota_auto_compact: str | timedelta
+    """
+    Discard the oldest history when the quota is nearly used, but always keep this much. If unset, it is
+    5m for a self-managing member and for serve(), unless --auto-compaction-retention is set to 0;
+    otherwise it is off.
+    """
     quota_auto_disarm: bool
+    """
+    Clear the NOSPACE alarm once 10% of the quota is free. If unset, it is true while
+    --quota-auto-compact is on, as on a self-managing member; otherwise it is false.
+    """
     slow_disk_leader_transfer: bool
     auto_defrag_threshold: int
+    """
+    Defragment after a compaction if this percentage of the database is free. 0 disables this, and also
+    keeps --quota-auto-compact from defragmenting to make space. If unset, a member defragments by
+    itself only while --quota-auto-compact is on, as on a self-managing member: to make space, or when
+    half of the file stays free.
+    """
     checksum_verify_interval: str | timedelta
+    """
+    Interval at which the member verifies its database's checksum in the background. If unset, it is 24h
+    for a self-managing member and for serve(); otherwise it is off.
+    """
     corrupt_check_time: str | timedelta
     compact_hash_check_time: str | timedelta
     backend: str
@@ -129,6 +157,12 @@ class Options(TypedDict, total=False):
     peer_transport: str
     fsync_in: str
     auto_compaction_retention: str
+    """
+    History that automatic compaction keeps: a duration such as 8h, or a number of revisions (see
+    --auto-compaction-mode). 0 disables it, and also turns off an unset --quota-auto-compact. If unset,
+    nothing is compacted on a schedule, but a self-managing member and serve() still compact when the
+    quota is nearly used.
+    """
     auto_compaction_mode: str
     compaction_batch_limit: int
     compaction_sleep_interval: str | timedelta
