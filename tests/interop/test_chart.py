@@ -93,6 +93,45 @@ class ValueTests(SynchronousTestCase):
             name = values[0].partition("=")[0].rpartition(".")[2]
             self.assertIn(name, str(error).partition("Error:")[2])
 
+    def render_file(self, name: str, value: object) -> str:
+        """Render one value from a file, in which Helm reads every number as a float."""
+        for key in reversed(name.split(".")):
+            value = {key: value}
+        path = Path(self.mktemp()).absolute()
+        path.write_text(yaml.safe_dump(value))
+        return run("helm", "template", *RELEASE, "--set=backup.claim=backups", f"--values={path}")
+
+    def test_number_in_quotes_renders_like_the_number(self) -> None:
+        for name, numbers in {
+            "replicas": (1, 5),
+            "dnsCacheSeconds": (0, 3600),
+            "repairRevision": (0, 12),
+            "backup.keep": (1, 12345678),
+            "backup.restoreIfEmpty": (1, 10000000042),
+            "podSecurityContext.runAsUser": (1000680000,),
+            "podSecurityContext.runAsGroup": (0,),
+            "podSecurityContext.fsGroup": (2000,),
+        }.items():
+            for number in numbers:
+                expected = render("backup.claim=backups", f"{name}={number}")
+                self.assertEqual(expected, self.render_file(name, number), name)
+                self.assertEqual(expected, self.render_file(name, str(number)), name)
+                flag = f"--set-string=backup.claim=backups,{name}={number}"
+                self.assertEqual(expected, run("helm", "template", *RELEASE, flag), name)
+
+    def test_quotes_admit_no_invalid_number(self) -> None:
+        for name, values in {
+            "replicas": ("0", "2", "03"),
+            "dnsCacheSeconds": ("-1", "3601", 3601, "30s", "030"),
+            "repairRevision": ("next", "010"),
+            "backup.keep": ("0", "", "eight", "1.5", "010", "8\n", "9" * 20),
+            "backup.restoreIfEmpty": ("0", "010"),
+            "podSecurityContext.runAsUser": ("etcd", "", "9" * 20),  # each would be converted to 0, root
+        }.items():
+            for value in values:
+                error = self.assertRaises(AssertionError, self.render_file, name, value)
+                self.assertIn(name.rpartition(".")[2], str(error).partition("Error:")[2])
+
     def test_release_name_must_suit_a_service_and_the_labels_of_its_pods(self) -> None:
         run("helm", "template", "a" * 52, str(CHART))
         for name in ("a" * 53, "my.etcd", "1etcd"):

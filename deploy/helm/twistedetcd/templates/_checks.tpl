@@ -1,10 +1,14 @@
-{{/* Fails on values that contradict each other. */}}
+{{/* Fails on values that contradict each other, or that the schema cannot check. */}}
 {{- define "twistedetcd.checkValues" -}}
 {{- $name := include "twistedetcd.name" . }}
 {{- $backup := .Values.backup }}
 {{- /* Kubernetes accepts a StatefulSet with a longer name, but then cannot label its pods. */}}
 {{- if not (regexMatch "^[a-z][-a-z0-9]{0,51}$" $name) }}
   {{- fail (printf "%q cannot name a service and its pods; for the release name or fullnameOverride, use at most 52 letters, digits and hyphens, and begin with a letter" $name) }}
+{{- end }}
+{{- /* A maximum in the schema would not apply to a number in quotes. */}}
+{{- if gt (float64 .Values.dnsCacheSeconds) 3600.0 }}
+  {{- fail (printf "dnsCacheSeconds is %v, but must be at most 3600" .Values.dnsCacheSeconds) }}
 {{- end }}
 {{- if and $backup.s3 $backup.claim }}
   {{- fail "backup.s3 and backup.claim are both set, but a member has one backup target; unset one" }}

@@ -56,6 +56,15 @@ labels: {{ set (include "twistedetcd.labels" . | fromJson) "app.kubernetes.io/ma
 {{- end }}
 {{- end }}
 
+{{/* Kubernetes refuses a user or group ID in quotes. */}}
+{{- define "twistedetcd.podSecurityContext" -}}
+{{- $context := deepCopy (.Values.podSecurityContext | default dict) }}
+{{- range $key, $id := pick $context "runAsUser" "runAsGroup" "fsGroup" }}
+  {{- if kindIs "string" $id }}{{ $_ := set $context $key (int64 $id) }}{{ end }}
+{{- end }}
+{{- toJson $context }}
+{{- end }}
+
 {{/* Kubernetes creates no pod whose request exceeds its limit, so the default request of 1Gi yields to a lower limit. */}}
 {{- define "twistedetcd.resources" -}}
 {{- $resources := deepCopy (.Values.resources | default dict) }}

@@ -19,7 +19,7 @@ spec:
   {{- if or (.Values.serviceAccount).create (.Values.serviceAccount).name }}
   serviceAccountName: {{ .Values.serviceAccount.name | default $name | quote }}
   {{- end }}
-  securityContext: {{ toJson .Values.podSecurityContext }}
+  securityContext: {{ include "twistedetcd.podSecurityContext" . }}
   {{- with .Values.priorityClassName }}
   priorityClassName: {{ quote . }}
   {{- end }}
@@ -92,7 +92,7 @@ spec:
         {{- if or $backup.s3 $backup.claim }}
         - {{ printf "--backup-to=%s" ($backup.s3 | default "/backups") | quote }}
         - --backup-interval={{ $backup.interval }}
-        - --backup-keep={{ $backup.keep }}
+        - --backup-keep={{ int64 $backup.keep }}
         {{- end }}
         {{- if $backup.keySecret }}
         - --backup-key-file=/etc/etcd/backup/keys.txt
