@@ -25,12 +25,14 @@ STEPS ?= 1000
 
 # Commands that tests call, and the Debian package of each.
 TOOLS := nghttp:nghttp2-client h2load:nghttp2-client etcdctl:etcd-client strace:strace chromium:chromium age:age
+TOOLS += openssl:openssl curl:curl
 # The same for the tests of deploy/, and the directories for the programs that they install privately.
 CONTAINER_TOOLS := buildah:buildah mmdebstrap:mmdebstrap bwrap:bubblewrap ip:iproute2 curl:curl
 KUBERNETES := $(abspath $(VENV))/kubernetes
 PROMETHEUS := $(abspath $(VENV))/prometheus
 PROXIES := $(abspath $(VENV))/proxies
-APT := DEBIAN_FRONTEND=noninteractive apt-get -qq -y
+# Chromium's recommended packages alone would add much of a desktop, so name every package that is needed.
+APT_INSTALL := DEBIAN_FRONTEND=noninteractive apt-get -qq -y install --no-install-recommends
 
 # The reactors that the protocols are tested on.
 REACTORS := epoll poll select asyncio
@@ -112,7 +114,7 @@ seaweedfs: | $(BIN)/python
 # Best effort, like `tools`. Prometheus is only unpacked, because installing it would start a server.
 deployment-tools: | $(BIN)/python
 	@missing=$$(for tool in $(CONTAINER_TOOLS); do command -v $${tool%%:*} >/dev/null || echo $${tool##*:}; done); \
-	[ -z "$$missing" ] || { [ "$$(id -u)" = 0 ] && apt-get -qq update && $(APT) install --no-install-recommends $$missing; } || \
+	[ -z "$$missing" ] || { [ "$$(id -u)" = 0 ] && apt-get -qq update && $(APT_INSTALL) $$missing; } || \
 	    echo 'Skipping the image tests: they need root, and these Debian packages:' $$missing
 	@[ -x $(KUBERNETES)/bin/kube-apiserver ] || { command -v micromamba >/dev/null && \
 	    micromamba create --quiet --yes --prefix $(KUBERNETES) --override-channels -c conda-forge \
@@ -250,7 +252,7 @@ $(VENV)/docs.stamp: setup.cfg pyproject.toml | $(BIN)/python
 $(BIN)/python:
 	@$(PYTHON) -c 'import ensurepip' 2>/dev/null || \
 	if [ "$$(id -u)" = 0 ] && command -v apt-get >/dev/null; then \
-	    apt-get -qq update && $(APT) install python3-venv; \
+	    apt-get -qq update && $(APT_INSTALL) python3-venv; \
 	else \
 	    echo 'Python 3.11 with venv is needed: install the package python3-venv, then call make again.'; \
 	    exit 1; \
@@ -263,14 +265,14 @@ tools:
 	    command -v $${tool%%:*} >/dev/null || echo $${tool##*:}; \
 	done | sort -u); \
 	if [ -n "$$missing" ] && [ "$$(id -u)" = 0 ] && command -v apt-get >/dev/null; then \
-	    apt-get -qq update && $(APT) install $$missing && missing=; \
+	    apt-get -qq update && $(APT_INSTALL) $$missing && missing=; \
 	fi; \
 	if [ -n "$$missing" ]; then \
 	    echo "Some tests need Debian packages that are not installed:" $$missing; \
 	fi
 	@$(BIN)/python -c 'import berkeleydb' 2>/dev/null || { \
 	    if [ "$$(id -u)" = 0 ] && command -v apt-get >/dev/null; then \
-	        apt-get -qq update && $(APT) install gcc libdb5.3-dev python3-dev; \
+	        apt-get -qq update && $(APT_INSTALL) gcc libc6-dev libdb5.3-dev python3-dev; \
 	    fi; \
 	    $(PIP) install --editable '.[berkeleydb]' || echo 'Skipping the berkeleydb backend tests.'; \
 	}
