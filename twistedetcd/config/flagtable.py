@@ -501,8 +501,8 @@ SUPPORTED_FLAGS: Mapping[str, tuple[Flag, ...]] = MappingProxyType(
                 "",
                 "Accept peers whose source address does not match their certificate's subject alternative "
                 "names (SANs).",
-                if_unset="addresses are checked, except in a data directory that was restored, converted "
-                "from etcd or created by an early release.",
+                if_unset="such peers are rejected; a member whose data directory was restored, or created "
+                "by an early release, only warns.",
             ),
             Flag(
                 "self-signed-cert-validity", UINT_TYPE, "1", "Lifetime of generated certificates, in years."

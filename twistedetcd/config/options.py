@@ -94,8 +94,8 @@ class Options(TypedDict, total=False):
     peer_skip_client_san_verification: bool
     """
     Accept peers whose source address does not match their certificate's subject alternative names
-    (SANs). If unset, addresses are checked, except in a data directory that was restored, converted
-    from etcd or created by an early release.
+    (SANs). If unset, such peers are rejected; a member whose data directory was restored, or created by
+    an early release, only warns.
     """
     self_signed_cert_validity: int
     cipher_suites: str | Iterable[str]
