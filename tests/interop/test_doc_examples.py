@@ -7,6 +7,7 @@ import io
 import re
 import shlex
 import subprocess
+import sys
 from collections.abc import Sequence
 from importlib import import_module
 from importlib.util import find_spec
@@ -28,6 +29,13 @@ SECONDS_MAX = 30.0
 def matches_in_docs(pattern: str) -> list[str]:
     """Return the distinct matches of a pattern on all pages."""
     return sorted({found for page in PAGES for found in re.findall(pattern, page.read_text(), re.MULTILINE)})
+
+
+def readme_program(word: str) -> str:
+    """Return the README's only Python example that contains a word."""
+    programs = re.findall(r"```python\n(.*?)```", README.read_text(), re.DOTALL)
+    [program] = [one for one in programs if word in one]
+    return program
 
 
 def output_of(command: Sequence[str], home: Path = ROOT) -> str:
@@ -52,6 +60,13 @@ class CommandTests(SynchronousTestCase):
                 if "$" not in flags and not flags.endswith("\\"):
                     self.assert_accepts_flags(module, flags)
 
+    def test_no_command_installs_recommended_debian_packages(self) -> None:
+        steps = output_of(["make", "--dry-run", "tools", "deployment-tools", "proxies", "VENV=missing"])
+        texts = [steps, *(path.read_text() for path in (*PAGES, ROOT / "deploy/Dockerfile"))]
+        commands = re.findall(r"apt(?:-get)?(?: -\S+)* install .*", "\n".join(texts))
+        self.assertGreater(len(commands), 5)
+        self.assertEqual([], [one for one in commands if "--no-install-recommends" not in one])
+
     def test_documented_modules_accept_their_documented_flags(self) -> None:
         programs = matches_in_docs(MODULE.pattern)
         self.assertGreater(len(programs), 3)
@@ -75,7 +90,7 @@ class CommandTests(SynchronousTestCase):
         self.assertEqual(sorted(page.name for page in PAGES if page.parent == DOCS), sorted(named))
 
     def test_readme_twistd_example_adds_the_embedded_member_to_its_application(self) -> None:
-        _, program = re.findall(r"```python\n(.*?)```", README.read_text(), re.DOTALL)
+        program = readme_program("EtcdService")
         names: dict[str, object] = {}
         exec(compile(program, str(README), "exec"), names)
         self.assertEqual([names["etcd"]], list(IServiceCollection(names["application"])))
@@ -94,6 +109,13 @@ class MemberTests(SynchronousTestCase):
         for command, expected in greeting:
             arguments = shlex.split(command)[1:]
             self.assertEqual(expected, output_of([etcdctl, f"--endpoints={server.endpoint}", *arguments]))
+
+    def test_readme_pytest_example_passes_without_configuration(self) -> None:
+        home = Path(self.mktemp())
+        home.mkdir()
+        (home / "test_greeting.py").write_text(readme_program("etcd_server"))
+        command = [sys.executable, "-m", "pytest", "-p", "no:cacheprovider", "test_greeting.py"]
+        self.assertIn("= 1 passed in", output_of(command, home))
 
     def test_console_scripts_named_in_the_readme_are_installed(self) -> None:
         self.assertIn("--data-dir", output_of([script("twistedetcd"), "--help"]))
