@@ -163,6 +163,8 @@ class EmbeddedMemberTests(ClusterCase):
         return sync.serve(
             name="m3",
             data_dir=str(members["m3"].data),
+            listen_client_urls=f"http://{members['m3'].endpoint}",
+            advertise_client_urls=f"http://{members['m3'].endpoint}",
             listen_peer_urls=members.peer_url("m3"),
             initial_advertise_peer_urls=members.peer_url("m3"),
             initial_cluster=members.initial_cluster_flag.partition("=")[2],
@@ -187,9 +189,27 @@ class EmbeddedMemberTests(ClusterCase):
             with sync.connect(member.url) as remote:
                 self.assertEqual(b"1", remote.get("after").value)
 
-    def test_member_that_an_operator_removes_raises_the_removal(self):
+    def test_follower_that_an_operator_removes_raises_the_removal(self):
+        self.assert_removal_is_raised(leader="m1")
+
+    def test_leader_that_an_operator_removes_raises_the_removal(self):
+        self.assert_removal_is_raised(leader="m3")
+
+    def assert_removal_is_raised(self, leader):
+        """`Cluster.remove` would not do, because it looks for the leader only among the processes."""
+
+        def is_leading():
+            self.members.etcdctl("move-leader", f"{ids[leader]:x}")
+            return member.client.status().leader == ids[leader]
+
+        def is_removed():
+            self.members.etcdctl("member", "remove", f"{ids['m3']:x}", endpoints=["m1"])
+            return "m3" not in self.members.members()
+
         with self.assertRaises(MemberRemovedError), self.serve() as member:
-            self.members.remove("m3")
+            ids = {name: self.members.id(name) for name in (leader, "m3")}
+            eventually(is_leading, f"{leader} to lead")
+            eventually(is_removed, "the removal")
             self.assertRaises(MemberRemovedError, member.wait_stopped, HEALING_SECONDS_MAX)
         self.assertEqual(["m1", "m2"], sorted(self.members.members()))
 
