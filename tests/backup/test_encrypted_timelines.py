@@ -1,6 +1,7 @@
 """A member whose key changes, and the ``backup`` commands on what it leaves."""
 
 import json
+import shutil
 from io import BytesIO
 
 from tests.backup.case import BackupCase, ranges, utl
@@ -90,6 +91,14 @@ class EncryptedTimelineTests(BackupCase):
         self.encrypt_after_a_rollback()
         for flags in ([self.old.flag], [self.new.flag], []):
             self.assertIn("histories of the timelines differ", self.failed_restore_errors(*flags))
+
+    def test_choice_after_a_rollback_needs_the_key_or_the_removal_of_its_timeline(self):
+        plain = self.encrypt_after_a_rollback()
+        command = "backup", "keep", self.source, f"--timeline={plain.name}"
+        self.assertRegex(utl(*command, succeeds=False), f"Error.*{self.old.id}.*--key-file")
+        self.assertIn("Kept", utl(*command, self.old.flag))
+        shutil.rmtree(*plain.parent.glob(f"*-{self.old.id}"))
+        self.assertIn("Kept", utl(*command))
 
     def test_older_plain_state_is_restored_on_request_with_a_warning(self):
         plain = self.run_with(None)

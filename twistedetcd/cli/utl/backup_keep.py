@@ -14,7 +14,7 @@ from twistedetcd.backup.restore_advice import (
 from twistedetcd.backup.restore_decision import REVISION_BUMP, HistoryFacts, Situation, TargetFacts
 from twistedetcd.cli.utl.backup_choice import choose_history
 from twistedetcd.cli.utl.backup_source import BackupSource
-from twistedetcd.errors import BackupError
+from twistedetcd.errors import BackupError, BackupKeyError
 
 
 def keep_history(source: BackupSource, now_ms: int) -> str:
@@ -22,6 +22,7 @@ def keep_history(source: BackupSource, now_ms: int) -> str:
     Record that the selected timeline's history replaces the others of its cluster, and return a report.
 
     Raises:
+        BackupKeyError: It is unknown whether an unreadable timeline belongs to that history.
         BackupError: No automatic restore could give that history, or an earlier choice cannot be removed.
         OSError: The target failed.
     """
@@ -36,6 +37,7 @@ def keep_history(source: BackupSource, now_ms: int) -> str:
     owner = _find_owner(source, history)
     target = source.read_facts(lambda record: record.belongs_to(owner.token, owner.seed_urls))
     kept = target.histories[source.histories.index(history)]
+    _require_keys_after_rollback(kept, target)
     if successor := Situation(target=target).successor_of(kept):
         raise BackupError(
             f"timeline {timeline_id} cannot be kept, because its descendant {successor.timeline_ids[0]} has "
@@ -53,6 +55,23 @@ def keep_history(source: BackupSource, now_ms: int) -> str:
     )
     replace_keep_record(source.target, record)
     return "\n".join(_report(source, kept, rivals))
+
+
+def _require_keys_after_rollback(kept: HistoryFacts, target: TargetFacts) -> None:
+    """
+    Raise `BackupKeyError` if the choice might reject the kept history's own latest writes.
+
+    The histories from before and after a rollback of the disks have the same ID, so only a timeline's entries
+    show to which of them it belongs.
+    """
+    same_id = [one for one in target.histories if one.ids & kept.ids]
+    unreadable = [text for one in same_id for text in one.unreadable_timelines]
+    if len(same_id) > 1 and unreadable:
+        raise BackupKeyError(
+            f"{unreadable[0]}, and only its entries show whether it is from before or after a rollback of "
+            "the disks; give that key with --key-file, or if it is lost for good, remove that timeline's "
+            "directory"
+        )
 
 
 def _find_owner(source: BackupSource, history: BackupHistory) -> HistoryRecord:
