@@ -122,7 +122,7 @@ class _WatchState:
         fragment: Whether large responses are to be cut.
         start_revision: The first revision that was asked for; 0 for the next one.
         is_idle: Whether it got no events since progress was reported last.
-        watch: The `IWatch`, which refers to this state; ``None`` once it is cancelled.
+        watch: The store's watch, which refers to this state; ``None`` once it is cancelled.
     """
 
     __slots__ = ("fragment", "id", "is_idle", "start_revision", "watch")
