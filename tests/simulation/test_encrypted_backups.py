@@ -38,6 +38,23 @@ class KeyTests(printed.AdviceScenario):
         self.restart()
         self.assert_safe()
 
+    def test_choice_after_a_rollback_asks_for_the_key_first(self):
+        earlier_volume = self.machine.files.crashed(1.0), self.machine.cluster_id
+        self.write(*[b"rolled back"] * 20)
+        self.configure(backup_key_file=NEW_KEY_FILE)
+        self.attach_volume(earlier_volume)
+        later = self.write(b"later")
+        self.assertIn("ready while behind", self.world.problems[0])  # The checks see the rollback too.
+        self.world.problems.clear()
+        self.configure(backup_key_file=OLD_KEY_FILE)
+        self.lose_all()
+        text = self.read_wait(Reason.SEVERAL_HISTORIES)
+        self.assertIn("with that key in --backup-key-file", text)
+        self.assertEqual([], find_commands(text))
+        self.restart(backup_key_file=ROTATION_KEY_FILES[-1])
+        self.paste(*(one for one in find_commands(self.read_wait(Reason.SEVERAL_HISTORIES)) if later in one))
+        self.assert_safe(b"kept", b"later")
+
     def test_restore_names_a_timeline_that_it_could_not_compare(self):
         self.restart(backup_key_file=NEW_KEY_FILE)
         self.run_for(60)

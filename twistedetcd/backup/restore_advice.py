@@ -199,6 +199,9 @@ def describe_choice(config: Config, loss: Situation, local_id: str = "") -> str:
         local_id: The history that the member serves, if any.  It comes last, because it may be an accident,
             and an operator in a hurry runs the first command.
     """
+    for history in loss.restorable:
+        if missing_key := loss.target.key_needed_to_keep(history):
+            return ask_for_key(missing_key, "restart this member with that key in --backup-key-file")
     choices = loss.candidates or [one for one in loss.restorable if not loss.successor_of(one)]
     if not choices:
         return describe_manual_restore(config, loss.target.highest_revision)
@@ -215,6 +218,14 @@ def describe_choice(config: Config, loss: Situation, local_id: str = "") -> str:
                 f"{_format_data_paths(config)} aside on each, run `{command}`, and start them"
             )
     return ". ".join([*steps, "That command deletes no backup"])
+
+
+def ask_for_key(missing_key: str, step: str) -> str:
+    """Return why a choice between histories needs a key, with the step that supplies it."""
+    return (
+        f"{missing_key}, and only its entries show whether it is from before or after a rollback of the "
+        f"disks; {step}, or if it is lost for good, remove that timeline's directory"
+    )
 
 
 def describe_revival(config: Config, situation: Situation) -> str:

@@ -165,6 +165,17 @@ class TargetFacts:
         """The highest revision in this cluster's backups."""
         return max((one.highest_revision for one in self.histories if one.is_ours), default=0)
 
+    def key_needed_to_keep(self, history: HistoryFacts) -> str:
+        """
+        Name a missing key without which ``backup keep`` might reject a history's own latest writes.
+
+        The histories from before and after a rollback of the disks have the same ID, so an unreadable
+        timeline may have been counted to the wrong one.
+        """
+        same_id = [one for one in self.histories if one.ids & history.ids]
+        unreadable = (text for one in same_id for text in one.unreadable_timelines)
+        return next(unreadable, "") if len(same_id) > 1 else ""
+
 
 class SeedReport(NamedTuple):
     """The point that another seed requests, and its `TargetFacts.our_revision`; empty and 0 if unknown."""

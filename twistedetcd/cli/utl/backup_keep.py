@@ -8,6 +8,7 @@ from twistedetcd.backup.histories import BackupHistory
 from twistedetcd.backup.planning import no_snapshot_message
 from twistedetcd.backup.records import KEEP_PREFIX, HistoryRecord, replace_keep_record
 from twistedetcd.backup.restore_advice import (
+    ask_for_key,
     describe_extent,
     format_backup_command,
 )
@@ -37,7 +38,8 @@ def keep_history(source: BackupSource, now_ms: int) -> str:
     owner = _find_owner(source, history)
     target = source.read_facts(lambda record: record.belongs_to(owner.token, owner.seed_urls))
     kept = target.histories[source.histories.index(history)]
-    _require_keys_after_rollback(kept, target)
+    if missing_key := target.key_needed_to_keep(kept):
+        raise BackupKeyError(ask_for_key(missing_key, "give that key with --key-file"))
     if successor := Situation(target=target).successor_of(kept):
         raise BackupError(
             f"timeline {timeline_id} cannot be kept, because its descendant {successor.timeline_ids[0]} has "
@@ -55,23 +57,6 @@ def keep_history(source: BackupSource, now_ms: int) -> str:
     )
     replace_keep_record(source.target, record)
     return "\n".join(_report(source, kept, rivals))
-
-
-def _require_keys_after_rollback(kept: HistoryFacts, target: TargetFacts) -> None:
-    """
-    Raise `BackupKeyError` if the choice might reject the kept history's own latest writes.
-
-    The histories from before and after a rollback of the disks have the same ID, so only a timeline's entries
-    show to which of them it belongs.
-    """
-    same_id = [one for one in target.histories if one.ids & kept.ids]
-    unreadable = [text for one in same_id for text in one.unreadable_timelines]
-    if len(same_id) > 1 and unreadable:
-        raise BackupKeyError(
-            f"{unreadable[0]}, and only its entries show whether it is from before or after a rollback of "
-            "the disks; give that key with --key-file, or if it is lost for good, remove that timeline's "
-            "directory"
-        )
 
 
 def _find_owner(source: BackupSource, history: BackupHistory) -> HistoryRecord:
