@@ -72,9 +72,10 @@ def wait_until_serving(proxy: Server) -> None:
 
 class LoadBalancerCase(SynchronousTestCase):
     uses_haproxy_http_mode = False
+    member_flags: tuple[str, ...] = ()
 
     def setUp(self) -> None:
-        self.members = Members(self.mktemp())
+        self.members = Members(self.mktemp(), flags=self.member_flags)
         self.addCleanup(self.members.clean_up)
         self.members.start()
 
@@ -212,11 +213,24 @@ class NginxTests(TraefikHTTPRouterTests):
 class HAProxyTests(NginxTests):
     program = "haproxy"
 
-    def test_large_requests_and_large_responses_share_a_connection(self) -> None:
+
+@if_long
+class LargeBurstTests(LoadBalancerCase):
+    # It lengthens the request timeout, so that a write times out if it is lost, but not on a busy machine.
+    member_flags = ("--election-timeout=5000",)
+
+    def test_large_requests_and_large_responses_share_a_connection_to_haproxy(self) -> None:
+        self.write_and_read_at_once(self.start_proxy("haproxy").endpoint)
+
+    def test_follower_loses_none_of_the_writes(self) -> None:
+        follower = min(set(self.members.live) - {self.members.leader()})
+        self.write_and_read_at_once(self.members[follower].endpoint)
+
+    def write_and_read_at_once(self, endpoint: str) -> None:
         value = bytes(1_500_000)
 
         async def main() -> None:
-            async with aio.connect(self.proxy.endpoint, call_seconds=30) as client:
+            async with aio.connect(endpoint, call_seconds=30) as client:
 
                 async def write_and_read() -> None:
                     for _ in range(3):

@@ -239,13 +239,15 @@ class RequestIntake:
         """Pass the queued proposals to raft, which must know a leader."""
         proposals, conditions = self.proposals, self._admission_conditions
         self._stalled_sweep_count = 0
+        is_accepting = False
         if proposals.queued and not conditions.is_leader_lost():
             if not (self.is_log_full or conditions.is_overloaded()):
-                proposals.propose()
+                is_accepting = proposals.propose()
             elif self._may_have_overload_exempt:
                 self._may_have_overload_exempt = False
                 proposals.propose(only_exempt=True)
-        if proposals.queued:
+        # Waiting for the forwarding window is no overload: a leader would have appended the same burst.
+        if proposals.queued and not is_accepting:
             self._limit_queued_bytes()
         if proposals.queued_conf_changes:
             proposals.propose_conf_changes()
