@@ -201,7 +201,8 @@ def describe_choice(config: Config, loss: Situation, local_id: str = "") -> str:
     """
     for history in loss.restorable:
         if missing_key := loss.target.key_needed_to_keep(history):
-            return ask_for_key(missing_key, "restart this member with that key in --backup-key-file")
+            step = ask_for_key(missing_key, "restart this member with that key in --backup-key-file")
+            return f"The {step}" if local_id else step
     choices = loss.candidates or [one for one in loss.restorable if not loss.successor_of(one)]
     if not choices:
         return describe_manual_restore(config, loss.target.highest_revision)
