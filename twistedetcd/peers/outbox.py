@@ -5,8 +5,10 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Sequence
 
-QUEUED_BYTES_MAX = 32 << 20
-"""Maximum total size of the queued frames."""
+QUEUED_BYTES_MAX = 128 << 20
+"""Maximum total size of the queued frames.  Raft limits its appends and resends them, but does neither for
+the writes that a follower forwards.  The queue therefore holds as many of those as a leader lets wait: 64 MiB
+to be applied, and 64 MiB to be proposed."""
 QUEUED_FRAMES_MAX = 4096
 """Maximum number of queued frames."""
 

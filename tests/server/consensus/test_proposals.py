@@ -8,9 +8,8 @@ from typing import Any
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.server.harness import Client, unguarded_proposals
-from twistedetcd.apply.request import LEASE_REVOKE, PUT, Request, RequestEncoder
+from twistedetcd.apply.request import PUT, RequestEncoder
 from twistedetcd.errors import NotPrimaryError, TimeoutError
-from twistedetcd.peers.outbox import Outbox
 from twistedetcd.raft.errors import ProposalDroppedError
 from twistedetcd.raft.types import ConfChange, Role
 from twistedetcd.server.consensus import proposals as module
@@ -45,7 +44,6 @@ class ProposalsTests(SynchronousTestCase):
     def setUp(self) -> None:
         self.raft: Any = FakeRaft()
         self.proposals = unguarded_proposals(self.raft)
-        self.encoder = RequestEncoder(1 << 20)
 
     def add(self, *datas, as_leader=False, deadline=5.0):
         client = Client()
@@ -81,36 +79,6 @@ class ProposalsTests(SynchronousTestCase):
         self.proposals.propose()
         batches = [[b"aa", b"bb"], [b"c"], [b"dddddd"], [b"e"]]
         self.assertEqual(batches, self.raft.proposed)
-
-    def add_requests(self, *sizes, kind=PUT, deadline=5.0):
-        datas = [self.encoder.encode(kind, bytes(size)) for size in sizes]
-        for data in datas:
-            self.proposals.add(data, Request(kind, None), Client(), deadline)
-        return datas
-
-    def forward(self):
-        self.raft.role, self.raft.proposed = Role.FOLLOWER, []
-        self.proposals.propose()
-        return [data for batch in self.raft.proposed for data in batch]
-
-    def test_follower_forwards_no_more_than_fits_into_a_send_queue(self):
-        self.add_requests(*[1_000_000] * 40)
-        self.assertTrue(Outbox().put(self.forward() + self.forward()))
-
-    def test_forwarding_continues_in_order_as_requests_are_applied_or_expire(self):
-        self.patch(module, "FORWARDING_WINDOW_BYTES", 250)
-        first, second, third = self.add_requests(100, 100, 100)
-        oversized, small = self.add_requests(300, 1, deadline=9.0)
-        self.assertEqual([first, second], self.forward())
-        self.assertEqual(self.add_requests(100, kind=LEASE_REVOKE), [revocation := self.forward()[0]])
-        self.proposals.take(revocation)
-        self.assertEqual([], self.forward())
-        self.proposals.take(first)
-        self.assertEqual([third], self.forward())
-        self.proposals.expire(6.0, lambda _: TimeoutError())
-        self.assertEqual([oversized], self.forward())
-        self.proposals.take(oversized)
-        self.assertEqual([small], self.forward())
 
     def test_proposal_dropped_by_raft_stays_queued_for_retry(self) -> None:
         self.raft.drops = True

@@ -239,15 +239,13 @@ class RequestIntake:
         """Pass the queued proposals to raft, which must know a leader."""
         proposals, conditions = self.proposals, self._admission_conditions
         self._stalled_sweep_count = 0
-        is_accepting = False
         if proposals.queued and not conditions.is_leader_lost():
             if not (self.is_log_full or conditions.is_overloaded()):
-                is_accepting = proposals.propose()
+                proposals.propose()
             elif self._may_have_overload_exempt:
                 self._may_have_overload_exempt = False
                 proposals.propose(only_exempt=True)
-        # Waiting for the forwarding window is no overload: a leader would have appended the same burst.
-        if proposals.queued and not is_accepting:
+        if proposals.queued:
             self._limit_queued_bytes()
         if proposals.queued_conf_changes:
             proposals.propose_conf_changes()

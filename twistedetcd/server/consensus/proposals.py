@@ -8,9 +8,8 @@ object, and is found by its request id.
 
 from __future__ import annotations
 
-from bisect import bisect_right
 from collections.abc import Callable, Iterator, Sequence
-from itertools import accumulate, chain, takewhile
+from itertools import chain, takewhile
 from math import inf
 from typing import Any, NamedTuple, Protocol
 
@@ -27,9 +26,6 @@ from twistedetcd.util.varint import varint
 
 FORWARDED_BATCH_BYTES_MAX = 1024 * 1024
 """Maximum size of the proposals in one message to the leader; a larger proposal is sent by itself."""
-FORWARDING_WINDOW_BYTES = 16 * 1024 * 1024
-"""Maximum size of the forwarded proposals that this member has not applied yet; further ones stay queued.  A
-full send queue drops messages, and raft never resends a proposal, so this is half of that queue's size."""
 OLD_TERM_PROPOSAL_GRACE_SECONDS = 0.5
 """How long a request to a deposed leader may still take once the new leader has committed an entry.  After a
 leadership transfer, the old leader needs this time to pass on what it was sent."""
@@ -93,8 +89,6 @@ class Proposals:
         self._proposals_by_object_id: dict[int, Proposal] = {}
         self._proposals_by_request_id: dict[bytes, Proposal] = {}
         """The forwarded requests, by the varint of their request ID."""
-        self._forwarded_bytes_bound = 0
-        """At least their size.  It is corrected only when the window seems full, to keep `take` cheap."""
         self._required_term_by_proposal: dict[int, int] = {}
         """For queued proposals that only one term's leader may make: that term, by the data's identity."""
 
@@ -136,13 +130,8 @@ class Proposals:
         """Whether raft would drop a change, because this new leader has not applied its log yet."""
         return self._raft.role is Role.LEADER and self.applied_term < self._raft.term
 
-    def propose(self, only_exempt: bool = False) -> bool:
-        """
-        Pass the queued requests, or only the overload-exempt ones, to raft, which must know a leader.
-
-        Returns:
-            Whether raft accepts proposals.  Those beyond `FORWARDING_WINDOW_BYTES` stay queued even so.
-        """
+    def propose(self, only_exempt: bool = False) -> None:
+        """Pass the queued requests, or only the overload-exempt ones, to raft, which must know a leader."""
         if self._last_seen_term != self._raft.term:
             self._on_new_term()
         if self._required_term_by_proposal:
@@ -150,10 +139,9 @@ class Proposals:
         if self._guard.may_have_go_etcd:
             self._drop_rejected_proposals()
         proposed, held = self.queued, list[bytes]()
-        count = 0 if only_exempt else self._count_within_forwarding_window()
-        if count < len(self.queued):
-            proposed = self.queued[:count]
-            for data in self.queued[count:]:
+        if only_exempt:
+            proposed = []
+            for data in self.queued:
                 (
                     proposed
                     if self._proposals_by_object_id[id(data)].request.kind in OVERLOAD_EXEMPT_KINDS
@@ -165,23 +153,11 @@ class Proposals:
             elif proposed and not self._raft.propose_single_member(proposed):
                 self._raft.propose(proposed)
         except ProposalDroppedError:
-            return False  # they stay queued for the next leader, up to their deadlines
+            return  # they stay queued for the next leader, up to their deadlines
         self.queued = held
         if self._required_term_by_proposal:
             terms = self._required_term_by_proposal
             self._required_term_by_proposal = {key: terms[key] for key in map(id, held) if key in terms}
-        return True
-
-    def _count_within_forwarding_window(self) -> int:
-        """Return how many queued requests raft may get now.  One that exceeds the window goes by itself."""
-        if self._raft.role is Role.LEADER or (
-            self._forwarded_bytes_bound + sum(map(len, self.queued)) <= FORWARDING_WINDOW_BYTES
-        ):
-            return len(self.queued)
-        self._forwarded_bytes_bound = sum(len(one.data) for one in self._proposals_by_request_id.values())
-        free_bytes = FORWARDING_WINDOW_BYTES - self._forwarded_bytes_bound
-        count = bisect_right(list(accumulate(map(len, self.queued))), free_bytes)
-        return count if self._proposals_by_request_id else max(1, count)
 
     def take(self, data: bytes) -> Proposal | None:
         """Remove and return the request of a committed entry; ``None`` if it is not in flight here."""
@@ -292,7 +268,6 @@ class Proposals:
     def _forward_to_leader(self, queued: list[bytes]) -> None:
         for batch in _split_proposal_batches(queued, FORWARDED_BATCH_BYTES_MAX):
             self._raft.propose(batch)
-            self._forwarded_bytes_bound += sum(map(len, batch))
             for data in batch:
                 proposal = self._proposals_by_object_id.pop(id(data))
                 if proposal.waiter is not None:
