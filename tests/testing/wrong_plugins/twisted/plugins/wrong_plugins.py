@@ -9,6 +9,7 @@ import sqlite3
 from pathlib import Path
 from types import MappingProxyType
 
+from twisted.internet.defer import DeferredLock
 from twisted.internet.threads import deferToThread
 from twisted.plugin import IPlugin
 from twistedetcd_parts.engine import CACHE_KIB, SQLiteBackend, SQLiteFactory, SQLiteView
@@ -95,13 +96,23 @@ class AlteredLog(SQLiteLogFactory):
 
 
 class OwnThreads(AlteredLog):
-    """Saves in the reactor's thread pool instead of the runners of ``LogOptions``."""
+    """Syncs in the reactor's thread pool instead of the runners of ``LogOptions``."""
 
     name = "own-threads"
 
     def alter(self, wal):
-        save = wal.save
-        wal.save = lambda *arguments: deferToThread(lambda: [save(*arguments)]).addCallback(list.pop)
+        save, in_order = wal.save, DeferredLock()
+
+        def sync_directory():
+            # Using the connection in this thread would be a second mistake, which crashes members at random.
+            descriptor = os.open(os.path.dirname(wal.path), os.O_RDONLY)
+            os.fsync(descriptor)
+            os.close(descriptor)
+
+        def save_and_sync(*arguments):
+            return save(*arguments).addCallback(lambda _: in_order.run(deferToThread, sync_directory))
+
+        wal.save = save_and_sync
         return wal
 
 
