@@ -5,10 +5,9 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Sequence
 
-QUEUED_BYTES_MAX = 128 << 20
-"""Maximum total size of the queued frames.  Raft limits its appends and resends them, but does neither for
-the writes that a follower forwards.  The queue therefore holds as many of those as a leader lets wait: 64 MiB
-to be applied, and 64 MiB to be proposed."""
+QUEUED_BYTES_MAX = 32 << 20
+"""Maximum total size of the queued frames.  A longer queue would drop fewer forwarded writes, which Raft does
+not resend.  But a follower's responses wait behind those writes, so on a slow link, leases could expire."""
 QUEUED_FRAMES_MAX = 4096
 """Maximum number of queued frames."""
 

@@ -62,8 +62,6 @@ STEP_SECONDS = 0.05
 WAIT_TIMEOUT_SECONDS = 60.0
 """Simulated time after which waiting for a condition fails the test."""
 FLOOD_MESSAGE_COUNT = 10_000
-"""The messages that a stalled peer is sent at least.  More follow until it is reported unreachable."""
-_FLOOD_MESSAGES_MAX = 40_000
 """More messages of `FLOOD_MESSAGE_BYTES` each than a transport may buffer."""
 FLOOD_MESSAGE_BYTES = 4096
 
@@ -245,15 +243,13 @@ class PeerTransportKit(_TestCaseBase):
         """The queue to a stalled peer is bounded: overflow is dropped and the peer reported unreachable."""
         self.stall(TWO)
         message = self.append(1, FLOOD_MESSAGE_BYTES)
-        sent_count = 0
-        while sent_count < (FLOOD_MESSAGE_COUNT if TWO in self.at_one.lost else _FLOOD_MESSAGES_MAX):
+        for _ in range(FLOOD_MESSAGE_COUNT // 100):
             self.one.send([message] * 100)
-            sent_count += 100
             self.advance(0.001)
         self.until(lambda: TWO in self.at_one.lost)
         self.go_on(TWO)
         self.advance(5.0)
-        self.assertLess(len(self.at_two.messages), sent_count)
+        self.assertLess(len(self.at_two.messages), FLOOD_MESSAGE_COUNT)
         before = len(self.at_two.messages)
         self.one.send([self.append(2)])
         self.until(lambda: len(self.at_two.messages) > before)
