@@ -20,7 +20,6 @@ from tests.cli.daemon.test_notify import Manager
 from tests.interop.servers import ENVIRONMENT, READY, Server, if_long, our_server, script, wait_until
 from tests.interop.test_doc_procedures import DOCS
 from tests.service.support import config_of
-from twistedetcd.startup.coordination import request_timeout_seconds
 
 FLAGS = (
     "name",
@@ -153,7 +152,7 @@ class DockerTests(SynchronousTestCase):
     def test_default_shutdown_time_fits_into_dockers_stop_timeout(self) -> None:
         config = config_of(self.mktemp())
         election_seconds = config.election_timeout_ms / 1000
-        longest = request_timeout_seconds(config) + election_seconds
+        longest = config.request_timeout_seconds + election_seconds
         self.assertLess(longest, DOCKER_STOP_SECONDS)
         self.assertEqual(5.0 + 3 * election_seconds, longest)
 

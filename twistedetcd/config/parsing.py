@@ -309,6 +309,11 @@ class Config:
         return self.election_timeout_ms // self.heartbeat_interval_ms
 
     @property
+    def request_timeout_seconds(self) -> float:
+        """The server-side request timeout: five seconds plus two election timeouts."""
+        return 5.0 + 2 * self.election_timeout_ms / 1000
+
+    @property
     def lease_ttl_min_seconds(self) -> int:
         """The minimum lease TTL: long enough for a client to find a new leader and renew."""
         return -(-(3 * self.election_ticks // 2 * self.heartbeat_interval_ms) // 1000)

@@ -97,7 +97,6 @@ from twistedetcd.startup.coordination import (
     CoordinationAssembly,
     LocalMember,
     RaftNodePeers,
-    request_timeout_seconds,
 )
 from twistedetcd.startup.host import HostEnvironment
 from twistedetcd.startup.housekeeping import Housekeeping, build_backend_quota
@@ -166,7 +165,7 @@ class MemberAssembly:
         coordination = CoordinationAssembly(config, host, self.disk, raft, self._refused_request_counts)
         role = coordination.role
         slow_log = SlowRequestLog(
-            request_timeout_seconds(config), config.warning_unary_request_duration_seconds
+            config.request_timeout_seconds, config.warning_unary_request_duration_seconds
         )
         proposals = coordination.build_proposals(slow_log)
         apply_loop = self._build_apply_loop(proposals, state, slow_log, raft, quota, compactions)
@@ -370,7 +369,7 @@ class MemberAssembly:
     def _build_admission_conditions(
         self, quota: Quota, raft: RawNode, coordination: CoordinationAssembly, apply_loop: ApplyLoop
     ) -> AdmissionConditions:
-        now, timeout_seconds = self._host_environment.clock.seconds, request_timeout_seconds(self._config)
+        now, timeout_seconds = self._host_environment.clock.seconds, self._config.request_timeout_seconds
         pending, role = self.disk.pending, coordination.role
         return AdmissionConditions(
             quota=quota,
@@ -488,9 +487,7 @@ class MemberAssembly:
         monitoring.handle_damage(config, self._failure_signal)
         periodic += monitoring.periodic_tasks
         return BackgroundControllers(
-            leases=Leases(
-                clock, self.disk.lessor, context, election_seconds, request_timeout_seconds(config)
-            ),
+            leases=Leases(clock, self.disk.lessor, context, election_seconds, config.request_timeout_seconds),
             alarm_controller=alarm_controller,
             corruption_checker=self._build_corruption_checker(
                 storage.store_hasher, consensus, alarm_controller

@@ -36,7 +36,6 @@ from twistedetcd.sockets.listening import listen, wrap_in_tls
 from twistedetcd.sockets.reuse import ignore_stale_poll_events
 from twistedetcd.sockets.security import client_tls_options
 from twistedetcd.startup.assembly import GRPC_OVERHEAD_BYTES, MemberAssembly
-from twistedetcd.startup.coordination import request_timeout_seconds
 from twistedetcd.util.log_events import format_host_port, log_event
 
 RESERVED_FILE_DESCRIPTORS = 150  # file descriptors reserved for the WAL, the backend and peers
@@ -259,7 +258,7 @@ class ClientPorts(Service):
             for channel in list(wrapper.protocols):
                 channel.wrappedProtocol.loseConnection()
         return self._wait_until_connections_close(
-            self._reactor.seconds() + request_timeout_seconds(self._config)
+            self._reactor.seconds() + self._config.request_timeout_seconds
         )
 
     def _wait_until_connections_close(self, deadline: float) -> Any:

@@ -117,7 +117,7 @@ class CoordinationAssembly:
         self._host_environment = host
         self._cluster = cluster = disk.cluster
         self._raft = raft
-        self._timeouts = Timeouts(request_timeout_seconds(config), config.election_timeout_ms / 1000)
+        self._timeouts = Timeouts(config.request_timeout_seconds, config.election_timeout_ms / 1000)
         self.role = role = LocalRole(raft, cluster)
         rpc = RPCDispatcher(
             host.clock, host.transport, raft, self._timeouts.request_seconds, overload_rejections
@@ -270,8 +270,3 @@ class CoordinationAssembly:
             read_file(host.files, path),
             lambda content: host.run_in_backend_writer(lambda: replace_file(host.files, path, content)),
         )
-
-
-def request_timeout_seconds(config: Config) -> float:
-    """Return the server-side request timeout: five seconds plus two election timeouts."""
-    return 5.0 + 2 * config.election_timeout_ms / 1000
