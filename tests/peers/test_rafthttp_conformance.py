@@ -18,7 +18,14 @@ def make_transport(name, network, member, limits=LIMITS):
         "3.6.0", [f"http://{member:x}:2380"]
     )  # only URLs that etcd parses are sent
     if name == "tcp":
-        return PeerTransport(clock, member_network, lambda: 0.5, advertised.version, limits.frame_bytes_max)
+        return PeerTransport(
+            clock,
+            member_network,
+            lambda: 0.5,
+            advertised.version,
+            limits.frame_bytes_max,
+            request_timeout_seconds=limits.request_timeout_seconds,
+        )
     if name == "auto":
         return AutoTransport(clock, member_network, lambda: 0.5, advertised, limits)
     return RaftHTTPTransport(clock, member_network, advertised, limits)

@@ -176,8 +176,10 @@ class TCPPeersFactory:
     def open(self, config: Any, reactor: Any, **options: Any) -> PeerTransport:
         """Create a peer transport that speaks only twistedetcd's native protocol."""
         network = TCPNetwork(config, reactor)
-        bytes_max, seconds = _limits_from_config(config)
-        return PeerTransport(reactor, network, random.random, ETCD_VERSION, bytes_max, CPUYielder(), seconds)
+        bytes_max, *timeouts = _limits_from_config(config)
+        return PeerTransport(
+            reactor, network, random.random, ETCD_VERSION, bytes_max, CPUYielder(), *timeouts
+        )
 
 
 @implementer(IPlugin, IPeerTransportFactory)
@@ -220,4 +222,5 @@ def _limits_from_config(config: Config) -> PeerConnectionLimits:
             PEER_READ_TIMEOUT_SECONDS,
             min(config.raft_read_timeout_seconds, config.raft_write_timeout_seconds),
         ),
+        config.request_timeout_seconds,
     )

@@ -8,6 +8,7 @@ from collections.abc import Sequence
 from twistedetcd.peers.native.connection import PeerConnection
 from twistedetcd.peers.native.dialing import ReconnectingConnection
 from twistedetcd.peers.native.frames import Lane
+from twistedetcd.peers.outbox import ForwardingTime
 from twistedetcd.peers.traffic import PeerTraffic
 
 DUPLICATE_CONNECTION_THRESHOLD, DUPLICATE_CONNECTION_WINDOW_SECONDS = 10, 20.0
@@ -92,7 +93,13 @@ class Peer(PeerTraffic):
         self.outbound_connections[lane].stop()
         self.outbound_connections[lane] = self._new_url_connections_by_lane.pop(lane)
 
-    def send(self, lane: Lane, frames: Sequence[bytes], accepted: PeerConnection | None) -> bool:
+    def send(
+        self,
+        lane: Lane,
+        frames: Sequence[bytes],
+        accepted: PeerConnection | None,
+        forwarded: ForwardingTime | None = None,
+    ) -> bool:
         """
         Send frames to the peer; return false if any were dropped.
 
@@ -100,9 +107,10 @@ class Peer(PeerTraffic):
             lane: The traffic class of the frames.
             frames: The encoded frames, in order.
             accepted: The inbound connection, used while the outbound one is not open.
+            forwarded: Given if the frames hold forwarded writes.
         """
         line = self.outbound_connections[lane]
-        sent = (line if accepted is None or line.is_connected else accepted).send(frames)
+        sent = (line if accepted is None or line.is_connected else accepted).send(frames, forwarded)
         self.record_sent_bytes(sum(map(len, frames)), sent)
         return sent
 

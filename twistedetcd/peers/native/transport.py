@@ -38,7 +38,7 @@ from twistedetcd.interfaces import (
     PeerStatistics,
 )
 from twistedetcd.peers.directories import check_directories, directory_identities, local_origin
-from twistedetcd.peers.limits import PEER_READ_TIMEOUT_SECONDS, PeerConnectionLimits
+from twistedetcd.peers.limits import PEER_READ_TIMEOUT_SECONDS, REQUEST_TIMEOUT_SECONDS, PeerConnectionLimits
 from twistedetcd.peers.native.connection import (
     INVALID_FRAME_CODE,
     TRUNCATED_FRAME_CODE,
@@ -51,6 +51,7 @@ from twistedetcd.peers.native.frames import FrameError, FrameKind, Hello, Lane, 
 from twistedetcd.peers.native.peer import Peer
 from twistedetcd.peers.native.rpc import PeerRPC
 from twistedetcd.peers.native.snapshots import IncomingSnapshot, OutgoingSnapshot
+from twistedetcd.peers.outbox import ForwardingTime
 from twistedetcd.peers.port import PeerNetwork, PeerPortFactory
 from twistedetcd.protocols.log_limit import LogLimiter
 from twistedetcd.protocols.yielding import CPUYieldFunction, never_yield
@@ -81,6 +82,7 @@ class PeerTransport(ConnectionOwner):
         give_way: Called after acknowledging an append, to yield the CPU to the leader's process.  Useful
             only if the network writes without buffering.
         silence_seconds: The read timeout of each connection.
+        request_timeout_seconds: How long the client of a forwarded write waits for a response.
 
     Attributes:
         http: An optional factory for HTTP/1.1 connections on peer URLs; set it before `start`.
@@ -97,13 +99,16 @@ class PeerTransport(ConnectionOwner):
         frame_bytes_max: int,
         give_way: CPUYieldFunction = never_yield,
         silence_seconds: float = PEER_READ_TIMEOUT_SECONDS,
+        request_timeout_seconds: float = REQUEST_TIMEOUT_SECONDS,
     ) -> None:
         self.http: IProtocolFactory | None = None
         self._clock = clock
         self._peer_network = network
         self._random_fraction = jitter
         self._server_version = server
-        self._connection_limits = PeerConnectionLimits(frame_bytes_max, silence_seconds)
+        self._connection_limits = PeerConnectionLimits(
+            frame_bytes_max, silence_seconds, request_timeout_seconds
+        )
         self._yield_cpu = give_way
         self._log_limiter = LogLimiter(clock)
         self._raft_receiver: IRaftReceiver | None = None
@@ -237,18 +242,25 @@ class PeerTransport(ConnectionOwner):
                     fields = encoded[batch_key] = encode_entry_fields(message.entries)
             acknowledges |= message.type is MessageType.APP_RESP
             data = frame(FrameKind.MESSAGE, encode_message(message, fields))
-            batches.setdefault((message.to, lane), []).append(data)
+            if message.type is MessageType.PROP:
+                # One at a time, because nothing can overtake what the connection has already written.
+                time = ForwardingTime(self._clock.seconds(), self._connection_limits.request_timeout_seconds)
+                self._send_frames(message.to, lane, [data], time)
+            else:
+                batches.setdefault((message.to, lane), []).append(data)
         for (member, lane), frames in batches.items():
             self._send_frames(member, lane, frames)
         if acknowledges:
             self._yield_cpu()
 
-    def _send_frames(self, member: int, lane: Lane, frames: Sequence[bytes]) -> None:
+    def _send_frames(
+        self, member: int, lane: Lane, frames: Sequence[bytes], forwarded: ForwardingTime | None = None
+    ) -> None:
         peer, accepted = self._peers_by_id.get(member), self._inbound_connections.get((member, lane))
         if peer is None:
             if accepted is not None and member not in self._removed_members:
-                accepted.send(frames)
-        elif not peer.send(lane, frames, accepted):
+                accepted.send(frames, forwarded)
+        elif not peer.send(lane, frames, accepted, forwarded):
             self._schedule_unreachable_report(peer)
 
     def _schedule_unreachable_report(self, peer: Peer) -> None:

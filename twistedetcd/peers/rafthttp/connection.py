@@ -14,7 +14,7 @@ from twisted.internet.protocol import Protocol, connectionDone
 from twisted.python.failure import Failure
 from zope.interface import implementer
 
-from twistedetcd.peers.outbox import Outbox
+from twistedetcd.peers.outbox import ForwardingTime, Outbox
 from twistedetcd.peers.rafthttp.headers import Headers
 from twistedetcd.protocols.tcp import disable_nagle
 from twistedetcd.protocols.tls.verification import describe_tls_failure
@@ -86,17 +86,24 @@ class HTTPConnection(Protocol):
         else:
             self.transport.abortConnection()
 
-    def send_body(self, data: bytes) -> bool:
+    def send_body(self, data: bytes, forwarded: ForwardingTime | None = None) -> bool:
         """Send one chunk of a body; return false if a full queue or a closed connection dropped it."""
-        return self.send(h11.Data(data))
+        return self.send(h11.Data(data), forwarded=forwarded)
 
-    def send(self, *events: h11.Event) -> bool:
-        """Send h11 events; return false if a full queue or a closed connection dropped them."""
+    def send(self, *events: h11.Event, forwarded: ForwardingTime | None = None) -> bool:
+        """
+        Send h11 events; return false if a full queue or a closed connection dropped them.
+
+        Args:
+            *events: The events.
+            forwarded: Given for a body chunk that holds forwarded writes; see `twistedetcd.peers.outbox`.
+                Each chunk states its own length, so the queue may reorder or drop it.
+        """
         if not self.open:
             return False
         data = b"".join([self._h11_connection.send(event) or b"" for event in events])
         if self.is_blocked:
-            return self._send_queue.put([data])
+            return self._send_queue.put([data], forwarded)
         self._write_to_transport(data)
         return True
 
@@ -174,8 +181,12 @@ class HTTPConnection(Protocol):
         self._write_blocked_since = inf
         if self._is_writing_to_transport:
             return  # paused and resumed within one write; its caller continues sending
-        while self._send_queue and self.open and not self.is_blocked:
-            self._write_to_transport(self._send_queue.take())
+        while (
+            self.open
+            and not self.is_blocked
+            and (data := self._send_queue.take(self._clock.seconds())) is not None
+        ):
+            self._write_to_transport(data)
         if self.open and not self.is_blocked:
             self.on_send_queue_drained()
 

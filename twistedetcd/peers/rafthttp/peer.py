@@ -28,7 +28,7 @@ from twistedetcd.peers.limits import (
     RECONNECT_DELAY_SECONDS_MAX,
     PeerConnectionLimits,
 )
-from twistedetcd.peers.outbox import Outbox
+from twistedetcd.peers.outbox import ForwardingTime, Outbox
 from twistedetcd.peers.rafthttp import codec, rpc
 from twistedetcd.peers.rafthttp.client import ClientConnection, PeerClient, PeerDialer, Request, Response
 from twistedetcd.peers.rafthttp.codec import StreamType
@@ -290,15 +290,24 @@ class Peer(PeerTraffic):
             message = "lost TCP streaming connection with remote peer"
             self._log_unless_repeated(_log.warn, message, remote_peer_id=self._member_id_hex, error=reason)
 
-    def send(self, stream: StreamType, messages: Sequence[Message]) -> None:
-        """Send messages in order on a stream, or through the pipeline if the stream is missing."""
+    def send(
+        self, stream: StreamType, messages: Sequence[Message], forwarded: ForwardingTime | None = None
+    ) -> None:
+        """
+        Send messages in order on a stream, or through the pipeline if the stream is missing.
+
+        Args:
+            stream: The stream.
+            messages: The messages.
+            forwarded: Given if the messages hold forwarded writes; see `twistedetcd.peers.outbox`.
+        """
         if stream in self._outgoing_streams:
             records = [codec.encode(stream, message) for message in messages]
-            is_sent = self._outgoing_streams[stream].send_body(b"".join(records))
+            is_sent = self._outgoing_streams[stream].send_body(b"".join(records), forwarded)
         else:
             records = [encode_message(message) for message in messages]
             is_idle = stream not in self._post_queues_by_stream
-            is_sent = self._post_queues_by_stream.setdefault(stream, Outbox()).put(records)
+            is_sent = self._post_queues_by_stream.setdefault(stream, Outbox()).put(records, forwarded)
             if is_idle:
                 self._run_task_ignoring_cancellation(self._post_queued_messages(stream))
         self.record_sent_bytes(sum(map(len, records)), is_sent)
@@ -308,8 +317,8 @@ class Peer(PeerTraffic):
     async def _post_queued_messages(self, stream: StreamType) -> None:
         queue, url = self._post_queues_by_stream[stream], self.client.url
         try:
-            while queue:
-                await self._post_message(queue.take())
+            while data := queue.take(self._transport_context.clock.seconds()):
+                await self._post_message(data)
         except HTTPRequestError as error:
             self.record_sent_bytes(0, False)
             self._report_dropped_messages()

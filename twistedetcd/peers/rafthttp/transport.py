@@ -20,6 +20,7 @@ from twistedetcd.interfaces import (
     PeerStatistics,
 )
 from twistedetcd.peers.limits import PeerConnectionLimits
+from twistedetcd.peers.outbox import ForwardingTime
 from twistedetcd.peers.port import PeerNetwork, PeerPortFactory
 from twistedetcd.peers.rafthttp.client import PeerDialer
 from twistedetcd.peers.rafthttp.codec import StreamType
@@ -204,7 +205,13 @@ class RaftHTTPTransport:
         batches: dict[tuple[int, bool], list[Message]] = {}
         for message in messages:
             assert message.type is not MessageType.SNAP, "snapshots must use send_snapshot"
-            if message.to in self.peers:
+            if message.to not in self.peers:
+                continue
+            if message.type is MessageType.PROP:
+                # One at a time, because nothing can overtake what the connection has already written.
+                time = ForwardingTime(self._clock.seconds(), self._connection_limits.request_timeout_seconds)
+                self.peers[message.to].send(StreamType.MESSAGE, [message], time)
+            else:
                 batches.setdefault((message.to, message.type is MessageType.APP), []).append(message)
         for (member, are_appends), batch in batches.items():
             self.peers[member].send(StreamType.APPEND if are_appends else StreamType.MESSAGE, batch)
