@@ -103,6 +103,7 @@ coverage: $(VENV)/dev.stamp tools
 
 test-long: export INTEROP_LONG = 1
 test-long: export PATH := $(KUBERNETES)/bin:$(PATH):$(abspath $(VENV))/seaweedfs/bin:$(PROMETHEUS)/usr/bin:$(PROXIES)/bin
+test-long: TOOLS += chromedriver:chromium-driver
 test-long: proxies seaweedfs deployment-tools test
 
 # The S3 server for the backup tests, which are skipped without it.
