@@ -1450,7 +1450,8 @@ class IPeerTransport(Interface):
 
         Raft resends every lost message except ``MessageType.PROP``, which holds the writes that a follower
         forwards: their clients time out.  A transport may therefore give those a longer queue, which the
-        other messages overtake.  They then keep their order only among themselves.
+        other messages overtake.  They then keep their order only among themselves, and the transport may
+        drop those that would arrive too late for their clients.
 
         A message to a peer that was never added is dropped unless that peer has contacted this member.  The
         exception exists because a joining member knows its peers only from their messages.

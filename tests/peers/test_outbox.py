@@ -6,7 +6,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.peers.test_rafthttp_conformance import LIMITS, make_transport
 from twistedetcd.peers import outbox
-from twistedetcd.peers.outbox import ForwardingTime, Outbox, send_deadline
+from twistedetcd.peers.outbox import Forwarding, Outbox, send_deadline
 from twistedetcd.raft.types import Entry, Message, MessageType
 from twistedetcd.server.apply_loop import BACKLOG_BYTES_MAX
 from twistedetcd.server.consensus.intake import QUEUED_PROPOSAL_BYTES_MAX
@@ -15,7 +15,7 @@ from twistedetcd.testing.memorynet import MemoryNetwork
 from twistedetcd.testing.peertransport import CLUSTER_ID, ONE, TWO, RecordingReceiver
 
 KIB, MIB = 1 << 10, 1 << 20
-TIME = ForwardingTime(now=100.0, request_timeout_seconds=7.0)
+FORWARDING = Forwarding(now=100.0, request_timeout_seconds=7.0, on_overdue=lambda: None)
 LARGE = bytes(MIB)
 
 
@@ -28,7 +28,7 @@ class SendDeadlineTests(SynchronousTestCase):
             (64 * KIB, 100 * MIB, inf),
             (64 * KIB + 1, 100 * MIB, 103.5),
         ]:
-            self.assertEqual(deadline, send_deadline(frame_bytes, backlog_bytes, TIME))
+            self.assertEqual(deadline, send_deadline(frame_bytes, backlog_bytes, FORWARDING))
 
 
 class OutboxTests(SynchronousTestCase):
@@ -40,27 +40,27 @@ class OutboxTests(SynchronousTestCase):
 
     def test_queue_holds_as_many_forwarded_writes_as_a_leader_lets_wait(self):
         count = (BACKLOG_BYTES_MAX + QUEUED_PROPOSAL_BYTES_MAX) // MIB
-        self.assertTrue(self.queue.put([LARGE] * count, TIME))
-        self.assertFalse(self.queue.put([LARGE], TIME))
-        self.queue.take(TIME.now)
-        self.assertTrue(self.queue.put([LARGE], TIME))
+        self.assertTrue(self.queue.put([LARGE] * count, FORWARDING))
+        self.assertFalse(self.queue.put([LARGE], FORWARDING))
+        self.queue.take(FORWARDING.now)
+        self.assertTrue(self.queue.put([LARGE], FORWARDING))
 
     def test_forwarded_writes_leave_other_frames_their_32_mib(self):
-        self.assertFalse(self.queue.put([LARGE] * 200, TIME))
+        self.assertFalse(self.queue.put([LARGE] * 200, FORWARDING))
         self.assertTrue(self.queue.put([LARGE] * 32))
         self.assertFalse(self.queue.put([b"response"]))
 
     def test_overdue_writes_are_dropped_and_later_ones_are_sent(self):
-        self.queue.put([*[LARGE] * 40, b"revoke"], TIME)
-        self.queue.put([b"late" + LARGE], TIME._replace(now=102.0))
+        self.queue.put([*[LARGE] * 40, b"revoke"], FORWARDING)
+        self.queue.put([b"late" + LARGE], FORWARDING._replace(now=102.0))
         sizes = [len(frame) for frame in self.take_everything(104.0)]
         self.assertEqual([*[MIB] * 33, len(b"revoke"), MIB + len(b"late")], sizes)
 
     def test_taking_all_frames_frees_both_queues(self):
-        self.queue.put([b"write"], TIME)
+        self.queue.put([b"write"], FORWARDING)
         self.queue.put([b"response"])
         self.assertEqual([b"response", b"write"], self.queue.take_all())
-        self.assertEqual([], self.take_everything(TIME.now))
+        self.assertEqual([], self.take_everything(FORWARDING.now))
 
 
 class NativeForwardingTests(SynchronousTestCase):
@@ -121,6 +121,7 @@ class NativeForwardingTests(SynchronousTestCase):
         self.clock.advance(1.0)
         written_at_once, short_backlog = 1, outbox.SHORT_BACKLOG_BYTES_MAX // 150_000 + 1
         self.assertEqual([*range(written_at_once + short_backlog), 80], self.arrived_writes())
+        self.assertEqual(80 - written_at_once - short_backlog, self.follower.statistics()[TWO].sent_failures)
 
 
 class RaftHTTPForwardingTests(NativeForwardingTests):

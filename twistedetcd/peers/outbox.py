@@ -10,7 +10,7 @@ for a follower's responses behind 100 MB of writes could neither commit nor rema
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from math import inf
 from typing import NamedTuple
 
@@ -24,17 +24,20 @@ to be proposed, and 64 MiB to be applied."""
 SHORT_BACKLOG_BYTES_MAX = 32 << 20
 """A link of 50 Mbit/s sends this much within the default request timeout."""
 SMALL_WRITE_BYTES_MAX = 64 << 10
-"""Dropping a frame of this size would not relieve a link, and it may hold a lease revocation or an alarm."""
+"""Dropping a frame of this size would fail its clients without relieving the link."""
 
 
-class ForwardingTime(NamedTuple):
-    """When some writes were forwarded, and how long their clients wait for a response."""
+class Forwarding(NamedTuple):
+    """What a queue needs to know about a frame of forwarded writes."""
 
     now: float
     request_timeout_seconds: float
+    """How long the clients wait for a response."""
+    on_overdue: Callable[[], None]
+    """Called if the queue drops the frame at its `send_deadline`."""
 
 
-def send_deadline(frame_bytes: int, backlog_bytes: int, time: ForwardingTime) -> float:
+def send_deadline(frame_bytes: int, backlog_bytes: int, forwarded: Forwarding) -> float:
     """
     Return the time after which a queued frame of forwarded writes is dropped instead of being sent.
 
@@ -45,39 +48,41 @@ def send_deadline(frame_bytes: int, backlog_bytes: int, time: ForwardingTime) ->
     Args:
         frame_bytes: The size of the frame.
         backlog_bytes: The size of the forwarded writes that are queued ahead of it.
-        time: The present time and the request timeout.
+        forwarded: The present time and the request timeout.
     """
     if frame_bytes <= SMALL_WRITE_BYTES_MAX or backlog_bytes <= SHORT_BACKLOG_BYTES_MAX:
         return inf
-    return time.now + time.request_timeout_seconds / 2
+    return forwarded.now + forwarded.request_timeout_seconds / 2
 
 
 class _FrameQueue:
     """A bounded FIFO queue of frames with deadlines."""
 
     def __init__(self, bytes_max: int) -> None:
-        self.queued_bytes = 0
+        self._queued_bytes = 0
         self._bytes_max = bytes_max
-        self._frames: deque[tuple[bytes, float]] = deque()
+        self._frames: deque[tuple[bytes, float, Forwarding | None]] = deque()
 
-    def put(self, frame: bytes, deadline: float) -> bool:
-        if self.queued_bytes + len(frame) > self._bytes_max or len(self._frames) >= QUEUED_FRAMES_MAX:
+    def put(self, frame: bytes, forwarded: Forwarding | None) -> bool:
+        if self._queued_bytes + len(frame) > self._bytes_max or len(self._frames) >= QUEUED_FRAMES_MAX:
             return False
-        self._frames.append((frame, deadline))
-        self.queued_bytes += len(frame)
+        deadline = inf if forwarded is None else send_deadline(len(frame), self._queued_bytes, forwarded)
+        self._frames.append((frame, deadline, forwarded))
+        self._queued_bytes += len(frame)
         return True
 
     def take(self, now: float) -> bytes | None:
         while self._frames:
-            frame, deadline = self._frames.popleft()
-            self.queued_bytes -= len(frame)
-            if now <= deadline:
+            frame, deadline, forwarded = self._frames.popleft()
+            self._queued_bytes -= len(frame)
+            if forwarded is None or now <= deadline:
                 return frame
+            forwarded.on_overdue()
         return None
 
     def take_all(self) -> list[bytes]:
-        frames, self._frames, self.queued_bytes = self._frames, deque(), 0
-        return [frame for frame, _ in frames]
+        frames, self._frames, self._queued_bytes = self._frames, deque(), 0
+        return [frame for frame, _, _ in frames]
 
 
 class Outbox:
@@ -87,20 +92,16 @@ class Outbox:
         self._frames = _FrameQueue(QUEUED_BYTES_MAX)
         self._forwarded_writes = _FrameQueue(FORWARDED_BYTES_MAX)
 
-    def put(self, frames: Sequence[bytes], forwarded: ForwardingTime | None = None) -> bool:
+    def put(self, frames: Sequence[bytes], forwarded: Forwarding | None = None) -> bool:
         """
         Enqueue frames; return false if the queue filled up and the remaining frames were dropped.
 
         Args:
             frames: The frames, in order.
-            forwarded: Given if the frames hold forwarded writes.
+            forwarded: Given if the frames hold forwarded writes, which `take` drops after their deadline.
         """
-        if forwarded is None:
-            return all(self._frames.put(frame, inf) for frame in frames)
-        writes = self._forwarded_writes
-        return all(
-            writes.put(frame, send_deadline(len(frame), writes.queued_bytes, forwarded)) for frame in frames
-        )
+        queue = self._frames if forwarded is None else self._forwarded_writes
+        return all(queue.put(frame, forwarded) for frame in frames)
 
     def take(self, now: float) -> bytes | None:
         """Remove and return the next frame to send, if there is one.  Drop the overdue writes before it."""

@@ -44,6 +44,10 @@ class PeerTraffic:
         self._sent_bytes += sent_bytes
         self._send_failure_count += not succeeded
 
+    def record_send_failure(self) -> None:
+        """Count a message that was dropped after it had been queued."""
+        self._send_failure_count += 1
+
     def should_report_unreachable(self, now: float) -> bool:
         """Return whether the rate limit allows reporting the peer as unreachable; if so, count the report."""
         if now - self._unreachable_reported_at < UNREACHABLE_REPORT_INTERVAL_SECONDS:

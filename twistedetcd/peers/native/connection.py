@@ -26,7 +26,7 @@ from twistedetcd.peers.limits import (
 )
 from twistedetcd.peers.limits import PEER_READ_TIMEOUT_SECONDS as PEER_READ_TIMEOUT_SECONDS
 from twistedetcd.peers.native.frames import PROTOCOL_VERSION, FrameError, FrameKind, FrameParser, Hello, frame
-from twistedetcd.peers.outbox import ForwardingTime, Outbox
+from twistedetcd.peers.outbox import Forwarding, Outbox
 from twistedetcd.protocols.tcp import disable_nagle
 from twistedetcd.protocols.tls.verification import describe_tls_failure
 from twistedetcd.protocols.writing import can_write_now, set_socket_read_bytes, write_now
@@ -332,7 +332,7 @@ class PeerConnection(TwistedProtocol):
 
     # Sending.
 
-    def send(self, frames: Sequence[bytes], forwarded: ForwardingTime | None = None) -> bool:
+    def send(self, frames: Sequence[bytes], forwarded: Forwarding | None = None) -> bool:
         """
         Send frames in order; return false if a full queue or a closed connection dropped any.
 

@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from twistedetcd.peers.native.connection import PeerConnection
 from twistedetcd.peers.native.dialing import ReconnectingConnection
 from twistedetcd.peers.native.frames import Lane
-from twistedetcd.peers.outbox import ForwardingTime
+from twistedetcd.peers.outbox import Forwarding
 from twistedetcd.peers.traffic import PeerTraffic
 
 DUPLICATE_CONNECTION_THRESHOLD, DUPLICATE_CONNECTION_WINDOW_SECONDS = 10, 20.0
@@ -98,7 +98,7 @@ class Peer(PeerTraffic):
         lane: Lane,
         frames: Sequence[bytes],
         accepted: PeerConnection | None,
-        forwarded: ForwardingTime | None = None,
+        forwarded: Forwarding | None = None,
     ) -> bool:
         """
         Send frames to the peer; return false if any were dropped.

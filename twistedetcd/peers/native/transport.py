@@ -51,7 +51,7 @@ from twistedetcd.peers.native.frames import FrameError, FrameKind, Hello, Lane, 
 from twistedetcd.peers.native.peer import Peer
 from twistedetcd.peers.native.rpc import PeerRPC
 from twistedetcd.peers.native.snapshots import IncomingSnapshot, OutgoingSnapshot
-from twistedetcd.peers.outbox import ForwardingTime
+from twistedetcd.peers.outbox import Forwarding
 from twistedetcd.peers.port import PeerNetwork, PeerPortFactory
 from twistedetcd.protocols.log_limit import LogLimiter
 from twistedetcd.protocols.yielding import CPUYieldFunction, never_yield
@@ -244,8 +244,7 @@ class PeerTransport(ConnectionOwner):
             data = frame(FrameKind.MESSAGE, encode_message(message, fields))
             if message.type is MessageType.PROP:
                 # One at a time, because nothing can overtake what the connection has already written.
-                time = ForwardingTime(self._clock.seconds(), self._connection_limits.request_timeout_seconds)
-                self._send_frames(message.to, lane, [data], time)
+                self._send_forwarded_writes(message.to, data)
             else:
                 batches.setdefault((message.to, lane), []).append(data)
         for (member, lane), frames in batches.items():
@@ -253,8 +252,18 @@ class PeerTransport(ConnectionOwner):
         if acknowledges:
             self._yield_cpu()
 
+    def _send_forwarded_writes(self, leader: int, data: bytes) -> None:
+        def count_drop() -> None:
+            if (peer := self._peers_by_id.get(leader)) is not None:
+                peer.record_send_failure()
+
+        timeout_seconds = self._connection_limits.request_timeout_seconds
+        self._send_frames(
+            leader, Lane.BULK, [data], Forwarding(self._clock.seconds(), timeout_seconds, count_drop)
+        )
+
     def _send_frames(
-        self, member: int, lane: Lane, frames: Sequence[bytes], forwarded: ForwardingTime | None = None
+        self, member: int, lane: Lane, frames: Sequence[bytes], forwarded: Forwarding | None = None
     ) -> None:
         peer, accepted = self._peers_by_id.get(member), self._inbound_connections.get((member, lane))
         if peer is None:

@@ -14,7 +14,7 @@ from twisted.internet.protocol import Protocol, connectionDone
 from twisted.python.failure import Failure
 from zope.interface import implementer
 
-from twistedetcd.peers.outbox import ForwardingTime, Outbox
+from twistedetcd.peers.outbox import Forwarding, Outbox
 from twistedetcd.peers.rafthttp.headers import Headers
 from twistedetcd.protocols.tcp import disable_nagle
 from twistedetcd.protocols.tls.verification import describe_tls_failure
@@ -86,11 +86,11 @@ class HTTPConnection(Protocol):
         else:
             self.transport.abortConnection()
 
-    def send_body(self, data: bytes, forwarded: ForwardingTime | None = None) -> bool:
+    def send_body(self, data: bytes, forwarded: Forwarding | None = None) -> bool:
         """Send one chunk of a body; return false if a full queue or a closed connection dropped it."""
         return self.send(h11.Data(data), forwarded=forwarded)
 
-    def send(self, *events: h11.Event, forwarded: ForwardingTime | None = None) -> bool:
+    def send(self, *events: h11.Event, forwarded: Forwarding | None = None) -> bool:
         """
         Send h11 events; return false if a full queue or a closed connection dropped them.
 

@@ -28,7 +28,7 @@ from twistedetcd.peers.limits import (
     RECONNECT_DELAY_SECONDS_MAX,
     PeerConnectionLimits,
 )
-from twistedetcd.peers.outbox import ForwardingTime, Outbox
+from twistedetcd.peers.outbox import Forwarding, Outbox
 from twistedetcd.peers.rafthttp import codec, rpc
 from twistedetcd.peers.rafthttp.client import ClientConnection, PeerClient, PeerDialer, Request, Response
 from twistedetcd.peers.rafthttp.codec import StreamType
@@ -291,7 +291,7 @@ class Peer(PeerTraffic):
             self._log_unless_repeated(_log.warn, message, remote_peer_id=self._member_id_hex, error=reason)
 
     def send(
-        self, stream: StreamType, messages: Sequence[Message], forwarded: ForwardingTime | None = None
+        self, stream: StreamType, messages: Sequence[Message], forwarded: Forwarding | None = None
     ) -> None:
         """
         Send messages in order on a stream, or through the pipeline if the stream is missing.
@@ -320,7 +320,7 @@ class Peer(PeerTraffic):
             while data := queue.take(self._transport_context.clock.seconds()):
                 await self._post_message(data)
         except HTTPRequestError as error:
-            self.record_sent_bytes(0, False)
+            self.record_send_failure()
             self._report_dropped_messages()
             self._log_unreachable(url, str(error))
             drop_traceback(error)

@@ -20,7 +20,7 @@ from twistedetcd.interfaces import (
     PeerStatistics,
 )
 from twistedetcd.peers.limits import PeerConnectionLimits
-from twistedetcd.peers.outbox import ForwardingTime
+from twistedetcd.peers.outbox import Forwarding
 from twistedetcd.peers.port import PeerNetwork, PeerPortFactory
 from twistedetcd.peers.rafthttp.client import PeerDialer
 from twistedetcd.peers.rafthttp.codec import StreamType
@@ -209,8 +209,12 @@ class RaftHTTPTransport:
                 continue
             if message.type is MessageType.PROP:
                 # One at a time, because nothing can overtake what the connection has already written.
-                time = ForwardingTime(self._clock.seconds(), self._connection_limits.request_timeout_seconds)
-                self.peers[message.to].send(StreamType.MESSAGE, [message], time)
+                peer, timeout_seconds = (
+                    self.peers[message.to],
+                    self._connection_limits.request_timeout_seconds,
+                )
+                forwarded = Forwarding(self._clock.seconds(), timeout_seconds, peer.record_send_failure)
+                peer.send(StreamType.MESSAGE, [message], forwarded)
             else:
                 batches.setdefault((message.to, message.type is MessageType.APP), []).append(message)
         for (member, are_appends), batch in batches.items():
