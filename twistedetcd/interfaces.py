@@ -1448,10 +1448,10 @@ class IPeerTransport(Interface):
         Delivery is at most once.  Messages to one peer arrive in order within a connection, but heartbeats
         and votes are never queued behind appends.
 
-        Raft resends every lost message except ``MessageType.PROP``, which holds the writes that a follower
-        forwards: their clients time out.  A transport may therefore give those a longer queue, which the
-        other messages overtake.  They then keep their order only among themselves, and the transport may
-        drop those that would arrive too late for their clients.
+        Raft resends lost appends, but not the writes that a follower forwards in a ``MessageType.PROP``
+        message: their clients time out.  A transport may therefore give those messages a longer queue, which
+        the others overtake.  They then keep their order only among themselves, and the transport may drop
+        those that would arrive too late for their clients.
 
         A message to a peer that was never added is dropped unless that peer has contacted this member.  The
         exception exists because a joining member knows its peers only from their messages.

@@ -205,14 +205,11 @@ class RaftHTTPTransport:
         batches: dict[tuple[int, bool], list[Message]] = {}
         for message in messages:
             assert message.type is not MessageType.SNAP, "snapshots must use send_snapshot"
-            if message.to not in self.peers:
+            if (peer := self.peers.get(message.to)) is None:
                 continue
             if message.type is MessageType.PROP:
                 # One at a time, because nothing can overtake what the connection has already written.
-                peer, timeout_seconds = (
-                    self.peers[message.to],
-                    self._connection_limits.request_timeout_seconds,
-                )
+                timeout_seconds = self._connection_limits.request_timeout_seconds
                 forwarded = Forwarding(self._clock.seconds(), timeout_seconds, peer.record_send_failure)
                 peer.send(StreamType.MESSAGE, [message], forwarded)
             else:
