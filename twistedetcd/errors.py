@@ -477,7 +477,7 @@ class NoSpaceError(EtcdError):
     """
     The database has reached its quota.  Reads, deletes and compactions still work.
 
-    To recover, delete keys, compact, and then disarm the NOSPACE alarm.
+    To recover, delete keys, compact, defragment, and then disarm the NOSPACE alarm.
     """
 
     code = Code.RESOURCE_EXHAUSTED

@@ -8,6 +8,7 @@ import re
 import shutil
 import signal
 import subprocess
+import sys
 import textwrap
 from pathlib import Path
 
@@ -28,6 +29,24 @@ OMITTED = "...\n"
 _END = "--- that was all ---"
 Step = tuple[str, str]
 """A command and its output."""
+START_SMALL_MEMBER = [
+    (
+        "twistedetcd --quota-backend-bytes=4000000 --listen-peer-urls=http://127.0.0.1:2380"
+        " --initial-advertise-peer-urls=http://127.0.0.1:2380 --listen-client-urls=http://127.0.0.1:2379"
+        " --advertise-client-urls=http://127.0.0.1:2379 > member.log 2>&1 &",
+        "",
+    ),
+    ("export ETCDCTL_ENDPOINTS=127.0.0.1:2379", ""),
+    ("until etcdctl endpoint health; do sleep 0.2; done", OMITTED),
+]
+FILL_WITH_SCATTERED_KEYS = """
+import contextlib, sys
+from twistedetcd import errors, sync
+with sync.connect(sys.argv[1]) as client, contextlib.suppress(errors.NoSpaceError):
+    for number in range(10_000):
+        client.put(f"/needed/{number}" if number % 3 else f"/obsolete/{number}", bytes(1000))
+"""
+"""Every page of the store then holds keys that are needed, so a compaction frees none."""
 
 
 def section(path: Path, heading: str = "") -> str:
@@ -111,17 +130,23 @@ class ProcedureTests(SynchronousTestCase):
     def test_tools_page_aliases_etcd_to_twistedetcd(self) -> None:
         self.check(steps_of("tools.md"))
 
-    def test_json_api_and_nospace_recovery_commands_work_as_written(self) -> None:
-        start = (
-            "twistedetcd --quota-backend-bytes=4000000 --listen-peer-urls=http://127.0.0.1:2380"
-            " --initial-advertise-peer-urls=http://127.0.0.1:2380 --listen-client-urls=http://127.0.0.1:2379"
-            " --advertise-client-urls=http://127.0.0.1:2379 > member.log 2>&1 &"
-        )
+    @if_long
+    def test_nospace_recovery_frees_the_space_of_scattered_keys(self) -> None:
         self.check(
             [
-                (start, ""),
-                ("export ETCDCTL_ENDPOINTS=127.0.0.1:2379", ""),
-                ("until etcdctl endpoint health; do sleep 0.2; done", OMITTED),
+                *START_SMALL_MEMBER,
+                *quiet(f"{sys.executable} -c '{FILL_WITH_SCATTERED_KEYS}' 127.0.0.1:2379"),
+                ("until etcdctl alarm list | grep NOSPACE; do sleep 0.2; done", OMITTED),
+                *quiet("etcdctl del --prefix /obsolete/"),
+                *steps_of("emergencies.md", "The quota is full"),
+                ("printf %0500000d 0 | etcdctl put greeting", "OK\n"),
+            ]
+        )
+
+    def test_json_api_and_nospace_recovery_commands_work_as_written(self) -> None:
+        self.check(
+            [
+                *START_SMALL_MEMBER,
                 *steps_of("json-api.md"),
                 ("while printf %0500000d 0 | etcdctl put /obsolete/key; do :; done", OMITTED),
                 ("until etcdctl alarm list | grep NOSPACE; do sleep 0.2; done", OMITTED),

@@ -24,10 +24,10 @@ from twistedetcd.util.log_events import log_event
 ALARM_RETRY_SECONDS = 5.0  # delay before a blocked alarm request is retried
 QUOTA_WARNING_INTERVAL_SECONDS = 60.0  # minimum interval between a learner's warnings about its quota
 
-_RAISE_QUOTA_ADVICE = "restart it with a higher --quota-backend-bytes, or delete keys and compact"
+_RAISE_QUOTA_ADVICE = "restart it with a higher --quota-backend-bytes, or delete keys, compact and defragment"
 
 _RECOVERY_STEPS_BY_ALARM: dict[int, str] = {
-    NOSPACE: "delete keys that are not needed, compact, then run: etcdctl alarm disarm",
+    NOSPACE: "delete keys that are not needed, compact, defragment, then run: etcdctl alarm disarm",
     CORRUPT: "replace that member with a new one, then run: etcdctl alarm disarm",
 }
 _NO_HASH_MAJORITY_ADVICE = (

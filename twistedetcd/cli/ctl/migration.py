@@ -361,8 +361,7 @@ def migration_blockers(survey: ClusterMigrationReport, target: str) -> Iterator[
         if 0 < member.quota_bytes * _QUOTA_USED_FRACTION_MAX < member.used_bytes:
             yield (
                 f"{_describe_quota_usage(member)}, and as a voter can stop all writes with NOSPACE: "
-                "restart it with a "
-                "higher --quota-backend-bytes, or delete keys and compact"
+                "restart it with a higher --quota-backend-bytes, or delete keys, compact and defragment"
             )
     if survey.appliers and target != TWISTEDETCD_NAME:
         yield f"etcd cannot run the applier plugins {survey.appliers!r}: restart all members without them"
