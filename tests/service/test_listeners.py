@@ -26,6 +26,7 @@ from tests.service.support import (
     reactor,
 )
 from tests.unix_sockets import socket_path
+from twistedetcd.config import Config
 from twistedetcd.errors import (
     MemberError,
     StoppedError,
@@ -192,7 +193,7 @@ class ListenerTests(ServiceCase):
 
     @inlineCallbacks
     def test_stop_does_not_wait_for_an_idle_tls_client_to_close(self) -> Any:
-        self.patch(clientports, "request_timeout_seconds", lambda _: 1e6)  # the grace period for calls
+        self.patch(Config, "request_timeout_seconds", 1e6)  # the grace period for calls
         etcd = EtcdService(config_of(self.directory, "--auto-tls", scheme="https"), reactor)
         self.services.append(etcd)
         etcd.startService()
