@@ -12,6 +12,9 @@ from twisted.trial.unittest import SkipTest, SynchronousTestCase
 from tests.interop.servers import if_long
 from tests.manual import DOCS
 
+HANG_SECONDS = 3600
+"""Beside the other long tests, pydoctor gets a fraction of a core, and can take over ten minutes."""
+
 
 class SphinxTests(SynchronousTestCase):
     def test_sphinx_builds_the_manual_without_warnings(self) -> None:
@@ -22,7 +25,7 @@ class SphinxTests(SynchronousTestCase):
             [*command, "-c", DOCS / "_tools", DOCS, self.mktemp()],
             capture_output=True,
             text=True,
-            timeout=60,
+            timeout=HANG_SECONDS,
             check=False,
         )
         self.assertEqual((0, ""), (done.returncode, done.stderr))
@@ -36,6 +39,6 @@ class PydoctorTests(SynchronousTestCase):
         pages = os.path.abspath(self.mktemp())  # it runs in another directory
         command = [sys.executable, "-m", "pydoctor", "--html-output", pages, "twistedetcd"]
         done = subprocess.run(
-            command, cwd=DOCS.parent, capture_output=True, text=True, timeout=600, check=False
+            command, cwd=DOCS.parent, capture_output=True, text=True, timeout=HANG_SECONDS, check=False
         )
         self.assertEqual(0, done.returncode, done.stdout[-2000:])
