@@ -120,16 +120,20 @@ class ReopeningTests(AutoCase):
 
     async def test_client_that_is_first_used_during_the_outage_continues_too(self):
         [etcd] = await self.start_seeds(1)
-        self.reopen(etcd)
-        # One client for each stage: closing the old member, without a member, and starting the new one.
-        ready, clients = etcd.ready, {}
-        while not ready.called:
-            if etcd._opened not in clients:
-                clients[etcd._opened] = etcd.client_of(f"user{len(clients)}")
-            await deferLater(reactor, 0)
+        # A stage can begin and end between two polls, so reopen again if one was missed.
+        for attempt in range(10):
+            self.reopen(etcd)
+            # One client for each stage: closing the old member, without a member, and starting the new one.
+            ready, clients = etcd.ready, {}
+            while not ready.called:
+                if etcd._opened not in clients:
+                    clients[etcd._opened] = etcd.client_of(f"user{attempt}-{len(clients)}")
+                await deferLater(reactor, 0)
+            for client in clients.values():
+                await client.put("key", "value")
+            if len(clients) == 3:
+                break
         self.assertEqual(3, len(clients))
-        for client in clients.values():
-            await client.put("key", "value")
 
     async def test_stop_at_any_moment_leaves_nothing_open(self):
         [etcd] = await self.start_seeds(1)
