@@ -50,6 +50,28 @@ USE = dedent("""
     except errors.MemberError as error:
         assert "real threads" in str(error)
 """)
+CALL_AT_ONCE = dedent("""
+    from concurrent.futures import ThreadPoolExecutor
+
+    with ThreadPoolExecutor(20) as pool:
+        list(pool.map(lambda number: client.put(f"at-once/{number}", ""), range(200)))
+""")
+FORK_DURING_CALLS = dedent("""
+    import os, threading, time
+
+    # Each sleep lets the other greenlets take one step, so the forks interrupt each step of a call.
+    for steps in range(8):
+        caller = threading.Thread(target=client.get, args=["a"])
+        caller.start()
+        for _ in range(steps):
+            time.sleep(0)
+        if not (child := os.fork()):
+            time.sleep(0.02)
+            os._exit(0)
+        os.wait4(child, 0)  # this is not patched, so only the child's greenlets run
+        caller.join(20)  # after 30 s, an overdue timer would wake a stuck reactor
+        assert not caller.is_alive()
+""")
 
 
 class PatchedProcessTests(ServerMixin, SynchronousTestCase):
@@ -61,6 +83,20 @@ class PatchedProcessTests(ServerMixin, SynchronousTestCase):
 
     def test_client_works_and_forks_if_eventlet_patches_first(self):
         self.check(EVENTLET, IMPORT, CONNECT)
+
+    def test_eventlet_greenlets_may_call_at_the_same_time(self):
+        run_python(self, EVENTLET + IMPORT + CONNECT + CALL_AT_ONCE, self.etcd_server.url)
+
+    def test_call_finishes_if_another_eventlet_greenlet_forks_meanwhile(self):
+        run_python(self, EVENTLET + IMPORT + CONNECT + FORK_DURING_CALLS, self.etcd_server.url)
+
+    @if_long
+    def test_calls_may_overlap_with_each_other_and_with_forks_under_gevent(self):
+        run_python(self, GEVENT + IMPORT + CONNECT + CALL_AT_ONCE + FORK_DURING_CALLS, self.etcd_server.url)
+
+    @if_long
+    def test_eventlet_greenlets_may_share_a_client_that_is_older_than_the_patch(self):
+        self.check(OLD_THREADS, IMPORT, CONNECT, EVENTLET, CALL_AT_ONCE)
 
     @if_long
     def test_client_works_and_forks_if_gevent_patches_first(self):

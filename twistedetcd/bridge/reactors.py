@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import io
 import os
 import select
 import threading
@@ -10,10 +11,12 @@ from collections.abc import Callable, Sequence
 from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
+from twisted.internet.interfaces import IReadDescriptor
 from twisted.internet.posixbase import PosixReactorBase
 from twisted.internet.selectreactor import SelectReactor
 from twisted.logger import Logger
 from twisted.python.failure import Failure
+from zope.interface import implementer
 
 from twistedetcd.bridge.green import green_thread_library
 from twistedetcd.util.twisted_private import skip_io_thread_registration
@@ -28,6 +31,45 @@ _WAIT_SECONDS_MAX = 0.5
 """Under eventlet, a forked child shares its parent's epoll object, and can remove a socket from it."""
 
 
+@implementer(IReadDescriptor)
+class _WakeUpPipe:
+    """
+    A pipe that interrupts a reactor's wait, and never makes its reader or writer wait.
+
+    Twisted's own uses ``os.read`` and ``os.write``, which eventlet replaces with functions that first wait
+    in its hub, without a timeout.  The hub rejects a second greenlet that writes meanwhile.  A forked child
+    can also take the byte, or remove the pipe from the shared epoll object, so that the wait never ends.
+    ``FileIO`` is not patched, and returns ``None`` if the pipe is empty or full.
+    """
+
+    def __init__(self) -> None:
+        self._descriptors = os.pipe()
+        for descriptor in self._descriptors:
+            os.set_blocking(descriptor, False)
+        # A file that owned its descriptor would warn at exit about every client that is still open.
+        self._reader = io.FileIO(self._descriptors[0], "r", closefd=False)
+        self._writer = io.FileIO(self._descriptors[1], "w", closefd=False)
+
+    def fileno(self) -> int:
+        return self._reader.fileno()
+
+    def logPrefix(self) -> str:
+        return "-"
+
+    def wakeUp(self) -> None:
+        self._writer.write(b"x")
+
+    def doRead(self) -> None:
+        self._reader.read(io.DEFAULT_BUFFER_SIZE)
+
+    def connectionLost(self, reason: Failure) -> None:
+        """Stay open when the reactor stops, because another thread may be about to write."""
+
+    def close(self) -> None:
+        for descriptor in self._descriptors:
+            os.close(descriptor)
+
+
 class _IsolatedReactor(PosixReactorBase):
     """A reactor on the monotonic clock that leaves the process's global state alone."""
 
@@ -38,6 +80,11 @@ class _IsolatedReactor(PosixReactorBase):
         super().__init__()
         skip_io_thread_registration(self)
         self.pending_callback_batches: dict[tuple[Callable[..., None], object], list[Any]] = {}
+
+    def installWaker(self) -> None:
+        if self.waker is None:
+            self.waker = _WakeUpPipe()
+            self.addReader(self.waker)
 
     def runUntilCurrent(self) -> None:
         super().runUntilCurrent()

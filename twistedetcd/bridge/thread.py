@@ -45,7 +45,7 @@ class _Waker:
     @staticmethod
     def _close_pipe(reactor: Any) -> None:
         waker, reactor.waker = reactor.waker, None
-        waker.connectionLost(None)
+        waker.close()
 
 
 class ReactorThread:
