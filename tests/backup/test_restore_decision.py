@@ -247,13 +247,18 @@ class DecisionTests(SynchronousTestCase):
         text = explain_wait(replace(CONFIG, data_dir="/data", wal_dir="/wal"), situation, Reason.REPLACED)
         self.assertIn("move the data in /data and /wal aside", text)
 
-    def test_the_manual_has_the_same_rows(self):
+    def test_the_manual_has_the_same_rows_and_quotes_their_messages(self):
         rows = *restore_decision.ROWS_WITH_DATA, *restore_decision.ROWS_WITHOUT_DATA
-        documented = re.findall(
-            r"^\| .* \| (Start|Form|Restore|Wait)\b(?:: ([a-z ]+))?", MANUAL.read_text(), re.M
-        )
-        expected = [(action.name.title(), (reason or "").replace("_", " ")) for _, (action, reason) in rows]
-        self.assertEqual([(action, reason.strip()) for action, reason in documented], expected)
+        documented = re.findall(r"^\| [^|]* \| (Start|Form|Restore|Wait)\b([^|]*)", MANUAL.read_text(), re.M)
+        for (_, (action, reason)), (verb, rest) in zip(rows, documented, strict=True):
+            self.assertEqual(action.name.title(), verb)
+            if reason in (None, Reason.DAMAGED):  # The message about damage is the file's own error.
+                continue
+            quotes = re.findall("`(.+?)`", rest)
+            for situation, expected in TABLE.values():
+                if expected is reason:
+                    message = explain_wait(CONFIG, situation, reason)
+                    self.assertTrue(any(quote in message for quote in quotes), (quotes, message))
 
 
 def _case_test(situation, expected):
