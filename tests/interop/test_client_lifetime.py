@@ -158,17 +158,47 @@ class FinalizerTests(ServerMixin, SynchronousTestCase):
         self.assertRaises(errors.ClientClosedError, self.client.get, "a")
 
     def test_finalizer_that_interrupts_a_call_may_use_the_client(self):
-        waker = self.client._get_client_session().thread._waker
-        wake, revisions = waker.call_from_thread, []
+        private_reactor = self.client._get_client_session().thread.reactor
+        wake, revisions = private_reactor.callFromThread, []
 
-        def finalize_then_wake(function):
-            waker.call_from_thread = wake
-            revisions.append(self.client.put("a", "finalizer"))
-            wake(function)
+        def finalize_then_wake(*arguments):
+            if threading.current_thread() is threading.main_thread():  # the resolver's thread calls it too
+                private_reactor.callFromThread = wake
+                revisions.append(self.client.put("a", "finalizer"))
+            wake(*arguments)
 
-        waker.call_from_thread = finalize_then_wake
+        private_reactor.callFromThread = finalize_then_wake
         revisions.append(self.client.put("a", "caller"))
         self.assertEqual([2, 3], sorted(revisions))
+
+    def test_wake_up_pipe_stays_open_until_no_thread_can_write_to_it(self):
+        pipe = self.client._get_client_session().thread.reactor.waker  # as a thread in `wakeUp` holds it
+        link = f"/proc/self/fd/{pipe.fileno()}"
+        target = os.path.realpath(link)
+        self.client.close()
+        pipe.wakeUp()
+        self.assertEqual(target, os.path.realpath(link))
+        del pipe
+        gc.collect()
+        self.assertNotEqual(target, os.path.realpath(link))
+
+    def test_finalizer_in_a_forked_child_does_not_write_to_a_reused_descriptor(self):
+        program = """
+            import gc, os, sys, tempfile
+            from twistedetcd import sync
+
+            client = sync.connect(sys.argv[1])
+            watch = client.watch("a")
+            client.get("a")
+            if not (child := os.fork()):
+                os.closerange(3, 20)
+                files = [tempfile.TemporaryFile() for _ in range(3, 20)]
+                del watch
+                gc.collect()
+                os._exit(any(os.fstat(file.fileno()).st_size for file in files))
+            assert os.waitpid(child, 0)[1] == 0
+        """
+        run_python(self, program, self.etcd_server.url)
 
     def test_finalizers_at_exit_do_not_hang(self):
         program = """

@@ -7,6 +7,7 @@ import os
 import select
 import threading
 import time
+import weakref
 from collections.abc import Callable, Sequence
 from importlib import import_module
 from typing import TYPE_CHECKING, Any
@@ -43,12 +44,15 @@ class _WakeUpPipe:
     """
 
     def __init__(self) -> None:
-        self._descriptors = os.pipe()
-        for descriptor in self._descriptors:
+        self._owner_pid = os.getpid()
+        read_end, write_end = os.pipe()
+        for descriptor in read_end, write_end:
             os.set_blocking(descriptor, False)
-        # A file that owned its descriptor would warn at exit about every client that is still open.
-        self._reader = io.FileIO(self._descriptors[0], "r", closefd=False)
-        self._writer = io.FileIO(self._descriptors[1], "w", closefd=False)
+            # The last reference closes the pipe, so no thread can write to a number that has been reused.
+            weakref.finalize(self, os.close, descriptor).atexit = False
+        # A file that owned its descriptor would close it with a ResourceWarning.
+        self._reader = io.FileIO(read_end, "r", closefd=False)
+        self._writer = io.FileIO(write_end, "w", closefd=False)
 
     def fileno(self) -> int:
         return self._reader.fileno()
@@ -57,17 +61,14 @@ class _WakeUpPipe:
         return "-"
 
     def wakeUp(self) -> None:
-        self._writer.write(b"x")
+        if os.getpid() == self._owner_pid:  # a forked child may have reused the descriptor's number
+            self._writer.write(b"x")
 
     def doRead(self) -> None:
         self._reader.read(io.DEFAULT_BUFFER_SIZE)
 
     def connectionLost(self, reason: Failure) -> None:
         """Stay open when the reactor stops, because another thread may be about to write."""
-
-    def close(self) -> None:
-        for descriptor in self._descriptors:
-            os.close(descriptor)
 
 
 class _IsolatedReactor(PosixReactorBase):
@@ -85,6 +86,10 @@ class _IsolatedReactor(PosixReactorBase):
         if self.waker is None:
             self.waker = _WakeUpPipe()
             self.addReader(self.waker)
+
+    def wakeUp(self) -> None:
+        if (waker := self.waker) is not None:  # read once, because the reactor's thread drops it at the end
+            waker.wakeUp()
 
     def runUntilCurrent(self) -> None:
         super().runUntilCurrent()

@@ -6,7 +6,6 @@ import os
 import sys
 import threading  # not its names, which gevent and eventlet may replace later
 import time
-import weakref
 from collections import deque
 from collections.abc import Awaitable, Callable
 from concurrent.futures import Future
@@ -33,19 +32,6 @@ ResultT = TypeVar("ResultT")
 USED_AFTER_FORK_MESSAGE = "this object belongs to the parent process: create a new one after the fork"
 USED_AT_EXIT_MESSAGE = "the interpreter is exiting and has stopped the client's thread: use atexit instead"
 CANNOT_WAIT_MESSAGE = "a finalizer or log handler cannot wait for etcd in one of twistedetcd's own threads"
-
-
-class _Waker:
-    """Wakes a reactor.  Its pipe is closed with the last reference, so never while a thread writes to it."""
-
-    def __init__(self, reactor: Any) -> None:
-        self.call_from_thread = reactor.callFromThread
-        weakref.finalize(self, self._close_pipe, reactor).atexit = False
-
-    @staticmethod
-    def _close_pipe(reactor: Any) -> None:
-        waker, reactor.waker = reactor.waker, None
-        waker.close()
 
 
 class ReactorThread:
@@ -78,7 +64,7 @@ class ReactorThread:
         self.finished.set_running_or_notify_cancel()  # a waiter that is cancelled must not cancel it
         self._owner_pid = os.getpid()
         self._submitted_calls: deque[Callable[[], object]] = deque()
-        self._waker: _Waker | None = _Waker(self.reactor)  # None once the reactor has stopped
+        self._has_reactor_stopped = False
         self._run_count = 0
         self._run_count_at_wakeup = -1
         self._is_stopping = False
@@ -119,7 +105,7 @@ class ReactorThread:
         if self.is_in_forked_child or sys.is_finalizing():
             return False
         self._submitted_calls.append(function)
-        if (waker := self._waker) is None:
+        if self._has_reactor_stopped:
             try:
                 self._submitted_calls.remove(function)
             except ValueError:  # the thread's last run took it
@@ -127,7 +113,7 @@ class ReactorThread:
             return False
         # One wake-up serves all that is submitted before the next run.  It is recorded only once it is sent.
         if (run_count := self._run_count) != self._run_count_at_wakeup:
-            waker.call_from_thread(self._run_submitted_calls)
+            self.reactor.callFromThread(self._run_submitted_calls)
             self._run_count_at_wakeup = run_count
         return True
 
@@ -177,7 +163,8 @@ class ReactorThread:
     def _run_reactor(self) -> None:
         self.reactor.thread_id = current_thread_id()
         self.reactor.run(installSignalHandlers=False)
-        self._waker = None
+        self._has_reactor_stopped = True
+        self.reactor.waker = None  # closes its pipe
         self._run_submitted_calls()
         for job in list(self.running_jobs):
             job.finish(Failure(ClientClosedError()))
