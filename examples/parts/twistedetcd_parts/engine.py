@@ -17,12 +17,17 @@ from twistedetcd.interfaces import Batch, IBackend, IBackendFactory, IReadTransa
 CACHE_KIB = 64 * 1024
 LOG_BYTES = 16 << 20
 """The size above which SQLite's own WAL is truncated, once no reader needs it."""
+BUSY_SECONDS = 60
+"""
+How long a connection waits for another's lock.  Even a reader takes the write lock at times, such as to
+truncate the WAL.  That includes an fsync, and an error stops the member, so this allows for a slow disk.
+"""
 _FILE = "store.sqlite"
 
 
-def connect(path: str) -> sqlite3.Connection:
+def connect(path: str, busy_seconds: float = 0) -> sqlite3.Connection:
     """Open a database without implicit transactions, for use by one thread at a time."""
-    return sqlite3.connect(path, timeout=0, isolation_level=None, check_same_thread=False)
+    return sqlite3.connect(path, timeout=busy_seconds, isolation_level=None, check_same_thread=False)
 
 
 @implementer(IReadTransaction)
@@ -31,7 +36,7 @@ class SQLiteView:
 
     def __init__(self, backend: SQLiteBackend) -> None:
         self._backend = backend
-        self._connection = connect(backend.path)
+        self._connection = connect(backend.path, BUSY_SECONDS)
         self._begin()
 
     def _begin(self) -> None:
@@ -100,6 +105,7 @@ class SQLiteBackend:
             )
             # A killed process may have left unsynced data.  The checkpoint rewrites and syncs it.
             self._writer.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchall()
+            self._writer.execute(f"PRAGMA busy_timeout = {BUSY_SECONDS * 1000}").fetchall()
             self._measure()
         except sqlite3.Error as error:
             self.close()
@@ -151,11 +157,15 @@ class SQLiteBackend:
             connection: A connection with no open transaction.
         """
         if os.path.getsize(f"{self.path}-wal") > LOG_BYTES:
+            # With a timeout, the checkpoint would block the reactor until all other readers have finished.
+            connection.execute("PRAGMA busy_timeout = 0").fetchall()
             try:
                 connection.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchall()
             except sqlite3.OperationalError as error:
                 if error.sqlite_errorcode != sqlite3.SQLITE_BUSY:
                     raise self.failed(error) from error
+            finally:
+                connection.execute(f"PRAGMA busy_timeout = {BUSY_SECONDS * 1000}").fetchall()
 
     def size_bytes(self) -> int:
         return self._size

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import threading
 
 from twisted.internet.defer import execute
 from twisted.trial.unittest import SynchronousTestCase
@@ -35,6 +36,15 @@ class EngineTests(BackendKit, SynchronousTestCase):
             self.write(**{f"k{number % 7}": "x" * 10_000})
             view.renew()
         self.assertLess(os.path.getsize(os.path.join(self.directory, "store.sqlite-wal")), 300_000)
+
+    def test_write_waits_for_a_lock_that_another_connection_holds_briefly(self) -> None:
+        other = engine.connect(os.path.join(self.directory, "store.sqlite"))
+        other.execute("BEGIN IMMEDIATE")
+        release = threading.Timer(0.2, other.close)  # SQLite waits on the real clock
+        release.start()
+        self.addCleanup(release.join)
+        self.backend.write({b"bucket": {b"key": b"value"}})
+        self.assertEqual(b"value", self.view().get(b"bucket", b"key"))
 
 
 class LogTests(WALKit, SynchronousTestCase):
