@@ -12,7 +12,7 @@ from pathlib import Path
 from twisted.trial.unittest import TestCase
 
 from tests.interop.servers import if_long
-from tests.interop.test_upgrade import FIFTH_RELEASE, FOURTH_RELEASE, ROOT, SIXTH_RELEASE, unpack_release
+from tests.interop.test_upgrade import FIFTH_RELEASE, FOURTH_RELEASE, RELEASES, ROOT, unpack_release
 from twistedetcd import aio, prefix
 from twistedetcd.testing.server import ServerMixin
 
@@ -76,7 +76,7 @@ class MixedWorkerTests(ServerMixin, TestCase):
     @if_long
     def test_no_job_is_lost_or_finished_twice_and_no_limit_is_exceeded(self):
         client, sources = self.etcd_server.client, {"new": Path(ROOT).resolve()}
-        for release in (FOURTH_RELEASE, FIFTH_RELEASE, SIXTH_RELEASE):
+        for release in RELEASES[RELEASES.index(FOURTH_RELEASE) :]:
             sources[release] = unpack_release(Path(self.mktemp()).resolve(), release)
         workers = [self.start_worker(*item) for item in sources.items()]
         self.wait_for_keys("ready/", len(workers))

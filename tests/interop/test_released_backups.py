@@ -8,6 +8,7 @@ from pathlib import Path
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.backup.case import ranges, utl
+from tests.backup.keys import generate_key
 from tests.interop.servers import if_long, our_server, wait_until
 from tests.interop.test_auto_cluster import AUTO, HEALING_SECONDS_MAX
 from tests.interop.test_auto_operations import AutoCase
@@ -19,6 +20,7 @@ from tests.interop.test_upgrade import (
     RELEASES,
     ROOT,
     RUN,
+    SEVENTH_RELEASE,
     SIXTH_RELEASE,
     UpgradeCase,
     unpack_release,
@@ -59,6 +61,25 @@ class SingleMemberTests(SynchronousTestCase):
             [first] = call(new, "KV/Range", pb.RangeRequest(key=b"key", revision=first_revision)).kvs
             self.assertEqual(b"first", first.value)
             new.stop()
+
+    def test_encrypted_backup_of_0_6_0_is_restored(self):
+        target = Path(self.mktemp()).absolute()
+        target.mkdir()
+        flags = [
+            f"--backup-to={target}",
+            "--restore-if-empty",
+            f"--backup-key-file={generate_key(self).path}",
+        ]
+        server = self.make_server(unpack_release(Path(self.mktemp()).absolute(), SEVENTH_RELEASE))
+        server.start(*flags)
+        wait_until(lambda: any(target.rglob("log-*-s*")), "a snapshot")
+        put(server, b"old release")
+        _, *state = served_state(server)
+        server.stop()
+        shutil.rmtree(server.data)
+        (server.directory / LINK).unlink()
+        (server.directory / LINK).symlink_to(ROOT)
+        self.assertEqual(state, list(served_state(server.start(*flags))[1:]))
 
     def test_member_rolled_back_to_0_4_0_continues_the_backup_and_restores_itself(self):
         target = Path(self.mktemp()).absolute()

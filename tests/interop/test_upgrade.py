@@ -40,8 +40,16 @@ from twistedetcd.pb.rpc_pb2 import (
 )
 
 FIRST_RELEASE, SECOND_RELEASE, THIRD_RELEASE, FOURTH_RELEASE = "afc3bad", "aa6e551", "fc8cc14", "b5affc40"
-FIFTH_RELEASE, SIXTH_RELEASE = "819faa84", "c8acc0ad"
-RELEASES = (FIRST_RELEASE, SECOND_RELEASE, THIRD_RELEASE, FOURTH_RELEASE, FIFTH_RELEASE, SIXTH_RELEASE)
+FIFTH_RELEASE, SIXTH_RELEASE, SEVENTH_RELEASE = "819faa84", "c8acc0ad", "b249bb13"
+RELEASES = (
+    FIRST_RELEASE,
+    SECOND_RELEASE,
+    THIRD_RELEASE,
+    FOURTH_RELEASE,
+    FIFTH_RELEASE,
+    SIXTH_RELEASE,
+    SEVENTH_RELEASE,
+)
 NO_SPACE = NoSpaceError.message
 AUTH = "/etcdserverpb.Auth/"
 ALARM = "/etcdserverpb.Maintenance/Alarm"
@@ -381,3 +389,9 @@ class SixthReleaseTests(RollbackMixin, UpgradeCase):
     """Upgrades from 0.5.0."""
 
     release = SIXTH_RELEASE
+
+
+class SeventhReleaseTests(RollbackMixin, UpgradeCase):
+    """Upgrades from 0.6.0."""
+
+    release = SEVENTH_RELEASE
