@@ -449,11 +449,21 @@ SCRIPTS: Mapping[str, str] = {
     """,
 }
 SCRIPTS_MIN = 40
+ETCD_RESPONSE_REVISIONS_MAX = 1000
 
 
 def by_watch(responses: list[Any]) -> list[Any]:
     """Sort responses by watch ID: etcd notifies the watchers of one revision in any order."""
     return sorted(responses, key=lambda one: one.watch_id if isinstance(one, WatchResponse) else 0)
+
+
+def end_partial_backlogs_at_their_last_event(responses: list[Any]) -> None:
+    """Allow one difference: etcd labels a full part of a backlog with the store's revision, and we do not."""
+    for response in responses:
+        if isinstance(response, WatchResponse):
+            revisions = {event.kv.mod_revision for event in response.events}
+            if len(revisions) == ETCD_RESPONSE_REVISIONS_MAX:
+                response.header.revision = max(revisions)
 
 
 class WatchDifferentialTests(SynchronousTestCase):
@@ -471,4 +481,5 @@ class WatchDifferentialTests(SynchronousTestCase):
             expected, found = (one.result() for one in running)
             self.assertEqual(len(expected), len(found), name)
             for position, (their, our) in enumerate(zip(expected, found, strict=True)):
+                end_partial_backlogs_at_their_last_event(their)
                 self.assertEqual(by_watch(their), by_watch(our), f"{name}, the responses number {position}")

@@ -270,6 +270,7 @@ class Simulation:
                 self.check_records(client, event)
                 at += 1
             expect(batch.revision >= before, "a batch is older than its events")
+            before = batch.revision  # clients resume after it, so no later batch may reach back to it
             reached.append(at)
         for revision, count in client.bookmarks:
             received = reached[min(count, len(reached) - 1)]

@@ -43,7 +43,9 @@ class Batch:
     Events delivered to a watch together: one revision, or several while it catches up.
 
     Attributes:
-        revision: The store revision when the batch was built; no event is newer.
+        revision: With this batch, the watch has all its events up to this revision, and none above.  It goes
+            into the response header, after which many clients resume, so it must not be the store's revision
+            while part of a backlog is still to come.
         events: Encoded ``mvccpb.Event`` messages, in the order of the changes.
         bytes: The total size of the events.
     """

@@ -485,10 +485,8 @@ class Watches:
                         continue
                     batch = batches.get(position)
                     if batch is None:
-                        batch = batches[position] = Batch(
-                            self.revision, events[position:] if position else events
-                        )
-                    self._deliver_or_mark_watches_slow(group, receiver, watches, batch, reached)
+                        batch = batches[position] = Batch(reached, events[position:] if position else events)
+                    self._deliver_or_mark_watches_slow(group, receiver, watches, batch)
                     sent += len(watches) + DELIVERIES_PER_RECEIVER_CALL
                     size += batch.bytes * len(watches)
                 if sent >= EVENT_DELIVERIES_PER_SLICE or size >= DELIVERY_BYTES_PER_SLICE:
@@ -496,7 +494,7 @@ class Watches:
                     yield
 
     def _deliver_or_mark_watches_slow(
-        self, group: WatchGroup, receiver: Any, watches: list[Watch], batch: Batch, reached: int
+        self, group: WatchGroup, receiver: Any, watches: list[Watch], batch: Batch
     ) -> None:
         """Deliver past events to a receiver; if its buffer is full, mark its watches as slow."""
         watches = [watch for watch in watches if watch.place is group]
@@ -504,8 +502,8 @@ class Watches:
             self._mark_watch_slow(watch)
         sent = [watch for watch in watches if watch.place is group]
         for watch in sent:
-            watch.since = reached + 1
-        if reached < self.revision and not receiver.ready:
+            watch.since = batch.revision + 1
+        if batch.revision < self.revision and not receiver.ready:
             for watch in sent:
                 self._mark_watch_slow(watch)
 

@@ -13,6 +13,8 @@ from twistedetcd.api.rpc import watch as module
 from twistedetcd.api.rpc.watch import WatchOptions
 from twistedetcd.apply import request as kinds
 from twistedetcd.errors import Code, StoppedError
+from twistedetcd.mvcc import catchup
+from twistedetcd.mvcc import watch as mvcc_watch
 from twistedetcd.pb import rpc_pb2
 from twistedetcd.pb.kv_pb2 import Event
 from twistedetcd.pb.rpc_pb2 import (
@@ -268,6 +270,42 @@ class EventTests(WatchCase):
         self.put(b"a", bytes(5000))
         [response] = self.watcher.received()
         self.assertFalse(response.fragment)
+
+
+class HeaderTests(WatchCase):
+    """A client can resume after the revision in the header of its last events."""
+
+    def headers_and_revisions(self, watch_id: int, responses: list[Any]) -> list[tuple[int, list[int]]]:
+        return [
+            (response.header.revision, [event.kv.mod_revision for event in response.events])
+            for response in responses
+            if response.watch_id == watch_id
+        ]
+
+    def test_each_part_of_a_backlog_names_the_revision_that_it_completes(self) -> None:
+        self.patch(mvcc_watch, "CATCH_UP_REVISIONS_MAX", 3)
+        self.txn(put(b"a"), put(b"a1"))
+        self.put(b"a")
+        self.put(b"other")
+        self.delete(b"a")
+        self.put(b"a")
+        self.put(b"other")
+        self.watcher.create(range_end=b"b", start_revision=2)
+        self.watcher.create(range_end=b"b", start_revision=3)
+        self.watcher.create(range_end=b"b", start_revision=2, filters=[WatchCreateRequest.NOPUT])
+        received = self.watcher.received()
+        self.assertEqual([(7, []), (4, [2, 2, 3]), (7, [5, 6])], self.headers_and_revisions(0, received))
+        self.assertEqual([(7, []), (4, [3]), (7, [5, 6])], self.headers_and_revisions(1, received))
+        self.assertEqual([(7, []), (7, [5])], self.headers_and_revisions(2, received))
+
+    def test_fragments_of_a_backlog_carry_the_header_of_their_whole_response(self) -> None:
+        self.patch(catchup, "CATCH_UP_BATCH_BYTES_MAX", 1500)
+        for _ in range(4):
+            self.put(b"a", bytes(600))
+        self.watcher.create(start_revision=2, fragment=True)
+        received = self.watcher.received()[1:]
+        self.assertEqual([True, False, True, False], [response.fragment for response in received])
+        self.assertEqual([(3, [2]), (3, [3]), (5, [4]), (5, [5])], self.headers_and_revisions(0, received))
 
 
 class CancelTests(WatchCase):
