@@ -17,7 +17,8 @@ from tests.interop.servers import if_long
 from tests.simulation.detection import until_detected
 from tests.simulation.test_machine import ClusterScenario
 from twistedetcd.api.rpc import kv
-from twistedetcd.api.rpc.watch import WatchStream
+from twistedetcd.api.rpc.watch import WatchAPI, WatchStream
+from twistedetcd.api.rpc.watchbytes import EncodedEvents
 from twistedetcd.apply import irregular, request, responses, store, txn
 from twistedetcd.auth.store import AuthStore
 from twistedetcd.interfaces import Work
@@ -87,6 +88,9 @@ CAUGHT: Mapping[str, Caught] = {
         (Rule.LEASE_REVOKED,), ("slow-wal",), (2, 1, 3, 4)
     ),
     "detects_resumed_watch_skipping_a_revision": Caught((Rule.RELIABLE,), ("kill",), (1, 2, 3), seconds=10.0),
+    "detects_watch_header_ahead_of_its_events": Caught(
+        (Rule.RESUMABLE_BY_HEADER,), ("kill",), (3, 6, 7, 10), seconds=10.0
+    ),
     "detects_linearizable_read_served_from_local_state": Caught(
         (Rule.FRESH, Rule.MONOTONIC), ("network",), (1, 2, 3)
     ),
@@ -276,6 +280,14 @@ class MutationTests(SynchronousTestCase):
             create(stream, request)
 
         self.patch(WatchStream, "_create_watch", late)
+        self.assert_caught()
+
+    def test_detects_watch_header_ahead_of_its_events(self) -> None:
+        self.patch(
+            WatchAPI,
+            "encode_event_batch",
+            lambda api, batch: EncodedEvents(api.header(api.member.watches.revision), batch),
+        )
         self.assert_caught()
 
     def test_detects_linearizable_read_served_from_local_state(self) -> None:

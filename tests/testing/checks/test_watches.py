@@ -5,8 +5,17 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Any
 
-from tests.testing.checks.mutations import Case, MutationCase, copy_of, first, replace_record, world
-from twistedetcd.pb.rpc_pb2 import ResponseHeader, WatchResponse
+from tests.testing.checks.mutations import (
+    Case,
+    MutationCase,
+    at_revision,
+    copy_of,
+    first,
+    put_event,
+    replace_record,
+    world,
+)
+from twistedetcd.pb.rpc_pb2 import ResponseHeader, WatchCreateRequest, WatchResponse
 from twistedetcd.testing.checks import History, Rule, Watch, check
 from twistedetcd.testing.checks.history import is_progress_notification
 
@@ -229,6 +238,30 @@ class WatchTests(MutationCase):
             return watch and with_received(case, watch, received)
 
         self.assertCaught(Rule.BOOKMARKABLE, mutate)
+
+    def test_header_ahead_of_events_is_detected_only_if_the_client_resumes_by_it(self) -> None:
+
+        def mutate(case: Case, resumes_by_header: bool = True) -> Case | None:
+            watch, received, positions = self.received(case)
+            if watch is None:
+                return None
+            (at, response), (_, following) = received[positions[0]], received[positions[1]]
+            received[positions[0]] = at, at_revision(response, following.events[0].kv.mod_revision)
+            changed = replace(watch, received=received, resumes_by_header=resumes_by_header)
+            return case._replace(watches=[changed])
+
+        self.assertCaught(Rule.RESUMABLE_BY_HEADER, mutate)
+        like_etcd = mutate(Case.of(world(0)), resumes_by_header=False)
+        assert like_etcd is not None
+        self.assertNotIn(Rule.RESUMABLE_BY_HEADER, {violation.rule for violation in like_etcd.check()})
+
+    def test_watch_resumes_after_its_last_event_or_the_header_of_its_last_whole_response(self) -> None:
+        whole = WatchResponse(header=ResponseHeader(revision=7), events=[put_event(b"a", b"", 5)])
+        part = WatchResponse(
+            header=ResponseHeader(revision=9), events=[put_event(b"a", b"", 8)], fragment=True
+        )
+        watch = Watch("w", WatchCreateRequest(start_revision=2), 0, [(1, whole), (2, part)])
+        self.assertEqual((6, 8), (watch.next_revision, replace(watch, resumes_by_header=True).next_revision))
 
     def test_watch_resumed_one_revision_off_is_detected(self) -> None:
 

@@ -95,6 +95,8 @@ class Watch:
             for every watch on the stream.
         ended_at: When the client stopped listening or its stream broke; ``None`` if it listens to the end.
         continues: The watch that this one resumes after a broken stream or a compaction.
+        resumes_by_header: Whether the client resumes after the revision in the header of its last events,
+            instead of after the last event.  etcd makes that safe only for a backlog of 1,000 revisions.
     """
 
     client: str
@@ -103,6 +105,7 @@ class Watch:
     received: Sequence[tuple[float, WatchResponse]]
     ended_at: float | None = None
     continues: Watch | None = None
+    resumes_by_header: bool = False
 
     @property
     def start_revision(self) -> int:
@@ -120,7 +123,8 @@ class Watch:
             if response.compact_revision:
                 return response.compact_revision
             if response.events and not response.fragment:
-                following = max(following, response.events[-1].kv.mod_revision + 1)
+                last = response.events[-1].kv.mod_revision
+                following = max(following, (response.header.revision if self.resumes_by_header else last) + 1)
             elif is_progress_notification(response):
                 following = max(following, response.header.revision + 1)
         return following

@@ -28,6 +28,7 @@ class Rule(Enum):
     ATOMIC = "the events of one revision are delivered together"
     RESUMABLE = "a resumed watch starts immediately after the last revision delivered"
     BOOKMARKABLE = "a progress notification means that all events up to its revision were delivered"
+    RESUMABLE_BY_HEADER = "a response with events means that all events up to its revision were delivered"
     TRUE_EVENTS = "every event matches a committed change and the watch request"
     CREATED_FIRST = "a watch's first response confirms its creation"
     ENDED = "a watch receives nothing after it is cancelled or compacted"

@@ -164,14 +164,18 @@ class _WatchChecker:
             return self._new_violation(Rule.NOT_AHEAD, text)
         self._was_last_response_complete = not response.fragment
         next_expected = self._next_expected_event()
-        if (
-            self._was_last_response_complete
-            and next_expected is not None
-            and next_expected.revision == self._last_revision
-        ):
+        if response.fragment or next_expected is None:
+            return None
+        if next_expected.revision == self._last_revision:
             return self._new_violation(
                 Rule.ATOMIC, f"{_describe_event(next_expected.event)} was not delivered with its revision"
             )
+        if self._watch.resumes_by_header and next_expected.revision <= response.header.revision:
+            text = (
+                f"header revision {response.header.revision} "
+                f"arrived before {_describe_event(next_expected.event)}"
+            )
+            return self._new_violation(Rule.RESUMABLE_BY_HEADER, text)
         return None
 
     def _check_delivered_event(self, event: Event) -> Violation | None:

@@ -8,6 +8,7 @@ from random import Random
 from types import ModuleType
 from unittest.mock import patch
 
+from twistedetcd.mvcc import catchup
 from twistedetcd.server import apply_loop
 from twistedetcd.server.consensus import log_holds
 from twistedetcd.server.consensus.catch_up_log import CatchUpLimits
@@ -23,6 +24,7 @@ CONSTANT_CHOICES: Mapping[tuple[ModuleType, str], Sequence[float]] = {
     (record_stream, "CHUNK_BYTES"): (500, 4000),
     (snapshot_sinks, "STREAM_PART_BYTES"): (300, 6000),
     (store_copy, "COPY_BATCH_BYTES_MAX"): (300, 4000),
+    (catchup, "CATCH_UP_BATCH_BYTES_MAX"): (100, 1000),
 }
 """Candidate values of the constants that no member can configure; each seed picks one value for each."""
 

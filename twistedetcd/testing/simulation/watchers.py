@@ -33,6 +33,8 @@ class WatchClient:
     """
     A simulated client that watches keys, with one Watch stream open at a time.
 
+    Like many etcd clients, it resumes after the revision in the header of its last events.
+
     Args:
         caller: Sends and records the requests.
         machines: The machines to send requests to.
@@ -169,6 +171,7 @@ class WatchStream:
             self._timestamped_responses,
             ended_at,
             self._previous_watch,
+            resumes_by_header=True,
         )
         if self._timestamped_responses or ended_at is None:
             caller.record.watches.append(watch)
