@@ -567,7 +567,9 @@ class EtcdService(MultiService):
 
 
 def _is_held(opened: OpenMember) -> bool:
-    """Return whether a restored or recovered member must not serve yet, because it may have a rival."""
+    """Return whether a member must not serve yet, because it awaits its applier or may have a rival."""
+    if opened.assembly.member.clustering.applier_activation.not_ready_reason():
+        return True
     auto_membership = opened.assembly.auto_membership
     return auto_membership is not None and auto_membership.status().state == State.HELD
 

@@ -184,6 +184,7 @@ class EtcdServer:
         self._deadline_sweep_timer = Timer(clock)
         self._readiness = Readiness(clock, self._not_ready_reason)
         self.node.on_leader_change.append(lambda lead: self._readiness.check())
+        self.clustering.applier_activation.on_wait_expired.append(self._readiness.check)
         self.node.on_become_leader.append(self.corruption_checker.start_as_leader)
         self.node.on_become_follower += [self.leases.become_follower, self.corruption_checker.stop]
         after_apply = PostApplySteps(
@@ -228,9 +229,14 @@ class EtcdServer:
         if self.intake.error_after_close is None:
             for task in self._background_controllers.periodic_tasks:
                 task.start()
-        # The first write has a time only if a sample precedes it.
-        ready = self._readiness.wait().addCallback(lambda _: self.revision_sampler.sample())
-        return ready.addCallback(lambda _: self.clustering.log_attributes_published())
+        return self._readiness.wait().addCallback(lambda _: self._on_ready())
+
+    def _on_ready(self) -> None:
+        self.revision_sampler.sample()  # The first write has a time only if a sample precedes it.
+        self.clustering.log_attributes_published()
+        self.clustering.applier_activation.on_serving()
+        if self.clustering.applier_activation.is_inactive:
+            self.warnings.poll()  # The warning must precede the first write that bypasses the applier.
 
     def stop(self) -> Deferred[None]:
         """
@@ -432,7 +438,7 @@ class EtcdServer:
                 f"and none of its leader's term {raft.term}; if this persists and no snapshot is being "
                 "received or installed, its WAL does not match the other members'"
             )
-        return self.clustering.not_ready_reason()
+        return self.clustering.not_ready_reason() or self.clustering.applier_activation.not_ready_reason()
 
 
 def _raise_stopped_error(failure: Failure) -> None:

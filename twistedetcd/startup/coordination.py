@@ -29,6 +29,7 @@ from twistedetcd.server.consensus.log_trimmer import EXPLICIT_ENTRIES_BYTES_MAX,
 from twistedetcd.server.consensus.proposal_check import validate_forwarded_proposal
 from twistedetcd.server.consensus.proposals import Proposal, Proposals
 from twistedetcd.server.consensus.raftnode import RaftNode
+from twistedetcd.server.coordination.applier_activation import ApplierActivation
 from twistedetcd.server.coordination.applier_negotiation import ApplierNegotiation
 from twistedetcd.server.coordination.capabilities import Capabilities, SavedCapabilities
 from twistedetcd.server.coordination.clustering import Clustering, CoordinationComponents, Timeouts
@@ -209,6 +210,9 @@ class CoordinationAssembly:
             ),
             versions=versions,
             applier_negotiation=appliers,
+            applier_activation=ApplierActivation(
+                clock, cluster, local.appliers, self._timeouts.request_seconds
+            ),
             attribute_publisher=AttributePublisher(clock, local.identity, cluster, intake.propose_internal),
             leadership_transfer=LeadershipTransfer(
                 clock, cluster, node.raft.id, peers.available_since, intake.schedule_raft_flush

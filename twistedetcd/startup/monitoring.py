@@ -67,6 +67,7 @@ class Monitoring:
             lambda: disk_warnings(free_space.latest, disk.backend, storage.quota),
             lambda: wal_disk_warnings(free_space.latest),
             clock_drift.warnings,
+            clustering.applier_activation.warnings,
         ]
         self.periodic_tasks: list[PeriodicTask] = [clock_drift, self.free_space, self.warnings]
         self.periodic_tasks.append(self._build_long_read_monitor())

@@ -66,8 +66,9 @@ CHECKS: dict[str, HealthCheck] = {
     "linearizable_read": _check_linearizable_read,
     "non_learner": _check_non_learner,
     "storage": lambda member: member.stall_monitor.reason(),
+    "applier": lambda member: member.clustering.applier_activation.not_ready_reason(),
 }
-_CHECKS_HIDDEN_WHEN_PASSING = {"storage"}
+_CHECKS_HIDDEN_WHEN_PASSING = {"storage", "applier"}
 """Checks that etcd lacks. They are listed only when they fail, so that a healthy response is like etcd's."""
 
 
@@ -111,7 +112,7 @@ class ProbeResultCollector(Collector):
 
 
 class HealthPage(Page):
-    """``/health``: requires no active alarm, responsive storage, a leader and a linearizable read."""
+    """``/health``: requires no active alarm, responsive storage, a leader, its applier and a read."""
 
     path = b"/health"
 
@@ -138,6 +139,8 @@ class HealthPage(Page):
             return f"STORAGE STALLED:{stall}"
         if not serializable and not self._member.node.raft.lead:
             return "RAFT NO LEADER"
+        if not serializable and (waiting := await run_health_check("applier", self._member)):
+            return f"APPLIER NOT ACTIVE:{waiting}"
         reason = await run_health_check(
             "serializable_read" if serializable else "linearizable_read", self._member
         )

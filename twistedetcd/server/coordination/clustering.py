@@ -19,6 +19,7 @@ from twistedetcd.errors import (
 )
 from twistedetcd.raft.types import NO_MEMBER
 from twistedetcd.server.consensus.raftnode import RaftNode
+from twistedetcd.server.coordination.applier_activation import ApplierActivation
 from twistedetcd.server.coordination.applier_negotiation import ApplierNegotiation
 from twistedetcd.server.coordination.capabilities import Capabilities
 from twistedetcd.server.coordination.etcd_members import GoEtcdGuard
@@ -51,6 +52,7 @@ class CoordinationComponents(NamedTuple):
     membership: Membership
     versions: VersionMonitor
     applier_negotiation: ApplierNegotiation
+    applier_activation: ApplierActivation
     attribute_publisher: AttributePublisher
     leadership_transfer: LeadershipTransfer
     election_tick_advancer: ElectionTickAdvancer | None
@@ -86,6 +88,7 @@ class Clustering:
         self.membership = components.membership
         self.versions = components.versions
         self._applier_negotiation = components.applier_negotiation
+        self.applier_activation = components.applier_activation
         self._attribute_publisher = components.attribute_publisher
         self._leadership_transfer = components.leadership_transfer
         self._election_tick_advancer = components.election_tick_advancer
@@ -112,6 +115,7 @@ class Clustering:
         self.capabilities.stop()
         self.versions.stop()
         self._applier_negotiation.stop()
+        self.applier_activation.stop()
         self._leadership_transfer.stop()
         self.membership.fail_all()
         self._stop_after_removal_timer.stop()
@@ -141,6 +145,7 @@ class Clustering:
             self._leaderless_since = self._clock.seconds()
         self._leadership_transfer.on_leader_changed(lead)
         self._attribute_publisher.on_leader_changed(lead)
+        self.applier_activation.on_leader_changed(lead)
 
     def error_for_missed_deadline(self, deadline: float) -> EtcdError:
         """Return the error for a request that missed its ``deadline`` (upstream's ``parseProposeCtxErr``)."""

@@ -1,0 +1,44 @@
+"""No client route of `EtcdService` is open before its applier is active."""
+
+from types import SimpleNamespace
+
+from twisted.internet.task import deferLater
+
+from tests.service.support import ServiceCase, reactor
+from twistedetcd.apply.alarmed import NoSpaceApplier
+from twistedetcd.errors import NoSpaceError, StoppedError
+from twistedetcd.member_data import applier_plugins
+from twistedetcd.server.coordination.applier_negotiation import ApplierNegotiation
+
+
+class InactiveApplierTests(ServiceCase):
+    def setUp(self):
+        super().setUp()
+        factory = SimpleNamespace(name="no-puts", changes_results=True, link=NoSpaceApplier)
+        self.patch(applier_plugins, "select_plugin", lambda flag, word: (factory, {}))
+
+    async def start_until_leader_without_negotiation(self):
+        self.negotiations = []
+        self.start_negotiation = ApplierNegotiation.start_as_leader
+        self.patch(ApplierNegotiation, "start_as_leader", lambda this: self.negotiations.append(this))
+        etcd = self.build("--applier=no-puts", "--election-timeout=50000")  # The wait must not expire.
+        etcd.startService()
+        while etcd.member.clustering.not_ready_reason():
+            await deferLater(reactor, 0.01)
+        return etcd
+
+    async def test_ports_and_in_process_clients_serve_only_once_the_applier_is_active(self):
+        etcd = await self.start_until_leader_without_negotiation()
+        early_client = etcd.client
+        self.assertEqual([], etcd.client_ports)
+        await self.assertFailure(early_client.put("k", "v"), StoppedError)
+        self.start_negotiation(*self.negotiations)
+        await etcd.ready
+        self.assertTrue(etcd.client_ports)
+        await self.assertFailure(early_client.put("k", "v"), NoSpaceError)
+
+    async def test_stop_ends_the_wait(self):
+        etcd = await self.start_until_leader_without_negotiation()
+        ready = self.assertFailure(etcd.ready, StoppedError)
+        await etcd.stopService()
+        await ready
