@@ -9,13 +9,20 @@ from twisted.internet.defer import succeed
 from twisted.trial.unittest import SynchronousTestCase
 from zope.interface import implementer
 
+from tests.api import test_channel
 from tests.backends import test_memory
-from tests.testing import test_network
+from tests.files import test_local
+from tests.testing import test_memory_snapshots, test_network
+from twistedetcd.api.channel import InProcessChannel
+from twistedetcd.apply.request import Request
+from twistedetcd.apply.txn import requests_in
 from twistedetcd.backends.memory import MemoryBackend, MemoryView
 from twistedetcd.errors import EtcdError
+from twistedetcd.files.local import LocalFile
 from twistedetcd.interfaces import IApplier
-from twistedetcd.pb.rpc_pb2 import DeleteRangeResponse
+from twistedetcd.pb.rpc_pb2 import DeleteRangeResponse, PutRequest
 from twistedetcd.testing.applier import ApplierKit
+from twistedetcd.testing.memory_snapshots import MemorySnapshotter
 from twistedetcd.testing.network import SimulatedTransport
 from twistedetcd.testing.wal import WALKit
 from twistedetcd.wal.factory import SegmentedWAL, SegmentsFactory
@@ -35,7 +42,7 @@ def refuse(*_):
     raise EtcdError("refused")
 
 
-class BrokenPluginTests(SynchronousTestCase):
+class BrokenPluginCase(SynchronousTestCase):
     def assert_suite_catches(self, rule, kind, method, broken):
         """A rule of ``self.suite`` passes, but fails once ``broken(real, *arguments)`` replaces a method."""
 
@@ -51,6 +58,8 @@ class BrokenPluginTests(SynchronousTestCase):
         with mock.patch.object(kind, method, lambda this, *arguments: broken(real.__get__(this), *arguments)):
             self.assertTrue(problems(), rule)
 
+
+class BrokenPluginTests(BrokenPluginCase):
     def test_wal_suite_fails_a_wal_that_drops_state(self):
 
         class Suite(WALKit, SynchronousTestCase):
@@ -134,6 +143,126 @@ class BrokenPluginTests(SynchronousTestCase):
             ("store_may_return_work", lambda real, *call: real(*call) and b""),
         ):
             self.assert_suite_catches(rule, Forwarder, "apply", broken)
+
+
+def decoding(select):
+    """Return a broken method that takes the bytes which ``select`` finds in its arguments for text."""
+
+    def broken(real, *arguments):
+        for data in select(*arguments):
+            (data or b"").decode()
+        return real(*arguments)
+
+    return broken
+
+
+def fields(name, messages):
+    return [getattr(one, name, b"") for one in messages]
+
+
+class DecodingPluginTests(BrokenPluginCase):
+    """Every suite fails an implementation that calls ``.decode()`` on a key, a value or a range end."""
+
+    def assert_decoding_caught(self, kind, method, select, rule="binary_data"):
+        self.assert_suite_catches(rule, kind, method, decoding(select))
+
+    def use_applier_suite(self, *added):
+        class Suite(ApplierKit, SynchronousTestCase):
+            factory = SimpleNamespace(link=Forwarder, changes_results=False)
+
+            def requests(self):
+                return [*super().requests(), *added]
+
+        self.suite = Suite
+
+    def test_applier(self):
+        self.use_applier_suite()
+        places = {
+            "put": (lambda message: [message], "key value"),
+            "delete_range": (lambda message: [message], "key range_end"),
+            "txn": (lambda message: requests_in("txn", message), "key value range_end"),
+            "auth_role_grant_permission": (lambda message: [message.perm], "key range_end"),
+            "auth_role_revoke_permission": (lambda message: [message], "key range_end"),
+        }
+        comparisons = ("txn", (lambda message: message.compare, "key value range_end"))
+        for kind, (parts, names) in (*places.items(), comparisons):
+            for name in names.split():
+
+                def select(request, _, kind=kind, parts=parts, name=name):
+                    return fields(name, parts(request.message)) if request.kind == kind else []
+
+                self.assert_decoding_caught(Forwarder, "apply", select)
+
+    def test_applier_that_decodes_only_the_values_of_its_own_keys(self):
+        def select(request, _):
+            return [request.message.value] if getattr(request.message, "key", b"") == b"/a.json" else []
+
+        self.use_applier_suite(Request("put", PutRequest(key=b"/a.json", value=b"{}")))
+        self.assert_decoding_caught(Forwarder, "apply", select)
+
+    def test_applier_that_rejects_binary_values_without_declaring_it(self):
+        self.use_applier_suite()
+        self.assert_suite_catches(
+            "changes_are_declared",
+            Forwarder,
+            "apply",
+            lambda real, *call: reject_binary(*call) or real(*call),
+        )
+
+    def test_backend(self):
+        self.suite = test_memory.MemoryConformanceTests
+        self.assert_decoding_caught(MemoryBackend, "write", lambda batch: batch[b"key"])
+        self.assert_decoding_caught(MemoryBackend, "write", lambda batch: batch[b"key"].values())
+        self.assert_decoding_caught(MemoryView, "range", lambda bucket, start, end: [end])
+
+    def test_wal(self):
+        class Suite(WALKit, SynchronousTestCase):
+            factory = SegmentsFactory()
+
+        self.suite = Suite
+        self.assert_decoding_caught(SegmentedWAL, "save", lambda state, entries: fields("data", entries))
+        self.assert_decoding_caught(SegmentsFactory, "create", lambda *given: [given[2]], "binary_metadata")
+
+    def test_transport(self):
+        self.suite = test_network.SimulatedTransportTests
+        for method, select in (
+            ("send", lambda messages: [entry.data for one in messages for entry in one.entries]),
+            ("send", lambda messages: fields("context", messages)),
+            ("ask", lambda member, kind, body, seconds: [body]),
+        ):
+            self.assert_decoding_caught(SimulatedTransport, method, select)
+
+    def test_channel(self):
+        self.suite = test_channel.InProcessChannelConformanceTests
+        for name in ("key", "value", "range_end"):
+            self.assert_decoding_caught(
+                InProcessChannel, "call", lambda _, one, name=name: fields(name, [one])
+            )
+
+    def test_snapshotter(self):
+        self.suite = test_memory_snapshots.MemoryConformanceTests
+        self.assert_decoding_caught(MemorySnapshotter, "save", lambda snapshot: [snapshot.data])
+
+    def test_files(self):
+        self.suite = test_local.LocalConformanceTests
+        self.assert_decoding_caught(LocalFile, "write", lambda offset, data: [data], "large")
+
+
+def reject_binary(request, context):
+    if not all(value.isascii() for value in fields("value", requests_in(request.kind, request.message))):
+        refuse()
+
+
+class TextOnly(Forwarder):
+    def apply(self, request, context):
+        reject_binary(request, context)
+        return super().apply(request, context)
+
+
+class TextOnlyApplierTests(ApplierKit, SynchronousTestCase):
+    """An applier that rejects binary values, and declares that, passes."""
+
+    factory = SimpleNamespace(link=TextOnly, changes_results=True)
 
 
 class DeleteCounter(Forwarder):

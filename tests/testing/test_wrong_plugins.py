@@ -55,6 +55,9 @@ class QuickSuiteTests(WrongPluginCase):
         for name, rule, message in (
             ("reads-response", "store_may_return_work", "instead of bytes"),
             ("undeclared-limit", "changes_are_declared", "rejected a put request"),
+            ("decodes-keys", "binary_data", "binary key would stop"),
+            ("decodes-values", "binary_data", "binary value would stop"),
+            ("decodes-range-ends", "binary_data", "binary range_end would stop"),
         ):
             self.assert_fails(ApplierKit, rule, message, factory=select_plugin("--applier", name)[0])
 
@@ -79,6 +82,10 @@ class RealMemberTests(WrongPluginCase):
 
     def test_applier_that_expects_bytes_fails_the_large_delete(self):
         self.assert_step_fails("large delete", "exited", applier="reads-response")
+
+    def test_applier_that_takes_data_for_text_fails_the_binary_data(self):
+        for name in ("decodes-keys", "decodes-values", "decodes-range-ends"):
+            self.assert_step_fails("binary data", "exited", applier=name)
 
     def test_undeclared_rejection_fails(self):
         self.assert_step_fails("large value", "changes_results", applier="undeclared-limit")

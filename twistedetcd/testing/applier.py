@@ -12,7 +12,8 @@ Mix it into a trial test case and set the applier's factory::
 To give the applier options, or to test one without a factory, override `ApplierKit.make`.
 
 The suite applies requests of every kind.  Override `ApplierKit.requests` to add those that your applier
-handles, and test their results separately: the suite checks only the rules common to all appliers.
+handles, and test their results separately: the suite checks only the rules common to all appliers.  It also
+repeats each request with keys, values and range ends that are not UTF-8, which any client can send.
 """
 
 from __future__ import annotations
@@ -22,6 +23,7 @@ from collections.abc import Callable, Iterator, Sequence
 from copy import deepcopy
 from typing import TYPE_CHECKING, Any, cast
 
+from google.protobuf.message import Message
 from twisted.trial.unittest import SkipTest
 from zope.interface import implementer
 from zope.interface.verify import verifyObject
@@ -31,17 +33,22 @@ from twistedetcd.apply.request import Request, decode
 from twistedetcd.apply.txn import unpack_txn
 from twistedetcd.errors import EtcdError
 from twistedetcd.interfaces import IApplier, Work
+from twistedetcd.pb.auth_pb2 import Permission
 from twistedetcd.pb.raft_internal_pb2 import InternalRaftRequest
 from twistedetcd.pb.rpc_pb2 import (
+    AuthRoleGrantPermissionRequest,
+    AuthRoleRevokePermissionRequest,
     Compare,
     DeleteRangeRequest,
     PutRequest,
     PutResponse,
+    RangeRequest,
     RequestOp,
     ResponseHeader,
     TxnRequest,
 )
 from twistedetcd.raft.types import Entry
+from twistedetcd.testing.binary import BINARY
 from twistedetcd.util.work import run_to_completion
 
 if TYPE_CHECKING:
@@ -123,6 +130,48 @@ def requests_of_all_kinds() -> list[Request]:
         Request(kinds.PUT, PutRequest(key=b"k", value=bytes(100_000))),
         Request(kinds.TXN, txn),
     ]
+
+
+def _requests_with_ranges() -> list[Request]:
+    """Return a request for each place, other than a put, where a key, a value or a range end can be."""
+    bounds: dict[str, Any] = {"key": b"a", "range_end": b"z"}
+    delete = DeleteRangeRequest(**bounds)
+    permission = Permission(**bounds)
+    return [
+        Request(kinds.DELETE_RANGE, delete),
+        Request(kinds.TXN, TxnRequest(compare=[Compare(target=Compare.VALUE, value=b"v", **bounds)])),
+        Request(kinds.TXN, TxnRequest(success=[RequestOp(request_range=RangeRequest(**bounds))])),
+        Request(kinds.TXN, TxnRequest(success=[RequestOp(request_delete_range=delete)])),
+        Request(kinds.AUTH_ROLE_GRANT_PERMISSION, AuthRoleGrantPermissionRequest(name="r", perm=permission)),
+        Request(kinds.AUTH_ROLE_REVOKE_PERMISSION, AuthRoleRevokePermissionRequest(role="r", **bounds)),
+    ]
+
+
+def _binary_variants(requests: Sequence[Request]) -> Iterator[tuple[str, Request]]:
+    """
+    Yield the name of a field, and a copy of a request in which that field is binary.
+
+    The field keeps its start and the others stay text, so the copy still reaches code that an applier runs
+    only for a certain prefix, or only after it has checked another field.
+    """
+    for request in (*requests, *_requests_with_ranges()):
+        for name in ("key", "value", "range_end"):
+            variant = deepcopy(request)
+            if isinstance(variant.message, Message) and _append_binary(variant.message, name):
+                yield name, variant
+
+
+def _append_binary(message: Message, name: str) -> bool:
+    """Append `BINARY` to each set field of that name, at any depth; return whether there was one."""
+    is_changed = False
+    for field, content in message.ListFields():
+        if field.name == name and isinstance(content, bytes):
+            setattr(message, name, content + BINARY)
+            is_changed = True
+        elif field.message_type is not None:
+            for child in [content] if isinstance(content, Message) else content:
+                is_changed |= _append_binary(child, name)
+    return is_changed
 
 
 class ApplierKit(_TestCaseBase):
@@ -213,6 +262,15 @@ class ApplierKit(_TestCaseBase):
         for result in self._apply_all(self.requests())[0]:
             self.assertIsInstance(result, (bytes, tuple))
 
+    def test_binary_data(self) -> None:
+        """A key, value or range end may be any bytes.  The applier may reject it only with an `EtcdError`."""
+        for name, request in _binary_variants(self.requests()):
+            try:
+                [result], _ = self._apply_all([request])
+            except UnicodeError as error:
+                self.fail(f"a {request.kind} request with a binary {name} would stop every member: {error}")
+            self.assertIsInstance(result, (bytes, tuple))
+
     def test_store_may_return_work(self) -> None:
         """A large delete, transaction or lease revocation returns `Work`, which must run to its end."""
         try:
@@ -229,7 +287,7 @@ class ApplierKit(_TestCaseBase):
             raise SkipTest("set the attribute factory to check changes_results")
         if self.factory.changes_results:
             return
-        for request in self.requests():
+        for request in (*self.requests(), *(variant for _, variant in _binary_variants(self.requests()))):
             _, seen = self._apply_all([request])
             self.assertTrue(
                 [request] == [passed for passed, _ in seen],

@@ -28,6 +28,7 @@ from zope.interface.verify import verifyObject
 from twistedetcd.errors import BackendError
 from twistedetcd.interfaces import IBackend, IBackendFactory, IReadTransaction
 from twistedetcd.schema import SNAPSHOT_BUCKETS
+from twistedetcd.testing.binary import BINARY
 
 if TYPE_CHECKING:
     from twisted.trial.unittest import SynchronousTestCase as _TestCaseBase
@@ -228,6 +229,18 @@ class BackendKit(_TestCaseBase):
             self.assertEqual(value, view.get(TEST_BUCKET_NAME, key))
         self.assertEqual([b""], view.get_many(TEST_BUCKET_NAME, [b"empty"]))
         self.assertEqual(sorted(values.items()), self.content(view))
+
+    def test_binary_data(self) -> None:
+        """Keys, values and the bounds of a range are arbitrary bytes, also after a restart."""
+        pairs = [(BINARY + bytes([byte]), bytes([byte]) + BINARY) for byte in range(256)]
+        self.backend.write({TEST_BUCKET_NAME: dict(pairs)})
+        self.backend.write({TEST_BUCKET_NAME: {pairs.pop()[0]: None}})
+        if self.durable:
+            self.reopen()
+        view = self.view()
+        self.assertEqual(pairs, self.content(view))
+        self.assertEqual(pairs, [(key, view.get(TEST_BUCKET_NAME, key)) for key, _ in pairs])
+        self.assertEqual(pairs[100:200], list(view.range(TEST_BUCKET_NAME, pairs[100][0], pairs[200][0])))
 
     def test_range_bounds(self) -> None:
         """A range includes its start and excludes its end; without an end it reaches the last key."""

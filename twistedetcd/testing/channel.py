@@ -42,6 +42,7 @@ from twistedetcd.pb.rpc_pb2 import (
 )
 from twistedetcd.pb.services import METHODS
 from twistedetcd.protocols.grpc.calls import Method, ServerCall
+from twistedetcd.testing.binary import BINARY
 
 if TYPE_CHECKING:
     from twisted.trial.unittest import SynchronousTestCase as _TestCaseBase
@@ -221,6 +222,20 @@ class ChannelKit(_TestCaseBase):
         self.assertEqual(LARGE_MESSAGE_BYTES, len(served.requests[0].value))
         served.call.reply(PutResponse(prev_kv={"value": bytes(2 * LARGE_MESSAGE_BYTES)}).SerializeToString())
         self.assertEqual(2 * LARGE_MESSAGE_BYTES, len(self.wait_for(call).prev_kv.value))
+
+    def test_binary_data(self) -> None:
+        """Keys, values and range ends are arbitrary bytes, in requests and in responses."""
+        found = {"key": BINARY, "value": BINARY}
+        exchanges = [
+            (PUT_PATH, PutRequest(key=BINARY, value=BINARY), PutResponse(prev_kv=found)),
+            (RANGE_PATH, RangeRequest(key=BINARY, range_end=BINARY * 2), RangeResponse(kvs=[found])),
+        ]
+        for count, (path, request, response) in enumerate(exchanges, 1):
+            call = self.channel.call(path, request)
+            served = self.arrived(count)
+            self.assertEqual([request], served.requests)
+            served.call.reply(response.SerializeToString())
+            self.assertEqual(response, self.wait_for(call))
 
     def test_refusals(self) -> None:
         """An error must keep the server's status code and use the class that matches its text, if any."""

@@ -34,6 +34,7 @@ from zope.interface.verify import verifyObject
 from twistedetcd.errors import Code, EtcdError, MemberError, MemberRemovedError, TimeoutError
 from twistedetcd.interfaces import IImage, IImageSink, IPeerTransport, IRaftReceiver
 from twistedetcd.raft.types import ConfState, Entry, Message, MessageType, Snapshot
+from twistedetcd.testing.binary import BINARY
 from twistedetcd.testing.receiver import FakeDBSnapshot, RecordingReceiver, RecordingSink
 
 if TYPE_CHECKING:
@@ -213,6 +214,21 @@ class PeerTransportKit(_TestCaseBase):
         self.until(lambda: self.at_two.messages)
         self.assertEqual([sent], self.at_two.messages)
         self.assertIsNot(sent.entries[0], self.at_two.messages[0].entries[0])
+
+    def test_binary_data(self) -> None:
+        """Entries, contexts, the bodies of RPCs and snapshots are arbitrary bytes."""
+        sent = [
+            self.append(1)._replace(entries=(Entry(3, 1, BINARY),)),
+            Message(MessageType.HEARTBEAT, TWO, ONE, 3, context=BINARY),
+        ]
+        self.one.send(sent)
+        self.until(lambda: len(self.at_two.messages) >= len(sent))
+        self.assertCountEqual(sent, self.at_two.messages)
+        self.at_two.answers = lambda sender, kind, body: succeed(body * 2)
+        self.assertEqual(BINARY * 2, self.wait_for(self.one.ask(TWO, "word", BINARY, 5.0)))
+        self.send_snapshot([BINARY])
+        self.until(lambda: self.at_one.reports, "a report")
+        self.assertEqual([BINARY], [sink.data for sink in self.at_two.sinks])
 
     def test_never_from_within(self) -> None:
         """A transport must never call a receiver synchronously from one of its own methods."""

@@ -30,6 +30,7 @@ from twistedetcd.client import txn
 from twistedetcd.config.plugins import select_plugin
 from twistedetcd.pb import rpc_pb2 as rpc
 from twistedetcd.sync import Client
+from twistedetcd.testing.binary import BINARY
 from twistedetcd.testing.processes import MemberProcess, ProcessCluster
 from twistedetcd.util.work import SLICE_KEYS
 
@@ -62,8 +63,8 @@ class PluginKit(_TestCaseBase):
     After each step, the members must agree and must have every acknowledged write.  With a backend that is
     not durable, the snapshot to a lagging member and the restore are skipped.
 
-    An applier that declares ``changes_results`` may change writes, and may reject leases and large requests.
-    It must accept users, roles and small puts: adapt `key_prefix` and `value` to its rules.
+    An applier that declares ``changes_results`` may change writes, and may reject leases, large requests and
+    binary data.  It must accept users, roles and small puts: adapt `key_prefix` and `value` to its rules.
 
     Attributes:
         backend: The value of ``--backend``.  Set at least one of the first four attributes.
@@ -172,6 +173,7 @@ class _Scenario:
             "large transaction": self._write_large_transaction,
             "large delete": self._delete_large_range,
             "large value": self._write_large_value,
+            "binary data": self._use_binary_data,
             "kill": self._kill_all,
             "snapshot to a lagging member": self._catch_up_by_snapshot,
             "defragmentation": self._defragment,
@@ -287,6 +289,17 @@ class _Scenario:
 
     def _write_large_value(self) -> None:
         self._put_together(self._pairs(b"large", 1, _LARGE_VALUE_BYTES))
+
+    def _use_binary_data(self) -> None:
+        """Make one field binary at a time, so that an applier that rejects one still sees the others."""
+        # The suite's `value` gets only text keys, because an override may decode them.
+        (first, first_value), (second, second_value) = self._pairs(b"binary", 2).items()
+        self._put_together({first + BINARY: first_value})
+        self._put_together({second: second_value + BINARY})
+        self._put_singly(b"binary-range", 1)
+        start = self._suite.key_prefix + b"binary-range/"
+        if self._attempt(lambda client: client.delete(start, start + BINARY)):
+            self._expect({}, deleted=start)
 
     def _kill_all(self, group: bytes = b"before-kill") -> None:
         """Kill all members right after a write, so that no survivor can make up for a loss."""

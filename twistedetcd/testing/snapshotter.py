@@ -22,6 +22,7 @@ from zope.interface.verify import verifyObject
 
 from twistedetcd.interfaces import ISnapshotter
 from twistedetcd.raft.types import ConfState, Snapshot
+from twistedetcd.testing.binary import BINARY
 
 if TYPE_CHECKING:
     from twisted.trial.unittest import SynchronousTestCase as _TestCaseBase
@@ -81,6 +82,12 @@ class SnapshotterKit(_TestCaseBase):
     def test_without_data(self) -> None:
         """The snapshotter must accept a Raft snapshot with empty data."""
         snapshot = Snapshot(1, 1, ConfState((1,)))
+        self.snapshotter.save(snapshot)
+        self.assertEqual([snapshot], list(self.open_again(self.snapshotter).load()))
+
+    def test_binary_data(self) -> None:
+        """A snapshot's data is arbitrary bytes."""
+        snapshot = Snapshot(1, 1, ConfState((1,)), BINARY)
         self.snapshotter.save(snapshot)
         self.assertEqual([snapshot], list(self.open_again(self.snapshotter).load()))
 

@@ -29,6 +29,7 @@ from twistedetcd.files.local import LocalFiles, ReadOnlyFiles
 from twistedetcd.interfaces import IWAL, IReadOnlyWALFactory, ISegmentedWAL, IWALFactory, Recovered
 from twistedetcd.interfaces import LogOptions as LogOptions
 from twistedetcd.raft.types import ConfState, Entry, HardState
+from twistedetcd.testing.binary import BINARY
 
 if TYPE_CHECKING:
     from twisted.internet.defer import Deferred
@@ -40,6 +41,7 @@ __all__ = ["SAMPLE_CONF_STATE", "WALKit", "entry"]
 
 SAMPLE_CONF_STATE = ConfState(voters=(1, 2, 3), learners=(4,))
 _WAL_METADATA = b"\x08\x01\x10\x02"
+_BINARY_WAL_METADATA = b"\x08\xff\x01\x10\x80\x01"  # Real member and cluster IDs encode like these.
 _WAL_OPTIONS = LogOptions(run_in_worker=execute, segment_bytes=1 << 16)
 
 
@@ -119,6 +121,22 @@ class WALKit(_TestCaseBase):
         self.save(*entries[2:], state=HardState(2, 0, 2))
         recovered = self.read_again()
         self.assertEqual((HardState(2, 0, 2), entries), (recovered.hard_state, recovered.entries))
+
+    def test_binary_data(self) -> None:
+        """An entry holds a client's keys and values, which are arbitrary bytes."""
+        entries = [Entry(1, 1, BINARY), Entry(1, 2, bytes(range(256)))]
+        self.save(*entries, state=HardState(1, 1, 2))
+        self.assertEqual(entries, self.read_again().entries)
+
+    def test_binary_metadata(self) -> None:
+        """The metadata is not text either."""
+        if not IWALFactory.providedBy(self.factory):
+            return
+        self.wal.close()
+        where = LocalFiles(), os.path.abspath(self.mktemp())
+        self.factory.create(*where, _BINARY_WAL_METADATA, _WAL_OPTIONS).close()
+        self.wal = self.factory.open(*where, 0, 0, _WAL_OPTIONS)
+        self.assertEqual(_BINARY_WAL_METADATA, self.wal.read_all().metadata)
 
     def test_metadata(self) -> None:
         """The metadata must survive a restart, also after the first segment was purged."""

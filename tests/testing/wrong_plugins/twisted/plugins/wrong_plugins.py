@@ -1,5 +1,5 @@
 """
-Twelve plugins, three for each interface, each with one mistake that its author could easily overlook.
+Plugins for each interface, each with one mistake that its author could easily overlook.
 
 They were written from the interfaces and the manual, without knowledge of the conformance suites.
 """
@@ -243,6 +243,26 @@ class SaltedChecksum(Applier):
         return self.following.apply(request, context)
 
 
+class DecodesKeys(Applier):
+    """Remembers the last key as text."""
+
+    name, field = "decodes-keys", "key"
+
+    def apply(self, request, context):
+        for operation in requests_in(request.kind, request.message):
+            self.last = getattr(operation, self.field, b"").decode()
+        return self.following.apply(request, context)
+
+
+class DecodesValues(DecodesKeys):
+    name, field = "decodes-values", "value"
+
+
+class DecodesRangeEnds(DecodesKeys):
+    name, field = "decodes-range-ends", "range_end"
+
+
+decodes_keys, decodes_values, decodes_range_ends = DecodesKeys(), DecodesValues(), DecodesRangeEnds()
 joined_keys, absolute_manifest, one_thread = JoinedKeys(), AbsoluteManifest(), OneThread()
 own_threads, commit_on_close, keeps_suffix = OwnThreads(), CommitOnClose(), KeepsSuffix()
 small_frames, first_urls, always_active = SmallFrames(), FirstURLs(), AlwaysActive()
