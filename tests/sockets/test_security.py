@@ -19,7 +19,7 @@ from twistedetcd.sockets.security import (
     client_tls_options,
     enforces_peer_sans,
     ensure_auto_tls_certificates,
-    has_no_wal_directory,
+    is_new_member,
     peer_tls_options,
 )
 
@@ -112,11 +112,17 @@ class SANVerificationTests(SynchronousTestCase):
     def config(self, *flags: str, file: str | None = None) -> Config:
         return parsed(*flags, file=file) if file else parsed(f"--data-dir={self.data}", *flags)
 
+    def create(self, *names: str) -> None:
+        """Create files in the data directory."""
+        for name in names:
+            (self.data / name).parent.mkdir(parents=True, exist_ok=True)
+            (self.data / name).touch()
+
     def start(self, *flags: str) -> bool:
         """Simulate a start, and return whether SAN verification is enforced."""
         config = self.config(*flags)
-        is_first_start = has_no_wal_directory(config)
-        (self.member / "wal").mkdir(parents=True, exist_ok=True)  # as a member does
+        is_first_start = is_new_member(config)
+        self.create("member/wal/0.wal")  # as a member does
         return enforces_peer_sans(config, is_first_start)
 
     def test_new_member_enforces_san_verification_across_restarts(self) -> None:
@@ -124,7 +130,7 @@ class SANVerificationTests(SynchronousTestCase):
         self.assertTrue((self.member / "peer-addresses-checked").read_text())
 
     def test_existing_member_enforces_san_verification_only_with_the_flag(self) -> None:
-        (self.member / "wal").mkdir(parents=True)
+        self.create("member/wal/0.wal")
         flag = "--peer-skip-client-san-verification"
         given = ((), (f"{flag}=false",), (), (f"{flag}=true",), (f"--experimental-{flag[2:]}=false",))
         self.assertEqual([False, True, False, False, True], [self.start(*flags) for flags in given])
@@ -135,9 +141,29 @@ class SANVerificationTests(SynchronousTestCase):
 
     def test_new_member_with_a_separate_wal_dir_enforces_san_verification(self) -> None:
         wal_dir_flag = f"--wal-dir={self.mktemp()}"
-        self.assertTrue(has_no_wal_directory(self.config(wal_dir_flag)))
+        self.assertTrue(is_new_member(self.config(wal_dir_flag)))
         self.member.mkdir(parents=True)
         self.assertTrue(enforces_peer_sans(self.config(wal_dir_flag), True))
+
+    def test_member_whose_wal_directory_exists_is_new_unless_one_has_run_there(self) -> None:
+        for wal, names, expected in (
+            ("wal", [], True),
+            ("member/wal", [], True),
+            ("wal", ["wal/lost+found/1", "wal/.keep", "lost+found/1"], True),
+            ("wal", ["fixtures/peer/cert.pem", "member/enrollment.lock"], True),
+            (".", ["fixtures/peer/cert.pem", "member/enrollment.lock"], True),
+            (".", ["log.sqlite"], False),
+            ("wal", ["wal/0.wal"], False),
+            ("wal", ["member/snap/data.mdb"], False),
+            ("wal", ["member.damaged-1/identity"], False),
+            ("wal", ["member.replaced-1/identity"], False),
+            ("wal", ["wal/.damaged-1.0.wal"], False),
+            ("wal", ["wal/.replaced-1.0.wal"], False),
+        ):
+            self.data = Path(self.mktemp()).absolute()
+            (self.data / wal).mkdir(parents=True)
+            self.create(*names)
+            self.assertEqual(expected, is_new_member(self.config(f"--wal-dir={self.data / wal}")), names)
 
     def test_skip_san_verification_is_true_false_or_unset_from_every_source(self) -> None:
         name = "peer-skip-client-san-verification"

@@ -210,7 +210,7 @@ class DataDirectory:
             files.sync_directory(self.wal)
         checks_peer_addresses = files.exists(self.peer_address_check_marker)
         rename_durably(files, self.member, self.member + suffix)
-        if checks_peer_addresses:  # Beside an existing WAL directory, the new member would write no marker.
+        if checks_peer_addresses:  # Beside these copies, the next member may not count as new.
             make_directory(files, self.member)
             replace_file(files, self.peer_address_check_marker, b"")
         return self.member + suffix

@@ -30,6 +30,11 @@ def describe_copies(files: IFiles, directory: str) -> str:
     )
 
 
+def has_copies(files: IFiles, directory: str) -> bool:
+    """Return whether a member has set its data aside in a data directory or a separate WAL directory."""
+    return any(_find_copies(files, directory, _DAMAGED_PREFIXES + _INTACT_PREFIXES))
+
+
 def remove_damaged_copies_for_space(files: IFiles, directory: str, missing_bytes: int) -> None:
     """Remove the damaged copies in ``directory``, but only if that frees ``missing_bytes``.  Blocks."""
     copies = list(_find_copies(files, directory, _DAMAGED_PREFIXES)) if missing_bytes > 0 else []

@@ -35,7 +35,7 @@ from twistedetcd.sockets.endpoints import TLSClientEndpoint
 from twistedetcd.sockets.listening import listen, wrap_in_tls
 from twistedetcd.sockets.resolver import HostResolver, ResolvingEndpoint
 from twistedetcd.sockets.reuse import CancellableEndpoint
-from twistedetcd.sockets.security import enforces_peer_sans, has_no_wal_directory, peer_tls_options
+from twistedetcd.sockets.security import enforces_peer_sans, is_new_member, peer_tls_options
 from twistedetcd.util.log_events import log_event
 
 DIAL_TIMEOUT_SECONDS = 2.0
@@ -54,6 +54,9 @@ class TCPNetwork:
     Args:
         config: The member's configuration.
         reactor: The reactor.
+
+    Attributes:
+        mismatched_peer_address: The last peer that was served although its certificate did not match, if any.
     """
 
     _log = Logger()
@@ -64,7 +67,8 @@ class TCPNetwork:
         self._resolver = HostResolver(reactor)
         self._tls_options = peer_tls_options(config)
         self._client_tls = ClientTLS(self._tls_options or TLSOptions(cert_file="", key_file=""))
-        self._is_first_member_start = has_no_wal_directory(config)
+        self._is_first_member_start = is_new_member(config)
+        self.mismatched_peer_address = ""
         self._dial_source_address = (
             _advertised_source_address(config) if "SetMemberLocalAddr=true" in config.feature_gates else None
         )
@@ -110,6 +114,7 @@ class TCPNetwork:
         log_event(self._log.warn, "rejected connection on peer endpoint", remote_addr=address, error=reason)
 
     def _warn_san_mismatch(self, address: str, reason: str) -> None:
+        self.mismatched_peer_address = address
         self._log.warn(
             "accepted connection on peer endpoint from {remote_addr} despite a failed SAN check: {error}; "
             "set --peer-skip-client-san-verification=false to reject it, or true to skip the check",

@@ -6,6 +6,7 @@ import os
 from collections.abc import Callable, Sequence
 from datetime import datetime, timedelta
 from ipaddress import ip_address
+from pathlib import Path
 
 from cryptography import x509
 from cryptography.hazmat.primitives.asymmetric import ec
@@ -17,6 +18,8 @@ from twisted.logger import Logger
 from twistedetcd.config import Address, Config
 from twistedetcd.config.ciphers import CIPHER_SUITES
 from twistedetcd.files.data_directory import DataDirectory
+from twistedetcd.files.set_aside import has_copies
+from twistedetcd.files.wal_directory import list_wal_files
 from twistedetcd.protocols.tls import TLSOptions
 from twistedetcd.protocols.tls.certificates import (
     TLSFileError,
@@ -103,9 +106,31 @@ def _self_signed_file_paths(config: Config, role: str) -> tuple[str, str]:
     return os.path.join(directory, "cert.pem"), os.path.join(directory, "key.pem")
 
 
-def has_no_wal_directory(config: Config) -> bool:
-    """Return whether the member has no WAL directory yet."""
-    return not os.path.exists(DataDirectory(config.data_dir, config.wal_dir).wal)
+def is_new_member(config: Config) -> bool:
+    """
+    Return whether the member is about to start for the first time.
+
+    Its WAL directory may already exist, as a mount point does.  But that directory is also empty if the WAL
+    is lost or was set aside, and such a member may have peers that have never passed the address check.
+    """
+    directory = DataDirectory(config.data_dir, config.wal_dir)
+    files, wal = directory.files, Path(directory.wal).resolve()
+    if not os.path.exists(wal):
+        return True
+    # Some WAL plugins accept the data directory, or a parent of it.
+    own_paths = [Path(one).resolve() for one in (directory.member, directory.auto_tls_directory)]
+    has_wal = any(
+        not any(own.is_relative_to(wal / name) for own in own_paths)
+        for name in list_wal_files(files, directory.wal)
+    )
+    was_set_aside = has_copies(files, directory.path) or has_copies(files, directory.wal)
+    return not (has_wal or was_set_aside or files.list(directory.store.path))
+
+
+def enable_peer_address_check(config: Config) -> None:
+    """Make the data directory enforce the check by default from now on.  May raise `OSError`."""
+    path = DataDirectory(config.data_dir).peer_address_check_marker
+    _write_owner_only_file(path, b"Members must dial from an address that their certificate is for.\n")
 
 
 def enforces_peer_sans(config: Config, is_first_start: bool) -> bool:
@@ -122,9 +147,9 @@ def enforces_peer_sans(config: Config, is_first_start: bool) -> bool:
     Raises:
         OSError: The marker file cannot be written.
     """
-    path = DataDirectory(config.data_dir).peer_address_check_marker
     if is_first_start:
-        _write_owner_only_file(path, b"Members must dial from an address that their certificate is for.\n")
+        enable_peer_address_check(config)
+    path = DataDirectory(config.data_dir).peer_address_check_marker
     skipped = config.peer_skip_client_san_verification
     return os.path.exists(path) if skipped == "" else not skipped
 

@@ -41,9 +41,10 @@ from twistedetcd.protocols.grpc.calls import Method
 from twistedetcd.server.auto.messages import SendFunction
 from twistedetcd.server.automation import AutomaticActions
 from twistedetcd.server.member import EtcdServer, PeriodicTask
-from twistedetcd.server.warnings.conditions import descriptor_warnings
+from twistedetcd.server.warnings.conditions import descriptor_warnings, peer_address_warnings
 from twistedetcd.server.warnings.sampling import Sampler
 from twistedetcd.sockets.listener_watch import ClosedListenerMonitor
+from twistedetcd.sockets.security import enable_peer_address_check, is_new_member
 from twistedetcd.startup.assembly import MemberAssembly
 from twistedetcd.startup.certificates import CertificateInspector, certificate_warnings
 from twistedetcd.startup.child_process import call_in_child_process
@@ -155,7 +156,11 @@ class MemberOpener:
         connection_limit = connections_max()
         timing = [CallLatencyInterceptor(reactor.seconds)] if config.metrics == "extensive" else []
         host = self._build_host_environment(config, join_info, backups, timing)
+        is_new = is_new_member(config)
         assembly = MemberAssembly(config, host, resources.closers)
+        if is_new:
+            # The WAL now exists. If this start fails before the peer port opens, the next is not the first.
+            enable_peer_address_check(config)
         remove_inactive_stores(assembly.disk.directory.store)
         self._monitor_descriptors(host, assembly.member)
         collectors = [*timing, self._monitor_certificates(config, host, assembly.member)]
@@ -244,6 +249,9 @@ class MemberOpener:
         report = Sampler(host.clock, host.run_in_worker, inspector.renew_and_inspect)
         self._run_until_closed(report)
         member.warnings.sources.append(lambda: certificate_warnings(report.latest, host.wall_clock()))
+        member.warnings.sources.append(
+            lambda: peer_address_warnings(getattr(host.transport, "mismatched_peer_address", ""))
+        )
         return CertificateMetricsCollector(lambda: report.latest.expiry_by_flag)
 
     def _serve_peer_routes(self, config: Config, transport: IPeerTransport, assembly: MemberAssembly) -> None:

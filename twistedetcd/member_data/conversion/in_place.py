@@ -35,7 +35,7 @@ from twistedetcd.member_data.store.detection import has_etcd_database
 from twistedetcd.member_data.store.replacement import activate_staged_store
 from twistedetcd.member_data.store.selection import find_active_store
 from twistedetcd.member_data.wal_selection import select_configured_wal
-from twistedetcd.sockets.security import enforces_peer_sans
+from twistedetcd.sockets.security import enable_peer_address_check
 from twistedetcd.util.log_events import log_event
 from twistedetcd.wal.segments import list_segments, lock_segment
 
@@ -99,10 +99,8 @@ def _stage_converted_store(config: Config, directory: DataDirectory) -> None:
                 backend.write(data.corrections)
                 check_quota_headroom(backend.size_in_use_bytes(), config.quota_backend_bytes)
             _log.info("verified the converted database")
-            enforces_peer_sans(
-                config, is_first_start=True
-            )  # etcd has been checking the addresses in peer certificates
-            files.sync_directory(directory.member)  # for the file that `enforces_peer_sans` wrote
+            enable_peer_address_check(config)  # etcd has been checking the addresses in peer certificates
+            files.sync_directory(directory.member)  # for the marker of that check
     if data.database != store.database:
         files.rename(data.database, store.database)  # as etcd would have done next
 

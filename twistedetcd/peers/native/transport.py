@@ -144,6 +144,11 @@ class PeerTransport(ConnectionOwner):
         """The peer listeners."""
         return self._listening_ports
 
+    @property
+    def mismatched_peer_address(self) -> str:
+        """The last peer that was served although its certificate did not match; a network need not check."""
+        return getattr(self._peer_network, "mismatched_peer_address", "")
+
     def stop(self) -> Deferred[Any]:
         """Stop listening, fail peer RPCs in flight, and close all peer connections."""
         if self._raft_receiver is None:

@@ -119,6 +119,11 @@ class RaftHTTPTransport:
         """The peer listeners."""
         return self._listening_ports
 
+    @property
+    def mismatched_peer_address(self) -> str:
+        """The last peer that was served although its certificate did not match; a network need not check."""
+        return getattr(self._peer_network, "mismatched_peer_address", "")
+
     def stop(self) -> Deferred[Any]:
         """Stop listening, cancel requests in flight, and close all peer connections."""
         context, self._transport_context = self._transport_context, None

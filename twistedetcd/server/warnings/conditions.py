@@ -66,6 +66,18 @@ def descriptor_warnings(used: int | None, limit: int) -> Iterator[MemberWarning]
         )
 
 
+def peer_address_warnings(address: str) -> Iterator[MemberWarning]:
+    """Warn if the member has served a peer, at ``address``, whose certificate did not match."""
+    if address:
+        yield MemberWarning(
+            WarningKind.CERTIFICATE,
+            f"This member has served a peer at {address} whose certificate does not match that address. "
+            "Correct the certificate and restart this member with --peer-skip-client-san-verification=false, "
+            "or set that flag to true if a proxy or NAT changes the addresses.",
+            subject="peer address",
+        )
+
+
 def rival_warnings(describe_rivals: Callable[[], Iterable[str]]) -> Iterator[MemberWarning]:
     """Warn of each other cluster that has the same seeds."""
     for message in describe_rivals():
