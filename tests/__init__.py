@@ -6,8 +6,10 @@ import os
 from twisted.python import log
 
 from tests import examples  # puts the plugins below examples/ on Python's path, before a test imports them
+from tests.scratch import remove_scratch_data_of_passing_tests
 
 assert examples.PARTS
+remove_scratch_data_of_passing_tests()
 
 # A parallel trial worker sends each log event over its AMP control connection, which is neither thread-safe
 # nor reentrant. Members log from threads and finalizers, so each worker gets a log file instead.
