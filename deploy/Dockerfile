@@ -16,7 +16,9 @@ RUN apt-get update \
     && DEBIAN_FRONTEND=noninteractive apt-get install --yes --no-install-recommends \
         gcc libc6-dev libdb5.3-dev python3-dev python3-venv
 ARG EXTRAS=berkeleydb,encryption,s3,tracing
-# Further packages to install, such as plugins.
+# The pinned versions of the libraries. If it is empty, pip takes the newest.
+ARG CONSTRAINTS=/src/constraints.txt
+# Further packages to install, such as plugins. They may change those versions.
 ARG PLUGINS
 # For a private package index.
 ARG PIP_INDEX_URL
@@ -25,7 +27,9 @@ COPY . /src
 # pip stays outside the environment that is copied.
 RUN /usr/bin/python3 -m venv /opt/pip \
     && /usr/bin/python3 -m venv --without-pip /opt/twistedetcd \
-    && /opt/pip/bin/pip --python /opt/twistedetcd/bin/python install --no-cache-dir "/src[${EXTRAS}]" ${PLUGINS}
+    && install='/opt/pip/bin/pip --python /opt/twistedetcd/bin/python install --no-cache-dir' \
+    && PIP_CONSTRAINT="${CONSTRAINTS}" PIP_BUILD_CONSTRAINT="${CONSTRAINTS}" $install "/src[${EXTRAS}]" \
+    && if [ -n "${PLUGINS}" ]; then $install ${PLUGINS}; fi
 # The libraries' own tests go, and so do the AWS services other than S3 and those that issue its credentials.
 RUN cd /opt/twistedetcd/lib/python3*/site-packages \
     && find twisted BTrees persistent zope -type d \( -name test -o -name tests \) -prune -exec rm -r {} + \

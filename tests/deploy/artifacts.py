@@ -36,7 +36,7 @@ KUBERNETES_PACKAGES = (
 HOST_PACKAGES = "systemd dbus sudo iproute2 openssl python3-venv"
 PACKAGE_FILES = ("LICENSE", "MANIFEST.in", "NOTICE", "README.md", "pyproject.toml", "setup.cfg")
 PACKAGE_DIRECTORIES = ("twisted", "twistedetcd")
-IMAGE_FILES = (".dockerignore", "deploy/Dockerfile", "deploy/entrypoint.sh")
+IMAGE_FILES = (".dockerignore", "constraints.txt", "deploy/Dockerfile", "deploy/entrypoint.sh")
 RELEASED_REPOSITORY = "localhost/released"
 """The name of the last release's image.  Its tag is also the checkout's, until the version is raised."""
 RELEASED_VERSION = "0.5.0"
