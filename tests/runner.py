@@ -1,4 +1,8 @@
-"""Run trial with a report that is short unless a test fails: ``python -m tests.runner [ARGUMENT...]``."""
+"""
+Run trial on one tier of tests or on all that can run, with a report that is short unless a test fails.
+
+Usage: ``python -m tests.runner [--tier=NAME] [TRIAL_ARGUMENT...]``.
+"""
 
 import sys
 import time
@@ -9,7 +13,11 @@ from textwrap import indent
 from twisted.scripts import trial
 from twisted.trial._asyncrunner import _iterateTests
 from twisted.trial.reporter import Reporter
+from twisted.trial.runner import ErrorHolder, TestSuite
 
+from tests.tiers import extended, quick, tier_of
+
+TIERS = {tier.name: tier for tier in (quick, extended)}
 PROGRESS_INTERVAL_SECONDS = 60
 MESSAGE_CHARACTERS_MAX = 4000  # It may hold a whole log, which the final report shows.
 
@@ -50,16 +58,27 @@ class BriefReporter(Reporter):
             self._writeln(f"Skipped {count}: {reason}")
 
 
+class Options(trial.Options):
+    optParameters = (("tier", None, None, f"Run only this tier: {' or '.join(TIERS)}."),)
+
+
 def main():
-    options = trial.Options()
+    options = Options()
     options.parseOptions()
-    suite = trial._getSuite(options)
-    # Unlike countTestCases, this includes the modules that failed to import, whose errors must be shown.
-    total = len(list(_iterateTests(suite)))
-    if not total:  # With --jobs, trial would hang.
+    tiers = [TIERS[options["tier"]]] if options["tier"] else TIERS.values()
+    selected, omitted = [], Counter()
+    for case in _iterateTests(trial._getSuite(options)):
+        # A module that failed to import has no tier, and its error must be shown.
+        if isinstance(case, ErrorHolder) or tier_of(case) in tiers:
+            selected.append(case)
+        else:
+            omitted[tier_of(case)] += 1
+    if omitted:
+        print("Left to other targets:", ", ".join(f"{n} to `{tier.command}`" for tier, n in omitted.items()))
+    if not selected:  # With --jobs, trial would hang.
         sys.exit(f"No tests found in {' '.join(options['tests'])}.")
-    options["reporter"] = partial(BriefReporter, total=total)
-    sys.exit(not trial._makeRunner(options).run(suite).wasSuccessful())
+    options["reporter"] = partial(BriefReporter, total=len(selected))
+    sys.exit(not trial._makeRunner(options).run(TestSuite(selected)).wasSuccessful())
 
 
 if __name__ == "__main__":

@@ -178,5 +178,5 @@ class LMDBTests(MemoryTests):
 class BerkeleyDBTests(MemoryTests):
     def open_backend(self, directory):
         if berkeleydb.db is None:
-            raise SkipTest("berkeleydb is not installed")
+            raise SkipTest("needs berkeleydb")
         return berkeleydb.BerkeleyDBFactory().open(directory)

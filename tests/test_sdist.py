@@ -9,9 +9,12 @@ from pathlib import Path
 
 from twisted.trial.unittest import SkipTest, SynchronousTestCase
 
+from tests.tiers import extended
+
 ROOT = Path(__file__).parents[1]
 
 
+@extended
 class ManifestTests(SynchronousTestCase):
     def test_sdist_includes_every_tracked_file(self) -> None:
         if not (ROOT / ".git").exists() or not shutil.which("git"):

@@ -35,6 +35,7 @@ jobs:
         with:
           fetch-depth: 0 # the upgrade tests run earlier releases
       - run: make test
+      - run: make test-extended
 
   docs:
     runs-on: ubuntu-latest
@@ -75,4 +76,5 @@ jobs:
         with:
           init-shell: none
       - run: make download-etcd RELEASE=${{ matrix.etcd }}
-      - run: make test-long ETCD="$PWD/build/etcd-${{ matrix.etcd }}/etcd"
+      # Without the pins, so that a new release of a library is noticed within a week.
+      - run: make test-long CONSTRAINTS= ETCD="$PWD/build/etcd-${{ matrix.etcd }}/etcd"

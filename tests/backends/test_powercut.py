@@ -16,6 +16,7 @@ from tests.backends.powercut import COMMAND, SECTOR, Disk
 from tests.backends.writing import BUCKET, OPENED, batches, compaction_batches, factory_named
 from tests.interop.servers import LONG, if_long
 from tests.mvcc.stores import Stack, run
+from tests.tiers import extended
 from twistedetcd.backends.berkeleydb import PAGE_BYTES, db
 from twistedetcd.errors import BackendError
 from twistedetcd.interfaces import IBackend
@@ -24,6 +25,7 @@ CUTS = int(os.environ.get("POWER_CUTS", "12"))
 ROOT = Path(__file__).parents[2]
 
 
+@extended
 class PowerCutCase(SynchronousTestCase):
     """Replays a writer's system calls, and simulates power failures at random points."""
 

@@ -6,12 +6,14 @@ from io import BytesIO
 
 from tests.backup.case import BackupCase, ranges, utl
 from tests.backup.keys import generate_key, join_keys
+from tests.tiers import extended
 from twistedetcd.backup.names import parse_segment_names
 from twistedetcd.backup.segments import decode_segment, encode_segment
 
 SHORT_WINDOW = {"backup_interval_seconds": 30, "backup_keep": 2}
 
 
+@extended
 class EncryptedTimelineTests(BackupCase):
     def setUp(self):
         super().setUp()

@@ -15,6 +15,7 @@ from random import Random
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.backup.keys import generate_key, join_keys
+from tests.tiers import extended
 from twistedetcd.backup import targets
 from twistedetcd.backup.encryption.streaming import SLICE_BYTES
 from twistedetcd.backup.targets import CHUNK_BYTES, DirectoryTarget, RetryingTarget, load_keys
@@ -24,6 +25,7 @@ from twistedetcd.errors import BackupError, BackupKeyError, ConfigError
 CONTENT = Random(0).randbytes(3 * CHUNK_BYTES + 5)
 
 
+@extended
 class KeyFileTests(SynchronousTestCase):
     def setUp(self):
         self.key, self.path = generate_key(self), Path(self.mktemp())
@@ -106,6 +108,7 @@ class KeyFileTests(SynchronousTestCase):
         self.assertIn("No such file", keys.check_file())
 
 
+@extended
 class LayerTests(SynchronousTestCase):
     def setUp(self):
         self.key, self.root = generate_key(self), Path(self.mktemp()).absolute()

@@ -4,3 +4,7 @@ The unit under systemd, and the image and the chart under a kubelet; `make test-
 `artifacts` fetches and builds what they need, and is the only part that uses the network.  Everything else
 runs in a `sandbox`.
 """
+
+from tests.tiers import deploy
+
+tier = deploy

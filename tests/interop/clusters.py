@@ -86,6 +86,7 @@ class Members:
         tls: Whether peers use TLS.
         certificates: Whether peers present and require certificates of the test CA.
         proxied: Takes a member's name and peer port, and returns the port of a proxy for it.
+        client_tls: Whether the client ports use TLS, and require certificates of the test CA.
 
     Attributes:
         servers: All members by name, running or not.
@@ -101,6 +102,7 @@ class Members:
         tls: bool = True,
         certificates: bool = True,
         proxied: Callable[[str, int], int] = lambda name, port: port,
+        client_tls: bool = False,
     ) -> None:
         self.home = Path(directory).absolute()
         self.servers: dict[str, Server] = {}
@@ -108,6 +110,7 @@ class Members:
         self.ports: dict[str, Ports] = {}
         self.scheme = "https" if tls else "http"
         self._certificates = tls and certificates
+        self._client_tls = client_tls
         self._flags = flags
         self._program = program or [script("twistedetcd")]
         self._proxied = proxied
@@ -137,7 +140,8 @@ class Members:
         home = self.home / name
         home.mkdir()
         ports = self.ports[name]
-        client_url = f"http://127.0.0.1:{ports.client}"
+        client_url = f"{'https' if self._client_tls else 'http'}://127.0.0.1:{ports.client}"
+        client_flags = self.tls_flags(f"{name}-server") if self._client_tls else ()
         self.servers[name] = server = Server(
             home,
             [
@@ -149,11 +153,16 @@ class Members:
                 f"--listen-peer-urls={self.scheme}://127.0.0.1:{ports.peer}",
                 f"--initial-advertise-peer-urls={self.peer_url(name)}",
                 *(self.tls_flags(name) if self._certificates else ()),
+                *(flag.replace("--peer-", "--") for flag in client_flags),
                 *self._flags,
                 *flags,
             ],
             ports.client,
         )
+        if self._client_tls:
+            cert_file, key_file = self.authority.issue(f"{name}-client")
+            files = self.authority.ca_file, key_file, cert_file
+            server.credentials = grpc.ssl_channel_credentials(*(Path(file).read_bytes() for file in files))
         return server
 
     def tls_flags(self, name: str) -> list[str]:

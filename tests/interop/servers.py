@@ -15,7 +15,7 @@ import subprocess
 import sys
 import time
 from collections.abc import Callable, Mapping, Sequence
-from functools import cache
+from functools import cache, partial
 from pathlib import Path
 from typing import Any
 
@@ -23,14 +23,14 @@ import grpc  # type: ignore[import-untyped]
 from twisted.trial.unittest import SkipTest
 
 from tests.interop.fork_server import ROOT, Child, fork_server
+from tests.tiers import LONG as LONG
+from tests.tiers import if_long as if_long
 from twistedetcd.pb.services import METHODS
 from twistedetcd.testing.ports import free_ports as free_ports
 
 READY = b"ready to serve client requests"  # logged by both implementations
 READY_SECONDS_MAX = 60.0
 STOP_SECONDS_MAX = 15.0
-LONG = bool(os.environ.get("INTEROP_LONG"))
-"""Whether to run the slow tests, and more rounds of the others."""
 ID = r"\b[0-9a-f]{10,16}\b"
 """Matches a hexadecimal ID, which is printed without leading zeros."""
 POLL_SECONDS = 0.01
@@ -47,14 +47,6 @@ ENVIRONMENT = {
 }
 QUICK_START = ("--heartbeat-interval=20", "--election-timeout=100")
 """Flags for a single Go etcd member, which otherwise waits up to a second before it elects itself."""
-
-
-def if_long(test: Any) -> Any:
-    """Skip a slow test unless INTEROP_LONG is set."""
-    if not LONG:
-        # Unlike with unittest's decorators on a method, trial then skips setUp too.
-        test.skip = "takes long: set INTEROP_LONG=1"
-    return test
 
 
 def script(name: str) -> str:
@@ -75,6 +67,7 @@ class Server:
     Attributes:
         environment: The environment of the next start.
         constants: New values for constants of a forked member, by qualified name, to shorten fixed waits.
+        credentials: The TLS credentials of the next connection, if the client port has TLS.
     """
 
     def __init__(self, directory: Path, command: Sequence[str], port: int, use_exec: bool = False) -> None:
@@ -84,6 +77,7 @@ class Server:
         self.process: subprocess.Popen[bytes] | Child | None = None
         self.environment = ENVIRONMENT
         self.constants: Mapping[str, float] = {}
+        self.credentials: grpc.ChannelCredentials | None = None
         self._command = list(command)
         self._use_exec = use_exec or command[0] != script("twistedetcd")
         self._channel: grpc.Channel | None = None
@@ -165,7 +159,7 @@ class Server:
     def connect(self) -> grpc.Channel:
         """Open the channel; call this before threads share it."""
         if self._channel is None:
-            self._channel = open_channel(self.endpoint)
+            self._channel = open_channel(self.endpoint, credentials=self.credentials)
         return self._channel
 
     def disconnect(self) -> None:
@@ -179,9 +173,14 @@ class Server:
         return call(self.channel, path, request, seconds_max)
 
 
-def open_channel(endpoint: str, *options: tuple[str, int]) -> grpc.Channel:
+def open_channel(
+    endpoint: str, *options: tuple[str, int], credentials: grpc.ChannelCredentials | None = None
+) -> grpc.Channel:
     """Open a channel that shares no connection and reconnects quickly."""
-    return grpc.insecure_channel(
+    open_with = (
+        partial(grpc.secure_channel, credentials=credentials) if credentials else grpc.insecure_channel
+    )
+    return open_with(
         endpoint,
         options=[
             ("grpc.max_receive_message_length", RECEIVED_BYTES_MAX),

@@ -61,8 +61,9 @@ class CommandTests(SynchronousTestCase):
                     self.assert_accepts_flags(module, flags)
 
     def test_no_command_installs_recommended_debian_packages(self) -> None:
-        steps = output_of(["make", "--dry-run", "tools", "deployment-tools", "proxies", "VENV=missing"])
-        texts = [steps, *(path.read_text() for path in (*PAGES, ROOT / "deploy/Dockerfile"))]
+        texts = [
+            path.read_text() for path in (*PAGES, ROOT / "deploy/Dockerfile", ROOT / "scripts/install.sh")
+        ]
         commands = re.findall(r"apt(?:-get)?(?: -\S+)* install .*", "\n".join(texts))
         self.assertGreater(len(commands), 5)
         self.assertEqual([], [one for one in commands if "--no-install-recommends" not in one])

@@ -11,11 +11,13 @@ from twisted.trial.unittest import SkipTest, SynchronousTestCase
 
 from tests.interop.servers import if_long
 from tests.manual import DOCS
+from tests.tiers import extended
 
 HANG_SECONDS = 3600
 """Beside the other long tests, pydoctor gets a fraction of a core, and can take over ten minutes."""
 
 
+@extended
 class SphinxTests(SynchronousTestCase):
     def test_sphinx_builds_the_manual_without_warnings(self) -> None:
         if not all(map(find_spec, ("sphinx", "myst_parser", "furo"))):
@@ -31,6 +33,7 @@ class SphinxTests(SynchronousTestCase):
         self.assertEqual((0, ""), (done.returncode, done.stderr))
 
 
+@extended
 class PydoctorTests(SynchronousTestCase):
     @if_long
     def test_pydoctor_builds_the_api_reference_without_warnings(self) -> None:

@@ -448,7 +448,7 @@ class StoreFileTests(ConversionCase):
         with members.open_member_data_dir("lmdb", [f"--data-dir={self.root / 'new'}"]) as disk:
             self.assertEqual((2, b"1"), (disk.store.revision, disk.pending.get(META, b"later")))
 
-    @skipIf(not berkeleydb.db, "needs Berkeley DB")
+    @skipIf(not berkeleydb.db, "needs berkeleydb")
     def test_snap_db_file_exists_only_while_the_backend_is_lmdb(self):
         """A conversion between backends must also fit the quota."""
         self.start()

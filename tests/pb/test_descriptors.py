@@ -14,6 +14,7 @@ from google.protobuf.message_factory import GetMessageClass
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.pb.facts import TABLE, lines_of_description, lines_of_descriptors
+from tests.tiers import extended
 from twistedetcd.pb import (
     auth_pb2,
     etcdserver_pb2,
@@ -62,6 +63,7 @@ class WireFormatTests(SynchronousTestCase):
         ours = [line for line in lines if not _NOT_IN_TABLE.search(line)]
         self.assertEqual(TABLE.read_text().splitlines(), ours)
 
+    @extended
     def test_checked_in_protobuf_api_table_matches_etcds_upstream_api_description(self) -> None:
         if not (path := os.environ.get("API_DESCRIPTION")):
             self.skipTest("needs etcd's API description: set API_DESCRIPTION to its path")

@@ -10,6 +10,7 @@ from pathlib import Path
 
 from twisted.trial.unittest import SkipTest, SynchronousTestCase
 
+from tests.tiers import extended
 from twistedetcd.testing.vectors.__main__ import check_vector_file, find_test_files, main
 from twistedetcd.testing.vectors.environment import ClusterEnvironment, OutputBuffer
 from twistedetcd.testing.vectors.replay import OutputMismatch, replace_expected_outputs, replay
@@ -39,6 +40,7 @@ class VectorsTests(SynchronousTestCase):
             [problem for path in find_test_files([PROJECT_VECTORS]) if (problem := check_vector_file(path))],
         )
 
+    @extended
     def test_raft_output_matches_the_upstream_etcd_vectors(self) -> None:
         if not (directory := os.environ.get("RAFT_VECTORS")):
             raise SkipTest("needs the raft vectors: set RAFT_VECTORS to their directory")

@@ -7,6 +7,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.interop.servers import if_long
 from tests.simulation.members import MembershipScenario
+from tests.tiers import quick
 from twistedetcd.cluster.member import Member, member_id
 from twistedetcd.files.damage import describe_damage, write_damage
 from twistedetcd.files.data_directory import DataDirectory
@@ -470,6 +471,7 @@ class SeedRuleTests(SynchronousTestCase):
         self.assertEqual(Status("member"), decode(Status, b'{"state": "member", "later": 1}'))
 
 
+@quick
 class RandomHistoryTests(SynchronousTestCase):
     """`make simulate ARGS=--auto` runs more seeds."""
 

@@ -7,6 +7,7 @@ from typing import Any
 from google.protobuf.message import Message
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.tiers import quick
 from twistedetcd.errors import Code
 from twistedetcd.pb.rpc_pb2 import PutRequest, PutResponse, RangeRequest, RangeResponse
 from twistedetcd.testing.checks import Refused, Unknown
@@ -66,6 +67,7 @@ class ClusterScenario(SynchronousTestCase):
         return [item.key for item in response.kvs]
 
 
+@quick
 class MachineTests(ClusterScenario):
     """One machine with one member."""
 
@@ -184,6 +186,7 @@ class MachineTests(ClusterScenario):
         self.assertEqual(2, len(ids))
 
 
+@quick
 class ClusterTests(ClusterScenario):
     """Three machines."""
 

@@ -12,6 +12,7 @@ from collections import Counter
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.interop.servers import LONG, if_long
+from tests.tiers import quick
 from twistedetcd.testing import simulate
 from twistedetcd.testing.simulate import describe
 from twistedetcd.testing.simulation.nemesis import FAULT_KINDS, parse_fault_kinds
@@ -44,6 +45,7 @@ class SeedTests(SynchronousTestCase):
             total += outcome.counts
         return total
 
+    @quick
     def test_single_member_keeps_etcd_api_guarantees_under_random_faults(self) -> None:
         seeds = (1, 2, 3, 4) if LONG else (1, 2)
         self.assertGreater(self.check(1, *seeds)["lives"], 2 * len(seeds))
@@ -70,6 +72,7 @@ class SeedTests(SynchronousTestCase):
         self.check(5, 2, 3, 4)
         self.check(3, 2, only=CHANGES)
 
+    @quick
     def test_run_without_faults_has_no_restarts_and_few_unknown_outcomes(self) -> None:
         outcome = run(1, SECONDS, 3, parse_fault_kinds("none"))
         self.assertTrue(outcome.passed, describe(outcome))
@@ -85,6 +88,7 @@ class ReplayTests(SynchronousTestCase):
         assert outcome.transcript is not None
         return list(outcome.transcript.lines)
 
+    @quick
     def test_transcript_is_determined_by_the_seed(self) -> None:
         first = self.transcript(1)
         self.assertGreater(len(first), 100)
@@ -104,6 +108,7 @@ class ReplayTests(SynchronousTestCase):
         self.assertEqual(*texts)
 
 
+@quick
 class CommandTests(SynchronousTestCase):
     """The output of ``python -m twistedetcd.testing.simulate``."""
 

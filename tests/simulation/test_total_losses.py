@@ -5,6 +5,7 @@ from dataclasses import replace
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.interop.servers import if_long
+from tests.tiers import quick
 from twistedetcd.backup import (
     catalog,
     listings,
@@ -33,6 +34,7 @@ def find_broken(seeds, faults=()):
 
 
 class TotalLossTests(SynchronousTestCase):
+    @quick
     def test_point_is_restored_once_and_its_refusal_is_predicted(self):
         self.assertEqual("", find_broken(seeds_of("point", 1)))
 

@@ -4,6 +4,7 @@ from twisted.internet.defer import succeed
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.interop.servers import if_long
+from tests.tiers import quick
 from twistedetcd.mvcc.deletions import LargestDeletion
 from twistedetcd.server.space import space_policy
 from twistedetcd.server.space.space_manager import SpaceManager
@@ -58,6 +59,7 @@ class YearTests(SynchronousTestCase):
         self.patch(LargestDeletion, "add", lambda *arguments: None)
         self.assertIn("has been compacted", str(self.run_mistakes()))
 
+    @quick
     def test_a_member_compacts_although_it_has_never_reached_a_peer(self):
         compact, had_unknown_peer = SpaceManager._compact, []
 

@@ -286,7 +286,7 @@ class ConversionTests(UtlCase):
     @inlineCallbacks
     def test_conversion_to_another_backend_and_back_preserves_the_hash(self) -> Any:
         if berkeleydb.db is None:
-            raise SkipTest("the berkeleydb package is not installed")
+            raise SkipTest("needs berkeleydb")
         data_dir = f"--data-dir={self.directory}"
         self.assertIn(
             "uses the backend lmdb, not memory",

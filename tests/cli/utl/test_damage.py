@@ -112,7 +112,7 @@ class DamagedStoreTests(UtlCase):
 
     def test_salvage_reads_berkeleydb(self):
         if berkeleydb.db is None:
-            raise SkipTest("the berkeleydb package is not installed")
+            raise SkipTest("needs berkeleydb")
         intact = self.run_successfully("dump", self.directory, "", "--prefix")
         self.run_successfully("convert", f"--data-dir={self.directory}", "--to=berkeleydb")
         [file] = self.store.parent.glob(f"*/{berkeleydb.BERKELEYDB_FILE_NAME}")

@@ -91,7 +91,7 @@ class LMDBScanTests(MemoryScanTests):
 
 
 class BerkeleyDBScanTests(LMDBScanTests):
-    skip = "berkeleydb is not installed" if find_spec("berkeleydb") is None else None
+    skip = "needs berkeleydb" if find_spec("berkeleydb") is None else None
 
     def open_store(self):
         os.makedirs(directory := self.mktemp())

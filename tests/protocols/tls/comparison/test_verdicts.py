@@ -12,6 +12,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from tests.interop.servers import LONG
 from tests.protocols.tls.comparison.cases import DIRECT, all_cases
 from tests.protocols.tls.comparison.verdicts import ROLES, has_recorded_libraries, read_record, we_accept
+from tests.tiers import extended
 from twistedetcd.protocols.tls import callbacks, chains
 
 ONLY_ETCD_ACCEPTS = (
@@ -81,9 +82,11 @@ class VerdictTests(SynchronousTestCase):
     def test_every_case_is_recorded(self):
         self.assertEqual(list(all_cases()), list(read_record()))
 
+    @extended
     def test_verdicts_follow_the_record_in_every_role(self):
         self.assertEqual([], self.disagreements([one for one in all_cases() if " + " not in one], ROLES))
 
+    @extended
     def test_overruling_one_error_of_a_library_hides_no_other(self):
         combined = [title for title in all_cases() if " + " in title]
         self.assertEqual([], self.disagreements(combined, ROLES if LONG else "Cc"))

@@ -1,0 +1,58 @@
+"""Tests are selected by tier, and leave scratch data only if they fail."""
+
+import os
+import sys
+from pathlib import Path
+from types import ModuleType
+
+from twisted.trial.reporter import TestResult
+from twisted.trial.unittest import SynchronousTestCase
+
+from tests import tiers
+from tests.tiers import extended, if_long, long, quick, tier_of
+
+
+class TierTests(SynchronousTestCase):
+    def test_nearest_tier_counts_and_the_default_is_quick(self):
+        package, module = ModuleType("package"), ModuleType("package.module")
+        for one in (package, module):
+            sys.modules[one.__name__] = one
+            self.addCleanup(sys.modules.pop, one.__name__)
+        case_type = type(
+            "Case", (SynchronousTestCase,), {"__module__": module.__name__, "test": lambda _: None}
+        )
+        self.assertIs(quick, tier_of(case_type("test")))
+        for owner, tier in zip(
+            (package, module, case_type, case_type.test), [extended, quick] * 2, strict=True
+        ):
+            tier(owner)
+            self.assertIs(tier, tier_of(case_type("test")))
+
+    def test_long_test_joins_its_other_tier_only_with_interop_long(self):
+        for is_long, expected in ((False, long), (True, extended)):
+            self.patch(tiers, "LONG", is_long)
+            case_type = type("Case", (SynchronousTestCase,), {"test": if_long(extended(lambda _: None))})
+            self.assertIs(expected, tier_of(case_type("test")))
+
+
+class ScratchTests(SynchronousTestCase):
+    def run_test(self, *cleanup):
+        """Run a test that writes a file into a write-protected directory, and return the file."""
+        files = []
+
+        class Case(SynchronousTestCase):
+            def test(self):
+                files.append(Path(self.mktemp(), "file").absolute())
+                files[0].parent.mkdir()
+                files[0].touch()
+                os.chmod(files[0].parent, 0o500)
+                self.addCleanup(*cleanup)
+
+        Case("test").run(TestResult())
+        return files[0]
+
+    def test_passing_test_leaves_nothing(self):
+        self.assertFalse(self.run_test(int, "1").parents[1].exists())
+
+    def test_failing_test_keeps_its_files_even_if_only_a_cleanup_fails(self):
+        self.assertTrue(self.run_test(int, "not a number").exists())
