@@ -189,6 +189,11 @@ class EtcdService(MultiService):
             channel = InProcessChannel(UNAVAILABLE_METHODS, self._reactor, user)
             if self._opened is not None and not self._is_reopening and not _is_held(self._opened):
                 channel.attach(*_in_process_target(self._opened))
+                if self.member.clustering.applier_activation.not_ready_reason():
+                    if self._lifecycle_state is _ServiceState.STARTING:
+                        channel.hold()
+                    else:  # The start that would release the calls has ended.
+                        channel.detach()
             if self._fatal_error is not None:
                 channel.close(self._fatal_error)
             self._clients_by_user[user] = EtcdClient(channel, self._reactor)
@@ -524,6 +529,9 @@ class EtcdService(MultiService):
         if (starting := self._startup_deferred) is not None:
             starting.cancel()
             await starting
+            for channel in self._in_process_channels():
+                if channel.is_holding:  # The children may be waiting for these calls.
+                    channel.detach()
         await application_children
         if (opened := self._opened) is not None:
             try:
@@ -567,9 +575,7 @@ class EtcdService(MultiService):
 
 
 def _is_held(opened: OpenMember) -> bool:
-    """Return whether a member must not serve yet, because it awaits its applier or may have a rival."""
-    if opened.assembly.member.clustering.applier_activation.not_ready_reason():
-        return True
+    """Return whether a restored or recovered member must not serve yet, because it may have a rival."""
     auto_membership = opened.assembly.auto_membership
     return auto_membership is not None and auto_membership.status().state == State.HELD
 

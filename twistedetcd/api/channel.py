@@ -27,7 +27,7 @@ from twistedetcd.interfaces import IChannel, IOpenCall
 from twistedetcd.pb.kv_pb2 import KeyValue
 from twistedetcd.pb.rpc_pb2 import PutRequest
 from twistedetcd.pb.services import METHODS
-from twistedetcd.protocols.grpc.calls import Method, Request
+from twistedetcd.protocols.grpc.calls import Method, Request, ServerCall
 from twistedetcd.server.member import EtcdServer
 
 _parse_key_value_message = KeyValue.FromString
@@ -182,6 +182,7 @@ class InProcessChannel:
 
     Attributes:
         calls_in_flight: The unary calls in flight.
+        is_holding: Whether `hold` is in effect.
         failure: The error that stopped the member, if the channel was closed because of one.
     """
 
@@ -192,6 +193,7 @@ class InProcessChannel:
         user: str = ROOT,
         member: EtcdServer | None = None,
     ) -> None:
+        self._held_calls: list[tuple[str, ServerCall, bytes]] = []
         self.attach(methods, member)
         self._clock = clock
         self._call_metadata = Request(
@@ -207,11 +209,29 @@ class InProcessChannel:
         self.failure: BaseException | None = None
 
     def attach(self, methods: Mapping[bytes, Method], member: EtcdServer | None = None) -> None:
-        """Direct later calls to these methods; the arguments are those of the constructor."""
+        """Direct held and later calls to these methods; the arguments are those of the constructor."""
         self.member = member
+        self.is_holding = False
         self._parser_and_method_by_path = {
             path: (spec.response.FromString, methods[path.encode()]) for path, spec in METHODS.items()
         }
+        held, self._held_calls = self._held_calls, []
+        for path, call, request in held:
+            handler = methods[path.encode()].unary
+            assert handler is not None, "only calls with a single request are held"
+            if not call.done:
+                handler(call, request)
+
+    def hold(self) -> None:
+        """Delay calls until the next `attach`.  Watches and lease renewals continue; they write nothing."""
+        self.member = None
+        self.is_holding = True
+        for path, (parse, method) in self._parser_and_method_by_path.items():
+            if method.unary is not None:
+                self._parser_and_method_by_path[path] = parse, Method(unary=partial(self._hold_call, path))
+
+    def _hold_call(self, path: str, call: ServerCall, request: bytes) -> None:
+        self._held_calls.append((path, call, request))
 
     def detach(self) -> None:
         """Fail all calls until the next `attach`, as an outage of a network channel would."""
