@@ -29,7 +29,7 @@ def require(condition: object, problem: str) -> None:
 
 def run(script: str, *arguments: str, directory: str) -> str:
     """Run an installed script and return its output."""
-    return subprocess.check_output([SCRIPTS / script, *arguments], cwd=directory, text=True, timeout=60)
+    return subprocess.check_output([SCRIPTS / script, *arguments], cwd=directory, text=True, timeout=600)
 
 
 def check_files() -> None:
@@ -75,6 +75,7 @@ def main() -> None:
         require("etcd" in commands, "twistd does not list the plugin")
         run("twistedetcdutl", "version", directory=directory)
         check_member(directory)
+        require("PASSED" in run("trial", "twistedetcd", directory=directory), "its conformance suites fail")
     print("The wheel works.")
 
 

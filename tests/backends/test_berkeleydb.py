@@ -15,7 +15,8 @@ from tests.interop.servers import LONG
 from twistedetcd.backends import berkeleydb
 from twistedetcd.backends.berkeleydb import BerkeleyDBBackend, BerkeleyDBFactory
 from twistedetcd.errors import BackendError
-from twistedetcd.testing.backend import TEST_BUCKET_NAME, BackendKit
+from twistedetcd.testing import test_built_in
+from twistedetcd.testing.backend import TEST_BUCKET_NAME
 
 CRASHING_WRITER_SCRIPT = """
 import os, sys
@@ -29,21 +30,11 @@ os._exit(9)
 """
 
 
-class BerkeleyDBConformanceTests(BackendKit, SynchronousTestCase):
+class BerkeleyDBConformanceTests(test_built_in.BerkeleyDBTests):
     """The conformance suite, and the record layout."""
 
-    factory = BerkeleyDBFactory()
     cache_bytes = berkeleydb.DEFAULT_CACHE_BYTES if LONG else berkeleydb.CACHE_BYTES_MIN
     space_ratio_max = 1.5
-
-    def setUp(self) -> None:
-        if berkeleydb.db is None:
-            raise SkipTest("needs berkeleydb")
-        self.patch(self.factory, "open", self.open_in)
-        super().setUp()
-
-    def open_in(self, directory, **options):
-        return BerkeleyDBBackend(directory, self.cache_bytes)
 
     def test_values_at_fragment_boundaries_can_be_written_and_deleted(self):
         random = Random(1)

@@ -7,8 +7,9 @@ from twistedetcd.peers.native.transport import PeerTransport
 from twistedetcd.peers.rafthttp.headers import AdvertisedMemberInfo
 from twistedetcd.peers.rafthttp.transport import RaftHTTPTransport
 from twistedetcd.testing.peertransport import ONE
+from twistedetcd.testing.test_built_in import FRAME_BYTES_MAX
 
-LIMITS = PeerConnectionLimits(test_transport.FRAME_BYTES_MAX)
+LIMITS = PeerConnectionLimits(FRAME_BYTES_MAX)
 
 
 def make_transport(name, network, member, limits=LIMITS):

@@ -6,7 +6,6 @@ from unittest import mock
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.peers.test_transport import FRAME_BYTES_MAX
 from twistedetcd.peers.native.transport import PeerTransport
 from twistedetcd.protocols import yielding
 from twistedetcd.protocols.turn import Turn
@@ -15,6 +14,7 @@ from twistedetcd.raft.types import Entry, Message, MessageType
 from twistedetcd.testing.clock import SimulatedClock
 from twistedetcd.testing.memorynet import MemoryNetwork
 from twistedetcd.testing.receiver import RecordingReceiver
+from twistedetcd.testing.test_built_in import FRAME_BYTES_MAX
 from twistedetcd.util.latency import AVERAGE_WINDOW_SAMPLES
 
 

@@ -5,6 +5,7 @@ Test support for twistedetcd, its plugins and the applications that use it.
 - ``applier``, ``backend``, ``wal``, ``files``, ``snapshotter``, ``peertransport``,
   ``channel``: conformance suites;
 - ``plugin``: the conformance suite that runs real members, with its helpers ``processes`` and ``ports``;
+- ``test_built_in``: these suites on the built-in plugins, for ``trial twistedetcd``;
 - ``simulated_files``, ``memory_wal``, ``memory_snapshots``, ``network``, ``memorynet``, ``peers``, ``clock``:
   test doubles;
 - ``simulation``: full clusters with clients and fault injection; ``raftsim``: the Raft core only;
