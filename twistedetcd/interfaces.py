@@ -1,8 +1,32 @@
 """
-The interfaces between twistedetcd's packages, including those that plugins implement.
+The contracts that plugins implement, the client's interfaces, and those between twistedetcd's packages.
+
+The four contracts.  Each has a factory, which is the Twisted plugin, and a suite in `twistedetcd.testing`:
+
+- `IBackend` stores sorted keys and values, which are read through an `IReadTransaction`.  Its factory is
+  `IBackendFactory`.  Optional: `IBoundedBatches`, `IBulkLoadable`.
+- `IWAL` is the write-ahead log.  Its factory is `IWALFactory`.  Optional: `IBoundedWAL`, `ISegmentedWAL`,
+  `IReadOnlyWALFactory`.
+- `IPeerTransport` carries messages to other members, and delivers theirs to an `IRaftReceiver`.  Snapshots
+  travel from an `IImage` to an `IImageSink`.  Its factory is `IPeerTransportFactory`.  Optional:
+  `IPeerNetworkFactory`, `IRecordStreamCarrier`, `IHTTPCarrier`, `IPeerObservatory`; the receiver may also
+  provide `IDirectoryChecker`, `IOriginChecker` and `IVersionReporter`.
+- `IApplier` sees each committed write, and may reject or change it.  Its factory is `IApplierFactory`.
+
+The client's interfaces:
+
+- `IEtcdClient` is what an application calls, in process or over the network.
+- `IChannel` carries its RPCs, and `IOpenCall` is one that streams.
+- `ICallLink` intercepts RPCs in an embedded member.
+
+The internal interfaces:
+
+- Files: `IFiles`, `IFile`, `ISnapshotter`.
+- The MVCC store: `IKV`, `IReadView`, `ITransaction`, `IWriteView`, `IOverlay`.
+- Watches and leases: `IWatchable`, `IWatch`, `IWatchReceiver`, `ILessor`.
+- Metrics: `ILogObservatory`, `IStoreObservatory`, `ILeaseObservatory`.
 
 Each interface specifies what an implementation must guarantee: types, units, ordering and durability.
-All implementations of an interface must pass the same tests.
 """
 
 from __future__ import annotations

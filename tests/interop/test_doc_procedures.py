@@ -15,6 +15,7 @@ from pathlib import Path
 from twisted.trial.unittest import SkipTest, SynchronousTestCase
 
 from tests.interop.servers import ENVIRONMENT, ID, free_ports, if_long, script
+from tests.manual import programs
 
 DOCS = Path(__file__).parents[2] / "docs"
 SECONDS_MAX = 400.0
@@ -79,6 +80,16 @@ def steps_of(page: str, heading: str = "") -> list[Step]:
 def quiet(*commands: str) -> list[Step]:
     """Return steps that only have to succeed."""
     return [(command, OMITTED) for command in commands]
+
+
+def save(path: str, text: str) -> Step:
+    """Return a step that writes a file."""
+    return f"cat > {path} << 'END'\n{text}END", ""
+
+
+def readme_commands(start: str) -> list[str]:
+    """Return the README's commands that start with a text."""
+    return [command for command, _ in steps_of("../README.md") if command.startswith(start)]
 
 
 def normalised(text: str) -> list[str]:
@@ -153,6 +164,46 @@ class ProcedureTests(SynchronousTestCase):
                 *quiet("etcdctl del --prefix /obsolete/"),
                 *steps_of("emergencies.md", "The quota is full"),
                 ("etcdctl put greeting hello", "OK\n"),
+            ]
+        )
+
+    def test_readme_starts_members_with_twistd_from_a_file_a_flag_and_an_application(self) -> None:
+        [application] = [one for one in programs("../README.md") if "EtcdService" in one]
+        sample = (DOCS.parent / "examples/etcd.yaml").read_text()
+        steps = [save("mine.tac", application), ("mkdir examples", ""), save("examples/etcd.yaml", sample)]
+        # The other two use the default ports.
+        urls = (
+            "listen-client-urls",
+            "advertise-client-urls",
+            "listen-peer-urls",
+            "initial-advertise-peer-urls",
+        )
+        ports = {name: f"http://127.0.0.1:{2380 if 'peer' in name else 2379}" for name in urls}
+        options = "".join(f'{name.replace("-", "_")}="{url}", ' for name, url in ports.items())
+        steps += [(f"sed -i 's|from_options(|&{options}|' mine.tac", "")]
+        flags = "".join(f" --{name}={url}" for name, url in ports.items())
+        from_file, with_backend, embedded = readme_commands("twistd ")
+        for command, request, expected in (
+            (from_file, "member list", "demo"),
+            (with_backend + flags, "put greeting hello", "OK"),
+            (embedded, "get greeting", "hello"),
+        ):
+            answers = f"etcdctl --endpoints=127.0.0.1:2379 {request} | grep {expected}"
+            steps += [(f"{command} >> log 2>&1 &", "")]
+            steps += quiet(f"until {answers}; do kill -0 $! || exit; sleep 0.2; done", "kill $!; wait")
+        self.check([*steps, *quiet("grep -r berkeleydb berkeley.etcd")])
+
+    def test_readme_runs_tests_and_conformance_suites_with_trial_and_pytest(self) -> None:
+        [suite] = [one for one in programs("../README.md") if "BackendKit" in one]
+        self.assertEqual(["trial ./test_mine.py", "trial twistedetcd"], readme_commands("trial "))
+        self.check(
+            [
+                save("test_mine.py", suite),
+                *quiet(*(f"{one} | grep 'PASSED (successes=[1-9]'" for one in readme_commands("trial "))),
+                *quiet("trial tests.raft.test_values | grep 'PASSED (successes=[1-9]'"),
+                *quiet(
+                    f"pytest -p no:cacheprovider --basetemp=temp '{DOCS.parent}/tests/raft/test_vectors.py'"
+                ),
             ]
         )
 
