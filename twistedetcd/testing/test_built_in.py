@@ -6,6 +6,8 @@ They check an installation, with its libraries and its disk, so they need nothin
 
 from __future__ import annotations
 
+import os
+import shutil
 from collections.abc import Sequence
 from importlib.util import find_spec
 
@@ -30,13 +32,22 @@ from twistedetcd.wal.factory import SegmentsFactory
 FRAME_BYTES_MAX = 16 << 20
 
 
-class LMDBTests(BackendKit, SynchronousTestCase):
+class _TidyTestCase(SynchronousTestCase):
+    """Removes each test's stores, which add up to about 200 MB."""
+
+    def mktemp(self) -> str:
+        path: str = super().mktemp()
+        self.addCleanup(shutil.rmtree, os.path.dirname(os.path.abspath(path)))
+        return path
+
+
+class LMDBTests(BackendKit, _TidyTestCase):
     """``--backend=lmdb``."""
 
     factory = LMDBFactory()
 
 
-class BerkeleyDBTests(BackendKit, SynchronousTestCase):
+class BerkeleyDBTests(BackendKit, _TidyTestCase):
     """``--backend=berkeleydb``, with a small cache, because one test stores ten times as much."""
 
     factory = berkeleydb.BerkeleyDBFactory()
