@@ -19,6 +19,7 @@ from twistedetcd.raft.changebytes import decode_conf_change, encode_conf_change
 from twistedetcd.raft.types import (
     ConfChange,
     ConfChangeType,
+    ConfChangeV2,
     ConfState,
     Entry,
     HardState,
@@ -301,6 +302,18 @@ class ForceNewClusterTests(BootstrapCase):
         wal.close()
         self.assertEqual([1, 1, 2, 2], [entry.term for entry in recovered.entries[3:]])
         self.assertEqual(HardState(2, 0, 7), recovered.hard_state)
+
+    def test_force_new_cluster_completes_removals_that_were_never_committed(self) -> None:
+        removals = [conf_change_entry(1, 4, self.remove, M3), conf_change_entry(1, 5, self.remove, M2)]
+        self.restart().process_ready().commit(3).save_to_wal(HardState(1, 0, 4), removals)
+        self.restart("--force-new-cluster")
+        self.assert_sole_voter(self.restart(), [M2, M3])
+
+    def test_force_new_cluster_overwrites_a_joint_change_even_if_it_is_committed(self) -> None:
+        kind, data = encode_conf_change(ConfChangeV2())
+        self.restart().process_ready().commit(3).save_to_wal(HardState(1, 0, 4), [Entry(1, 4, data, kind)])
+        self.assert_sole_voter(self.restart("--force-new-cluster"), [M2, M3])
+        self.assert_sole_voter(self.restart(), [M2, M3])
 
     def test_force_new_cluster_survives_an_immediate_power_loss(self) -> None:
         self.start_member().process_ready().close()

@@ -15,6 +15,8 @@ from twistedetcd.errors import MemberError
 from twistedetcd.raft.changebytes import decode_conf_change, encode_conf_change
 from twistedetcd.raft.types import ConfChange, ConfChangeType, Entry, EntryType, HardState
 
+_EMPTY_ENTRY = EntryType.NORMAL, b""
+
 
 def force_new_cluster(
     local_member: Member, roster: MemberRegistry, applied: int, state: HardState, entries: Sequence[Entry]
@@ -25,8 +27,9 @@ def force_new_cluster(
     The caller must save them durably before creating raft. There are no entries if nothing has to change.
     ``roster`` is the membership at index ``applied``.
 
-    Existing entries are kept: the stored commit index lags, so any of them may have been acknowledged. Only
-    an uncommitted removal of this member is overwritten, along with the entries after it.
+    Existing entries are kept: the stored commit index lags, so any of them may have been acknowledged. There
+    are two exceptions. An uncommitted removal of this member is overwritten, along with the entries after it.
+    A change that raft could not apply is emptied, and the entries after it are written again.
 
     Raises:
         MemberError: This member's removal is committed.
@@ -35,30 +38,50 @@ def force_new_cluster(
     """
     members, index = roster.copy(), applied
     unapplied = [entry for entry in entries if entry.index > applied]
+    written: list[tuple[int, bytes]] = []  # the type and data of the entries after ``index``
     for entry in unapplied:
+        kind, data = entry.type, entry.data
         if entry.type:
             change = decode_conf_change(entry)
-            if isinstance(change, ConfChange):  # other kinds are never proposed or applied
-                removes_local_member = (
-                    change.type == ConfChangeType.REMOVE_NODE and change.node_id == local_member.id
-                )
-                if removes_local_member and entry.index > state.commit:
-                    break
+            # Members never propose joint changes, and the roster cannot follow them.
+            if not isinstance(change, ConfChange):
+                kind, data = _EMPTY_ENTRY
+            elif _removes(change, local_member) and entry.index > state.commit:
+                break
+            elif _removes_last_voter(change, members) and not _removes(change, local_member):
+                kind, data = _EMPTY_ENTRY
+            else:
                 members.apply(change)
-        index = entry.index
+        if written or kind != entry.type:
+            written.append((kind, data))
+        else:
+            index = entry.index
     if members.is_removed(local_member.id):
         raise MemberError(
             f"member {local_member.id:x} has been permanently removed from the cluster; "
             "use --force-new-cluster on another member"
         )
-    changes = _sole_member_conf_changes(local_member, members)
-    if not changes and (not unapplied or unapplied[-1].index == index):
+    written += map(encode_conf_change, _sole_member_conf_changes(local_member, members))
+    # Raft applies a change only once it is committed. If the removal of the last other member is not, the
+    # election would still need that member's vote.
+    has_uncommitted_change = any(entry.type and entry.index > state.commit for entry in unapplied)
+    if not written and not has_uncommitted_change:
         return state, []
     term = state.term + 1  # new entries must not share index and term with overwritten ones
-    # Without a change, an empty entry overwrites the discarded ones.
-    written = [encode_conf_change(change) for change in changes] or [(EntryType.NORMAL, b"")]
-    forced = [Entry(term, index + 1 + n, data, kind) for n, (kind, data) in enumerate(written)]
+    # If nothing else is written, an empty entry commits the kept entries and overwrites the discarded ones.
+    forced = [
+        Entry(term, index + 1 + n, data, kind) for n, (kind, data) in enumerate(written or [_EMPTY_ENTRY])
+    ]
     return HardState(term, 0, forced[-1].index), forced
+
+
+def _removes(change: ConfChange, member: Member) -> bool:
+    return change.type == ConfChangeType.REMOVE_NODE and change.node_id == member.id
+
+
+def _removes_last_voter(change: ConfChange, members: MemberRegistry) -> bool:
+    """Only ``--strict-reconfig-check=false`` allows such a change, and a learner may have received it."""
+    return len(members.voters) == 1 and _removes(change, members.voters[0])
 
 
 def _sole_member_conf_changes(local_member: Member, members: MemberRegistry) -> list[ConfChange]:
