@@ -75,6 +75,11 @@ def create_aliases(arguments: Sequence[str], program: str) -> str:
     return "\n".join(lines) + "\n"
 
 
+def sibling_program_name(program: str, alias: str) -> str:
+    """Return ``alias`` if ``program`` is an alias too, and otherwise the program that it stands for."""
+    return alias if program in PROGRAM_BY_ALIAS else PROGRAM_BY_ALIAS[alias]
+
+
 def _is_alias_path_available(path: str, target_name: str) -> bool:
     """Return whether a path is unused, or is already a symbolic link to the program named ``target_name``."""
     return not os.path.lexists(path) or (

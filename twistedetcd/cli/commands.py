@@ -7,10 +7,36 @@ from typing import Any, NamedTuple
 
 from twistedetcd.cli.errors import CommandError
 from twistedetcd.cli.flags import SWITCH_TYPE, Flag
+from twistedetcd.cli.numbers import quoted
 
 PROGRAM_PLACEHOLDER = "{program}"
 """Placeholder for the program name in help and error texts."""
 HELP_FLAG = Flag("help", SWITCH_TYPE, "false", "Show this command's full help", "h")
+
+
+class UnknownCommandError(CommandError):
+    """
+    A command line names no command of the program.
+
+    Args:
+        name: The unknown command.
+        words: The first two words of the line, which may be a group and a subcommand of the other program.
+        similar: The commands to suggest.
+    """
+
+    def __init__(self, name: str, words: Sequence[str], similar: Sequence[str] = ()) -> None:
+        self._candidates = " ".join(words), name
+        self._reason = f'unknown command {quoted(name)} for "{PROGRAM_PLACEHOLDER}"'
+        hint = "".join(f"\t{one}\n" for one in similar)
+        hint = f"\n\nDid you mean this?\n{hint}" if similar else ""
+        super().__init__(f"{self._reason}{hint}\nRun '{PROGRAM_PLACEHOLDER} --help' for usage.")
+
+    def describe(self, program: str, other_tool: CommandLineTool, other_program: str) -> str:
+        """Return the message, which refers to the other program if that has the command."""
+        names = {command.name for command in other_tool.commands()}
+        found = next((name for name in self._candidates if name in names), None)
+        text = f"{self._reason}\nUse '{other_program} {found}' instead." if found else str(self)
+        return text.replace(PROGRAM_PLACEHOLDER, program)
 
 
 class Command(NamedTuple):
@@ -96,7 +122,7 @@ def find_command(tool: CommandLineTool, line: Sequence[str]) -> CommandLookupRes
     Find the command that a command line names, accepting unambiguous abbreviations.
 
     Raises:
-        CommandError: The command is unknown.
+        UnknownCommandError: The command or subcommand is unknown.
     """
     rest = list(line)
     index = _first_positional_index(rest, (HELP_FLAG, *tool.flags, *tool.flags_before_command))
@@ -104,7 +130,9 @@ def find_command(tool: CommandLineTool, line: Sequence[str]) -> CommandLookupRes
         return CommandLookupResult(Command("", "", tool.summary), tool.flags, rest)
     word = expand_abbreviation(rest.pop(index), tool.command_names)
     if word not in tool.command_names:
-        raise CommandError(_unknown_command_message(word, tool.command_names))
+        raise UnknownCommandError(
+            word, [word, *rest[index : index + 1]], _similar_names(word, tool.command_names)
+        )
     commands = tool.command_with_subcommands(word)
     command = commands[word]
     found = CommandLookupResult(command, tool.flags, rest)
@@ -113,10 +141,19 @@ def find_command(tool: CommandLineTool, line: Sequence[str]) -> CommandLookupRes
         return found
     name = expand_abbreviation(f"{word} {rest[index]}", commands)
     if name not in commands:
-        return found
+        raise UnknownCommandError(
+            name, [word, rest[index]], _similar_names(name, sorted(commands.keys() - {word}))
+        )
     return CommandLookupResult(
         commands[name], (*command.flags, *tool.flags), rest[:index] + rest[index + 1 :]
     )
+
+
+def reject_arguments_of_group(command: Command, positionals: Sequence[str]) -> None:
+    """Raise `UnknownCommandError` for words that `find_command` skips: empty ones, and those after ``--``."""
+    if command.run is None and positionals:
+        name = f"{command.name} {positionals[0]}" if command.name else positionals[0]
+        raise UnknownCommandError(name, [*command.name.split(), *positionals][:2])
 
 
 def _first_positional_index(line: Sequence[str], flags: Sequence[Flag]) -> int | None:
@@ -142,14 +179,8 @@ def expand_abbreviation(word: str, names: Collection[str]) -> str:
     return matches[0] if len(matches) == 1 and word not in names else word
 
 
-def _unknown_command_message(word: str, names: Collection[str]) -> str:
-    similar = [name for name in names if name.startswith(word.lower()) or _edit_distance(word, name) <= 2]
-    hint = "".join(f"\t{name}\n" for name in similar)
-    hint = f"\n\nDid you mean this?\n{hint}" if similar else ""
-    return (
-        f'unknown command "{word}" for "{PROGRAM_PLACEHOLDER}"{hint}\n'
-        f"Run '{PROGRAM_PLACEHOLDER} --help' for usage."
-    )
+def _similar_names(word: str, names: Collection[str]) -> list[str]:
+    return [name for name in names if name.startswith(word.lower()) or _edit_distance(word, name) <= 2]
 
 
 def _edit_distance(word: str, other: str) -> int:

@@ -11,6 +11,7 @@ from tests.cli.ctl import CtlCase
 from twistedetcd.cli.commands import find_command
 from twistedetcd.cli.ctl.commands import CTL_TOOL
 from twistedetcd.cli.ctl.globals import GLOBAL_FLAGS
+from twistedetcd.cli.utl.commands import UTL_TOOL
 
 
 class HelpTests(CtlCase):
@@ -74,10 +75,9 @@ GLOBAL OPTIONS:
         self.assertEqual(beginning, result.output[: len(beginning)])
         self.assertNotIn("auth-jwt-token", result.output)
 
-    def test_parent_command_without_a_valid_subcommand_lists_its_subcommands(self) -> None:
+    def test_parent_command_without_a_subcommand_lists_its_subcommands(self) -> None:
         output = self.run_ok("lease")
         self.assertIn("\n  keep-alive\tRenew a lease until interrupted\n", output)
-        self.assertEqual(output, self.run_ok("lease nope"))
         self.assertEqual(self.run_ok("lease grant -h"), self.run_ok("help lease grant"))
 
     def test_version_prints_the_name_the_program_was_invoked_by(self) -> None:
@@ -94,7 +94,7 @@ class CommandTests(CtlCase):
             ("--hex get a", "get", ["--hex", "a"]),
             ("le g 5", "lease grant", ["5"]),
             ("endpoint --cluster status", "endpoint status", ["--cluster"]),
-            ("lease get", "lease", ["get"]),
+            ("lease --hex", "lease", ["--hex"]),
             ("-- get", "", ["--", "get"]),
         ):
             found = find_command(CTL_TOOL, line.split())
@@ -107,6 +107,29 @@ class CommandTests(CtlCase):
         self.assertIn('unknown command "{x}" for', self.run_line("{x}").errors)
         result = self.run_line("gte a")
         self.assertIn(f'"gte" for "etcdctl"\n\nDid you mean this?\n\tget\n\n{usage}', result.errors)
+
+    def test_every_group_fails_for_an_unknown_subcommand(self) -> None:
+        for group in (command.name for command in CTL_TOOL.commands() if command.run is None):
+            for rest in ("nope", "nope --help", "--hex nope --no-such-flag", "-- nope", "''", "-"):
+                result = self.run_line(f"{group} {rest}")
+                self.assertEqual((1, ""), (result.status, result.output), (group, rest))
+                self.assertIn(f'Error: unknown command "{group} ', result.errors)
+        for line in ("lease get", "-- get", "''"):
+            self.assertEqual(1, self.run_line(line).status, line)
+
+    def test_mistyped_subcommand_gets_suggestions(self) -> None:
+        self.assertIn("Did you mean this?\n\tmember list\n\n", self.run_line("member lsit").errors)
+
+    def test_unknown_command_is_escaped(self) -> None:
+        self.assertIn('"lease \\x1b[2J"', self.run_line("lease \x1b[2J").errors)
+
+    def test_every_command_that_only_the_other_tool_has_is_referred_to_it(self) -> None:
+        own = {command.name for command in CTL_TOOL.commands()}
+        for command in UTL_TOOL.commands():
+            if command.run is not None and command.name not in own:
+                result = self.run_line(command.example)
+                self.assertEqual((1, ""), (result.status, result.output), command.name)
+                self.assertIn(f"\nUse 'etcdutl {command.name}' instead.\n", result.errors)
 
 
 class EnvironmentVariableTests(CtlCase):

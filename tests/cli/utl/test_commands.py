@@ -16,6 +16,7 @@ from twisted.trial.unittest import SkipTest
 from tests.service.support import ServiceCase, config_of, propose, put
 from twistedetcd.backends import berkeleydb
 from twistedetcd.cli.commands import find_command
+from twistedetcd.cli.ctl.commands import CTL_TOOL
 from twistedetcd.cli.errors import CommandError
 from twistedetcd.cli.printing import format_size
 from twistedetcd.cli.utl import members
@@ -195,7 +196,6 @@ class ArgumentTests(UtlCase):
             "defrag --data-dir": (1, "flag needs an argument: --data-dir"),
             "hashkv x --rev=a": (1, 'invalid argument "a" for "--rev" flag: must be an integer'),
             "hashkv x --revision=1": (1, "unknown flag: --revision"),
-            "wal backup": (1, 'unknown command "wal backup" for "twistedetcdutl"'),
             "migrate --data-dir=x --target-version=3.1": (
                 128,
                 'target version "3.1" not supported. Minimal "3.5"',
@@ -220,6 +220,26 @@ class ArgumentTests(UtlCase):
         self.assertRaisesRegex(
             CommandError, '(?s)unknown command "defarg".*defrag', find_command, UTL_TOOL, ["defarg"]
         )
+
+    def test_every_group_fails_for_an_unknown_subcommand(self) -> None:
+        for group in (command.name for command in UTL_TOOL.commands() if command.run is None):
+            self.assertIn("COMMANDS:", self.run_successfully(group))
+            for rest in (["nope"], ["nope", "--help"], ["nope", "--no-such-flag"], ["--", "nope"], [""]):
+                status, output, errors = self.run_command(group, *rest)
+                self.assertEqual((1, ""), (status, output))
+                self.assertIn(f'Error: unknown command "{group} ', errors)
+        reason = 'Error: unknown command "wal backup" for "twistedetcdutl"\n'
+        hint = "Run 'twistedetcdutl --help' for usage.\n"
+        self.assertEqual((1, "", reason + hint), self.run_command("wal", "backup"))
+
+    def test_every_command_that_only_the_other_tool_has_is_referred_to_it(self) -> None:
+        own = [command.name for command in UTL_TOOL.commands()]
+        for command in CTL_TOOL.commands():
+            is_own = any(name.startswith(command.name) for name in own)  # "du" abbreviates "dump"
+            if command.run is not None and not is_own:
+                status, output, errors = self.run_command(*command.example.split())
+                self.assertEqual((1, ""), (status, output))
+                self.assertIn(f"\nUse 'twistedetcdctl {command.name}' instead.", errors)
 
     def test_help_lists_the_commands_or_the_flags_of_one_command(self) -> None:
         self.assertIn("snapshot restore", self.run_successfully())

@@ -9,7 +9,7 @@ import sys
 from collections.abc import Mapping, Sequence
 from typing import BinaryIO
 
-from twistedetcd.cli.commands import PROGRAM_PLACEHOLDER, find_command
+from twistedetcd.cli.commands import UnknownCommandError, find_command, reject_arguments_of_group
 from twistedetcd.cli.ctl.commands import CTL_TOOL
 from twistedetcd.cli.ctl.display import Output
 from twistedetcd.cli.ctl.invocation import CommandRuntime, Invocation
@@ -72,11 +72,9 @@ def run(
     """
     try:
         found = find_command(CTL_TOOL, line)
-    except CommandError as error:
-        return _print_error_message(str(error).replace(PROGRAM_PLACEHOLDER, program), error.status, errors)
-    try:
         words, given = parse_flags(found.remaining_arguments, found.flags)
         command = found.command
+        reject_arguments_of_group(command, words)
         if given.get("help") or command.run is None:
             output.write(f"{format_usage(CTL_TOOL, found, program, is_help='help' in given)}\n")
             return 0
@@ -95,6 +93,8 @@ def run(
                 runtime.run_until_complete(result)
         except EtcdError as error:
             raise invocation.to_command_error(error) from error
+    except UnknownCommandError as error:
+        return _print_error_message(_describe_unknown_command(error, program), error.status, errors)
     except CommandLineError as error:
         output.write(f"{format_usage(CTL_TOOL, found, program, is_help=False)}\n")
         return _print_error_message(f"{error}\n", EXIT_ERROR, errors)
@@ -106,6 +106,14 @@ def run(
         path_prefix = f"{error.filename}: " if error.filename else ""
         return _print_error_message(f"{path_prefix}{error.strerror or error}", EXIT_ERROR, errors)
     return 0
+
+
+def _describe_unknown_command(error: UnknownCommandError, program: str) -> str:
+    # A valid command starts faster without these.
+    from twistedetcd.cli.aliases import sibling_program_name
+    from twistedetcd.cli.utl.commands import UTL_TOOL
+
+    return error.describe(program, UTL_TOOL, sibling_program_name(program, "etcdutl"))
 
 
 def _print_error_message(reason: str, status: int, errors: Output) -> int:

@@ -8,7 +8,12 @@ import sys
 from collections.abc import Sequence
 from functools import partial
 
-from twistedetcd.cli.commands import PROGRAM_PLACEHOLDER, find_command
+from twistedetcd.cli.commands import (
+    PROGRAM_PLACEHOLDER,
+    UnknownCommandError,
+    find_command,
+    reject_arguments_of_group,
+)
 from twistedetcd.cli.errors import EXIT_ERROR, EXIT_UNSUPPORTED_OPTION, CommandError, exit_on_broken_pipe
 from twistedetcd.cli.flags import CommandLineError, normalize_long_flags, parse_flags
 from twistedetcd.cli.usage import format_usage
@@ -37,6 +42,8 @@ def run(argv: Sequence[str], program: str = "twistedetcdutl") -> int:
     """Execute the arguments after the program name, and return the exit status."""
     try:
         text = _execute_command(argv, program)
+    except UnknownCommandError as error:
+        return _print_error_message(_describe_unknown_command(error, program), error.status)
     except CommandError as error:
         return _print_error_message(str(error).replace(PROGRAM_PLACEHOLDER, program), error.status)
     except EtcdError as error:
@@ -57,8 +64,7 @@ def _execute_command(argv: Sequence[str], program: str) -> object:
     match = find_command(UTL_TOOL, normalize_long_flags(argv))
     command = match.command
     words, given_flags = parse_flags(match.remaining_arguments, match.flags)
-    if command.run is None and words:
-        raise CommandError(f'unknown command "{" ".join([command.name, *words]).strip()}" for "{program}"')
+    reject_arguments_of_group(command, words)
     if command.run is None or given_flags.get("help"):
         return format_usage(UTL_TOOL, match, program, is_help="help" in given_flags)
     flags = {flag.name: given_flags.get(flag.name, flag.default_value) for flag in match.flags}
@@ -72,6 +78,14 @@ def _execute_command(argv: Sequence[str], program: str) -> object:
     if command.name in COMMANDS_THAT_WAIT:
         return retry_while_locked(partial(command.run, arguments), flags["timeout"], arguments.print_notice)
     return command.run(arguments)
+
+
+def _describe_unknown_command(error: UnknownCommandError, program: str) -> str:
+    # A valid command starts faster without these.
+    from twistedetcd.cli.aliases import sibling_program_name
+    from twistedetcd.cli.ctl.commands import CTL_TOOL
+
+    return error.describe(program, CTL_TOOL, sibling_program_name(program, "etcdctl"))
 
 
 def _print_error_message(reason: str, status: int = EXIT_ERROR) -> int:
