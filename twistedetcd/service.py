@@ -429,9 +429,9 @@ class EtcdService(MultiService):
             self._config = await register(self._config, dial, self._reactor)
         http = HTTPClient(self._reactor, open_peer_network(self._config, self._reactor).endpoint)
 
-        async def get(url: str) -> HTTPResponse:
+        async def get(url: str, path: str) -> HTTPResponse:
             try:
-                return await http.get(url)
+                return await http.get(url, path)
             finally:
                 self._raise_if_start_cancelled()
 

@@ -640,17 +640,16 @@ class ValidationTests(ConfigErrorCase):
         for url in ("http://localhost:1", "http://0.0.0.0:0", "http://[::]:1"):
             self.assertEqual((url,), parsed(f"--listen-peer-urls={url}").listen_peer_urls)
 
-    def test_unix_listen_urls_give_socket_paths_and_peers_cannot_use_unixs(self) -> None:
+    def test_unix_listen_urls_give_socket_paths_and_unixs_needs_a_certificate(self) -> None:
         for url, path in (("unix:///run/etcd.sock", "/run/etcd.sock"), ("unix://Local:1", "./Local:1")):
             [address] = parsed(f"--listen-peer-urls={url}").peer_addresses
             self.assertEqual((path, False), (address.path, address.tls))
         with_tls = ["--listen-metrics-urls=unixs:///m", "--cert-file=a", "--key-file=b"]
         self.assertEqual([("/m", 0, True)], list(parsed(*with_tls).metrics_addresses))
         self.assertRaises(UsageError, parsed, "--listen-peer-urls=unix://")
-        self.assert_config_error(
-            ["--listen-peer-urls=unixs:///m", "--peer-auto-tls"],
-            "--listen-peer-urls unixs:///m: TLS over Unix sockets is not supported for peers; use unix://",
-        )
+        peer_url = "--listen-peer-urls=unixs:///m"
+        self.assertEqual([("/m", 0, True)], list(parsed(peer_url, "--peer-auto-tls").peer_addresses))
+        self.assertRaisesRegex(ConfigError, "cannot listen on TLS for", parsed, peer_url)
         self.assertEqual(
             ("https://a:1",), parsed("--advertise-client-urls=https://a:1").advertise_client_urls
         )

@@ -131,6 +131,10 @@ class Members:
         """Return a member's advertised peer URL."""
         return f"{self.scheme}://127.0.0.1:{self.ports[name].advertised}"
 
+    def listen_peer_url(self, name: str) -> str:
+        """Return the peer URL on which a member listens."""
+        return f"{self.scheme}://127.0.0.1:{self.ports[name].peer}"
+
     def initial_cluster(self, names: Iterable[str]) -> str:
         """Return the ``--initial-cluster`` flag for these members."""
         return "--initial-cluster=" + ",".join(f"{name}={self.peer_url(name)}" for name in names)
@@ -150,7 +154,7 @@ class Members:
                 f"--data-dir={home / 'data'}",
                 f"--listen-client-urls={client_url}",
                 f"--advertise-client-urls={client_url}",
-                f"--listen-peer-urls={self.scheme}://127.0.0.1:{ports.peer}",
+                f"--listen-peer-urls={self.listen_peer_url(name)}",
                 f"--initial-advertise-peer-urls={self.peer_url(name)}",
                 *(self.tls_flags(name) if self._certificates else ()),
                 *(flag.replace("--peer-", "--") for flag in client_flags),
@@ -165,9 +169,13 @@ class Members:
             server.credentials = grpc.ssl_channel_credentials(*(Path(file).read_bytes() for file in files))
         return server
 
+    def certificate_hosts(self, name: str) -> list[str]:
+        """Return the hosts that a member's peer certificate names."""
+        return ["127.0.0.1", "localhost"]
+
     def tls_flags(self, name: str) -> list[str]:
         """Return a member's flags for mutual peer TLS."""
-        cert_file, key_file = self.authority.issue(name, ["127.0.0.1", "localhost"])
+        cert_file, key_file = self.authority.issue(name, self.certificate_hosts(name))
         return [
             f"--peer-cert-file={cert_file}",
             f"--peer-key-file={key_file}",

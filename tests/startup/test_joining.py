@@ -41,7 +41,8 @@ class FakePeers:
         self.responses = responses
         self.requested_urls: list[str] = []
 
-    async def get(self, url: str) -> HTTPResponse:
+    async def get(self, peer_url: str, path: str) -> HTTPResponse:
+        url = peer_url + path
         self.requested_urls.append(url)
         response = self.responses.get(url)
         if response is None:

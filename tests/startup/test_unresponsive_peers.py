@@ -16,7 +16,7 @@ from twistedetcd.cluster.member import member_id
 from twistedetcd.config import Config
 from twistedetcd.errors import MemberError
 from twistedetcd.member_data.initial_cluster import JoinInfo, compute_bootstrap_join_info
-from twistedetcd.protocols.http1.client import HTTPClient
+from twistedetcd.protocols.http1.client import HTTPClient, HTTPResponse
 from twistedetcd.startup.joining import PEER_QUERY_TIMEOUT_SECONDS, prepare_first_start
 from twistedetcd.testing.clock import SimulatedClock
 
@@ -111,8 +111,12 @@ class FaultyPeerCase(SynchronousTestCase):
     def prepare_first_start(
         self, member_config: Config, servers_by_url: Mapping[str, Connect]
     ) -> Deferred[JoinInfo | None]:
-        http_client = HTTPClient(self.clock, Servers(self.clock, servers_by_url).endpoint)
-        starting = Deferred.fromCoroutine(prepare_first_start(member_config, http_client.get, self.clock))
+        servers = Servers(self.clock, servers_by_url)
+
+        async def get(url: str, path: str) -> HTTPResponse:
+            return await HTTPClient(self.clock, lambda _: servers.endpoint(url + path)).get(url, path)
+
+        starting = Deferred.fromCoroutine(prepare_first_start(member_config, get, self.clock))
         self.clock.advance(0.01)
         return starting
 

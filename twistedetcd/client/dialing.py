@@ -17,6 +17,7 @@ from twistedetcd.client.addresses import parse_endpoint as parse_endpoint
 from twistedetcd.client.addresses import parse_tcp_or_unix_endpoint as parse_tcp_or_unix_endpoint
 from twistedetcd.client.connection import MESSAGE_BYTES_MAX, PING_INTERVAL_SECONDS_MIN, Connection
 from twistedetcd.client.retry import UnsentError
+from twistedetcd.conventions.unix_sockets import socket_server_name
 from twistedetcd.protocols.http2.keepalive import KeepalivePolicy
 from twistedetcd.sockets.resolver import HostResolver, ResolvingEndpoint
 from twistedetcd.sockets.reuse import CancellableEndpoint
@@ -102,10 +103,7 @@ class Dialer:
     def _build_endpoint(self, target: EndpointAddress, is_secure: bool) -> IStreamClientEndpoint:
         if not is_secure:
             return self._plaintext_endpoint(target)
-        name = target.host
-        if target.scheme in UNIX_SCHEMES:
-            # Like etcd's clients, use the socket's file name as the server name.
-            name = name.rpartition("/")[2].partition(":")[0]
+        name = socket_server_name(target.host) if target.scheme in UNIX_SCHEMES else target.host
         if self._tls_wrapper is None:
             self._tls_wrapper = self._build_tls_wrapper(None)
         return self._tls_wrapper.wrap(self._plaintext_endpoint(target), name)

@@ -43,7 +43,7 @@ def validate_config_fields(fields: dict[str, Any], warnings: list[str]) -> None:
         raise ConfigError("--name must not be empty")
     for role in ("peer", "client", "client_http", "metrics"):
         for url in fields[f"listen_{role}_urls"]:
-            _check_listen_url(f"--listen-{role.replace('_', '-')}-urls", url)
+            _check_listen_url(url)
     validate_tls_settings(fields, warnings)
     _check_raft_timing(fields["heartbeat_interval_ms"], fields["election_timeout_ms"])
     _check_log_flags(fields)
@@ -151,11 +151,9 @@ def _initial_peer_urls_by_name(
     return named or {fields["name"]: tuple(fields["initial_advertise_peer_urls"])}
 
 
-def _check_listen_url(flag: str, url: str) -> None:
+def _check_listen_url(url: str) -> None:
     split = urlsplit(url)
     if split.scheme in ("unix", "unixs"):
-        if split.scheme == "unixs" and flag == "--listen-peer-urls":
-            raise ConfigError(f"{flag} {url}: TLS over Unix sockets is not supported for peers; use unix://")
         return
     try:
         if split.hostname != "localhost":

@@ -20,6 +20,7 @@ from twisted.plugin import IPlugin
 from zope.interface import implementer
 
 from twistedetcd.config import ETCD_VERSION, Config
+from twistedetcd.conventions.unix_sockets import socket_server_name
 from twistedetcd.errors import MemberError
 from twistedetcd.interfaces import IPeerTransportFactory, PluginOption
 from twistedetcd.peers.auto import AutoTransport
@@ -125,14 +126,17 @@ class TCPNetwork:
     def endpoint(self, url: str) -> IStreamClientEndpoint:
         """Return the endpoint of a peer URL."""
         parsed_url = urlsplit(url)
-        if parsed_url.scheme == "unix":
-            unix = UNIXClientEndpoint(
-                self._reactor, parsed_url.netloc + parsed_url.path, DIAL_TIMEOUT_SECONDS
+        endpoint: IStreamClientEndpoint
+        if parsed_url.scheme in ("unix", "unixs"):
+            path = parsed_url.netloc + parsed_url.path
+            host = socket_server_name(path)
+            endpoint = CancellableEndpoint(
+                self._reactor, UNIXClientEndpoint(self._reactor, path, DIAL_TIMEOUT_SECONDS)
             )
-            return CancellableEndpoint(self._reactor, unix)
-        host = parsed_url.hostname or ""
-        endpoint = self._plaintext_endpoint(host, parsed_url.port or 0)
-        if parsed_url.scheme == "https":
+        else:
+            host = parsed_url.hostname or ""
+            endpoint = self._plaintext_endpoint(host, parsed_url.port or 0)
+        if parsed_url.scheme in ("https", "unixs"):
             return TLSClientEndpoint(self._client_tls.creator(host), endpoint, self._reactor)
         return endpoint
 

@@ -50,8 +50,8 @@ FETCHED_MEMBER_COUNT_MAX = 1000
 _log = Logger()
 
 _QueryResultT = TypeVar("_QueryResultT")
-HTTPGetFunction = Callable[[str], Coroutine[Any, Any, HTTPResponse]]
-"""Performs an HTTP GET of a URL; raises `HTTPRequestError` on failure."""
+HTTPGetFunction = Callable[[str, str], Coroutine[Any, Any, HTTPResponse]]
+"""Performs an HTTP GET of a peer URL and a path; raises `HTTPRequestError` on failure."""
 
 
 def first_start_needs_network(config: Config, files: IFiles) -> bool:
@@ -138,8 +138,8 @@ def _wrap_get_with_timeout(get: HTTPGetFunction, clock: IReactorTime) -> HTTPGet
     def build_timeout_failure(result: object, seconds: float) -> Failure:
         return Failure(HTTPRequestError(f"no response within {seconds:g} s"))
 
-    async def get_with_timeout(url: str) -> HTTPResponse:
-        return await Deferred.fromCoroutine(get(url)).addTimeout(
+    async def get_with_timeout(url: str, path: str) -> HTTPResponse:
+        return await Deferred.fromCoroutine(get(url, path)).addTimeout(
             PEER_QUERY_TIMEOUT_SECONDS, clock, build_timeout_failure
         )
 
@@ -185,7 +185,7 @@ async def _fetch_members(urls: Sequence[str], get: HTTPGetFunction) -> tuple[lis
     """Return the member list and cluster ID from the first URL that responds."""
 
     async def query(url: str) -> tuple[list[Member], int]:
-        return _parse_members(await get(f"{url}/members"))
+        return _parse_members(await get(url, "/members"))
 
     return await _first_successful_response(urls, query)
 
@@ -213,7 +213,7 @@ async def _fetch_cluster_version(urls: Sequence[str], get: HTTPGetFunction) -> V
     """
 
     async def query(url: str) -> tuple[Version, Version]:
-        response = await get(f"{url}/version")
+        response = await get(url, "/version")
         try:
             versions = json.loads(response.body)
             return Version.parse(str(versions["etcdcluster"])), Version.parse(str(versions["etcdserver"]))

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+from types import SimpleNamespace
 from typing import Any
 
-from twisted.internet.defer import Deferred
+from twisted.internet.defer import Deferred, succeed
 from twisted.internet.protocol import Factory, Protocol
+from twisted.internet.testing import StringTransport
 from twisted.trial.unittest import SynchronousTestCase
 
 from twistedetcd.protocols.http1.client import (
@@ -56,6 +58,25 @@ class HTTPClientTests(SynchronousTestCase):
 
     def failure_message(self, fetching: Deferred[HTTPResponse]) -> str:
         return str(self.failureResultOf(fetching, HTTPRequestError).value)
+
+    def test_path_of_a_request_is_not_part_of_the_dialed_url(self) -> None:
+        for url, host in (
+            ("https://m1:2380", b"m1:2380"),
+            ("unix://m1:2380", b"localhost"),
+            ("unixs:///run/a b", b"localhost"),
+        ):
+            transport = StringTransport()
+
+            def connect(factory: Any, transport: StringTransport = transport) -> Deferred[Any]:
+                protocol = factory.buildProtocol(None)
+                protocol.makeConnection(transport)
+                return succeed(protocol)
+
+            endpoints: dict[str, Any] = {url: SimpleNamespace(connect=connect)}
+            client = HTTPClient(self.clock, endpoints.__getitem__)
+            self.assertNoResult(Deferred.fromCoroutine(client.get(url, "/members")))
+            self.assertIn(b"GET /members HTTP/1.1\r\n", transport.value())
+            self.assertIn(b"Host: %s\r\n" % host, transport.value())
 
     def test_get_returns_body_and_headers_and_closes_the_connection(self) -> None:
         page = self.successResultOf(

@@ -76,44 +76,52 @@ class _QuietEndpoint:
 
 @implementer(IAgentEndpointFactory)
 class _AgentEndpointFactory:
-    def __init__(self, endpoint: Callable[[str], IStreamClientEndpoint]) -> None:
-        self._endpoint_for_url = endpoint
+    def __init__(self, endpoint: IStreamClientEndpoint) -> None:
+        self._endpoint = endpoint
 
     def endpointForURI(self, uri: URI) -> IStreamClientEndpoint:
-        return _QuietEndpoint(self._endpoint_for_url(uri.toBytes().decode()))
+        return _QuietEndpoint(self._endpoint)
 
 
 class HTTPClient:
     """
     Sends requests, each on a new connection.
 
+    The path of a request is separate from the server's URL, because the URL of a Unix socket has its own.
+
     Args:
         reactor: Schedules timeouts.
-        endpoint: Returns the endpoint of a URL.
+        endpoint: Returns the endpoint of a server's URL.
     """
 
     def __init__(self, reactor: IReactorTime, endpoint: Callable[[str], IStreamClientEndpoint]) -> None:
         self._reactor: Any = reactor
-        self._agent = Agent.usingEndpointFactory(
-            reactor, _AgentEndpointFactory(endpoint), HTTPConnectionPool(reactor, persistent=False)
-        )
+        self._endpoint_for_url = endpoint
 
-    async def get(self, url: str) -> HTTPResponse:
-        """Fetch ``url``; raise `HTTPRequestError` on failure, timeout or an oversized response."""
-        return await self._request(b"GET", url)
+    async def get(self, url: str, path: str = "") -> HTTPResponse:
+        """Fetch ``path`` at ``url``; raise `HTTPRequestError` on failure, timeout or an oversized body."""
+        return await self._request(b"GET", url, path)
 
-    async def post_json(self, url: str, body: bytes) -> HTTPResponse:
-        """Post encoded JSON to ``url``; the errors are those of `get`."""
+    async def post_json(self, url: str, body: bytes, path: str = "") -> HTTPResponse:
+        """Post encoded JSON to ``path`` at ``url``; the errors are those of `get`."""
         headers = Headers({b"content-type": [b"application/json"]})
-        return await self._request(b"POST", url, headers, _BytesProducer(body))
+        return await self._request(b"POST", url, path, headers, _BytesProducer(body))
 
-    async def _request(self, method: bytes, url: str, *content: Any) -> HTTPResponse:
-        fetching = Deferred.fromCoroutine(self._request_without_timeout(method, url, *content))
+    async def _request(self, method: bytes, url: str, path: str, *content: Any) -> HTTPResponse:
+        fetching = Deferred.fromCoroutine(self._request_without_timeout(method, url, path, *content))
         return await fetching.addTimeout(RESPONSE_TIMEOUT_SECONDS, self._reactor, _make_timeout_failure)
 
-    async def _request_without_timeout(self, method: bytes, url: str, *content: Any) -> HTTPResponse:
+    async def _request_without_timeout(
+        self, method: bytes, url: str, path: str, *content: Any
+    ) -> HTTPResponse:
+        agent = Agent.usingEndpointFactory(
+            self._reactor,
+            _AgentEndpointFactory(self._endpoint_for_url(url)),
+            HTTPConnectionPool(self._reactor, persistent=False),
+        )
+        origin = "http://localhost" if url.startswith(("unix:", "unixs:")) else url  # a socket has no host
         try:
-            response: IResponse = await self._agent.request(method, url.encode(), *content)
+            response: IResponse = await agent.request(method, f"{origin}{path}".encode(), *content)
         except _REQUEST_ERROR_TYPES as error:
             raise HTTPRequestError(_describe_request_error(error)) from error
         body: Deferred[bytes] = Deferred(lambda _: reader.close())

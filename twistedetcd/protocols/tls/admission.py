@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from typing import Any
 
+from twisted.internet.address import UNIXAddress
 from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IAddress, IHandshakeListener, IProtocolFactory, IReactorTime
 from twisted.internet.protocol import connectionDone
@@ -31,7 +32,7 @@ class CertificateCheckFactory(WrappingFactory):
 
     Args:
         wrapped: The application's factory.
-        check: Checks each certificate; a connection without one is accepted.
+        check: Checks each certificate; a connection without one, or to a Unix socket, is accepted.
         report: Called with the address and reason when a check fails, with rate limiting.
         clock: Times the rate limit.
         closes_on_failed_check: Whether a failed check also closes the connection.
@@ -76,7 +77,8 @@ class _CertificateCheckProtocol(ProtocolWrapper):
 
     def handshakeCompleted(self) -> None:
         certificate = self.transport.getPeerCertificate()
-        if certificate is None:
+        # A connection to a Unix socket has no source address to compare the certificate with.
+        if certificate is None or isinstance(self.transport.getHost(), UNIXAddress):
             return
         self._buffered_input = []
         self.transport.pauseProducing()

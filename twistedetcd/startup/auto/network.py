@@ -34,7 +34,7 @@ class AutoNetwork:
     def __init__(self, config: Config, reactor: Any) -> None:
         self._config = config
         self._reactor = reactor
-        self._dialer = open_peer_network(config, reactor)
+        self._client = HTTPClient(reactor, open_peer_network(config, reactor).endpoint)
 
     def send(self, url: str, kind: str, body: bytes) -> Deferred[bytes]:
         """Send a request to a peer URL, and return the body of its response."""
@@ -53,10 +53,8 @@ class AutoNetwork:
                     )
                 result.errback(refusal if failure.check(HTTPRequestError) else failure)
 
-        client = HTTPClient(self._reactor, lambda _: self._dialer.endpoint(url))
-        base = url if url.startswith("http") else "http://localhost"  # a Unix socket has no host
         result: Deferred[bytes] = Deferred(cancel)
-        posting = Deferred.fromCoroutine(client.post_json(f"{base}{AUTO_PATH_PREFIX.decode()}{kind}", body))
+        posting = Deferred.fromCoroutine(self._client.post_json(url, body, AUTO_PATH_PREFIX.decode() + kind))
         posting.addCallbacks(lambda response: result.callback(response.body), on_failure)
         return result
 
