@@ -7,7 +7,7 @@ from tempfile import TemporaryDirectory
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from twistedetcd.backends.berkeleydb import BerkeleyDBBackend
+from twistedetcd.backends.berkeleydb import BerkeleyDBBackend, db
 from twistedetcd.backends.lmdb import LMDBBackend
 from twistedetcd.backends.memory import MemoryBackend
 from twistedetcd.backends.replaceable import ReplaceableBackend
@@ -117,6 +117,7 @@ class LMDBTests(EndingTestsMixin, SynchronousTestCase):
 
 class BerkeleyDBTests(EndingTestsMixin, SynchronousTestCase):
     open_backend = BerkeleyDBBackend
+    skip = "needs berkeleydb" if db is None else None
 
 
 class MemoryTests(EndingTestsMixin, SynchronousTestCase):
