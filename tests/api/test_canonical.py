@@ -5,8 +5,8 @@ from random import Random
 from google.protobuf.message_factory import GetMessageClass
 
 from tests.api.calls import APICase
-from tests.interop.servers import LONG
 from tests.server.harness import Client, HeldWAL, MemberHarness
+from tests.tiers import LONG
 from twistedetcd.apply import request as kinds
 from twistedetcd.auth.store import Caller
 from twistedetcd.cluster.roster import MemberRegistry

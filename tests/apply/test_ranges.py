@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.apply.harness import ApplierHarness, op_put
-from tests.interop.servers import LONG
+from tests.tiers import LONG
 from twistedetcd.apply import ranges
 from twistedetcd.apply.ranges import execute_range, range_end_to_store_end
 from twistedetcd.apply.responses import range_response

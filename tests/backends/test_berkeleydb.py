@@ -11,7 +11,7 @@ from unittest import mock
 
 from twisted.trial.unittest import SkipTest, SynchronousTestCase
 
-from tests.interop.servers import LONG
+from tests.tiers import LONG
 from twistedetcd.backends import berkeleydb
 from twistedetcd.backends.berkeleydb import BerkeleyDBBackend, BerkeleyDBFactory
 from twistedetcd.errors import BackendError

@@ -14,9 +14,8 @@ from twisted.trial.unittest import SkipTest, SynchronousTestCase
 from tests import examples
 from tests.backends.powercut import COMMAND, SECTOR, Disk
 from tests.backends.writing import BUCKET, OPENED, batches, compaction_batches, factory_named
-from tests.interop.servers import LONG, if_long
 from tests.mvcc.stores import Stack, run
-from tests.tiers import extended
+from tests.tiers import LONG, extended, if_long
 from twistedetcd.backends.berkeleydb import PAGE_BYTES, db
 from twistedetcd.errors import BackendError
 from twistedetcd.interfaces import IBackend

@@ -17,7 +17,7 @@ from benchmarks.harness.session import Group
 from benchmarks.results import GO_CLIENT, Result, Results, Row, from_command_line
 from benchmarks.workloads import history
 from tests.interop.containers import require
-from tests.interop.servers import if_long
+from tests.tiers import if_long
 
 CHECKOUT = Path(__file__).parents[2]
 RELEASED_ROWS = (

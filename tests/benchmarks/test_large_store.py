@@ -16,7 +16,7 @@ from benchmarks.large_store import __main__ as command
 from benchmarks.large_store.monitors import disk_bytes
 from benchmarks.large_store.run import Outcome, find_problems
 from benchmarks.large_store.steps import STEPS, Step
-from tests.interop.servers import if_long
+from tests.tiers import if_long
 
 
 class OptionTests(SynchronousTestCase):

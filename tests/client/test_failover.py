@@ -9,7 +9,7 @@ from twisted.internet.task import deferLater
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.client.application import Application, TaskCounts
-from tests.interop.servers import if_long
+from tests.tiers import if_long
 from twistedetcd.testing.cluster import CLIENT_SIDE_NAME, SimulatedCluster
 
 FIRST_SEED = int(os.environ.get("SEED", "1"))

@@ -7,7 +7,7 @@ from twisted.internet.defer import Deferred
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.client.test_simulation import FAULTS, FIRST_SEED, Run
-from tests.interop.servers import if_long
+from tests.tiers import if_long
 from twistedetcd import prefix, txn
 from twistedetcd.client.recipes import job_queue, semaphore
 from twistedetcd.client.recipes.waiting_place import RESERVATION_SECONDS

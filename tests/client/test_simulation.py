@@ -7,7 +7,7 @@ from twisted.internet.defer import CancelledError, Deferred
 from twisted.internet.task import deferLater
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.interop.servers import if_long
+from tests.tiers import if_long
 from twistedetcd import prefix, txn
 from twistedetcd.errors import CompactedError, EtcdError
 from twistedetcd.testing.clock import MachineClock

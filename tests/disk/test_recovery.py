@@ -12,9 +12,9 @@ from twisted.internet.defer import Deferred
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.disk.harness import CONFIG, DiskMember, RecordingClient
-from tests.interop.servers import LONG
 from tests.logs import captured_logs
 from tests.server.harness import Client
+from tests.tiers import LONG
 from twistedetcd.apply import request as kinds
 from twistedetcd.errors import Code, MemberError
 from twistedetcd.pb.rpc_pb2 import CompactionRequest, DeleteRangeRequest, PutRequest, RequestOp, TxnRequest

@@ -14,7 +14,7 @@ from twisted.internet.defer import execute
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.disk.harness import WAL_DIRS, CrashScenario, PowerCut
-from tests.interop.servers import if_long
+from tests.tiers import if_long
 from twistedetcd.errors import MemberError
 from twistedetcd.testing.simulated_files import SimulatedFile, SimulatedFiles
 from twistedetcd.testing.wal import entry

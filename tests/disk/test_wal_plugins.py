@@ -12,8 +12,8 @@ from zope.interface import implementer
 
 from tests.disk.test_power_loss import PowerLossCase
 from tests.examples import install_plugins
-from tests.interop.servers import if_long
 from tests.member_data.test_etcd_conversion import ENTRIES, RECORD, SNAPSHOT, STATE, utl
+from tests.tiers import if_long
 from twistedetcd.backup.restore_advice import describe_manual_restore
 from twistedetcd.cli.utl.logs import read_wal
 from twistedetcd.cli.utl.members import offline_wal_options, open_member_data_dir

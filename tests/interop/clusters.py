@@ -17,7 +17,6 @@ from twisted.trial.unittest import SkipTest, SynchronousTestCase
 from tests.certificates import Authority
 from tests.interop.servers import (
     ENVIRONMENT,
-    LONG,
     READY,
     READY_SECONDS_MAX,
     Server,
@@ -28,6 +27,7 @@ from tests.interop.servers import (
     script,
     wait_until,
 )
+from tests.tiers import LONG
 from twistedetcd.pb.rpc_pb2 import (
     HashKVRequest,
     Member,

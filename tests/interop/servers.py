@@ -23,8 +23,6 @@ import grpc  # type: ignore[import-untyped]
 from twisted.trial.unittest import SkipTest
 
 from tests.interop.fork_server import ROOT, Child, fork_server
-from tests.tiers import LONG as LONG
-from tests.tiers import if_long as if_long
 from twistedetcd.pb.services import METHODS
 from twistedetcd.testing.ports import free_ports as free_ports
 

@@ -11,8 +11,9 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.interop.control_plane import ControlPlane
 from tests.interop.requests import KV
-from tests.interop.servers import if_long, our_server
+from tests.interop.servers import our_server
 from tests.interop.watch_scripts import Stream
+from tests.tiers import if_long
 from twistedetcd.pb.rpc_pb2 import (
     CompactionRequest,
     Compare,

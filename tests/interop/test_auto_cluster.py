@@ -16,8 +16,9 @@ from twisted.logger import formatEvent, globalLogPublisher
 
 from tests.interop.clusters import FAST_ELECTIONS, ClusterCase
 from tests.interop.fork_server import ROOT
-from tests.interop.servers import ENVIRONMENT, free_ports, if_long, wait_until
+from tests.interop.servers import ENVIRONMENT, free_ports, wait_until
 from tests.interop.test_warnings import VALUE, flip_bit
+from tests.tiers import if_long
 from twistedetcd import prefix, sync
 from twistedetcd.errors import EtcdError, MemberError, MemberRemovedError
 from twistedetcd.files.data_directory import DataDirectory

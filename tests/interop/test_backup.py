@@ -21,9 +21,7 @@ from tests.backup.case import ranges, utl
 from tests.interop.clusters import ClusterCase
 from tests.interop.servers import (
     ENVIRONMENT,
-    LONG,
     free_ports,
-    if_long,
     our_server,
     reference_server,
     reference_tool,
@@ -40,6 +38,7 @@ from tests.interop.test_upgrade import (
     THIRD_RELEASE,
     unpack_release,
 )
+from tests.tiers import LONG, if_long
 from twistedetcd.backup.targets import open_target
 from twistedetcd.cli.utl.stores import open_store_read_only
 from twistedetcd.mvcc.store import Store

@@ -9,7 +9,8 @@ from urllib.request import ProxyHandler, build_opener
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.interop.servers import ENVIRONMENT, free_ports, if_long, script
+from tests.interop.servers import ENVIRONMENT, free_ports, script
+from tests.tiers import if_long
 
 END_SECONDS_MAX = 30.0
 

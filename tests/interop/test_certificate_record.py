@@ -24,7 +24,6 @@ from tests.interop.servers import (
     READY,
     Server,
     free_ports,
-    if_long,
     reference_etcd,
     reference_series,
     reference_tool,
@@ -34,6 +33,7 @@ from tests.interop.servers import (
 from tests.interop.test_upgrade import unpack_release
 from tests.protocols.tls.comparison import verdicts
 from tests.protocols.tls.comparison.cases import DIRECT, all_cases
+from tests.tiers import if_long
 
 RELEASE = "c8acc0ad"  # 0.5.0
 CASES_PER_MEMBER = 64

@@ -12,7 +12,8 @@ from twisted.internet.threads import deferToThread
 from twisted.trial.unittest import TestCase
 
 from tests.interop.clusters import FAST_ELECTIONS, PUT, RANGE, Members
-from tests.interop.servers import LONG, Server, our_server, reference_server
+from tests.interop.servers import Server, our_server, reference_server
+from tests.tiers import LONG
 from twistedetcd.client.channel import NetworkChannel, connect
 from twistedetcd.errors import Code, EmptyKeyError, EtcdError, PermissionDeniedError
 from twistedetcd.pb import rpc_pb2 as pb

@@ -6,7 +6,7 @@ import os
 from time import sleep
 
 from tests.interop.clusters import FAST_ELECTIONS, ClusterCase
-from tests.interop.servers import if_long
+from tests.tiers import if_long
 
 ROUNDS = int(os.environ.get("CLUSTER_ROUNDS", "1"))
 PUTS = 30  # acknowledged before anything else happens

@@ -18,7 +18,8 @@ from pathlib import Path
 from twisted.trial.unittest import SkipTest, SynchronousTestCase
 
 from tests.interop.clusters import Members
-from tests.interop.servers import LONG, if_long, wait_until
+from tests.interop.servers import wait_until
+from tests.tiers import LONG, if_long
 from twistedetcd import sync
 from twistedetcd.cli.moments import parse_revision_or_time
 from twistedetcd.client.txn import delete, prefix, put

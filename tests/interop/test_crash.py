@@ -9,7 +9,8 @@ from threading import Condition, Thread
 import grpc  # type: ignore[import-untyped]
 from twisted.trial.unittest import SkipTest, SynchronousTestCase
 
-from tests.interop.servers import LONG, Server, our_server
+from tests.interop.servers import Server, our_server
+from tests.tiers import LONG
 from twistedetcd.backends import berkeleydb
 from twistedetcd.pb.rpc_pb2 import HashKVRequest, PutRequest, RangeRequest
 

@@ -12,16 +12,9 @@ from random import Random
 from bcrypt import checkpw, gensalt, hashpw
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.interop.servers import (
-    LONG,
-    Server,
-    if_long,
-    reference_server,
-    reference_tool,
-    reference_version,
-    run,
-)
+from tests.interop.servers import Server, reference_server, reference_tool, reference_version, run
 from tests.mvcc.stores import Stack
+from tests.tiers import LONG, if_long
 from twistedetcd.auth.store import AuthStore
 from twistedetcd.backends.lmdb import LMDBFactory
 from twistedetcd.backends.memory import MemoryFactory

@@ -12,14 +12,8 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.interop.requests import KV, Case, Requests, case
 from tests.interop.responses import Response, equivalent, normalised, rules_for
-from tests.interop.servers import (
-    CALL_SECONDS_MAX,
-    LONG,
-    Server,
-    our_server,
-    reference_server,
-    reference_version,
-)
+from tests.interop.servers import CALL_SECONDS_MAX, Server, our_server, reference_server, reference_version
+from tests.tiers import LONG
 from twistedetcd.errors import Code
 from twistedetcd.pb.rpc_pb2 import (
     CompactionRequest,

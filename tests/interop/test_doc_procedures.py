@@ -14,8 +14,9 @@ from pathlib import Path
 
 from twisted.trial.unittest import SkipTest, SynchronousTestCase
 
-from tests.interop.servers import ENVIRONMENT, ID, free_ports, if_long, script
+from tests.interop.servers import ENVIRONMENT, ID, free_ports, script
 from tests.manual import programs
+from tests.tiers import if_long
 
 DOCS = Path(__file__).parents[2] / "docs"
 SECONDS_MAX = 400.0

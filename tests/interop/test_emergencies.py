@@ -14,9 +14,10 @@ from twisted.trial.unittest import SkipTest, SynchronousTestCase
 from tests.examples import PARTS, install_plugins
 from tests.interop.clusters import ClusterCase
 from tests.interop.fork_server import ROOT
-from tests.interop.servers import ENVIRONMENT, if_long, script, wait_until
+from tests.interop.servers import ENVIRONMENT, script, wait_until
 from tests.interop.test_auto_cluster import AUTO, eventually
 from tests.interop.test_backup import SHORT_QUIET_PERIOD, wait_for_log
+from tests.tiers import if_long
 from twistedetcd import sync
 from twistedetcd.backends.berkeleydb import db
 from twistedetcd.cli.utl.main import run

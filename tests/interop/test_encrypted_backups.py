@@ -14,10 +14,11 @@ from twisted.trial.unittest import SynchronousTestCase
 from tests.backup.case import utl
 from tests.backup.keys import generate_key
 from tests.interop.clusters import ClusterCase
-from tests.interop.servers import if_long, our_server, script, wait_until
+from tests.interop.servers import our_server, script, wait_until
 from tests.interop.test_auto_cluster import AUTO, HEALING_SECONDS_MAX
 from tests.interop.test_backup import SHORT_QUIET_PERIOD, SeaweedFSMixin, put, served_state, wait_for_log
 from tests.interop.test_upgrade import LINK, ROOT, RUN, SIXTH_RELEASE, unpack_release
+from tests.tiers import if_long
 from twistedetcd import sync
 from twistedetcd.backup.catalog import find_timelines
 from twistedetcd.backup.segments import decode_segment

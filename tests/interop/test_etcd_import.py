@@ -14,7 +14,6 @@ from benchmarks.client.blocking import Client
 from tests.interop.servers import (
     Server,
     call,
-    if_long,
     open_channel,
     our_server,
     reference_series,
@@ -24,6 +23,7 @@ from tests.interop.servers import (
     script,
     wait_until,
 )
+from tests.tiers import if_long
 from twistedetcd.pb.rpc_pb2 import (
     CompactionRequest,
     DeleteRangeRequest,

@@ -11,7 +11,8 @@ from typing import Any, NamedTuple
 from google.protobuf.text_format import MessageToString
 from twisted.trial.unittest import SkipTest, SynchronousTestCase
 
-from tests.interop.servers import ENVIRONMENT, ID, Server, etcdctls, if_long, our_server, reference_server
+from tests.interop.servers import ENVIRONMENT, ID, Server, etcdctls, our_server, reference_server
+from tests.tiers import if_long
 from twistedetcd.pb import rpc_pb2
 
 COMMAND_SECONDS_MAX = 30.0

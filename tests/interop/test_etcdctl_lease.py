@@ -10,16 +10,8 @@ import time
 
 from twisted.trial.unittest import SkipTest, SynchronousTestCase
 
-from tests.interop.servers import (
-    ENVIRONMENT,
-    ID,
-    Server,
-    etcdctls,
-    if_long,
-    our_server,
-    reference_server,
-    wait_until,
-)
+from tests.interop.servers import ENVIRONMENT, ID, Server, etcdctls, our_server, reference_server, wait_until
+from tests.tiers import if_long
 from twistedetcd.pb.rpc_pb2 import LeaseGrantRequest, RangeRequest
 
 COMMAND_SECONDS_MAX = 30.0

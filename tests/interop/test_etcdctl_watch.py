@@ -10,16 +10,9 @@ from pathlib import Path
 from twisted.trial.unittest import SkipTest, SynchronousTestCase
 
 from tests.interop.requests import KV
-from tests.interop.servers import (
-    ENVIRONMENT,
-    Server,
-    etcdctls,
-    if_long,
-    our_server,
-    reference_server,
-    wait_until,
-)
+from tests.interop.servers import ENVIRONMENT, Server, etcdctls, our_server, reference_server, wait_until
 from tests.interop.test_etcdctl import NORMALISERS
+from tests.tiers import if_long
 from twistedetcd.pb import rpc_pb2
 
 # Each from revision 2 on, so that nothing depends on who is first; how many lines it prints before and after

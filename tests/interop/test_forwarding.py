@@ -2,8 +2,9 @@
 
 from tests.interop.clusters import ClusterCase
 from tests.interop.requests import KV
-from tests.interop.servers import if_long, open_channel, wait_until
+from tests.interop.servers import open_channel, wait_until
 from tests.interop.test_backup import metric
+from tests.tiers import if_long
 from twistedetcd.pb.rpc_pb2 import PutRequest, RangeRequest
 
 WRITE_COUNT = 50

@@ -22,8 +22,8 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.certificates import Authority
 from tests.garbage import stop_collector, take_cycles
-from tests.interop.servers import LONG
 from tests.protocols.client import START, data, headers, message, request, reset, settings, window
+from tests.tiers import LONG
 from twistedetcd.api.http.gateway.routes import GRPC_METHOD_BY_URL
 from twistedetcd.client.txn import put
 from twistedetcd.pb import rpc_pb2 as pb

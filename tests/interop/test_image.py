@@ -12,8 +12,9 @@ import yaml
 from twisted.trial.unittest import SkipTest
 
 from tests.interop.containers import DEPLOY, ContainerCase, Sandbox, require
-from tests.interop.servers import if_long, reference_etcd, reference_series, run
+from tests.interop.servers import reference_etcd, reference_series, run
 from tests.manual import manifests
+from tests.tiers import if_long
 
 DATA = "/var/lib/etcd"
 PKI = "/etc/kubernetes/pki/etcd"

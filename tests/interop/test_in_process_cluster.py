@@ -11,8 +11,9 @@ from twisted.internet.defer import Deferred, DeferredList, inlineCallbacks
 from twisted.internet.task import deferLater
 from twisted.trial.unittest import TestCase
 
-from tests.interop.servers import free_ports, if_long
+from tests.interop.servers import free_ports
 from tests.service.support import our_threads
+from tests.tiers import if_long
 from twistedetcd.apply import request as kinds
 from twistedetcd.cluster.members import member_id
 from twistedetcd.config import parse

@@ -11,7 +11,8 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.interop.clusters import FAST_ELECTIONS, Members
 from tests.interop.jsonclients import Program
-from tests.interop.servers import CALL_SECONDS_MAX, Server, if_long, our_server, wait_until
+from tests.interop.servers import CALL_SECONDS_MAX, Server, our_server, wait_until
+from tests.tiers import if_long
 
 EXPECTED: dict[str, Any] = {
     "etcd3gw": {

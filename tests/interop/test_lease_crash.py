@@ -10,7 +10,8 @@ from threading import Condition, Thread
 import grpc  # type: ignore[import-untyped]
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.interop.servers import Server, if_long, our_server
+from tests.interop.servers import Server, our_server
+from tests.tiers import if_long
 from twistedetcd.pb.rpc_pb2 import (
     LeaseGrantRequest,
     LeaseKeepAliveRequest,

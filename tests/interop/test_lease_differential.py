@@ -7,7 +7,8 @@ from concurrent.futures import ThreadPoolExecutor
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.interop.lease_scripts import RULES, SCRIPTS, SLOW_SCRIPTS, Recorder, equivalent
-from tests.interop.servers import LONG, our_server, reference_server
+from tests.interop.servers import our_server, reference_server
+from tests.tiers import LONG
 
 SCRIPTS_MIN = 25
 

@@ -9,8 +9,8 @@ from threading import Event, Thread
 
 from benchmarks.client.codec import request_headers
 from tests.interop.clusters import ClusterCase
-from tests.interop.servers import if_long
 from tests.protocols.client import message
+from tests.tiers import if_long
 from twistedetcd import sync
 from twistedetcd.pb import rpc_pb2 as pb
 from twistedetcd.protocols.http2.client import ClientConnection

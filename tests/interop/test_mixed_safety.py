@@ -13,7 +13,6 @@ from tests.interop.mixed_cluster import MixedMembers, eventually
 from tests.interop.proxy import Proxy
 from tests.interop.servers import (
     Server,
-    if_long,
     reference_etcd,
     reference_series,
     reference_version,
@@ -21,6 +20,7 @@ from tests.interop.servers import (
     script,
     wait_until,
 )
+from tests.tiers import if_long
 from twistedetcd.pb import rpc_pb2 as pb
 
 CRASHES_ETCD = txn(delete(b"a"), put(b"k", ignore_value=True))

@@ -8,7 +8,8 @@ import grpc  # type: ignore[import-untyped]
 
 from tests.interop.clusters import ELECTION_SECONDS, FAST_ELECTIONS, RANGE, ClusterCase, Load
 from tests.interop.proxy import Direction, Proxy
-from tests.interop.servers import if_long, wait_until
+from tests.interop.servers import wait_until
+from tests.tiers import if_long
 from twistedetcd.pb.rpc_pb2 import RangeRequest
 
 PUTS = 20  # acknowledged before anything else happens

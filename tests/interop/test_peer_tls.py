@@ -11,7 +11,8 @@ from random import Random
 
 from tests.certificates import Authority
 from tests.interop.clusters import MEMBER_ADD, PUT, ClusterCase, Load, Members
-from tests.interop.servers import if_long, wait_until
+from tests.interop.servers import wait_until
+from tests.tiers import if_long
 from twistedetcd.pb.rpc_pb2 import MemberAddRequest, PutRequest
 from twistedetcd.peers.native.connection import HANDSHAKE_TIMEOUT_SECONDS
 from twistedetcd.peers.native.frames import HELLO_BYTES_MAX, FrameKind, Hello, Lane, frame

@@ -5,7 +5,7 @@ from importlib import import_module
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.examples import install_plugins
-from tests.interop.servers import if_long
+from tests.tiers import if_long
 from twistedetcd.backends.berkeleydb import db
 from twistedetcd.testing.plugin import PluginKit
 

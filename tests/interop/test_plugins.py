@@ -8,7 +8,8 @@ import grpc  # type: ignore[import-untyped]
 
 from tests.examples import PARTS
 from tests.interop.clusters import FAST_ELECTIONS, PUT, QUICK_CHANGES, ClusterCase
-from tests.interop.servers import ENVIRONMENT, if_long, script, wait_until
+from tests.interop.servers import ENVIRONMENT, script, wait_until
+from tests.tiers import if_long
 from twistedetcd.backends.berkeleydb import db
 from twistedetcd.pb.rpc_pb2 import PutRequest
 

@@ -16,7 +16,8 @@ from pathlib import Path
 import grpc  # type: ignore[import-untyped]
 from twisted.trial.unittest import SkipTest, SynchronousTestCase
 
-from tests.interop.servers import ENVIRONMENT, LONG, READY, Server, if_long, our_server, script, wait_until
+from tests.interop.servers import ENVIRONMENT, READY, Server, our_server, script, wait_until
+from tests.tiers import LONG, if_long
 from twistedetcd.pb.rpc_pb2 import PutRequest, RangeRequest
 
 PUT = "/etcdserverpb.KV/Put"

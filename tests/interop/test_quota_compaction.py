@@ -16,7 +16,7 @@ from twisted.python.reflect import requireModule
 
 from tests.interop.clusters import FAST_ELECTIONS, PUT, PUT_SECONDS_MAX, RANGE, RETRY_SECONDS
 from tests.interop.fork_server import ROOT
-from tests.interop.servers import call, if_long, open_channel, wait_until
+from tests.interop.servers import call, open_channel, wait_until
 from tests.interop.test_upgrade import (
     ALARM,
     FIFTH_RELEASE,
@@ -27,6 +27,7 @@ from tests.interop.test_upgrade import (
     UpgradeCase,
     unpack_release,
 )
+from tests.tiers import if_long
 from twistedetcd.pb.rpc_pb2 import AlarmRequest, DeleteRangeRequest, PutRequest, RangeRequest, TxnRequest
 
 QUOTA_BYTES = 8 << 20

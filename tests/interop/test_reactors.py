@@ -8,7 +8,8 @@ from pathlib import Path
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.interop.servers import ENVIRONMENT, LONG
+from tests.interop.servers import ENVIRONMENT
+from tests.tiers import LONG
 
 ROOT = Path(__file__).parents[2]
 REACTORS = ("epoll", "poll", "select", "asyncio") if LONG else ("select", "asyncio")

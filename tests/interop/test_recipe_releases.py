@@ -11,8 +11,8 @@ from pathlib import Path
 
 from twisted.trial.unittest import TestCase
 
-from tests.interop.servers import if_long
 from tests.interop.test_upgrade import FIFTH_RELEASE, FOURTH_RELEASE, RELEASES, ROOT, unpack_release
+from tests.tiers import if_long
 from twistedetcd import aio, prefix
 from twistedetcd.testing.server import ServerMixin
 

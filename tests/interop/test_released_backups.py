@@ -9,7 +9,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.backup.case import ranges, utl
 from tests.backup.keys import generate_key
-from tests.interop.servers import if_long, our_server, wait_until
+from tests.interop.servers import our_server, wait_until
 from tests.interop.test_auto_cluster import AUTO, HEALING_SECONDS_MAX
 from tests.interop.test_auto_operations import AutoCase
 from tests.interop.test_backup import call, put, served_state, wait_for_log
@@ -25,6 +25,7 @@ from tests.interop.test_upgrade import (
     UpgradeCase,
     unpack_release,
 )
+from tests.tiers import if_long
 from twistedetcd import sync
 from twistedetcd.errors import EtcdError
 from twistedetcd.pb import rpc_pb2 as pb

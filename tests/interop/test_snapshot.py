@@ -14,7 +14,6 @@ from twisted.trial.unittest import SkipTest, SynchronousTestCase
 from tests.interop.servers import (
     Server,
     etcdctls,
-    if_long,
     open_channel,
     our_server,
     reference_server,
@@ -22,6 +21,7 @@ from tests.interop.servers import (
     reference_version,
     run,
 )
+from tests.tiers import if_long
 from twistedetcd.pb.rpc_pb2 import (
     CompactionRequest,
     HashKVRequest,

@@ -23,7 +23,6 @@ from twisted.trial.unittest import SkipTest, SynchronousTestCase
 from tests.certificates import CLIENT_ONLY, SERVER_ONLY, Authority
 from tests.interop.servers import (
     ENVIRONMENT,
-    LONG,
     Server,
     etcdctls,
     free_ports,
@@ -33,6 +32,7 @@ from tests.interop.servers import (
     wait_until,
 )
 from tests.protocols.tls.test_callbacks import hardened
+from tests.tiers import LONG
 from twistedetcd.cli.ctl.endpoints import http_get
 from twistedetcd.pb.rpc_pb2 import PutRequest, PutResponse
 from twistedetcd.protocols.tls.certificates import common_name

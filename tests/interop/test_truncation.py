@@ -13,7 +13,8 @@ from typing import Any, NamedTuple
 from twisted.internet.defer import Deferred, execute
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.interop.servers import LONG, Server, our_server
+from tests.interop.servers import Server, our_server
+from tests.tiers import LONG
 from twistedetcd.errors import WALCorruptError
 from twistedetcd.files.local import LocalFiles
 from twistedetcd.interfaces import Recovered

@@ -20,7 +20,8 @@ from twisted.trial.unittest import SkipTest
 
 from tests.interop.clusters import FAST_ELECTIONS, ClusterCase, Load
 from tests.interop.fork_server import ROOT
-from tests.interop.servers import call, free_ports, if_long, wait_until
+from tests.interop.servers import call, free_ports, wait_until
+from tests.tiers import if_long
 from twistedetcd.errors import NoSpaceError
 from twistedetcd.pb.rpc_pb2 import (
     NOSPACE,

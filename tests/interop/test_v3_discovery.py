@@ -12,7 +12,6 @@ from tests.interop.clusters import MEMBER_LIST, PUT
 from tests.interop.servers import (
     Server,
     free_ports,
-    if_long,
     our_server,
     reference_server,
     reference_tool,
@@ -20,6 +19,7 @@ from tests.interop.servers import (
     script,
     wait_until,
 )
+from tests.tiers import if_long
 from twistedetcd.pb.rpc_pb2 import MemberListRequest, PutRequest
 
 SIZE = "/_etcd/registry/blue/_config/size"

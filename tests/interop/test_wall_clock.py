@@ -7,7 +7,8 @@ from pathlib import Path
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.interop.servers import LONG, our_server, wait_until
+from tests.interop.servers import our_server, wait_until
+from tests.tiers import LONG
 from twistedetcd.pb.rpc_pb2 import LeaseGrantRequest, PutRequest, RangeRequest
 
 APPLICATION = """

@@ -11,7 +11,8 @@ from urllib.request import urlopen
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.interop.clusters import Members
-from tests.interop.servers import ENVIRONMENT, if_long, script, wait_until
+from tests.interop.servers import ENVIRONMENT, script, wait_until
+from tests.tiers import if_long
 from twistedetcd import sync
 
 VALUE = b"a value that occurs nowhere else in the file"

@@ -11,16 +11,9 @@ import grpc  # type: ignore[import-untyped]
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.interop.requests import KV
-from tests.interop.servers import (
-    ENVIRONMENT,
-    Server,
-    free_ports,
-    if_long,
-    our_server,
-    reference_etcd,
-    wait_until,
-)
+from tests.interop.servers import ENVIRONMENT, Server, free_ports, our_server, reference_etcd, wait_until
 from tests.interop.watch_scripts import Stream
+from tests.tiers import if_long
 from twistedetcd.pb.rpc_pb2 import PutRequest, RangeRequest, WatchCreateRequest, WatchRequest
 
 ETCD3_PACKAGE = "etcd3@1.1.2"

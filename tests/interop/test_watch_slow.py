@@ -12,8 +12,9 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from benchmarks.client.codec import request_headers
 from tests.interop.requests import KV
-from tests.interop.servers import Server, if_long, our_server
+from tests.interop.servers import Server, our_server
 from tests.interop.watch_scripts import WATCH, Stream
+from tests.tiers import if_long
 from twistedetcd.pb import rpc_pb2
 from twistedetcd.pb.kv_pb2 import Event
 from twistedetcd.pb.rpc_pb2 import WatchCreateRequest, WatchRequest, WatchResponse

@@ -10,7 +10,8 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.interop.clusters import Members
 from tests.interop.fork_server import ROOT
-from tests.interop.servers import ENVIRONMENT, STOP_SECONDS_MAX, free_ports, if_long, wait_until
+from tests.interop.servers import ENVIRONMENT, STOP_SECONDS_MAX, free_ports, wait_until
+from tests.tiers import if_long
 from twistedetcd import sync
 
 COMMANDS = (

@@ -13,7 +13,7 @@ from hypothesis.stateful import (
 )
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.interop.servers import LONG
+from tests.tiers import LONG
 from twistedetcd.backends.memory import MemoryBackend
 from twistedetcd.errors import LeaseExistError, LeaseNotFoundError
 from twistedetcd.lease.lessor import Lessor

@@ -9,7 +9,8 @@ from pathlib import Path
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.interop.fork_server import ROOT
-from tests.interop.servers import ENVIRONMENT, if_long
+from tests.interop.servers import ENVIRONMENT
+from tests.tiers import if_long
 
 
 class FirstBackendTests(SynchronousTestCase):

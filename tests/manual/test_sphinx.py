@@ -9,9 +9,8 @@ from importlib.util import find_spec
 
 from twisted.trial.unittest import SkipTest, SynchronousTestCase
 
-from tests.interop.servers import if_long
 from tests.manual import DOCS
-from tests.tiers import extended
+from tests.tiers import extended, if_long
 
 HANG_SECONDS = 3600
 """Beside the other long tests, pydoctor gets a fraction of a core, and can take over ten minutes."""

@@ -9,8 +9,8 @@ from textwrap import indent
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.interop.servers import if_long
 from tests.manual import programs
+from tests.tiers import if_long
 
 ROOT = Path(__file__).parents[2]
 MISSPELT = """\

@@ -19,6 +19,7 @@ from twisted.logger import formatEvent
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.logs import captured_logs
+from tests.tiers import LONG
 from twistedetcd.apply.request import RequestEncoder
 from twistedetcd.backends import berkeleydb
 from twistedetcd.backends.lmdb import LMDBBackend, is_lmdb_file
@@ -78,7 +79,7 @@ KIND, REMOVAL = encode_conf_change(ConfChange(0, ConfChangeType.REMOVE_NODE, 3))
 ENTRIES = [Entry(2, 6, REMOVAL, KIND), Entry(2, 7, b"")]
 STATE = HardState(3, 2, 7)
 RECORD = KeyValue(key=b"k", value=b"v", create_revision=2, mod_revision=2, version=1).SerializeToString()
-BACKENDS = ["lmdb", "berkeleydb"] if berkeleydb.db and os.environ.get("INTEROP_LONG") else ["lmdb"]
+BACKENDS = ["lmdb", "berkeleydb"] if berkeleydb.db and LONG else ["lmdb"]
 STEPS = [
     *((os, name) for name in ("mkdir", "replace", "remove", "rmdir", "fsync", "pwrite")),
     (LMDBBackend, "write"),

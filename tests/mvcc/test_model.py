@@ -19,9 +19,9 @@ from hypothesis.stateful import (
 )
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.interop.servers import LONG
 from tests.mvcc.model import Model, Record
 from tests.mvcc.stores import Stack, run
+from tests.tiers import LONG
 from twistedetcd.backends.lmdb import LMDBBackend
 from twistedetcd.errors import CompactedError, EtcdError, FutureRevisionError
 from twistedetcd.interfaces import IBackend

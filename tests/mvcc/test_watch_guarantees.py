@@ -14,9 +14,9 @@ from typing import Any, NamedTuple
 
 from twisted.trial.unittest import FailTest, SynchronousTestCase
 
-from tests.interop.servers import LONG
 from tests.mvcc.model import Model, Record, in_range
 from tests.mvcc.watch_harness import Receiver, WatchedStack, parse_events
+from tests.tiers import LONG
 from twistedetcd.mvcc import catchup, txn, watch
 from twistedetcd.mvcc.events import Batch, Options
 from twistedetcd.mvcc.watch import Watches

@@ -9,7 +9,7 @@ from functools import cache
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.interop.servers import LONG
+from tests.tiers import LONG
 from twistedetcd.raft.log import RaftLog
 from twistedetcd.testing.raftsim.__main__ import main
 from twistedetcd.testing.raftsim.rules import Invariant

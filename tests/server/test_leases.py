@@ -7,7 +7,6 @@ from typing import Any
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.interop.servers import LONG
 from tests.server.harness import (
     ELECTION_SECONDS,
     TIMEOUT_SECONDS,
@@ -17,6 +16,7 @@ from tests.server.harness import (
     MemberHarness,
     RecordingBackend,
 )
+from tests.tiers import LONG
 from twistedetcd.apply import request as kinds
 from twistedetcd.backends.memory import MemoryBackend
 from twistedetcd.errors import Code, EtcdError, LeaderChangedError, NoLeaderError

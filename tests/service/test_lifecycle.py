@@ -15,7 +15,7 @@ from twisted.internet.testing import MemoryReactorClock
 from twisted.python.failure import Failure
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.interop.servers import LONG, free_ports
+from tests.interop.servers import free_ports
 from tests.service.support import (
     ServiceCase,
     config_of,
@@ -23,6 +23,7 @@ from tests.service.support import (
     put,
     reactor,
 )
+from tests.tiers import LONG
 from twistedetcd import service
 from twistedetcd.errors import (
     StoppedError,

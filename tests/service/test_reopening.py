@@ -11,8 +11,9 @@ from twisted.internet.defer import gatherResults
 from twisted.internet.task import deferLater
 from twisted.python.failure import Failure
 
-from tests.interop.servers import LONG, free_ports, if_long
+from tests.interop.servers import free_ports
 from tests.service.support import ServiceCase, no_file, reactor
+from tests.tiers import LONG, if_long
 from twistedetcd import prefix
 from twistedetcd.config import parse
 from twistedetcd.conventions.history import History

@@ -5,9 +5,8 @@ from dataclasses import replace
 from twisted.logger import formatEvent, globalLogPublisher
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.interop.servers import if_long
 from tests.simulation.members import MembershipScenario
-from tests.tiers import quick
+from tests.tiers import if_long, quick
 from twistedetcd.cluster.member import Member, member_id
 from twistedetcd.files.damage import describe_damage, write_damage
 from twistedetcd.files.data_directory import DataDirectory

@@ -6,8 +6,8 @@ from dataclasses import replace
 from twisted.internet.defer import Deferred
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.interop.servers import LONG, if_long
 from tests.simulation.test_auto_cluster import AutoScenario
+from tests.tiers import LONG, if_long
 from twistedetcd.backup import rehearsal
 from twistedetcd.backup.catalog import find_timelines
 from twistedetcd.backup.coverage import format_time

@@ -4,9 +4,8 @@ from collections import Counter
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.interop.servers import LONG
 from tests.simulation.detection import until_detected
-from tests.tiers import quick
+from tests.tiers import LONG, quick
 from twistedetcd.backup.confirmation import QuorumConfirmation
 from twistedetcd.backup.coverage import Coverage, DatedPeriod
 from twistedetcd.backup.writer import TimelineWriter

@@ -6,8 +6,8 @@ from pathlib import Path
 
 from twisted.logger import globalLogPublisher
 
-from tests.interop.servers import if_long
 from tests.simulation import test_printed_commands as printed
+from tests.tiers import if_long
 from twistedetcd.backup.encryption.keys import BackupKeys
 from twistedetcd.backup.key_warnings import ANNOUNCEMENT_TTL_SECONDS
 from twistedetcd.backup.restore_decision import Reason

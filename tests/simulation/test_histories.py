@@ -5,8 +5,8 @@ from dataclasses import replace
 from twisted.internet.defer import succeed
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.interop.servers import if_long
 from tests.simulation.test_auto_cluster import AutoScenario
+from tests.tiers import if_long
 from twistedetcd.cluster.member import Member
 from twistedetcd.conventions.history import History
 from twistedetcd.pb.rpc_pb2 import (

@@ -13,9 +13,9 @@ from typing import Any, NamedTuple
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.interop.servers import if_long
 from tests.simulation.detection import until_detected
 from tests.simulation.test_machine import ClusterScenario
+from tests.tiers import if_long
 from twistedetcd.api.rpc import kv
 from twistedetcd.api.rpc.watch import WatchAPI, WatchStream
 from twistedetcd.api.rpc.watchbytes import EncodedEvents

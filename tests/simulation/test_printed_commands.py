@@ -13,9 +13,9 @@ from pathlib import Path
 from twisted.internet.defer import Deferred
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.interop.servers import if_long
 from tests.simulation.offline_tools import using_disk_of
 from tests.simulation.test_automatic_restore import RestoreScenario
+from tests.tiers import if_long
 from twistedetcd.backup import rehearsal
 from twistedetcd.backup.catalog import find_timelines
 from twistedetcd.backup.records import write_restore_record

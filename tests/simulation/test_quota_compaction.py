@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from tests.interop.servers import LONG
 from tests.logs import captured_logs
 from tests.simulation.test_alarm_regressions import AlarmScenario
+from tests.tiers import LONG
 from twistedetcd.apply import request as kinds
 from twistedetcd.cluster.alarms import NOSPACE
 from twistedetcd.errors import MemberError, NoSpaceError, StoppedError, TooManyRequestsError

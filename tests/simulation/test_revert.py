@@ -6,7 +6,7 @@ from twisted.internet.defer import Deferred, gatherResults
 from twisted.internet.task import deferLater
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.interop.servers import LONG, if_long
+from tests.tiers import LONG, if_long
 from twistedetcd.client.inspection import parse_dump, revert
 from twistedetcd.client.txn import prefix, put
 from twistedetcd.testing.cluster import SimulatedCluster

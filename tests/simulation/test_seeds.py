@@ -11,8 +11,7 @@ from collections import Counter
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.interop.servers import LONG, if_long
-from tests.tiers import quick
+from tests.tiers import LONG, if_long, quick
 from twistedetcd.testing import simulate
 from twistedetcd.testing.simulate import describe
 from twistedetcd.testing.simulation.nemesis import FAULT_KINDS, parse_fault_kinds

@@ -8,8 +8,8 @@ from typing import Any
 
 from twisted.internet.defer import Deferred, execute
 
-from tests.interop.servers import LONG
 from tests.simulation.members import MembershipScenario
+from tests.tiers import LONG
 from twistedetcd.cluster.legacytree import decode_membership
 from twistedetcd.member_data.disk import MemberDisk
 from twistedetcd.pb.rpc_pb2 import (

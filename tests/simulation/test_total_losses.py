@@ -4,8 +4,7 @@ from dataclasses import replace
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.interop.servers import if_long
-from tests.tiers import quick
+from tests.tiers import if_long, quick
 from twistedetcd.backup import (
     catalog,
     listings,

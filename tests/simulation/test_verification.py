@@ -5,10 +5,10 @@ from contextlib import closing
 from twisted.internet.task import deferLater
 from twisted.python.failure import Failure
 
-from tests.interop.servers import LONG
 from tests.simulation.members import MembershipScenario
 from tests.simulation.test_auto_cluster import AutoScenario
 from tests.simulation.test_warnings import WarningAssertions, WarningScenario
+from tests.tiers import LONG
 from twistedetcd.errors import StoreDamagedError
 from twistedetcd.pb import rpc_pb2 as pb
 from twistedetcd.schema import KEY

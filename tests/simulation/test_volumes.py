@@ -1,7 +1,7 @@
 """Volumes of a self-managing cluster that arrive late, return, or have lost a part."""
 
-from tests.interop.servers import if_long
 from tests.simulation.test_auto_cluster import AutoScenario
+from tests.tiers import if_long
 from twistedetcd.files.directories import make_directory
 from twistedetcd.files.small import read_file, replace_file
 from twistedetcd.pb.rpc_pb2 import MemberRemoveRequest

@@ -3,8 +3,7 @@
 from twisted.internet.defer import succeed
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.interop.servers import if_long
-from tests.tiers import quick
+from tests.tiers import if_long, quick
 from twistedetcd.mvcc.deletions import LargestDeletion
 from twistedetcd.server.space import space_policy
 from twistedetcd.server.space.space_manager import SpaceManager

@@ -8,8 +8,8 @@ from twisted.trial.unittest import SynchronousTestCase
 
 import twisted.plugins
 from tests.examples import install_plugins
-from tests.interop.servers import if_long
 from tests.peers import test_transport
+from tests.tiers import if_long
 from twistedetcd.config.plugins import select_plugin
 from twistedetcd.testing.applier import ApplierKit
 from twistedetcd.testing.backend import BackendKit

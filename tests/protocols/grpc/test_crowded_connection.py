@@ -2,8 +2,8 @@
 
 from random import Random
 
-from tests.interop.servers import if_long
 from tests.protocols.grpc.crowd import MESSAGE_BYTES_MAX, MIB, READ, WRITE, CrowdCase
+from tests.tiers import if_long
 
 UNFINISHED_BYTES_MAX = 241 * MIB
 UNREAD_BYTES_MAX = (384 + 48) * MIB

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.interop.servers import LONG
 from tests.testing.checks.mutations import SEEDS, world
 from tests.testing.checks.world import World
+from tests.tiers import LONG
 from twistedetcd.testing.checks import Change, Rule, Violation, Witness, check
 from twistedetcd.testing.checks.model import ReferenceModel
 

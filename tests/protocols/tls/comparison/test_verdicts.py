@@ -9,10 +9,9 @@ from fnmatch import fnmatchcase
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.interop.servers import LONG
 from tests.protocols.tls.comparison.cases import DIRECT, all_cases
 from tests.protocols.tls.comparison.verdicts import ROLES, has_recorded_libraries, read_record, we_accept
-from tests.tiers import extended
+from tests.tiers import LONG, extended
 from twistedetcd.protocols.tls import callbacks, chains
 
 ONLY_ETCD_ACCEPTS = (
