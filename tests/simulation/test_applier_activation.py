@@ -14,7 +14,7 @@ from twistedetcd.api.http.probes import HealthPage, ProbeResultCollector, probes
 from twistedetcd.apply.alarmed import NoSpaceApplier
 from twistedetcd.cluster.appliers import AgreedAppliers
 from twistedetcd.member_data import applier_plugins
-from twistedetcd.pb.rpc_pb2 import PutRequest, PutResponse, SnapshotRequest
+from twistedetcd.pb.rpc_pb2 import LeaseGrantRequest, PutRequest, PutResponse, SnapshotRequest
 from twistedetcd.server.coordination.applier_activation import is_applier_inactive
 from twistedetcd.server.warnings.warning_list import POLL_SECONDS
 from twistedetcd.testing.simulated_files import SimulatedFiles
@@ -151,6 +151,22 @@ class RollingRestartTests(ApplierScenario):
         self.crash_and_hold(other)
         self.assertIsInstance(self.request_and_wait(PutRequest(key=b"k"), self.leader), PutResponse)
         self.assertFalse(member.is_serving)
+
+    def test_wait_does_not_count_against_leases_because_no_client_can_renew_them(self):
+        ttl_seconds, present = 3, self.cluster.machines[:2]
+        self.run_for(2.0)  # The backends must have recorded that the absent member has started.
+        self.request_and_wait(LeaseGrantRequest(ID=7, TTL=ttl_seconds), self.leader)
+        for machine in self.cluster.machines:
+            self.crash_and_hold(machine)
+        for machine in present:
+            machine.config = replace(machine.config, applier="no-puts")
+            machine.start()
+        self.wait_until(lambda: all(one.is_serving for one in present))
+        self.assertEqual(1, len(self.applier_warnings(self.leader)))
+        lessor = self.assembly(self.leader).member.leases.lessor
+        self.run_for(ttl_seconds)
+        self.assertIn(7, lessor)
+        self.wait_until(lambda: 7 not in lessor, 3.0)
 
     def test_waiting_member_is_live_but_not_ready(self):
         member, paths = self.followers[0], (b"/livez", b"/health?serializable=true", b"/readyz", b"/health")

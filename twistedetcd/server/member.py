@@ -421,7 +421,7 @@ class EtcdServer:
                 self.node.raft.apply_conf_change(change)  # raft's own, to leave a joint configuration
                 self.clustering.members_changed()
         elif self.node.is_leader and entry.term == self.node.raft.term:
-            self.leases.start_as_leader()
+            self.leases.start_as_leader(self.clustering.applier_activation.wait_seconds_left)
 
     def _on_backend_commit(self) -> None:
         if self.intake.error_after_close is None:

@@ -36,10 +36,12 @@ class ApplierActivation:
     """
 
     def __init__(self, clock: IReactorTime, cluster: Cluster, wanted: str, wait_seconds_max: float) -> None:
+        self._clock = clock
         self._cluster = cluster
         self._wanted = wanted
         self._wait_seconds_max = wait_seconds_max
         self._wait_timer = Timer(clock)
+        self._wait_started_at: float | None = None
         self._may_wait = bool(wanted)
         self._is_serving = False
         self.on_wait_expired: list[Callable[[], None]] = []
@@ -49,6 +51,14 @@ class ApplierActivation:
         """Whether the cluster, as far as this member has applied its log, does not run the plugins."""
         return is_applier_inactive(self._wanted, self._cluster.agreed_appliers)
 
+    @property
+    def wait_seconds_left(self) -> float:
+        """For how long, at most, the member will still delay serving once it knows a leader."""
+        if not self.not_ready_reason():
+            return 0.0
+        waited = 0.0 if self._wait_started_at is None else self._clock.seconds() - self._wait_started_at
+        return max(0.0, self._wait_seconds_max - waited)
+
     def not_ready_reason(self) -> str:
         """Return why the member must not serve clients yet, or an empty string."""
         if self._may_wait and self.is_inactive:
@@ -57,7 +67,8 @@ class ApplierActivation:
 
     def on_leader_changed(self, leader_id: int) -> None:
         """Start the limit of the delay at the first leader; later elections do not extend it."""
-        if self._may_wait and leader_id != NO_MEMBER and not self._wait_timer.is_pending:
+        if self._may_wait and leader_id != NO_MEMBER and self._wait_started_at is None:
+            self._wait_started_at = self._clock.seconds()
             self._wait_timer.start(self._wait_seconds_max, self._expire_wait)
 
     def on_serving(self) -> None:

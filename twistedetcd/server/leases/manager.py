@@ -124,9 +124,15 @@ class Leases:
 
     # Lifecycle.
 
-    def start_as_leader(self) -> None:
-        """Start expiring leases; called once a new leader has applied all earlier entries."""
-        work = begin(self.lessor.promote(self._clock.seconds(), self._ttl_extension_seconds))
+    def start_as_leader(self, unavailable_seconds: float = 0.0) -> None:
+        """
+        Start expiring leases; called once a new leader has applied all earlier entries.
+
+        Args:
+            unavailable_seconds: For how long clients may still be unable to renew.  Leases get that as well.
+        """
+        extension_seconds = self._ttl_extension_seconds + unavailable_seconds
+        work = begin(self.lessor.promote(self._clock.seconds(), extension_seconds))
         if work is not None:
             self._dependencies.scheduler.run(work).addErrback(self._on_lessor_promotion_failed)
         if not self._expiry_poll_timer.is_pending:
