@@ -11,6 +11,7 @@ from typing import NamedTuple
 
 from twisted.application.service import Service
 from twisted.internet.defer import Deferred, succeed
+from twisted.internet.task import deferLater
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
@@ -49,6 +50,9 @@ STARTUP_GRACE_SECONDS = 15.0  # A member starts with the lag of its downtime, wh
 INCIDENT_REMINDER_SECONDS = 900.0
 """How long an incident is counted every minute: a single increase right after a start escapes alert rules."""
 STOP_TIMEOUT_SECONDS = 5.0
+FIRST_SNAPSHOT_WAIT_SECONDS = 3.0
+"""With `STOP_TIMEOUT_SECONDS` and a leader's one second, a stop still fits the 10 s of ``docker stop``."""
+_STOPPING_POLL_SECONDS = 0.02  # `POLL_SECONDS` would be most of a short program's run time.
 
 
 class BackupStatus(NamedTuple):
@@ -70,7 +74,8 @@ class BackupService(Service):
     """
     Archives entries and takes snapshots, independently, so that a long upload does not delay the archive.
 
-    Create it before the member starts.  Stop it after the member, but before the backend is closed.
+    Create it before the member starts.  Call `wait_until_restorable` before the member stops.  Stop it after
+    the member, but before the backend is closed.
 
     Args:
         member: The member.
@@ -247,6 +252,28 @@ class BackupService(Service):
         super().startService()
         self._poll()
 
+    async def wait_until_restorable(self) -> None:
+        """
+        Give the timeline's first snapshot, or the first after a gap, `FIRST_SNAPSHOT_WAIT_SECONDS` to finish.
+
+        A snapshot needs a running member.  Without this wait, a program whose runs are all short would never
+        have a backup.
+        """
+        deadline = self._clock.seconds() + FIRST_SNAPSHOT_WAIT_SECONDS
+        # The target may have been repaired during a backoff.
+        self._archive_job.next_attempt_time = self._listing_job.next_attempt_time = -inf
+        self._snapshot_scheduler.skip_pause()
+        while self._has_archive_gap and self._can_take_snapshot and self._clock.seconds() < deadline:
+            self._poll()
+            if self._has_archive_gap:
+                await deferLater(self._clock, _STOPPING_POLL_SECONDS)
+
+    @property
+    def _can_take_snapshot(self) -> bool:
+        """False for a member that has failed, is held back by a rival, or has never found its cluster."""
+        member = self._member
+        return bool(self.running and member.intake.error_after_close is None and member.cluster.version)
+
     def stopService(self) -> Deferred[None]:
         """Archive the remaining entries, waiting at most `STOP_TIMEOUT_SECONDS`."""
         if not self.running:
@@ -264,7 +291,14 @@ class BackupService(Service):
     def _on_stopped(self, _: None) -> None:
         self._timeline_writer.is_closed = True
         self._report_incidents()
-        if self._recorder.queued_segments or (self._has_archive_gap and not self._is_snapshot_presumed):
+        lacks_snapshot = self._has_archive_gap and not self._is_snapshot_presumed
+        if lacks_snapshot and self._timeline_writer.snapshot is None:
+            self._log.warn(
+                "stopping without a first backup snapshot in {target}, so this member's backup cannot be "
+                "restored; check the target, and run the member with a quorum until it has saved one",
+                target=self._config.backup_to,
+            )
+        elif lacks_snapshot or self._recorder.queued_segments:
             self._log.warn("stopping with an incomplete backup; the next start resumes it")
 
     @property

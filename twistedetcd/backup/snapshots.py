@@ -96,9 +96,13 @@ class SnapshotScheduler:
         # A member that is still joining has no state worth saving.
         self._is_snapshot_due = is_due and may_take_snapshot and bool(self._member.cluster.version)
         if self._requests:
-            self._job.next_attempt_time = -inf
+            self.skip_pause()
         if self._is_snapshot_due or self._is_retention_due or self._requests:
             self._job.start()
+
+    def skip_pause(self) -> None:
+        """Let the next `poll` start a snapshot that is due, however recent the last attempt was."""
+        self._job.next_attempt_time = -inf
 
     def request_snapshot(self) -> Deferred[SnapshotFile]:
         """Return a Deferred of a snapshot that begins with a later `poll`."""

@@ -126,7 +126,7 @@ class MemberAssembly:
         raft_log: The log entries in memory; initially those recovered from the WAL.
         catch_up_log: Those entries, and the older ones on disk.
         log_trimmer: Decides which applied entries are kept.
-        backups: The continuous backups, if enabled.  `start` starts them; stop them after the member.
+        backups: The continuous backups, if enabled.  `start` and `stop` include them.
         auto_membership: Its part in ``--initial-cluster-state=auto``, if it runs in that mode.
         history_namer: Knows the ID of its history.
         has_interceptors: Whether any call interceptor is installed.
@@ -233,6 +233,16 @@ class MemberAssembly:
             )
             started.addErrback(self._stop_on_corruption)
         return started
+
+    async def stop(self) -> None:
+        """Stop the member as `EtcdServer.stop` does, and complete its backup as far as time allows."""
+        if self.backups is not None:
+            await self.backups.wait_until_restorable()
+        try:
+            await self.member.stop()
+        finally:
+            if self.backups is not None:
+                await self.backups.stopService()
 
     def _build_member_state(self) -> MemberState:
         config, disk = self._config, self.disk

@@ -118,13 +118,11 @@ class OpenMember:
         await self.client_ports.listen_on_endpoints(endpoints)
 
     async def stop(self) -> None:
-        """Let the calls in flight finish, then stop the member, and last its backups."""
+        """Let the calls in flight finish, then stop the member and its backups."""
         try:
             await self.client_ports.disownServiceParent()
-            await self.assembly.member.stop()
         finally:
-            if self.assembly.backups is not None:
-                await self.assembly.backups.stopService()
+            await self.assembly.stop()
 
 
 class MemberOpener:

@@ -6,6 +6,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, Protocol
 
+from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
 from twistedetcd.backends.memory import MemoryBackend
@@ -193,10 +194,7 @@ class MemberProcess:
             return
         self._is_stopping = True
         self.is_serving = False
-        stopped, backups = self.assembly.member.stop(), self.assembly.backups
-        if backups is not None:
-            stopped.addBoth(lambda result: backups.stopService().addCallback(lambda _: result))
-        stopped.addBoth(self._on_member_stopped)
+        Deferred.fromCoroutine(self.assembly.stop()).addBoth(self._on_member_stopped)
 
     def _on_member_stopped(self, result: object) -> None:
         machine = self.machine

@@ -350,9 +350,7 @@ class AutoProcess(MemberProcess):
         last_run = LastRun(error, assembly.auto_membership.status())
         await deferLater(self.clock, 0)
         with suppress(type(error)):  # The backend's last commit reports the cause again.
-            await assembly.member.stop()
-        if assembly.backups is not None:
-            await assembly.backups.stopService()
+            await assembly.stop()
         self._close_member()
         self.assembly, self._is_reopening = None, False
         self._start_member(last_run)
