@@ -22,6 +22,22 @@ connect("a:1").put("a", "b", leese=1)
 sync.connect("a:1").put("a", "b", leese=1)
 _ = aio.connect("a:1").put("a", "b", leese=1)
 """
+MIXINS = """\
+import unittest
+from twisted.trial import unittest as trial
+from twistedetcd.testing.server import ServerMixin
+""" + "".join(
+    f"""
+class Plain{number}(ServerMixin, {base}):
+    etcd_options = {{"max_txn_ops": 1000}}
+
+class WithSetUp{number}(ServerMixin, {base}):
+    def setUp(self) -> None:
+        super().setUp()
+        self.etcd_server.client.put("a", "b")
+"""
+    for number, base in enumerate(("unittest.TestCase", "trial.SynchronousTestCase", "trial.TestCase"))
+)
 
 
 class TypeTests(SynchronousTestCase):
@@ -35,6 +51,7 @@ class TypeTests(SynchronousTestCase):
         )
         for number, program in enumerate([*programs("asyncio.md"), *programs("../README.md")]):
             sources[f"program{number}.py"] = program
+        sources["mixins.py"] = MIXINS
         sources["misspelt.py"] = MISSPELT
         for name, source in sources.items():
             (home / name).write_text(source)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Generator
 from contextlib import ExitStack, contextmanager, suppress
 from tempfile import TemporaryDirectory
-from typing import ClassVar, Unpack
+from typing import Any, ClassVar, Unpack
 
 from twistedetcd import sync
 from twistedetcd.config.options import Options
@@ -63,7 +63,8 @@ class ServerMixin:
 
     etcd_options: ClassVar[Options] = {}
 
-    def setUp(self) -> object:
+    # unittest's method returns None, and trial's may return a Deferred.
+    def setUp(self) -> Any:
         stack = ExitStack()
         self.etcd_server = stack.enter_context(temporary_member(**self.etcd_options))
         self.addCleanup(stack.close)  # type: ignore[attr-defined]
