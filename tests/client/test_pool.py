@@ -10,13 +10,18 @@ from twisted.logger import formatEvent
 from tests.client.channelcase import AUTHENTICATE, CALL_SECONDS, ChannelCase, never_respond
 from tests.logs import captured_logs
 from twistedetcd.client.balancer import LEASE_KEEPALIVE_PATH, WATCH_PATH
-from twistedetcd.client.pool import REDIAL_INTERVAL_SECONDS, UNUSED_CHECK_INTERVAL_SECONDS
+from twistedetcd.client.pool import (
+    OUTAGE_WARNING_SECONDS,
+    REDIAL_INTERVAL_SECONDS,
+    UNUSED_CHECK_INTERVAL_SECONDS,
+)
 from twistedetcd.errors import ClientClosedError, UnsentTimeoutError
 from twistedetcd.interfaces import IOpenCall
 from twistedetcd.pb.rpc_pb2 import AuthenticateResponse
 from twistedetcd.pb.services import METHODS
 from twistedetcd.protocols.http2.framing import GOAWAY, SETTINGS, SETTINGS_ENTRY_STRUCT, ErrorCode, frame
 from twistedetcd.testing.channel import PUT_PATH
+from twistedetcd.util.log_events import ROUTINE_EVENT_KEY
 
 STREAMS_MAX = 10
 WATCHES_MAX = 9
@@ -49,6 +54,23 @@ class ProxyCase(ChannelCase):
 
     def allow_more_connections(self) -> None:
         self.servers.network.listen(1, self.port)
+
+
+class OutageTests(ChannelCase):
+    def warnings_during_outage(self, seconds: float) -> list[str]:
+        self.servers.stop(1)
+        self.channel = self.open(1)
+        with captured_logs() as events:
+            self.error_of(self.call(seconds=seconds), UnsentTimeoutError, seconds + 1)
+        self.assertIn("is unavailable", formatEvent(events[0]))
+        return [formatEvent(event) for event in events if ROUTINE_EVENT_KEY not in event]
+
+    def test_outage_as_short_as_a_restart_is_routine(self) -> None:
+        self.assertEqual([], self.warnings_during_outage(5))
+
+    def test_long_outage_is_one_warning_with_the_cause(self) -> None:
+        [warning] = self.warnings_during_outage(3 * OUTAGE_WARNING_SECONDS)
+        self.assertIn("cannot connect", warning)
 
 
 class StreamLimitTests(ProxyCase):

@@ -8,8 +8,9 @@ from threading import current_thread
 from twisted.logger import ILogObserver, LogEvent, LogLevel, formatEvent, globalLogPublisher
 from zope.interface import provider
 
+from twistedetcd.util.log_events import ROUTINE_EVENT_KEY
+
 ROOT_LOGGER_NAME = "twistedetcd"
-_SERVICE_LOGGER_NAME = "twistedetcd.service"
 _LEVELS = {
     LogLevel.debug: logging.DEBUG,
     LogLevel.info: logging.INFO,
@@ -33,13 +34,15 @@ def forward_logs_to_logging() -> None:
 def _forward_event(event: LogEvent) -> None:
     if not is_background_thread():  # the event belongs to the application's own use of Twisted
         return
+    if "log_io" in event:  # Twisted has redirected stderr to its log, so this is a handler's own output.
+        return
     name, level = event.get("log_namespace", ""), _LEVELS[event.get("log_level", LogLevel.info)]
     if name.partition(".")[0] != ROOT_LOGGER_NAME:
         name, level = f"{ROOT_LOGGER_NAME}.twisted", level if level >= logging.WARNING else logging.DEBUG
+    elif ROUTINE_EVENT_KEY in event:
+        level = logging.INFO
     logger = logging.getLogger(name)
-    # Without handlers, Python prints every warning.  Limit that to the service's, such as why a start waits.
-    # Twisted prints critical events itself.
-    if not logger.hasHandlers() and not (level == logging.WARNING and name.startswith(_SERVICE_LOGGER_NAME)):
+    if level == logging.CRITICAL and not logger.hasHandlers():  # Twisted prints it, and Python would too.
         return
     if logger.isEnabledFor(level):
         failure = event.get("log_failure")

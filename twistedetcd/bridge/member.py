@@ -6,6 +6,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 
 from twisted.internet.defer import CancelledError, Deferred
+from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from twistedetcd.bridge.green import NEEDS_REAL_THREADS_MESSAGE, green_thread_library
@@ -24,6 +25,7 @@ _ADVICE_BY_STARTUP_STEP = {
     "backup": "it is restoring a backup, or waiting because of what its backup target holds; see its log",
     "lock": "another member uses its data directory; stop that one, or choose another data_dir",
     "quorum": "waiting for a quorum; start the other members, and check that their peer URLs are reachable",
+    "applier": "the cluster has not activated its applier yet; give all members the same applier and options",
     "rivals": "its data was restored or recovered, and another member serves other data; see its log",
     "promotion": "it is a learner that waits to be promoted, which takes at least 10 s; see its log",
     "": "contacting its peers; check that their peer URLs are reachable",
@@ -75,6 +77,7 @@ class EmbeddedMember:
         session: Its in-process client, once it is ready.  Forked children connect over the network.
     """
 
+    _log = Logger()
     session: PerProcessValue[ClientSession]
 
     def __init__(self, config: Config | None, options: Options) -> None:
@@ -94,15 +97,19 @@ class EmbeddedMember:
         self._is_stopping = self._is_closed = False
         self._stopped_signal = OneShotSignal()
         self._startup_step = ""
+        self._config_warnings = config.warnings
         self._countdown = Countdown(self.thread.reactor)
         self._etcd_service = EtcdService(config, self.thread.reactor, on_fatal=self._on_fatal_failure)
         self._etcd_service.on_waiting = self._on_waiting
+        self._etcd_service.on_reopening = lambda: self._on_waiting("")
 
     def start(self, timeout: float | None) -> ReactorJob[None]:
         """Return a job that starts the member.  Afterwards, `raise_if_failed` raises any startup error."""
         return ReactorJob(self.thread, lambda: self._start_service(timeout))
 
     async def _start_service(self, timeout: float | None) -> None:
+        for warning in self._config_warnings:
+            self._log.warn("{reason}", reason=warning)
         try:
             self._etcd_service.startService()
             ready = self._etcd_service.ready
@@ -112,7 +119,7 @@ class EmbeddedMember:
         except CancelledError:
             if not self._countdown.has_expired:
                 raise
-            advice = _ADVICE_BY_STARTUP_STEP[self._startup_step]
+            advice = _ADVICE_BY_STARTUP_STEP[self._awaited_step]
             self._error = _StartupTimeoutError(f"the member was not ready within {timeout:g} s: {advice}")
             return
         except Exception as error:
@@ -131,6 +138,13 @@ class EmbeddedMember:
         self._countdown.set_paused(step == "quiet")
         if step != "quiet":
             self._startup_step = step
+
+    @property
+    def _awaited_step(self) -> str:
+        """The service reports the waits for a quorum and for the applier as one step."""
+        if self._startup_step == "quorum" and self._etcd_service.member.is_waiting_for_applier:
+            return "applier"
+        return self._startup_step
 
     def _on_fatal_failure(self, failure: Failure) -> None:
         if self.urls:  # a failure to start is raised by the start itself

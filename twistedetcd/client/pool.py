@@ -9,6 +9,7 @@ the same time.
 from __future__ import annotations
 
 from collections.abc import Callable
+from math import inf
 from typing import TYPE_CHECKING, Protocol
 
 from twisted.internet.interfaces import IReactorTime
@@ -18,6 +19,7 @@ from twisted.logger import Logger
 from twistedetcd.client.addresses import EndpointAddress
 from twistedetcd.client.waiting import Waiters
 from twistedetcd.errors import EtcdError
+from twistedetcd.util.log_events import routine
 from twistedetcd.util.timer import Timer
 
 if TYPE_CHECKING:
@@ -25,6 +27,12 @@ if TYPE_CHECKING:
 
 REDIAL_INTERVAL_SECONDS = 1.0
 """Interval between connection attempts, and therefore the delay in noticing that a member is back."""
+OUTAGE_WARNING_SECONDS = 10.0
+"""
+An endpoint that is unavailable for longer is not just restarting, or stopping shortly before its client.
+
+Calls fail with the cause, but a program that only watches would never learn of it without a warning.
+"""
 UNUSED_CHECK_INTERVAL_SECONDS = 10.0
 """Interval for closing unused connections.  Closing at once could cost a handshake for every RPC."""
 JITTER_FRACTION = 0.2
@@ -101,7 +109,7 @@ class ConnectionPool:
 
     async def run(self) -> None:
         """Open connections as they are needed, one at a time, until cancelled."""
-        is_logged = False
+        warning_time: float | None = None  # set during an outage
         while True:
             started_at = self._clock.seconds()
             try:
@@ -114,21 +122,24 @@ class ConnectionPool:
                 has_failed = connection.retire_reason and not connection.was_retired_gracefully
                 # If it worked for a while, the server may just be restarting.
                 if not has_failed or self._clock.seconds() - started_at > REDIAL_INTERVAL_SECONDS:
-                    is_logged = False
+                    warning_time = None
                     continue
-            if not is_logged:
-                is_logged = True
-                self._log_failure()
+            if warning_time is None:
+                warning_time = self._clock.seconds() + OUTAGE_WARNING_SECONDS
+                self._log_failure(routine(self._log.warn))
+            elif self._clock.seconds() >= warning_time:
+                warning_time = inf
+                self._log_failure(self._log.warn)
             delay = add_jitter(REDIAL_INTERVAL_SECONDS, self._jitter)
             await deferLater(self._clock, max(0.0, started_at + delay - self._clock.seconds()))
             await self._wait_until_needed()
 
-    def _log_failure(self) -> None:
+    def _log_failure(self, warn: Callable[..., None]) -> None:
         fault = self.disconnect_reason
         if self.connections:
-            self._log.warn("etcd endpoint accepts no additional connection; retrying: {fault}", fault=fault)
+            warn("etcd endpoint accepts no additional connection; retrying: {fault}", fault=fault)
         else:
-            self._log.warn("etcd endpoint is unavailable; retrying: {fault}", fault=fault)
+            warn("etcd endpoint is unavailable; retrying: {fault}", fault=fault)
 
     async def _wait_until_needed(self) -> None:
         if self.connections:

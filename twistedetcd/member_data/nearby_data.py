@@ -19,8 +19,7 @@ SYSTEMD_DATA_DIRECTORY = "/var/lib/etcd"
 """The data directory of ``docs/examples/etcd.service``."""
 _DEBIAN_SUBDIRECTORY = "default"
 _IMAGE_DATA_DIRECTORY = "/var/lib/etcd/data"
-# A program that has configured no logging sees only the warnings of this namespace.
-_log = Logger(namespace="twistedetcd.service")
+_log = Logger()
 
 
 def with_default_data_directory(config: Config, candidates: str, files: IFiles) -> Config:

@@ -6,6 +6,11 @@ from collections import Counter
 
 from twisted.logger import Logger
 
+from twistedetcd.util.log_events import routine
+
+_ROUTINE_ACTIONS = {"compact_history", "defragment", "form_cluster", "join_cluster", "add_learner", "promote"}
+"""The actions that a healthy cluster takes too.  The others respond to a fault."""
+
 
 class AutomaticActions:
     """
@@ -28,7 +33,8 @@ class AutomaticActions:
         """Log and count an action that was taken, which is then no longer pending."""
         self.clear_pending(action)
         self.counts[action] += 1
-        self._log.warn("automatic action {action}: {description}", action=action, description=description)
+        warn = routine(self._log.warn) if action in _ROUTINE_ACTIONS else self._log.warn
+        warn("automatic action {action}: {description}", action=action, description=description)
 
     def set_pending(self, action: str, description: str) -> bool:
         """Show that an action is waiting. Return whether the description is new, and so worth logging."""

@@ -427,8 +427,16 @@ class EtcdServer:
         if self.intake.error_after_close is None:
             self.quota.refresh_free_bytes()
 
+    @property
+    def is_waiting_for_applier(self) -> bool:
+        """Whether only its inactive applier keeps a starting member from serving clients."""
+        return bool(self._not_ready_reason()) and not self._not_joined_reason()
+
     def _not_ready_reason(self) -> str:
         """Return why clients cannot be served yet, or an empty string."""
+        return self._not_joined_reason() or self.clustering.applier_activation.not_ready_reason()
+
+    def _not_joined_reason(self) -> str:
         raft = self.node.raft
         if not raft.lead:
             return "it has no leader; a majority of the members must be running and able to reach each other"
@@ -438,7 +446,7 @@ class EtcdServer:
                 f"and none of its leader's term {raft.term}; if this persists and no snapshot is being "
                 "received or installed, its WAL does not match the other members'"
             )
-        return self.clustering.not_ready_reason() or self.clustering.applier_activation.not_ready_reason()
+        return self.clustering.not_ready_reason()
 
 
 def _raise_stopped_error(failure: Failure) -> None:

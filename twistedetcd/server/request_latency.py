@@ -13,7 +13,7 @@ from twisted.logger import Logger
 from twistedetcd.apply.txn import ClientRequest, messages
 from twistedetcd.conventions.request_summary import short_request_summary
 from twistedetcd.server.request_durations import RequestDurations
-from twistedetcd.util.log_events import client_address, log_event, seconds
+from twistedetcd.util.log_events import client_address, log_event, routine, seconds
 from twistedetcd.util.statistics import Histogram, memory_latency_histogram
 
 SLOW_APPLY_SECONDS = 0.1
@@ -77,7 +77,7 @@ class ApplyLatency:
         self, kind: str, took: float, requests: Iterable[Message], call: object = None
     ) -> None:
         log_event(
-            self._log.warn,
+            routine(self._log.warn),
             "apply request took too long",
             took=seconds(took),
             expected_duration=seconds(self.slow_threshold_seconds),
@@ -126,7 +126,7 @@ class SlowRequestLog:
             if slow_requests:
                 remotes = Counter(filter(None, (client_address(call) for _, _, call in slow_requests)))
                 log_event(
-                    self._log.warn,
+                    routine(self._log.warn),
                     "request stats",
                     time_spent=seconds(
                         now

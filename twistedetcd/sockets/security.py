@@ -29,6 +29,7 @@ from twistedetcd.protocols.tls.certificates import (
     renewal_time,
 )
 from twistedetcd.protocols.tls.fields import Certificate
+from twistedetcd.util.log_events import routine
 
 DAYS_PER_YEAR = 365
 CERTIFICATE_EXPIRY_MAX = datetime.max  # the latest possible certificate expiry
@@ -219,7 +220,9 @@ def _generate_self_signed_certificate(
         .add_extension(x509.SubjectAlternativeName(_subject_alt_names(addresses)), critical=False)
         .sign(key, SHA256())
     )
-    _log.warn("automatically generate certificates: {file}, valid until {end}", file=cert_file, end=end)
+    routine(_log.warn)(
+        "automatically generate certificates: {file}, valid until {end}", file=cert_file, end=end
+    )
     # Write the certificate last: after a crash, a key without a certificate is regenerated.
     _write_owner_only_file(
         key_file, key.private_bytes(Encoding.PEM, PrivateFormat.TraditionalOpenSSL, NoEncryption())

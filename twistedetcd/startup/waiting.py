@@ -21,6 +21,7 @@ from twistedetcd.server.auto.messages import (
 )
 from twistedetcd.server.automation import AutomaticActions
 from twistedetcd.startup.restore_environment import RestoreEnvironment
+from twistedetcd.util.log_events import routine
 
 RETRY_SECONDS = 0.5
 REPEAT_LOG_SECONDS = 60.0
@@ -55,10 +56,17 @@ class InProgress(MustWait):
 
 
 class WaitLog:
-    """Logs why a member waits, unless it has just done so."""
+    """
+    Logs why a member waits, unless it has just done so.
 
-    def __init__(self, clock: IReactorTime) -> None:
+    Args:
+        routine_seconds: How long a healthy member may wait too.  After that, the reason is logged again.
+    """
+
+    def __init__(self, clock: IReactorTime, routine_seconds: float = 0.0) -> None:
         self._clock = clock
+        self._routine_until = clock.seconds() + routine_seconds
+        self._was_routine = False
         self._logged_at: dict[str, float] = {}
 
     @property
@@ -69,13 +77,18 @@ class WaitLog:
     async def wait(self, goal: str, cause: str | MustWait, seconds: float = RETRY_SECONDS) -> None:
         """Log the reason, and pause before the next attempt."""
         now, reason = self._clock.seconds(), str(cause)
+        is_routine = now < self._routine_until
+        if self._was_routine and not is_routine:
+            self._logged_at.clear()
+        self._was_routine = is_routine
         self._logged_at = {text: at for text, at in self._logged_at.items() if now - at < REPEAT_LOG_SECONDS}
         if reason not in self._logged_at:
             self._logged_at[reason] = now
             if isinstance(cause, InProgress):
                 _log.info("{reason}", reason=reason)
             else:
-                _log.warn("waiting to {goal}: {reason}", goal=goal, reason=reason)
+                warn = routine(_log.warn) if is_routine else _log.warn
+                warn("waiting to {goal}: {reason}", goal=goal, reason=reason)
         await deferLater(self._clock, seconds)
 
 

@@ -8,10 +8,23 @@ fields to the message.
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from typing import Any
 
 ETCD_MESSAGE_EVENT_KEY = "etcd_message"
 """The log event key that holds the message without its fields."""
+ROUTINE_EVENT_KEY = "log_is_routine"
+"""The log event key that `routine` sets.  Its prefix keeps it out of a line's fields."""
+
+
+def routine(warn: Callable[..., None]) -> Callable[..., None]:
+    """
+    Return a variant of a logger's ``warn`` for an event that healthy members and clients have too.
+
+    A server's log has it as a warning, as etcd's does.  In `logging` it is information, because Python prints
+    every warning of a library.  If the condition matters when it lasts, another warning must report that.
+    """
+    return partial(warn, **{ROUTINE_EVENT_KEY: True})
 
 
 def log_event(emit: Callable[..., None], message_text: str, **details: object) -> None:

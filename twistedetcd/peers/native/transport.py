@@ -51,12 +51,13 @@ from twistedetcd.peers.native.frames import FrameError, FrameKind, Hello, Lane, 
 from twistedetcd.peers.native.peer import Peer
 from twistedetcd.peers.native.rpc import PeerRPC
 from twistedetcd.peers.native.snapshots import IncomingSnapshot, OutgoingSnapshot
+from twistedetcd.peers.outages import log_unreachable_peer
 from twistedetcd.peers.outbox import Forwarding
 from twistedetcd.peers.port import PeerNetwork, PeerPortFactory
 from twistedetcd.protocols.log_limit import LogLimiter
 from twistedetcd.protocols.yielding import CPUYieldFunction, never_yield
 from twistedetcd.raft.types import URGENT_MESSAGE_TYPES, Message, MessageType
-from twistedetcd.util.log_events import format_address, log_event
+from twistedetcd.util.log_events import format_address, log_event, routine
 from twistedetcd.wire import decode_message, encode_entry_fields, encode_message
 
 MEMBER_REMOVED_CODE = "removed"
@@ -517,14 +518,14 @@ class PeerTransport(ConnectionOwner):
         if isinstance(why, CloseReason) and why.code in (TRUNCATED_FRAME_CODE, INVALID_FRAME_CODE):
             peer.record_receive_failure()
         log_event(
-            self._log.warn,
+            routine(self._log.warn),
             "lost TCP streaming connection with remote peer",
             remote_peer_id=hex_id,
             error=error,
         )
         if self._update_peer_active_state(peer):
             log_event(
-                self._log.warn,
+                routine(self._log.warn),
                 "peer became inactive (message send to peer failed)",
                 peer_id=hex_id,
                 error=error,
@@ -557,12 +558,7 @@ class PeerTransport(ConnectionOwner):
             self._schedule_unreachable_report(peer)
         text = _close_reason_text(why)
         if self._log_limiter.should_log(f"{member:x}", text):
-            self._log.warn(
-                "cannot reach member {peer} at {url}: {reason}",
-                peer=f"{member:x}",
-                url=line.url,
-                reason=text,
-            )
+            log_unreachable_peer(self._log, member, line.url, text)
         if isinstance(why, CloseReason) and why.code == MEMBER_REMOVED_CODE:
             self._raft_receiver.removed()
         if lost_rpcs:

@@ -28,6 +28,7 @@ from twistedetcd.peers.limits import (
     RECONNECT_DELAY_SECONDS_MAX,
     PeerConnectionLimits,
 )
+from twistedetcd.peers.outages import log_unreachable_peer
 from twistedetcd.peers.outbox import Forwarding, Outbox
 from twistedetcd.peers.rafthttp import codec, rpc
 from twistedetcd.peers.rafthttp.client import ClientConnection, PeerClient, PeerDialer, Request, Response
@@ -48,7 +49,7 @@ from twistedetcd.peers.traffic import PeerTraffic
 from twistedetcd.protocols.http1.client import HTTPRequestError
 from twistedetcd.protocols.log_limit import LogLimiter
 from twistedetcd.raft.types import Message
-from twistedetcd.util.log_events import log_event
+from twistedetcd.util.log_events import log_event, routine
 from twistedetcd.util.tracebacks import drop_traceback, drop_traceback_if_cancelled
 from twistedetcd.wire import encode_message
 
@@ -230,7 +231,7 @@ class Peer(PeerTraffic):
                 self._member_id_hex
             )  # it had recovered, so this is a new failure
         message = "peer became inactive (message send to peer failed)"
-        self._log_unless_repeated(_log.warn, message, peer_id=self._member_id_hex, error=reason)
+        self._log_unless_repeated(routine(_log.warn), message, peer_id=self._member_id_hex, error=reason)
         if reason == PEER_TIMEOUT_MESSAGE:  # connections that only write cannot detect a partition themselves
             self._stale_outgoing_streams = list(self._outgoing_streams.values())
             self._report_dropped_messages()
@@ -288,7 +289,9 @@ class Peer(PeerTraffic):
             del self._outgoing_streams[stream]
             self._report_dropped_messages()
             message = "lost TCP streaming connection with remote peer"
-            self._log_unless_repeated(_log.warn, message, remote_peer_id=self._member_id_hex, error=reason)
+            self._log_unless_repeated(
+                routine(_log.warn), message, remote_peer_id=self._member_id_hex, error=reason
+            )
 
     def send(
         self, stream: StreamType, messages: Sequence[Message], forwarded: Forwarding | None = None
@@ -396,12 +399,7 @@ class Peer(PeerTraffic):
 
     def _log_unreachable(self, url: str, reason: str) -> None:
         if self._transport_context.log_limiter.should_log(self._member_id_hex, reason):
-            _log.warn(
-                "cannot reach member {peer} at {url}: {reason}",
-                peer=self._member_id_hex,
-                url=url,
-                reason=reason,
-            )
+            log_unreachable_peer(_log, self.member, url, reason)
 
     def _log_unless_repeated(self, emit: Callable[..., None], message: str, **fields: str) -> None:
         if self._transport_context.log_limiter.should_log(self._member_id_hex, f"{message} {fields}"):

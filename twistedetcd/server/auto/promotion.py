@@ -15,6 +15,7 @@ from twistedetcd.errors import Code, EtcdError
 from twistedetcd.server.auto.leader import LeaderContext, MustWait
 from twistedetcd.server.auto.seeds import Seeds, derive_member_id
 from twistedetcd.server.messaging.rpc import decode_uint64
+from twistedetcd.util.log_events import routine
 
 AUTO_PROMOTE_RPC = "auto-promote"
 """Takes the learner's applied index in eight bytes, then its identity.  Returns why it must wait, if so."""
@@ -141,4 +142,4 @@ class PromotionRequester:
         finally:
             self._is_asking = False
         if reason and context.actions.set_pending("promote", f"This learner cannot vote yet: {reason}."):
-            self._log.warn("this learner cannot be promoted yet: {reason}", reason=reason)
+            routine(self._log.warn)("this learner cannot be promoted yet: {reason}", reason=reason)

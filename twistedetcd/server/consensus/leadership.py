@@ -5,7 +5,7 @@ from __future__ import annotations
 from twisted.logger import Logger
 
 from twistedetcd.raft.types import NO_MEMBER, Role, SoftState
-from twistedetcd.util.log_events import log_event, seconds
+from twistedetcd.util.log_events import log_event, routine, seconds
 
 
 class LeaderChangeRecorder:
@@ -46,7 +46,7 @@ class LeaderChangeRecorder:
         """Count and log a heartbeat that the leader sent late."""
         self.late_heartbeat_count += 1
         log_event(
-            self._log.warn,
+            routine(self._log.warn),
             "leader failed to send out heartbeat on time; took too long, "
             "leader is overloaded likely from slow disk",
             heartbeat_interval=seconds(interval),

@@ -17,6 +17,7 @@ from twistedetcd.peers.choice import open_peer_network
 from twistedetcd.peers.limits import RPC_REQUEST_BYTES_MAX, PeerConnectionLimits
 from twistedetcd.peers.native.connection import CloseReason, ConnectionOwner, PeerConnection
 from twistedetcd.peers.native.frames import HELLO_BYTES_MAX, FrameKind, Hello
+from twistedetcd.peers.outages import NO_DATA_REASON
 from twistedetcd.peers.port import PeerPortFactory
 from twistedetcd.peers.rafthttp.headers import CLUSTER_ID_HEADER
 from twistedetcd.protocols.http1.client import HTTPClient, HTTPRequestError
@@ -24,8 +25,6 @@ from twistedetcd.protocols.http1.site import BodyLimitingSite, RequestBodyPolicy
 from twistedetcd.protocols.log_limit import LogLimiter
 from twistedetcd.server.auto.messages import NotInAutoModeError, RequestError
 from twistedetcd.startup.waiting import WaitingResponder
-
-_NO_DATA = "the member at this URL has no usable data, and is waiting to join the cluster"
 
 
 class AutoNetwork:
@@ -83,7 +82,7 @@ class _DialListener(ConnectionOwner):
 
     def greet(self, connection: PeerConnection, theirs: Hello) -> Hello:
         self._responder.dialed()
-        raise CloseReason("waiting", _NO_DATA)
+        raise CloseReason("waiting", NO_DATA_REASON)
 
     def opened(self, connection: PeerConnection) -> None:
         raise AssertionError("every handshake is refused")
@@ -110,4 +109,4 @@ class _WaitingRoot(Resource):
             return self._requests.render(request)
         if request.getHeader(CLUSTER_ID_HEADER):
             self._responder.dialed()
-        return error(request, 503, f"{_NO_DATA}\n".encode())
+        return error(request, 503, f"{NO_DATA_REASON}\n".encode())

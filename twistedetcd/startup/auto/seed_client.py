@@ -28,6 +28,7 @@ from twistedetcd.server.auto.recognition import (
     member_at,
 )
 from twistedetcd.server.auto.seeds import Seeds
+from twistedetcd.server.readiness import NOT_READY_WARNING_DELAY_SECONDS
 from twistedetcd.startup.waiting import AutoEnvironment, WaitingResponder, WaitLog
 
 
@@ -47,7 +48,8 @@ class SeedClient:
         self._token = config.initial_cluster_token
         self._environment = environment
         self.requester = Requester(environment.clock, environment.send)
-        self._wait_log = WaitLog(environment.clock)
+        # Seeds never start at the same moment, and even then they take a few seconds to form a cluster.
+        self._wait_log = WaitLog(environment.clock, routine_seconds=NOT_READY_WARNING_DELAY_SECONDS)
         self._attempts = 0
 
     @asynccontextmanager

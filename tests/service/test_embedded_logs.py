@@ -1,0 +1,217 @@
+"""An embedded member reports what is wrong through `logging`, and a healthy one reports nothing."""
+
+import logging
+import subprocess
+import sys
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
+from pathlib import Path
+from textwrap import dedent
+from threading import Thread
+from types import SimpleNamespace
+
+from twisted.internet.defer import Deferred
+from twisted.internet.task import Clock
+from twisted.logger import Logger
+from twisted.trial.unittest import SynchronousTestCase
+
+from tests.tiers import extended
+from twistedetcd import sync
+from twistedetcd.apply.alarmed import NoSpaceApplier
+from twistedetcd.backup import service
+from twistedetcd.bridge.logs import forward_logs_to_logging
+from twistedetcd.bridge.member import EmbeddedMember
+from twistedetcd.member_data import applier_plugins
+from twistedetcd.peers.outages import log_unreachable_peer
+from twistedetcd.server.automation import AutomaticActions
+from twistedetcd.server.coordination.applier_negotiation import ApplierNegotiation
+from twistedetcd.startup.auto import seed_client
+from twistedetcd.startup.waiting import WaitLog
+from twistedetcd.sync.jobs import join_thread, wait_for_reactor_job
+from twistedetcd.testing.ports import free_ports
+from twistedetcd.testing.server import temporary_member
+
+# The default quota would warn on a disk with little free space.
+SMALL = {"quota_backend_bytes": 32 << 20, "unsafe_no_fsync": True}
+LOOPBACK = dict.fromkeys(("listen_client_urls", "advertise_client_urls"), "http://127.0.0.1:0")
+
+
+class LogCase(SynchronousTestCase):
+    def setUp(self):
+        self.home = Path(self.mktemp()).absolute()
+        (self.home / "target").mkdir(parents=True)
+        self.warnings = []
+        handler = logging.Handler(logging.WARNING)
+        handler.emit = lambda record: self.warnings.append(record.getMessage())
+        logging.getLogger("twistedetcd").addHandler(handler)
+        self.addCleanup(logging.getLogger("twistedetcd").removeHandler, handler)
+
+
+class HealthyMemberTests(LogCase):
+    def test_member_with_tls_a_backup_and_slow_requests_does_not_warn(self):
+        urls = dict.fromkeys(LOOPBACK, "https://127.0.0.1:0")
+        slow = {"warning_apply_duration": "1ns", "warning_unary_request_duration": "1ns"}
+        target = str(self.home / "target")
+        self.patch(service, "FIRST_SNAPSHOT_WAIT_SECONDS", 120)  # for a busy machine
+        with temporary_member(auto_tls=True, backup_to=target, **urls, **slow, **SMALL) as member:
+            member.client.put("a", "1")
+        self.assertEqual([], self.warnings)
+
+    def test_client_that_outlives_its_member_does_not_warn(self):
+        with ExitStack() as clients, temporary_member(**SMALL) as member:
+            client = clients.enter_context(sync.connect(member.url))
+            watch = client.watch("a")
+            client.put("a", "1")
+            watch.next()
+        self.assertEqual([], self.warnings)
+
+    def run_cluster(self, options_of):
+        """Start three members together, and stop them one after another."""
+        urls = [f"http://127.0.0.1:{port}" for port in free_ports(3)]
+        with ExitStack() as stack, ThreadPoolExecutor(3) as threads:
+
+            def start(number):
+                options = {"data_dir": str(self.home / str(number)), **options_of(number, urls)}
+                return stack.enter_context(sync.serve(timeout=120, **options, **LOOPBACK, **SMALL))
+
+            for member in list(threads.map(start, range(3))):
+                member.client.get("a")
+        # On a busy machine, a start or stop may last long enough to deserve these.
+        lasting = ("member is not ready", "warning raised", "failed to publish")
+        return [one for one in self.warnings if not one.startswith(lasting)]
+
+    def run_static_cluster(self, transport):
+        return self.run_cluster(
+            lambda number, urls: {
+                "name": str(number),
+                "listen_peer_urls": urls[number],
+                "initial_advertise_peer_urls": urls[number],
+                "initial_cluster": ",".join(f"{name}={url}" for name, url in enumerate(urls)),
+                "peer_transport": transport,
+            }
+        )
+
+    def test_cluster_starts_and_stops_without_warnings(self):
+        self.assertEqual([], self.run_static_cluster("auto"))
+
+    def test_cluster_with_etcds_protocol_starts_and_stops_without_warnings(self):
+        self.assertEqual([], self.run_static_cluster("rafthttp"))
+
+    @extended
+    def test_self_managing_cluster_warns_only_of_its_open_peer_port(self):
+        self.patch(seed_client, "NOT_READY_WARNING_DELAY_SECONDS", 120)
+        warnings = self.run_cluster(lambda number, urls: {"address": urls[number], "peers": urls})
+        self.assertEqual([True] * 3, ["is unauthenticated" in one for one in warnings], warnings)
+
+
+class RoutineEventTests(LogCase):
+    def in_background(self, function):
+        forward_logs_to_logging()
+        thread = Thread(target=function, name="twistedetcd test")
+        thread.start()
+        thread.join()
+
+    def test_peer_that_rejects_a_connection_is_a_warning_at_once(self):
+        log = Logger(namespace="twistedetcd.peers")
+        self.in_background(lambda: log_unreachable_peer(log, 1, "https://a:1", "certificate has expired"))
+        self.assertEqual(["cannot reach member 1 at https://a:1: certificate has expired"], self.warnings)
+
+    def test_only_an_automatic_action_that_responds_to_a_fault_is_a_warning(self):
+        actions = ("compact_history", "defragment", "promote", "remove_member")
+        self.in_background(lambda: [AutomaticActions().record(action, "done") for action in actions])
+        self.assertEqual(["automatic action remove_member: done"], self.warnings)
+
+    def test_wait_becomes_a_warning_when_it_lasts(self):
+        clock = Clock()
+        log = WaitLog(clock, routine_seconds=10)
+
+        def wait():
+            Deferred.fromCoroutine(log.wait("join", "no seed responds"))
+            clock.advance(5)
+
+        for expected_count in (0, 0, 1, 1):
+            self.in_background(wait)
+            self.assertEqual(["waiting to join: no seed responds"] * expected_count, self.warnings)
+
+
+class FaultTests(LogCase):
+    def test_ignored_option_is_a_warning(self):
+        with temporary_member(bcrypt_cost=99, **SMALL):
+            self.assertIn("invalid given cost 99", "".join(self.warnings))
+
+
+class StartTimeoutTests(LogCase):
+    def setUp(self):
+        super().setUp()
+        factory = SimpleNamespace(name="no-puts", changes_results=True, link=NoSpaceApplier)
+        self.patch(applier_plugins, "select_plugin", lambda flag, word: (factory, {}))
+        self.patch(ApplierNegotiation, "start_as_leader", lambda this: None)
+
+    def timeout_message(self, is_due, other_members=""):
+        """Let the timeout expire when the member meets a condition, however slow the machine is."""
+        url = f"http://127.0.0.1:{free_ports(1)[0]}"
+        options = {"applier": "no-puts", "election_timeout": 50000, "name": "a", **LOOPBACK, **SMALL}
+        options |= {
+            "listen_peer_urls": url,
+            "initial_advertise_peer_urls": url,
+            "data_dir": str(self.home / "a"),
+        }
+        embedded = EmbeddedMember(None, {"initial_cluster": f"a={url}{other_members}", **options})
+        start_countdown = embedded._countdown.start
+
+        def expire_if_due(seconds, function):
+            if embedded._startup_step == "quorum" and is_due(embedded._etcd_service.member):
+                start_countdown(0, function)
+            else:
+                embedded.thread.reactor.callLater(0.01, expire_if_due, seconds, function)
+
+        embedded._countdown.start = expire_if_due
+        try:
+            wait_for_reactor_job(embedded.start(1), 120)
+        finally:
+            with embedded.closing() as thread:
+                join_thread(thread)
+        return str(self.assertRaises(TimeoutError, embedded.raise_if_failed))
+
+    def test_member_with_a_quorum_names_its_inactive_applier(self):
+        message = self.timeout_message(lambda member: not member.clustering.not_ready_reason())
+        self.assertIn("has not activated its applier", message)
+
+    def test_member_without_a_quorum_names_that_although_its_applier_is_inactive(self):
+        message = self.timeout_message(lambda member: True, f",b=http://127.0.0.1:{free_ports(1)[0]}")
+        self.assertIn("waiting for a quorum", message)
+
+
+class UnconfiguredProgramTests(LogCase):
+    def stderr_of(self, program):
+        command = [sys.executable, "-c", dedent(program)]
+        return subprocess.run(command, cwd=self.home, capture_output=True, text=True, timeout=120).stderr
+
+    def test_failing_backup_is_printed(self):
+        printed = self.stderr_of("""
+            from twistedetcd.backup import service, targets
+            from twistedetcd.testing.server import temporary_member
+            def write(*arguments): raise OSError("no space")
+            targets.DirectoryTarget.write, service.FIRST_SNAPSHOT_WAIT_SECONDS = write, 0
+            with temporary_member(backup_to="target") as member:
+                member.client.put("a", "1")
+        """)
+        self.assertIn("no space", printed)
+        self.assertIn("stopping without a first backup snapshot", printed)
+
+    def test_each_event_is_printed_once_also_if_twisted_has_taken_over_stderr(self):
+        printed = self.stderr_of("""
+            import sys, threading
+            from twisted.logger import Logger, globalLogBeginner, textFileLogObserver
+            from twistedetcd.bridge.logs import forward_logs_to_logging
+            def log():
+                for level in ("info", "warn", "error", "critical"):
+                    getattr(Logger(namespace="twistedetcd.a"), level)(level)
+                globalLogBeginner.beginLoggingTo([textFileLogObserver(sys.stderr)], discardBuffer=True)
+                Logger(namespace="twistedetcd.a").warn("redirected")
+            forward_logs_to_logging()
+            threading.Thread(target=log, name="twistedetcd test").start()
+        """)
+        *direct, original, through_stderr = printed.splitlines()
+        self.assertEqual(["warn", "error", "critical"], direct)
+        self.assertEqual(2, (original + through_stderr).count("redirected"))
