@@ -144,6 +144,7 @@ class EtcdService(MultiService):
         self._resources = Resources()
         """Files, listeners and thread pools.  They outlive any children that the application adds."""
         self._clients_by_user: dict[str, EtcdClient] = {}
+        self._clients: list[EtcdClient] = []
         self._last_startup_step: Deferred[None] | None = None
         """What a member that is ready waits for, before it counts as started."""
         self._ready_signal = OneShotSignal()
@@ -182,22 +183,26 @@ class EtcdService(MultiService):
             StoppedError: The member is not running.
         """
         if user not in self._clients_by_user:
-            if self._opened is None and not self._is_reopening:
-                raise StoppedError(
-                    "the member is not running; start the service and wait for its ready Deferred"
-                )
-            channel = InProcessChannel(UNAVAILABLE_METHODS, self._reactor, user)
-            if self._opened is not None and not self._is_reopening and not _is_held(self._opened):
-                channel.attach(*_in_process_target(self._opened))
-                if self.member.clustering.applier_activation.not_ready_reason():
-                    if self._lifecycle_state is _ServiceState.STARTING:
-                        channel.hold()
-                    else:  # The start that would release the calls has ended.
-                        channel.detach()
-            if self._fatal_error is not None:
-                channel.close(self._fatal_error)
-            self._clients_by_user[user] = EtcdClient(channel, self._reactor)
+            self._clients_by_user[user] = self._open_client(user)
         return self._clients_by_user[user]
+
+    def _open_client(self, user: str = ROOT) -> EtcdClient:
+        """Return a new in-process client, which closes with the member at the latest."""
+        if self._opened is None and not self._is_reopening:
+            raise StoppedError("the member is not running; start the service and wait for its ready Deferred")
+        channel = InProcessChannel(UNAVAILABLE_METHODS, self._reactor, user)
+        if self._opened is not None and not self._is_reopening and not _is_held(self._opened):
+            channel.attach(*_in_process_target(self._opened))
+            if self.member.clustering.applier_activation.not_ready_reason():
+                if self._lifecycle_state is _ServiceState.STARTING:
+                    channel.hold()
+                else:  # The start that would release the calls has ended.
+                    channel.detach()
+        if self._fatal_error is not None:
+            channel.close(self._fatal_error)
+        client = EtcdClient(channel, self._reactor)
+        self._clients = [*(one for one in self._clients if not one.channel.closed), client]
+        return client
 
     @property
     def client_urls(self) -> tuple[str, ...]:
@@ -329,7 +334,7 @@ class EtcdService(MultiService):
         return last_run
 
     def _in_process_channels(self) -> list[InProcessChannel]:
-        channels = (client.channel for client in self._clients_by_user.values())
+        channels = (client.channel for client in self._clients)
         return [channel for channel in channels if isinstance(channel, InProcessChannel)]
 
     async def _start(self, opened: Deferred[None] | MemberError | None, last_run: LastRun | None) -> None:
@@ -502,7 +507,7 @@ class EtcdService(MultiService):
         self._fatal_error = failure.value
         for channel in self._in_process_channels():
             channel.close(failure.value)
-        for client in list(self._clients_by_user.values()):
+        for client in self._clients:
             client.close()
         if self._on_fatal_error is not None:
             self._on_fatal_error(failure)
@@ -564,8 +569,9 @@ class EtcdService(MultiService):
 
     def _close_clients(self) -> Deferred[Any]:
         """Close the in-process clients, releasing leases that other clients may be waiting for."""
-        clients, self._clients_by_user = self._clients_by_user, {}
-        return DeferredList([client.close() for client in clients.values()])
+        clients, self._clients = self._clients, []
+        self._clients_by_user = {}
+        return DeferredList([client.close() for client in clients])
 
     def _close_resources(self) -> Any:
         """Close whatever the member has opened."""

@@ -24,7 +24,7 @@ members = []
 @pytest.mark.parametrize("turn", range(2))
 def test_shared_member_is_emptied(etcd, turn):
     members.append(etcd)
-    assert etcd is members[0]
+    assert etcd.urls == members[0].urls
     with sync.connect(etcd.url) as client:
         assert not (client.range(b"\\0", b"\\0").kvs or client.users() or client.roles() or client.alarms())
         assert not client.call("/etcdserverpb.Lease/LeaseLeases", rpc.LeaseLeasesRequest()).leases

@@ -12,6 +12,7 @@ from twisted.python.failure import Failure
 from twistedetcd.bridge.green import NEEDS_REAL_THREADS_MESSAGE, green_thread_library
 from twistedetcd.bridge.session import ClientSession, PerProcessValue, open_session
 from twistedetcd.bridge.thread import ReactorJob, ReactorThread
+from twistedetcd.client.client import EtcdClient
 from twistedetcd.client.waiting import OneShotSignal
 from twistedetcd.config import Config
 from twistedetcd.config.options import Options
@@ -128,8 +129,19 @@ class EmbeddedMember:
         finally:
             self._countdown.stop()
         self.urls = self._etcd_service.client_urls
-        local = ClientSession(self.thread, self._etcd_service.client)
-        self.session = PerProcessValue(
+        self.session = self._session_of(self._etcd_service.client)
+
+    def open_session(self) -> ReactorJob[PerProcessValue[ClientSession]]:
+        """Return a job that opens a session like `session`, with a client of its own."""
+
+        async def open_client() -> PerProcessValue[ClientSession]:
+            return self._session_of(self._etcd_service._open_client())
+
+        return ReactorJob(self.thread, open_client)
+
+    def _session_of(self, client: EtcdClient) -> PerProcessValue[ClientSession]:
+        local = ClientSession(self.thread, client)
+        return PerProcessValue(
             lambda: open_session(self.urls, {}) if self.thread.is_in_forked_child else local
         )
 

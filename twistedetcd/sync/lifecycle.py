@@ -68,6 +68,12 @@ class Member(_MemberFields):
         with self._embedded.waiting_until_stopped() as job:
             wait_for_reactor_job(job, timeout)
 
+    def _with_new_client(self) -> Member:
+        """Return the same member with another in-process client, which the caller closes."""
+        member = Member(Client(wait_for_reactor_job(self._embedded.open_session())), self.urls)
+        member._embedded = self._embedded
+        return member
+
 
 @contextmanager
 def serve(

@@ -77,17 +77,21 @@ def emptied_fixture(server_fixture_name: str) -> Any:
     """
     Make a fixture that provides a shared member, without the keys, leases, users and roles of earlier tests.
 
+    Each test gets its own ``client``.  It is closed afterwards, which ends its watches, leases and locks.
+
     Args:
         server_fixture_name: The name of a fixture that `server_fixture` made.
     """
 
     @pytest.fixture
-    def emptied(request: pytest.FixtureRequest) -> Member:
-        """Provide a shared member whose store was emptied for this test."""
+    def emptied(request: pytest.FixtureRequest) -> Iterator[Member]:
+        """Provide a shared member with an emptied store and a ``client`` for this test."""
         from twistedetcd.testing.server import empty_store
 
-        member: Member = request.getfixturevalue(server_fixture_name)
-        empty_store(member)
-        return member
+        shared: Member = request.getfixturevalue(server_fixture_name)
+        member = shared._with_new_client()
+        with member.client:
+            empty_store(member)
+            yield member
 
     return emptied

@@ -1,0 +1,56 @@
+"""What a test does to its client of a shared member does not reach the next test."""
+
+import subprocess
+import sys
+from pathlib import Path
+
+from twisted.trial.unittest import SynchronousTestCase
+
+TESTS = """
+import pytest
+from twistedetcd import errors
+from twistedetcd.testing.fixtures import emptied_fixture, server_fixture
+
+shared_etcd = server_fixture(scope="session")
+etcd = emptied_fixture("shared_etcd")
+left_open = {}
+
+def test_closes_its_client_and_the_shared_one(etcd, shared_etcd):
+    etcd.client.close()
+    shared_etcd.client.put("a", "1")
+    shared_etcd.client.close()
+
+def test_leaves_everything_open(etcd):
+    client = left_open["client"] = etcd.client
+    left_open["watch"] = client.watch("a")
+    left_open["lease"] = client.lease(600)
+    left_open["lock"] = client.lock("lock").acquire()
+    left_open["registration"] = client.register("service", "up")
+    client.get = None
+
+def test_finds_nothing_of_it(etcd):
+    assert etcd.client.get("a") is None
+    assert not etcd.client.range(b"\\0", b"\\0").kvs
+    etcd.client.put("a", "1")
+    with pytest.raises(errors.ClientClosedError):
+        left_open["watch"].next(60)
+    assert left_open["lease"].is_over
+    with pytest.raises(errors.EtcdError):
+        left_open["client"].put("late", "1")
+    with etcd.client.lock("lock"):
+        pass
+
+def test_stops_the_member(etcd):
+    etcd.close()
+"""
+
+
+class SharedFixtureTests(SynchronousTestCase):
+    def test_each_test_has_its_own_client(self):
+        directory = Path(self.mktemp())
+        directory.mkdir()
+        (directory / "test_application.py").write_text(TESTS)
+        (directory / "pytest.ini").touch()  # Otherwise pytest finds this project's settings.
+        command = [sys.executable, "-m", "pytest", "-p", "no:cacheprovider", "--assert=plain"]
+        done = subprocess.run(command, cwd=directory, capture_output=True, text=True, timeout=120)
+        self.assertIn("= 4 passed in", done.stdout, done.stdout + done.stderr)
