@@ -26,7 +26,7 @@ from twistedetcd.peers.outages import log_unreachable_peer
 from twistedetcd.server.automation import AutomaticActions
 from twistedetcd.server.coordination.applier_negotiation import ApplierNegotiation
 from twistedetcd.startup.auto import seed_client
-from twistedetcd.startup.waiting import WaitLog
+from twistedetcd.startup.waiting import NeedsOperator, WaitLog
 from twistedetcd.sync.jobs import join_thread, wait_for_reactor_job
 from twistedetcd.testing.ports import free_ports
 from twistedetcd.testing.server import temporary_member
@@ -132,6 +132,14 @@ class RoutineEventTests(LogCase):
         for expected_count in (0, 0, 1, 1):
             self.in_background(wait)
             self.assertEqual(["waiting to join: no seed responds"] * expected_count, self.warnings)
+
+    def test_wait_that_needs_an_operator_is_one_warning_at_once(self):
+        clock = Clock()
+        log = WaitLog(clock, routine_seconds=10)
+        for _ in range(2):
+            self.in_background(lambda: Deferred.fromCoroutine(log.wait("join", NeedsOperator("no target"))))
+            self.assertEqual(["waiting to join: no target"], self.warnings)
+            clock.advance(10)
 
 
 class FaultTests(LogCase):

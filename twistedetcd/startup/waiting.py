@@ -55,6 +55,10 @@ class InProgress(MustWait):
     """The member waits only for its own work, which needs no operator."""
 
 
+class NeedsOperator(MustWait):
+    """The member waits for something that a healthy member never waits for, however briefly."""
+
+
 class WaitLog:
     """
     Logs why a member waits, unless it has just done so.
@@ -66,7 +70,7 @@ class WaitLog:
     def __init__(self, clock: IReactorTime, routine_seconds: float = 0.0) -> None:
         self._clock = clock
         self._routine_until = clock.seconds() + routine_seconds
-        self._was_routine = False
+        self._routine_reasons: set[str] = set()
         self._logged_at: dict[str, float] = {}
 
     @property
@@ -77,10 +81,12 @@ class WaitLog:
     async def wait(self, goal: str, cause: str | MustWait, seconds: float = RETRY_SECONDS) -> None:
         """Log the reason, and pause before the next attempt."""
         now, reason = self._clock.seconds(), str(cause)
-        is_routine = now < self._routine_until
-        if self._was_routine and not is_routine:
-            self._logged_at.clear()
-        self._was_routine = is_routine
+        is_routine = now < self._routine_until and not isinstance(cause, NeedsOperator | InProgress)
+        if is_routine:
+            self._routine_reasons.add(reason)
+        elif reason in self._routine_reasons:
+            self._routine_reasons.remove(reason)
+            self._logged_at.pop(reason, None)
         self._logged_at = {text: at for text, at in self._logged_at.items() if now - at < REPEAT_LOG_SECONDS}
         if reason not in self._logged_at:
             self._logged_at[reason] = now

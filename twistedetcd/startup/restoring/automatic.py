@@ -26,7 +26,7 @@ from twistedetcd.server.auto.leader import MustWait
 from twistedetcd.startup.restoring.staging import BuiltStore, Order, StagedRestore
 from twistedetcd.startup.restoring.target_work import TargetWork
 from twistedetcd.startup.volume import DirectoryWatch
-from twistedetcd.startup.waiting import AutoEnvironment, InProgress, WaitLog
+from twistedetcd.startup.waiting import AutoEnvironment, InProgress, NeedsOperator, WaitLog
 
 PAUSE_SECONDS_MIN, PAUSE_SECONDS_MAX = 3.0, 300.0
 
@@ -164,13 +164,13 @@ class AutomaticRestore:
         if action is Action.FORM:
             return False
         if reason not in (None, Reason.NOT_QUIET_YET):
-            raise MustWait(explain_wait(self._config, situation, reason))
+            raise NeedsOperator(explain_wait(self._config, situation, reason))
         order = Order(situation, survey.plans[situation.chosen], membership)
         is_built = self._built is not None and self._built.key == order.key
         if not is_built:
             self._build_if_due(order)
         if self._build_error:
-            raise MustWait(self._build_error)
+            raise NeedsOperator(self._build_error)
         if reason is not None:
             raise InProgress(explain_wait(self._config, situation, reason))
         if self._built is None or not is_built:
