@@ -1,15 +1,19 @@
 """A revert that cannot continue loses no key, even if its history is compacted."""
 
 import contextlib
+import errno
 import tempfile
 from pathlib import Path
+from unittest import mock
 
-from twisted.internet.defer import fail
+from twisted.internet.defer import Deferred, fail
+from twisted.internet.task import deferLater
 
 from tests.cli.ctl import CtlCase
 from twistedetcd.cli.ctl import revert_rescue
-from twistedetcd.client.inspection import InspectionClient
-from twistedetcd.errors import CallTimeoutError, CorruptError, NoSpaceError
+from twistedetcd.cli.ctl.invocation import Invocation
+from twistedetcd.client.inspection import InspectionClient, parse_dump
+from twistedetcd.errors import CallTimeoutError, CorruptError, NoSpaceError, RequestTooLargeError
 
 UNDO = "undo 5 --one-per-revision --yes"
 
@@ -98,6 +102,67 @@ class RescueTests(CtlCase):
         self.outcomes = [None, CorruptError]
         self.finish_as_printed(self.run_line(UNDO).errors)
         self.assertEqual(["x", "y", "z", "o"], self.values())
+
+    def test_command_that_is_killed_at_its_first_write_has_saved_all_keys_and_printed_both_commands(self):
+        files = {}
+
+        def hang_at_first_write(path, request, seconds=None):
+            if not path.endswith("/Txn"):
+                return self.call(path, request, seconds)
+            files.update({one: one.read_bytes() for one in self.directory.iterdir()})
+            return Deferred()
+
+        patch = self.patch(self.process.channel, "call", hang_at_first_write)
+        errors = self.run_line(UNDO).errors
+        patch.restore()
+        [(dump, content)] = files.items()
+        self.assertEqual(content, dump.read_bytes())
+        self.assertEqual(0o600, dump.stat().st_mode & 0o777)
+        resume, from_dump, *_ = (line for line in errors.splitlines() if line.startswith("  etcdctl "))
+        self.assertEqual(f"  etcdctl {UNDO}", resume)
+        self.run_ok("put /a/other o")
+        self.finish_as_printed(f"\n{from_dump}")
+        self.assertEqual(["x", "y", "z", "o"], self.values())
+        self.assertIn("compacted", self.run_line(UNDO).errors)
+
+    def test_success_leaves_no_file(self):
+        self.assertRegex(self.run_line(UNDO).errors, "(?s)Saved 3 unwritten keys.*Removed")
+        self.assertEqual([], list(self.directory.iterdir()))
+
+    def test_single_transaction_puts_no_value_on_the_disk(self):
+        self.assertNotIn("Saved", self.run_line("undo 5 --yes").errors)
+
+    def test_file_keeps_only_the_keys_that_the_server_refused(self):
+        self.outcomes = [None, RequestTooLargeError]
+        self.assertEqual(1, self.run_line(UNDO).status)
+        [dump] = self.directory.iterdir()
+        self.assertEqual([b"/a/2"], list(parse_dump(dump.read_bytes()).records))
+
+    def test_command_warns_and_continues_if_no_directory_is_writable(self):
+        self.patch(tempfile, "tempdir", str(self.directory))
+        self.directory.rmdir()
+        result = self.run_line(UNDO)
+        self.assertEqual(0, result.status)
+        self.assertEqual(1, result.errors.count("Warning: could not save 3 unwritten keys"))
+        self.assertEqual(["x", "y", "z", "o"], self.values())
+
+    def test_file_that_cannot_be_removed_does_not_fail_a_complete_undo(self):
+        with mock.patch.object(Path, "unlink", side_effect=OSError(errno.EROFS, "Read-only file system")):
+            result = self.run_line(UNDO)
+        self.assertEqual(0, result.status)
+        self.assertIn("Warning: could not remove", result.errors)
+
+    def test_closed_terminal_shortens_the_file_although_nothing_can_be_printed(self):
+        def write_slowly_and_close_terminal(path, request, seconds=None):
+            if not path.endswith("/Txn"):
+                return self.call(path, request, seconds)
+            self.patch(Invocation, "print_notice", mock.Mock(side_effect=OSError(errno.EIO, "I/O error")))
+            return deferLater(self.running.clock, 2, self.call, path, request, seconds)
+
+        self.patch(self.process.channel, "call", write_slowly_and_close_terminal)
+        self.assertEqual(1, self.run_line(UNDO).status)
+        [dump] = self.directory.iterdir()
+        self.assertEqual([b"/a/2", b"/a/3"], list(parse_dump(dump.read_bytes()).records))
 
     def test_program_gets_the_remaining_plan_with_the_error(self):
         def wait(deferred):

@@ -2,7 +2,8 @@
 Keeps the unwritten keys of a ``revert`` or ``undo`` safe when it cannot continue.
 
 Restoring a large deletion can fill the quota.  Space is then made by compacting the history that the plan
-came from, so this process may hold the only copy of the remaining values.
+came from, so this process may hold the only copy of the remaining values.  A member may do that without
+failing any write, and the process can be killed at any moment, so it saves them before the first write.
 """
 
 from __future__ import annotations
@@ -67,13 +68,16 @@ class RescuedExecution:
         Raises:
             EtcdError: The cluster failed, or did not make space in time.
             CommandError: The user interrupted the command.
+            OSError: The terminal or pipe that receives the progress was closed.
         """
+        if self._execution.remaining_plan().transactions > 1:
+            self._save_unwritten_keys()
         interrupted = self._invocation.runtime.when_interrupted()
         writing = Deferred.fromCoroutine(self._write_with_retries())
         interrupted.addCallback(lambda _: writing.cancel())
         try:
             await writing
-        except (EtcdError, CancelledError) as error:
+        except (EtcdError, CancelledError, OSError) as error:
             self._save_unwritten_keys()
             self._list_pending_deletions()
             if isinstance(error, CancelledError):
@@ -102,28 +106,40 @@ class RescuedExecution:
         """Write the dump, or shorten it, so that it cannot overwrite later changes to restored keys."""
         records = [after for _, _, after in self._execution.remaining_plan().writes if after is not None]
         if not records:
-            if self._dump_path is not None:
-                self._dump_path.unlink(missing_ok=True)
-                self._invocation.print_notice(f"Removed {self._dump_path}, which is no longer needed.")
+            self._remove_dump()
             return
+        count = pluralize(len(records), "unwritten key")
         # In a container, the current directory is often read-only.  None is the temporary directory.
         for directory in [self._dump_path.parent] if self._dump_path else [Path(), None]:
             try:
-                self._write_dump(directory, records)
+                path = self._dump_path = self._write_dump(directory, records)
                 break
             except OSError as error:
-                self._invocation.print_notice(f"Could not save the unwritten keys: {error}")
-        count = pluralize(len(records), "unwritten key")
-        if self._dump_path is None:
-            self._invocation.print_notice(f"If this command stops, a compaction can destroy the {count}.")
+                failure = error
         else:
-            self._invocation.print_notice(
-                f"Saved {count} in {self._dump_path}. If this command does not finish, use the following "
-                f"one, which shows its plan first and deletes nothing:\n  "
-                f"{self._finishing_command(self._dump_path)}"
-            )
+            if self._dump_path is None:
+                effect = "If this command stops, a compaction can destroy them."
+            else:
+                effect = f"{self._dump_path} has them, but also keys that are already restored."
+            self._invocation.print_notice(f"Warning: could not save {count}: {failure}. {effect}")
+            return
+        self._invocation.print_notice(
+            f"Saved {count} in {path}; if that file is left behind, delete it once they are restored. "
+            "If resuming reports a compaction, use this command, which shows its plan first and deletes "
+            f"nothing:\n  {self._finishing_command(path)}"
+        )
 
-    def _write_dump(self, directory: Path | None, records: list[KeyValue]) -> None:
+    def _remove_dump(self) -> None:
+        if self._dump_path is None:
+            return
+        try:
+            self._dump_path.unlink(missing_ok=True)
+        except OSError as error:
+            self._invocation.print_notice(f"Warning: could not remove the saved keys: {error}")
+        else:
+            self._invocation.print_notice(f"Removed {self._dump_path}, which is no longer needed.")
+
+    def _write_dump(self, directory: Path | None, records: list[KeyValue]) -> Path:
         # Values can be secrets, and only its owner can read a file from mkstemp.
         descriptor, name = tempfile.mkstemp(".jsonl", "unwritten-keys-", directory)
         path = Path(name).absolute()
@@ -134,7 +150,7 @@ class RescuedExecution:
                 file.write(END_LINE)
                 file.flush()
                 os.fsync(descriptor)
-            self._dump_path = path.replace(self._dump_path or path)
+            return path.replace(self._dump_path or path)
         except OSError:
             path.unlink()
             raise

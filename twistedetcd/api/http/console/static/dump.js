@@ -24,16 +24,17 @@ function save(name, range, revision, parts, signal) {
   h("a", { href, download: name }).click();
 }
 
-/** Offer the puts that a revert did not make, in key order, as a dump: making space may compact their history. */
-export function unwrittenKeysNotice(puts, revision, signal) {
+/** Offer the puts that a revert has yet to make, in key order, as a dump: making space may compact their history. */
+export function unwrittenKeysDownload(puts, revision, signal) {
   const first = atob(puts[0].key), last = atob(puts.at(-1).key), name = `unwritten-keys-${revision}-${Date.now()}.jsonl`;
   let [prefix] = first.match(/^[ -&(-~]*/); // what a shell takes literally between single quotes
   while (!last.startsWith(prefix)) prefix = prefix.slice(0, -1);
   const lines = () => puts.map(({ key, after }) => keyLine({ ...after, key }));
-  return notice("warn", `${count(puts.length, "key")} not restored. Download them before you close this dialog, because a compaction can destroy their history.`,
+  return [
     h("p", button("Download unwritten keys", () => save(name, rangeOf(prefix, true), Number(revision), lines(), signal))),
-    h("p", "To finish, run this with your connection flags. It shows its plan first, and deletes nothing."),
-    h("pre.value", `twistedetcdctl revert --prefix --keep-extra --to-dump=${name} ${prefix.startsWith("-") ? "-- " : ""}'${prefix}'`));
+    h("p", "To finish from that file, run this with your connection flags. It shows its plan first, and deletes nothing."),
+    h("pre.value", `twistedetcdctl revert --prefix --keep-extra --to-dump=${name} ${prefix.startsWith("-") ? "-- " : ""}'${prefix}'`),
+  ];
 }
 
 async function download(prefix, wanted, onProgress, signal) {

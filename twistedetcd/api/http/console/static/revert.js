@@ -2,7 +2,7 @@
 
 import { call, rangeOf } from "./api.js";
 import { diff } from "./diff.js";
-import { unwrittenKeysNotice } from "./dump.js";
+import { unwrittenKeysDownload } from "./dump.js";
 import { count, fromBase64, hexID, label, number, time } from "./format.js";
 import { inBatches, makePlan, writeBatch } from "./plan.js";
 import { readDeletion, readRevert, readUndo } from "./states.js";
@@ -36,7 +36,7 @@ function plannedWrite(write) {
   return h(".change", h(".toolbar", kindOf(write), nameLine(write), lease), diff(before, after));
 }
 
-function preview(plan) {
+function preview(plan, revision, signal) {
   const { deletes, puts } = plan, restored = puts.filter((one) => !one.before).length, transactions = inBatches(plan).length;
   const totals = [[deletes.length, "delete"], [puts.length - restored, "change"], [restored, "restore"]];
   return [
@@ -44,7 +44,10 @@ function preview(plan) {
       h("p", h("strong", totals.filter(([total]) => total).map(([total, verb]) => `${number(total)} to ${verb}`).join(", "), ".")),
       h(".card.plan", scrollable("Plan"), listed(deletes, DIFFS_MAX, plannedWrite, "deletion"), listed(puts, DIFFS_MAX, plannedWrite, "key")),
     ] : empty("No key would change"),
-    transactions > 1 && notice("warn", `This needs ${transactions} transactions, so clients can see it partly done.`),
+    transactions > 1 && notice("warn", `This needs ${transactions} transactions, so clients can see it partly done.`,
+      // A page that dies cannot offer the download any more, and could not remove a file that it had saved unasked.
+      puts.length > 0 && h("details", h("summary", "Save the keys first: if this page closes midway, a compaction can destroy the rest"),
+        unwrittenKeysDownload(puts, revision, signal))),
     keysNotice("warn", plan.reattached, "will get its old lease back, although the client may have released it."),
     skipped(plan),
   ];
@@ -87,7 +90,9 @@ function planDialog({ title, verb, done, revision, read }) {
         const rest = batches.slice(finished).flat().filter(({ key }) => !spared.has(key)), puts = rest.filter(({ after }) => after);
         outcome = [
           notice("bad", `${error.message} Stopped after ${extent}${puts.length ? "" : "; run it again to resume"}.`),
-          puts.length && unwrittenKeysNotice(puts, revision, signal),
+          puts.length && notice("warn",
+            `${count(puts.length, "key")} not restored. Download them before you close this dialog, because a compaction can destroy their history.`,
+            unwrittenKeysDownload(puts, revision, signal)),
           keysNotice("warn", rest.filter(({ after }) => !after), "not deleted."),
         ];
       }
@@ -106,7 +111,7 @@ function planDialog({ title, verb, done, revision, read }) {
       const partial = states.isPartial && notice("warn", "If this revision also changed keys that you may not read, they stay as they are.");
       const cancel = button(total ? "Cancel" : "Close", close);
       const confirm = total && h(plan.puts.length ? "button.primary" : "button.danger", `${verb} ${count(total, "key")}`);
-      fill(body, form([target && h("p.muted", target), preview(plan), partial, toggle], [cancel, confirm], () => total && execute(plan)));
+      fill(body, form([target && h("p.muted", target), preview(plan, revision, signal), partial, toggle], [cancel, confirm], () => total && execute(plan)));
       cancel.focus();
     }
 
