@@ -17,11 +17,13 @@ from pathlib import Path
 
 from twisted.trial.unittest import SkipTest, SynchronousTestCase
 
+from tests.backup.case import utl
 from tests.interop.clusters import Members
 from tests.interop.servers import wait_until
 from tests.tiers import LONG, if_long
 from twistedetcd import sync
 from twistedetcd.cli.moments import parse_revision_or_time
+from twistedetcd.client.inspection import parse_dump
 from twistedetcd.client.txn import delete, prefix, put
 from twistedetcd.pb.rpc_pb2 import AlarmRequest
 
@@ -264,6 +266,10 @@ class ConsoleTests(BrowserCase):
         self.expect_text("Undo revision")
         for text in ("150 to restore", "needs 2 transactions", "1 key skipped: the lease has expired"):
             self.expect_text(text)
+        self.dialog.get_by_text("Save the keys first").click()
+        with self.page.expect_download() as download:
+            self.click("Download unwritten keys")
+        self.assertEqual(150, len(parse_dump(download.value.path().read_bytes()).records))
         self.screenshot("revert")
         self.client.put("/jobs/001", "newer")
         self.click("Revert 150 keys")
@@ -374,6 +380,13 @@ class SingleMemberCase(BrowserCase):
         self.client.grant_role("root", "root")
         self.client.enable_auth()
         self.client = self.stack.enter_context(sync.connect(self.endpoint, user="root", password="secret"))
+
+    def raise_revision(self):
+        """Give the store the record with an empty key that every restore with a bump leaves."""
+        self.members.stop("m1")
+        utl("recover", self.members["m1"].data, "--bump-revision=1000000000", "--mark-compacted", "--yes")
+        self.members.start()
+        self.client = self.stack.enter_context(sync.connect(self.endpoint))
 
     def values(self, under):
         return {record.key: record.value for record in self.client.range(*prefix(under)).kvs}
@@ -577,6 +590,34 @@ class InteractionTests(SingleMemberCase):
         result = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
         self.assertEqual(0, result.returncode, result.stderr)
         self.assertEqual(expected, self.values("/p/"))
+
+
+class RestoredStoreTests(SingleMemberCase):
+    def test_views_show_the_restored_keys_and_undo_returns_to_them(self):
+        self.transact(put("/app/color", "red"), put("/app/size", "2"), put("greeting", "hello"))
+        self.raise_revision()
+        self.visit("keys")
+        expect(self.rows).to_have_text(["/app/", "greeting"])
+        self.expect_text("No retained changes")
+        self.screenshot("restored")
+        self.visit("usage")
+        self.expect_text("greeting")
+        self.screenshot("restored-usage")
+        self.visit("keys")
+        self.client.delete(*prefix("/app/"))
+        self.click("Undo")
+        self.click("Revert 2 keys")
+        self.click("Close")
+        expect(self.rows).to_have_text(["/app/", "greeting"])
+        self.assertEqual([], self.problems)
+
+
+@if_long
+class RestoredInteractionTests(InteractionTests):
+    def start_cluster(self):
+        endpoint = super().start_cluster()
+        self.raise_revision()
+        return endpoint
 
 
 class FullStoreTests(SingleMemberCase):

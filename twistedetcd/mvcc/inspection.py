@@ -23,6 +23,8 @@ RESPONSE_PAGE_BYTES_MAX = 2 * 1024 * 1024
 CHANGE_SEARCH_SLICES_MAX = 50
 """The number of slices after which a search for a prefix's changes returns what it has found."""
 _BYTES_PER_SLICE_BUDGET_KEY = SLICE_BYTES // SLICE_KEYS
+_LOWEST_USER_KEY = b"\0"
+"""The record with which a restore raises the revision has an empty key, which no client can read or write."""
 
 
 class StoreInspection:
@@ -49,9 +51,13 @@ class StoreInspection:
         """
         prefix_end = _prefix_end(prefix)
         for low, high in self._readable_ranges.items():
-            first, end = max(low, prefix, start), min(filter(None, (high, prefix_end)), default=b"")
+            first = max(low, prefix, start, _LOWEST_USER_KEY)
+            end = min(filter(None, (high, prefix_end)), default=b"")
             if not end or first < end:
                 yield first, end
+
+    def _is_readable(self, key: bytes) -> bool:
+        return key >= _LOWEST_USER_KEY and key in self._readable_ranges
 
     def browse(
         self, prefix: bytes, start: bytes, search: bytes, main: int, limit: int
@@ -110,7 +116,7 @@ class StoreInspection:
     def key_changes(self, key: bytes, main: int, limit: int) -> ChangesResponse:
         """List a key's versions up to a revision, with their values."""
         page, size = ChangesResponse(), 0
-        if key in self._readable_ranges:
+        if self._is_readable(key):
             for version in self._key_index.record_keys_before(key, record_key(main + 1, 0), limit + 1):
                 if len(page.changes) == limit or size >= RESPONSE_PAGE_BYTES_MAX:
                     page.next = main_revision_of(version)
@@ -132,6 +138,9 @@ class StoreInspection:
             records, complete = self._store.history(record_key(first, 0), main, SLICE_KEYS, SLICE_BYTES)
             slices += 1
             yield
+            if not records:
+                main = self._last_used_revision(oldest, main)
+                continue
             if not complete and first < main:
                 span = max(1, span // 4)
                 continue
@@ -152,12 +161,21 @@ class StoreInspection:
         page.next = main if main >= oldest else 0
         return page
 
+    def _last_used_revision(self, first: int, last: int) -> int:
+        """Return the last revision of a span with a record, or ``first - 1``.  A bump skips billions."""
+
+        def is_rest_unused(main: int) -> bool:
+            records, _ = self._store.history(record_key(main, 0), last, 1, SLICE_BYTES)
+            return not records
+
+        return first - 1 + bisect_left(range(first, last + 1), True, key=is_rest_unused)
+
     def _summarize_changes(
         self, prefix: bytes, records: list[tuple[bytes, bytes]], found: dict[int, RevisionChanges]
     ) -> None:
         for version, record in records:
             key, main = user_key_of(record), main_revision_of(version)
-            if key.startswith(prefix) and key in self._readable_ranges:
+            if key.startswith(prefix) and self._is_readable(key):
                 if main not in found:
                     found[main] = RevisionChanges(revision=main, kv={"key": key})
                 elif not key.startswith(common := found[main].kv.key):
