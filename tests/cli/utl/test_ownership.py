@@ -133,6 +133,16 @@ class OwnershipTests(BackupCase):
         self.home.chmod(0o755)
         self.assertIn(f"cannot read '{self.snapshot}'", self.restore())
 
+    def test_private_files_in_readable_directories_are_read_by_root_where_the_capability_is_missing(self):
+        self.patch(effective_user, "_enable_read_capability", lambda: None)
+        self.home.chmod(0o755)
+        copy = shutil.copytree(self.source, self.home / "backups")
+        for path in (copy, *copy.rglob("*")):
+            path.chmod(0o755 if path.is_dir() else 0o600)
+        notices = utl("backup", "restore", copy, self.data_flag, stderr=True)
+        self.assertIn(f"cannot read '{copy}/", notices)
+        self.assertIn("restored revision 2", notices)
+
     def test_root_that_may_not_change_its_user_warns(self):
         self.patch(os, "seteuid", Mock(side_effect=PermissionError(1, "Operation not permitted")))
         self.assertIn("cannot become user 54321", self.restore())

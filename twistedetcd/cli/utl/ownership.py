@@ -50,14 +50,16 @@ def as_owner(outputs: Sequence[str], inputs: Sequence[str] = (), warns: bool = T
 
     Args:
         outputs: The paths that are written.  A missing one stands for the directory in which it is created.
-        inputs: The paths that are read.  Missing ones are ignored, since the command reports them.
+        inputs: The paths that are read, and directories whose files are.  Missing ones are ignored, since
+            the command reports them.
         warns: Whether to print a warning if the process has to stay root.
     """
     with ExitStack() as stack:
         if not os.geteuid() and (user := User.owner_of(_nearest_existing(outputs[0]))).uid:
             code = [sysconfig.get_path("stdlib"), sysconfig.get_path("purelib"), __file__]
             needs = [(_nearest_existing(path), os.W_OK, "write to") for path in outputs]
-            needs += [(path, os.R_OK, "read") for path in (*inputs, *code) if os.path.exists(path)]
+            read_paths = [*(path for one in inputs for path in _with_files(one)), *code]
+            needs += [(path, os.R_OK, "read") for path in read_paths if os.path.exists(path)]
             if obstacle := _become(user, needs, stack):
                 stack.close()
                 if warns:
@@ -76,9 +78,18 @@ def _become(user: User, needs: Sequence[tuple[str, int, str]], stack: ExitStack)
     except OSError as error:
         return f"this process cannot become user {user.name}: {error.strerror}"
     for path, mode, verb in needs:
-        if not os.access(path, mode, effective_ids=True):
+        # A running member's retention may have deleted a file since it was listed.
+        if not os.access(path, mode, effective_ids=True) and not _has_vanished(path):
             return f"user {user.name} cannot {verb} {path!r}"
     return ""
+
+
+def _has_vanished(path: str) -> bool:
+    try:
+        os.stat(path)
+    except OSError as error:
+        return isinstance(error, FileNotFoundError)
+    return False
 
 
 def _nearest_existing(path: str) -> str:

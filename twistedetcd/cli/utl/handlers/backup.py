@@ -50,6 +50,15 @@ def _timeline_paths(source: BackupSource) -> list[str]:
     return [os.path.join(root, one.directory) for one in originals]
 
 
+def _input_directories(source: BackupSource) -> list[str]:
+    """Return the local directories whose files a command may read, whichever timeline it selects."""
+    if (root := _local_directory(source)) is None:
+        return []
+    tops = {one.target_root or source.enclosing_location for one in source.listed}
+    records = [os.path.join(root, top, RESTORES_DIRECTORY) for top in sorted(tops)]
+    return [*(os.path.join(root, one.directory) for one in source.listed), *records]
+
+
 def _as_backup_owner(source: BackupSource, deletes_timelines: bool) -> AbstractContextManager[None]:
     if os.geteuid() or (root := _local_directory(source)) is None:
         return nullcontext()
@@ -59,7 +68,7 @@ def _as_backup_owner(source: BackupSource, deletes_timelines: bool) -> AbstractC
     originals = (one.timeline for one in source.selected_timelines if not one.timeline.is_copy)
     tops = {one.target_root or source.enclosing_location for one in originals}
     records = [os.path.join(root, top, RESTORES_DIRECTORY) for top in sorted(tops)]
-    return as_owner([owned, *records, *(timelines if deletes_timelines else ())])
+    return as_owner([owned, *records, *(timelines if deletes_timelines else ())], _input_directories(source))
 
 
 def run_backup_list(arguments: ParsedCommandLine) -> str:
@@ -117,7 +126,7 @@ def run_backup_restore(arguments: ParsedCommandLine) -> None:
         )
     if not flags["output"]:
         source = _open_backup_source(arguments)
-        with as_new_member_owner(options.data_dir, options.wal_dir, _timeline_paths(source)):
+        with as_new_member_owner(options.data_dir, options.wal_dir, _input_directories(source)):
             BackupArchive(source, make_progress_bar()).restore(goal, options)
         if len(membership_from_options(options).members) > 1:
             arguments.print_notice(
