@@ -8,9 +8,12 @@ from twisted.logger import globalLogPublisher
 
 from tests.simulation import test_printed_commands as printed
 from tests.tiers import if_long
+from twistedetcd.backup import service
 from twistedetcd.backup.encryption.keys import BackupKeys
 from twistedetcd.backup.key_warnings import ANNOUNCEMENT_TTL_SECONDS
+from twistedetcd.backup.names import parse_key_id
 from twistedetcd.backup.restore_decision import Reason
+from twistedetcd.testing.simulation.auto import forks
 from twistedetcd.testing.simulation.auto.key_files import (
     NEW_KEY_FILE,
     OLD_KEY_FILE,
@@ -77,6 +80,28 @@ class KeyTests(printed.AdviceScenario):
             del self.files[name]
         self.wait_until(lambda: not self.warnings(), 60)
         self.assert_safe(b"kept")
+
+    def restore_snapshot_file(self, key_file):
+        backup = forks.take_backup(self.machine)
+        self.configure(backup_key_file=key_file, restore_if_empty="")
+        forks.restore(self.machine, backup)
+
+    def test_member_that_is_restored_by_hand_warns_until_it_is_restarted_with_the_key(self):
+        self.restore_snapshot_file(key_file="")
+        self.assertIn(parse_key_id(self.first), self.read_warning("uploads its backup unencrypted"))
+        self.restart(backup_key_file=OLD_KEY_FILE)
+        self.run_for(60)
+        self.assertEqual([], self.warnings())
+
+    def test_member_that_is_restored_by_hand_may_drop_the_key_on_purpose(self):
+        self.patch(service, "INCIDENT_REMINDER_SECONDS", 30)
+        self.restore_snapshot_file(key_file="")
+        self.read_warning("uploads its backup unencrypted")
+        self.wait_until(lambda: not self.warnings(), 60)
+        self.restore_snapshot_file(key_file="")
+        self.wait_until(lambda: self.machine.is_serving, 60)
+        self.run_for(20)
+        self.assertEqual([], self.warnings())
 
     def test_rehearsal_warns_while_the_key_file_lacks_the_key(self):
         patch = self.patch(BackupKeys, "check_file", lambda keys: "the key file is gone")

@@ -16,6 +16,7 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from twistedetcd.backup.confirmation import QuorumConfirmation
+from twistedetcd.backup.dropped_encryption import DroppedEncryption
 from twistedetcd.backup.environment import BackupEnvironment
 from twistedetcd.backup.history_recorder import HistoryRecorder
 from twistedetcd.backup.jobs import RetryingJob
@@ -132,6 +133,9 @@ class BackupService(Service):
         self._snapshot_scheduler.on_snapshot_taken = self._archive_now
         self._rehearsal = Rehearsal(member, config, environment, namer)
         self._key_warnings = KeyWarnings(member, key_ids_of(environment.target), writer.previous_key_id)
+        # A member that knows the key of its last run already warns that it lacks it.
+        is_first_run = writer.is_new_timeline and not writer.previous_key_id
+        self._dropped_encryption = DroppedEncryption(member, config, environment, namer, is_first_run)
         self._listing_job = RetryingJob(
             self._list_target, partial(self._report_failure, "list"), now, ARCHIVE_INTERVAL_SECONDS
         )
@@ -215,6 +219,7 @@ class BackupService(Service):
             yield MemberWarning(WarningKind.BACKUP, message, "listing")
         yield from self._snapshot_scheduler.missing_writes.warnings(INCIDENT_REMINDER_SECONDS)
         yield from self._key_warnings.warnings(INCIDENT_REMINDER_SECONDS)
+        yield from self._dropped_encryption.warnings(INCIDENT_REMINDER_SECONDS)
         yield from self._rehearsal.warnings()
 
     def _is_lagging(self, lag_seconds: float) -> bool:
@@ -387,6 +392,8 @@ class BackupService(Service):
         elif now() >= self._next_chain_check_time and not self._has_archive_gap:
             self._next_chain_check_time = now() + CHAIN_CHECK_INTERVAL_SECONDS  # also if the listing fails
             await self._environment.run_in_thread(writer.check_chain)
+        elif writer.is_listed and self._dropped_encryption.is_due:
+            await self._dropped_encryption.search()
 
     async def _find_snapshot(self) -> None:
         writer, recorder = self._timeline_writer, self._recorder

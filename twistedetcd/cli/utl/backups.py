@@ -322,6 +322,8 @@ class BackupArchive:
     ) -> None:
         time_ms = plan.time_ms or (replay.time_ms if coverage.is_entry_dated(replay.index) else 0)
         time = f" as of {format_time(time_ms)}" if time_ms else ""
+        if coverage.timeline.key_id:  # A member with another target cannot find that out.
+            self._source.print_notice("to keep the backups encrypted, give each member --backup-key-file")
         self._source.print_notice(f"restored revision {replay.revision}{time} to {path}")
 
 
