@@ -45,6 +45,7 @@ from twistedetcd.protocols.tls.verification import describe_tls_failure
 from twistedetcd.sockets.discovery import SRVEndpoint, discover_client_endpoints, system_resolver
 from twistedetcd.sockets.endpoints import TLSClientEndpoint
 from twistedetcd.util.log_events import log_event
+from twistedetcd.util.secret_keys import has_secret_key
 
 DIAL_TIMEOUT_SECONDS = 5.0
 
@@ -115,6 +116,8 @@ def parse_gateway_flags(arguments: Sequence[str]) -> GatewayConfig:
     Raises:
         UsageError: The subcommand or a flag is unknown, or a value is missing or invalid.
     """
+    if any(map(has_secret_key, arguments)):  # Errors and the log would quote it.
+        raise UsageError("an argument contains a secret key; the gateway needs none")
     try:
         command, given = parse_flags(normalize_long_flags(arguments), _GATEWAY_FLAGS)
     except CommandLineError as error:

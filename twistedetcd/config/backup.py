@@ -7,6 +7,7 @@ from contextlib import suppress
 from datetime import datetime
 
 from twistedetcd.errors import ConfigError
+from twistedetcd.util.secret_keys import has_secret_key
 
 _S3_URL_PATTERN = re.compile(r"s3://([a-z0-9][a-z0-9._-]{1,61}[a-z0-9])((?:/[^/?#@]+)*)/?")
 _DATED_TIME_PATTERN = re.compile(r"\d{4}-\d\d-\d\d[T ]\d\d:\d\d.*", re.ASCII)
@@ -34,7 +35,7 @@ def check_key_file_path(path: str, flag: str) -> None:
     """Raise `ConfigError` if a flag that names a key file has an empty variable, or the key itself."""
     if not path:
         raise ConfigError(f"{flag} is empty; name the key file, or omit the flag for unencrypted backups")
-    if "AGE-SECRET-KEY-1" in path.upper():
+    if has_secret_key(path):
         raise ConfigError(f"{flag} takes the path of a file, not the key itself")
 
 

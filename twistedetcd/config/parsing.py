@@ -40,6 +40,7 @@ from twistedetcd.config.settings import (
 from twistedetcd.config.tokens import SignedTokenOptions, parse_auth_token
 from twistedetcd.conventions.version import ETCD_VERSION
 from twistedetcd.errors import ConfigError, UsageError
+from twistedetcd.util.secret_keys import has_secret_key, hide_secret_keys
 
 NANOSECONDS_PER_SECOND = 10**9
 UNATTENDED_QUOTA_AUTO_COMPACT_SECONDS = 300.0
@@ -376,8 +377,9 @@ def parse(arguments: Sequence[str], environment: Mapping[str, str], read_file: R
     try:
         return _parse_config(arguments, environment, read_file)
     except ConfigError as error:
-        # The message may quote a value that contains newlines or terminal escape sequences.
-        raise type(error)(_escape_unprintable(str(error))) from error
+        # The message may quote a value that contains newlines, terminal escape sequences or a secret key.
+        cause = None if has_secret_key(str(error)) else error
+        raise type(error)(_escape_unprintable(hide_secret_keys(str(error)))) from cause
 
 
 def _parse_config(
@@ -412,6 +414,9 @@ def _parse_config(
         # The backup commands call it --key-file, so the key may end up in a TLS flag, whose errors quote it.
         if name == "backup-key-file" or (name.endswith("key-file") and setting.value):
             check_key_file_path(str(setting.value), f"--{name}")
+        # Names, paths and tokens reach the log, the peers and the backup target.  A password does not.
+        elif name != "discovery-password" and has_secret_key(str(setting.value)):
+            raise ConfigError(f"--{name} contains a secret key; give its file to --backup-key-file instead")
     if "backup-to" in settings and "backup-key-file" not in settings and environment.get(key_variable) == "":
         raise ConfigError(f"{key_variable} is empty; name the key file, or unset it for unencrypted backups")
     fields = _build_config_fields(settings, warnings)
@@ -419,7 +424,7 @@ def _parse_config(
     config = Config(
         **fields,
         config_file=str(path or ""),
-        warnings=tuple(warnings),
+        warnings=tuple(map(hide_secret_keys, warnings)),
         explicit_flags=frozenset(name for name, setting in settings.items() if setting.value != ""),
     )
     return config.with_unattended_defaults() if config.initial_cluster_state == "auto" else config

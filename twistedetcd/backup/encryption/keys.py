@@ -20,6 +20,10 @@ except ImportError:
 
 KEY_FILE_BYTES_MAX = 64 * 1024
 """Enough for hundreds of keys.  A larger file was named by mistake, and may be a snapshot or a device."""
+_USE_KEY_FILE = "give the file that age-keygen wrote"
+_MAKE_X25519_KEY = (
+    "make an X25519 key with `age-keygen -pq=false -o FILE`, or before age 1.4 with `age-keygen -o FILE`"
+)
 
 
 class BackupKeys:
@@ -79,7 +83,7 @@ def read_keys(path: str, flag: str) -> BackupKeys:
     try:
         return BackupKeys(_parse_secrets(content), os.path.abspath(path) if os.path.isfile(path) else "")
     except ValueError as error:
-        raise ConfigError(f"{flag}: {path} {error}; give the file that age-keygen wrote") from None
+        raise ConfigError(f"{flag}: {path} {error}") from None
 
 
 def _require_library() -> None:
@@ -89,7 +93,7 @@ def _require_library() -> None:
 
 def _parse_secrets(content: bytes) -> list[str]:
     if len(content) > KEY_FILE_BYTES_MAX:
-        raise ValueError("is too large for a key file")
+        raise ValueError(f"is too large for a key file; {_USE_KEY_FILE}")
     # Windows PowerShell redirects output as UTF-16.
     encoding = "utf-16" if content.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)) else "utf-8"
     text, secrets = content.decode(encoding, errors="replace").replace("\ufeff", ""), []
@@ -99,18 +103,24 @@ def _parse_secrets(content: bytes) -> list[str]:
             try:
                 pyrage.x25519.Identity.from_str(secret)
             except pyrage.IdentityError:
-                raise ValueError(f"has {_describe_bad_line(secret)} in line {number}") from None
+                content_kind, advice = _describe_bad_line(secret)
+                raise ValueError(f"has {content_kind} in line {number}; {advice}") from None
             secrets.append(secret)
     if not secrets:
-        raise ValueError("has no key")
+        raise ValueError(f"has no key; {_USE_KEY_FILE}")
     return secrets
 
 
-def _describe_bad_line(line: str) -> str:
+def _describe_bad_line(line: str) -> tuple[str, str]:
+    """Return what a line of a key file is, and what to do about it."""
+    if line.startswith("AGE-SECRET-KEY-PQ-1"):
+        return "a post-quantum key, which the library pyrage cannot read,", _MAKE_X25519_KEY
+    if line.startswith("AGE-PLUGIN-"):
+        return "the key of an age plugin, which is not supported,", _MAKE_X25519_KEY
     if line.startswith(("age1", "Public key:")):
-        return "a public key, which cannot decrypt,"
+        return "a public key, which cannot decrypt,", _USE_KEY_FILE
     if line.startswith(("age-encryption.org/", "-----BEGIN AGE")):
-        return "encrypted content"
+        return "encrypted content", _USE_KEY_FILE
     if line.startswith("AGE-SECRET-KEY-1"):
-        return "an incomplete or mistyped key"
-    return "something other than a key that begins with AGE-SECRET-KEY-1"
+        return "an incomplete or mistyped key", _USE_KEY_FILE
+    return "something other than a key that begins with AGE-SECRET-KEY-1", _USE_KEY_FILE

@@ -25,6 +25,7 @@ from twistedetcd.cli.errors import (
 from twistedetcd.client.retry import UnsentError
 from twistedetcd.errors import AuthFailedError, Code, EtcdError, NoPasswordUserError
 from twistedetcd.interfaces import IChannel
+from twistedetcd.util.secret_keys import hide_secret_keys
 
 if TYPE_CHECKING:
     from twisted.internet.defer import Deferred
@@ -138,7 +139,7 @@ class Invocation:
         if settings["write-out"] not in OUTPUT_FORMATS:
             raise CommandError("unsupported output format", EXIT_UNSUPPORTED_OPTION)
         if settings["debug"]:
-            self.error_output.write_lines(debug_settings_lines(settings))
+            self.error_output.write_lines(map(hide_secret_keys, debug_settings_lines(settings)))
         return settings
 
     @cached_property
@@ -150,7 +151,7 @@ class Invocation:
 
     def log(self, line: str) -> None:
         """Write a log line to the error stream."""
-        self.error_output.write_lines([line])
+        self.error_output.write_lines([hide_secret_keys(line)])
 
     # Cluster access.
 

@@ -18,6 +18,7 @@ from twistedetcd.cli.errors import EXIT_ERROR, CommandError, exit_on_broken_pipe
 from twistedetcd.cli.flags import CommandLineError, parse_flags
 from twistedetcd.cli.usage import format_usage
 from twistedetcd.errors import EtcdError
+from twistedetcd.util.secret_keys import hide_secret_keys
 
 GC_ALLOCATION_THRESHOLD = 100_000
 """Garbage collector threshold, high enough that imports (which leave no garbage) trigger no collection."""
@@ -118,5 +119,5 @@ def _describe_unknown_command(error: UnknownCommandError, program: str) -> str:
 
 def _print_error_message(reason: str, status: int, errors: Output) -> int:
     if reason:
-        errors.write_lines([f"Error: {reason}"])
+        errors.write_lines([f"Error: {hide_secret_keys(reason)}"])
     return status

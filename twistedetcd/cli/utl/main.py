@@ -22,6 +22,7 @@ from twistedetcd.cli.utl.commands import COMMANDS_WITH_WRITE_OUT, REQUIRED_FLAGS
 from twistedetcd.cli.utl.printing import OUTPUT_FORMATS
 from twistedetcd.cli.utl.waiting import COMMANDS_THAT_WAIT, retry_while_locked
 from twistedetcd.errors import EtcdError, MemberError
+from twistedetcd.util.secret_keys import has_secret_key
 
 _GC_ALLOCATION_THRESHOLD = 100_000
 """High enough that imports and the records of a store, which leave no garbage, trigger few collections."""
@@ -61,6 +62,8 @@ def run(argv: Sequence[str], program: str = "twistedetcdutl") -> int:
 
 
 def _execute_command(argv: Sequence[str], program: str) -> object:
+    if any(map(has_secret_key, argv)):  # It would become the name of a file, or appear in a notice.
+        raise CommandError("an argument contains a secret key; --key-file takes its file, not the key itself")
     match = find_command(UTL_TOOL, normalize_long_flags(argv))
     command = match.command
     words, given_flags = parse_flags(match.remaining_arguments, match.flags)
