@@ -47,6 +47,7 @@ from twistedetcd.sockets.resolver import run_in_daemon_thread
 from twistedetcd.util.log_buffer import LogBuffer, flush_logs_before_exit
 from twistedetcd.util.log_events import log_event
 from twistedetcd.util.logfiles import LogFile, parse_rotation_settings
+from twistedetcd.util.secret_keys import hide_secret_keys
 from twistedetcd.util.twisted_private import exit_signal, get_log_observers
 
 if TYPE_CHECKING:
@@ -106,7 +107,7 @@ class Options(TwistedOptions):
             print_fatal_error(f"{error}\nTry '{program} --help' for the flags.")
             raise SystemExit(1 if command == "gateway" else 2) from None  # as each of etcd's does
         except ConfigError as error:
-            print_fatal_error(str(error))
+            print_fatal_error(hide_secret_keys(str(error)))
             raise SystemExit(1) from None
 
 
