@@ -505,9 +505,11 @@ class EtcdService(MultiService):
             self._log.failure("the member failed unexpectedly", failure)
         self._log.critical("stopping the member: {reason}", reason=failure.getErrorMessage())
         self._fatal_error = failure.value
+        # Closing a channel runs the application's callbacks.  One may open a client, which drops these.
+        clients = self._clients
         for channel in self._in_process_channels():
             channel.close(failure.value)
-        for client in self._clients:
+        for client in clients:
             client.close()
         if self._on_fatal_error is not None:
             self._on_fatal_error(failure)

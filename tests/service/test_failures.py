@@ -80,9 +80,11 @@ class FailureTests(ServiceCase):
         with mock.patch("os.pwrite", side_effect=OSError(28, "No space left on device")):
             await DeferredList([put := client.put("a", ""), fast_put := etcd.client.put("a", "")])
         waiting += [put, fast_put, client.get("a"), client.watch("a").next(), etcd.client_of("new").get("a")]
+        # The lines above ran while the member was closing its clients, and opened another.
+        await deferLater(reactor, 0)
+        self.assertTrue(held.is_lost, "the lock's holder must not have to wait for its TTL")
         for one in waiting:
             self.assertIn("No space left", str(await self.assertFailure(one, EtcdError)))
-        self.assertTrue(held.is_lost)
 
     async def test_timeout_that_stops_a_member_is_logged_as_a_bug_not_as_a_disk_error(self) -> None:
         (await self.started()).member.failed(Failure(CallTimeoutError()))
