@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import time
 from collections import deque
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from functools import cache, partial
 
 from twistedetcd.backup.catalog import Timeline
 from twistedetcd.backup.coverage import Coverage, Interval, format_time, subtract_intervals
 from twistedetcd.backup.names import parse_snapshot_names
+from twistedetcd.backup.prune_decision import KeepReason, PruneFacts, find_reason_to_keep
 from twistedetcd.backup.records import KEEP_PREFIX, write_pruned_revision
 from twistedetcd.backup.retention import timeline_file_names
 from twistedetcd.backup.targets import open_target
@@ -37,62 +38,22 @@ def prune_timelines(
     Raises:
         BackupError: The named timeline must be kept.
     """
-    # The branches that two copies of a member wrote share their files, so they are deleted together.
-    live_directories = {
-        one.timeline.directory for one in source.all_timelines if one.last_activity_ms > cutoff_ms
-    }
-    # A copy is the operator's: it is not deleted, and does not justify deleting anything.
-    originals = [one for one in source.all_timelines if not one.timeline.is_copy]
-    live = [one for one in originals if one.timeline.directory in live_directories and one.ranges]
-    is_restorable = cache(partial(_has_intact_snapshot, warn=source.warn))
     doomed: dict[str, Timeline] = {}
-    for coverage in source.selected_timelines:
-        timeline = coverage.timeline
-        if timeline.is_copy:
-            report(f"keep {timeline.directory}: it is a copy of timeline {timeline.id}")
-            continue
-        if is_named:
-            survivors = [one for one in originals if one.timeline.directory != timeline.directory]
-        else:
-            survivors = [one for one in live if _is_successor(source, one, coverage)]
-        if missing_key := _find_missing_key(timeline):
-            reason = f"{missing_key}; if the key is lost for good, remove the timeline's directory yourself"
-        elif timeline.directory in live_directories:
-            step = "if its member has stopped, add --older-than=0s" if is_named else "see --older-than"
-            reason = f"it was in use after {format_time(cutoff_ms)}; {step}"
-        elif not is_named and _may_be_rejected(source, coverage):
-            reason = "a later `backup keep` may need its history; name it with --timeline to delete it"
-        elif not is_named and not survivors:
-            reason = "no timeline of its cluster is in use; name it with --timeline to delete it"
-        elif not is_named and coverage.highest_revision > max(one.highest_revision for one in survivors):
-            reason = "it has later revisions than the timelines in use; name it with --timeline to delete it"
-        elif not is_named and (needed := _describe_needed_points(source, coverage, live)):
-            reason = (
-                f"it is within its retention window, and no timeline in use can restore {needed}; "
-                "name it with --timeline to delete it"
-            )
-        elif not any(map(is_restorable, survivors)):
-            reason = "no other timeline has an intact snapshot"
-        else:
+    for timeline, facts in _gather_facts(source, cutoff_ms, is_named):
+        reason = find_reason_to_keep(facts)
+        if reason is None:
             doomed[timeline.directory] = timeline
             continue
-        if is_named:
-            raise BackupError(f"timeline {timeline.id} cannot be deleted: {reason}")
-        report(f"keep timeline {timeline.id}: {reason}")
+        text = _explain(reason, facts, timeline, cutoff_ms)
+        if reason is KeepReason.COPY:
+            report(f"keep {timeline.directory}: {text}")
+        elif is_named:
+            raise BackupError(f"timeline {timeline.id} cannot be deleted: {text}")
+        else:
+            report(f"keep timeline {timeline.id}: {text}")
     for coverage in source.all_timelines:
         if coverage.timeline.directory in doomed:
-            history = source.history_of(coverage)
-            remaining = [
-                one for one in history.timelines if one.timeline.directory not in doomed and one.ranges
-            ]
-            end = f"revision {coverage.highest_revision} at {format_time(coverage.last_activity_ms)}"
-            lost = _describe_lost_points(coverage, remaining)
-            loss = f"; {lost} can then no longer be restored" if lost else ""
-            if coverage.ranges and not any(
-                one.highest_revision >= coverage.highest_revision for one in remaining
-            ):
-                loss += "; NO OTHER TIMELINE IS KNOWN TO HAVE ITS WRITES"
-            report(f"delete timeline {coverage.timeline.id}: it ends with {end}{loss}")
+            report(_describe_deletion(source, coverage, doomed))
     if not doomed:
         report("Nothing to delete.")
     elif not is_confirmed:
@@ -103,6 +64,74 @@ def prune_timelines(
             for name in timeline_file_names(timeline):
                 source.target.delete(timeline.directory + name)
             report(f"deleted {timeline.directory}")
+
+
+def _gather_facts(
+    source: BackupSource, cutoff_ms: int, is_named: bool
+) -> Iterator[tuple[Timeline, PruneFacts]]:
+    """Yield each selected timeline with the facts that decide about it."""
+    # The branches that two copies of a member wrote share their files, so they are deleted together.
+    live_directories = {
+        one.timeline.directory for one in source.all_timelines if one.last_activity_ms > cutoff_ms
+    }
+    # A copy is the operator's: it is not deleted, and does not justify deleting anything.
+    originals = [one for one in source.all_timelines if not one.timeline.is_copy]
+    live = [one for one in originals if one.timeline.directory in live_directories and one.ranges]
+    is_restorable = cache(partial(_has_intact_snapshot, warn=source.warn))
+    for coverage in source.selected_timelines:
+        timeline = coverage.timeline
+        facts = PruneFacts(
+            is_named=is_named,
+            is_copy=timeline.is_copy,
+            missing_key=_find_missing_key(timeline),
+            is_in_use=timeline.directory in live_directories,
+        )
+        if is_named:
+            survivors = [one for one in originals if one.timeline.directory != timeline.directory]
+        else:
+            survivors = [one for one in live if _is_successor(source, one, coverage)]
+            facts = facts._replace(
+                may_be_rejected=_may_be_rejected(source, coverage),
+                highest_revision=coverage.highest_revision,
+                successor_revisions=[one.highest_revision for one in survivors],
+                needed_points=_describe_needed_points(source, coverage, live),
+            )
+        # This downloads snapshots, so it is left until nothing else keeps the timeline.
+        if find_reason_to_keep(facts) is KeepReason.LAST_SNAPSHOT:
+            facts = facts._replace(has_intact_survivor=any(map(is_restorable, survivors)))
+        yield timeline, facts
+
+
+def _explain(reason: KeepReason, facts: PruneFacts, timeline: Timeline, cutoff_ms: int) -> str:
+    override = "name it with --timeline to delete it"
+    age_advice = "if its member has stopped, add --older-than=0s" if facts.is_named else "see --older-than"
+    return {
+        KeepReason.COPY: f"it is a copy of timeline {timeline.id}",
+        KeepReason.MISSING_KEY: (
+            f"{facts.missing_key}; if the key is lost for good, remove the timeline's directory yourself"
+        ),
+        KeepReason.IN_USE: f"it was in use after {format_time(cutoff_ms)}; {age_advice}",
+        KeepReason.REJECTED: f"a later `backup keep` may need its history; {override}",
+        KeepReason.NO_SUCCESSOR: f"no timeline of its cluster is in use; {override}",
+        KeepReason.LATER_REVISIONS: f"it has later revisions than the timelines in use; {override}",
+        KeepReason.WITHIN_WINDOW: (
+            f"it is within its retention window, and no timeline in use can restore {facts.needed_points}; "
+            f"{override}"
+        ),
+        KeepReason.LAST_SNAPSHOT: "no other timeline has an intact snapshot",
+    }[reason]
+
+
+def _describe_deletion(source: BackupSource, coverage: Coverage, doomed: Collection[str]) -> str:
+    """Return the plan's line for a timeline, given the directories of all that are deleted."""
+    history = source.history_of(coverage)
+    remaining = [one for one in history.timelines if one.timeline.directory not in doomed and one.ranges]
+    end = f"revision {coverage.highest_revision} at {format_time(coverage.last_activity_ms)}"
+    lost = _describe_lost_points(coverage, remaining)
+    loss = f"; {lost} can then no longer be restored" if lost else ""
+    if coverage.ranges and not any(one.highest_revision >= coverage.highest_revision for one in remaining):
+        loss += "; NO OTHER TIMELINE IS KNOWN TO HAVE ITS WRITES"
+    return f"delete timeline {coverage.timeline.id}: it ends with {end}{loss}"
 
 
 def _find_missing_key(timeline: Timeline) -> str:
