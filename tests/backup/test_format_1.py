@@ -54,7 +54,7 @@ class Format1Tests(BackupCase):
 
     def test_upgraded_member_continues_the_timeline_until_its_old_part_expires(self):
         old_files = set(self.files("*.*"))
-        self.start(backup_interval_seconds=60, backup_keep=2)
+        self.start(backup_interval_seconds=60, backup_keep=1)
         self.put(4)
         self.assertEqual(([(1, 8)], []), (self.revision_ranges(), ranges(self.source)[0]["unknown_times"]))
         self.assertEqual(self.first_state, self.restored_state("--to", self.first_time))

@@ -18,14 +18,28 @@ class TimelineExpiryTests(FilesCase):
     def expires(
         self, entries="p", member="m1", windows=(100, 100), now_ms=900_000, removed=(), own_end_ms=8000
     ):
-        old = self.new("old", member).record(window_seconds=windows[0]).snapshot().log(entries, 1000, 5000)
-        own = self.new("own").record(window_seconds=windows[1]).snapshot().log("pp", 1000, own_end_ms)
+        old = self.new("old", member_id=member).record(window_seconds=windows[0]).snapshot(time_ms=1000)
+        old.log(letters=entries, start_ms=1000, end_ms=5000)
+        own = self.new("own").record(window_seconds=windows[1]).snapshot(time_ms=1000)
+        own.log(letters="pp", start_ms=1000, end_ms=own_end_ms)
         expired = expired_timelines(history_of(own, old), own.coverage, removed.__contains__, now_ms)
         self.assertIn(ids := [one.id for one in expired], ([], ["old"]))
         return bool(ids)
 
     def test_timeline_with_later_entries_stays(self):
         self.assertEqual([True, True, False], [self.expires(entries) for entries in ("p", "pp", "pp-")])
+
+    def test_timeline_stays_if_the_member_has_passed_it_only_after_a_gap(self):
+        old = self.new("old").record(window_seconds=1).snapshot(time_ms=1000).log(letters="pp")
+        own = self.new("own").record(window_seconds=1).snapshot(time_ms=2000).skip("pp").log(letters="p")
+
+        def expired_ids():
+            expired = expired_timelines(history_of(own, old), own.coverage, is_removed=bool, now_ms=900_000)
+            return [one.id for one in expired]
+
+        self.assertEqual([], expired_ids())
+        own.snapshot(time_ms=3000)
+        self.assertEqual(["old"], expired_ids())
 
     def test_timeline_stays_for_the_longer_window(self):
         for windows in (100, 300), (300, 100):
@@ -52,28 +66,38 @@ class FileExpiryTests(FilesCase):
     def kept_seconds(self, seconds, count, gaps=()):
         files = self.new()
         for second in seconds:
-            (files.skip("p") if second in gaps else files.log("p")).snapshot(round(1000 * second))
-        kept = RetentionPolicy(100, count).select_snapshots(files.timeline, files.snapshots)
+            (files.skip("p") if second in gaps else files.log("p")).snapshot(time_ms=round(1000 * second))
+        policy = RetentionPolicy(interval_seconds=100, snapshot_count=count)
+        kept = policy.select_snapshots(files.timeline, files.snapshots)
         return [one.time_ms / 1000 for one in kept]
 
     def test_snapshot_counts_as_scheduled_from_five_percent_before_its_time(self):
-        self.assertEqual([195], self.kept_seconds([100, 195], 1))
-        self.assertEqual([100, 194.999], self.kept_seconds([100, 194.999], 1))
-        self.assertEqual([300, 400, 410], self.kept_seconds([100, 200, 210, 300, 400, 410], 2))
+        self.assertEqual([100, 195], self.kept_seconds([0, 100, 195], count=1))
+        self.assertEqual([0, 100, 194.999], self.kept_seconds([0, 100, 194.999], count=1))
+        self.assertEqual([300, 400, 410], self.kept_seconds([100, 200, 210, 300, 400, 410], count=1))
 
-    def test_at_most_three_extra_snapshots_stay(self):
-        self.assertEqual([1, 4, 5, 6], self.kept_seconds(range(1, 7), 9))
-        self.assertEqual([1, 6], self.kept_seconds(range(1, 7), 1))
+    def test_snapshots_span_the_whole_window_right_after_a_new_one(self):
+        for count in (1, 2, 8):
+            kept = self.kept_seconds(range(0, 1200, 100), count=count)
+            self.assertEqual(100 * count, kept[-1] - kept[0])
+
+    def test_at_most_two_extra_snapshots_stay(self):
+        self.assertEqual([1, 5, 6], self.kept_seconds(range(1, 7), count=9))
+        self.assertEqual([1, 6], self.kept_seconds(range(1, 7), count=1))
+
+    def test_space_for_the_count_plus_four_snapshots_leaves_room_for_an_upload(self):
+        for count in (1, 2, 3, 8):
+            self.assertLess(len(self.kept_seconds(range(0, 1200, 25), count=count)), count + 4)
 
     def test_extra_snapshot_whose_loss_costs_the_least_time_goes_first(self):
         for seconds, gaps, dropped in (
-            ([1, 10, 12, 50, 60], (10, 50), 12),
-            ([1, 10, 12, 15, 60], (10, 12), 15),
-            ([1, 10, 30, 33, 60], (10, 30, 33), 30),
-            ([1, 10, 30, 58, 60], (10, 30, 58), 58),
-            ([1, 2, 5, 50, 60], (2, 5, 50), 2),
+            ([1, 10, 12, 60], (10, 60), 12),
+            ([1, 10, 50, 60], (50, 60), 10),
+            ([1, 30, 33, 60], (30, 33), 30),
+            ([1, 30, 58, 60], (30, 58), 58),
+            ([1, 2, 5, 60], (2, 5), 2),
         ):
-            self.assertEqual({dropped}, set(seconds) - set(self.kept_seconds(seconds, 3, gaps)))
+            self.assertEqual({dropped}, set(seconds) - set(self.kept_seconds(seconds, count=3, gaps=gaps)))
 
     def test_only_files_before_the_oldest_kept_snapshot_expire(self):
         files = self.new().log("p").snapshot().log("p").snapshot().log("p").snapshot().write("latest")

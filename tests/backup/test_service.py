@@ -80,10 +80,11 @@ class ArchiveTests(BackupCase):
         self.patch(service, "QUEUE_BYTES_MAX", 0)
         for _ in range(7):
             self.crash_with_unarchived_entries(backup_keep=3)
-        self.assertEqual(((1, 2), 4), (self.revision_ranges()[0], len(self.files("*.db"))))
+        self.assertEqual((1, 2), self.revision_ranges()[0])
+        self.assertEqual(3, len(self.files("*.db")))
 
     def test_idle_member_extends_its_coverage_and_old_records_of_that_expire(self):
-        self.start(backup_interval_seconds=60, backup_keep=2)
+        self.start(backup_interval_seconds=60, backup_keep=1)
         self.advance(400)
         [row] = ranges(self.source)
         self.assertLess(self.wall_clock.seconds() - datetime.fromisoformat(row["last_time"]).timestamp(), 22)
@@ -237,8 +238,8 @@ class ArchiveTests(BackupCase):
         self.stop()
         others = set(self.files("*"))
         self.disk.remove(self.state_path)
-        self.start(backup_interval_seconds=20, backup_keep=2)
-        self.put(9)
+        self.start(backup_interval_seconds=20, backup_keep=1)
+        self.put(count=9)
         self.assertLess(others, set(self.files("*")))
         self.assertEqual([(1, 2), (8, 11)], self.revision_ranges())
         self.assertEqual(3, len(self.files("*.db")))
@@ -246,8 +247,8 @@ class ArchiveTests(BackupCase):
         utl("backup", "verify", self.source)
 
     def test_retention_does_not_count_a_snapshot_whose_file_is_missing(self):
-        self.start(backup_interval_seconds=20, backup_keep=2)
-        self.put(2)
+        self.start(backup_interval_seconds=20, backup_keep=1)
+        self.put(count=2)
         self.files("*.db")[1].unlink()
         self.put(2)
         self.assertEqual([(1, 5)], self.revision_ranges())
@@ -471,11 +472,11 @@ class TargetFailureTests(BackupCase):
 
     def test_lower_keep_frees_a_full_target_before_the_next_upload(self):
         snapshots = self.restart_on_full_target_with_lower_keep(lambda _: None)
-        self.assertEqual(snapshots[-1:], self.files("*.db"))
+        self.assertEqual(snapshots[-2:], self.files("*.db"))
 
     def test_lower_keep_retains_the_last_intact_snapshot(self):
         snapshots = self.restart_on_full_target_with_lower_keep(lambda paths: paths[-1].write_bytes(b"?"))
-        self.assertEqual(snapshots[-2:], self.files("*.db"))
+        self.assertEqual(snapshots[-3:], self.files("*.db"))
         self.assertEqual(4, self.restored_state()[0].revision)
 
     def test_broken_download_resumes_and_a_lasting_error_is_raised(self):

@@ -59,7 +59,15 @@ class TimelineFiles:
         return self._append(Segment(self.index + 1), None, file.name_digest) if is_linked else self
 
     def log(self, letters, start_ms=1000, end_ms=None, **span_fields):
-        """Write entries that were learned 10 ms apart.  With ``end_ms``, a quorum has confirmed the time."""
+        """
+        Write a segment that continues the log after ``self.index``.
+
+        Args:
+            letters: One `entry` for each letter.
+            start_ms: The entries were learned 10 ms apart, the first one 10 ms after this time.
+            end_ms: Until when a quorum has confirmed that the log had no further entry, if it has.
+            span_fields: Override those of the segment's `TimeSpan`.
+        """
         before = self.index
         entries = [entry(before + at, letter) for at, letter in enumerate(letters, 1)]
         times = [start_ms + 10 * (one.index - before) for one in entries]

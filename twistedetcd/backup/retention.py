@@ -24,7 +24,8 @@ from twistedetcd.backup.names import (
 )
 from twistedetcd.backup.targets import PARTIAL_SUFFIX
 
-EXTRA_SNAPSHOTS_MAX = 3
+EXTRA_SNAPSHOTS_MAX = 2
+"""With the scheduled ones and one upload, a timeline has at most ``--backup-keep`` plus four snapshots."""
 _INTERVAL_JITTER = 0.05  # Snapshots are dated when they are ready, which is not exactly on schedule.
 
 
@@ -46,7 +47,8 @@ class RetentionPolicy(NamedTuple):
         for snapshot in snapshots:
             if not scheduled or abs(snapshot.time_ms - scheduled[-1].time_ms) >= spacing_ms:
                 scheduled.append(snapshot)
-        del scheduled[: -self.snapshot_count]
+        # The window has ``snapshot_count`` intervals, and needs a snapshot at each end.
+        del scheduled[: -(self.snapshot_count + 1)]
         kept = list(snapshots[snapshots.index(scheduled[0]) :]) if scheduled else []
         reach = {one: timeline.last_reachable_index(one) for one in kept}
 
@@ -94,10 +96,12 @@ def expired_timelines(
 
     Args:
         history: The backups of the history.
-        own: The member's own timeline among them, which has just received a snapshot.
+        own: The member's own timeline among them, which must have a snapshot.
         is_removed: Returns whether the member with a hexadecimal ID was removed from the cluster.
         now_ms: The member's wall clock.
     """
+    # While snapshots fail, the member's timeline may continue after a gap, with entries that restore nothing.
+    restorable_index = own.timeline.last_reachable_index(own.timeline.snapshots[-1])
     for coverage in history.timelines:
         timeline = coverage.timeline
         if timeline.directory == own.timeline.directory or timeline.is_copy or timeline.missing_key:
@@ -110,7 +114,7 @@ def expired_timelines(
             one.timeline.member_id == timeline.member_id and one.last_activity_ms > coverage.last_activity_ms
             for one in history.timelines
         )
-        is_passed = timeline.last_index <= own.timeline.last_index
+        is_passed = timeline.last_index <= restorable_index
         if is_old and is_passed and (has_successor or is_removed(timeline.member_id)):
             yield timeline
 

@@ -140,15 +140,19 @@ class SnapshotScheduler:
             await self._environment.run_in_thread(
                 partial(self._timeline_writer.apply_retention, self._retention_policy, verified)
             )
-            if verified is not None:
-                await self._delete_expired_timelines(verified.time_ms)
+            # If expired timelines fill the target, no snapshot succeeds until they are deleted.
+            if verified is not None or self._job.is_failing:
+                await self._delete_expired_timelines(verified)
         except (OSError, MemberError):
             # A bucket may forbid deletions, which must not stop the backups.
             self._report_failure("retention", Failure())
 
-    async def _delete_expired_timelines(self, now_ms: int) -> None:
+    async def _delete_expired_timelines(self, verified: SnapshotFile | None) -> None:
         removed_ids = {f"{one:x}" for one in self._member.cluster.removed}
-        delete = partial(self._timeline_writer.delete_expired_timelines, removed_ids.__contains__, now_ms)
+        now_ms = verified.time_ms if verified else ceil(self._environment.wall_clock() * 1000)
+        delete = partial(
+            self._timeline_writer.delete_expired_timelines, removed_ids.__contains__, now_ms, verified
+        )
         try:
             directories = await self._environment.run_in_thread(delete)
         except OSError as error:

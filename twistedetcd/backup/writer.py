@@ -410,8 +410,17 @@ class TimelineWriter:
             with suppress(OSError):  # A bucket may lock recent files, and the next snapshot tries again.
                 self._delete_files(timeline, upload_check_names(timeline))
 
-    def delete_expired_timelines(self, is_removed: Callable[[str], bool], now_ms: int) -> list[str]:
-        """Delete the `expired_timelines` after a new snapshot, and return their directories."""
+    def delete_expired_timelines(
+        self, is_removed: Callable[[str], bool], now_ms: int, verified: SnapshotFile | None
+    ) -> list[str]:
+        """
+        Delete the `expired_timelines` if this timeline can take their place, and return their directories.
+
+        Args:
+            is_removed: Returns whether the member with a hexadecimal ID was removed from the cluster.
+            now_ms: The member's wall clock.
+            verified: A snapshot that was just read back.  Any other is read before anything is deleted.
+        """
         directory = self.directory
         timelines = find_timelines(self._backup_target, directory.partition("/")[0] + "/")
         # A damaged file keeps a timeline from expiring at most, and ``backup verify`` reports it.
@@ -426,6 +435,14 @@ class TimelineWriter:
             for timeline in expired_timelines(history, own, is_removed, now_ms)
             if directory_counts[timeline.directory] == directory_counts[directory] == 1
         ]
+        if not expired:
+            return []
+        [own_timeline] = (one for one in timelines if one.directory == directory)
+        try:
+            _check_restorable(own_timeline, max(one.last_index for one in expired), verified)
+        except BackupError as error:
+            self.incidents.append(f"{error}; keeping the expired timelines")
+            return []
         for timeline in expired:
             self._delete_files(timeline, timeline_file_names(timeline))
         return [timeline.directory for timeline in expired]
@@ -449,6 +466,17 @@ class TimelineWriter:
 
     def _upload_file(self, path: str, content: bytes) -> None:
         self._backup_target.write(path, BytesIO(content))
+
+
+def _check_restorable(timeline: Timeline, index: int, verified: SnapshotFile | None) -> None:
+    """Read a timeline's newest snapshot and the entries from there to ``index``, or raise `BackupError`."""
+    newest = timeline.snapshots[-1]
+    linked_digests = [file.snapshot_digest for file in timeline.segments if file.snapshot_digest]
+    if linked_digests and linked_digests[-1] != newest.name_digest:
+        raise BackupError(f"the newest snapshot of {timeline.directory} is missing from the backup")
+    if newest != verified:
+        deque(timeline.read_snapshot(newest), maxlen=0)
+    deque(timeline.read_entries(newest.last_index, index), maxlen=0)
 
 
 def _is_of_replaced_history(state: TimelineState, history: History) -> bool:

@@ -749,7 +749,7 @@ SUPPORTED_FLAGS: Mapping[str, tuple[Flag, ...]] = MappingProxyType(
                 "backup-keep",
                 UINT_TYPE,
                 "8",
-                "Number of backup snapshots to keep, with the entries after them.",
+                "Number of backup intervals for which snapshots and entries are kept.",
             ),
             Flag(
                 "backup-key-file",
