@@ -11,7 +11,9 @@ from twistedetcd.backup import (
     planning,
     restore_advice,
     restore_decision,
+    snapshots,
     survey,
+    writer,
 )
 from twistedetcd.backup.encryption import target as encrypted_target
 from twistedetcd.backup.restore_decision import HistoryFacts, Reason, TargetFacts
@@ -79,6 +81,21 @@ class DeliberateBugTests(SynchronousTestCase):
         self.patch(catalog.Timeline, "missing_key", "")
         results = (find_broken([seed]) for seed in seeds_of("ordinary"))
         self.assertTrue(any("deletes a file whose key it lacks" in text for text in results))
+
+    def test_expiring_timelines_only_after_a_successful_snapshot_is_detected(self):
+        async def delete_after_success(scheduler, verified):
+            if verified is not None:
+                await original(scheduler, verified)
+
+        original = snapshots.SnapshotScheduler._delete_expired_timelines
+        self.always_change_key("full_target")
+        self.patch(snapshots.SnapshotScheduler, "_delete_expired_timelines", delete_after_success)
+        self.assert_detected("ordinary", "timed out before every member had saved another snapshot")
+
+    def test_expiring_timelines_without_reading_a_snapshot_back_is_detected(self):
+        self.always_change_key("full_damaged_target")
+        self.patch(writer, "_check_restorable", lambda timeline, index, verified: None)
+        self.assert_detected("ordinary", "deleted snapshots although no later one is intact")
 
     def test_uploading_plain_segments_is_detected(self):
         self.patch(encrypted_target, "ENCRYPTED_SUFFIXES", (".db",))

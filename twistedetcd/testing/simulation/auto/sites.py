@@ -99,6 +99,11 @@ class Site:
         for machine in machines or self.machines:
             machine.config = replace(machine.config, backup_key_file=path)
 
+    def set_backup_interval(self, seconds: float) -> None:
+        """Give all machines a value of ``--backup-interval``, from their next start."""
+        for machine in self.machines:
+            machine.config = replace(machine.config, backup_interval_seconds=seconds)
+
     def _set_clocks(self) -> None:
         for machine in self.machines if self.has_wrong_clocks else ():
             error = self._random.uniform(-CLOCK_ERROR_SECONDS_MAX, CLOCK_ERROR_SECONDS_MAX)

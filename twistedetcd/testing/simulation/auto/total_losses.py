@@ -7,6 +7,8 @@ A self-managing cluster with backups and ``--restore-if-empty`` loses all its vo
 - The rehearsal of a healthy cluster predicts whether its total loss waits, and why.
 - A member with a key uploads no plain data, and no member deletes a file whose key it lacks.  Some seeds
   encrypt from the start, and some end with one of `KEY_CHANGES`.
+- If the timelines from before a change of keys fill the target, snapshots resume once those have expired.
+  They stay for as long as no later snapshot is intact.
 """
 
 from __future__ import annotations
@@ -36,6 +38,9 @@ TIMEOUT_SECONDS = 400.0
 REACTION_SECONDS = 4.0
 FINAL_LOSS_PROBABILITY = 0.4
 KEY_CHANGE_PROBABILITY = 0.6
+FULL_TARGET_INTERVAL_SECONDS = 15.0
+SPARE_SNAPSHOTS_PER_MEMBER = 1.5
+"""The free space of a target that fills up: each new timeline's first snapshot fits, but not its second."""
 RECOVERY_STEPS = ("quiet", "download", "commit", "record", "before_snapshot", "after_snapshot", "joining")
 
 
@@ -364,12 +369,62 @@ class TotalLosses:
         self._serve()
         self.lose_after_rehearsal()
 
+    def fill_target(self, damages_snapshots: bool) -> None:
+        """Change the key on a target that has no space for both the old and the new timelines."""
+        site, clock, faults = self._site, self._world.clock, self._site.backups.faults
+        files = self._storage.content_by_name
+        window_seconds = FULL_TARGET_INTERVAL_SECONDS * site.machines[0].config.backup_keep
+        site.is_writing = False  # The snapshots keep their size.
+        site.set_backup_interval(FULL_TARGET_INTERVAL_SECONDS)
+        site.restart()
+        clock.advance(window_seconds)
+        self._wait_for_new_snapshots()
+        old_snapshots = self._snapshot_names()
+        spare_bytes = SPARE_SNAPSHOTS_PER_MEMBER * max(len(files[name]) for name in old_snapshots)
+        faults.capacity_bytes = sum(map(len, files.values())) + round(spare_bytes * len(site.machines))
+        self._operator.key_file = ROTATION_KEY_FILES[-1]
+        site.give_key_file(self._operator.key_file)
+        site.restart()
+        self._wait_for_new_snapshots()
+        if damages_snapshots:
+            faults.capacity_bytes = 0
+            intact = old_snapshots & self._snapshot_names()
+            files.update(dict.fromkeys(self._snapshot_names() - intact, b"damaged"))
+            clock.advance(3 * window_seconds)
+            if lost := intact - self._snapshot_names():
+                raise _FailedError(f"deleted snapshots although no later one is intact: {sorted(lost)}")
+            faults.capacity_bytes = None
+            site.restart()  # Otherwise the next attempt is minutes away.
+        else:
+            clock.advance(window_seconds)
+        self._wait_for_new_snapshots()
+        self._counts["filled_target"] += faults.has_filled_up
+        faults.capacity_bytes = None  # The timelines of the restored history need space too.
+        site.restart()  # Otherwise the next rehearsal is ten minutes away.
+        self._serve()
+        self.lose_after_rehearsal()
+
+    def _snapshot_names(self) -> set[str]:
+        checksums = (name for name in self._storage.content_by_name if name.endswith(CHECKSUM_SUFFIX))
+        return {name.removesuffix(CHECKSUM_SUFFIX) for name in checksums}
+
+    def _wait_for_new_snapshots(self) -> None:
+        earlier = self._snapshot_names()
+
+        def is_done() -> bool:
+            member_ids = {name.split("/")[1] for name in self._snapshot_names() - earlier}
+            return len(member_ids) >= len(self._site.machines) and self._site.is_healthy()
+
+        self._wait_until(is_done, "every member had saved another snapshot")
+
 
 KEY_CHANGES: Mapping[str, Callable[[TotalLosses], None]] = {
     "lost_key": partial(TotalLosses.lose_key, substitute=""),
     "wrong_key": partial(TotalLosses.lose_key, substitute=WRONG_KEY_FILE),
     "rotated_key": TotalLosses.rotate_key,
     "replaced_key": TotalLosses.replace_key,
+    "full_target": partial(TotalLosses.fill_target, damages_snapshots=False),
+    "full_damaged_target": partial(TotalLosses.fill_target, damages_snapshots=True),
 }
 DISASTERS: Mapping[str, Callable[[TotalLosses], None]] = {
     "ordinary": TotalLosses.lose_after_rehearsal,

@@ -49,6 +49,7 @@ class TargetFaults:
         failure_probability: That any operation fails without effect.
         late_write_probability: That a write times out, and then completes at once or much later.
         capacity_bytes: The size beyond which writes fail, if limited.
+        has_filled_up: Whether a write has failed for that reason.
         refused_suffix: Files that end with this cannot be written, if it is set.
     """
 
@@ -56,6 +57,7 @@ class TargetFaults:
         self.clock, self.random = clock, random
         self.failure_probability = self.late_write_probability = 0.0
         self.capacity_bytes: int | None = None
+        self.has_filled_up = False
         self.refused_suffix = ""
 
 
@@ -73,6 +75,7 @@ class FaultyTarget:
         self._fail_randomly(name)
         faults, files = self._faults, self._storage.content_by_name
         if faults.capacity_bytes is not None and sum(map(len, files.values())) >= faults.capacity_bytes:
+            faults.has_filled_up = True
             raise OSError(errno.ENOSPC, "the target is full", name)
         if faults.refused_suffix and name.endswith(faults.refused_suffix):
             raise OSError(errno.EFBIG, "the file is too large", name)
