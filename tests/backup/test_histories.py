@@ -87,7 +87,8 @@ class HistoryTests(BackupCase):
             [(1, (self.history().id, parent_id)), (1, (parent_id,))],
             [(len(one.timelines), one.lineage_ids) for one in self.histories()],
         )
-        self.assertIn("; it replaced", self.failed_restore_errors())
+        self.assertIn("replaced by ", utl("backup", "list", self.source))
+        self.assertEqual(self.member_state(), self.restored_state())
 
     def test_max_age_does_not_apply_to_a_cluster_that_was_replaced(self):
         self.start()

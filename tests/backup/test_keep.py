@@ -4,6 +4,7 @@ import shlex
 import time
 from contextlib import chdir
 from dataclasses import replace
+from io import BytesIO
 from random import Random
 from unittest.mock import patch
 
@@ -130,6 +131,104 @@ class KeepTests(KeepCase):
         self.files(f"{second}/history-*")[0].unlink()
         self.assertIn("no record shows", self.keep(second, succeeds=False))
         self.assertEqual([], self.files("kept-*"))
+
+
+class CurrentHistoryTests(KeepCase):
+    """``list``, ``restore`` and ``verify`` follow the members' rule."""
+
+    def listing(self):
+        return utl("backup", "list", self.source)
+
+    def recommended(self, source=None):
+        return [row["timeline"] for row in ranges(source or self.source) if row["recommended"]]
+
+    def assert_current(self, timeline):
+        self.assertEqual([timeline], self.recommended())
+        self.assertRegex(self.listing(), rf"{timeline} \| +current ")
+        self.assertRegex(self.restore_notices(), f"loading snapshot .*/{timeline}/")
+
+    def assert_unclear(self):
+        self.assertEqual([], self.recommended())
+        [command] = find_commands(self.failed_restore_errors())
+        self.assertEqual(self.listing(), utl(*shlex.split(command)[1:]))
+
+    def test_each_listed_command_makes_its_history_current(self):
+        first, second = self.run_member(), self.run_empty_member()
+        self.assert_unclear()
+        for timeline, command_count in (first, 2), (second, 1), (first, 1):
+            commands = find_commands(self.listing())
+            self.assertEqual(command_count, len(commands))
+            utl(*shlex.split(commands[0])[1:])
+            self.assertEqual(timeline, self.outcome())
+            self.assert_current(timeline)
+
+    def test_first_command_is_not_for_an_empty_start_although_that_has_more_writes_and_ended_earlier(self):
+        real, disk = self.run_member(), self.disk
+        self.run_empty_member(5)
+        self.disk = disk
+        self.run_member()
+        self.assertIn(real, find_commands(self.listing())[0])
+
+    def test_descendant_is_current_and_its_parent_is_not_offered(self):
+        parent, child = self.run_member(), self.run_member(force_new_cluster=True)
+        self.assert_current(child)
+        self.assertRegex(self.listing(), rf"{parent} \| +replaced by {child}")
+        self.assertEqual([], find_commands(self.listing()))
+
+    def test_rejected_history_that_uploads_again_makes_the_choice_unclear(self):
+        first, _ = self.run_member(), self.run_empty_member()
+        self.keep(first)
+        self.run_member()
+        self.assert_unclear()
+
+    def test_damaged_choice_is_unclear(self):
+        self.run_member()
+        self.keep(self.run_empty_member())
+        flip_one_bit(*self.files("kept-*"))
+        self.assert_unclear()
+
+    def test_older_history_is_not_restored_for_a_descendant_without_a_snapshot(self):
+        self.run_member()
+        self.run_member(force_new_cluster=True)
+        newest = self.run_member(force_new_cluster=True)
+        for path in self.files(f"{newest}/*.db*"):
+            path.unlink()
+        self.assert_unclear()
+
+    def test_unfinished_copy_with_later_writes_makes_the_choice_unclear(self):
+        self.run_member()
+        self.run_member(force_new_cluster=True)
+        self.target.write(f"1/2/3/{9:020}-r100-t1-{'a' * 16}.db", BytesIO())
+        self.assert_unclear()
+
+    def test_clusters_that_share_a_target_are_not_chosen_from(self):
+        for token in "ab":
+            self.run_empty_member(initial_cluster_token=token)
+        self.assert_unclear()
+        self.assertEqual([], find_commands(self.listing()))
+
+    def test_drill_with_another_token_is_not_restored_until_it_is_kept(self):
+        real = self.run_member()
+        drill = self.run_member(force_new_cluster=True, initial_cluster_token="drill")
+        self.assert_unclear()
+        self.keep(real)
+        self.assert_current(real)
+        self.keep(drill)
+        self.assert_unclear()
+
+    def test_max_age_applies_to_a_kept_history_beside_its_recent_drill(self):
+        real = self.run_member()
+        self.wall_clock.rightNow = time.time() - 100
+        self.run_member(force_new_cluster=True, initial_cluster_token="drill")
+        self.keep(real)
+        self.assertIn("--max-age", utl("backup", "verify", self.source, "--max-age=1h", succeeds=False))
+
+    def test_subdirectory_is_not_chosen_from_because_it_may_lack_a_descendant(self):
+        self.run_member()
+        self.keep(self.run_empty_member())
+        cluster = self.files("*.db")[0].parents[2]
+        self.assertEqual([], self.recommended(cluster))
+        self.assertEqual([], find_commands(utl("backup", "list", cluster)))
 
 
 class PruneTests(KeepCase):

@@ -46,6 +46,11 @@ class BackupHistory(NamedTuple):
         return tuple(dict.fromkeys(ids))[:ANCESTORS_MAX]
 
     @property
+    def has_snapshot(self) -> bool:
+        """Whether one of its timelines has a verified snapshot."""
+        return any(one.timeline.snapshots for one in self.timelines)
+
+    @property
     def end_ms(self) -> int:
         """The last time at which the backup was known to be complete."""
         return max(timeline.end_ms for timeline in self.timelines)

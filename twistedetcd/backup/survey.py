@@ -76,7 +76,7 @@ def survey_target(config: Config, target: Target, below: str = "") -> Survey:
 
 def survey_timelines(config: Config, target: Target, timelines: Sequence[Timeline]) -> Survey:
     """Like `survey_target`, for timelines that the caller has listed."""
-    unlinked = [_describe_unlinked(config, one) for one in timelines if one.unlinked_snapshots]
+    unlinked = describe_unlinked(partial(_is_ours, config), timelines)
     restores = replace(read_restores(config, target), unlinked_snapshots=unlinked)
     timelines = [one for one in timelines if one.snapshots or one.segments]
     damage: dict[Timeline, list[str]] = {one: [] for one in timelines}
@@ -88,7 +88,7 @@ def survey_timelines(config: Config, target: Target, timelines: Sequence[Timelin
     for history, facts in zip(histories, described, strict=True):
         planned = None
         if len(rivals) > 1 and facts in rivals:
-            facts = _with_size(facts, history)
+            facts = with_size(facts, history)
         if facts.is_ours and facts.has_had_snapshot:
             try:
                 planned = _plan(config, history)
@@ -114,14 +114,18 @@ def _is_ours(config: Config, record: HistoryRecord) -> bool:
     return record.belongs_to(config.initial_cluster_token, config.configured_seed_urls)
 
 
-def _describe_unlinked(config: Config, timeline: Timeline) -> UnlinkedSnapshot:
-    # Without a readable record, it may be ours.
-    newest, records = timeline.unlinked_snapshots[-1], Coverage(timeline, lambda _: None).records
-    is_foreign = bool(records) and not _is_ours(config, records[-1])
-    return UnlinkedSnapshot(timeline.directory + newest.name, newest.revision, is_foreign)
+def describe_unlinked(is_ours: OwnerTest, timelines: Sequence[Timeline]) -> list[UnlinkedSnapshot]:
+    """Return the newest unlinked snapshot of each timeline that has one."""
+    unlinked = []
+    for timeline in (one for one in timelines if one.unlinked_snapshots):
+        # Without a readable record, it may be ours.
+        newest, records = timeline.unlinked_snapshots[-1], Coverage(timeline, lambda _: None).records
+        is_foreign = bool(records) and not is_ours(records[-1])
+        unlinked.append(UnlinkedSnapshot(timeline.directory + newest.name, newest.revision, is_foreign))
+    return unlinked
 
 
-def _with_size(facts: HistoryFacts, history: BackupHistory) -> HistoryFacts:
+def with_size(facts: HistoryFacts, history: BackupHistory) -> HistoryFacts:
     """Add a history's size to its facts.  A listing has only names, so this reads a snapshot's header."""
     timeline = history.timelines[0].timeline
     if not timeline.present_snapshots:

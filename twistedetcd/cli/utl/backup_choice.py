@@ -12,20 +12,29 @@ from twistedetcd.backup.planning import (
     no_snapshot_message,
     plan_restores,
 )
-from twistedetcd.cli.utl.backup_list import describe_end, describe_histories
+from twistedetcd.cli.utl.backup_list import UNCLEAR_CHOICE, describe_end
 from twistedetcd.cli.utl.backup_source import BackupSource
 from twistedetcd.errors import BackupError
 
 
 def choose_history(source: BackupSource) -> BackupHistory:
-    """Return the history of ``--timeline`` or the only one, or raise `BackupError`."""
+    """Return the history of ``--timeline`` or the current one, or raise `BackupError`."""
     histories = [one for one in source.histories if set(one.timelines) & set(source.selected_timelines)]
-    usable = [one for one in histories if any(coverage.timeline.snapshots for coverage in one.timelines)]
+    usable = [one for one in histories if one.has_snapshot]
     if len(usable) > 1 and source.is_timeline_named:
         directories = ", ".join(one.timeline.directory for one in source.selected_timelines)
         raise BackupError(f"{directories} have one ID, but differ; give one of them as the source")
     if len(usable) > 1:
-        raise BackupError(f"the source has several timelines; {describe_histories(usable)}")
+        if (current := source.current_history) is None:
+            raise BackupError(
+                f"the source has several timelines; {UNCLEAR_CHOICE}. "
+                f"Choose a --timeline with `{source.list_command}`"
+            )
+        source.print_notice(
+            f"using the current history, of timeline {current.timelines[0].timeline.id}; "
+            f"`{source.list_command}` shows the earlier ones"
+        )
+        return current
     for history in histories:
         if usable and history not in usable:
             source.warn(f"{no_snapshot_message(history.timelines[0].timeline.id)}, and may be newer")

@@ -28,7 +28,7 @@ def keep_history(source: BackupSource, now_ms: int) -> str:
         OSError: The target failed.
     """
     history, timeline_id = choose_history(source), source.selected_timelines[0].timeline.id
-    if all(one.timeline.target_root != "" for one in source.all_timelines):
+    if not source.is_top_of_target:
         raise BackupError(
             f"{source.location} is not the top of a target, so no member would find the choice there; "
             "give the value of --backup-to as the source"

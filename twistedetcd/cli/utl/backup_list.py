@@ -7,13 +7,15 @@ from itertools import pairwise
 from typing import NamedTuple
 
 from twistedetcd.backup.coverage import Coverage, RestorableRange, format_time
-from twistedetcd.backup.histories import BackupHistory
 from twistedetcd.backup.planning import no_snapshot_message
 from twistedetcd.backup.targets import key_ids_of
 from twistedetcd.cli.printing import format_table
 from twistedetcd.cli.utl.backup_source import BackupSource
 from twistedetcd.errors import BackupError
 
+UNCLEAR_CHOICE = (
+    "the histories of the timelines differ, or cannot be compared, and the newest is not always the right one"
+)
 _UNKNOWN_PERIODS_SHOWN_MAX = 5
 
 
@@ -22,7 +24,7 @@ class RangeRow(NamedTuple):
     A restorable range as ``backup list`` prints it.
 
     Attributes:
-        recommended: Whether this is the most complete timeline of the only history.
+        recommended: Whether this is the most complete timeline of the current history.
         unknown_times: The first and last time of each period in the range that cannot be restored by time.
         highest_revision: The highest that the whole source has seen, so it is equal in all rows.
     """
@@ -42,8 +44,8 @@ class RangeRow(NamedTuple):
 
 def list_ranges(source: BackupSource) -> list[RangeRow]:
     """Return the rows of the selected timelines, and print whether they belong to one history."""
-    histories = [one for one in source.histories if one.timelines[0].ranges]
-    recommended = histories[0].timelines[0] if len(histories) == 1 else None
+    current = source.current_history
+    recommended = current.timelines[0] if current and current.timelines[0].ranges else None
     rows = []
     for coverage in source.selected_timelines:
         if not coverage.ranges:
@@ -58,12 +60,13 @@ def list_ranges(source: BackupSource) -> list[RangeRow]:
             _build_row(coverage, one, coverage is recommended, source.highest_revision)
             for one in coverage.ranges
         ]
-    if len(histories) > 1:
-        source.warn(describe_histories(histories))
-    elif recommended is not None and len(histories[0].timelines) > 1:
+    if current is None:
+        source.warn(f"{UNCLEAR_CHOICE}: a member that lost its data starts an empty history")
+    elif recommended is not None and len(source.all_timelines) > 1:
+        is_only = len(source.histories) == 1
+        reason = "the timelines belong to one history" if is_only else "one history is current"
         source.print_notice(
-            "the timelines belong to one history, so a restore needs no --timeline; "
-            f"the most complete is {describe_end(recommended)}"
+            f"{reason}, so a restore needs no --timeline; the most complete is {describe_end(recommended)}"
         )
     for line in _describe_keys(source):
         source.print_notice(line)
@@ -107,27 +110,6 @@ def _build_row(
         is_recommended,
         [(format_time(first), format_time(last)) for first, last in unknown],
         highest_revision,
-    )
-
-
-def describe_histories(histories: Sequence[BackupHistory]) -> str:
-    """Ask the user to choose one of several histories."""
-    choices = "".join(
-        f"\n  --timeline={describe_end(one.timelines[0])}{_describe_descent(one, histories)}"
-        for one in histories
-    )
-    return (
-        "the histories of the timelines differ, or have too little in common to be compared. The newest is "
-        "not always the right one: a member that lost its data starts an empty history. "
-        f"The most complete timeline of each history:{choices}"
-    )
-
-
-def _describe_descent(history: BackupHistory, histories: Sequence[BackupHistory]) -> str:
-    ancestor_ids = {name for record in history.records for name in record.ancestor_ids}
-    ancestors = [one for one in histories if any(record.history_id in ancestor_ids for record in one.records)]
-    return (
-        f"; it replaced {', '.join(one.timelines[0].timeline.id for one in ancestors)}" if ancestors else ""
     )
 
 

@@ -6,16 +6,18 @@ import os
 import re
 from collections.abc import Callable, Iterable
 from dataclasses import replace
-from functools import cache, cached_property
+from functools import cache, cached_property, partial
 
 from twistedetcd.backup.catalog import Timeline, find_timelines
 from twistedetcd.backup.coverage import Coverage
 from twistedetcd.backup.histories import BackupHistory, group_by_history
 from twistedetcd.backup.names import KEY_ID_PATTERN, parse_snapshot_names
-from twistedetcd.backup.records import KEEP_PREFIX, read_restore_records
+from twistedetcd.backup.records import KEEP_PREFIX, HistoryRecord, read_restore_records
+from twistedetcd.backup.restore_advice import format_backup_command
 from twistedetcd.backup.restore_decision import HistoryFacts, TargetFacts
-from twistedetcd.backup.survey import OwnerTest, describe_history, describe_restores
+from twistedetcd.backup.survey import OwnerTest, describe_history, describe_restores, describe_unlinked
 from twistedetcd.backup.targets import RetryingTarget, Target, load_keys, open_target
+from twistedetcd.cli.utl.backup_standing import Standing, State, find_standings
 from twistedetcd.config.backup import parse_backup_location
 from twistedetcd.errors import BackupError
 
@@ -58,7 +60,8 @@ class BackupSource:
         timelines = [one for one in self.listed if one.snapshots or one.segments]
         if not any(one.snapshots for one in timelines):
             raise BackupError(f"no backups found in {location}")
-        self.all_timelines = [Coverage(one, self.warn) for one in timelines]
+        self._damage: dict[Timeline, str] = {}
+        self.all_timelines = [Coverage(one, partial(self._report_damage, one)) for one in timelines]
         self.selected_timelines = [one for one in self.all_timelines if timeline_id in ("", one.timeline.id)]
         if not self.selected_timelines:
             raise BackupError(
@@ -67,6 +70,20 @@ class BackupSource:
             )
         for one in {one.key_id: one for one in timelines if one.missing_key}.values():
             self.warn(f"{one.missing_key}; to read it, give that key with --key-file")
+
+    def _report_damage(self, timeline: Timeline, text: str) -> None:
+        self._damage.setdefault(timeline, text)
+        self.warn(text)
+
+    @property
+    def list_command(self) -> str:
+        """The shell command that lists this source."""
+        return format_backup_command("list", self.location, self.key_file)
+
+    @property
+    def is_top_of_target(self) -> bool:
+        """Whether members have the location itself in ``--backup-to``."""
+        return any(one.timeline.target_root == "" for one in self.all_timelines)
 
     @cached_property
     def histories(self) -> list[BackupHistory]:
@@ -109,6 +126,45 @@ class BackupSource:
     def facts(self) -> TargetFacts:
         """The facts about all clusters at the location together."""
         return self.read_facts(lambda record: True)
+
+    @cached_property
+    def standings(self) -> list[Standing]:
+        """What the members make of each of the `histories`."""
+        records = (one.records[-1] for one in self.all_timelines if one.records)
+        owners = {(one.token, one.seed_urls): one for one in sorted(records, key=lambda one: -one.time_ms)}
+        try:
+            return find_standings(self.facts, [self._read_cluster_facts(one) for one in owners.values()])
+        except OSError as error:  # This must not prevent a restore.
+            self.warn(f"cannot read the records of restores and choices: {error}")
+            return [Standing(State.UNDECIDED)] * len(self.histories)
+
+    def _read_cluster_facts(self, owner: HistoryRecord) -> TargetFacts:
+        """Like `read_facts`, with the faults for which a member would wait."""
+
+        def is_ours(record: HistoryRecord) -> bool:
+            return record.belongs_to(owner.token, owner.seed_urls)
+
+        target, histories = self.read_facts(is_ours), []
+        for facts, history in zip(target.histories, self.histories, strict=True):
+            damage = (self._damage.get(one.timeline) for one in history.timelines)
+            histories.append(replace(facts, damage=next(filter(None, damage), "")))
+        unlinked = describe_unlinked(is_ours, self.listed)
+        return replace(target, histories=histories, unlinked_snapshots=unlinked)
+
+    def standing_of(self, history: BackupHistory) -> Standing:
+        """Return what the members make of a history."""
+        return self.standings[self.histories.index(history)]
+
+    @cached_property
+    def current_history(self) -> BackupHistory | None:
+        """The history that a restore without ``--timeline`` gives; ``None`` if an operator has to choose."""
+        usable = [one for one in self.histories if one.has_snapshot]
+        if len(usable) == 1:
+            return usable[0]
+        if self.enclosing_location:  # A descendant may be in another directory of the target.
+            return None
+        left = [one for one in usable if self.standing_of(one).state not in (State.REPLACED, State.REJECTED)]
+        return left[0] if len(left) == 1 and self.standing_of(left[0]).state is State.CURRENT else None
 
     def facts_of(self, coverage: Coverage) -> HistoryFacts:
         """Return the facts about the history that a timeline belongs to."""

@@ -29,6 +29,7 @@ from twistedetcd.cli.progress import ProgressCallback
 from twistedetcd.cli.utl.backup_choice import choose_history, plan_attempts
 from twistedetcd.cli.utl.backup_list import describe_end
 from twistedetcd.cli.utl.backup_source import BackupSource
+from twistedetcd.cli.utl.backup_standing import State
 from twistedetcd.cli.utl.convert import write_bbolt_file
 from twistedetcd.cli.utl.members import stage_member_data_dir
 from twistedetcd.cli.utl.restore import RestoreOptions, membership_from_options, restore_into_staging_dir
@@ -136,22 +137,19 @@ class BackupArchive:
             return False
         return any(other is not coverage for other, _ in plans)
 
-    def _is_replaced(self, coverage: Coverage) -> bool:
-        """Return whether another history, which can be restored, has taken the place of a timeline's."""
-        source, history = self._source, self._source.facts_of(coverage)
-        others = {source.facts_of(one) for one in source.all_timelines if one.ranges} - {history}
-        keeps = source.facts.keeps
-        if any(map(history.is_replaced_by_keep, keeps)):
-            return any(not any(map(one.is_replaced_by_keep, keeps)) for one in others)
-        return any(one.replaces(history) for one in others)
-
     def _age_problems(self, age_seconds_max: float) -> Iterator[str]:
         """Yield a problem for each cluster none of whose timelines is recent, unless it was replaced."""
-        ends_ms: dict[str, int] = {}
-        for one in self._source.selected_timelines:
-            if one.ranges and (self._source.is_timeline_named or not self._is_replaced(one)):
-                cluster = one.timeline.cluster_id
-                ends_ms[cluster] = max(one.end_ms, ends_ms.get(cluster, 0))
+        source, ends_ms = self._source, dict[str, int]()
+        restorable = [one for one in source.selected_timelines if one.ranges]
+        in_use = [
+            one
+            for one in restorable
+            if source.standing_of(source.history_of(one)).state in (State.CURRENT, State.UNDECIDED)
+        ]
+        # If the history that replaced the others is gone, the check must not pass for lack of a subject.
+        for one in in_use or restorable:
+            cluster = one.timeline.cluster_id
+            ends_ms[cluster] = max(one.end_ms, ends_ms.get(cluster, 0))
         for cluster, end_ms in ends_ms.items():
             age_seconds = datetime.now(UTC).timestamp() - end_ms / 1000
             subject = f"the backup of cluster {cluster} ends at {format_time(end_ms)}"

@@ -58,7 +58,7 @@ COMMANDS = (
     Command(
         "backup list",
         "<source>",
-        "Show the restorable ranges",
+        "Show the restorable ranges, and which history is current",
         _handler("backup:run_backup_list"),
         _BACKUP_FLAGS,
         example="backup list s3://bucket/prefix",

@@ -14,6 +14,7 @@ from twistedetcd.cli.utl.arguments import (
     RESTORE_FLAGS,
     ParsedCommandLine,
 )
+from twistedetcd.cli.utl.backup_history_table import format_histories
 from twistedetcd.cli.utl.backup_keep import keep_history
 from twistedetcd.cli.utl.backup_list import format_ranges, list_ranges
 from twistedetcd.cli.utl.backup_prune import NAMED_TIMELINE_DEAD_AFTER_SECONDS, prune_timelines
@@ -72,14 +73,15 @@ def _as_backup_owner(source: BackupSource, deletes_timelines: bool) -> AbstractC
 
 
 def run_backup_list(arguments: ParsedCommandLine) -> str:
-    """Return the restorable ranges of a backup."""
+    """Return the restorable ranges of a backup, and its histories if there is a choice."""
     output_format = arguments.flags["write-out"]
     if output_format not in ("simple", "table", "json"):
         raise bad_arguments_error("backup list supports the output formats simple, table and json")
-    rows = list_ranges(_open_backup_source(arguments))
+    source = _open_backup_source(arguments)
+    rows = list_ranges(source)
     if output_format == "json":
         return json.dumps([row._asdict() for row in rows], separators=(",", ":"))
-    return format_ranges(rows)
+    return "\n".join([format_ranges(rows), *format_histories(source)])
 
 
 def run_backup_verify(arguments: ParsedCommandLine) -> None:

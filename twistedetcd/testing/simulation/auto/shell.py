@@ -18,8 +18,8 @@ from twistedetcd.testing.simulation.machine import Machine
 
 
 def find_commands(text: str) -> list[str]:
-    """Return the commands in a message, in their order."""
-    return re.findall("`(twistedetcd[^`]*)`", text)
+    """Return the commands in a message, in their order.  Each is in backticks, or on an indented line."""
+    return ["".join(match) for match in re.findall("`(twistedetcd[^`]*)`|^ +(twistedetcd.*)$", text, re.M)]
 
 
 def run_command(machine: Machine, target: Target, command: str) -> str:
