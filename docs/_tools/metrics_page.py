@@ -94,7 +94,7 @@ def scrape() -> str:
     latency = CallLatencyInterceptor(running.clock.seconds)
     latency.around(WATCH, Method(stream=lambda call: None))
     status = SimpleNamespace(last_success_time=0, last_snapshot_time=0, lag_seconds=0, failures=0)
-    backups = BackupMetricsCollector(SimpleNamespace(status=lambda: status))
+    backups = BackupMetricsCollector(SimpleNamespace(status=lambda: status, is_encrypted=False))
     certificates = CertificateMetricsCollector(lambda: {"cert-file": 0})
     with patch.dict(dropped_line_counts, stderr=1):
         return (

@@ -132,10 +132,38 @@ class WarningTests(BrowserCase):
         self.log_in("root")
         for view in ("keys", "cluster"):
             self.visit(view)
-            expect(warnings).to_contain_text("m1: The certificate CN=m1")
+            expect(warnings).to_contain_text("Certificate m1The certificate CN=m1")
         self.screenshot("warnings")
         self.members.authority.issue("m1", ["127.0.0.1", "localhost"], days=365)
         expect(warnings).to_be_hidden(timeout=60_000)
+        self.assertEqual([], self.problems)
+
+    @if_long
+    def test_each_kind_is_shown_once_and_other_wordings_stay_unfolded(self):
+        def report(name, *messages):
+            return {
+                "ID": "1",
+                "name": name,
+                "warnings": [{"kind": "backup", "message": one} for one in messages],
+            }
+
+        members = [
+            report("old", f"It is late. {MARKUP} Run `one`. Or run `two`.", "It lacks a key."),
+            report("m2", "It is 70 s late.", "It lacks a key."),
+            report("m3", "It is 70 s late."),
+        ]
+        self.page.route("**/inspect/warnings", lambda route: route.fulfill(json={"members": members}))
+        self.visit("cluster")
+        self.log_in("root")
+        notice = self.page.get_by_role("region", name="Warnings").get_by_role("status")
+        expect(notice).to_contain_text("Backup old, m2, m3")
+        expect(notice.locator("p:visible")).to_have_text(
+            ["m2, m3: It is 70 s late.", "old, m2: It lacks a key."]
+        )
+        notice.get_by_text("1 more message").click()
+        members.pop()
+        expect(notice).not_to_contain_text("m3")
+        expect(notice.get_by_text(MARKUP)).to_be_visible()
         self.assertEqual([], self.problems)
 
     @if_long
@@ -150,7 +178,7 @@ class WarningTests(BrowserCase):
         expect(warnings).to_be_hidden()
         self.members.make_unlisted("m2")
         self.members["m2"].run()
-        expect(warnings).to_contain_text("m2: This learner cannot vote yet")
+        expect(warnings).to_contain_text("Pending action m2This learner cannot vote yet")
         self.screenshot("pending")
         self.members.kill("m2")
         expect(warnings).to_be_hidden()
@@ -351,6 +379,7 @@ class ConsoleTests(BrowserCase):
         self.visit("cluster")
         leader = self.page.get_by_role("region", name="Leader").locator("strong")
         self.expect_text("3 of 3")
+        self.expect_text("Not encrypted")
         self.expect_text("0 failures; last success")
         self.members.kill(self.leader)
         self.expect_text("2 of 3")

@@ -159,6 +159,11 @@ class BackupService(Service):
             return [*earlier, *entries]
         return entries
 
+    @property
+    def is_encrypted(self) -> bool:
+        """Whether this member encrypts its uploads."""
+        return bool(self._config.backup_key_file)
+
     def status(self) -> BackupStatus:
         """Return the figures for metrics and the console."""
         now, snapshot = self._clock.seconds(), self._timeline_writer.snapshot
@@ -201,11 +206,12 @@ class BackupService(Service):
             problem = ""
         if problem:
             if not (self._is_up_to_date or has_first_upload_failed):
-                advice = "No quorum confirms that this member is up to date. Reconnect it to the others."
+                problem += ", and no quorum confirms that this member is up to date"
+                advice = "Reconnect it to the others."
             else:
                 is_recent = now - self._last_error_time < INCIDENT_REMINDER_SECONDS
-                advice = f"The last error was: {self._last_error}. " if is_recent else ""
-                advice += "Check that the target is reachable, writable and has free space."
+                problem += f"; the last error was: {self._last_error}" if is_recent else ""
+                advice = "Check that the target is reachable, writable and has free space."
             delay_seconds = 0 if has_first_upload_failed else STARTUP_GRACE_SECONDS
             yield MemberWarning(WarningKind.BACKUP, f"{problem}. {advice}", "stale", delay_seconds)
         if now - self._incident_time < INCIDENT_REMINDER_SECONDS:

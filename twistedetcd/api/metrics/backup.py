@@ -41,3 +41,8 @@ class BackupMetricsCollector(Collector):
         yield counter(
             "twistedetcd_backup_failures_total", "Failed or overdue backup operations.", status.failures
         )
+        yield gauge(
+            "twistedetcd_backup_encrypted",
+            "1 if the member encrypts its uploads, otherwise 0.",
+            int(self._backup_service.is_encrypted),
+        )

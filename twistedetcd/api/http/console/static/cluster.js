@@ -37,12 +37,15 @@ const TILES = [
     tone: alarms && "bad",
   }),
   ({ metrics }) => {
-    const [success, lag, failures] = ["last_success_timestamp_seconds", "archive_lag_seconds", "failures_total"]
-      .map((name) => metrics.get(`twistedetcd_backup_${name}`));
+    const [success, lag, failures, encrypted] =
+      ["last_success_timestamp_seconds", "archive_lag_seconds", "failures_total", "encrypted"]
+        .map((name) => metrics.get(`twistedetcd_backup_${name}`));
+    // Behind a load balancer, the metrics may come from release 0.6.0, which does not report this.
+    const encryption = encrypted !== undefined && h("", encrypted ? "Encrypted" : "Not encrypted");
     return lag === undefined ? null : {
       title: "Backup of this member",
       value: !success ? "None yet" : lag ? `${number(Math.ceil(lag))} s behind` : "Up to date",
-      detail: `${count(failures, "failure")}; last success ${success ? time(1000 * success) : "never"}`,
+      detail: [encryption, `${count(failures, "failure")}; last success ${success ? time(1000 * success) : "never"}`],
       tone: lag > 60 ? "bad" : (lag > 10 || !success) && "warn",
     };
   },

@@ -24,6 +24,7 @@ function patchNode(node, model) {
     return node.data === model.data;
   }
   for (const name of new Set([...node.getAttributeNames(), ...model.getAttributeNames()])) {
+    if (name === "open" && node.nodeName === "DETAILS") continue; // the user has opened it
     const value = model.getAttribute(name);
     if (value === null) node.removeAttribute(name);
     else if (name === "style") node.style.cssText = value; // the Content-Security-Policy forbids setting the attribute

@@ -1,7 +1,7 @@
 // The warnings of all members, at the top of every view.
 
 import { call, session, state } from "./api.js";
-import { hexID } from "./format.js";
+import { count, hexID } from "./format.js";
 import { h, notice, patch } from "./ui.js";
 
 const POLL_MS = 3000, DENIED_MS = 60000;
@@ -23,17 +23,40 @@ const pendingActions = (reports) => state.overview.members
   .filter(({ ID }) => !reports || reports.find((one) => one.ID === ID)?.is_unchecked)
   .map((member) => ({ ...member, warnings: member.pending_actions?.map((message) => ({ kind: "pending_action", message })) }));
 
-/** Show a warning that several members report once, with all their names. */
+const withCode = (message) => message.split("`").map((part, at) => (at % 2 ? h("code.mono", part) : part));
+
+/**
+ * Show one kind of warning, given each member's name and messages.
+ *
+ * Members word one problem differently, because of their paths, figures and releases.  So only the messages of
+ * one member are in view, which are about different problems, and the other wordings are folded away.
+ */
+function renderKind(kind, members) {
+  const length = ({ messages }) => messages.join("").length;
+  const [first] = [...members].sort((a, b) => b.messages.length - a.messages.length || length(a) - length(b));
+  const others = [...new Set(members.flatMap((one) => one.messages))].filter((one) => !first.messages.includes(one));
+  const line = (message) => {
+    const names = members.filter((one) => one.messages.includes(message)).map((one) => one.name);
+    return h("p", names.length < members.length && h("span.muted", `${names.join(", ")}: `), withCode(message));
+  };
+  const title = kind[0].toUpperCase() + kind.slice(1).replaceAll("_", " ");
+  const element = notice(OUTAGES.includes(kind) ? "bad" : "warn",
+    h(".kind", h("strong", title), " ", h("span", members.map((one) => one.name).join(", "))),
+    h(".messages", first.messages.map(line), others.length > 0 &&
+      h("details", h("summary", count(others.length, "more message")), others.map(line))));
+  return Object.assign(element, { identity: kind });
+}
+
+/** Show each kind of warning once, outages first. */
 function render(reports) {
-  const byMessage = new Map();
-  for (const { ID, name, warnings = [] } of reports) {
-    for (const { kind, message } of warnings) {
-      byMessage.set(message, { kind, names: [...(byMessage.get(message)?.names ?? []), name ?? hexID(ID)] });
-    }
-  }
-  const withCode = (message) => message.split("`").map((part, at) => (at % 2 ? h("code.mono", part) : part));
-  return Array.from(byMessage, ([message, { kind, names }]) =>
-    notice(OUTAGES.includes(kind) ? "bad" : "warn", h("strong", `${names.join(", ")}: `), withCode(message)));
+  const kinds = [...new Set(reports.flatMap(({ warnings = [] }) => warnings.map((one) => one.kind)))];
+  kinds.sort((a, b) => OUTAGES.includes(b) - OUTAGES.includes(a));
+  return kinds.map((kind) => renderKind(kind, reports
+    .map(({ ID, name, warnings = [] }) => ({
+      name: name ?? hexID(ID),
+      messages: warnings.filter((one) => one.kind === kind).map((one) => one.message),
+    }))
+    .filter(({ messages }) => messages.length)));
 }
 
 /** Reload the warnings if that is due, or if the user has changed. */
