@@ -65,7 +65,7 @@ class RehearsalTests(BackupCase):
         self.files("history-*")[0].write_bytes(b"damaged")
         self.start(restore_if_empty="latest")
         self.advance(25)
-        self.assertRegex(self.texts()["rehearsal"], "is damaged.*backup verify.*twistedetcdutl recover")
+        self.assertRegex(self.texts()["rehearsal"], "is damaged.*with a copy.*twistedetcdutl recover")
 
     def test_first_snapshot_may_be_missing_for_one_interval(self):
         self.patch(rehearsal, "REHEARSAL_INTERVAL_SECONDS", 30)

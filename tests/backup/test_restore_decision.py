@@ -6,6 +6,7 @@ from pathlib import Path
 
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.server.warning_texts import is_brief
 from twistedetcd.backup import restore_decision
 from twistedetcd.backup.records import HistoryRecord
 from twistedetcd.backup.rehearsal import rehearse
@@ -297,9 +298,15 @@ class RehearsalTests(SynchronousTestCase):
         [text] = self.warnings(given(PARENT, CHILD, restores=[RESTORE]), OLD_VOLUME).values()
         self.assertRegex(text, "replaced with child .* `twistedetcdutl recover ")
 
-    def test_the_way_back_to_the_other_history_comes_first(self):
+    def test_the_choice_between_histories_points_to_the_list(self):
         text = self.warnings(given(RUNNING_PARENT, CHILD, restores=[RESTORE]), OLD_VOLUME)["rehearsal"]
-        self.assertEqual(["of-child", "of-parent"], re.findall(r"keep /backups --timeline=([\w-]+)", text))
+        self.assertEqual(["twistedetcdutl backup list /backups"], re.findall("`(.*?)`", text))
+
+    def test_every_warning_is_brief(self):
+        for situation, _ in TABLE.values():
+            for local in OLD_VOLUME, NEW_VOLUME:
+                for text in self.warnings(situation, local).values():
+                    self.assertTrue(is_brief(text), text)
 
     def test_a_loss_that_would_restore_another_history_is_reported(self):
         unused = replace(YOUNG_CHILD, has_writes=False)

@@ -21,6 +21,7 @@ from twistedetcd.pb.rpc_pb2 import DeleteRangeRequest, PutRequest
 from twistedetcd.startup.restoring import staging
 from twistedetcd.testing.simulation.auto.forks import recover
 from twistedetcd.testing.simulation.auto.restore_targets import RESTORE_FLAGS, SimulatedBackups
+from twistedetcd.testing.simulation.auto.shell import find_commands, run_command
 from twistedetcd.testing.simulation.backups.target import MemoryTarget
 
 
@@ -309,7 +310,8 @@ class WaitingTests(RestoreScenario):
         self.lose_all()
         self.assert_waits("several histories of this cluster")
         [reason] = {line for line in self.log if "several histories" in line}
-        self.assertEqual(2, reason.count("twistedetcdutl backup keep"))
+        listing = run_command(self.machine, self.backups.storage, *find_commands(reason))
+        self.assertEqual(2, listing.count("twistedetcdutl backup keep"))
 
 
 class RecoveryTests(RestoreScenario):

@@ -55,7 +55,7 @@ class KeyTests(printed.AdviceScenario):
         self.assertIn("with that key in --backup-key-file", text)
         self.assertEqual([], find_commands(text))
         self.restart(backup_key_file=ROTATION_KEY_FILES[-1])
-        self.paste(*(one for one in find_commands(self.read_wait(Reason.SEVERAL_HISTORIES)) if later in one))
+        self.keep(self.list_histories(self.read_wait(Reason.SEVERAL_HISTORIES)), later)
         self.assert_safe(b"kept", b"later")
 
     def test_restore_names_a_timeline_that_it_could_not_compare(self):

@@ -1,8 +1,9 @@
 """
 An operator does what each reason to wait and each ``backup`` warning says, and then everything is lost again.
 
-Every command is taken from the message, and runs through the real parser.  Afterwards the data must be the
-chosen history's, the revision must be above all that were issued, and the next restore must need no operator.
+Every command is taken from the message, or from the ``backup list`` to which that points, and runs through
+the real parser.  Afterwards the data must be the chosen history's, the revision must be above all that were
+issued, and the next restore must need no operator.
 """
 
 import re
@@ -13,6 +14,7 @@ from pathlib import Path
 from twisted.internet.defer import Deferred
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.server.warning_texts import is_brief
 from tests.simulation.offline_tools import using_disk_of
 from tests.simulation.test_automatic_restore import RestoreScenario
 from tests.tiers import if_long
@@ -104,6 +106,7 @@ class AdviceScenario(RestoreScenario):
 
     def warnings(self):
         current = self.assembly(self.machine).member.warnings.current() if self.machine.is_serving else []
+        self.assertEqual([], [one.message for one in current if not is_brief(one.message)])
         return [one.message for one in current if one.kind == "backup"]
 
     def read_warning(self, phrase, seconds=120):
@@ -124,9 +127,21 @@ class AdviceScenario(RestoreScenario):
         self.machine.kill()
         self.paste(*commands)
 
+    def list_histories(self, text):
+        """Run the only command of a message, ``backup list``, and return its output."""
+        [command] = find_commands(text)
+        self.assertIn("backup list", command)
+        return run_command(self.machine, self.backups.storage, command)
+
+    def keep(self, listing, timeline):
+        self.paste(*(one for one in find_commands(listing) if timeline in one))
+
     def keep_own_history(self):
-        text = self.read_warning("This member has the history")
-        self.paste(*find_commands(text.partition("This member has the history")[2]))
+        listing = self.list_histories(self.read_warning("Choose a history"))
+        _, command = max(
+            re.findall(r"reaches revision \d+ at (\S+):\n +(.*)", listing)
+        )  # the one still active
+        self.paste(command)
 
     def restore_by_hand(self, text, timeline):
         listing, restore = find_commands(text)
@@ -151,22 +166,22 @@ class ChoiceTests(AdviceScenario):
     def test_several_histories_ends_with_the_kept_one_and_the_choice_can_be_reversed(self):
         accident = self.start_empty()
         self.lose_all()
-        text = self.read_wait(Reason.SEVERAL_HISTORIES)
-        self.assertEqual(
-            2, len(re.findall(r"began at \S+ and reaches revision 2 at \S+ .size: .*? kB", text))
-        )
-        self.paste(*(one for one in find_commands(text) if accident in one))
+        wait = self.read_wait(Reason.SEVERAL_HISTORIES)
+        text = self.list_histories(wait)
+        self.assertEqual(2, len(re.findall(r"undecided \| \S+Z \| \S+Z \| +2 \| +\d+ kB", text)))
+        self.keep(text, accident)
         self.assert_safe(b"accident")
         self.write(b"more")
         self.lose_all()
-        self.paste(*(one for one in find_commands(text) if self.first in one))
+        self.keep(self.list_histories(wait), self.first)
         self.assert_safe(b"kept")
 
-    def test_first_command_in_the_warning_after_an_empty_start_brings_the_data_back(self):
+    def test_first_listed_command_after_an_empty_start_brings_the_data_back(self):
         self.write(b"kept")  # With a higher revision, there is a second warning.
         self.start_empty()
-        self.read_warning("to go back to it, stop all members, move the data")
-        text = " ".join(self.warnings())
+        self.read_warning("Choose a history")
+        text = self.list_histories(self.warnings()[0])
+        self.assertIn("stop them and move their data aside", text)
         self.lose_all()
         self.paste(find_commands(text)[0])
         self.assert_safe(b"kept")
@@ -251,7 +266,7 @@ class WaitTests(AdviceScenario):
         self.keep_own_history()
         self.lose_all()
         self.damage("restores/kept-")
-        self.paste(*(one for one in find_commands(self.read_wait(Reason.DAMAGED)) if self.first in one))
+        self.keep(self.list_histories(self.read_wait(Reason.DAMAGED)), self.first)
         self.assert_safe(b"kept")
 
     def lose_all_but_snapshots(self):
@@ -428,7 +443,7 @@ class WarningTests(AdviceScenario):
 
     def test_history_that_keep_has_replaced_can_be_kept_after_a_restore_of_the_other(self):
         self.serve_replaced_data()
-        other, own = find_commands(self.read_warning("several histories"))
+        other, own = find_commands(self.list_histories(self.read_warning("several histories")))
         self.paste(own)
         self.lose_all()
         self.assert_safe(b"kept")
@@ -446,10 +461,7 @@ class WarningTests(AdviceScenario):
 
     def test_damage_in_the_timeline_in_use_is_left_behind(self):
         self.damage("history-")
-        verify, recovery = find_commands(self.read_warning("is damaged"))
-        self.assertIn(".json is damaged", run_command(self.machine, self.backups.storage, verify))
-        self.world.problems.clear()  # That command is meant to fail.
-        self.stop_and_paste(recovery)
+        self.stop_and_paste(*find_commands(self.read_warning(".json is damaged")))
         self.keep_own_history()
         self.assert_safe(b"kept")
 

@@ -18,6 +18,7 @@ from twistedetcd.backup import (
 from twistedetcd.backup.encryption import target as encrypted_target
 from twistedetcd.backup.restore_decision import HistoryFacts, Reason, TargetFacts
 from twistedetcd.backup.survey import Survey
+from twistedetcd.cli.utl import backup_history_table
 from twistedetcd.startup.restoring import automatic, staging
 from twistedetcd.testing.simulate import describe
 from twistedetcd.testing.simulation.auto import total_losses
@@ -150,8 +151,8 @@ class DeliberateBugTests(SynchronousTestCase):
         self.assert_detected("split_sites", "the restore waits unexpectedly")
 
     def test_command_that_the_parser_refuses_is_detected(self):
-        original = restore_advice.format_keep_command
-        self.patch(restore_advice, "format_keep_command", lambda *arguments: original(*arguments) + " --yes")
+        original = restore_advice.format_backup_command
+        self.patch(backup_history_table, "format_backup_command", lambda *words: original(*words, "--yes"))
         self.assert_detected("split_sites", "the advised command failed")
 
     def test_rehearsal_that_ignores_the_requested_point_is_detected(self):

@@ -11,12 +11,9 @@ from twistedetcd.backup.environment import BackupEnvironment
 from twistedetcd.backup.listings import TargetListing, list_whole_target
 from twistedetcd.backup.restore_advice import (
     describe_cause,
-    describe_choice,
     describe_end,
     describe_recovery,
-    describe_revival,
-    describe_rivals,
-    format_backup_command,
+    format_list_command,
 )
 from twistedetcd.backup.restore_decision import LATEST, Action, Reason, Situation, TargetFacts, decide
 from twistedetcd.backup.seed_uploads import SeedUploads, track_uploads
@@ -40,22 +37,22 @@ _HISTORY_SUBJECTS = frozenset(("replaced", "revisions", "rehearsal"))
 _PREFIX = "The cluster would not restore itself after a total loss"
 _ADD_KEY = "Restart this member with that key in --backup-key-file"
 _UNREADABLE_TIMELINE = (
-    "This member can neither restore nor expire a part of the backup: {cause}. {step}. If the key is lost "
-    "for good, remove the directory of that timeline from the target."
+    "This member can neither restore nor expire a part of the backup: {cause}. {step}, or if the key is lost "
+    "for good, remove the directory of that timeline."
 )
 _FORGOTTEN_POINT = (
     "This member runs with --restore-if-empty={point}, so a total loss would return to that point and drop "
     "all later writes. Restart the members with --restore-if-empty=latest."
 )
 _GAINED_PEERS = (
-    "This member has --restore-if-empty as a single member, but now has peers. If it loses its data, it can "
-    "restore itself beside them as a second cluster. Restart it without --restore-if-empty, or convert the "
-    "cluster to a self-managing one."
+    "This member has --restore-if-empty as a single member, but now has peers, so it could restore itself "
+    "beside them as a second cluster. Restart it without --restore-if-empty, or convert the cluster to a "
+    "self-managing one."
 )
 _UNSHARED_TARGET = (
-    "The backup target {target} receives no uploads from these running seeds: {seeds}. If they back up "
-    "elsewhere, a total loss can wait for an operator. Give all seeds the same bucket or shared mount in "
-    "--backup-to; if they have it, see their own warnings."
+    "A total loss can wait for an operator, because {target} receives no uploads from these running seeds: "
+    "{seeds}. Give all seeds the same bucket or shared mount in --backup-to; if they have it, see their own "
+    "warnings."
 )
 
 
@@ -64,10 +61,10 @@ def rehearse(config: Config, target: TargetFacts, local: History, revision: int)
     restart = Situation(target=target, local=local)
     others = [one for one in target.histories if one.is_ours and local.id not in one.ids]
     if (reason := decide(restart).reason) is not None:
-        recovery = describe_revival(config, restart)
+        recovery = describe_recovery(config, target.highest_revision)
         cause = describe_cause(config, restart, reason)
-        step = f"To continue that history, move every member's data aside. To keep this one, {recovery}."
-        yield "replaced", f"This member serves stale data: {cause}{describe_rivals(restart)}. {step}"
+        step = f"To continue that history, move every member's data aside; to keep this one, {recovery}."
+        yield "replaced", f"This member serves stale data: {cause}. {step}"
         return
     yield from _rehearse_loss(config, target, local)  # first, because it has the way back to another history
     own = [one for one in target.histories if local.id in one.ids]
@@ -99,12 +96,8 @@ def _rehearse_loss(config: Config, target: TargetFacts, local: History) -> Itera
     if reason is Reason.UNREACHABLE:
         step = "Allow this member to list and read the whole target"
     elif reason is Reason.DAMAGED and (not own or own[0].damage or local.id in target.damaged_restores):
-        command = format_backup_command("verify", config.backup_to, config.backup_key_file)
-        step = (
-            f"Run `{command}`. If no member uses the damaged "
-            "timeline, prune it. Otherwise replace the file with a copy, or to begin a new history, "
-            + describe_recovery(config, target.highest_revision)
-        )
+        recovery = describe_recovery(config, target.highest_revision)
+        step = f"Replace the file with a copy, or prune its timeline if that is unused; otherwise {recovery}"
     elif reason is Reason.MISSING_KEY:
         step = _ADD_KEY
     elif reason is Reason.UNLINKED_SNAPSHOT:
@@ -114,11 +107,11 @@ def _rehearse_loss(config: Config, target: TargetFacts, local: History) -> Itera
     elif not any(one.has_had_snapshot for one in own):
         step = "Run `twistedetcdctl backup now`, which reports why it fails"
     elif has_rivals or reason in (Reason.MOVED, Reason.DAMAGED):
-        step = describe_choice(config, loss, local.id)
+        step = f"Choose a history with `{format_list_command(config)}`"
     elif reason is Reason.POINT_UNAVAILABLE:
         step = "Restart the members with --restore-if-empty=latest, or if they have it, take a new snapshot"
     else:
-        step = f"See `{format_backup_command('list', config.backup_to, config.backup_key_file)}`"
+        step = f"See `{format_list_command(config)}`"
     yield "rehearsal", f"{_PREFIX}: {cause}. {step}."
 
 

@@ -189,36 +189,17 @@ def _is_choice_damaged(loss: Situation) -> bool:
     )
 
 
-def describe_choice(config: Config, loss: Situation, local_id: str = "") -> str:
-    """
-    Return the histories to choose from, each with its command.
-
-    Args:
-        config: The member's settings.
-        loss: The situation of an empty member.
-        local_id: The history that the member serves, if any.  It comes last, because it may be an accident,
-            and an operator in a hurry runs the first command.
-    """
+def describe_choice(config: Config, loss: Situation) -> str:
+    """Return how an operator chooses the history that an empty member restores."""
     for history in loss.restorable:
         if missing_key := loss.target.key_needed_to_keep(history):
-            step = ask_for_key(missing_key, "restart this member with that key in --backup-key-file")
-            return f"The {step}" if local_id else step
-    choices = loss.candidates or [one for one in loss.restorable if not loss.successor_of(one)]
-    if not choices:
+            return ask_for_key(missing_key, "restart this member with that key in --backup-key-file")
+    if all(map(loss.successor_of, loss.restorable)):
         return describe_manual_restore(config, loss.target.highest_revision)
-    steps = [] if local_id else ["this member has no data, and restores the history that you keep"]
-    for one in sorted(choices, key=lambda one: (local_id in one.ids, -one.highest_revision)):
-        extent, command = describe_extent(one), format_keep_command(config, one)
-        if not local_id:
-            steps.append(f"For the one that {extent}, run `{command}`")
-        elif local_id in one.ids:
-            steps.append(f"This member has the history that {extent}; to keep it, run `{command}`")
-        else:
-            steps.append(
-                f"Another history {extent}; to go back to it, stop all members, move the data in "
-                f"{_format_data_paths(config)} aside on each, run `{command}`, and start them"
-            )
-    return ". ".join([*steps, "That command deletes no backup"])
+    return (
+        "this member has no data, and restores the history that you keep; "
+        f"choose one with `{format_list_command(config)}`"
+    )
 
 
 def ask_for_key(missing_key: str, step: str) -> str:
@@ -250,6 +231,11 @@ def describe_recovery(config: Config, highest_revision: int, first_command: str 
     return f"stop all members, run {first}`{command}` on one, and move the data of the others aside"
 
 
+def format_list_command(config: Config) -> str:
+    """Return the shell command that compares the histories, and prints the commands that choose one."""
+    return format_backup_command("list", config.backup_to, config.backup_key_file)
+
+
 def format_keep_command(config: Config, history: HistoryFacts) -> str:
     """Return the shell command that chooses one of this cluster's histories."""
     return format_backup_command(
@@ -269,7 +255,7 @@ def _format_data_paths(config: Config) -> str:
 
 def describe_manual_restore(config: Config, highest_revision: int) -> str:
     """Return the steps that restore this member by hand, as a cluster of one above ``highest_revision``."""
-    listing = format_backup_command("list", config.backup_to, config.backup_key_file)
+    listing = format_list_command(config)
     return (
         f"to restore by hand, stop this member, empty {config.data_dir}, choose a timeline with "
         f"`{listing}`, and run `{_format_restore_command(config, highest_revision)}` with its ID; "

@@ -106,11 +106,11 @@ class DamageHandler:
         """Warn while the store is damaged."""
         if self._damage is not None:
             text = str(self._damage)
-            plan = f" It replaces itself once {self._obstacle}." if self._is_self_managing else ""
+            plan = f"; it replaces itself once {self._obstacle}" if self._is_self_managing else ""
             yield MemberWarning(
                 WarningKind.DAMAGE,
                 f"{text[:1].upper()}{text[1:]}. This member sends no snapshot, may return wrong values, "
-                f"and cannot be restarted on this data.{plan}",
+                f"and cannot be restarted on this data{plan}.",
             )
 
     @property

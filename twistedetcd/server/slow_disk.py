@@ -132,8 +132,8 @@ class SlowDiskMonitor:
         if self._cooldown_seconds:
             self._actions.set_pending(
                 TRANSFER_ACTION,
-                f"The leader's fsync takes {latency * 1000:.0f} ms. Leadership can move to a faster disk "
-                f"again in {ceil(self._cooldown_seconds / 60)} min.",
+                f"The leader's fsync takes {latency * 1000:.0f} ms, and leadership can move to a faster "
+                f"disk again in {ceil(self._cooldown_seconds / 60)} min.",
             )
         elif is_new_sample:
             self._is_transferring = True

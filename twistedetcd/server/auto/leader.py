@@ -116,7 +116,7 @@ class LeaderContext:
         since = self.clock.seconds() - WAIT_SHOWN_SECONDS
         self._waits = {who: wait for who, wait in self._waits.items() if wait[1] > since}
         if self._waits:
-            texts = (f"The member at {who} cannot join yet: {wait[0]}." for who, wait in self._waits.items())
-            self.actions.set_pending("add_learner", " ".join(texts))
+            texts = (f"member at {who} cannot join yet: {wait[0]}" for who, wait in self._waits.items())
+            self.actions.set_pending("add_learner", f"The {'; the '.join(texts)}.")
         else:
             self.actions.clear_pending("add_learner")

@@ -57,11 +57,13 @@ class FaultToleranceCheck:
         lagging = _join_names(one for one in absent if one.id not in disconnected)
         state = "can be reached and keep up with the leader" if lagging else "can be reached"
         effect = "one more failure would lose the quorum" if available == quorum else "there is no quorum"
-        message = f"Only {available} of {len(voters)} voters {state}, so {effect}."
+        restart = f"Start, reconnect or replace {unreachable}"
+        check = f"check the disk, CPU and network of {lagging}"
         if unreachable:
-            message += f" Start, reconnect or replace {unreachable}."
-        if lagging:
-            message += f" If this lasts, check the disk, CPU and network of {lagging}."
+            step = f"{restart}; if the lag lasts, {check}" if lagging else restart
+        else:
+            step = f"If this lasts, {check}"
+        message = f"Only {available} of {len(voters)} voters {state}, so {effect}. {step}."
         yield MemberWarning(WarningKind.FAULT_TOLERANCE, message)
 
     def _poll_lagging_ids(self) -> set[int]:

@@ -51,7 +51,7 @@ def quota_warnings(
             cause, step = "nothing compacts it automatically", "Compact, set --quota-auto-compact"
         yield MemberWarning(
             WarningKind.QUOTA,
-            f"The store takes {used:.0%} {of_quota}, and writes fail when it is full. History takes "
+            f"The store takes {used:.0%} {of_quota}, and writes fail when it is full; history takes "
             f"{history:.0%}, and {cause}. {step}, or raise --quota-backend-bytes.",
             delay_seconds=COMPACTION_WAIT_SECONDS if will_compact else 0.0,
         )

@@ -54,7 +54,8 @@ class MemberWarning:
     A condition that needs an operator.
 
     Attributes:
-        message: The cause and the next step, in complete sentences.  Its figures may change over time.
+        message: The cause and the next step, in one or two sentences with at most one command, which is in
+            backticks.  Its figures may change over time.
         subject: Tells apart the warnings of one kind, and stays the same while the condition lasts.
         delay_seconds: How long the condition must last before it is listed, if it is normal for a moment.
         log_fields: Further fields of the log line.

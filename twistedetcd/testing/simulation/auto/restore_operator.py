@@ -70,7 +70,7 @@ class RestoreOperator:
         elif "restores the history that you keep" in text:
             prefix = f"{self.wanted_cluster_id:x}/"
             wanted = {name.split("/")[2] for name in storage.content_by_name if name.startswith(prefix)}
-            for command in commands:
+            for command in find_commands(run_command(site.machines[0], storage, commands[0])):
                 if any(name in command for name in wanted):
                     run_command(site.machines[0], storage, command)
         elif "restart the seeds with the same value" in text or "change the flag" in text:
