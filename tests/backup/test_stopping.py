@@ -98,6 +98,39 @@ class StopTests(BackupCase):
         self.stop_within(0, self.begin_stop())
         self.assertEqual([], self.warnings)
 
+    def run_briefly(self, hours_later, **settings):
+        """Start again after a pause, write, and stop at once."""
+        for close in reversed(self.disk_member.closers):
+            close()
+        self.wall_clock.advance(hours_later * 3600)
+        self.start_briefly(backup_interval_seconds=3600, **settings)
+        stopped = self.begin_stop()
+        self.let_target_respond()
+        self.stop_within(4, stopped)
+
+    def start_and_stop(self):
+        self.start()
+        self.successResultOf(self.disk_member.member.stop())
+        self.successResultOf(self.backups.stopService())
+
+    def test_short_runs_take_scheduled_snapshots_and_delete_expired_ones(self):
+        self.start_and_stop()
+        [first] = self.files("*.db")
+        self.run_briefly(hours_later=0.5, backup_keep=1)
+        self.assertEqual([first], self.files("*.db"))
+        for _ in range(4):
+            self.run_briefly(hours_later=2, backup_keep=1)
+        self.assertNotIn(first, self.files("*.db"))
+        self.assertEqual([], self.warnings)
+
+    def test_stop_warns_if_runs_are_always_too_short_for_a_scheduled_snapshot(self):
+        self.start_and_stop()
+        with patch.object(service.SnapshotScheduler, "_take_snapshot", lambda _: Deferred()):
+            self.run_briefly(hours_later=1.5)
+            self.assertEqual([], self.warnings)
+            self.run_briefly(hours_later=1.5)
+        self.assertIn("newest snapshot is 3.0 hours old", self.warnings[-1])
+
     def test_failed_member_does_not_wait_for_a_snapshot(self):
         self.start_briefly()
         self.disk_member.member.intake.close(MemberError("failed"))

@@ -189,19 +189,14 @@ class BackupService(Service):
     def warnings(self) -> Iterator[MemberWarning]:
         """Warn while the backup is stale or unchecked, and for a while after an incident or lost writes."""
         status, now = self.status(), self._clock.seconds()
-        snapshot_age = self._environment.wall_clock() - status.last_snapshot_time
         has_uploaded = self._timeline_writer.archived_index or status.last_success_time
         has_first_upload_failed = self._archive_job.is_failing and not has_uploaded
         if has_first_upload_failed:
             problem = "No upload of the backup has succeeded yet"
         elif self._is_lagging(status.lag_seconds):
             problem = f"The backup is {status.lag_seconds:.0f} s behind"
-        elif (
-            status.last_snapshot_time
-            and snapshot_age > 2 * self._config.backup_interval_seconds + LAG_WARNING_SECONDS
-            and not self._snapshot_scheduler.is_snapshot_on_schedule
-        ):
-            problem = f"The backup's newest snapshot is {snapshot_age / 3600:.1f} hours old"
+        elif (hours := self._stale_snapshot_hours) and not self._snapshot_scheduler.is_snapshot_on_schedule:
+            problem = f"The backup's newest snapshot is {hours:.1f} hours old"
         else:
             problem = ""
         if problem:
@@ -227,6 +222,13 @@ class BackupService(Service):
         yield from self._key_warnings.warnings(INCIDENT_REMINDER_SECONDS)
         yield from self._dropped_encryption.warnings(INCIDENT_REMINDER_SECONDS)
         yield from self._rehearsal.warnings()
+
+    @property
+    def _stale_snapshot_hours(self) -> float:
+        """The age of the newest snapshot if a whole interval was missed, or else 0."""
+        snapshot = self._timeline_writer.snapshot
+        age = self._environment.wall_clock() - snapshot.time_ms / 1000 if snapshot else 0.0
+        return age / 3600 if age > 2 * self._config.backup_interval_seconds + LAG_WARNING_SECONDS else 0.0
 
     def _is_lagging(self, lag_seconds: float) -> bool:
         is_closing_gap = self._has_archive_gap and self._snapshot_scheduler.is_snapshot_on_schedule
@@ -265,19 +267,23 @@ class BackupService(Service):
 
     async def wait_until_restorable(self) -> None:
         """
-        Give the timeline's first snapshot, or the first after a gap, `FIRST_SNAPSHOT_WAIT_SECONDS` to finish.
+        Give a snapshot that is missing or due `FIRST_SNAPSHOT_WAIT_SECONDS` to finish.
 
         A snapshot needs a running member.  Without this wait, a program whose runs are all short would never
-        have a backup.
+        have a backup, or would keep all segments since its first snapshot for ever.
         """
         deadline = self._clock.seconds() + FIRST_SNAPSHOT_WAIT_SECONDS
         # The target may have been repaired during a backoff.
         self._archive_job.next_attempt_time = self._listing_job.next_attempt_time = -inf
         self._snapshot_scheduler.skip_pause()
-        while self._has_archive_gap and self._can_take_snapshot and self._clock.seconds() < deadline:
+        while self._is_snapshot_pending and self._can_take_snapshot and self._clock.seconds() < deadline:
             self._poll()
-            if self._has_archive_gap:
+            if self._is_snapshot_pending:
                 await deferLater(self._clock, _STOPPING_POLL_SECONDS)
+
+    @property
+    def _is_snapshot_pending(self) -> bool:
+        return self._has_archive_gap or self._snapshot_scheduler.has_work
 
     @property
     def _can_take_snapshot(self) -> bool:
@@ -311,6 +317,12 @@ class BackupService(Service):
             )
         elif lacks_snapshot or self._recorder.queued_segments:
             self._log.warn("stopping with an incomplete backup; the next start resumes it")
+        elif hours := self._stale_snapshot_hours:
+            self._log.warn(
+                "stopping although the backup's newest snapshot is {hours:.1f} hours old, so the backup "
+                "keeps growing; run the member with a quorum until it has saved another",
+                hours=hours,
+            )
 
     @property
     def _has_archive_gap(self) -> bool:

@@ -83,6 +83,11 @@ class SnapshotScheduler:
         """Whether a snapshot is being taken, for no longer than its size justifies."""
         return self._member.clock.seconds() < self._overdue_time
 
+    @property
+    def has_work(self) -> bool:
+        """Whether a scheduled snapshot is due, or a snapshot or the deletion of old files is in progress."""
+        return self._job.current_run is not None or self._member.clock.seconds() >= self._next_snapshot_time
+
     def schedule_after_existing_snapshot(self) -> None:
         """Count the interval from the snapshot that the timeline has, if any."""
         if (snapshot := self._timeline_writer.snapshot) is not None:
