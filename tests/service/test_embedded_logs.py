@@ -21,6 +21,7 @@ from twistedetcd.apply.alarmed import NoSpaceApplier
 from twistedetcd.backup import service
 from twistedetcd.bridge.logs import forward_logs_to_logging
 from twistedetcd.bridge.member import EmbeddedMember
+from twistedetcd.files.local import LocalFiles
 from twistedetcd.member_data import applier_plugins
 from twistedetcd.peers.outages import log_unreachable_peer
 from twistedetcd.server.automation import AutomaticActions
@@ -31,7 +32,6 @@ from twistedetcd.sync.jobs import join_thread, wait_for_reactor_job
 from twistedetcd.testing.ports import free_ports
 from twistedetcd.testing.server import temporary_member
 
-# The default quota would warn on a disk with little free space.
 SMALL = {"quota_backend_bytes": 32 << 20, "unsafe_no_fsync": True}
 LOOPBACK = dict.fromkeys(("listen_client_urls", "advertise_client_urls"), "http://127.0.0.1:0")
 
@@ -56,6 +56,13 @@ class HealthyMemberTests(LogCase):
         with temporary_member(auto_tls=True, backup_to=target, **urls, **slow, **SMALL) as member:
             member.client.put("a", "1")
         self.assertEqual([], self.warnings)
+
+    def test_only_a_member_that_syncs_its_data_needs_space_for_its_quota(self):
+        self.patch(LocalFiles, "free_space", lambda files, directory: 1_000_000_000)
+        with temporary_member():
+            self.assertEqual([], self.warnings)
+        with temporary_member(unsafe_no_fsync=False):
+            self.assertIn("grow to its quota", "".join(self.warnings))
 
     def test_client_that_outlives_its_member_does_not_warn(self):
         with ExitStack() as clients, temporary_member(**SMALL) as member:

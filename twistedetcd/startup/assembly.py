@@ -493,7 +493,7 @@ class MemberAssembly:
             clock.seconds, consensus.node, clustering, stalls, actions, config.slow_disk_leader_transfer
         )
         monitoring = Monitoring(self._host_environment, self.disk, state, storage, consensus, stalls)
-        monitoring.watch_quota(config, housekeeping)
+        monitoring.watch_space(config, housekeeping)
         monitoring.handle_damage(config, self._failure_signal)
         periodic += monitoring.periodic_tasks
         return BackgroundControllers(

@@ -54,7 +54,7 @@ class Monitoring:
         clock, clustering = host.clock, consensus.clustering
         clock_drift = ClockDriftMonitor(clock, host.wall_clock, clustering.peers, clustering.peer_ids)
         directories = {BACKEND_DISK: disk.backend_directory, WAL_DISK: disk.directory.wal}
-        self.free_space = free_space = Sampler(
+        self.free_space = Sampler(
             clock, host.run_in_worker, partial(measure_free_space, host.files, directories)
         )
         self.warnings = WarningList(clock)
@@ -64,8 +64,6 @@ class Monitoring:
             partial(conditions.stall_warnings, stalls),
             partial(conditions.pending_action_warnings, host.automatic_actions),
             FaultToleranceCheck(clock.seconds, state.cluster, clustering.peers, consensus.node.raft),
-            lambda: disk_warnings(free_space.latest, disk.backend, storage.quota),
-            lambda: wal_disk_warnings(free_space.latest),
             clock_drift.warnings,
             clustering.applier_activation.warnings,
         ]
@@ -86,8 +84,14 @@ class Monitoring:
         )
         return LongReadMonitor(host.clock, store, host.automatic_actions)
 
-    def watch_quota(self, config: Config, housekeeping: Housekeeping) -> None:
-        """Warn before the quota stops writes."""
+    def watch_space(self, config: Config, housekeeping: Housekeeping) -> None:
+        """Warn before the quota or a full disk stops writes."""
+        # A store that is never synced is temporary, like a test's, and is not expected to reach its quota.
+        quota = None if config.unsafe_no_fsync else self._storage.quota
+        self.warnings.sources += [
+            lambda: disk_warnings(self.free_space.latest, self._disk.backend, quota),
+            lambda: wal_disk_warnings(self.free_space.latest),
+        ]
         compacts_for_quota = bool(config.quota_auto_compact_seconds)
         self.warnings.sources.append(
             lambda: quota_warnings(

@@ -32,15 +32,15 @@ def measure_free_space(files: IFiles, directories: Mapping[str, str]) -> FreeSpa
     return FreeSpace(directories, {name: free for name, free in measured.items() if free is not None})
 
 
-def disk_warnings(space: FreeSpace, backend: IBackend, quota: Quota) -> Iterator[MemberWarning]:
-    """Warn unless the store can grow to its quota and then be copied, for example to defragment it."""
+def disk_warnings(space: FreeSpace, backend: IBackend, quota: Quota | None) -> Iterator[MemberWarning]:
+    """Warn unless the store can grow to ``quota``, if any, and then be copied, as defragmentation does."""
     directory, free = space.directories[BACKEND_DISK], space.free_bytes.get(BACKEND_DISK)
     if space.error:
         message = f"The free disk space cannot be measured: {space.error}. Check the disk and its mount."
         yield MemberWarning(WarningKind.DISK, message)
     if free is None or not backend.durable:
         return
-    if quota.bytes_max is None:
+    if quota is None or quota.bytes_max is None:
         needed, purpose, remedy = backend.size_in_use_bytes(), "be copied", "delete keys and compact"
     else:
         needed = max(0, quota.bytes_max - backend.size_bytes()) + quota.bytes_max
