@@ -1,6 +1,7 @@
 """An embedded member reports what is wrong through `logging`, and a healthy one reports nothing."""
 
 import logging
+import socket
 import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
@@ -63,6 +64,22 @@ class HealthyMemberTests(LogCase):
             self.assertEqual([], self.warnings)
         with temporary_member(unsafe_no_fsync=False):
             self.assertIn("grow to its quota", "".join(self.warnings))
+
+    def test_only_a_tls_handshake_that_is_refused_warns_not_one_that_is_interrupted(self):
+        """Either side may stop during a handshake, and a load balancer's TCP check never begins one."""
+        client_port, peer_port = ports = free_ports(2)
+        urls = dict.fromkeys(LOOPBACK, f"https://127.0.0.1:{client_port}")
+        peer_url = f"https://127.0.0.1:{peer_port}"
+        urls |= {"listen_peer_urls": peer_url, "initial_advertise_peer_urls": peer_url}
+        tls = {"auto_tls": True, "peer_auto_tls": True, "peer_transport": "auto"}
+        with ExitStack() as left_open, temporary_member(**urls, **tls, **SMALL):
+            for address in (("127.0.0.1", port) for port in ports):
+                left_open.enter_context(socket.create_connection(address))
+                socket.create_connection(address).close()
+                with socket.create_connection(address) as plaintext:
+                    plaintext.sendall(b"GET / HTTP/1.1\r\n\r\n")
+                    plaintext.makefile("rb").read()
+        self.assertEqual([True] * 2, ["not look like a TLS" in one for one in self.warnings], self.warnings)
 
     def test_client_that_outlives_its_member_does_not_warn(self):
         with ExitStack() as clients, temporary_member(**SMALL) as member:

@@ -33,11 +33,10 @@ from twistedetcd.protocols.tls.addresses import SystemResolver, find_address_mis
 from twistedetcd.protocols.tls.admission import CertificateCheckFactory
 from twistedetcd.protocols.yielding import CPUYielder
 from twistedetcd.sockets.endpoints import TLSClientEndpoint
-from twistedetcd.sockets.listening import listen, wrap_in_tls
+from twistedetcd.sockets.listening import listen, log_rejected_connection, wrap_in_tls
 from twistedetcd.sockets.resolver import HostResolver, ResolvingEndpoint
 from twistedetcd.sockets.reuse import CancellableEndpoint
 from twistedetcd.sockets.security import enforces_peer_sans, is_new_member, peer_tls_options
-from twistedetcd.util.log_events import log_event
 
 DIAL_TIMEOUT_SECONDS = 2.0
 """Connect timeout for one peer address."""
@@ -112,7 +111,7 @@ class TCPNetwork:
         )
 
     def _log_rejected_connection(self, address: str, reason: str) -> None:
-        log_event(self._log.warn, "rejected connection on peer endpoint", remote_addr=address, error=reason)
+        log_rejected_connection(self._log, "peer", address, reason)
 
     def _warn_san_mismatch(self, address: str, reason: str) -> None:
         self.mismatched_peer_address = address

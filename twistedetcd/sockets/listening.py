@@ -12,13 +12,16 @@ from typing import Any
 
 from twisted.internet.error import CannotListenError
 from twisted.internet.interfaces import IListeningPort, IProtocolFactory
+from twisted.logger import Logger
 
 from twistedetcd.config import Address
 from twistedetcd.errors import MemberError
 from twistedetcd.protocols.port import ClientPortFactory, OptionalTLSFactory
 from twistedetcd.protocols.tls import ServerTLS, TLSFileError, TLSOptions
 from twistedetcd.protocols.tls.handshakes import SecureFactory
+from twistedetcd.protocols.tls.verification import is_interrupted_handshake
 from twistedetcd.sockets.reuse import ignore_stale_poll_events
+from twistedetcd.util.log_events import log_event, routine
 
 UNIX_SOCKET_MODE = 0o755
 """File mode of Unix sockets: only the owner may connect, as with etcd under the usual umask."""
@@ -56,6 +59,12 @@ def wrap_in_tls(
     except TLSFileError as error:
         raise MemberError(str(error)) from error
     return SecureFactory(server, factory, refused, reactor)
+
+
+def log_rejected_connection(log: Logger, endpoint: str, address: str, reason: str) -> None:
+    """Log a failed handshake.  An interrupted one is routine, because either side may stop at any moment."""
+    warn = routine(log.warn) if is_interrupted_handshake(reason) else log.warn
+    log_event(warn, f"rejected connection on {endpoint} endpoint", remote_addr=address, error=reason)
 
 
 def listen(

@@ -32,7 +32,7 @@ from twistedetcd.protocols.grpc.counting import CallCounters
 from twistedetcd.protocols.http2.keepalive import KeepalivePolicy
 from twistedetcd.protocols.port import ClientPortFactory
 from twistedetcd.protocols.writing import close_underlying_socket
-from twistedetcd.sockets.listening import listen, wrap_in_tls
+from twistedetcd.sockets.listening import listen, log_rejected_connection, wrap_in_tls
 from twistedetcd.sockets.reuse import ignore_stale_poll_events
 from twistedetcd.sockets.security import client_tls_options
 from twistedetcd.startup.assembly import GRPC_OVERHEAD_BYTES, MemberAssembly
@@ -192,7 +192,7 @@ class ClientPorts(Service):
         )
 
     def _log_rejected_connection(self, address: str, reason: str) -> None:
-        log_event(self._log.warn, "rejected connection on client endpoint", remote_addr=address, error=reason)
+        log_rejected_connection(self._log, "client", address, reason)
 
     def listen(self, reserved_sockets: Sequence[socket]) -> None:
         """Close the sockets that reserve ports and open the client ports, or raise `MemberError`."""

@@ -41,10 +41,17 @@ def describe_tls_failure(source: object) -> str:
     if isinstance(source.value, SSL.Error):
         return describe_error(source.value)
     if source.check(ConnectionAborted):
-        return "the handshake did not end in time"
-    return f"the connection was lost before the handshake ended: {source.getErrorMessage().rstrip('.')}"
+        return _ABORTED_MESSAGE
+    return f"{_LOST_MESSAGE}: {source.getErrorMessage().rstrip('.')}"
 
 
+def is_interrupted_handshake(description: str) -> bool:
+    """Return whether `describe_tls_failure` found only that the connection closed, and no TLS error."""
+    return description.startswith((_ABORTED_MESSAGE, _LOST_MESSAGE))
+
+
+_ABORTED_MESSAGE = "the handshake did not end in time"
+_LOST_MESSAGE = "the connection was lost before the handshake ended"
 _NOT_TLS_MESSAGE = "tls: first record does not look like a TLS handshake"
 _GO_MESSAGES_BY_OPENSSL_ERROR = {
     "http request": _NOT_TLS_MESSAGE,
@@ -74,7 +81,7 @@ def describe_error(error: SSL.Error) -> str:
     """Translate an OpenSSL error into the message that etcd would log."""
     queue = error.args[0] if error.args else ()
     if not isinstance(queue, Sequence) or isinstance(queue, str) or not queue:
-        return f"the connection was lost before the handshake ended: {error.args}"
+        return f"{_LOST_MESSAGE}: {error.args}"
     message = str(queue[0][-1])
     _, alert, name = message.partition(" alert ")
     if alert:

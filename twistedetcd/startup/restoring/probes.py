@@ -14,9 +14,8 @@ from twisted.web.server import Site
 
 from twistedetcd.api.http.page import error, text
 from twistedetcd.config import Config
-from twistedetcd.sockets.listening import listen, wrap_in_tls
+from twistedetcd.sockets.listening import listen, log_rejected_connection, wrap_in_tls
 from twistedetcd.sockets.security import client_tls_options
-from twistedetcd.util.log_events import log_event
 
 LISTEN_BACKLOG = 50
 IDLE_CONNECTION_SECONDS = 5
@@ -43,7 +42,7 @@ class WaitingProbes:
             self._ports = listen(reactor, config.metrics_addresses, self._factory, secure, LISTEN_BACKLOG)
 
     def _log_rejection(self, address: str, reason: str) -> None:
-        log_event(self._log.warn, "rejected connection on client endpoint", remote_addr=address, error=reason)
+        log_rejected_connection(self._log, "client", address, reason)
 
     def close(self) -> Deferred[Any]:
         """Stop listening, and close the connections.  May be called more than once."""
