@@ -208,6 +208,15 @@ class ProcedureTests(SynchronousTestCase):
             ]
         )
 
+    def test_tests_that_the_readme_saves_in_the_checkout_pass_make_check(self) -> None:
+        tests = [one for one in programs("../README.md") if "BackendKit" in one or "def test_" in one]
+        self.assertEqual(2, len(tests))
+        for test in tests:
+            for action in (["check"], ["format", "--check"]):
+                command = [sys.executable, "-m", "ruff", *action, "--stdin-filename=test_mine.py"]
+                done = subprocess.run(command, input=test, cwd=DOCS.parent, capture_output=True, text=True)
+                self.assertEqual(0, done.returncode, done.stdout + done.stderr)
+
     def check(self, steps: list[Step]) -> None:
         """Assert that each command prints its expected output, or succeeds if that is omitted."""
         for tool in ("etcdctl", "openssl", "curl", "bash"):
