@@ -60,7 +60,7 @@ class ScheduleTests(BackupCase):
             self.advance(1)
             self.assertEqual(second if second > 2 else 0, self.backups.status().lag_seconds)
             self.assertEqual(second // 60, self.backups.status().failures)
-            self.assertEqual(second >= 60, "No quorum confirms" in self.texts())
+            self.assertEqual(second >= 60, "no quorum confirms" in self.texts())
 
     def test_snapshot_is_overdue_a_minute_after_two_intervals(self):
         self.start(backup_interval_seconds=7200)
