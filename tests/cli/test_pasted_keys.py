@@ -11,6 +11,7 @@ from twistedetcd.config import parse
 from twistedetcd.config.flagtable import FLAG_BY_NAME
 from twistedetcd.config.settings import env_var_name
 from twistedetcd.errors import ConfigError
+from twistedetcd.util.secret_keys import hide_secret_keys
 
 BODY = "QPZRY9X8GF2TVDW0S3JN54KHCE6MUA7L"
 SECRETS = (
@@ -52,6 +53,18 @@ class MemberTests(SynchronousTestCase):
         for path in ("/etc/age-secret-key-1.txt", "/etc/age-secret-key-pq-1", "/etc/age-plugin-x-1/key"):
             config = parse(["--backup-to=/backups", f"--backup-key-file={path}"], {}, open)
             self.assertEqual(path, config.backup_key_file)
+
+    def test_word_that_ends_in_age_does_not_begin_a_key(self):
+        for name in ("storage-plugin-1f3a9c0d2b4e6f8a7c5d", "IMAGE-SECRET-KEY-ETCD-1F3A9C0D2B4E6F8A7C5D"):
+            self.assertEqual(f"/mnt/{name}", parse([f"--data-dir=/mnt/{name}"], {}, open).data_dir)
+
+
+class LongTextTests(SynchronousTestCase):
+    def test_repeated_beginnings_of_keys_are_not_searched_again_and_again(self):
+        # A quadratic search of any of these takes more than ten minutes.
+        for beginning in ("-", "BEGIN ", "AGE-PLUGIN-"):
+            text = beginning * (1_000_000 // len(beginning))
+            self.assertEqual(f"{text} [secret key]", hide_secret_keys(f"{text} {SECRETS[0]}"))
 
 
 class CommandTests(CtlCase):

@@ -4,11 +4,15 @@ from __future__ import annotations
 
 import re
 
+# An error can quote megabytes.  Repetitions that can contain the start of another match are therefore
+# bounded, or the search would take quadratic time.
 _SECRET_KEY_PATTERN = re.compile(
+    # The end of a word, as in storage-plugin, begins no key.  Case matters here, as a key may follow "\n".
+    r"(?-i:(?<![A-Z])A|(?<![a-z])a)"
     # Native keys, post-quantum ones and those of plugins.  The length spares age-secret-key-1.txt.
-    r"AGE-(?:SECRET-KEY|PLUGIN)-(?:[A-Z0-9+._]+-)*1[A-Z0-9]{16,}"
+    r"GE-(?:SECRET-KEY|PLUGIN)-(?:[A-Z0-9+._]+-){0,8}1[A-Z0-9]{16,}"
     # age also takes SSH keys.
-    r"|-*BEGIN [A-Z ]*PRIVATE KEY-----.*?(?:-----END [A-Z ]*PRIVATE KEY-----|\Z)",
+    r"|-{0,5}BEGIN [A-Z ]{0,20}PRIVATE KEY-----.*?(?:-----END [A-Z ]{0,20}PRIVATE KEY-----|\Z)",
     re.IGNORECASE | re.DOTALL,
 )
 
