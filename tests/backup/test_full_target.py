@@ -57,6 +57,29 @@ class FullTargetTests(BackupCase):
             self.assertNotEqual(newest, self.files("*.db")[-1])
             self.assertEqual(self.member_state(), self.restored_state())
 
+    def restart_after_gap_on_full_target(self):
+        """Return the member's newest snapshot, from which its last segment cannot be reached."""
+        self.start(**SHORT_WINDOW)
+        self.fill_target()
+        [snapshot] = (path for path in self.files("*.db") if path.parent != self.old)
+        self.put(count=3, wait=6)
+        self.stop()
+        [*_, lost, _] = (path for path in self.entry_segments() if path.parent != self.old)
+        lost.unlink()
+        self.fill_target(refused_suffix="")
+        self.start(**SHORT_WINDOW)
+        return snapshot
+
+    def test_old_timeline_expires_although_failing_segments_put_off_the_snapshot_after_a_gap(self):
+        self.restart_after_gap_on_full_target()
+        self.put(count=9)
+        self.assertFalse(self.old.exists())
+        self.assertEqual(self.member_state(), self.restored_state())
+
+    def test_old_timeline_stays_if_the_snapshot_before_a_gap_is_damaged(self):
+        flip_one_bit(self.restart_after_gap_on_full_target())
+        self.assert_old_timeline_stays(warning="its checksum does not match; keeping the expired timelines")
+
     def test_failures_neither_shorten_the_window_nor_read_snapshots_within_it(self):
         def read(name, offset=0):
             self.assertFalse(name.endswith(".db"))

@@ -372,7 +372,7 @@ class BackupService(Service):
         if self._is_snapshot_known:
             # Attempts that are bound to fail would only lengthen the first snapshot's backoff.
             is_futile = self._timeline_writer.snapshot is None and self._archive_job.is_failing
-            self._snapshot_scheduler.poll(self._is_up_to_date and not is_futile, self._has_archive_gap)
+            self._snapshot_scheduler.poll(self._is_up_to_date, self._has_archive_gap, is_futile)
         if self._is_timeline_open:
             self._listing_job.start()
 

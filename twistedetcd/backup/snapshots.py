@@ -71,8 +71,8 @@ class SnapshotScheduler:
         )
         self.on_snapshot_taken: Callable[[], None] = lambda: None
         """Called before the upload.  Timelines can be compared only if their segments reach the snapshot."""
-        self._next_snapshot_time = self._overdue_time = -inf
-        self._is_snapshot_due = False
+        self._next_snapshot_time = self._next_retention_time = self._overdue_time = -inf
+        self._is_snapshot_due = self._is_snapshot_skipped = False
         self._is_retention_due = True  # at startup too: a lower --backup-keep can free a full target
         self._must_compare_with_other_timelines = writer.is_new_timeline
         self.missing_writes = MissingWritesCheck(member, config.backup_to, config.backup_key_file)
@@ -95,11 +95,24 @@ class SnapshotScheduler:
             remaining = self._retention_policy.interval_seconds - age
             self._next_snapshot_time = self._member.clock.seconds() + remaining
 
-    def poll(self, may_take_snapshot: bool, has_archive_gap: bool) -> None:
-        """Start the work that is due.  ``may_take_snapshot`` applies only to scheduled snapshots."""
-        is_due = has_archive_gap or self._member.clock.seconds() >= self._next_snapshot_time
+    def poll(self, may_take_snapshot: bool, has_archive_gap: bool, is_futile: bool) -> None:
+        """
+        Start the work that is due.
+
+        Args:
+            may_take_snapshot: Whether a scheduled snapshot is allowed.  A requested one always is.
+            has_archive_gap: Whether a snapshot is due before its time.
+            is_futile: Whether a scheduled snapshot is bound to fail.  Only retention then runs in its place.
+        """
+        now = self._member.clock.seconds()
+        is_due = has_archive_gap or now >= self._next_snapshot_time
         # A member that is still joining has no state worth saving.
-        self._is_snapshot_due = is_due and may_take_snapshot and bool(self._member.cluster.version)
+        is_due = is_due and may_take_snapshot and bool(self._member.cluster.version)
+        self._is_snapshot_due, self._is_snapshot_skipped = is_due and not is_futile, is_due and is_futile
+        if self._is_snapshot_skipped and now >= self._next_retention_time:
+            self._is_retention_due = True
+            pause_seconds = min(self._retention_policy.interval_seconds, SNAPSHOT_RETRY_SECONDS_MAX)
+            self._next_retention_time = now + pause_seconds
         if self._requests:
             self.skip_pause()
         if self._is_snapshot_due or self._is_retention_due or self._requests:
@@ -146,7 +159,7 @@ class SnapshotScheduler:
                 partial(self._timeline_writer.apply_retention, self._retention_policy, verified)
             )
             # If expired timelines fill the target, no snapshot succeeds until they are deleted.
-            if verified is not None or self._job.is_failing:
+            if verified is not None or self._job.is_failing or self._is_snapshot_skipped:
                 await self._delete_expired_timelines(verified)
         except (OSError, MemberError):
             # A bucket may forbid deletions, which must not stop the backups.
