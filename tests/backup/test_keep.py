@@ -175,6 +175,22 @@ class CurrentHistoryTests(KeepCase):
         self.assertRegex(self.listing(), rf"{parent} \| +replaced by {child}")
         self.assertEqual([], find_commands(self.listing()))
 
+    def test_point_that_a_replaced_history_has_is_not_taken_from_its_descendant(self):
+        parent = self.run_member(put_count=3)
+        earlier_time = self.now(-8)
+        child = self.run_member(put_count=3, force_new_cluster=True)
+        shared_revision = min(last for _, last in self.revision_ranges())
+        for point in (2, shared_revision, earlier_time):
+            self.assertIn(f"--timeline={parent}", self.failed_restore_errors(f"--to={point}"))
+            self.assertIn(f"/{parent}/", self.restore_notices(f"--to={point}", f"--timeline={parent}"))
+        for point in (shared_revision + 1, self.now(-8)):
+            self.assertIn(f"/{child}/", self.restore_notices(f"--to={point}"))
+
+    def test_point_that_a_rejected_history_has_is_taken_from_the_kept_one(self):
+        kept, _ = self.run_member(), self.run_empty_member()
+        self.keep(kept)
+        self.assertIn(f"/{kept}/", self.restore_notices("--to=2"))
+
     def test_rejected_history_that_uploads_again_makes_the_choice_unclear(self):
         first, _ = self.run_member(), self.run_empty_member()
         self.keep(first)

@@ -14,10 +14,11 @@ from twistedetcd.backup.planning import (
 )
 from twistedetcd.cli.utl.backup_list import UNCLEAR_CHOICE, describe_end
 from twistedetcd.cli.utl.backup_source import BackupSource
+from twistedetcd.cli.utl.backup_standing import State
 from twistedetcd.errors import BackupError
 
 
-def choose_history(source: BackupSource) -> BackupHistory:
+def choose_history(source: BackupSource, point: RestorePoint) -> BackupHistory:
     """Return the history of ``--timeline`` or the current one, or raise `BackupError`."""
     histories = [one for one in source.histories if set(one.timelines) & set(source.selected_timelines)]
     usable = [one for one in histories if one.has_snapshot]
@@ -30,6 +31,14 @@ def choose_history(source: BackupSource) -> BackupHistory:
                 f"the source has several timelines; {UNCLEAR_CHOICE}. "
                 f"Choose a --timeline with `{source.list_command}`"
             )
+        # A restore without a bump reuses revisions, so a second attempt may mean those from before the first.
+        for one in usable:
+            if source.standing_of(one).state is State.REPLACED and _has_point(one, point):
+                raise BackupError(
+                    "an earlier history has the requested point; "
+                    f"give --timeline={one.timelines[0].timeline.id} for that one, "
+                    f"or --timeline={current.timelines[0].timeline.id} for the current one"
+                )
         source.print_notice(
             f"using the current history, of timeline {current.timelines[0].timeline.id}; "
             f"`{source.list_command}` shows the earlier ones"
@@ -39,6 +48,16 @@ def choose_history(source: BackupSource) -> BackupHistory:
         if usable and history not in usable:
             source.warn(f"{no_snapshot_message(history.timelines[0].timeline.id)}, and may be newer")
     return (usable or histories)[0]
+
+
+def _has_point(history: BackupHistory, point: RestorePoint) -> bool:
+    """Return whether a history's ranges include a revision or a time.  The latest state is neither."""
+    ranges = [one for coverage in history.timelines for one in coverage.ranges]
+    if point.time_ms is not None:
+        return any(start <= point.time_ms <= end for one in ranges for start, end in one.times)
+    if point.revision is not None:
+        return any(one.first_revision <= point.revision <= one.last_revision for one in ranges)
+    return False
 
 
 def plan_attempts(

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 
 from twistedetcd.backup.histories import BackupHistory
-from twistedetcd.backup.planning import no_snapshot_message
+from twistedetcd.backup.planning import RestorePoint, no_snapshot_message
 from twistedetcd.backup.records import KEEP_PREFIX, HistoryRecord, replace_keep_record
 from twistedetcd.backup.restore_advice import (
     ask_for_key,
@@ -27,7 +27,7 @@ def keep_history(source: BackupSource, now_ms: int) -> str:
         BackupError: No automatic restore could give that history, or an earlier choice cannot be removed.
         OSError: The target failed.
     """
-    history, timeline_id = choose_history(source), source.selected_timelines[0].timeline.id
+    history, timeline_id = choose_history(source, RestorePoint()), source.selected_timelines[0].timeline.id
     if not source.is_top_of_target:
         raise BackupError(
             f"{source.location} is not the top of a target, so no member would find the choice there; "

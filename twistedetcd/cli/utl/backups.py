@@ -196,7 +196,7 @@ class BackupArchive:
     def restore(self, point: RestorePoint, options: RestoreOptions) -> None:
         """Restore the state at a point into a data directory for a member of a new cluster."""
         membership_from_options(options)  # Bad flags are reported before the download.
-        history = choose_history(self._source)
+        history = choose_history(self._source, point)
 
         def restore_from(coverage: Coverage, plan: RestorePlan) -> None:
             if point.revision is not None:  # before the download, so that the user need not wait twice
@@ -221,7 +221,7 @@ class BackupArchive:
 
     def export_snapshot(self, point: RestorePoint, output: str, check: bool) -> None:
         """Restore the state at a point into a new snapshot file."""
-        history = choose_history(self._source)
+        history = choose_history(self._source, point)
         parent = os.path.dirname(os.path.abspath(output))
         require_path_exists(parent)
         if os.path.lexists(output):
