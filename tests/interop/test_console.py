@@ -167,6 +167,23 @@ class WarningTests(BrowserCase):
         self.assertEqual([], self.problems)
 
     @if_long
+    def test_problem_that_only_another_member_has_is_not_folded(self):
+        def report(name, subject, message):
+            warning = {"kind": "backup", "subject": subject, "message": message}
+            return {"ID": "1", "name": name, "warnings": [warning]}
+
+        members = [
+            report("m1", "stale", "It is 70 s late."),
+            report("m2", "stale", "It is 700 s late."),
+            report("m3", "earlier_key", "It is not encrypted."),
+        ]
+        self.page.route("**/inspect/warnings", lambda route: route.fulfill(json={"members": members}))
+        self.visit("cluster")
+        self.log_in("root")
+        notice = self.page.get_by_role("region", name="Warnings").get_by_role("status")
+        expect(notice.locator("p:visible")).to_have_text(["m1: It is 70 s late.", "m3: It is not encrypted."])
+
+    @if_long
     def test_other_user_sees_only_pending_actions_while_their_member_runs(self):
         warnings = self.page.get_by_role("region", name="Warnings")
         self.visit("cluster")

@@ -258,6 +258,10 @@ class ThreeMemberTests(WarningScenario):
             {leader.name: (False, False, 1), silent.name: (True, False, 0), old.name: (False, True, 0)},
             {row.name: (bool(row.error), row.is_unchecked, len(row.warnings)) for row in response.members},
         )
+        self.assertEqual(
+            [one.subject for one in self.assembly(leader).member.warnings.current()],
+            [one.subject for row in response.members for one in row.warnings],
+        )
         self.resume_members(silent)
 
     def test_report_marks_learners(self):

@@ -225,12 +225,14 @@ class WarningsRequest(_message.Message):
     def __init__(self) -> None: ...
 
 class MemberWarning(_message.Message):
-    __slots__ = ("kind", "message")
+    __slots__ = ("kind", "message", "subject")
     KIND_FIELD_NUMBER: _ClassVar[int]
     MESSAGE_FIELD_NUMBER: _ClassVar[int]
+    SUBJECT_FIELD_NUMBER: _ClassVar[int]
     kind: str
     message: str
-    def __init__(self, kind: _Optional[str] = ..., message: _Optional[str] = ...) -> None: ...
+    subject: str
+    def __init__(self, kind: _Optional[str] = ..., message: _Optional[str] = ..., subject: _Optional[str] = ...) -> None: ...
 
 class MemberWarnings(_message.Message):
     __slots__ = ("ID", "name", "error", "is_unchecked", "warnings", "is_learner")

@@ -106,7 +106,7 @@ class ClusterInspectionAPI:
     def _encode_local_warnings(self, body: bytes) -> Deferred[bytes]:
         report = pb.MemberWarnings()
         for warning in self._member.warnings.current():
-            report.warnings.add(kind=warning.kind.value, message=warning.message)
+            report.warnings.add(kind=warning.kind.value, message=warning.message, subject=warning.subject)
         return succeed(report.SerializeToString())
 
     def _encode_local_overview(self, body: bytes) -> Deferred[bytes]:

@@ -69,7 +69,8 @@ class MemberWarning:
 
     def __post_init__(self) -> None:
         # A path need not be valid UTF-8, which protobuf requires.
-        object.__setattr__(self, "message", self.message.encode(errors="replace").decode())
+        for name in ("message", "subject"):
+            object.__setattr__(self, name, getattr(self, name).encode(errors="replace").decode())
 
 
 WarningSource = Callable[[], Iterable[MemberWarning]]

@@ -26,15 +26,20 @@ const pendingActions = (reports) => state.overview.members
 const withCode = (message) => message.split("`").map((part, at) => (at % 2 ? h("code.mono", part) : part));
 
 /**
- * Show one kind of warning, given each member's name and messages.
+ * Show one kind of warning, given each member's name and warnings.
  *
- * Members word one problem differently, because of their paths, figures and releases.  So only the messages of
- * one member are in view, which are about different problems, and the other wordings are folded away.
+ * Members word one problem differently, because of their paths, figures and releases.  So the messages of one member
+ * are in view, with one for each subject that only others report.  The other wordings are folded away.
  */
-function renderKind(kind, members) {
+function renderKind(kind, reports) {
+  const members = reports.map((one) => ({ ...one, messages: one.warnings.map(({ message }) => message) }));
   const length = ({ messages }) => messages.join("").length;
-  const [first] = [...members].sort((a, b) => b.messages.length - a.messages.length || length(a) - length(b));
-  const others = [...new Set(members.flatMap((one) => one.messages))].filter((one) => !first.messages.includes(one));
+  const inView = [];
+  for (const { warnings } of [...members].sort((a, b) => b.messages.length - a.messages.length || length(a) - length(b))) {
+    inView.push(...warnings.filter(({ subject }) => !inView.some((one) => one.subject === subject)));
+  }
+  const shown = [...new Set(inView.map((one) => one.message))];
+  const others = [...new Set(members.flatMap((one) => one.messages))].filter((one) => !shown.includes(one));
   const line = (message) => {
     const names = members.filter((one) => one.messages.includes(message)).map((one) => one.name);
     return h("p", names.length < members.length && h("span.muted", `${names.join(", ")}: `), withCode(message));
@@ -42,7 +47,7 @@ function renderKind(kind, members) {
   const title = kind[0].toUpperCase() + kind.slice(1).replaceAll("_", " ");
   const element = notice(OUTAGES.includes(kind) ? "bad" : "warn",
     h(".kind", h("strong", title), " ", h("span", members.map((one) => one.name).join(", "))),
-    h(".messages", first.messages.map(line), others.length > 0 &&
+    h(".messages", shown.map(line), others.length > 0 &&
       h("details", h("summary", count(others.length, "more message")), others.map(line))));
   return Object.assign(element, { identity: kind });
 }
@@ -54,9 +59,9 @@ function render(reports) {
   return kinds.map((kind) => renderKind(kind, reports
     .map(({ ID, name, warnings = [] }) => ({
       name: name ?? hexID(ID),
-      messages: warnings.filter((one) => one.kind === kind).map((one) => one.message),
+      warnings: warnings.filter((one) => one.kind === kind),
     }))
-    .filter(({ messages }) => messages.length)));
+    .filter(({ warnings }) => warnings.length)));
 }
 
 /** Reload the warnings if that is due, or if the user has changed. */
