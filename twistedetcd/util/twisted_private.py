@@ -25,6 +25,30 @@ def is_write_buffer_empty(transport: Any) -> bool:
         return False
 
 
+def get_idle_socket(transport: Any) -> Any:
+    """Return a TCP transport's socket if a write and a flush would do nothing but send to it, or ``None``."""
+    try:
+        is_closing = transport.disconnecting or transport._writeDisconnecting or transport._aborting
+        is_busy = transport.dataBuffer or transport._tempDataBuffer or transport.producerPaused
+        return None if is_closing or is_busy or transport.TLS or not transport.connected else transport.socket
+    except AttributeError:
+        return None
+
+
+def get_steady_tls_connection(protocol: Any) -> Any:
+    """
+    Return the OpenSSL connection of a ``TLSMemoryBIOProtocol`` that only has to encrypt and decrypt.
+
+    The result is ``None`` during the handshake and the shutdown, and while writes wait for input.
+    """
+    try:
+        is_closing = protocol.disconnecting or protocol._lostTLSConnection
+        is_steady = protocol._handshakeDone and not is_closing and not protocol._appSendBuffer
+        return protocol._tlsConnection if is_steady else None
+    except AttributeError:
+        return None
+
+
 def skip_io_thread_registration(reactor: Any) -> None:
     """Keep a secondary reactor from registering as the I/O thread in place of the application's."""
     if hasattr(reactor, "_registerAsIOThread"):

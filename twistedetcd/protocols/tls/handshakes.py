@@ -11,16 +11,29 @@ from twisted.internet.interfaces import (
     IOpenSSLServerConnectionCreator,
     IProtocolFactory,
     IReactorTime,
+    ITransport,
 )
 from twisted.internet.protocol import connectionDone
+from twisted.internet.tcp import Connection
 from twisted.protocols.tls import BufferingTLSTransport, TLSMemoryBIOFactory, TLSMemoryBIOProtocol
 from twisted.python.failure import Failure
 
 from twistedetcd.protocols.log_limit import LogLimiter
+from twistedetcd.protocols.tls.one_record import (
+    HEADER_BYTES,
+    PLAINTEXT_BYTES_MAX,
+    OneRecordConnection,
+    RecordBoundaries,
+)
 from twistedetcd.protocols.tls.verification import VerifyingConnection, describe_tls_failure
 from twistedetcd.protocols.writing import write_and_flush
 from twistedetcd.util.log_events import format_address
-from twistedetcd.util.twisted_private import AcyclicTLSMixin, PromptCloseTLSMixin
+from twistedetcd.util.twisted_private import (
+    AcyclicTLSMixin,
+    PromptCloseTLSMixin,
+    get_idle_socket,
+    get_steady_tls_connection,
+)
 
 __all__ = ["SecureFactory", "UnbufferedTLSTransport"]
 
@@ -74,7 +87,34 @@ class SecureFactory(TLSMemoryBIOFactory):
 
 
 class UnbufferedTLSTransport(PromptCloseTLSMixin, AcyclicTLSMixin, BufferingTLSTransport):
-    """A TLS transport with an unbuffered write; ``write`` takes two reactor iterations to send."""
+    """
+    A TLS transport with an unbuffered write; ``write`` takes two reactor iterations to send.
+
+    It reads and writes a single record by a fast path; see `twistedetcd.protocols.tls.one_record`.
+    """
+
+    _is_between_records = False
+    """Whether the input so far is complete records, all of which were read."""
+
+    def makeConnection(self, transport: ITransport) -> None:
+        self._record_boundaries = RecordBoundaries()
+        super().makeConnection(transport)
+
+    def dataReceived(self, data: bytes) -> None:
+        body_bytes = len(data) - HEADER_BYTES
+        if self._is_between_records and body_bytes > 0 and (data[3] << 8 | data[4]) == body_bytes:
+            connection = get_steady_tls_connection(self)
+            if isinstance(connection, OneRecordConnection):
+                if plaintext := connection.decrypt_record(data):
+                    self.wrappedProtocol.dataReceived(plaintext)
+                    return
+                # Only a record without data, such as an alert or a key update, can fail or need a reply.
+                data = b""
+        # If the protocol raises, or causes a nested call, Twisted has not read everything.
+        self._is_between_records = False
+        self._record_boundaries.advance(data)
+        super().dataReceived(data)
+        self._is_between_records = self._record_boundaries.is_at_boundary
 
     def write_now(self, data: bytes) -> bool:
         """
@@ -82,7 +122,32 @@ class UnbufferedTLSTransport(PromptCloseTLSMixin, AcyclicTLSMixin, BufferingTLST
 
         Do not call this while ``write`` has buffered data, which would be sent out of order.
         """
-        return write_and_flush(self.transport, lambda: TLSMemoryBIOProtocol.write(self, data))
+        tcp, size = self.transport, len(data)
+        if 0 < size <= PLAINTEXT_BYTES_MAX and isinstance(tcp, Connection):
+            connection, socket = get_steady_tls_connection(self), get_idle_socket(tcp)
+            if socket is not None and isinstance(connection, OneRecordConnection):
+                accepted = connection.try_send(data)
+                if accepted == size:
+                    return _send_or_buffer(tcp, socket, connection.bio_read(2 * PLAINTEXT_BYTES_MAX))
+                data = data[accepted:]  # The write failed, or the peer has asked for smaller records.
+        return write_and_flush(tcp, lambda: TLSMemoryBIOProtocol.write(self, data))
+
+
+def _send_or_buffer(tcp: Connection, socket: Any, data: bytes) -> bool:
+    """
+    Send to the socket of an idle transport, which buffers the remainder; return whether there is none.
+
+    Unlike `twistedetcd.protocols.writing.write_now`, this does not mark the producer as paused.  After a TLS
+    error, the transport would resume the producer instead of closing.
+    """
+    try:
+        sent: int = socket.send(data)
+    except OSError:  # the socket is full, or the transport will report the lost connection
+        sent = 0
+    remainder = data[sent:]
+    if remainder:
+        tcp.write(remainder)
+    return not remainder
 
 
 class _TLSServerProtocol(UnbufferedTLSTransport):

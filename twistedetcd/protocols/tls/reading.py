@@ -19,10 +19,10 @@ class BatchReadingConnection(SSL.Connection):
         """What ended the last ``recv`` after it had read some data; at most one."""
 
     def bio_write(self, buf: bytes | bytearray | memoryview) -> int:
-        """Pass on bytes from the socket."""
+        """Pass on bytes from the socket, if there are any."""
         if self._next_errors and isinstance(self._next_errors[0], SSL.WantReadError):
             self._next_errors.clear()
-        return super().bio_write(buf)
+        return super().bio_write(buf) if buf else 0
 
     def bio_read(self, bufsiz: int) -> bytes:
         """

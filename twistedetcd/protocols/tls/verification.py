@@ -11,7 +11,7 @@ from twisted.python.failure import Failure
 from twistedetcd.protocols.tls.callbacks import set_certificate_verifier
 from twistedetcd.protocols.tls.candidates import CandidateCA
 from twistedetcd.protocols.tls.chains import CertificateRules, ChainVerifier
-from twistedetcd.protocols.tls.reading import BatchReadingConnection
+from twistedetcd.protocols.tls.one_record import OneRecordConnection
 
 
 class HandshakeRefusedError(SSL.Error):
@@ -89,7 +89,7 @@ def describe_error(error: SSL.Error) -> str:
     return _GO_MESSAGES_BY_OPENSSL_ERROR.get(message, message)
 
 
-class VerifyingConnection(BatchReadingConnection):
+class VerifyingConnection(OneRecordConnection):
     """
     A TLS connection that records the outcome of its handshake.
 
