@@ -187,6 +187,30 @@ class SaveTests(WALTestCase):
         self.assertEqual([], [step for step in self.steps if step[0].startswith("sync")])
         self.assertEqual(49, len(self.read().entries))
 
+    def test_segments_are_zero_filled_only_with_fsync(self) -> None:
+        """Without it, only the first segment's header is written.  The second segment is preallocated."""
+        for unsafe_no_sync, writes in ((False, 3), (True, 1)):
+            self.use_disk(SimulatedFiles(Random(1)))
+            wal = self.create(dataclasses.replace(OPTIONS, unsafe_no_sync=unsafe_no_sync))
+            self.save(wal, entry(1))
+            self.steps.remove(("write", FIRST_SEGMENT))
+            self.assertEqual(writes, [operation for operation, _ in self.steps].count("write"))
+            sizes = [len(self.data(f"wal/{name}")) for name in self.disk.list("wal")]
+            self.assertEqual([OPTIONS.segment_bytes] * 2, sizes)
+
+    def test_sparse_segments_reopen_with_and_without_fsync(self) -> None:
+        files, directory = LocalFiles(), self.mktemp()
+        without_fsync = dataclasses.replace(OPTIONS, unsafe_no_sync=True)
+        wal, entries = SegmentedWAL.create(files, directory, METADATA, options=without_fsync), []
+        for options in (without_fsync, OPTIONS, without_fsync):
+            for _ in range(90):
+                entries.append(entry(len(entries) + 1))
+                self.save(wal, entries[-1])
+            wal.close()
+            wal = SegmentedWAL.open(files, directory, 0, 0, options=options)
+            self.assertEqual(entries, wal.read_all().entries)
+        wal.close()
+
     def test_reopened_wal_accepts_further_entries(self) -> None:
         for index in range(1, 90):
             wal = self.create() if index == 1 else self.reopen()[0]

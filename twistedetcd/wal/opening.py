@@ -75,7 +75,11 @@ def create_wal(
     file = files.open(temporary, create=True)
     try:
         lock_segment(file)
-        write_zeros(file, 0, segment_bytes)
+        if sync:
+            write_zeros(file, 0, segment_bytes)
+        else:
+            # A hole also reads as zeros.  Writing them only serves to make later fsyncs quicker.
+            file.truncate(segment_bytes)
         snapshot = encode_snapshot_record(SnapshotRecord(0, 0))
         header, crc = encode_segment_header(0, metadata, [(SNAPSHOT, snapshot)])
         file.write(0, header)

@@ -208,15 +208,10 @@ class SegmentPreallocator:
         file = self._file_system.open(path, create=True)
         try:
             lock_segment(file)
-            for start in range(0, self._segment_bytes, PREALLOCATION_STEP_BYTES):
-                write_zeros(
-                    file,
-                    start,
-                    min(start + PREALLOCATION_STEP_BYTES, self._segment_bytes),
-                    lambda: self._is_closed,
-                )
-                if self._is_fsync_enabled and not self._is_closed:
-                    file.sync()
+            if self._is_fsync_enabled:
+                self._fill_durably(file)
+            else:
+                file.truncate(self._segment_bytes)  # sparse, as in `create_wal`
         except BaseException:
             # On a full disk, other files need the space that was filled so far.
             file.close()
@@ -226,6 +221,13 @@ class SegmentPreallocator:
         if self._is_closed:
             self._close_undelivered_file()
         return file
+
+    def _fill_durably(self, file: IFile) -> None:
+        for start in range(0, self._segment_bytes, PREALLOCATION_STEP_BYTES):
+            end = min(start + PREALLOCATION_STEP_BYTES, self._segment_bytes)
+            write_zeros(file, start, end, lambda: self._is_closed)
+            if not self._is_closed:
+                file.sync()
 
     def _close_undelivered_file(self) -> None:
         """Both threads may call this.  The pop is atomic, so only one of them closes the file."""
