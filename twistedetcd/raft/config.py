@@ -43,6 +43,8 @@ class Config:
     step_down_on_removal: bool = False
     disable_conf_change_validation: bool = False
     disable_proposal_forwarding: bool = False
+    skip_commit_responses: bool = False
+    """Do not acknowledge an append that only raises the commit index, except the first after a heartbeat."""
     trace: Trace | None = None
 
     def __post_init__(self) -> None:

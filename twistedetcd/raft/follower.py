@@ -22,6 +22,7 @@ def handle_leader_message(raft: Raft, message: Message) -> None:
         _handle_append(raft, message)
     elif message.type is MessageType.HEARTBEAT:
         raft.log.commit_to(message.commit)
+        raft.must_acknowledge_append = True
         raft.send(Message(MessageType.HEARTBEAT_RESP, to=message.sender, context=message.context))
     else:
         _handle_snapshot(raft, message)
@@ -36,9 +37,19 @@ def _handle_append(raft: Raft, message: Message) -> None:
         return
     if message.commit > log.last_index():
         raft.catch_up_index = message.commit
+    previous_commit = log.committed
     last = log.maybe_append(message.index, message.log_term, message.commit, message.entries)
     if last is not None:
-        raft.queue_append_response(message.sender, last)
+        # The response to a commit notice would only repeat the one to its entries.  But a leader also sends
+        # an empty append when it needs a response: as a probe, when its window is full, or when an
+        # acknowledgement was lost, which holds up a leadership transfer and a learner's promotion.  Under
+        # load, such an append can raise the commit index every time, and so look like a notice.  Every
+        # leader, etcd's too, repeats it after each heartbeat response, so the first append after a heartbeat
+        # is always acknowledged.  Heartbeat responses also keep this member active for CheckQuorum.
+        is_commit_notice = not message.entries and log.committed > previous_commit
+        if not (is_commit_notice and raft.config.skip_commit_responses) or raft.must_acknowledge_append:
+            raft.queue_append_response(message.sender, last)
+        raft.must_acknowledge_append = False
         return
     if raft.trace:
         raft.trace(

@@ -60,6 +60,8 @@ class Raft:
         self.uncommitted_bytes = 0
         self.catch_up_index = 0
         """The last commit index that a leader has sent and that was beyond the end of the log."""
+        self.must_acknowledge_append = True
+        """Whether a heartbeat or a change of role came after the last append that was accepted."""
         self.read_index_queue = ReadIndexQueue()
         self.deferred_reads: list[Message] = []
         """Reads that came before the leader had committed anything in its term."""
@@ -203,6 +205,7 @@ class Raft:
             window = self.empty_inflight_window.empty_copy()
             self.tracker.members[member] = Progress(match, last + 1, window, is_learner=progress.is_learner)
         self.pending_conf_index = self.uncommitted_bytes = 0
+        self.must_acknowledge_append = True
         # Pending reads are dropped, and their callers retry: the confirmations so far were for the old role.
         self.read_index_queue = ReadIndexQueue()
         self.deferred_reads = []

@@ -14,7 +14,6 @@ from twistedetcd.raft.config import Config
 from twistedetcd.raft.node import RawNode
 from twistedetcd.raft.storage import MemoryStorage
 from twistedetcd.raft.types import ConfState, Entry, Message, MessageType, Role, Snapshot
-from twistedetcd.server.consensus.commit_notices import COMMIT_NOTICE_DELAY_SECONDS
 from twistedetcd.server.consensus.raftnode import RaftNode
 
 ONE, TWO, THREE = 1, 2, 3
@@ -51,7 +50,6 @@ class CommitNoticeTests(SynchronousTestCase):
         self.assertIs(Role.LEADER, self.raft.role)
         for member in (TWO, THREE):
             self.receive(MessageType.APP_RESP, index=2, sender=member)
-        self.clock.advance(COMMIT_NOTICE_DELAY_SECONDS)
         self.events.clear()
         self.addCleanup(self.node.stop)
 
@@ -88,11 +86,7 @@ class CommitNoticeTests(SynchronousTestCase):
         self.put()
         self.events.clear()
         self.receive(MessageType.APP_RESP, index=3)
-        self.assertEqual(["applied"], self.events)
-        self.clock.advance(COMMIT_NOTICE_DELAY_SECONDS)
         self.assertEqual(["applied", (TWO, 0, 3), (THREE, 0, 3)], self.events)
-        self.clock.advance(COMMIT_NOTICE_DELAY_SECONDS)
-        self.assertEqual(3, len(self.events))
 
     def test_commit_of_several_entries_is_announced_before_applying(self) -> None:
         """Followers then apply in parallel with the leader."""
@@ -100,8 +94,6 @@ class CommitNoticeTests(SynchronousTestCase):
         self.events.clear()
         self.receive(MessageType.APP_RESP, index=4)
         self.assertEqual([(TWO, 0, 4), (THREE, 0, 4), "applied"], self.events)
-        self.clock.advance(COMMIT_NOTICE_DELAY_SECONDS)
-        self.assertEqual(3, len(self.events))
 
     def test_committed_entry_is_applied_while_later_entries_are_saved(self) -> None:
         self.put()
@@ -142,43 +134,38 @@ class CommitNoticeTests(SynchronousTestCase):
         self.wal.release()
         self.successResultOf(stopped)
 
-    def test_next_append_carries_the_commit_index_so_no_separate_update_is_sent(self) -> None:
+    def test_append_that_follows_a_commit_is_sent_without_a_further_notice(self) -> None:
         self.put()
         self.receive(MessageType.APP_RESP, index=3)
         self.events.clear()
         self.put()
         self.assertEqual([(TWO, 1, 3), (THREE, 1, 3)], self.events)
-        self.clock.advance(COMMIT_NOTICE_DELAY_SECONDS)
-        self.assertEqual(2, len(self.events))
 
-    def test_delayed_commit_index_update_is_sent_before_read_index_messages(self) -> None:
+    def test_commit_is_announced_before_read_index_messages(self) -> None:
         self.put()
-        self.receive(MessageType.APP_RESP, index=3)
         self.events.clear()
+        self.node.step(Message(MessageType.APP_RESP, to=ONE, sender=TWO, term=self.raft.term, index=3))
         self.node.step(
             Message(MessageType.READ_INDEX, to=ONE, sender=TWO, term=0, entries=(Entry(0, 0, b"read"),))
         )
         self.node.flush()
-        self.assertEqual({(TWO, 0, 3), (THREE, 0, 3)}, set(self.events[:2]))
-        self.assertGreater(len(self.events), 2)
+        self.assertEqual(["applied", (TWO, 0, 3), (THREE, 0, 3)], self.events[:3])
+        self.assertGreater(len(self.events), 3)
 
-    def test_delayed_commit_index_update_does_not_release_messages_awaiting_a_wal_save(self) -> None:
+    def test_deposed_leader_responds_only_after_saving_the_new_term(self) -> None:
         self.put()
         self.receive(MessageType.APP_RESP, index=3)
         self.wal.holding = True
         self.events.clear()
-        # Another member has a higher term, which must be saved before responding.
         self.node.step(
             Message(MessageType.APP, to=ONE, sender=THREE, term=self.raft.term + 1, index=3, log_term=9)
         )
         self.node.flush()
         self.assertEqual([], self.events)
-        self.clock.advance(COMMIT_NOTICE_DELAY_SECONDS)
-        self.assertEqual([(TWO, 0, 3), (THREE, 0, 3)], self.events)
         self.wal.release()
-        self.assertEqual(3, len(self.events))
+        self.assertEqual([(THREE, 0, 0)], self.events)
 
-    def test_stop_cancels_the_commit_notice_timer(self) -> None:
+    def test_stop_after_a_commit_leaves_no_timer(self) -> None:
         self.put()
         self.receive(MessageType.APP_RESP, index=3)
         self.node.stop()

@@ -1,0 +1,80 @@
+"""Leaders of etcd and of release 0.6.0 work with followers that do not acknowledge commit notices."""
+
+import sys
+from pathlib import Path
+
+from tests.interop.clusters import ClusterCase
+from tests.interop.mixed_cluster import MixedMembers, eventually
+from tests.interop.proxy import Proxy
+from tests.interop.servers import reference_etcd, script
+from tests.interop.test_upgrade import SEVENTH_RELEASE, unpack_release
+from tests.tiers import if_long
+from twistedetcd.pb.rpc_pb2 import MemberPromoteRequest
+
+PUTS = 20
+
+
+class TwoPrograms(MixedMembers):
+    """A member whose name starts with ``other`` runs ``other_program``."""
+
+    def __init__(self, directory, names, other_program, **options):
+        self._other_program = other_program
+        super().__init__(directory, names, **options)
+
+    def make(self, name, *flags):
+        self._ours = self._other_program if name.startswith("other") else [script("twistedetcd")]
+        return super().make(name, *flags)
+
+
+@if_long
+class MixedReplicationTests(ClusterCase):
+    """Clients write throughout, and connections are reset so that messages are lost and leaders probe."""
+
+    def process_ids(self):
+        return {name: self.members[name].process.pid for name in self.members.live}
+
+    def reset_connections(self, name):
+        self.proxy.reset(name)
+        self.load.wait_for_more(PUTS, *self.members.live)
+
+    def promote_learner(self, name):
+        members = self.members
+        members.add(name, learner=True)
+        members.start(name)
+        self.proxy.reset(name)
+        request = MemberPromoteRequest(ID=members.id(name))
+        eventually(
+            lambda: not members.members()[name].isLearner or members.root(members.leader(), request),
+            f"the promotion of {name}",
+        )
+        self.load.write_through(name)
+
+    def check_beside(self, program):
+        self.proxy = Proxy(self.process_ids)
+        self.addCleanup(self.proxy.close)
+        self.members = members = TwoPrograms(
+            self.mktemp(),
+            ["other1", "ours1"],
+            program,
+            flags=["--strict-reconfig-check=false"],
+            proxied=self.proxy.before,
+        )
+        self.addCleanup(members.clean_up)
+        members.start()
+        self.load = self.write()
+        for leader, learner in (("other1", "ours2"), ("ours2", "other2")):
+            members.lead(leader)
+            self.promote_learner(learner)
+            self.reset_connections(learner)
+            members.lead(learner)
+            self.reset_connections(leader)
+        self.stop_load_and_verify(self.load)
+        members.assert_running()
+
+    def test_probes_promotions_and_transfers_complete_beside_etcd(self):
+        self.check_beside([reference_etcd()])
+
+    def test_probes_promotions_and_transfers_complete_beside_a_release_that_delays_notices(self):
+        release = unpack_release(Path(self.mktemp()).absolute(), SEVENTH_RELEASE)
+        run = f"import sys; sys.path.insert(0, {str(release)!r}); from twistedetcd.tap import main; main()"
+        self.check_beside([sys.executable, "-c", run])
