@@ -55,8 +55,11 @@ class CatchUpPhase:
         assert process.assembly is not None, "the member must be initialized"
         raft = process.assembly.member.node.raft
 
-        def on_sent(message: Message) -> None:
-            self._snapshot_count += message.type is MessageType.SNAP and message.to == self._lagging_member_id
+        def on_packet_arrived(packet: Packet) -> None:
+            # Not counted when sent: the transport refuses to start a transfer while an earlier one, whose
+            # confirmation was lost in a fault, waits for its timeout.
+            is_lagging = process.machine.member_id == self._lagging_member_id
+            self._snapshot_count += is_lagging and packet.kind == "image begins"
 
         def on_received(message: Message) -> None:
             # With an explicit --snapshot-catchup-entries, any follower may fall behind again after this.
@@ -68,7 +71,7 @@ class CatchUpPhase:
             ):
                 self._lagging_member_id = None
 
-        process.peer_transport.on_sent.append(on_sent)
+        process.peer_transport.on_packet_arrived.append(on_packet_arrived)
         process.peer_transport.on_received.append(on_received)
 
     def run(self, operator: MembershipOperator | None) -> None:
