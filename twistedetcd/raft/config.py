@@ -19,6 +19,8 @@ class Config:
     """``randrange(n)`` picks one of 0 … n-1: raft's only randomness, for the election timeout."""
     election_ticks: int = 10
     """Ticks without a leader until an election; the real timeout is drawn up to twice as long."""
+    campaign_delay_ticks: int = 0
+    """How much longer this member waits before it campaigns. Its votes and transfers to it do not wait."""
     heartbeat_ticks: int = 1
     applied: int = 0
     """The last index that the application has applied; later committed entries are delivered again."""

@@ -171,8 +171,14 @@ def tick(raft: Raft) -> None:
 
 def _tick_election(raft: Raft) -> None:
     raft.election_elapsed += 1
+    if delay_ticks := raft.config.campaign_delay_ticks:
+        # A new term restarts the election timer, but not the delay.  Otherwise a candidate that cannot win,
+        # and that uses no pre-vote, would forever keep this member from campaigning.
+        raft.leaderless_ticks = raft.election_elapsed if raft.lead else raft.leaderless_ticks + 1
+        if raft.leaderless_ticks < raft.randomized_election_ticks + delay_ticks:
+            return
     if raft.can_campaign() and raft.election_elapsed >= raft.randomized_election_ticks:
-        raft.election_elapsed = 0
+        raft.election_elapsed = raft.leaderless_ticks = 0
         step(raft, Message(MessageType.HUP, sender=raft.id))
 
 

@@ -72,6 +72,8 @@ class Raft:
         """Messages to deliver after the Ready is persisted, including this member's own vote and ack."""
         self.election_elapsed = self.heartbeat_elapsed = 0
         self.randomized_election_ticks = 0
+        self.leaderless_ticks = 0
+        """Ticks since a leader's message or this member's last timeout; kept only with a campaign delay."""
         self.empty_inflight_window = Inflights(config.max_inflight_messages, config.max_inflight_bytes)
         self._load_initial_state()
 
