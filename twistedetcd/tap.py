@@ -344,7 +344,7 @@ class MemberProcess(StandaloneProcess):
     def startService(self) -> None:
         from twisted.internet import reactor
 
-        from twistedetcd.server.stalls import stall_threshold_seconds
+        from twistedetcd.server.coordination.reports import stall_threshold_seconds
 
         if self._config.config_file:
             log_event(_log.info, _CONFIG_FILE_LOADED_MESSAGE, path=self._config.config_file)

@@ -8,6 +8,7 @@ from google.protobuf.message import Message
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.tiers import quick
+from twistedetcd.config import Config
 from twistedetcd.errors import Code
 from twistedetcd.pb.rpc_pb2 import PutRequest, PutResponse, RangeRequest, RangeResponse
 from twistedetcd.testing.checks import Refused, Unknown
@@ -27,13 +28,16 @@ class ClusterScenario(SynchronousTestCase):
 
     def setUp(self) -> None:
         self.world = World(1, transcript=True)
-        self.cluster = Cluster(self.world, founding_configs(self.members, *self.flags), self.flags)
+        self.cluster = Cluster(self.world, self.build_configs(), self.flags)
         for machine in self.cluster.machines:
             machine.sync_in_thread = True
         self.record = Record()
         self.caller = Caller(self.world, "c", self.world.random("c"), NetworkConditions(), self.record)
         self.cluster.start()
         self.wait_until_serving()
+
+    def build_configs(self) -> list[Config]:
+        return founding_configs(self.members, *self.flags)
 
     def tearDown(self) -> None:
         self.assertEqual([], self.world.problems)

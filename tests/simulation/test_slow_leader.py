@@ -6,6 +6,7 @@ from twistedetcd.pb import inspect_pb2
 from twistedetcd.pb import rpc_pb2 as pb
 from twistedetcd.server import slow_disk
 from twistedetcd.server.slow_disk import DISK_REPORT_RPC, TRANSFER_ACTION, SlowDiskMonitor
+from twistedetcd.testing.network import LinkFaults
 
 
 class SlowLeaderScenario(MembershipScenario):
@@ -17,6 +18,15 @@ class SlowLeaderScenario(MembershipScenario):
     def set_fsync_seconds(self, seconds, *machines):
         for machine in machines:
             machine.files.latency_function = lambda what, path: seconds if what.startswith("sync") else 0.0
+
+    def move_away(self, far, round_trip_seconds=0.1):
+        """Put a member at a distance, on new connections."""
+        link = LinkFaults(latency_seconds=(round_trip_seconds / 2,) * 2)
+        for other in self.cluster.machines:
+            self.world.network.set_faults(far.member_id, other.member_id, link)
+            self.world.network.set_faults(other.member_id, far.member_id, link)
+        far.crash()
+        self.wait_until_serving()
 
     def write_for(self, seconds, interval=0.5):
         for _ in range(round(seconds / interval)):
@@ -111,6 +121,47 @@ class SlowLeaderTests(SlowLeaderScenario):
         self.set_fsync_seconds(0.3, self.leader)
         self.assertFalse(self.does_leadership_move())
         self.assertIn(TRANSFER_ACTION, self.member(self.leader).automatic_actions.pending)
+
+
+class DistanceTests(SlowLeaderScenario):
+    """Two members share a site, and the third is 100 ms away, with the fastest disk."""
+
+    def setUp(self):
+        super().setUp()
+        self.near, self.far = self.followers
+        self.move_away(self.far)
+        self.set_fsync_seconds(0.003, self.near)
+        self.set_fsync_seconds(0.001, self.far)
+
+    def test_leadership_stays_while_the_disk_is_faster_than_the_far_member_responds(self):
+        self.set_fsync_seconds(0.07, self.leader)
+        self.assertFalse(self.does_leadership_move())
+
+    def test_near_member_takes_over_from_a_slower_disk(self):
+        self.set_fsync_seconds(0.3, self.leader)
+        self.write_for(10)
+        self.assertIs(self.near, self.leader)
+
+    def test_far_member_takes_over_only_if_two_round_trips_are_faster(self):
+        self.set_fsync_seconds(0.15, self.leader, self.near)
+        self.assertFalse(self.does_leadership_move())
+        self.set_fsync_seconds(0.3, self.leader, self.near)
+        self.write_for(10)
+        self.assertIs(self.far, self.leader)
+
+    def test_responses_that_are_late_for_a_while_do_not_count_as_distance(self):
+        self.run_for(2.0)
+        link = LinkFaults(latency_seconds=(0.4, 0.4))
+        self.world.network.set_faults(self.near.member_id, self.leader.member_id, link)
+        self.set_fsync_seconds(0.3, self.leader)
+        self.write_for(12)
+        self.assertIs(self.near, self.leader)
+
+    def test_stalled_leader_transfers_to_the_far_member(self):
+        for machine in (self.leader, self.near):
+            machine.process.backend_thread.stall()
+        self.write_for(8)
+        self.assertIs(self.far, self.leader)
 
 
 class LongElectionTimeoutTests(SlowLeaderScenario):

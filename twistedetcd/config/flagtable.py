@@ -655,6 +655,12 @@ SUPPORTED_FLAGS: Mapping[str, tuple[Flag, ...]] = MappingProxyType(
                 "Transfer leadership to a voter whose disk is much faster, at most once in ten minutes.",
             ),
             Flag(
+                "avoid-leadership",
+                BOOL_TYPE,
+                "false",
+                "Lead only while no other voter can, as suits a member at a distant site.",
+            ),
+            Flag(
                 "auto-defrag-threshold",
                 make_integer_type(0, 99),
                 "0",

@@ -135,6 +135,7 @@ class Options(TypedDict, total=False):
     --quota-auto-compact is on, as on a self-managing member; otherwise it is false.
     """
     slow_disk_leader_transfer: bool
+    avoid_leadership: bool
     auto_defrag_threshold: int
     """
     Defragment after a compaction if this percentage of the database is free. 0 disables this, and also

@@ -208,6 +208,7 @@ class Config:
     quota_auto_compact_seconds: float = 0.0
     quota_auto_disarm: bool = False
     slow_disk_leader_transfer: bool = True
+    avoid_leadership: bool = False
     auto_defrag_threshold: int = 0
     checksum_verify_interval_seconds: float = 0.0
     backup_to: str = ""

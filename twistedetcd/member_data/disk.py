@@ -427,7 +427,10 @@ class MemberDisk:
             formed_with: The initial members, if this is one of them and the cluster formed itself.
             log: Receives the entries; see `RaftSettings`.
         """
-        settings = RaftSettings(self._config.election_ticks, self._config.pre_vote, randrange, log)
+        config = self._config
+        settings = RaftSettings(
+            config.election_ticks, config.pre_vote, randrange, log, config.avoid_leadership
+        )
         recovered, node_id = self._wal.recovered, self.identity.node_id
         # An initial member's first save has a term; without it, bootstrapping again is safe.
         is_log_empty = recovered is None or not recovered.hard_state.term

@@ -27,6 +27,7 @@ class RaftSettings(NamedTuple):
     randrange: Callable[[int], int]
     log: CatchUpLog | None = None
     """The empty log of a running member. Offline tools, which replicate nothing, need none."""
+    avoids_leadership: bool = False
 
 
 def new_raft(
@@ -80,6 +81,8 @@ def _create_raft(member_id: int, storage: MemoryStorage, settings: RaftSettings,
             storage=settings.log or storage,
             applied=applied,
             election_ticks=settings.election_ticks,
+            # The others campaign within two election timeouts, and get half of one more to collect votes.
+            campaign_delay_ticks=settings.election_ticks * 3 // 2 if settings.avoids_leadership else 0,
             pre_vote=settings.pre_vote,
             randrange=settings.randrange,
             max_bytes_per_message=limits.message_bytes,

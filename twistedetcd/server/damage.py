@@ -14,7 +14,6 @@ Two damaged members never leave together:
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from enum import Enum
 from typing import Any, NamedTuple
 
 from twisted.internet.defer import Deferred, DeferredList, succeed
@@ -26,23 +25,15 @@ from twistedetcd.cluster.members import Cluster
 from twistedetcd.errors import Code, EtcdError
 from twistedetcd.server.consensus.raftnode import RaftNode
 from twistedetcd.server.coordination.clustering import Clustering
+from twistedetcd.server.coordination.reports import STORE_HEALTH_RPC, Health
+from twistedetcd.server.coordination.successor import Departure, Reason, choose_successor
 from twistedetcd.server.messaging.rpc import RPC_TIMEOUT_SECONDS
 from twistedetcd.server.storage.snapshot_transfer import SnapshotTransfer
 from twistedetcd.server.warnings.warning_list import MemberWarning, WarningKind
 from twistedetcd.util.timer import Timer
 
-STORE_HEALTH_RPC = "store-health"
-"""The peer RPC that returns a `Health`.  A member that rejects it stops at damage, so it counts as intact."""
 RETRY_SECONDS = 5.0
 """The least time between two decisions; jitter adds up to as much again."""
-
-
-class Health(Enum):
-    """What a member knows about its store."""
-
-    INTACT = b"intact"
-    DAMAGED = b"damaged"
-    LEAVING = b"leaving"
 
 
 class DamageContext(NamedTuple):
@@ -165,15 +156,12 @@ class DamageHandler:
         return ""
 
     async def _transfer_leadership(self) -> None:
-        health_by_peer = await self._ask_peers()
-        intact = [voter.id for voter in self._cluster.voters if health_by_peer.get(voter.id) is Health.INTACT]
-        if not (intact and self._is_running and self._node.is_leader):
+        successor = choose_successor(Departure(Reason.DAMAGE), await self._clustering.survey.ask_voters())
+        if successor is None or not (self._is_running and self._node.is_leader):
             return
-        progress = self._node.raft.status().progress
-        successor = max(intact, key=lambda voter: progress[voter].match)
-        self._log.warn("transferring leadership to member {to}: the store is damaged", to=f"{successor:x}")
+        self._log.warn("transferring leadership to member {to}: the store is damaged", to=f"{successor.id:x}")
         try:
-            await self._clustering.move_leader(successor)
+            await self._clustering.move_leader(successor.id)
         except EtcdError as error:
             self._log.warn("failed to transfer leadership: {error}", error=error.message)
 

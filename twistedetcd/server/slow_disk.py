@@ -8,7 +8,7 @@ A transfer restarts every lease's TTL, so the cluster waits `COOLDOWN_SECONDS` b
 
 1. The leader announces a transfer to all members, and makes it only if the new leader has acknowledged that.
 2. Every report carries the remaining time, and a leader adopts the longest before it transfers.
-3. A restarted member asks for reports once, so that the time also survives a rolling restart.
+3. A member asks each peer that connects for a report, so that the time also survives a rolling restart.
 """
 
 from __future__ import annotations
@@ -16,10 +16,9 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable
 from math import ceil, inf
-from struct import Struct
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
-from twisted.internet.defer import Deferred, DeferredList, succeed
+from twisted.internet.defer import Deferred, succeed
 from twisted.logger import Logger
 
 from twistedetcd.errors import EtcdError
@@ -27,6 +26,8 @@ from twistedetcd.interfaces import ILogObservatory
 from twistedetcd.server.automation import AutomaticActions
 from twistedetcd.server.consensus.raftnode import RaftNode
 from twistedetcd.server.coordination.clustering import Clustering
+from twistedetcd.server.coordination.reports import DISK_REPORT_RPC, DiskReport
+from twistedetcd.server.coordination.successor import Departure, Reason, choose_successor
 from twistedetcd.server.messaging.rpc import RPC_TIMEOUT_SECONDS
 from twistedetcd.server.stalls import StallMonitor
 
@@ -35,28 +36,27 @@ SAMPLE_SECONDS = 1.0
 SAMPLE_COUNT = 5
 """The consecutive samples that a judgment of a disk needs."""
 SAMPLE_AGE_SECONDS_MAX = 120.0
+IDLE_SECONDS = SAMPLE_AGE_SECONDS_MAX / (SAMPLE_COUNT - 1)
+"""
+After this long without an fsync, a disk is no longer reported as slow.
+
+Steady writes that are rarer than this give too few samples to make it give leadership up again.
+"""
 SLOW_FSYNC_SECONDS = 0.05
 """The latency that a leader must exceed in every sample."""
-SPEEDUP_MIN = 5
-"""How many times the leader's fastest sample must exceed the new leader's slowest."""
 COOLDOWN_SECONDS = 600.0
 
 TRANSFER_ACTION = "transfer_leadership"
-DISK_REPORT_RPC = "disk-report"
-"""The peer RPC that returns a `DiskReport`. etcd and earlier releases reject it."""
 TRANSFER_NOTICE_RPC = "slow-disk-transfer"
 """The peer RPC that announces a transfer, and so starts the cooldown."""
 
-_REPORT_FORMAT = Struct(">ddQ")
 
+class LeadershipOptions(NamedTuple):
+    """The flags that say when a member should not lead."""
 
-class DiskReport(NamedTuple):
-    """What a member reports to a leader that looks for a faster disk."""
-
-    fsync_seconds: float
-    """Its slowest recent sample or write in progress; infinite if unknown or if its storage is stalled."""
-    cooldown_seconds: float
-    applied_index: int
+    leaves_slow_disk: bool
+    """Whether to transfer leadership because of the disk. A member reports its latency either way."""
+    avoids_leadership: bool
 
 
 class SlowDiskMonitor:
@@ -65,7 +65,6 @@ class SlowDiskMonitor:
 
     Args:
         now: A monotonic clock.
-        is_enabled: Whether to transfer leadership. A member reports its latency either way.
     """
 
     _log = Logger()
@@ -77,17 +76,17 @@ class SlowDiskMonitor:
         clustering: Clustering,
         stalls: StallMonitor,
         actions: AutomaticActions,
-        is_enabled: bool,
+        options: LeadershipOptions,
     ) -> None:
         self._now, self._node, self._clustering = now, node, clustering
-        self._stall_monitor, self._actions, self._is_enabled = stalls, actions, is_enabled
+        self._stall_monitor, self._actions, self._options = stalls, actions, options
         self._samples: deque[tuple[float, float]] = deque(maxlen=SAMPLE_COUNT)
         """The time and the latency of each sample."""
         self._sampled_at = now()
         self._fsync_count, self._fsync_total_seconds = 0, 0.0
-        self._commit_index_at_sample = 0
         self._cooldown_ends_at = -inf
-        self._has_asked_for_cooldown = self._is_transferring = False
+        self._is_transferring = False
+        clustering.survey.on_report.append(self._adopt_cooldown)
         node.on_tick.append(self._on_tick)
         clustering.peers.rpc.handlers[DISK_REPORT_RPC] = self._handle_report_rpc
         clustering.peers.rpc.handlers[TRANSFER_NOTICE_RPC] = self._handle_notice_rpc
@@ -118,16 +117,12 @@ class SlowDiskMonitor:
         if self._now() - self._sampled_at < SAMPLE_SECONDS:
             return
         is_new_sample, raft = self._take_sample(), self._node.raft
-        caught_up_index, self._commit_index_at_sample = self._commit_index_at_sample, raft.committed
-        if raft.lead and not self._has_asked_for_cooldown:
-            self._has_asked_for_cooldown = True
-            Deferred.fromCoroutine(self._collect_reports())
         latency = min(self._recent_latencies(), default=0.0)
         is_slow_leader = latency > SLOW_FSYNC_SECONDS and self._node.is_leader and not raft.is_sole_voter
         if self._is_transferring:
             return
         self._actions.clear_pending(TRANSFER_ACTION)
-        if not (is_slow_leader and self._is_enabled):
+        if not (is_slow_leader and self._options.leaves_slow_disk):
             return
         if self._cooldown_seconds:
             self._actions.set_pending(
@@ -137,21 +132,16 @@ class SlowDiskMonitor:
             )
         elif is_new_sample:
             self._is_transferring = True
-            Deferred.fromCoroutine(self._leave_slow_disk(latency, caught_up_index))
+            Deferred.fromCoroutine(self._leave_slow_disk(latency))
 
-    async def _leave_slow_disk(self, latency: float, caught_up_index: int) -> None:
+    async def _leave_slow_disk(self, latency: float) -> None:
         try:
-            reports = await self._collect_reports()
-            voters = self._clustering.role.configuration.voters
-            candidates = [
-                (report.fsync_seconds, member)
-                for member, report in reports.items()
-                if member in voters
-                and report.applied_index >= caught_up_index
-                and report.fsync_seconds * SPEEDUP_MIN <= latency
-            ]
-            if candidates and self._node.is_leader and not self._cooldown_seconds:
-                await self._transfer(latency, *min(candidates))
+            voters = await self._clustering.survey.ask_voters()
+            voter_count = len(self._clustering.role.configuration.voters)
+            departure = Departure(Reason.SLOW_DISK, fsync_seconds=latency, voter_count=voter_count)
+            successor = choose_successor(departure, voters)
+            if successor is not None and self._node.is_leader and not self._cooldown_seconds:
+                await self._transfer(latency, successor.fsync_seconds, successor.id)
         finally:
             self._is_transferring = False
 
@@ -176,27 +166,28 @@ class SlowDiskMonitor:
         else:
             self._actions.record(TRANSFER_ACTION, f"transferred leadership to {reason}")
 
-    async def _collect_reports(self) -> dict[int, DiskReport]:
-        """Return the reports of the connected members that give one, and adopt the longest cooldown."""
-        peers = self._clustering.peers
-        members = sorted(peers.connected() - {peers.member_id})
-        requests = [peers.rpc.ask(member, DISK_REPORT_RPC, b"", RPC_TIMEOUT_SECONDS) for member in members]
-        results: list[tuple[bool, Any]] = await DeferredList(requests, consumeErrors=True)
-        reports = {}
-        for member, (responded, result) in zip(members, results, strict=True):
-            if not responded:
-                result.trap(EtcdError)
-            elif len(result) >= _REPORT_FORMAT.size:
-                reports[member] = report = DiskReport(*_REPORT_FORMAT.unpack_from(result))
-                if report.cooldown_seconds > self._cooldown_seconds:
-                    self._cooldown_ends_at = self._now() + min(report.cooldown_seconds, COOLDOWN_SECONDS)
-        return reports
+    def _adopt_cooldown(self, report: DiskReport) -> None:
+        if report.cooldown_seconds > self._cooldown_seconds:
+            self._cooldown_ends_at = self._now() + min(report.cooldown_seconds, COOLDOWN_SECONDS)
+
+    def _is_slow(self) -> bool:
+        """Return whether the write in progress is slow, or the last sample unless the disk is idle since."""
+        sampled_at, latency = self._samples[-1] if self._samples else (-inf, 0.0)
+        sampled = latency if self._now() - sampled_at <= IDLE_SECONDS else 0.0
+        return max(sampled, self._stall_monitor.wal_delay_seconds) > SLOW_FSYNC_SECONDS
 
     def _handle_report_rpc(self, body: bytes) -> Deferred[bytes]:
         stalls = self._stall_monitor
         sampled = inf if stalls.stalled_resources else max(self._recent_latencies(), default=inf)
         latency = max(sampled, stalls.wal_delay_seconds)  # An fsync is sampled only once it has ended.
-        return succeed(_REPORT_FORMAT.pack(latency, self._cooldown_seconds, self._node.applied_index))
+        report = DiskReport(
+            fsync_seconds=latency,
+            cooldown_seconds=self._cooldown_seconds,
+            applied_index=self._node.applied_index,
+            avoids_leadership=self._options.avoids_leadership,
+            is_slow=self._is_slow(),
+        )
+        return succeed(report.encode())
 
     def _handle_notice_rpc(self, body: bytes) -> Deferred[bytes]:
         self._cooldown_ends_at = self._now() + COOLDOWN_SECONDS

@@ -18,31 +18,22 @@ from typing import NamedTuple
 from twisted.internet.defer import Deferred, succeed
 from twisted.logger import Logger
 
-from twistedetcd.errors import Code, EtcdError
+from twistedetcd.errors import EtcdError
 from twistedetcd.mvcc.write_buffer import WriteBuffer
 from twistedetcd.server.apply_loop import ApplyLoop
 from twistedetcd.server.consensus.raftnode import RaftNode
 from twistedetcd.server.coordination.clustering import Clustering
-from twistedetcd.server.messaging.rpc import RPC_TIMEOUT_SECONDS, decode_uint64
+from twistedetcd.server.coordination.reports import STORAGE_DELAY_RPC, stall_threshold_seconds
+from twistedetcd.server.coordination.successor import Departure, Reason, choose_successor
 from twistedetcd.server.storage.committer import Committer
 from twistedetcd.server.storage.defragmentation import Defragmentation
 
-STALL_THRESHOLD_SECONDS_MIN = 5.0
-"""Below the request timeout, so that a new leader is in place before the waiting clients give up."""
 UNCOMMITTED_BYTES_MAX = 64 * 1024 * 1024
 """What a leader that cannot commit holds in its log."""
 APPLY_BACKLOG_BYTES_MAX = 256 * 1024 * 1024
 """Committed entries that wait to be applied. A leader of 0.3.0 keeps no more after a snapshot."""
 
-STORAGE_DELAY_RPC = "storage-delay"
-"""The peer RPC that returns the milliseconds that the member's storage currently takes, in eight bytes."""
-
 WAL_STALL, BACKEND_STALL = "WAL", "backend"
-
-
-def stall_threshold_seconds(election_timeout_seconds: float) -> float:
-    """Return how long a write to the WAL or the backend may take before it counts as stalled."""
-    return max(STALL_THRESHOLD_SECONDS_MIN, 3 * election_timeout_seconds)
 
 
 class MonitoredComponents(NamedTuple):
@@ -187,33 +178,24 @@ class StallMonitor:
         return result
 
     async def _transfer_leadership(self) -> None:
-        """Transfer leadership to the most up-to-date voter whose storage responds, if there is one."""
-        status, connected = self._raft.status(), self._clustering.peers.connected()
-        voters = [voter for voter in status.configuration.voters if voter in connected and voter != status.id]
-        for voter in sorted(voters, key=lambda voter: -status.progress[voter].match):
-            if not await self._has_healthy_storage(voter):
-                continue
-            if BACKEND_STALL not in self.stalled_resources or not self._raft_node.is_leader:
+        """Transfer leadership to a voter whose storage responds; after a failure, try the next."""
+        failed_ids: set[int] = set()
+        while True:
+            voters = [one for one in await self._clustering.survey.ask_voters() if one.id not in failed_ids]
+            successor = choose_successor(Departure(Reason.STALL), voters)
+            if (
+                successor is None
+                or BACKEND_STALL not in self.stalled_resources
+                or not self._raft_node.is_leader
+            ):
                 return
-            self._log.warn("transferring leadership to member {to}: the backend is stalled", to=f"{voter:x}")
+            to = successor.id
+            self._log.warn("transferring leadership to member {to}: the backend is stalled", to=f"{to:x}")
             try:
-                await self._clustering.move_leader(voter)
+                await self._clustering.move_leader(to)
             except EtcdError as error:
                 self._log.warn("failed to transfer leadership: {error}", error=error.message)
+                failed_ids.add(to)
             else:
                 self.leader_transfer_count += 1
                 return
-
-    async def _has_healthy_storage(self, voter: int) -> bool:
-        """
-        Return whether a voter's storage is clearly faster than a stalled one.
-
-        A transfer restarts every lease's TTL, so equally slow members must not pass leadership around.
-        """
-        try:
-            response = await self._clustering.peers.rpc.ask(
-                voter, STORAGE_DELAY_RPC, b"", RPC_TIMEOUT_SECONDS
-            )
-            return decode_uint64(response) / 1000 < self._stall_threshold_seconds / 2
-        except EtcdError as error:
-            return error.code is Code.UNIMPLEMENTED  # etcd or an earlier release, which will not pass it back

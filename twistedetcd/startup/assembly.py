@@ -65,6 +65,7 @@ from twistedetcd.server.coordination.local_role import LocalRole
 from twistedetcd.server.coordination.records import PeerRecords
 from twistedetcd.server.corruption import CorruptionChecker
 from twistedetcd.server.failure_signal import FailureSignal
+from twistedetcd.server.leadership_avoidance import LeadershipAvoidance
 from twistedetcd.server.leases.manager import LeaseDependencies, Leases
 from twistedetcd.server.member import (
     BackgroundControllers,
@@ -83,7 +84,7 @@ from twistedetcd.server.revision_times import (
     RevisionTimes,
 )
 from twistedetcd.server.scheduler import CompactionQueue, Scheduler, StoreHasher
-from twistedetcd.server.slow_disk import SlowDiskMonitor
+from twistedetcd.server.slow_disk import LeadershipOptions, SlowDiskMonitor
 from twistedetcd.server.stalls import MonitoredComponents, StallMonitor
 from twistedetcd.server.storage.committer import BackendActivity, BackendWriters, BatchLimits, Committer
 from twistedetcd.server.storage.defragmentation import Defragmentation
@@ -489,9 +490,10 @@ class MemberAssembly:
         )
         stalls = StallMonitor(monitored, config.tick_seconds)
         actions = self._host_environment.automatic_actions
-        SlowDiskMonitor(
-            clock.seconds, consensus.node, clustering, stalls, actions, config.slow_disk_leader_transfer
-        )
+        options = LeadershipOptions(config.slow_disk_leader_transfer, config.avoid_leadership)
+        SlowDiskMonitor(clock.seconds, consensus.node, clustering, stalls, actions, options)
+        if config.avoid_leadership:
+            LeadershipAvoidance(clock.seconds, consensus.node, clustering, actions)
         monitoring = Monitoring(self._host_environment, self.disk, state, storage, consensus, stalls)
         monitoring.watch_space(config, housekeeping)
         monitoring.handle_damage(config, self._failure_signal)

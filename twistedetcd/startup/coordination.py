@@ -45,6 +45,7 @@ from twistedetcd.server.coordination.membership import Membership
 from twistedetcd.server.coordination.origins import PeerOrigins
 from twistedetcd.server.coordination.publishing import AttributePublisher
 from twistedetcd.server.coordination.records import PeerRecords
+from twistedetcd.server.coordination.survey import VoterSurvey
 from twistedetcd.server.coordination.tick_advance import ElectionTickAdvancer
 from twistedetcd.server.coordination.transfer import LeadershipTransfer
 from twistedetcd.server.coordination.versions import VersionMonitor, has_unapplied_version
@@ -192,7 +193,10 @@ class CoordinationAssembly:
         node.on_leader_change.append(local.records.origins.follow)
         node.on_tick.append(guard.refresh_peer_capabilities)
         if node.raft.config.pre_vote:
-            node.on_tick.append(FastFailover(node, self.leader_connection).tick)
+            delay_ticks = node.raft.config.campaign_delay_ticks
+            node.on_tick.append(FastFailover(node, self.leader_connection, delay_ticks).tick)
+        survey = VoterSurvey(clock.seconds, node.raft, self.role, peers, self._timeouts.election_seconds)
+        node.on_tick.append(survey.tick)
         components = CoordinationComponents(
             role=self.role,
             peers=peers,
@@ -215,8 +219,9 @@ class CoordinationAssembly:
             ),
             attribute_publisher=AttributePublisher(clock, local.identity, cluster, intake.propose_internal),
             leadership_transfer=LeadershipTransfer(
-                clock, cluster, node.raft.id, peers.available_since, intake.schedule_raft_flush
+                clock, cluster, node.raft.id, survey.choose_for_shutdown, intake.schedule_raft_flush
             ),
+            survey=survey,
             election_tick_advancer=self._build_election_tick_advancer(node),
         )
         return Clustering(clock, cluster, node, components, self._timeouts)

@@ -59,6 +59,13 @@ class FastFailoverTests(SynchronousTestCase):
             self.assertEqual(1, follower.tick().campaigns)
             self.assertEqual(1, follower.tick(20).campaigns)
 
+    def test_delay_postpones_the_campaign_but_not_the_readiness_to_vote(self) -> None:
+        follower = Follower(1)
+        follower.failover = FastFailover(follower, follower.leader, delay_ticks=15)
+        self.assertEqual(NO_MEMBER, follower.lose_leader().lead)
+        self.assertEqual(0, follower.tick(15).campaigns)
+        self.assertEqual(1, follower.tick().campaigns)
+
     def test_no_early_failover_if_the_leader_reconnects_or_still_sends_messages(self) -> None:
         follower = Follower(1)
         follower.ticks_since_leader_contact, follower.connected = 0, False

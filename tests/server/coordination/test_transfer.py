@@ -9,6 +9,7 @@ from twistedetcd.backends.memory import MemoryBackend
 from twistedetcd.cluster.members import Cluster, Member
 from twistedetcd.errors import BadLeaderTransfereeError, NotLeaderError, TransferTooSlowError
 from twistedetcd.mvcc.write_buffer import WriteBuffer
+from twistedetcd.server.coordination.successor import Candidate, Departure, Reason, choose_successor
 from twistedetcd.server.coordination.transfer import POST_TRANSFER_LINGER_SECONDS, LeadershipTransfer
 
 SELF = 1
@@ -36,7 +37,12 @@ class TransferTests(SynchronousTestCase):
         cluster.add(Member(4, ("http://4:2380",), is_learner=True))
         self.connected_since: dict[int, float] = {2: 5.0, 3: 1.0, 4: 0.0}
         self.woken = 0
-        self.transfer = LeadershipTransfer(self.clock, cluster, SELF, self.connected_since.get, self.wake)
+        self.transfer = LeadershipTransfer(self.clock, cluster, SELF, self.choose, self.wake)
+
+    def choose(self) -> int | None:
+        voters = [Candidate(voter, since) for voter, since in self.connected_since.items() if voter != 4]
+        successor = choose_successor(Departure(Reason.SHUTDOWN), voters)
+        return None if successor is None else successor.id
 
     def wake(self) -> None:
         self.woken += 1

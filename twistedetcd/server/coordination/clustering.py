@@ -26,6 +26,7 @@ from twistedetcd.server.coordination.etcd_members import GoEtcdGuard
 from twistedetcd.server.coordination.local_role import LocalRole
 from twistedetcd.server.coordination.membership import Membership
 from twistedetcd.server.coordination.publishing import AttributePublisher
+from twistedetcd.server.coordination.survey import VoterSurvey
 from twistedetcd.server.coordination.tick_advance import ElectionTickAdvancer
 from twistedetcd.server.coordination.transfer import LeadershipTransfer
 from twistedetcd.server.coordination.versions import VersionMonitor
@@ -55,6 +56,7 @@ class CoordinationComponents(NamedTuple):
     applier_activation: ApplierActivation
     attribute_publisher: AttributePublisher
     leadership_transfer: LeadershipTransfer
+    survey: VoterSurvey
     election_tick_advancer: ElectionTickAdvancer | None
     """``None`` with ``--initial-election-tick-advance=false``."""
 
@@ -91,6 +93,7 @@ class Clustering:
         self.applier_activation = components.applier_activation
         self._attribute_publisher = components.attribute_publisher
         self._leadership_transfer = components.leadership_transfer
+        self.survey = components.survey
         self._election_tick_advancer = components.election_tick_advancer
         node.on_leader_change.append(self._on_leader_change)
         self.membership.on_changed.append(self.members_changed)

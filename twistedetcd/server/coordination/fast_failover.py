@@ -47,9 +47,15 @@ class LeaderConnection:
 
 
 class FastFailover:
-    """Starts an election early when this follower's leader has disconnected."""
+    """
+    Starts an election early when this follower's leader has disconnected.
 
-    def __init__(self, node: RaftNode, leader: LeaderConnection) -> None:
+    Args:
+        delay_ticks: Postpones this member's campaign, but not its vote for another.
+    """
+
+    def __init__(self, node: RaftNode, leader: LeaderConnection, delay_ticks: int = 0) -> None:
+        self._delay_ticks = delay_ticks
         self._raft_node = node
         self._leader = leader
         self._ticks_until_campaign = 0
@@ -65,9 +71,9 @@ class FastFailover:
         self._ticks_until_campaign = 0
         if self._leader.is_lost() and raft.ticks_since_leader_contact >= LEADER_SILENCE_TICKS:
             candidates = sorted(voter for voter in self._leader.get_voter_ids() if voter != raft.lead)
-            self._ticks_until_campaign = (
-                1 + CAMPAIGN_STAGGER_TICKS * candidates.index(raft.id) if raft.id in candidates else 0
-            )
+            if raft.id in candidates:
+                turn_ticks = CAMPAIGN_STAGGER_TICKS * candidates.index(raft.id)
+                self._ticks_until_campaign = 1 + turn_ticks + self._delay_ticks
             self._raft_node.forget_leader()
 
     def _count_down_to_campaign(self) -> None:

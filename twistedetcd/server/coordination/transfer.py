@@ -20,20 +20,25 @@ _NO_TRANSFEREE = -1
 
 
 class LeadershipTransfer:
-    """Transfers this member's leadership and waits for the outcome."""
+    """
+    Transfers this member's leadership and waits for the outcome.
+
+    Args:
+        choose_for_shutdown: Returns the voter that should succeed a stopping leader, if there is one.
+    """
 
     def __init__(
         self,
         clock: IReactorTime,
         cluster: Cluster,
         local_id: int,
-        active_since: Callable[[int], float | None],
+        choose_for_shutdown: Callable[[], int | None],
         wake: Callable[[], None],
     ) -> None:
         self._clock = clock
         self._cluster = cluster
         self._local_id = local_id
-        self._get_peer_available_since = active_since
+        self._choose_for_shutdown = choose_for_shutdown
         self._schedule_raft_flush = wake
         self._is_stopped = False
         self._transfer_waiters: list[tuple[int, Deferred[None], IDelayedCall]] = []
@@ -67,7 +72,7 @@ class LeadershipTransfer:
 
     def transfer_before_stop(self, node: RaftNode, timeout_seconds: float) -> Deferred[None]:
         """
-        Transfer leadership, if held, to the longest-connected voter; try the next if it disconnects.
+        Transfer leadership, if held, to another voter; try the next if it disconnects.
 
         Fires `POST_TRANSFER_LINGER_SECONDS` after the transfer, on timeout, or when no voter is connected.
         """
@@ -78,16 +83,10 @@ class LeadershipTransfer:
     async def _transfer_to_any_voter(self, node: RaftNode, deadline: float) -> None:
         was_leader = node.is_leader
         while node.is_leader and not self._is_stopped and (left := deadline - self._clock.seconds()) > 0:
-            connected = [
-                (since, voter.id)
-                for voter in self._cluster.voters
-                if voter.id != self._local_id
-                and (since := self._get_peer_available_since(voter.id)) is not None
-            ]
-            if not connected:
+            if (successor := self._choose_for_shutdown()) is None:
                 return
             with suppress(TransferTooSlowError):
-                await self.move_leader(node, min(connected)[1], min(left, TRANSFER_RETRY_SECONDS))
+                await self.move_leader(node, successor, min(left, TRANSFER_RETRY_SECONDS))
         if was_leader and not node.is_leader and not self._is_stopped:
             with suppress(TransferTooSlowError):
                 await self._wait_until_member_leads(_NO_TRANSFEREE, POST_TRANSFER_LINGER_SECONDS)

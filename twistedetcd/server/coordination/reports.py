@@ -1,0 +1,58 @@
+"""The peer RPCs by which members report the state of their storage, and their formats."""
+
+from __future__ import annotations
+
+from enum import Enum
+from struct import Struct
+from typing import NamedTuple
+
+DISK_REPORT_RPC = "disk-report"
+"""The peer RPC that returns a `DiskReport`. etcd and the earliest releases reject it."""
+STORAGE_DELAY_RPC = "storage-delay"
+"""The peer RPC that returns the milliseconds that the member's storage currently takes, in eight bytes."""
+STORE_HEALTH_RPC = "store-health"
+"""The peer RPC that returns a `Health`.  A member that rejects it stops at damage, so it counts as intact."""
+
+STALL_THRESHOLD_SECONDS_MIN = 5.0
+"""Below the request timeout, so that a new leader is in place before the waiting clients give up."""
+
+_SHORT_REPORT_FORMAT = Struct(">ddQ")
+"""What 0.6.0 sends and reads.  Every release ignores further bytes, so new fields go at the end."""
+_REPORT_FORMAT = Struct(">ddQ??")
+
+
+def stall_threshold_seconds(election_timeout_seconds: float) -> float:
+    """Return how long a write to the WAL or the backend may take before it counts as stalled."""
+    return max(STALL_THRESHOLD_SECONDS_MIN, 3 * election_timeout_seconds)
+
+
+class Health(Enum):
+    """What a member knows about its store."""
+
+    INTACT = b"intact"
+    DAMAGED = b"damaged"
+    LEAVING = b"leaving"
+
+
+class DiskReport(NamedTuple):
+    """What a member reports to a leader that looks for a successor."""
+
+    fsync_seconds: float
+    """Its slowest recent sample or write in progress; infinite if unknown or if its storage is stalled."""
+    cooldown_seconds: float
+    applied_index: int
+    avoids_leadership: bool = False
+    is_slow: bool | None = None
+    """Whether its disk is slow now, which an idle one is not.  `None` from 0.6.0, which does not say."""
+
+    def encode(self) -> bytes:
+        """Return the body of the response."""
+        return _REPORT_FORMAT.pack(*self)
+
+    @classmethod
+    def decode(cls, body: bytes) -> DiskReport | None:
+        """Return the report of any release, or `None` if the body is too short for one."""
+        for layout in (_REPORT_FORMAT, _SHORT_REPORT_FORMAT):
+            if len(body) >= layout.size:
+                return cls(*layout.unpack_from(body))
+        return None
