@@ -48,9 +48,10 @@ DETECTIONS: Mapping[str, tuple[Invariant, tuple[int, ...]]] = {
     ),
     "simulator_detects_late_heartbeat_confirming_newer_reads": (
         Invariant.LINEARIZABLE_READS,
-        (37, 53, 58, 65, 93, 94),
+        (34, 69, 105, 112),
     ),
     "simulator_detects_reads_without_quorum_confirmation": (Invariant.LINEARIZABLE_READS, (17, 11, 5, 12)),
+    "simulator_detects_any_follower_confirming_its_own_read": (Invariant.LINEARIZABLE_READS, (5, 9, 11, 69)),
     "simulator_detects_two_conf_changes_in_flight": (Invariant.CONFIGURATION_OVERLAP, (11, 12, 9, 5, 10)),
     "simulator_detects_heartbeat_commit_above_match_index": (Invariant.SENT_COMMIT_INDEX, (4, 6, 8, 11, 3)),
 }
@@ -184,6 +185,10 @@ class MutationTests(SynchronousTestCase):
 
         table = {**roles.MESSAGE_HANDLERS_BY_ROLE[Role.LEADER], MessageType.READ_INDEX: read_index}
         self.patch(roles, "MESSAGE_HANDLERS_BY_ROLE", {**roles.MESSAGE_HANDLERS_BY_ROLE, Role.LEADER: table})
+        self.assert_caught()
+
+    def test_simulator_detects_any_follower_confirming_its_own_read(self) -> None:
+        self.patch(reads, "_is_confirmed_by_sender", lambda raft, request: request.sender != NO_MEMBER)
         self.assert_caught()
 
     def test_simulator_detects_two_conf_changes_in_flight(self) -> None:

@@ -9,6 +9,7 @@ the commit index it stored may lag behind what it acknowledged.
 from __future__ import annotations
 
 from twistedetcd.raft.progress import Progress
+from twistedetcd.raft.quorum import VoteResult
 from twistedetcd.raft.state import Raft
 from twistedetcd.raft.types import NO_MEMBER, Message, MessageType, ReadState
 
@@ -63,10 +64,24 @@ def _send_heartbeat(raft: Raft, to: int, progress: Progress, context: bytes) -> 
 def _start_read(raft: Raft, message: Message) -> None:
     # A sole voter needs no confirmation.  A removed leader that has not stepped down is not that voter.
     is_sole_voter = raft.tracker.is_single_voter() and raft.id in raft.tracker.configuration.voters
-    if is_sole_voter or raft.config.lease_based_reads:
+    if is_sole_voter or raft.config.lease_based_reads or _is_confirmed_by_sender(raft, message):
         _respond_to_read(raft, message, raft.log.committed)
         return
     broadcast_heartbeat(raft, raft.read_index_queue.add(raft.id, raft.log.committed, message))
+
+
+def _is_confirmed_by_sender(raft: Raft, request: Message) -> bool:
+    """
+    Return whether this leader and the follower that asks are a quorum, as they are among three voters.
+
+    Heartbeats would then prove nothing new:
+
+    1. The follower's reads began before it sent the request.
+    2. A member sends or forwards a request only to the leader of its own term, and terms never decrease.  So
+       neither of the two had seen a later term than this leader's when the reads began.
+    3. A later leader needs the vote of one of them, so it had committed nothing by then.
+    """
+    return raft.tracker.vote_result({raft.id: True, request.sender: True}) is VoteResult.WON
 
 
 def _respond_to_read(raft: Raft, request: Message, index: int) -> None:

@@ -19,7 +19,8 @@ def depose_leader(cluster: Cluster) -> None:
     """
     Isolate the leader, let a successor commit an entry, then send a read to the stale leader.
 
-    The partition remains until another action heals it.
+    Among five or more members, one follower stays with that leader and reads too, since the two are no
+    quorum.  The partition remains until another action heals it.
     """
     leader = cluster.leader()
     if leader is None:
@@ -31,14 +32,17 @@ def depose_leader(cluster: Cluster) -> None:
         lambda message: message.type is MessageType.HEARTBEAT_RESP
     )
     cluster.deliver_without_faults()
-    leader.add_transcript_line("is cut off from all others")
-    for peer in list(cluster.members):
-        if peer != leader.id:
-            cluster.shared_state.network.break_link(leader.id, peer)
-            cluster.shared_state.network.break_link(peer, leader.id)
+    followers = [member for member in cluster.running_members() if member is not leader]
+    minority = [leader, *followers[:1]] if len(cluster.members) >= 5 else [leader]
+    for member in minority:
+        member.add_transcript_line("is cut off from the majority")
+        for peer in cluster.members.values():
+            if peer not in minority:
+                cluster.shared_state.network.break_link(member.id, peer.id)
+                cluster.shared_state.network.break_link(peer.id, member.id)
     for _ in range(3 * cluster.profile.raft["election_ticks"]):
         for member in cluster.running_members():
-            if member is not leader:
+            if member not in minority:
                 member.is_disk_stalled = False
                 member.tick()
                 member.process_ready_until_idle()
@@ -51,8 +55,9 @@ def depose_leader(cluster: Cluster) -> None:
     successor.call_raft_and_check(lambda node: node.propose([cluster.next_unique_payload("p")]))
     successor.process_ready_until_idle()
     cluster.deliver_without_faults()
-    if leader.node is not None:
-        cluster.request_read_index(leader, cluster.next_unique_payload("r"))
+    for member in minority:
+        if member.node is not None:
+            cluster.request_read_index(member, cluster.next_unique_payload("r"))
 
 
 def provoke_log_aba(cluster: Cluster) -> None:
