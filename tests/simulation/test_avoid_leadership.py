@@ -90,10 +90,10 @@ class ElectionTests(AvoidanceScenario):
             self.assertEqual(term + 1, self.cluster.term)
             self.assertLess(self.world.clock.seconds() - began, seconds_max)
             self.heal()
-            self.wait_until_serving()
+            self.resume_members(leader)
 
     def test_near_member_wins_a_fast_failover_with_the_flagged_members_vote(self):
-        self.check_near_members_take_turns(lambda leader: leader.kill(), 1.0)
+        self.check_near_members_take_turns(self.crash_and_hold, 1.0)
 
     def test_near_member_succeeds_a_silent_leader(self):
         self.check_near_members_take_turns(self.isolate, 2.4)

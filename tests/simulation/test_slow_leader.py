@@ -20,13 +20,11 @@ class SlowLeaderScenario(MembershipScenario):
             machine.files.latency_function = lambda what, path: seconds if what.startswith("sync") else 0.0
 
     def move_away(self, far, round_trip_seconds=0.1):
-        """Put a member at a distance, on new connections."""
+        """Put a member at a distance, as when the route of its connections changes."""
         link = LinkFaults(latency_seconds=(round_trip_seconds / 2,) * 2)
         for other in self.cluster.machines:
             self.world.network.set_faults(far.member_id, other.member_id, link)
             self.world.network.set_faults(other.member_id, far.member_id, link)
-        far.crash()
-        self.wait_until_serving()
 
     def write_for(self, seconds, interval=0.5):
         for _ in range(round(seconds / interval)):
@@ -129,6 +127,7 @@ class DistanceTests(SlowLeaderScenario):
     def setUp(self):
         super().setUp()
         self.near, self.far = self.followers
+        self.run_for(2.0)
         self.move_away(self.far)
         self.set_fsync_seconds(0.003, self.near)
         self.set_fsync_seconds(0.001, self.far)
@@ -149,19 +148,23 @@ class DistanceTests(SlowLeaderScenario):
         self.write_for(10)
         self.assertIs(self.far, self.leader)
 
-    def test_responses_that_are_late_for_a_while_do_not_count_as_distance(self):
-        self.run_for(2.0)
-        link = LinkFaults(latency_seconds=(0.4, 0.4))
-        self.world.network.set_faults(self.near.member_id, self.leader.member_id, link)
-        self.set_fsync_seconds(0.3, self.leader)
-        self.write_for(12)
-        self.assertIs(self.near, self.leader)
-
     def test_stalled_leader_transfers_to_the_far_member(self):
         for machine in (self.leader, self.near):
             machine.process.backend_thread.stall()
         self.write_for(8)
         self.assertIs(self.far, self.leader)
+
+
+class BlockingFsyncTests(SlowLeaderScenario):
+    flags = ("--fsync-in=reactor",)
+
+    def test_responses_that_are_read_late_do_not_count_as_distance(self):
+        self.run_for(2.0)
+        for follower in self.followers:
+            late = LinkFaults(latency_seconds=(0.3, 0.3))
+            self.world.network.set_faults(follower.member_id, self.leader.member_id, late)
+        self.set_fsync_seconds(0.3, self.leader)
+        self.assertTrue(self.does_leadership_move())
 
 
 class LongElectionTimeoutTests(SlowLeaderScenario):

@@ -195,7 +195,14 @@ class CoordinationAssembly:
         if node.raft.config.pre_vote:
             delay_ticks = node.raft.config.campaign_delay_ticks
             node.on_tick.append(FastFailover(node, self.leader_connection, delay_ticks).tick)
-        survey = VoterSurvey(clock.seconds, node.raft, self.role, peers, self._timeouts.election_seconds)
+        survey = VoterSurvey(
+            clock.seconds,
+            node.raft,
+            self.role,
+            peers,
+            self._timeouts.election_seconds,
+            self._config.fsync_in == "reactor",
+        )
         node.on_tick.append(survey.tick)
         components = CoordinationComponents(
             role=self.role,

@@ -41,7 +41,6 @@ class _Connection:
     """`None` until it has responded."""
     reports_slowness: bool = False
     round_trip_seconds: float = inf
-    """The shortest one, because the others include queues and this member's own waits for its disk."""
 
 
 class VoterSurvey:
@@ -50,15 +49,25 @@ class VoterSurvey:
 
     Args:
         now: A monotonic clock.
+        election_seconds: The election timeout.
+        blocks_on_fsync: Whether this member's fsyncs block its reactor, and so count towards the round trips
+            that it measures.  It then relies on the shortest of a connection, although a route may change.
 
     Attributes:
         on_report: Called with each report that arrives.
     """
 
     def __init__(
-        self, now: Callable[[], float], raft: RawNode, role: LocalRole, peers: Peers, election_seconds: float
+        self,
+        now: Callable[[], float],
+        raft: RawNode,
+        role: LocalRole,
+        peers: Peers,
+        election_seconds: float,
+        blocks_on_fsync: bool,
     ) -> None:
         self._now, self._raft, self._role, self._peers = now, raft, role, peers
+        self._blocks_on_fsync = blocks_on_fsync
         self._timeout_seconds = max(RPC_TIMEOUT_SECONDS, election_seconds)
         # Half the threshold, so that members whose storage is about equally slow keep their leader.
         self._storage_delay_seconds_max = stall_threshold_seconds(election_seconds) / 2
@@ -153,7 +162,8 @@ class VoterSurvey:
         if (body := await self._ask(member, DISK_REPORT_RPC)) is None:
             return None
         report = DiskReport.decode(body)
-        connection.round_trip_seconds = min(connection.round_trip_seconds, self._now() - asked_at)
+        earlier_seconds = connection.round_trip_seconds if self._blocks_on_fsync else inf
+        connection.round_trip_seconds = min(earlier_seconds, self._now() - asked_at)
         connection.avoids_leadership = report is not None and report.avoids_leadership
         connection.reports_slowness = report is not None and report.is_slow is not None
         if report is not None:
