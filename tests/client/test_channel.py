@@ -7,6 +7,7 @@ from collections.abc import Mapping
 from functools import partial
 from typing import Any
 
+from twisted.internet.defer import CancelledError
 from twisted.python.failure import Failure
 from twisted.trial.unittest import SynchronousTestCase
 
@@ -23,7 +24,7 @@ from twistedetcd.errors import (
     TooManyRequestsError,
 )
 from twistedetcd.interfaces import IChannel
-from twistedetcd.pb.rpc_pb2 import MemberListResponse, PutRequest
+from twistedetcd.pb.rpc_pb2 import MemberListResponse, PutRequest, RangeRequest
 from twistedetcd.protocols.grpc.calls import Call, Method
 from twistedetcd.testing.channel import PUT_PATH, RANGE_PATH, ChannelKit
 
@@ -79,6 +80,18 @@ class EndpointTests(ChannelCase):
         ]
         self.clock.advance(1.0)
         self.assertEqual(1, sum(map(self.successResultOf, outcomes)))
+
+    def test_stream_that_is_cancelled_unanswered_makes_later_rpcs_avoid_its_endpoint(self) -> None:
+        self.response_of(self.call())
+        self.servers.network.stall(2)
+        streams = [self.channel.open(RANGE_PATH, lambda _: None) for _ in range(3)]
+        for stream in streams:
+            stream.send(RangeRequest(key=b"a"))
+        self.clock.advance(1.0)
+        for stream in streams:
+            stream.ended.addErrback(lambda failure: failure.trap(CancelledError)).cancel()
+        for _ in range(3):
+            self.response_of(self.call(), 0.1)
 
     def test_rpc_waits_for_an_endpoint_until_its_timeout(self) -> None:
         """The error names the unreachable endpoints."""

@@ -23,6 +23,7 @@ from twistedetcd.protocols.http2.framing import (
     DATA,
     DEFAULT_WINDOW_BYTES,
     END_STREAM,
+    FRAME_BYTES_MAX,
     GOAWAY,
     HEADERS,
     PING,
@@ -92,6 +93,30 @@ class ConnectionCase(SynchronousTestCase):
     def error_message(self, failed: Deferred[Any], kind: type[EtcdError] = EtcdError) -> str:
         """Return the error message of a failed call."""
         return str(self.failureResultOf(failed, kind).value)
+
+
+class DownloadWindowTests(ConnectionCase):
+    """What a server may send ahead limits both a download's speed and an unread stream's memory."""
+
+    def window_after_download(self, path: str) -> int:
+        """Receive the initial window of a response, and return how much more the server may send."""
+        call = self.connection.open(path, list)
+        call.ended.addErrback(lambda failure: failure.trap(EtcdError))
+        body = b"\0" + BYTES_MAX.to_bytes(4, "big") + bytes(STREAM_RECEIVE_WINDOW - 5)
+        self.sent()
+        self.connection.dataReceived(headers(1, RESPONSE_HEADERS))
+        for start in range(0, len(body), FRAME_BYTES_MAX):
+            self.connection.dataReceived(data(1, body[start : start + FRAME_BYTES_MAX], end=False))
+        return sum(int.from_bytes(one.payload, "big") for one in self.sent(WINDOW_UPDATE) if one.stream)
+
+    def test_window_of_a_large_response_grows_once(self) -> None:
+        self.assertEqual(8 << 20, self.window_after_download(RANGE))
+
+    def test_window_of_a_snapshot_grows_once(self) -> None:
+        self.assertEqual(8 << 20, self.window_after_download("/etcdserverpb.Maintenance/Snapshot"))
+
+    def test_window_of_a_watch_does_not_grow(self) -> None:
+        self.assertEqual(1 << 20, self.window_after_download(WATCH))
 
 
 class CallTests(ConnectionCase):
@@ -479,6 +504,39 @@ class KeepaliveTests(ConnectionCase):
         self.clock.advance(PING_TIMEOUT_SECONDS)
         self.assertIn("ping timed out", self.connection.retire_reason)
 
+    def cancel_call_after(self, seconds: float) -> None:
+        call = self.connection.call(RANGE, RangeRequest())
+        self.clock.advance(seconds)
+        call.cancel()
+        self.failureResultOf(call, CancelledError)
+
+    def test_cancelling_a_call_to_a_silent_server_marks_the_connection_unresponsive(self) -> None:
+        self.cancel_call_after(1 / 3)  # the wait for a renewal of the shortest lease
+        self.assertTrue(self.connection.is_unresponsive)
+        self.assertEqual([PING, RST_STREAM], [one.kind for one in self.sent()[-2:]])
+
+    def test_cancelling_a_call_within_a_round_trip_sends_no_ping(self) -> None:
+        self.cancel_call_after(0.1)
+        self.assertEqual([], self.sent(PING))
+
+    def test_cancelling_a_quiet_watch_sends_no_ping(self) -> None:
+        watch = self.connection.open(WATCH, list)
+        watch.send(WatchRequest(), lasts=True)
+        self.connection.dataReceived(headers(1, RESPONSE_HEADERS))
+        self.clock.advance(5.0)
+        watch.ended.cancel()
+        self.failureResultOf(watch.ended, CancelledError)
+        self.assertEqual([], self.sent(PING))
+
+    def test_silence_soon_after_an_answered_ping_is_noticed_if_a_response_came_between(self) -> None:
+        self.cancel_call_after(1.0)
+        self.connection.dataReceived(frame(PING, ACK, 0, b"anybody?"))
+        answered = self.connection.call(RANGE, RangeRequest())
+        self.connection.dataReceived(response_frames(3, RangeResponse()))
+        self.successResultOf(answered)
+        self.cancel_call_after(1.0)
+        self.assertTrue(self.connection.is_unresponsive)
+
     def send_two_liveness_pings(self) -> None:
         """Reconnect with a ping timeout of 30 s, and let one call time out after 15 s and one after 30 s."""
         self.connection.connectionLost()
@@ -510,6 +568,7 @@ class KeepaliveTests(ConnectionCase):
             self.clock.advance(5.0)
             call.ended.cancel()
             self.failureResultOf(call.ended, CancelledError)
+            self.connection.dataReceived(frame(PING, ACK, 0, b"anybody?"))
 
     def test_idle_connection_sends_no_pings(self) -> None:
         """etcd would close the connection."""

@@ -10,6 +10,7 @@ Data from the server must stay bounded: each message by ``message_bytes_max``, t
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from math import inf
 from typing import Any
 
 from google.protobuf.message import DecodeError, Message
@@ -28,7 +29,7 @@ from twistedetcd.client.retry import UnansweredError, UnsentError
 from twistedetcd.errors import CallTimeoutError, Code, EtcdError
 from twistedetcd.pb.services import METHODS
 from twistedetcd.protocols.http2.client import ClientConnection, ClientStream, HeaderFields
-from twistedetcd.protocols.http2.framing import ErrorCode, EventKind
+from twistedetcd.protocols.http2.framing import STREAM_RECEIVE_WINDOW, ErrorCode, EventKind
 from twistedetcd.protocols.http2.hpack import Header, encode
 from twistedetcd.protocols.http2.keepalive import ConnectionLifetime, KeepaliveAction, KeepalivePolicy
 from twistedetcd.protocols.tcp import disable_nagle
@@ -40,6 +41,15 @@ KEEPALIVE_CHECK_SECONDS_MIN = 0.001
 """Minimum delay between keepalive checks, so that a rounded-down deadline cannot cause a busy loop."""
 PING_INTERVAL_SECONDS_MIN = 10.0
 """Minimum keepalive ping interval, as in grpc-go.  etcd disconnects clients that ping too often."""
+SILENCE_SECONDS_MIN = 0.25
+"""
+A server that has sent nothing this long after a request is pinged if the application cancels an RPC.
+
+This is less than any lease waits for a renewal, and more than a round trip within a continent.
+"""
+DOWNLOAD_WINDOW_BYTES = 8 << 20
+"""The receive window of a large response or a snapshot, which allows for 75 MB/s at 100 ms."""
+SNAPSHOT_PATH = "/etcdserverpb.Maintenance/Snapshot"
 GRPC_MESSAGE_PREFIX_BYTES = 5
 RESERVED_STREAMS_FRACTION = 0.1
 """The streams that watches leave free, so that other RPCs work even if no more connections can be opened."""
@@ -226,6 +236,8 @@ class Connection(Protocol):
         self._keepalive_tracker = ConnectionLifetime(keepalive, clock.seconds())
         self._ping_timeout_seconds = keepalive.timeout_seconds
         self._next_liveness_probe_at = clock.seconds()
+        self._silent_since = inf
+        """When the first request after the server's last input was sent."""
         self._keepalive_timer = Timer(clock)
         self._liveness_timeout_timer = Timer(clock)
         """Closes the connection unless the server responds to a liveness ping."""
@@ -258,7 +270,7 @@ class Connection(Protocol):
 
     @property
     def is_unresponsive(self) -> bool:
-        """Whether an RPC timed out and nothing has arrived since, so other connections are preferable."""
+        """Whether an unanswered RPC was abandoned and nothing has arrived since, so others are preferable."""
         return self._liveness_timeout_timer.is_pending
 
     def call(
@@ -319,7 +331,8 @@ class Connection(Protocol):
             seconds: The timeout to send to the server.  It is not enforced locally.
             metadata: Additional request headers.
         """
-        call = Call(self, METHODS[path].response, received, self._message_bytes_max)
+        method = METHODS[path]
+        call = Call(self, method.response, received, self._message_bytes_max)
         if not self.can_open_stream:
             call.ended.errback(
                 UnsentError(self.retire_reason or f"{self.authority}: too many concurrent streams")
@@ -336,6 +349,9 @@ class Connection(Protocol):
             )
         extra_headers = [*metadata] if seconds is None else [*metadata, grpc_timeout_header(seconds)]
         call.stream = self._http2_connection.open(headers + encode(extra_headers), call)
+        # A single response is held whole anyway.  Watches keep a small window, since many may be left unread.
+        if not method.server_streaming or path == SNAPSHOT_PATH:
+            call.stream.window_growth_bytes = DOWNLOAD_WINDOW_BYTES - STREAM_RECEIVE_WINDOW
         if call.stream.id >= STREAM_ID_MAX:
             self._stop_accepting_calls("the connection has used up its stream IDs")
         return call
@@ -354,6 +370,7 @@ class Connection(Protocol):
 
     def send(self, stream: ClientStream, body: bytes, end: bool) -> None:
         """Send part of a request body as soon as flow control allows."""
+        self._silent_since = min(self._silent_since, self._clock.seconds())
         self._http2_connection.request(stream, body, end)
         self._flush_frames()
 
@@ -364,6 +381,9 @@ class Connection(Protocol):
 
     def reset(self, stream: ClientStream) -> None:
         """Cancel a stream by sending RST_STREAM."""
+        # Lease renewals and applications have timeouts of their own, and retry at once.
+        if self._clock.seconds() - self._silent_since >= SILENCE_SECONDS_MIN:
+            self._send_liveness_probe()
         self._http2_connection.reset(stream, ErrorCode.CANCEL)
         self._flush_frames()
 
@@ -380,7 +400,10 @@ class Connection(Protocol):
             return
         now = self._keepalive_tracker.last_activity_at = self._clock.seconds()
         self._liveness_timeout_timer.stop()
+        self._silent_since = inf
         events = self._http2_connection.receive(data, now)
+        if events:  # A gRPC server tolerates a ping after each response.
+            self._next_liveness_probe_at = now
         # This comes first because a callback may start an RPC, which the server would silently ignore.
         if self._http2_connection.goaway_reason is not None:
             self._stop_accepting_calls(
@@ -461,7 +484,7 @@ class Connection(Protocol):
         )
 
     def _send_liveness_probe(self) -> None:
-        """Ping the server after an RPC timeout, because a frozen server keeps its connections open."""
+        """Ping the server when an RPC is abandoned, because a frozen server keeps its connections open."""
         now = self._clock.seconds()
         if now >= self._next_liveness_probe_at and not self._is_closed:
             self._next_liveness_probe_at = now + PING_INTERVAL_SECONDS_MIN

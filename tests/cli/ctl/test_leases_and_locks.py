@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 from unittest import mock
 
-from twisted.internet.defer import succeed
+from twisted.internet.defer import Deferred, succeed
 
 from tests.cli.ctl import STILL_RUNNING, CtlCase
 
@@ -58,6 +58,18 @@ class LeaseTests(CtlCase):
         self.assertEqual(
             "etcdserver: requested lease not found", self.run_failing(f"lease keep-alive --once {lease}", 2)
         )
+
+    def test_keep_alive_repeats_a_renewal_that_gets_no_response(self) -> None:
+        lease, open_call, calls = self.grant(3), self.process.channel.open, []
+
+        def open_second_call_to_silent_member(*arguments):
+            calls.append(mock.Mock(ended=Deferred()) if len(calls) == 1 else open_call(*arguments))
+            return calls[-1]
+
+        self.patch(self.process.channel, "open", open_second_call_to_silent_member)
+        self.process.seconds_max = 6.5
+        result = self.run_line(f"lease keep-alive {lease}")
+        self.assertEqual((STILL_RUNNING, 6), (result.status, result.output.count("keepalived")))
 
     def test_malformed_ttl_and_malformed_or_unknown_lease_id_fail(self) -> None:
         syntax = 'strconv.ParseInt: parsing "x": invalid syntax'

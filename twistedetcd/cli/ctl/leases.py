@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+from twisted.internet.defer import TimeoutError as DeferredTimeoutError
+
 from twistedetcd.cli.commands import Command
 from twistedetcd.cli.ctl.display import text
 from twistedetcd.cli.ctl.invocation import Invocation
 from twistedetcd.cli.errors import EXIT_BAD_CONNECTION, CommandError, bad_arguments_error
 from twistedetcd.cli.flags import SWITCH_TYPE, Flag
 from twistedetcd.cli.numbers import parse_int
+from twistedetcd.client.lease import KEEPALIVE_TIMEOUT_SECONDS_MIN
 from twistedetcd.errors import Code, EtcdError, LeaseNotFoundError
 from twistedetcd.pb.rpc_pb2 import (
     LeaseGrantRequest,
@@ -77,9 +80,11 @@ async def _list_leases(ctl: Invocation) -> None:
     ctl.display.print_response(response, [f"found {len(response.leases)} leases", *ids])
 
 
-async def _renew_lease_once(ctl: Invocation, lease: int) -> LeaseKeepAliveResponse:
+async def _renew_lease_once(
+    ctl: Invocation, lease: int, timeout_seconds: float | None
+) -> LeaseKeepAliveResponse | None:
     """
-    Renew a lease once and return the response.
+    Renew a lease once and return the response, or ``None`` if none arrives within the timeout.
 
     Raises:
         EtcdError: The keep-alive call failed.
@@ -87,7 +92,12 @@ async def _renew_lease_once(ctl: Invocation, lease: int) -> LeaseKeepAliveRespon
     responses: list[LeaseKeepAliveResponse] = []
     call = (await ctl.channel()).open("/etcdserverpb.Lease/LeaseKeepAlive", responses.append)
     call.send(LeaseKeepAliveRequest(ID=lease))
-    await call.ended
+    if timeout_seconds is not None:
+        call.ended.addTimeout(timeout_seconds, ctl.runtime.reactor)
+    try:
+        await call.ended
+    except DeferredTimeoutError:
+        return None
     if not responses:
         raise EtcdError.told(Code.UNAVAILABLE, "the keep-alive stream ended without a response")
     return responses[0]
@@ -99,14 +109,17 @@ async def _keep_lease_alive(ctl: Invocation) -> None:
     )
     clock = ctl.runtime.reactor
     deadline = clock.seconds() + ctl.global_flag_values["command-timeout"]
+    timeout_seconds = None
     while True:
         sent_at = clock.seconds()
         try:
-            response = await _renew_lease_once(ctl, lease)
+            response = await _renew_lease_once(ctl, lease, timeout_seconds if sent_at < deadline else None)
         except EtcdError as error:
             if error.code is not Code.UNAVAILABLE or sent_at >= deadline:
                 raise ctl.to_command_error(error, EXIT_BAD_CONNECTION) from error
             await ctl.pause(RENEWAL_RETRY_DELAY_SECONDS)
+            continue
+        if response is None:
             continue
         if response.TTL <= 0:
             break
@@ -114,6 +127,8 @@ async def _keep_lease_alive(ctl: Invocation) -> None:
         if ctl.flags["once"]:
             return
         deadline = sent_at + response.TTL
+        # If a member's machine goes silent, this leaves time to ask another before the lease expires.
+        timeout_seconds = max(KEEPALIVE_TIMEOUT_SECONDS_MIN, response.TTL / 4)
         await ctl.pause(response.TTL / 3)
     if ctl.flags["once"]:
         raise CommandError(LeaseNotFoundError.message, EXIT_BAD_CONNECTION)

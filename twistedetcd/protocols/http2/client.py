@@ -53,9 +53,12 @@ class ClientStream(Stream):
     Attributes:
         half_closed: Whether the request is complete.  Part of it may still be queued by flow control.
         response_headers: The response headers; ``None`` until they arrive.
+        window_growth_bytes: What the next refill adds to the receive window for good.  A small response
+            ends before any refill, and so costs no frame.
     """
 
     initial_receive_window = receive_window = STREAM_RECEIVE_WINDOW
+    window_growth_bytes = 0
     half_closed = False
     response_headers: HeaderFields | None = None
 
@@ -132,6 +135,12 @@ class ClientConnection(BaseConnection):
             self.out.append(frame(DATA, END_STREAM, stream.id))
 
     # Responses.
+
+    def open_receive_window(self, stream: Stream, length: int) -> None:
+        """Let the server send ``length`` more bytes on a stream, and apply the window's growth."""
+        assert isinstance(stream, ClientStream)
+        growth_bytes, stream.window_growth_bytes = stream.window_growth_bytes, 0
+        super().open_receive_window(stream, length + growth_bytes)
 
     def _on_connection_error(self, fault: ConnectionFaultError, events: list[Event]) -> None:
         self.closed = True
