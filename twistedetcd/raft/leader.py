@@ -11,7 +11,13 @@ from twistedetcd.raft.describe import describe, describe_conf_change
 from twistedetcd.raft.errors import ConfChangeError, InvariantError, ProposalDroppedError
 from twistedetcd.raft.progress import Progress, ProgressState
 from twistedetcd.raft.reads import broadcast_heartbeat, respond_to_confirmed_reads
-from twistedetcd.raft.replication import append_as_leader, broadcast_append, maybe_commit, send_append
+from twistedetcd.raft.replication import (
+    append_as_leader,
+    broadcast_append,
+    maybe_commit,
+    repeat_probe,
+    send_append,
+)
 from twistedetcd.raft.state import Raft
 from twistedetcd.raft.types import (
     NO_MEMBER,
@@ -227,10 +233,13 @@ def on_heartbeat_response(raft: Raft, message: Message, progress: Progress) -> N
     progress.recent_active = True
     # If the probe or a whole window of appends was lost, no append response will end the pause, and the
     # follower would never catch up.
-    progress.append_flow_paused = False
-    # A follower in PROBE that lacks nothing gets an empty append, whose response returns it to REPLICATE.
-    if progress.match < raft.log.last_index() or progress.state is ProgressState.PROBE:
-        send_append(raft, message.sender, progress)
+    if progress.append_flow_paused and progress.state is ProgressState.PROBE:
+        repeat_probe(raft, message.sender, progress)
+    else:
+        progress.append_flow_paused = False
+        # A follower in PROBE that lacks nothing gets an empty append, whose response returns it to REPLICATE.
+        if progress.match < raft.log.last_index() or progress.state is ProgressState.PROBE:
+            send_append(raft, message.sender, progress)
     respond_to_confirmed_reads(raft, message)
 
 

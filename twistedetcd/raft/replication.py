@@ -64,7 +64,23 @@ def broadcast_append(raft: Raft) -> None:
             send_append(raft, member, progress)
 
 
-def send_append(raft: Raft, to: int, progress: Progress, *, send_if_empty: bool = True) -> bool:
+def repeat_probe(raft: Raft, to: int, progress: Progress) -> None:
+    """
+    Probe a paused member again, without entries, and keep it paused.
+
+    The last probe may be lost, or merely still in flight.  Every read causes a heartbeat response and so a
+    repetition: with entries, the copies would fill a distant member's link faster than it drains.  The
+    response to an empty append shows just as well where the logs match.
+    """
+    progress.append_flow_paused = False
+    send_append(raft, to, progress, with_entries=False)
+    # Otherwise the next proposal would send the entries again.
+    progress.append_flow_paused = True
+
+
+def send_append(
+    raft: Raft, to: int, progress: Progress, *, send_if_empty: bool = True, with_entries: bool = True
+) -> bool:
     """
     Send one append, or the snapshot when the log does not go back far enough.
 
@@ -73,11 +89,12 @@ def send_append(raft: Raft, to: int, progress: Progress, *, send_if_empty: bool 
         to: The member to send to.
         progress: That member's progress.
         send_if_empty: Send even without entries, to probe or to convey the commit index.
+        with_entries: Whether the append may carry entries.
 
     Returns:
         Whether something was sent.
     """
-    has_entries = progress.next <= raft.log.last_index()
+    has_entries = with_entries and progress.next <= raft.log.last_index()
     if not (has_entries or send_if_empty) or progress.is_paused():
         return False
     previous = progress.next - 1
