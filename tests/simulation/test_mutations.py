@@ -24,6 +24,7 @@ from twistedetcd.auth.store import AuthStore
 from twistedetcd.interfaces import Work
 from twistedetcd.mvcc.store import Store
 from twistedetcd.pb.rpc_pb2 import MemberAddRequest
+from twistedetcd.raft import leader as raft_leader
 from twistedetcd.raft import reads
 from twistedetcd.raft.node import RawNode
 from twistedetcd.raft.progress import Inflights
@@ -109,6 +110,9 @@ CAUGHT: Mapping[str, Caught] = {
     "detects_send_window_without_a_byte_limit": Caught(
         ("bytes in flight",), ("clock",), (1, 2, 3), seconds=2.0
     ),
+    "detects_probe_whose_entries_are_resent_for_every_read": Caught(
+        ("bytes of entries, but lacked",), ("clock",), (5, 2, 6), seconds=2.0
+    ),
     "detects_held_log_that_stays_in_memory": Caught(
         ("of log in memory",), ("clock",), (1, 2, 5), seconds=2.0
     ),
@@ -153,6 +157,16 @@ class MutationTests(SynchronousTestCase):
     def test_detects_send_window_without_a_byte_limit(self) -> None:
         add = Inflights.add
         self.patch(Inflights, "add", lambda window, index, size: add(window, index, 0))
+        self.assert_caught()
+
+    def test_detects_probe_whose_entries_are_resent_for_every_read(self) -> None:
+        """Release 0.6.0 did this, as etcd does."""
+
+        def resend_entries(raft: Any, to: int, progress: Any) -> None:
+            progress.append_flow_paused = False
+            raft_leader.send_append(raft, to, progress)
+
+        self.patch(raft_leader, "repeat_probe", resend_entries)
         self.assert_caught()
 
     def test_detects_held_log_that_stays_in_memory(self) -> None:

@@ -9,8 +9,8 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from twistedetcd.raft.types import Message, MessageType
 from twistedetcd.testing.clock import MachineClock, SimulatedClock
-from twistedetcd.testing.network import LANE_IN_FLIGHT_PACKETS_MAX, LinkFaults, SimulatedNetwork
-from twistedetcd.testing.packets import Packet
+from twistedetcd.testing.network import LANE_IN_FLIGHT_PACKETS_MAX, LinkFaults, SimulatedNetwork, SiteLink
+from twistedetcd.testing.packets import Lane, Packet
 from twistedetcd.testing.peers import SimulatedTransport
 from twistedetcd.testing.peertransport import ONE, TWO, PeerTransportKit
 from twistedetcd.testing.receiver import RecordingReceiver
@@ -182,6 +182,37 @@ class FaultTests(SynchronousTestCase):
         clock.resume()
         self.clock.advance(1.0)
         self.assertEqual(list(range(LANE_IN_FLIGHT_PACKETS_MAX)), self.arrived())
+
+    def send_bytes(self, lane: Lane, size: int) -> None:
+        self.network.send(Packet(ONE, TWO, lane, lane.name, bytes(size), cluster=-1))
+
+    def test_lanes_share_the_rate_of_their_link(self) -> None:
+        self.network.faults = LinkFaults(bytes_per_second=1000)
+        self.send_bytes(Lane.BULK, 1000)
+        self.send_bytes(Lane.STREAM, 1000)
+        self.clock.advance(1.9)
+        self.assertEqual((1, 0), (self.network.arrived["BULK"], self.network.arrived["STREAM"]))
+        self.clock.advance(0.2)
+        self.assertEqual(1, self.network.arrived["STREAM"])
+
+    def test_urgent_packet_waits_behind_a_backlog_only_briefly(self) -> None:
+        self.network.faults = LinkFaults(bytes_per_second=1000)
+        self.send_bytes(Lane.BULK, 10_000)
+        self.send_bytes(Lane.URGENT, 10)
+        self.clock.advance(0.1)
+        self.assertEqual(0, self.network.arrived["URGENT"])
+        self.clock.advance(0.1)
+        self.assertEqual(1, self.network.arrived["URGENT"])
+
+    def test_link_between_sites_adds_its_latency_and_rate_even_after_healing(self) -> None:
+        self.network.site_by_member.update({ONE: "near", TWO: "far"})
+        self.network.connect_sites("far", "near", SiteLink(latency_seconds=1.0, bytes_per_second=1000))
+        self.network.heal()
+        self.send_bytes(Lane.BULK, 1000)
+        self.clock.advance(1.9)
+        self.assertEqual(0, self.network.arrived["BULK"])
+        self.clock.advance(0.2)
+        self.assertEqual(1, self.network.arrived["BULK"])
 
     def test_same_seed_produces_the_same_network_faults(self) -> None:
         runs = []

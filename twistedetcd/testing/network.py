@@ -11,6 +11,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
+from math import inf
 from random import Random
 from typing import Protocol
 
@@ -20,7 +21,7 @@ from twistedetcd.testing.packets import Lane, Packet
 from twistedetcd.testing.peers import SimulatedTransport
 from twistedetcd.util.call_heap import Timers
 
-__all__ = ["HeldPacketQueue", "LinkFaults", "MemberNetworkCallbacks", "SimulatedNetwork"]
+__all__ = ["HeldPacketQueue", "LinkFaults", "MemberNetworkCallbacks", "SimulatedNetwork", "SiteLink"]
 
 LANE_IN_FLIGHT_PACKETS_MAX = 4096
 """Maximum packets in flight per lane; further packets are dropped."""
@@ -37,6 +38,12 @@ REORDER_DELAY_SECONDS = 0.05
 RETRANSMIT_DELAY_SECONDS = 0.2
 """Retransmission delay in `Lane.STREAM`, where packet loss causes a delay instead of a drop."""
 
+LINK_QUEUE_SECONDS_MAX = 0.1
+"""
+How long a packet in `Lane.URGENT` waits behind those of other lanes.  Real lanes are TCP connections, which
+share a router's short queue; the rest of a backlog waits in its own connection's buffers.
+"""
+
 _NEVER_DUPLICATED_MESSAGE_TYPES = frozenset(
     {MessageType.PROP, MessageType.READ_INDEX, MessageType.TRANSFER_LEADER}
 )
@@ -52,7 +59,7 @@ class LinkFaults:
         drop: Probability that a packet is lost.
         duplicate: Probability that a Raft message arrives twice, for types where Raft tolerates that.
         reorder: Probability that a packet is overtaken by later ones.
-        bytes_per_second: Bandwidth of each lane.
+        bytes_per_second: Bandwidth, which all lanes share.
     """
 
     latency_seconds: tuple[float, float] = (0.0003, 0.002)
@@ -60,6 +67,23 @@ class LinkFaults:
     duplicate: float = 0.0
     reorder: float = 0.0
     bytes_per_second: float = 100e6
+
+
+@dataclass(frozen=True, slots=True)
+class SiteLink:
+    """
+    The distance between two sites, which applies to each pair of their members, in addition to any faults.
+
+    Attributes:
+        latency_seconds: The one-way latency.
+        bytes_per_second: The bandwidth in each direction.
+    """
+
+    latency_seconds: float = 0.0
+    bytes_per_second: float = inf
+
+
+_WITHIN_A_SITE = SiteLink()
 
 
 class MemberNetworkCallbacks(Protocol):
@@ -127,6 +151,7 @@ class SimulatedNetwork:
         arrived: Number of delivered packets, by kind.
         dns_delay_seconds: Simulated DNS delay: traffic to and from a member waits this long after it starts.
         packet_trace_hook: Tracing hook, called with each sent packet and its outcome.
+        site_by_member: The name of each member's site; see `connect_sites`.
     """
 
     def __init__(self, clock: SimulatedClock, random: Random) -> None:
@@ -136,7 +161,11 @@ class SimulatedNetwork:
         self.dns_delay_seconds = 0.0
         self.packet_trace_hook: Callable[[Packet, str], None] | None = None
         self.arrived = Counter[str]()
+        self.site_by_member: dict[int, str] = {}
         self._random = random
+        self._links_by_sites: dict[tuple[str | None, str | None], SiteLink] = {}
+        self._link_idle_at: dict[tuple[int, int], float] = {}
+        """Time at which each direction has sent the packets of all its lanes."""
         self._attached_members: dict[int, MemberNetworkCallbacks] = {}
         self._faults_by_direction: dict[tuple[int, int], LinkFaults] = {}
         self._blocked_directions: set[tuple[int, int]] = set()
@@ -172,9 +201,21 @@ class SimulatedNetwork:
             for sender, to, lane in list(self._in_flight_by_lane):
                 if member in (sender, to):
                     del self._in_flight_by_lane[sender, to, lane]
+                    self._link_idle_at.pop((sender, to), None)
             for other, other_end in list(self._attached_members.items()):
                 if (member, other) not in self._blocked_directions:
                     soon(other_end.clock, other_end.closed, member)
+
+    # Distance.
+
+    def connect_sites(self, one: str, other: str, link: SiteLink) -> None:
+        """Set the link between two sites, in both directions.  `heal` does not remove it."""
+        self._links_by_sites[one, other] = self._links_by_sites[other, one] = link
+
+    def site_link(self, sender: int, to: int) -> SiteLink:
+        """Return the link between two members' sites, which adds nothing if they are at the same one."""
+        sites = self.site_by_member.get(sender), self.site_by_member.get(to)
+        return self._links_by_sites.get(sites, _WITHIN_A_SITE)
 
     # Fault injection.
 
@@ -274,16 +315,25 @@ class SimulatedNetwork:
             self._dns_resolved_at.get(packet.sender, now),
             self._dns_resolved_at.get(packet.to, now),
         )
-        arrival = begin + min_latency + (max_latency - min_latency) * random.random() + extra_delay
+        link = self.site_link(packet.sender, packet.to)
+        send_seconds = len(packet.body) / min(faults.bytes_per_second, link.bytes_per_second)
+        arrival = self._reserve_link(packet, begin, send_seconds) + link.latency_seconds + extra_delay
+        arrival += min_latency + (max_latency - min_latency) * random.random()
         if faults.reorder and packet.lane != Lane.STREAM and random.random() < faults.reorder:
             arrival += REORDER_DELAY_SECONDS * random.random()
         else:
-            arrival = max(arrival, usage.last_arrival_time) + len(packet.body) / faults.bytes_per_second
+            arrival = max(arrival, usage.last_arrival_time) + send_seconds
             usage.last_arrival_time = arrival
         usage.in_flight_packet_count += 1
         usage.in_flight_bytes += len(packet.body)
         self._trace_packet(packet, "sent")
         self.clock.callLater(max(0.0, arrival - now), self._on_packet_arrival, packet, usage)
+
+    def _reserve_link(self, packet: Packet, earliest: float, send_seconds: float) -> float:
+        """Return when a packet's turn on its link begins.  One that overtakes still delays later ones."""
+        turn = max(earliest, self._link_idle_at.get(packet[:2], earliest))
+        self._link_idle_at[packet[:2]] = turn + send_seconds
+        return min(turn, earliest + LINK_QUEUE_SECONDS_MAX) if packet.lane is Lane.URGENT else turn
 
     def _on_packet_arrival(self, packet: Packet, usage: _LaneInFlightTotals) -> None:
         end = self._attached_members.get(packet.to)

@@ -9,12 +9,14 @@ from twisted.internet.defer import Deferred
 from twistedetcd.pb.rpc_pb2 import HashKVRequest, HashKVResponse, PutResponse
 from twistedetcd.raft.types import Message, MessageType
 from twistedetcd.testing.network import LinkFaults
-from twistedetcd.testing.packets import Packet
+from twistedetcd.testing.packets import Lane, Packet
 from twistedetcd.testing.simulation.caller import Caller
+from twistedetcd.testing.simulation.catch_up_cost import CatchUpCost
 from twistedetcd.testing.simulation.cluster import Cluster
 from twistedetcd.testing.simulation.machine import Machine
 from twistedetcd.testing.simulation.operator import MembershipOperator
 from twistedetcd.testing.simulation.process import MemberProcess
+from twistedetcd.testing.simulation.reader import SteadyReader
 from twistedetcd.testing.simulation.requests import RequestGenerator
 
 ABSENCE_SECONDS = 5.0
@@ -23,6 +25,11 @@ SLOW_LINK = LinkFaults(latency_seconds=(0.01, 0.02), bytes_per_second=25_000)
 """Several times faster than the writes, but a snapshot often outlasts the tail of the log."""
 CATCH_UP_TIMEOUT_SECONDS = 40.0
 WRITE_INTERVAL_SECONDS = 0.1
+PROBE_DELAY_SECONDS = 1.0
+"""
+How long the first appends are held back, beside a burst of reads. This covers the start of the member, and
+the time that a real probe of 1 MiB spends on the link, which the small ones of a simulation do not.
+"""
 INSTALLATION_STEP_SECONDS = 0.015
 """Added to each blocking step of an installation, which would otherwise end before a request arrives."""
 INSTALLATION_POLL_SECONDS, INSTALLATION_POLLS_MAX = 0.003, 300
@@ -33,21 +40,26 @@ HASH_PAUSES_SECONDS = (0.0, 0.0, 0.002, 0.02)
 
 class CatchUpPhase:
     """
-    A member returns or is added on a slow link while clients write, and must need at most one snapshot.
+    A member returns or is added on a slow link while clients write and read.
+
+    It must need at most one snapshot, and no more time and bytes than `CatchUpCost` allows.
 
     Args:
         cluster: The cluster.
         writer: Writes to the leader throughout, because the other clients may wait for the slow member.
+        reader: Reads from the leader throughout.
         counts: Receives the statistics of what was exercised.
     """
 
-    def __init__(self, cluster: Cluster, writer: Caller, counts: Counter[str]) -> None:
+    def __init__(self, cluster: Cluster, writer: Caller, reader: SteadyReader, counts: Counter[str]) -> None:
         self._cluster, self._world, self._writer, self._counts = cluster, cluster.world, writer, counts
         self._random = cluster.world.random("catch-up")
         self._requests = RequestGenerator(self._random, writer.name)
         self._lagging_member_id: int | None = None
         """The slow member, until it has acknowledged every entry that the leader has applied."""
-        self._snapshot_count = 0
+        self._reader = reader
+        self._cost = CatchUpCost(self._world.catch_up_limits, 0)
+        self._caught_up_at: float | None = None
         self._is_writing = False
         cluster.world.on_assembled.append(self._observe)
 
@@ -56,10 +68,8 @@ class CatchUpPhase:
         raft = process.assembly.member.node.raft
 
         def on_packet_arrived(packet: Packet) -> None:
-            # Not counted when sent: the transport refuses to start a transfer while an earlier one, whose
-            # confirmation was lost in a fault, waits for its timeout.
-            is_lagging = process.machine.member_id == self._lagging_member_id
-            self._snapshot_count += is_lagging and packet.kind == "image begins"
+            if process.machine.member_id == self._lagging_member_id:
+                self._cost.record(packet)
 
         def on_received(message: Message) -> None:
             # With an explicit --snapshot-catchup-entries, any follower may fall behind again after this.
@@ -69,7 +79,7 @@ class CatchUpPhase:
                 and not message.reject
                 and message.index >= raft.status().applied
             ):
-                self._lagging_member_id = None
+                self._lagging_member_id, self._caught_up_at = None, self._world.clock.seconds()
 
         process.peer_transport.on_packet_arrived.append(on_packet_arrived)
         process.peer_transport.on_received.append(on_received)
@@ -82,6 +92,8 @@ class CatchUpPhase:
             machine = self._add_learner(operator)
         elif cluster.leader() is not None and len(cluster.voters()) >= 3:
             machine = self._random.choice([one for one in cluster.machines if one is not cluster.leader()])
+            held_index = _applied_index(machine) if machine.is_serving else 0
+            self._cost = CatchUpCost(self._world.catch_up_limits, held_index)
             machine.kill()
             machine.is_restart_disabled = True
             self._world.clock.advance(ABSENCE_SECONDS)
@@ -105,13 +117,27 @@ class CatchUpPhase:
             world.network.set_faults(other.member_id, machine.member_id, SLOW_LINK)
         self._lagging_member_id, self._is_writing = machine.member_id, True
         self._write()
+        probes = world.network.hold(
+            lambda packet: packet.to == machine.member_id and packet.lane is Lane.BULK
+        )
+        world.clock.callLater(PROBE_DELAY_SECONDS, probes.end)
+        self._reader.burst(PROBE_DELAY_SECONDS)
+        began_at = world.clock.seconds()
         if not self._cluster.wait_until(lambda: self._is_caught_up(machine), CATCH_UP_TIMEOUT_SECONDS):
             world.problem(machine.name, "did not catch up on a slow link")
-        if (count := self._snapshot_count) > 1:
-            world.problem(machine.name, f"needed {count} snapshots to catch up on a slow link")
-        self._counts["catch_ups_by_snapshot" if count else "catch_ups_by_log"] += 1
+        seconds = (self._caught_up_at or world.clock.seconds()) - began_at
+        round_trip_seconds = self._longest_round_trip_seconds(machine)
+        for excess in self._cost.describe_excess(seconds, round_trip_seconds, SLOW_LINK.bytes_per_second):
+            world.problem(machine.name, excess)
+        self._counts["catch_ups_by_snapshot" if self._cost.snapshot_count else "catch_ups_by_log"] += 1
         self._is_writing = False
         world.network.heal()
+
+    def _longest_round_trip_seconds(self, machine: Machine) -> float:
+        links = [
+            self._world.network.site_link(one.member_id, machine.member_id) for one in self._cluster.machines
+        ]
+        return 2 * max(link.latency_seconds for link in links) + max(SLOW_LINK.latency_seconds)
 
     def _write(self) -> None:
         if self._is_writing:

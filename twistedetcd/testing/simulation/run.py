@@ -26,11 +26,13 @@ from twistedetcd.testing.simulation.ending import (
     check_no_leftover_files,
     read_member_history,
 )
+from twistedetcd.testing.simulation.geography import GEOGRAPHIES, place_machines
 from twistedetcd.testing.simulation.keepers import LeaseKeeper
 from twistedetcd.testing.simulation.malformed import MalformedClient
 from twistedetcd.testing.simulation.nemesis import FAULT_KINDS, Nemesis
 from twistedetcd.testing.simulation.operator import MembershipOperator
 from twistedetcd.testing.simulation.process import MemberProcess
+from twistedetcd.testing.simulation.reader import SteadyReader
 from twistedetcd.testing.simulation.renewers import LeaseRenewer
 from twistedetcd.testing.simulation.replication import ReplicationMonitor
 from twistedetcd.testing.simulation.scale import choose_catch_up_limits, small_constants
@@ -135,7 +137,9 @@ class Simulation:
         flags = [f"--{name}={value}" for name, value in chosen.items() if value]
         flags += ["--bcrypt-cost=4", *extra_flags]
         world.catch_up_limits = choose_catch_up_limits(world.random("limits"))
-        world.note("", f"{' '.join(flags)} {world.catch_up_limits}")
+        geography = world.random("geography").choice(list(GEOGRAPHIES))
+        place_machines(world, GEOGRAPHIES[geography])
+        world.note("", f"{geography}: {' '.join(flags)} {world.catch_up_limits}")
         self._counts = Counter[str]()
         self._bbolt_probability = world.random("formats").choice(BBOLT_SENDER_PROBABILITIES)
         world.on_assembled.append(self._prepare_process)
@@ -163,7 +167,10 @@ class Simulation:
         self.watchers = [
             WatchClient(self._new_caller(f"w{number}"), machines) for number in range(1, WATCHER_COUNT + 1)
         ]
-        self._catch_up_phase = CatchUpPhase(self.cluster, self._new_caller("writer"), self._counts)
+        self._reader = SteadyReader(self.cluster, self._new_caller("reader"))
+        self._catch_up_phase = CatchUpPhase(
+            self.cluster, self._new_caller("writer"), self._reader, self._counts
+        )
         InstallationHasher(self.cluster, self._new_caller("hasher"), self._counts)
 
     def _prepare_process(self, process: MemberProcess) -> None:
@@ -216,6 +223,7 @@ class Simulation:
                 self.administrator.run()
             )
         self._malformed_client.run(seconds)
+        self._reader.start()
         self.nemesis.start()
         world.clock.advance(seconds)
         self.nemesis.stop()
@@ -230,6 +238,7 @@ class Simulation:
         for keeper in self.lease_keepers:
             keeper.stop()
         self.renewer.stop()
+        self._reader.stop()
         if self.administrator is not None:
             self.administrator.stop()
         for watcher in self.watchers:
