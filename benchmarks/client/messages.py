@@ -10,6 +10,7 @@ from twistedetcd.pb import rpc_pb2
 PUT, RANGE, TXN, DELETE = (b"/etcdserverpb.KV/" + name for name in (b"Put", b"Range", b"Txn", b"DeleteRange"))
 GRANT, KEEP_ALIVE = (b"/etcdserverpb.Lease/Lease" + name for name in (b"Grant", b"KeepAlive"))
 STATUS, SNAPSHOT = (b"/etcdserverpb.Maintenance/" + name for name in (b"Status", b"Snapshot"))
+MOVE_LEADER = b"/etcdserverpb.Maintenance/MoveLeader"
 VALUE = random.Random(256).randbytes(256)
 FIRST_KEY, RANGE_END = b"bench/", b"bench0"
 """The range that holds every `key`."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ssl
+from collections.abc import Sequence
 from datetime import UTC, datetime, timedelta
 from ipaddress import ip_address
 from pathlib import Path
@@ -30,17 +31,18 @@ class Certificate(NamedTuple):
         return context
 
 
-def make_certificate(directory: Path) -> Certificate:
-    """Write a self-signed certificate for 127.0.0.1 and its private key."""
+def make_certificate(directory: Path, addresses: Sequence[str] = ("127.0.0.1",)) -> Certificate:
+    """Write a self-signed certificate for these IP addresses, and its private key."""
     key = ec.generate_private_key(ec.SECP256R1())
     name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, "twistedetcd bench")])
+    alternative_names = [x509.IPAddress(ip_address(address)) for address in addresses]
     now = datetime.now(UTC)
     certificate = (
         x509.CertificateBuilder(name, name, key.public_key())
         .serial_number(x509.random_serial_number())
         .not_valid_before(now - timedelta(days=1))
         .not_valid_after(now + timedelta(days=7))
-        .add_extension(x509.SubjectAlternativeName([x509.IPAddress(ip_address("127.0.0.1"))]), critical=False)
+        .add_extension(x509.SubjectAlternativeName(alternative_names), critical=False)
         .sign(key, SHA256())
     )
     paths = Certificate(str(directory / "server.crt"), str(directory / "server.key"))

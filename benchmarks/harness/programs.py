@@ -87,6 +87,8 @@ class MemberConfig(NamedTuple):
         peer_port: The peer port.
         cluster: The value of ``--initial-cluster``.
         certificate: If given, the client port requires TLS and uses this certificate.
+        peer_address: The IP address of the peer port.
+        peer_certificate: If given, the peers use mutual TLS, and all present this certificate.
     """
 
     name: str
@@ -95,6 +97,8 @@ class MemberConfig(NamedTuple):
     peer_port: int
     cluster: str
     certificate: Certificate | None = None
+    peer_address: str = "127.0.0.1"
+    peer_certificate: Certificate | None = None
 
     @property
     def client_url(self) -> str:
@@ -102,7 +106,9 @@ class MemberConfig(NamedTuple):
 
     @property
     def peer_url(self) -> str:
-        return f"http://127.0.0.1:{self.peer_port}"
+        return (
+            f"{'http' if self.peer_certificate is None else 'https'}://{self.peer_address}:{self.peer_port}"
+        )
 
 
 def member_configs(directory: Path, members: int) -> list[MemberConfig]:
@@ -259,6 +265,13 @@ def flags(member_config: MemberConfig) -> list[str]:
         argv += [
             f"--cert-file={member_config.certificate.cert_file}",
             f"--key-file={member_config.certificate.key_file}",
+        ]
+    if member_config.peer_certificate is not None:
+        argv += [
+            f"--peer-cert-file={member_config.peer_certificate.cert_file}",
+            f"--peer-key-file={member_config.peer_certificate.key_file}",
+            f"--peer-trusted-ca-file={member_config.peer_certificate.cert_file}",
+            "--peer-client-cert-auth",
         ]
     return argv
 
