@@ -35,16 +35,20 @@ from twistedetcd.interfaces import ICallLink, IPeerTransport
 from twistedetcd.member_data.disk import is_data_locked_error
 from twistedetcd.member_data.initial_cluster import JoinInfo
 from twistedetcd.member_data.wal_selection import is_first_start
-from twistedetcd.peers.choice import ClockConvertingTransport, open_peer_network, open_transport
+from twistedetcd.peers.choice import ClockConvertingTransport, open_transport
 from twistedetcd.protocols.grpc.calls import Method
-from twistedetcd.protocols.http1.client import HTTPClient, HTTPResponse
+from twistedetcd.protocols.http1.client import HTTPResponse
 from twistedetcd.server.auto.messages import State
 from twistedetcd.server.automation import AutomaticActions
 from twistedetcd.server.member import EtcdServer
 from twistedetcd.sockets.security import ensure_auto_tls_certificates
 from twistedetcd.startup.advertising import default_route_address, with_advertise_address
 from twistedetcd.startup.auto.reopening import LastRun, may_reopen, record_damage_for_next_start
-from twistedetcd.startup.joining import first_start_needs_network, prepare_first_start
+from twistedetcd.startup.joining import (
+    create_peer_http_client,
+    first_start_needs_network,
+    prepare_first_start,
+)
 from twistedetcd.startup.open_member import MemberOpener, MemberOwner, OpenMember, Resources
 from twistedetcd.startup.optional_modules import import_optional_modules
 from twistedetcd.startup.paths import with_absolute_paths
@@ -432,7 +436,7 @@ class EtcdService(MultiService):
             self.on_waiting("discovery")
             dial = discovery_dialer(self._config, self._reactor).connect
             self._config = await register(self._config, dial, self._reactor)
-        http = HTTPClient(self._reactor, open_peer_network(self._config, self._reactor).endpoint)
+        http = create_peer_http_client(self._config, self._reactor)
 
         async def get(url: str, path: str) -> HTTPResponse:
             try:

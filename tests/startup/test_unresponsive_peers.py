@@ -17,6 +17,7 @@ from twistedetcd.config import Config
 from twistedetcd.errors import MemberError
 from twistedetcd.member_data.initial_cluster import JoinInfo, compute_bootstrap_join_info
 from twistedetcd.protocols.http1.client import HTTPClient, HTTPResponse
+from twistedetcd.startup import joining
 from twistedetcd.startup.joining import PEER_QUERY_TIMEOUT_SECONDS, prepare_first_start
 from twistedetcd.testing.clock import SimulatedClock
 
@@ -129,6 +130,28 @@ class BootstrapTests(FaultyPeerCase):
         self.config = config("a")
         self.member_id = member_id((URLS["a"],), "etcd-cluster")
         self.cluster = compute_bootstrap_join_info(self.config).cluster_id
+
+    def test_distant_peer_gets_more_time_with_a_longer_election_timeout(self) -> None:
+        seconds = 2 * PEER_QUERY_TIMEOUT_SECONDS
+        reports_started = sends(
+            http_response([member_json("a", self.member_id)], self.cluster), after=seconds
+        )
+        starting = self.prepare_first_start(
+            config("a", "--election-timeout=3000"), {URLS["b"]: reports_started}
+        )
+        self.clock.advance(seconds)
+        self.assertIn(
+            "already been bootstrapped", self.failureResultOf(starting, MemberError).getErrorMessage()
+        )
+
+    def test_peer_client_waits_longer_with_a_longer_election_timeout(self) -> None:
+        self.patch(joining, "open_peer_network", lambda config, reactor: Servers(self.clock, {}))
+        client = joining.create_peer_http_client(config("a", "--election-timeout=3000"), self.clock)
+        fetching = Deferred.fromCoroutine(client.get(URLS["b"], "/members"))
+        self.clock.advance(29)
+        self.assertNoResult(fetching)
+        self.clock.advance(1)
+        self.failureResultOf(fetching)
 
     def test_one_peer_that_knows_the_member_prevents_bootstrap_despite_faulty_peers(self) -> None:
         reports_started = sends(

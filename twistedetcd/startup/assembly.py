@@ -561,6 +561,7 @@ class MemberAssembly:
             identity=self._local_records.identity.identity,
             may_have_lost_identity=self._local_records.identity.is_newer_than_wal,
             initial_members=self._local_records.formed_with,
+            election_seconds=config.election_timeout_ms / 1000,
         )
         return AutoMembership(context, options, host.send_auto_request, self._failure_signal)
 

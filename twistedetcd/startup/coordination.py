@@ -122,7 +122,12 @@ class CoordinationAssembly:
         self._timeouts = Timeouts(config.request_timeout_seconds, config.election_timeout_ms / 1000)
         self.role = role = LocalRole(raft, cluster)
         rpc = RPCDispatcher(
-            host.clock, host.transport, raft, self._timeouts.request_seconds, overload_rejections
+            host.clock,
+            host.transport,
+            raft,
+            self._timeouts.request_seconds,
+            overload_rejections,
+            self._timeouts.election_seconds,
         )
         self._peers = peers = Peers(host.transport, disk.identity, cluster, rpc)
         self._capabilities = Capabilities(

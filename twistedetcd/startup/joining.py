@@ -36,8 +36,15 @@ from twistedetcd.member_data.initial_cluster import (
     join,
 )
 from twistedetcd.member_data.wal_selection import is_first_start
-from twistedetcd.protocols.http1.client import HTTPRequestError, HTTPResponse
+from twistedetcd.peers.choice import open_peer_network
+from twistedetcd.protocols.http1.client import (
+    RESPONSE_TIMEOUT_SECONDS,
+    HTTPClient,
+    HTTPRequestError,
+    HTTPResponse,
+)
 from twistedetcd.startup.advertising import needs_advertise_address
+from twistedetcd.util.peer_timeouts import scale_timeout
 
 PEER_QUERY_TIMEOUT_SECONDS = 3.0
 """
@@ -59,6 +66,12 @@ def first_start_needs_network(config: Config, files: IFiles) -> bool:
     joins, others = config.initial_cluster_state == "existing", len(config.initial_cluster) > 1
     discovers = bool(config.discovery_srv or config.discovery_token)
     return (joins or others or discovers or needs_advertise_address(config)) and is_first_start(config, files)
+
+
+def create_peer_http_client(config: Config, reactor: Any) -> HTTPClient:
+    """Return a client for requests to peer URLs, whose timeout follows the election timeout."""
+    timeout_seconds = scale_timeout(RESPONSE_TIMEOUT_SECONDS, config.election_timeout_ms / 1000)
+    return HTTPClient(reactor, open_peer_network(config, reactor).endpoint, timeout_seconds)
 
 
 async def prepare_first_start(config: Config, get: HTTPGetFunction, clock: IReactorTime) -> JoinInfo | None:
@@ -87,7 +100,7 @@ async def prepare_first_start(config: Config, get: HTTPGetFunction, clock: IReac
 async def _check_may_bootstrap(config: Config, get: HTTPGetFunction, clock: IReactorTime) -> None:
     """Refuse to bootstrap if a peer knows this member as already started."""
     initial_cluster = compute_bootstrap_join_info(config)
-    get = _wrap_get_with_timeout(get, clock)
+    get = _wrap_get_with_timeout(config, get, clock)
 
     async def check_peer_member_list(urls: Sequence[str]) -> None:
         try:
@@ -116,7 +129,7 @@ async def _join_existing_cluster(config: Config, get: HTTPGetFunction, clock: IR
         ) from error
     join_info = join(config, members, cluster_id)
     cluster_versions: list[Version | None] = []
-    get = _wrap_get_with_timeout(get, clock)
+    get = _wrap_get_with_timeout(config, get, clock)
 
     async def query(urls: Sequence[str]) -> None:
         cluster_versions.append(await _fetch_cluster_version(urls, get))
@@ -132,15 +145,16 @@ def _other_members_peer_urls(config: Config) -> list[Sequence[str]]:
     return [urls for name, urls in sorted(config.initial_cluster.items()) if name != config.name]
 
 
-def _wrap_get_with_timeout(get: HTTPGetFunction, clock: IReactorTime) -> HTTPGetFunction:
-    """Wrap an HTTP GET function with a timeout of `PEER_QUERY_TIMEOUT_SECONDS`."""
+def _wrap_get_with_timeout(config: Config, get: HTTPGetFunction, clock: IReactorTime) -> HTTPGetFunction:
+    """Wrap an HTTP GET function with `PEER_QUERY_TIMEOUT_SECONDS`, scaled with the election timeout."""
+    timeout_seconds = scale_timeout(PEER_QUERY_TIMEOUT_SECONDS, config.election_timeout_ms / 1000)
 
     def build_timeout_failure(result: object, seconds: float) -> Failure:
         return Failure(HTTPRequestError(f"no response within {seconds:g} s"))
 
     async def get_with_timeout(url: str, path: str) -> HTTPResponse:
         return await Deferred.fromCoroutine(get(url, path)).addTimeout(
-            PEER_QUERY_TIMEOUT_SECONDS, clock, build_timeout_failure
+            timeout_seconds, clock, build_timeout_failure
         )
 
     return get_with_timeout

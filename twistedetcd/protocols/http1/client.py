@@ -92,11 +92,18 @@ class HTTPClient:
     Args:
         reactor: Schedules timeouts.
         endpoint: Returns the endpoint of a server's URL.
+        timeout_seconds: How long a request may take in all.
     """
 
-    def __init__(self, reactor: IReactorTime, endpoint: Callable[[str], IStreamClientEndpoint]) -> None:
+    def __init__(
+        self,
+        reactor: IReactorTime,
+        endpoint: Callable[[str], IStreamClientEndpoint],
+        timeout_seconds: float = RESPONSE_TIMEOUT_SECONDS,
+    ) -> None:
         self._reactor: Any = reactor
         self._endpoint_for_url = endpoint
+        self._timeout_seconds = timeout_seconds
 
     async def get(self, url: str, path: str = "") -> HTTPResponse:
         """Fetch ``path`` at ``url``; raise `HTTPRequestError` on failure, timeout or an oversized body."""
@@ -109,7 +116,7 @@ class HTTPClient:
 
     async def _request(self, method: bytes, url: str, path: str, *content: Any) -> HTTPResponse:
         fetching = Deferred.fromCoroutine(self._request_without_timeout(method, url, path, *content))
-        return await fetching.addTimeout(RESPONSE_TIMEOUT_SECONDS, self._reactor, _make_timeout_failure)
+        return await fetching.addTimeout(self._timeout_seconds, self._reactor, _make_timeout_failure)
 
     async def _request_without_timeout(
         self, method: bytes, url: str, path: str, *content: Any

@@ -56,6 +56,7 @@ class AutoOptions(NamedTuple):
     """Whether the identity was created after this member had already run."""
     initial_members: tuple[Member, ...]
     """Empty unless this member is one of those that formed the cluster."""
+    election_seconds: float
 
 
 class AutoMembership:
@@ -79,9 +80,12 @@ class AutoMembership:
         self._context = context
         self._options = options
         self._failed = failed
-        self._requester = requester = Requester(context.clock, send)
+        self._requester = requester = Requester(context.clock, send, options.election_seconds)
         self._admission = Admission(context, options.seeds, requester, options.learners_max, self.status)
-        self._rivals = RivalWatch(context, options.seeds, requester, self.status, self.handle_removal_notice)
+        # These timeouts are fixed: a sighting would expire while a silent seed holds up the next round.
+        self._rivals = RivalWatch(
+            context, options.seeds, Requester(context.clock, send), self.status, self.handle_removal_notice
+        )
         PromotionHandler(context, options.seeds)
         self.promotion = PromotionRequester(context, options.identity)
         self._poll_timer = Timer(context.clock)

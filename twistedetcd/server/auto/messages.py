@@ -16,6 +16,7 @@ from twisted.internet.interfaces import IReactorTime
 from twisted.python.failure import Failure
 
 from twistedetcd.cluster.member import Member
+from twistedetcd.util.peer_timeouts import DEFAULT_ELECTION_SECONDS, scale_timeout
 from twistedetcd.util.tracebacks import drop_traceback
 
 STATUS_REQUEST, CHANGE_REQUEST, PLACE_REQUEST = "status", "change", "place"
@@ -196,10 +197,13 @@ def _decode_field(name: str, value: object, default: object) -> Any:
 
 
 class Requester:
-    """Sends the requests, with their timeouts.  The methods raise `RequestError`."""
+    """Sends the requests, with timeouts that follow the election timeout.  They raise `RequestError`."""
 
-    def __init__(self, clock: IReactorTime, send: SendFunction) -> None:
+    def __init__(
+        self, clock: IReactorTime, send: SendFunction, election_seconds: float = DEFAULT_ELECTION_SECONDS
+    ) -> None:
         self._clock = clock
+        self._election_seconds = election_seconds
         self._send = send
 
     async def status(self, urls: tuple[str, ...], reserve_for: str = "", member_id: int = 0) -> Status:
@@ -248,7 +252,8 @@ class Requester:
         response = await self._request(urls, CHANGE_REQUEST, encode(request), CHANGE_TIMEOUT_SECONDS)
         return decode(ChangeResponse, response)
 
-    async def _request(self, urls: tuple[str, ...], kind: str, body: bytes, seconds: float) -> bytes:
+    async def _request(self, urls: tuple[str, ...], kind: str, body: bytes, default_seconds: float) -> bytes:
+        seconds = scale_timeout(default_seconds, self._election_seconds)
         reasons, kind_of_error = [], RequestError
         for url in urls:
             try:

@@ -31,7 +31,6 @@ from twistedetcd.interfaces import ILessor
 from twistedetcd.raft.node import RawNode
 from twistedetcd.raft.types import NO_MEMBER
 from twistedetcd.server.messaging.peers import Peers
-from twistedetcd.server.messaging.rpc import RPC_TIMEOUT_SECONDS
 
 RENEW_RPC = "lease-renew"
 """The peer RPC that takes a lease ID, renews the lease and returns its TTL (0 if gone); eight bytes each."""
@@ -209,7 +208,7 @@ class RenewalForwarder:
         rpc_queue.rpcs_in_flight += 1
         arguments = (rpc_queue, sent, self._raft.term)
         response = self._peers.rpc.ask(
-            self._raft.lead, rpc_queue.kind, encode_int64s(list(sent)), RPC_TIMEOUT_SECONDS
+            self._raft.lead, rpc_queue.kind, encode_int64s(list(sent)), self._peers.rpc.leader_attempt_seconds
         )
         response.addCallback(_decode_ttls, rpc_queue.kind, count)
         response.addCallbacks(

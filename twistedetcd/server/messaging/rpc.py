@@ -27,6 +27,7 @@ from twistedetcd.raft.types import (
     NO_MEMBER,
 )
 from twistedetcd.server.refusals import OverloadRejections
+from twistedetcd.util.peer_timeouts import DEFAULT_ELECTION_SECONDS, scale_timeout
 from twistedetcd.util.tracebacks import drop_traceback
 
 LEADER_RPCS_IN_FLIGHT_MAX = 1000  # concurrent peer RPCs to the leader
@@ -48,9 +49,11 @@ class RPCDispatcher:
     Args:
         raft: Knows this member's ID and the leader's.
         request_timeout_seconds: How long `call_leader` keeps trying.
+        election_seconds: The election timeout.
 
     Attributes:
         handlers: The peer RPC handlers, by kind.
+        leader_attempt_seconds: The timeout of one RPC to the leader, which may first have to ask a quorum.
     """
 
     def __init__(
@@ -60,11 +63,13 @@ class RPCDispatcher:
         raft: RawNode,
         request_timeout_seconds: float,
         overload_rejections: OverloadRejections,
+        election_seconds: float = DEFAULT_ELECTION_SECONDS,
     ) -> None:
         self._clock = clock
         self._transport = IPeerTransport(transport)
         self._raft = raft
         self._request_timeout_seconds = request_timeout_seconds
+        self.leader_attempt_seconds = scale_timeout(RPC_TIMEOUT_SECONDS, election_seconds)
         self.overload_rejections = overload_rejections
         self.handlers: dict[str, RPCHandler] = {}
         self._leader_rpcs_in_flight = 0
@@ -126,7 +131,7 @@ class RPCDispatcher:
             else:
                 try:
                     return await self.ask(
-                        leader, kind, body, left if at_most_once else min(left, RPC_TIMEOUT_SECONDS)
+                        leader, kind, body, left if at_most_once else min(left, self.leader_attempt_seconds)
                     )
                 except EtcdError as error:
                     if error.message not in _RETRYABLE_ERRORS or (

@@ -20,10 +20,11 @@ from twistedetcd.peers.native.frames import HELLO_BYTES_MAX, FrameKind, Hello
 from twistedetcd.peers.outages import NO_DATA_REASON
 from twistedetcd.peers.port import PeerPortFactory
 from twistedetcd.peers.rafthttp.headers import CLUSTER_ID_HEADER
-from twistedetcd.protocols.http1.client import HTTPClient, HTTPRequestError
+from twistedetcd.protocols.http1.client import HTTPRequestError
 from twistedetcd.protocols.http1.site import BodyLimitingSite, RequestBodyPolicy
 from twistedetcd.protocols.log_limit import LogLimiter
 from twistedetcd.server.auto.messages import NotInAutoModeError, RequestError
+from twistedetcd.startup.joining import create_peer_http_client
 from twistedetcd.startup.waiting import WaitingResponder
 
 
@@ -33,7 +34,7 @@ class AutoNetwork:
     def __init__(self, config: Config, reactor: Any) -> None:
         self._config = config
         self._reactor = reactor
-        self._client = HTTPClient(reactor, open_peer_network(config, reactor).endpoint)
+        self._client = create_peer_http_client(config, reactor)
 
     def send(self, url: str, kind: str, body: bytes) -> Deferred[bytes]:
         """Send a request to a peer URL, and return the body of its response."""

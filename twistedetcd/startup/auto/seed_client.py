@@ -47,7 +47,7 @@ class SeedClient:
         self.local_urls = config.initial_advertise_peer_urls
         self._token = config.initial_cluster_token
         self._environment = environment
-        self.requester = Requester(environment.clock, environment.send)
+        self.requester = Requester(environment.clock, environment.send, config.election_timeout_ms / 1000)
         # Seeds never start at the same moment, and even then they take a few seconds to form a cluster.
         self._wait_log = WaitLog(environment.clock, routine_seconds=NOT_READY_WARNING_DELAY_SECONDS)
         self._attempts = 0
