@@ -15,6 +15,7 @@ from twistedetcd.pb.rpc_pb2 import RangeRequest, RangeResponse
 from twistedetcd.testing.checks import History, Refused, Unknown, Violation, Witness, check
 from twistedetcd.testing.checks.leases import LeaseTerms
 from twistedetcd.testing.simulation.administrator import ROOT_USER, UNRESTRICTED_USER, Administrator
+from twistedetcd.testing.simulation.avoidance import AvoidingMembers
 from twistedetcd.testing.simulation.caller import Caller, Record
 from twistedetcd.testing.simulation.calls import NetworkConditions
 from twistedetcd.testing.simulation.catch_up import CatchUpPhase, InstallationHasher
@@ -144,6 +145,7 @@ class Simulation:
         self._bbolt_probability = world.random("formats").choice(BBOLT_SENDER_PROBABILITIES)
         world.on_assembled.append(self._prepare_process)
         self.cluster = self._create_cluster(members, flags)
+        self._avoiding_members = AvoidingMembers(self.cluster, self._counts)
         self.client_history = Record()
         self.client_network = NetworkConditions()
         self.operator = MembershipOperator(self._new_caller("op", NetworkConditions()), self.cluster)
@@ -283,7 +285,7 @@ class Simulation:
             world.problem("", f"final state could not be read: {results[0] if results else 'no answer'}")
         check_membership(self.cluster)
         check_no_leftover_files(self.cluster)
-        led = [(healed_at, world.clock.seconds())]
+        led = self._avoiding_members.split_at_transfers(healed_at, world.clock.seconds())
         return check(
             History(self.client_history.operations, self.client_history.watches),
             self.cluster.chronicle.witness(),
