@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
+from functools import lru_cache
 from ipaddress import ip_address
 
 from twistedetcd.config.kinds import normalize_url, parse_url
@@ -42,6 +43,7 @@ def are_equivalent_urls(left: Iterable[str], right: Iterable[str]) -> bool:
     return sorted(map(_normalize_url, left)) == sorted(map(_normalize_url, right))
 
 
+@lru_cache(maxsize=256)  # A self-managing member compares its seeds with the members every second.
 def _normalize_url(url: str) -> tuple[str, ...]:
     """Return a URL's normalized form for comparison; Unix socket and invalid URLs compare literally."""
     try:
