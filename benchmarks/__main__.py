@@ -34,7 +34,7 @@ from benchmarks.workloads.go_client import find_benchmark
 SIZES = {
     "rounds": (5, 1, "number of runs per row and server"),
     "seconds": (2.0, 0.3, "duration of each run of the rows that have no fixed size"),
-    "keys": (100_000, 2000, "number of preloaded keys, which also scales history, pauses and apiserver"),
+    "keys": (100_000, 2000, "number of preloaded keys, which also scales history, pauses, apiserver, three"),
     "large_keys": (1_000_000, 5000, "number of keys for the group large, which runs once"),
     "kills": (20, 1, "number of leader failovers"),
 }
@@ -130,9 +130,10 @@ def bench(options: argparse.Namespace) -> Results:
     selected = rows.select(groups, options.rows, bool(os.environ.get("BENCHMARK")))
     if not takes_flags(options.ours):
         reason = "need an --ours command without placeholders"
-        selected = _skip(selected, ("tls-", "history-", "pause-", "apiserver-"), reason)
+        selected = _skip(selected, ("tls-", "history-", "pause-", "apiserver-", "three-"), reason)
     if not shutil.which(apiserver.PROGRAM):
-        selected = _skip(selected, ("apiserver-",), f"need {apiserver.PROGRAM} on PATH")
+        prefixes = ("apiserver-", "three-apiserver-", "three-managed-")
+        selected = _skip(selected, prefixes, f"need {apiserver.PROGRAM} on PATH")
     if GO_CLIENT in selected.values():
         find_benchmark(os.environ)
     servers = programs(options)

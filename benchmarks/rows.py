@@ -17,6 +17,7 @@ from benchmarks.workloads import (
     pipelined,
     python_clients,
     starting,
+    three_members,
     watches,
 )
 
@@ -67,6 +68,7 @@ def groups(keys: int, large_keys: int) -> list[Group]:
     """Return all groups in execution order, for the given values of ``--keys`` and ``--large-keys``."""
     servers = [go_client.GROUP, *bulk.groups(keys, large_keys), watches.GROUP, failover.GROUP]
     servers += [starting.GROUP, history.group(keys), pauses.group(keys), apiserver.group(keys)]
+    servers.append(three_members.group(keys))
     return [*servers, pipelined.GROUP, pipelined.BACKEND_GROUP, python_clients.GROUP]
 
 

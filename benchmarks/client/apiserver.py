@@ -43,14 +43,16 @@ class APIConnection(HTTPSConnection):
         return json.load(self.open(method, path, body, accept))
 
 
-def start_apiserver(children: ChildProcesses, store: Server, certificate: Certificate) -> int:
-    """Start an API server that reads pods from ``store`` instead of caching them, and return its port."""
+def start_apiserver(
+    children: ChildProcesses, store: Server, certificate: Certificate, *, caches_pods: bool
+) -> int:
+    """Start an API server on ``store`` and its peers, and return its port."""
     [port] = free_ports(1)
     tokens, log = (store.config.data.with_suffix(suffix) for suffix in (".tokens", ".apiserver"))
     tokens.write_text(f"{_TOKEN},admin,1,system:masters\n")
     cert, key = certificate
     flags = {
-        "etcd-servers": store.url(""),
+        "etcd-servers": ",".join(member.url("") for member in (store, *store.peers)),
         "etcd-cafile": cert,
         "etcd-certfile": cert,
         "etcd-keyfile": key,
@@ -66,8 +68,9 @@ def start_apiserver(children: ChildProcesses, store: Server, certificate: Certif
         "service-account-signing-key-file": key,
         "service-cluster-ip-range": "192.0.2.0/24",
         "disable-admission-plugins": "ServiceAccount",
-        "watch-cache-sizes": "pods#0",
     }
+    if not caches_pods:
+        flags["watch-cache-sizes"] = "pods#0"
     with log.open("wb") as file:
         process = children.spawn([PROGRAM, *(f"--{name}={value}" for name, value in flags.items())], file)
     deadline = time.monotonic() + SECONDS_MAX

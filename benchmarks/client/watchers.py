@@ -8,6 +8,7 @@ them into messages and frames.
 from __future__ import annotations
 
 import selectors
+import ssl
 import time
 from collections.abc import Iterator, Mapping, Sequence
 
@@ -53,9 +54,11 @@ def _create_watches(client: Client, keys: Sequence[bytes]) -> None:
 class Watchers:
     """Open watches on ``keys``, which are indexed by connection and then by stream."""
 
-    def __init__(self, port: int, keys: Sequence[Sequence[Sequence[bytes]]]) -> None:
+    def __init__(
+        self, port: int, keys: Sequence[Sequence[Sequence[bytes]]], tls: ssl.SSLContext | None = None
+    ) -> None:
         self._selector = selectors.DefaultSelector()
-        self._clients = [Client(port) for _ in keys]
+        self._clients = [Client(port, tls=tls) for _ in keys]
         for client, streams in zip(self._clients, keys, strict=True):
             self._selector.register(client.socket, selectors.EVENT_READ, (client, EventCounter()))
             for stream_keys in streams:

@@ -8,6 +8,7 @@ import signal
 import subprocess
 import time
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import IO
 
@@ -106,6 +107,21 @@ def disk_read_bytes(pid: int) -> int:
 def cpu_seconds(*pids: int) -> float:
     """Return the total CPU time of running processes, including threads that have exited."""
     return sum(parse_stat(Path(f"/proc/{pid}/stat").read_text()) for pid in pids)
+
+
+def exact_cpu_seconds(*pids: int) -> float:
+    """Like `cpu_seconds`, but not rounded to clock ticks, of which an idle member uses one a second."""
+    # Python lacks clock_getcpuclockid, so this is Linux's encoding of a process's CPU clock.
+    return sum(time.clock_gettime(~pid << 3 | 2) for pid in pids)
+
+
+def wakeup_count(*pids: int) -> int:
+    """Return how often the current threads of these processes have gone to sleep."""
+    count = 0
+    for status in (path for pid in pids for path in Path(f"/proc/{pid}/task").glob("*/status")):
+        with suppress(FileNotFoundError, ProcessLookupError):  # The thread has just ended.
+            count += int(status.read_text().split("\nvoluntary_ctxt_switches:")[1].split()[0])
+    return count
 
 
 def memory_mib(pid: int, field: str = "VmRSS") -> float:

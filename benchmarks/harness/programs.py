@@ -111,14 +111,19 @@ class MemberConfig(NamedTuple):
         )
 
 
-def member_configs(directory: Path, members: int) -> list[MemberConfig]:
+def member_configs(
+    directory: Path, members: int, certificate: Certificate | None = None
+) -> list[MemberConfig]:
     """Allocate names, free ports and data paths under ``directory`` for a cluster's members."""
     ports = free_ports(2 * members)
     names = [f"bench{number}" for number in range(1, members + 1)]
     peers = dict(zip(names, ports[members:], strict=True))
-    cluster = ",".join(f"{name}=http://127.0.0.1:{port}" for name, port in peers.items())
+    scheme = "https" if certificate else "http"
+    cluster = ",".join(f"{name}={scheme}://127.0.0.1:{port}" for name, port in peers.items())
     return [
-        MemberConfig(name, directory / name, port, peers[name], cluster)
+        MemberConfig(
+            name, directory / name, port, peers[name], cluster, certificate, peer_certificate=certificate
+        )
         for name, port in zip(names, ports[:members], strict=True)
     ]
 
@@ -137,12 +142,16 @@ class Program:
         argv: Returns the command line that starts a member.
         extra_environment: Additional environment variables.
         tool: Returns the command of its ``ctl`` or ``utl``.
+        python: The interpreter that imports this twistedetcd, given ``extra_environment``; empty if unknown.
+        is_etcd: Whether it lacks twistedetcd's own flags.
     """
 
     name: str
     argv: Callable[[MemberConfig], list[str]]
     extra_environment: Mapping[str, str] = field(default_factory=dict)
     tool: Callable[[str], list[str]] = field(default_factory=lambda: _installed_tool)
+    python: str = ""
+    is_etcd: bool = False
 
     def with_flags(self, *more: str) -> Program:
         """Return the same program with more flags for its members."""
@@ -175,7 +184,7 @@ def etcd_program(program: str) -> Program:
         is_found = versioned != path and versioned.exists()
         return [str(versioned if is_found else path.with_name(f"etcd{suffix}"))]
 
-    return Program(f"etcd {version}", argv, tool=tool)
+    return Program(f"etcd {version}", argv, tool=tool, is_etcd=True)
 
 
 def with_distinct_names(programs: Iterable[Program]) -> list[Program]:
@@ -205,11 +214,13 @@ def checkout_program(checkout: Path) -> Program:
         fallback = [sys.executable, "-P", "-c", f"from twistedetcd.{module} import main; main()"]
         return [str(script)] if script.exists() else fallback
 
+    python = checkout / ".venv" / "bin" / "python"
     return Program(
         checkout.name,
         lambda config: [*command("", "tap"), *flags(config)],
         {"PYTHONPATH": str(checkout)},
         lambda suffix: ["env", f"PYTHONPATH={checkout}", *command(suffix, f"cli.{suffix}.main")],
+        str(python) if python.exists() else sys.executable,
     )
 
 
@@ -223,7 +234,8 @@ def our_program(command: str, extra_environment: Mapping[str, str] | None = None
             etcd's flags are appended.
         extra_environment: Additional environment variables.
     """
-    return Program(OURS, lambda config: our_command(command, config), extra_environment or {})
+    python = "" if command else sys.executable
+    return Program(OURS, lambda config: our_command(command, config), extra_environment or {}, python=python)
 
 
 def takes_flags(command: str) -> bool:

@@ -143,9 +143,12 @@ def start(
     return server
 
 
-def start_cluster(children: ChildProcesses, program: Program, directory: Path) -> Server:
+def start_cluster(
+    children: ChildProcesses, program: Program, directory: Path, certificate: Certificate | None = None
+) -> Server:
     """Start three members that share the loopback interface and a disk, and return the leader."""
-    members = [Server(children, program, config) for config in member_configs(directory / program.name, 3)]
+    configs = member_configs(directory / program.name, 3, certificate)
+    members = [Server(children, program, config) for config in configs]
     for member in members:
         member.peers = [peer for peer in members if peer is not member]
         member.wait_until_ready()

@@ -78,7 +78,11 @@ class Session:
         client_auth: bool = False,
         cluster: bool = False,
     ) -> Iterator[list[Server]]:
-        """Start an empty member or cluster of each program, by default of twistedetcd and the baselines."""
+        """
+        Start an empty member or cluster of each program, by default of twistedetcd and the baselines.
+
+        A cluster with ``tls`` also has mutual TLS between its members.
+        """
         with ExitStack() as stack:
             directory = Path(stack.enter_context(TemporaryDirectory(dir=self.directory)))
             children = stack.enter_context(ChildProcesses())
@@ -88,7 +92,7 @@ class Session:
                 flags = ("--client-cert-auth", f"--trusted-ca-file={certificate.cert_file}")
                 programs = [program.with_flags(*flags) for program in programs]
             servers = [
-                start_cluster(children, one, directory)
+                start_cluster(children, one, directory, certificate)
                 if cluster
                 else start(children, one, directory, certificate)
                 for one in programs

@@ -28,7 +28,7 @@ _POD_KEY, _POD_NAME = b"/registry/pods/default/", b"pod-%07d"
 Connect = Callable[[], APIConnection]
 
 
-def _pod(number: int) -> dict[str, Any]:
+def pod_manifest(number: int) -> dict[str, Any]:
     settings = [{"name": f"SETTING_{one}", "value": f"value-{one}"} for one in range(8)]
     container = {"name": "app", "image": "registry.example/app:1.2.3", "env": settings}
     return {
@@ -48,7 +48,7 @@ def _copy_first_pod(server: Server, numbers: range) -> None:
     list(server.client.call_each(messages.PUT, puts, 100))
 
 
-def _share_among_writers(
+def share_among_writers(
     connect: Connect, write: Callable[[APIConnection, int], object], items: range
 ) -> None:
     def work(numbers: Iterable[int]) -> None:
@@ -70,16 +70,21 @@ def _create_pods(connect: Connect, revision: int, numbers: range) -> None:
 
     with ThreadPoolExecutor(WATCHES) as threads:
         watches = [threads.submit(watch) for _ in range(WATCHES)]
-        _share_among_writers(connect, lambda one, number: one.call("POST", PODS, _pod(number)), numbers)
+        share_among_writers(
+            connect, lambda one, number: one.call("POST", PODS, pod_manifest(number)), numbers
+        )
         for future in watches:
             future.result()
 
 
-def _send_heartbeats(count: int, connection: APIConnection, node: int) -> None:
+def send_heartbeats(count: int, connection: APIConnection, node: int, interval_seconds: float = 0.0) -> None:
+    """Create a node's lease and renew it, with ``count`` writes in all."""
+    started_at = time.monotonic()
     name = f"node-{node}"
     spec = {"holderIdentity": name, "leaseDurationSeconds": 40}
     lease = connection.call("POST", LEASES, {"metadata": {"name": name}, "spec": spec})
     for number in range(1, count):
+        time.sleep(max(0.0, started_at + number * interval_seconds - time.monotonic()))
         lease["spec"]["renewTime"] = f"2026-01-01T00:00:00.{number:06}Z"
         lease = connection.call("PUT", f"{LEASES}/{name}", lease)
 
@@ -101,7 +106,8 @@ def _measure(session: Session, pods: int, writes: int, program: Program) -> list
     with session.servers([program], tls=True, client_auth=True) as [server], ChildProcesses() as children:
         certificate = server.config.certificate
         assert certificate is not None
-        connect = partial(APIConnection, start_apiserver(children, server, certificate), certificate)
+        port = start_apiserver(children, server, certificate, caches_pods=False)
+        connect = partial(APIConnection, port, certificate)
 
         def cost_of(work: Callable[[], object]) -> float:
             before = server.settle()
@@ -109,11 +115,11 @@ def _measure(session: Session, pods: int, writes: int, program: Program) -> list
             return server.settle() - before
 
         with closing(connect()) as connection:
-            connection.call("POST", PODS, _pod(0))
+            connection.call("POST", PODS, pod_manifest(0))
         _copy_first_pod(server, range(1, pods))
         create = partial(_create_pods, connect, server.revision(), range(pods, pods + writes))
         per_node, idle_seconds = max(1, writes // NODES), IDLE_RUNS * session.options.seconds
-        beat = partial(_share_among_writers, connect, partial(_send_heartbeats, per_node), range(NODES))
+        beat = partial(share_among_writers, connect, partial(send_heartbeats, per_node), range(NODES))
         return [
             1e6 * cost_of(create) / writes,
             1e6 * cost_of(beat) / (NODES * per_node),

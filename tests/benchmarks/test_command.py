@@ -137,6 +137,11 @@ class RunTests(SynchronousTestCase):
         require("kube-apiserver")
         self.assert_valid("apiserver")
 
+    @if_long
+    def test_rows_of_three_members_are_valid_on_real_members(self):
+        require("kube-apiserver")
+        self.assert_valid("three")
+
     def test_rows_whose_program_is_missing_are_skipped_with_the_reason(self):
         self.patch(command, "host_info", lambda directory: {})
         self.patch(command, "programs", lambda _: [])
