@@ -7,8 +7,10 @@ from twisted.internet.defer import Deferred, fail
 
 from tests.backup.case import BackupCase
 from tests.backup.timelines import FilesCase, entry
+from twistedetcd.apply.request import LEASE_GRANT
 from twistedetcd.backup import replay, service, snapshots
 from twistedetcd.backup.catalog import find_timelines
+from twistedetcd.backup.coverage import Coverage
 from twistedetcd.backup.listings import ChainStatus
 from twistedetcd.backup.names import FORMAT_MARKER_FILE
 from twistedetcd.backup.retention import RetentionPolicy
@@ -19,6 +21,7 @@ from twistedetcd.backup.writer import LogPosition, TimelineWriter
 from twistedetcd.conventions.history import History
 from twistedetcd.errors import NoLeaderError
 from twistedetcd.files.small import replace_file
+from twistedetcd.pb.rpc_pb2 import LeaseGrantRequest
 from twistedetcd.testing.simulated_files import SimulatedFiles
 
 
@@ -61,6 +64,30 @@ class ScheduleTests(BackupCase):
             self.assertEqual(second if second > 2 else 0, self.backups.status().lag_seconds)
             self.assertEqual(second // 60, self.backups.status().failures)
             self.assertEqual(second >= 60, "no quorum confirms" in self.texts())
+
+    def test_every_time_is_restorable_around_an_election_of_under_one_and_a_half_seconds(self):
+        def advance(sixteenths):
+            for _ in range(sixteenths):
+                self.wall_clock.advance(1 / 16)
+                self.disk_member.clock.advance(1 / 16)
+
+        def wait_for_leader(**_):
+            held_reads.append(Deferred())
+            return held_reads[-1]
+
+        self.start()
+        intake, held_reads = self.disk_member.member.intake, []
+        for phase in range(16):  # Each round takes a sixteenth more than four seconds.
+            advance(42)
+            with patch.object(intake, "wait_for_read_index", wait_for_leader):
+                advance(23)
+            # The leader's samples of the revision cannot date this change.
+            self.propose(LEASE_GRANT, LeaseGrantRequest(ID=1 + phase, TTL=1000))
+            while held_reads:
+                held_reads.pop().callback(None)
+        self.stop()
+        [restorable] = Coverage(find_timelines(self.target)[0], self.fail).ranges
+        self.assertEqual(1, len(restorable.times), restorable.times)
 
     def test_snapshot_is_overdue_a_minute_after_two_intervals(self):
         self.start(backup_interval_seconds=7200)
