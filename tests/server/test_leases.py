@@ -190,6 +190,7 @@ class ExpiryTests(LeaseCase):
         self.assertEqual([1], self.lease_ids())
 
     def test_number_of_leases_expired_per_poll_is_limited(self) -> None:
+        self.running.pump(EXPIRY_POLL_SECONDS / 2)  # so that no poll is due just as the leases expire
         for lease_id in range(1, 3 * EXPIRED_LEASES_PER_POLL_MAX + 1):
             self.running.propose(kinds.LEASE_GRANT, LeaseGrantRequest(ID=lease_id, TTL=5))
         self.running.pump(4.99)

@@ -41,6 +41,7 @@ from twistedetcd.util.log_events import log_event
 from twistedetcd.util.timer import Timer
 
 POLL_SECONDS = 0.5
+"""Also the interval of confirmations.  What it leaves of `STALENESS_MS_MAX` must outlast a quick election."""
 ARCHIVE_INTERVAL_SECONDS = 5.0
 """The age at which entries are uploaded.  It leaves time to finish within the promised ten seconds."""
 IDLE_ARCHIVE_INTERVAL_SECONDS = 20.0
@@ -339,7 +340,7 @@ class BackupService(Service):
         return not (writer.is_new_timeline or writer.chain_break_count or self._recorder.last_dropped_index)
 
     def _poll(self) -> None:
-        self._poll_timer.start(POLL_SECONDS, self._poll)
+        self._poll_timer.start_aligned(POLL_SECONDS, self._poll)
         self._confirmation_job.start()
         self._key_warnings.poll()
         self._start_due_jobs()

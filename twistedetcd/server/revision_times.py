@@ -233,7 +233,7 @@ class RevisionSampler:
     def start(self) -> None:
         """Start sampling the leader's revision periodically."""
         self._last_timer_fired_ms = self.revision_times.now_ms()
-        self._sample_timer.start(SAMPLE_INTERVAL_SECONDS, self._on_sample_timer)
+        self._sample_timer.start_aligned(SAMPLE_INTERVAL_SECONDS, self._on_sample_timer)
 
     def stop(self) -> None:
         """Stop sampling the leader's revision."""

@@ -34,9 +34,7 @@ class StreamRegistry:
             self._streams_requiring_leader[end] = None
             if not self._leader_check_timer.is_pending:
                 self._leaderless_check_count = 0
-                self._leader_check_timer.repeat(
-                    self._leader_check_interval_seconds, self._close_streams_if_leaderless
-                )
+                self._schedule_leader_check()
 
     def remove(self, end: StreamCloser) -> None:
         """Unregister a stream, if it is registered."""
@@ -49,7 +47,12 @@ class StreamRegistry:
         """Return the number of open streams of a kind."""
         return list(self._streams.values()).count(kind)
 
+    def _schedule_leader_check(self) -> None:
+        # Not aligned with other jobs: the checks are counted, and an early one would cut an election short.
+        self._leader_check_timer.start(self._leader_check_interval_seconds, self._close_streams_if_leaderless)
+
     def _close_streams_if_leaderless(self) -> None:
+        self._schedule_leader_check()
         self._leaderless_check_count = 0 if self.has_leader() else self._leaderless_check_count + 1
         if self._leaderless_check_count >= LEADERLESS_CHECKS_MAX:
             for end in list(self._streams_requiring_leader):

@@ -1,10 +1,51 @@
-"""The timer that a component owns: at most one pending call, and one way to stop it."""
+"""
+The timer that a component owns: at most one pending call, and one way to stop it.
+
+Waking the process costs more than most periodic jobs do, so the jobs on one clock count their periods from a
+common origin.  Jobs of 0.1 s, 0.5 s and 5 s then take ten wake-ups a second together.  The origin is not the
+clock's zero, because the members on one machine would share that, and would do everything at the same moment.
+"""
 
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import suppress
+from weakref import WeakKeyDictionary
 
 from twisted.internet.interfaces import IDelayedCall, IReactorTime
+
+_ROUNDING_ERROR_SECONDS = 1e-6
+
+_origins: WeakKeyDictionary[IReactorTime, float] = WeakKeyDictionary()
+
+
+def set_origin(clock: IReactorTime, origin: float) -> None:
+    """Make the periodic jobs on a clock count their periods from a time, by default the first one's."""
+    with suppress(TypeError):  # see `_seconds_since_origin`
+        _origins[clock] = origin
+
+
+def _seconds_since_origin(clock: IReactorTime) -> float:
+    now = clock.seconds()
+    try:
+        return now - _origins.setdefault(clock, now)
+    except TypeError:
+        return now  # An application's own clock need not be hashable, or allow weak references.
+
+
+def aligned_delay(period_seconds: float, seconds_since_origin: float) -> float:
+    """
+    Return the time until a periodic job's next call.
+
+    It is at most one period, so a late call does not delay those after it.  It is at least half a period, so
+    calls never come in a burst, and those that a pause has missed are not made up for.
+    """
+    # Any whole second will do for a long period, which therefore is never cut by more than that.
+    step = period_seconds if period_seconds % 1 else 1.0
+    lateness = (seconds_since_origin + _ROUNDING_ERROR_SECONDS) % step - _ROUNDING_ERROR_SECONDS
+    if lateness < _ROUNDING_ERROR_SECONDS:
+        return period_seconds
+    return max(period_seconds - lateness, period_seconds / 2)
 
 
 class Timer:
@@ -30,8 +71,16 @@ class Timer:
         self.stop()
         self._call = self._clock.callLater(seconds, self._fire, function, arguments)
 
+    def start_aligned(self, seconds: float, function: Callable[..., object], *arguments: object) -> None:
+        """Like `start`, for the next call of a periodic job, which may come early: see `aligned_delay`."""
+        self.start(aligned_delay(seconds, _seconds_since_origin(self._clock)), function, *arguments)
+
     def repeat(self, seconds: float, function: Callable[[], object]) -> None:
-        """Call ``function`` every ``seconds``, even if it raises, instead of any pending call."""
+        """
+        Call ``function`` every ``seconds``, even if it raises, instead of any pending call.
+
+        The first call comes after a full period, and the others as with `start_aligned`.
+        """
         self.start(seconds, self._fire_and_repeat, seconds, function)
 
     def stop(self) -> None:
@@ -48,7 +97,7 @@ class Timer:
 
     def _fire_and_repeat(self, seconds: float, function: Callable[[], object]) -> None:
         # Scheduled first, so that the function can stop the timer.
-        self.repeat(seconds, function)
+        self.start_aligned(seconds, self._fire_and_repeat, seconds, function)
         function()
 
 

@@ -194,7 +194,7 @@ class CompactTests(APICase):
         self.running.writer.holding = True
         call = self.begin(COMPACT, CompactionRequest(revision=7, physical=True))
         self.running.pump(0.5)
-        while self.running.writer.held:
+        while b"finishedCompactRev" not in self.running.backend.buckets[b"meta"]:
             self.assertIsNone(call.replied)
             self.running.writer.release()
         self.assertIsNotNone(call.replied)

@@ -12,6 +12,7 @@ from twistedetcd.raft.config import Config
 from twistedetcd.raft.node import RawNode
 from twistedetcd.raft.storage import MemoryStorage
 from twistedetcd.server.consensus.raftnode import RaftNode
+from twistedetcd.util.timer import Timer
 
 TICK_SECONDS = 0.125
 
@@ -21,9 +22,13 @@ class TickTests(SynchronousTestCase):
 
     def setUp(self) -> None:
         self.clock = Clock()
+        self.node, self.ticks = self.start_node()
+
+    def start_node(self) -> tuple[RaftNode, list[float]]:
+        """Return a running node, and the list that gets the times of its ticks."""
         storage = MemoryStorage()
         raft = RawNode(Config(id=1, storage=storage, randrange=lambda n: 0))
-        self.node = RaftNode(
+        node = RaftNode(
             self.clock,
             raft,
             raft_log(raft, storage, HeldWAL()),
@@ -33,10 +38,11 @@ class TickTests(SynchronousTestCase):
             idle_intake(raft),
             SimpleNamespace(is_sending_snapshot=False),
         )
-        self.ticks: list[float] = []
-        self.patch(raft, "tick", lambda: self.ticks.append(self.clock.seconds()))
-        self.node.start()
-        self.addCleanup(self.node.stop)
+        ticks: list[float] = []
+        self.patch(raft, "tick", lambda: ticks.append(self.clock.seconds()))
+        node.start()
+        self.addCleanup(node.stop)
+        return node, ticks
 
     def test_late_reactor_wakeups_do_not_lower_the_tick_rate(self) -> None:
         step = TICK_SECONDS * 3 / 4
@@ -44,9 +50,25 @@ class TickTests(SynchronousTestCase):
         self.assertEqual(300, len(self.ticks))
 
     def test_ticks_missed_during_a_long_pause_are_skipped(self) -> None:
-        self.clock.advance(1000)
+        self.clock.advance(1000 + TICK_SECONDS * 3 / 4)
         self.clock.pump([TICK_SECONDS / 16] * 40)
-        self.assertEqual([1000.0, 1000 + TICK_SECONDS / 2, 1000 + TICK_SECONDS * 3 / 2], self.ticks[:3])
+        self.assertEqual([1000 + TICK_SECONDS * count for count in (0.75, 1.25, 2, 3)], self.ticks)
+
+    def test_members_that_share_a_clock_do_not_tick_together_even_after_a_pause(self) -> None:
+        self.clock.advance(TICK_SECONDS / 4)
+        _, other_ticks = self.start_node()
+        self.clock.advance(1000)
+        self.clock.pump([TICK_SECONDS / 16] * 160)
+        self.assertEqual({0}, {time % TICK_SECONDS for time in self.ticks[2:]})
+        self.assertEqual({TICK_SECONDS / 4}, {time % TICK_SECONDS for time in other_ticks[2:]})
+
+    def test_periodic_job_that_started_earlier_moves_to_the_ticks(self) -> None:
+        calls: list[float] = []
+        Timer(self.clock).repeat(2 * TICK_SECONDS, lambda: calls.append(self.clock.seconds()))
+        self.clock.advance(TICK_SECONDS / 4)
+        _, ticks = self.start_node()
+        self.clock.pump([TICK_SECONDS / 16] * 160)
+        self.assertEqual(ticks[3::2], calls[2:])
 
     def test_clock_set_back_does_not_delay_ticks(self) -> None:
         self.clock.advance(TICK_SECONDS)

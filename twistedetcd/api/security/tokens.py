@@ -92,7 +92,7 @@ class SimpleTokens:
             self._auth_store.sessions,
             self._expiry_time_by_token,
         )
-        self._expiry_sweep_timer.start(EXPIRY_SWEEP_INTERVAL_SECONDS, self._remove_expired_tokens)
+        self._expiry_sweep_timer.start_aligned(EXPIRY_SWEEP_INTERVAL_SECONDS, self._remove_expired_tokens)
         now = clock.seconds()
         for token in self._recently_used_tokens.union(sessions.take_new_tokens()):
             expiry_times.pop(token, None)

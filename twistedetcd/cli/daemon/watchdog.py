@@ -59,7 +59,7 @@ class ReactorWatchdog(Service):
 
     def _record_reactor_heartbeat(self) -> None:
         self._missed_heartbeat_count = 0
-        self._heartbeat_timer.start(HEARTBEAT_CHECK_SECONDS / 2, self._record_reactor_heartbeat)
+        self._heartbeat_timer.start_aligned(HEARTBEAT_CHECK_SECONDS / 2, self._record_reactor_heartbeat)
 
     def _monitor_heartbeat_until_stopped(self, stopped: Event) -> None:
         while not stopped.wait(HEARTBEAT_CHECK_SECONDS):

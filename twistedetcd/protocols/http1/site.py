@@ -498,3 +498,9 @@ class BodyLimitingSite(Site):
 
     def log(self, request: Any) -> None:
         """Write no access log, like etcd: health probes would flood it."""
+
+    def startFactory(self) -> None:
+        """Start no timer: Twisted's would wake the process every second to format the access log's date."""
+
+    def stopFactory(self) -> None:
+        """Do nothing, like `startFactory`."""

@@ -101,7 +101,7 @@ class AutoMembership:
 
     def start(self) -> None:
         """Run the periodic checks now and every second."""
-        self._poll_timer.start(POLL_SECONDS, self.start)
+        self._poll_timer.start_aligned(POLL_SECONDS, self.start)
         self._context.records.notes.refresh(self._options.seeds.all_urls)
         self._admission.observe_peers()
         self._context.refresh_waits()

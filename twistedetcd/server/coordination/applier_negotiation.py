@@ -92,7 +92,7 @@ class ApplierNegotiation:
     def _poll_member_appliers(self) -> None:
         if self._configured_appliers == self._cluster.agreed_appliers:
             return
-        self._poll_timer.start(APPLIER_POLL_INTERVAL_SECONDS, self._poll_member_appliers)
+        self._poll_timer.start_aligned(APPLIER_POLL_INTERVAL_SECONDS, self._poll_member_appliers)
         others = [member for member in self._cluster.members if member.id != self._local_id]
         queries = [self._query_member_appliers(member.id) for member in others]
         DeferredList(queries).addCallback(self._handle_applier_responses, others, self._role_change_count)

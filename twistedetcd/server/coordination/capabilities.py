@@ -105,7 +105,7 @@ class Capabilities:
         if outdated := [
             member for member in self._cluster.members if not self._has_current_capabilities(member)
         ]:
-            self._poll_timer.start(CAPABILITY_POLL_SECONDS, self.poll_stale_capabilities)
+            self._poll_timer.start_aligned(CAPABILITY_POLL_SECONDS, self.poll_stale_capabilities)
             for member in outdated:
                 self._query_capabilities(member.id)
 

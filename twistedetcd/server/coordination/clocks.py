@@ -44,7 +44,7 @@ class ClockDriftMonitor:
 
     def start(self) -> None:
         """Probe the peers' clocks now and at every interval."""
-        self._drift_check_timer.start(DRIFT_CHECK_INTERVAL_SECONDS, self.start)
+        self._drift_check_timer.start_aligned(DRIFT_CHECK_INTERVAL_SECONDS, self.start)
         members = list(self._get_peer_ids())
         for removed in self._warning_by_peer.keys() - members:
             del self._warning_by_peer[removed]

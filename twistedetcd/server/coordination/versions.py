@@ -140,7 +140,7 @@ class VersionMonitor:
         self._poll_timer.stop()
 
     def _poll_member_versions(self) -> None:
-        self._poll_timer.start(VERSION_POLL_SECONDS, self._poll_member_versions)
+        self._poll_timer.start_aligned(VERSION_POLL_SECONDS, self._poll_member_versions)
         others = [member.id for member in self._cluster.members if member.id != self._local_id]
         queries = [self._query_member_version(member_id) for member_id in others]
         DeferredList(queries).addCallback(self._handle_version_responses, others, self._role_change_count)

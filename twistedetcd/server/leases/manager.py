@@ -355,7 +355,7 @@ class Leases:
             due, complete = self.lessor.due(now, EXPIRED_LEASES_PER_POLL_MAX, self._revoke_retry_seconds)
             self._lease_ids_to_revoke.extend(due)
             seconds = EXPIRY_POLL_SECONDS if complete else 0.0
-        self._expiry_poll_timer.start(seconds, self._poll_expired_leases)
+        self._expiry_poll_timer.start_aligned(seconds, self._poll_expired_leases)
         self._revoke_expired_if_leader()
         self._checkpoint_remaining_ttls(now)
 

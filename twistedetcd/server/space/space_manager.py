@@ -132,7 +132,7 @@ class SpaceManager:
         )
 
     def _check(self) -> None:
-        self._timer.start(TICK_SECONDS, self._check)
+        self._timer.start_aligned(TICK_SECONDS, self._check)
         demand, is_ready = self._observe_demand(), not self._clustering.not_ready_reason()
         if is_ready and self._revision_when_ready is None:
             self._revision_when_ready = self._member.store.revision  # replaying the WAL is not writing
