@@ -109,6 +109,14 @@ class ProcedureTests(SynchronousTestCase):
         )
 
     @if_long
+    def test_tls_page_starts_three_members(self) -> None:
+        self.check([*steps_of("tls.md", "Three members with TLS"), ("twistedetcdctl put a b", "OK\n")])
+
+    def test_maintenance_page_clears_the_quota_with_the_tested_commands_of_the_emergencies(self) -> None:
+        tested = steps_of("emergencies.md", "The quota is full")
+        self.assertEqual(tested, steps_of("maintenance.md", "Clearing a full quota")[: len(tested)])
+
+    @if_long
     def test_static_cluster_starts_replaces_a_member_and_serves_discovery(self) -> None:
         replace = [
             command.replace("https://10.0.0.3:2380", "http://127.0.0.1:23803")
