@@ -122,10 +122,11 @@ class CatchUpPhase:
         )
         world.clock.callLater(PROBE_DELAY_SECONDS, probes.end)
         self._reader.burst(PROBE_DELAY_SECONDS)
-        began_at = world.clock.seconds()
+        began_at, transfers_before = world.clock.seconds(), self._counts["avoiding_leaders"]
         if not self._cluster.wait_until(lambda: self._is_caught_up(machine), CATCH_UP_TIMEOUT_SECONDS):
             world.problem(machine.name, "did not catch up on a slow link")
         seconds = (self._caught_up_at or world.clock.seconds()) - began_at
+        self._cost.leader_count += self._counts["avoiding_leaders"] - transfers_before
         round_trip_seconds = self._longest_round_trip_seconds(machine)
         for excess in self._cost.describe_excess(seconds, round_trip_seconds, SLOW_LINK.bytes_per_second):
             world.problem(machine.name, excess)

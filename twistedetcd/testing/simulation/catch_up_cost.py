@@ -25,11 +25,12 @@ class CatchUpCost:
 
     Attributes:
         snapshot_count: How many snapshot transfers have begun.
+        leader_count: One, plus the intended transfers of leadership. Each leader may send its own snapshot.
     """
 
     def __init__(self, limits: CatchUpLimits, held_index: int) -> None:
         self._limits, self._held_index = limits, held_index
-        self.snapshot_count = 0
+        self.snapshot_count, self.leader_count = 0, 1
         self._snapshot_bytes = 0
         self._received_entry_bytes = 0
         self._lacked_bytes_by_index: dict[int, int] = {}
@@ -55,7 +56,7 @@ class CatchUpCost:
     ) -> list[str]:
         """Return the limits that a catch-up of this duration, on such a link, has exceeded."""
         limits, lacked_bytes, excess = self._limits, sum(self._lacked_bytes_by_index.values()), []
-        if self.snapshot_count > 1:
+        if self.snapshot_count > self.leader_count:
             excess.append(f"needed {self.snapshot_count} snapshots to catch up on a slow link")
         # Each leader may resend one window, after a late report that the member was unreachable.
         resent_bytes = len(self._terms) * (limits.window_bytes + limits.message_bytes)
