@@ -9,6 +9,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from twistedetcd.errors import StoppedError
 from twistedetcd.startup.restore_environment import RestoreEnvironment
 from twistedetcd.startup.restoring.target_work import TargetWork
+from twistedetcd.util.timer import set_origin
 
 
 class TargetWorkTests(SynchronousTestCase):
@@ -31,6 +32,16 @@ class TargetWorkTests(SynchronousTestCase):
         self.assertRaises(StoppedError, list, self.work.target.names(""))
         self.assertIn("no response for 60 s", self.failureResultOf(self.outcome, OSError).getErrorMessage())
         self.assertEqual([], self.clock.getDelayedCalls())
+
+    def test_a_call_gets_its_whole_timeout_whenever_other_periodic_jobs_run(self):
+        def respond_just_in_time(name):
+            self.clock.pump([0.125] * (60 * 8 - 1))
+
+        set_origin(self.clock, 0.25)
+        self.target.delete = respond_just_in_time
+        self.clock.advance(0.875)
+        self.work.target.delete("file")
+        self.assertNoResult(self.outcome)
 
     def test_a_slow_download_continues(self):
         def trickle(*arguments):

@@ -106,6 +106,8 @@ class TargetWork:
             count = self.watched.step_count
             stalled_seconds = stalled_seconds + 1 if count % 2 and count == last_count else 0
             last_count = count
+            # Not `Timer.repeat`: the checks are counted as seconds, so none may come early.
+            self._timer.start(1.0, check_progress)
             if stalled_seconds >= seconds_max:
                 outcome.cancel()
 
@@ -117,5 +119,5 @@ class TargetWork:
                     raise OSError(errno.ETIMEDOUT, f"no response for {seconds_max:g} s")
             return result
 
-        self._timer.repeat(1.0, check_progress)
+        self._timer.start(1.0, check_progress)
         return outcome.addBoth(finish)
