@@ -55,6 +55,33 @@ class FollowerReadTests(SynchronousTestCase):
         self.read(FOLLOWER)
         self.assertEqual([ReadState(self.network.committed(OTHER), b"read")], self.network[FOLLOWER].reads)
 
+    def test_follower_ignores_the_response_of_a_leader_of_an_earlier_term(self):
+        """Only a member that has lost its term would forward a request to such a leader."""
+        self.start(3)
+        self.network.isolate(LEADER)
+        self.network.elect(OTHER)
+        self.network.propose(OTHER, b"acknowledged")
+        follower, deposed = self.network[FOLLOWER], self.network[LEADER]
+        follower.node.read_index(b"read")
+        [request] = follower.process_ready().messages
+        deposed.node.step(request._replace(to=LEADER))
+        [response] = deposed.process_ready().messages
+        self.assertIs(MessageType.READ_INDEX_RESP, response.type)
+        follower.node.step(response)
+        self.network.run_until_idle()
+        self.assertEqual([], follower.reads)
+
+    def test_read_index_whose_commit_notice_was_lost_is_committed_by_the_next_heartbeat(self):
+        self.start(3)
+        self.network.isolate(FOLLOWER)
+        self.network.propose(LEADER, b"x")
+        self.network.heal()
+        self.read(FOLLOWER)
+        [state] = self.network[FOLLOWER].reads
+        self.assertGreater(state.index, self.network.committed(FOLLOWER))
+        self.network.tick(LEADER)
+        self.assertEqual(state.index, self.network.committed(FOLLOWER))
+
     def test_new_leader_responds_only_after_its_first_commit(self):
         self.start(3)
         self.network.isolate(OTHER)
