@@ -144,9 +144,14 @@ class DistanceTests(SlowLeaderScenario):
     def test_far_member_takes_over_only_if_two_round_trips_are_faster(self):
         self.set_fsync_seconds(0.15, self.leader, self.near)
         self.assertFalse(self.does_leadership_move())
-        self.set_fsync_seconds(0.3, self.leader, self.near)
+        self.set_fsync_seconds(0.35, self.leader)
+        self.set_fsync_seconds(0.08, self.near)
         self.write_for(10)
         self.assertIs(self.far, self.leader)
+
+    def test_leadership_stays_if_the_far_member_would_wait_for_an_equally_slow_disk(self):
+        self.set_fsync_seconds(0.3, self.leader, self.near)
+        self.assertFalse(self.does_leadership_move())
 
     def test_stalled_leader_transfers_to_the_far_member(self):
         for machine in (self.leader, self.near):

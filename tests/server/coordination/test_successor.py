@@ -18,6 +18,7 @@ UNASKED = {"avoids_leadership": None}
 STALLED = {"is_stalled": True, "fsync_seconds": inf}
 DAMAGED = {"is_damaged": True}
 SLOW = {"is_slow": True, "fsync_seconds": 0.3}
+LESS_SLOW = {"is_slow": True, "fsync_seconds": 0.06}
 LAGGING = {"is_current": False}
 FAR = {"round_trip_seconds": 0.1}
 LONGER_LOG = {"match_index": 1}
@@ -61,8 +62,13 @@ TABLE = [
     ("slow: flagged last", slow_disk(0.3), [FLAGGED, {"fsync_seconds": 0.01}], 1),
     ("slow: flagged if alone", slow_disk(0.3), [SLOW, FLAGGED], 1),
     ("slow: near before a faster disk far away", slow_disk(0.3), [FAR, {"fsync_seconds": 0.01}], 1),
-    ("slow: two round trips cost more", slow_disk(0.2), [SLOW, FAR], None),
-    ("slow: two round trips cost less", slow_disk(0.21), [SLOW, FAR], 1),
+    ("slow: two round trips cost more", slow_disk(0.25), [LESS_SLOW, FAR], None),
+    ("slow: two round trips cost less", slow_disk(0.27), [LESS_SLOW, FAR], 1),
+    ("slow: the quorum would still need a slow disk", slow_disk(0.3), [SLOW, FAR], None),
+    ("slow: or a stalled one", slow_disk(0.3), [STALLED, FAR], None),
+    ("slow: but not an unknown one", slow_disk(0.3), [ETCD, FAR], 1),
+    ("slow: a negligible distance", slow_disk(0.3), [SLOW, {"round_trip_seconds": 0.007}], 1),
+    ("slow: more than a negligible distance", slow_disk(0.3), [SLOW, {"round_trip_seconds": 0.008}], None),
     ("slow: the quorum without it is too far", slow_disk(0.07), [{}, FAR], None),
     ("slow: the quorum without it is near", slow_disk(0.07, 5), [FAR, {}, SLOW, SLOW], 1),
     ("slow: no quorum without it", slow_disk(0.3), [{}], None),

@@ -18,6 +18,8 @@ from twistedetcd.cluster.reconfig import quorum
 
 SPEEDUP_MIN = 5
 """How many times a slow leader's fastest sample must exceed the new leader's slowest."""
+NEGLIGIBLE_DISTANCE_FRACTION = 0.05
+"""Round trips below this fraction of a slow leader's fsync cost nothing that a client would notice."""
 
 
 class Reason(Enum):
@@ -96,15 +98,12 @@ def choose_successor(departure: Departure, voters: Sequence[Candidate]) -> Candi
             eligible = responsive if departure.reason is Reason.STALL else intact
             return min(eligible, key=lambda voter: (_rank(voter), -voter.match_index), default=None)
         case Reason.SLOW_DISK:
-            write_seconds = {
-                voter: seconds
-                for voter in intact
-                if voter.is_current
-                and voter.fsync_seconds * SPEEDUP_MIN <= departure.fsync_seconds
-                and (seconds := _write_seconds(voter, voters, departure.voter_count))
-                < departure.fsync_seconds
-            }
-            return min(write_seconds, key=lambda voter: (_rank(voter), write_seconds[voter]), default=None)
+            faster = [voter for voter in intact if voter.is_current and _is_faster(voter, voters, departure)]
+            return min(
+                faster,
+                key=lambda voter: (_rank(voter), 2 * voter.round_trip_seconds + voter.fsync_seconds),
+                default=None,
+            )
         case Reason.AVOIDANCE:
             fit = [voter for voter in voters if voter.is_fit and voter.fit_seconds >= departure.wait_seconds]
             return max(fit, key=lambda voter: voter.match_index, default=None)
@@ -120,15 +119,27 @@ def _rank(voter: Candidate) -> tuple[bool, bool, int]:
     return voter.is_damaged, not voter.is_current, (False, None, True).index(voter.avoids_leadership)
 
 
-def _write_seconds(successor: Candidate, voters: Sequence[Candidate], voter_count: int) -> float:
+def _is_faster(successor: Candidate, voters: Sequence[Candidate], departure: Departure) -> bool:
     """
-    Estimate how long a write that arrives at the present leader would take under a successor.
+    Return whether a write that arrives at the present leader is better served by a successor.
 
     It travels to the successor, which needs a quorum without the slow disk to be any faster.  Only distances
     from the leader are known, so two other voters count as being as far apart as the farther is from it.
     """
-    round_trips = sorted(voter.round_trip_seconds for voter in voters)
-    if len(round_trips) < quorum(voter_count):
-        return inf
-    commit_seconds = max(successor.round_trip_seconds, round_trips[quorum(voter_count) - 1])
-    return successor.round_trip_seconds + commit_seconds + successor.fsync_seconds
+    others = [voter for voter in voters if voter.id != successor.id]
+    last_needed = quorum(departure.voter_count) - 2  # The successor is part of its own quorum.
+    if successor.fsync_seconds * SPEEDUP_MIN > departure.fsync_seconds or not 0 <= last_needed < len(others):
+        return False
+    hop_seconds = successor.round_trip_seconds
+    travel = {voter: hop_seconds + max(hop_seconds, voter.round_trip_seconds) for voter in others}
+    # Within a site the fastest disk leads, even if the quorum needs a slow one: nothing is lost by that.
+    if sorted(travel.values())[last_needed] <= NEGLIGIBLE_DISTANCE_FRACTION * departure.fsync_seconds:
+        return True
+    commits = sorted(travel[voter] + _expected_fsync_seconds(voter) for voter in others)
+    return commits[last_needed] + successor.fsync_seconds < departure.fsync_seconds
+
+
+def _expected_fsync_seconds(voter: Candidate) -> float:
+    """Return a follower's fsync latency.  One that reports neither a latency nor a fault counts as fast."""
+    is_unknown = voter.fsync_seconds == inf and not (voter.is_slow or voter.is_stalled)
+    return 0.0 if is_unknown else voter.fsync_seconds
