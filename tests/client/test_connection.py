@@ -34,7 +34,7 @@ from twistedetcd.protocols.http2.framing import (
     WINDOW_UPDATE,
     frame,
 )
-from twistedetcd.protocols.http2.keepalive import KeepalivePolicy
+from twistedetcd.protocols.http2.keepalive import KeepalivePolicy, PingStrikes
 
 RANGE, PUT, WATCH = "/etcdserverpb.KV/Range", "/etcdserverpb.KV/Put", "/etcdserverpb.Watch/Watch"
 PING_TIMEOUT_SECONDS = 6.0
@@ -536,6 +536,34 @@ class KeepaliveTests(ConnectionCase):
         self.successResultOf(answered)
         self.cancel_call_after(1.0)
         self.assertTrue(self.connection.is_unresponsive)
+
+    def test_cancellations_soon_after_keepalive_pings_do_not_make_the_server_close_the_connection(
+        self,
+    ) -> None:
+        """One lock is awaited throughout, and attempts at another are cancelled, so no response arrives."""
+        self.connection.call(RANGE, RangeRequest()).addErrback(lambda _: None)
+        server = PingStrikes(ping_min_seconds=5.0)
+
+        def acknowledge_pings() -> None:
+            for ping in self.sent(PING):
+                server.record_ping(self.clock.seconds(), has_calls=True, sent_since_ping=False)
+                self.connection.dataReceived(frame(PING, ACK, 0, ping.payload))
+
+        for _ in range(5):
+            self.clock.advance(PING_INTERVAL_SECONDS_MIN)
+            acknowledge_pings()
+            self.cancel_call_after(1.0)
+            acknowledge_pings()
+
+    def test_silence_soon_after_a_keepalive_ping_is_noticed(self) -> None:
+        self.connection.call(RANGE, RangeRequest()).addErrback(lambda _: None)
+        for _ in range(5):
+            self.connection.call(RANGE, RangeRequest())
+            self.connection.dataReceived(response_frames(self.sent(HEADERS)[-1].stream, RangeResponse()))
+            self.clock.advance(PING_INTERVAL_SECONDS_MIN)
+            self.connection.dataReceived(frame(PING, ACK, 0, b"anybody?"))
+            self.cancel_call_after(1.0)
+            self.assertTrue(self.connection.is_unresponsive)
 
     def send_two_liveness_pings(self) -> None:
         """Reconnect with a ping timeout of 30 s, and let one call time out after 15 s and one after 30 s."""

@@ -31,7 +31,12 @@ from twistedetcd.pb.services import METHODS
 from twistedetcd.protocols.http2.client import ClientConnection, ClientStream, HeaderFields
 from twistedetcd.protocols.http2.framing import STREAM_RECEIVE_WINDOW, ErrorCode, EventKind
 from twistedetcd.protocols.http2.hpack import Header, encode
-from twistedetcd.protocols.http2.keepalive import ConnectionLifetime, KeepaliveAction, KeepalivePolicy
+from twistedetcd.protocols.http2.keepalive import (
+    PING_STRIKES_MAX,
+    ConnectionLifetime,
+    KeepaliveAction,
+    KeepalivePolicy,
+)
 from twistedetcd.protocols.tcp import disable_nagle
 from twistedetcd.util.timer import Timer
 
@@ -41,6 +46,8 @@ KEEPALIVE_CHECK_SECONDS_MIN = 0.001
 """Minimum delay between keepalive checks, so that a rounded-down deadline cannot cause a busy loop."""
 PING_INTERVAL_SECONDS_MIN = 10.0
 """Minimum keepalive ping interval, as in grpc-go.  etcd disconnects clients that ping too often."""
+EARLY_PING_SECONDS = 5.0
+"""Between two responses, a server tolerates only `PING_STRIKES_MAX` pings this soon after another."""
 SILENCE_SECONDS_MIN = 0.25
 """
 A server that has sent nothing this long after a request is pinged if the application cancels an RPC.
@@ -236,6 +243,9 @@ class Connection(Protocol):
         self._keepalive_tracker = ConnectionLifetime(keepalive, clock.seconds())
         self._ping_timeout_seconds = keepalive.timeout_seconds
         self._next_liveness_probe_at = clock.seconds()
+        self._last_ping_at = -inf
+        self._early_ping_count = 0
+        """How many pings the server holds against this connection."""
         self._silent_since = inf
         """When the first request after the server's last input was sent."""
         self._keepalive_timer = Timer(clock)
@@ -404,6 +414,7 @@ class Connection(Protocol):
         events = self._http2_connection.receive(data, now)
         if events:  # A gRPC server tolerates a ping after each response.
             self._next_liveness_probe_at = now
+            self._last_ping_at, self._early_ping_count = -inf, 0
         # This comes first because a callback may start an RPC, which the server would silently ignore.
         if self._http2_connection.goaway_reason is not None:
             self._stop_accepting_calls(
@@ -476,8 +487,7 @@ class Connection(Protocol):
             self._abort_connection("keepalive ping timed out")
             return
         if verdict is KeepaliveAction.PING:
-            self._http2_connection.ping()
-            self._flush_frames()
+            self._ping(now)
         self._keepalive_timer.start(
             max(self._keepalive_tracker.next_deadline - now, KEEPALIVE_CHECK_SECONDS_MIN),
             self._check_keepalive,
@@ -486,14 +496,22 @@ class Connection(Protocol):
     def _send_liveness_probe(self) -> None:
         """Ping the server when an RPC is abandoned, because a frozen server keeps its connections open."""
         now = self._clock.seconds()
+        if self._early_ping_count >= PING_STRIKES_MAX and now - self._last_ping_at < EARLY_PING_SECONDS:
+            return
         if now >= self._next_liveness_probe_at and not self._is_closed:
             self._next_liveness_probe_at = now + PING_INTERVAL_SECONDS_MIN
             if not self._liveness_timeout_timer.is_pending:  # a further ping must not extend the deadline
                 self._liveness_timeout_timer.start(
                     self._ping_timeout_seconds, self._abort_connection, "ping timed out"
                 )
-            self._http2_connection.ping()
-            self._flush_frames()
+            self._ping(now)
+
+    def _ping(self, now: float) -> None:
+        if now - self._last_ping_at < EARLY_PING_SECONDS:
+            self._early_ping_count += 1
+        self._last_ping_at = now
+        self._http2_connection.ping()
+        self._flush_frames()
 
     def _abort_connection(self, reason: str) -> None:
         if not self._is_closed:
