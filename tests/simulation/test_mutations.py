@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 from contextlib import closing
+from itertools import count
 from typing import Any, NamedTuple
 
 from twisted.trial.unittest import SynchronousTestCase
@@ -113,6 +114,9 @@ CAUGHT: Mapping[str, Caught] = {
     "detects_probe_whose_entries_are_resent_for_every_read": Caught(
         ("bytes of entries, but lacked",), ("clock",), (5, 2, 6), seconds=2.0
     ),
+    "detects_lost_probe_that_is_repeated_late": Caught(
+        ("s to catch up on what its link carries",), ("clock",), (1, 2, 3), seconds=2.0
+    ),
     "detects_held_log_that_stays_in_memory": Caught(
         ("of log in memory",), ("clock",), (1, 2, 5), seconds=2.0
     ),
@@ -167,6 +171,16 @@ class MutationTests(SynchronousTestCase):
             raft_leader.send_append(raft, to, progress)
 
         self.patch(raft_leader, "repeat_probe", resend_entries)
+        self.assert_caught()
+
+    def test_detects_lost_probe_that_is_repeated_late(self) -> None:
+        repeat_probe, heartbeat_responses = raft_leader.repeat_probe, count(1)
+
+        def repeat_rarely(raft: Any, to: int, progress: Any) -> None:
+            if next(heartbeat_responses) % 300 == 0:
+                repeat_probe(raft, to, progress)
+
+        self.patch(raft_leader, "repeat_probe", repeat_rarely)
         self.assert_caught()
 
     def test_detects_held_log_that_stays_in_memory(self) -> None:
