@@ -515,6 +515,19 @@ class KeepaliveTests(ConnectionCase):
         self.assertTrue(self.connection.is_unresponsive)
         self.assertEqual([PING, RST_STREAM], [one.kind for one in self.sent()[-2:]])
 
+    def test_cancellation_does_not_end_a_slow_upload_sooner_than_the_keepalive_would(self) -> None:
+        upload = self.connection.call(PUT, PutRequest(value=bytes(1_000_000)))
+        self.cancel_call_after(1.0)
+        self.clock.pump([1.0] * round(PING_INTERVAL_SECONDS_MIN + PING_TIMEOUT_SECONDS - 2))
+        self.assertNoResult(upload)
+        self.clock.advance(1.0)
+        self.assertIn("ping timed out", self.error_message(upload))
+
+    def test_idle_connection_is_closed_if_the_ping_after_a_cancellation_is_unanswered(self) -> None:
+        self.cancel_call_after(1.0)
+        self.clock.advance(PING_INTERVAL_SECONDS_MIN + PING_TIMEOUT_SECONDS)
+        self.assertIn("ping timed out", self.connection.retire_reason)
+
     def test_cancelling_a_call_within_a_round_trip_sends_no_ping(self) -> None:
         self.cancel_call_after(0.1)
         self.assertEqual([], self.sent(PING))

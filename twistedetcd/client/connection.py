@@ -241,7 +241,7 @@ class Connection(Protocol):
         self._http2_connection = ClientConnection()
         self._encoded_headers_by_path: dict[str, bytes] = {}
         self._keepalive_tracker = ConnectionLifetime(keepalive, clock.seconds())
-        self._ping_timeout_seconds = keepalive.timeout_seconds
+        self._keepalive_policy = keepalive
         self._next_liveness_probe_at = clock.seconds()
         self._last_ping_at = -inf
         self._early_ping_count = 0
@@ -320,7 +320,7 @@ class Connection(Protocol):
 
     def _on_call_timeout(self, call: Call, seconds: float) -> None:
         # Ping before the RPC ends: etcd penalizes pings on a connection without streams.
-        self._send_liveness_probe()
+        self._send_liveness_probe(self._keepalive_policy.timeout_seconds)
         text = f"{self.authority} did not respond within {seconds:.3g} s"
         error = CallTimeoutError(f"{text}; the outcome of the request is not known")
         call.fail(Failure(error))
@@ -393,7 +393,9 @@ class Connection(Protocol):
         """Cancel a stream by sending RST_STREAM."""
         # Lease renewals and applications have timeouts of their own, and retry at once.
         if self._clock.seconds() - self._silent_since >= SILENCE_SECONDS_MIN:
-            self._send_liveness_probe()
+            # The ping may wait behind another RPC's upload, so allow as much silence as the keepalive does.
+            policy = self._keepalive_policy
+            self._send_liveness_probe(policy.interval_seconds + policy.timeout_seconds)
         self._http2_connection.reset(stream, ErrorCode.CANCEL)
         self._flush_frames()
 
@@ -493,7 +495,7 @@ class Connection(Protocol):
             self._check_keepalive,
         )
 
-    def _send_liveness_probe(self) -> None:
+    def _send_liveness_probe(self, timeout_seconds: float) -> None:
         """Ping the server when an RPC is abandoned, because a frozen server keeps its connections open."""
         now = self._clock.seconds()
         if self._early_ping_count >= PING_STRIKES_MAX and now - self._last_ping_at < EARLY_PING_SECONDS:
@@ -501,9 +503,7 @@ class Connection(Protocol):
         if now >= self._next_liveness_probe_at and not self._is_closed:
             self._next_liveness_probe_at = now + PING_INTERVAL_SECONDS_MIN
             if not self._liveness_timeout_timer.is_pending:  # a further ping must not extend the deadline
-                self._liveness_timeout_timer.start(
-                    self._ping_timeout_seconds, self._abort_connection, "ping timed out"
-                )
+                self._liveness_timeout_timer.start(timeout_seconds, self._abort_connection, "ping timed out")
             self._ping(now)
 
     def _ping(self, now: float) -> None:
