@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from itertools import accumulate
 from random import Random
 
+from twistedetcd.raft.types import ConfState
 from twistedetcd.testing.raftsim.actions import ACTION_BY_NAME
 from twistedetcd.testing.raftsim.cluster import Cluster
 from twistedetcd.testing.raftsim.history import is_quorum
@@ -121,6 +122,8 @@ class Simulation:
         1. Without PreVote and CheckQuorum, such members can raise a learner's term unnoticed by the leader.
         2. A voter that missed the change still needs their votes, which they refuse if their logs are longer.
            This happens when a leader steps down or crashes on its own removal.
+        3. Without PreVote, one that missed its removal keeps raising a lagging voter's term.  That voter
+           ignores the only one that could win, whose term is lower (dissertation, 4.2.3).
         """
         raft, newest = self.profile.raft, self.cluster.configuration
         if not raft["pre_vote"] and not raft["check_quorum"]:
@@ -128,13 +131,22 @@ class Simulation:
         if all(self.cluster.members[voter].configuration == newest for voter in newest.voters):
             return False
         members = self.cluster.running_members()
+        terms = {member.id: member.node.term for member in members if member.node is not None}
+        lowest_voter_term = min(terms.get(voter, 0) for voter in newest.voters)
+        is_disrupted = any(
+            _is_voter(member.id, member.configuration)
+            and not _is_voter(member.id, newest)
+            and terms[member.id] > lowest_voter_term
+            for member in members
+        )
+        if is_disrupted and not raft["pre_vote"] and self.cluster.leader() is None:
+            return True
         for candidate in members:
             voters = [
                 member.id for member in members if candidate.last_term_and_index >= member.last_term_and_index
             ]
             configuration = candidate.configuration
-            votes = candidate.id in (*configuration.voters, *configuration.voters_outgoing)
-            if votes and is_quorum(configuration, voters):
+            if _is_voter(candidate.id, configuration) and is_quorum(configuration, voters):
                 return False
         return True
 
@@ -148,6 +160,10 @@ class Simulation:
         return all(
             self.cluster.members[id].state_machine.applied_index == history.highest_commit_index for id in ids
         )
+
+
+def _is_voter(member: int, configuration: ConfState) -> bool:
+    return member in (*configuration.voters, *configuration.voters_outgoing)
 
 
 def _repropose_on_leader(leader: Member, data: bytes) -> None:
