@@ -1,0 +1,67 @@
+"""A limit on bytes in use, with the queue of those that wait for it."""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+from collections.abc import Hashable
+from typing import Generic, TypeVar
+
+Holder = TypeVar("Holder", bound=Hashable)
+
+
+class Budget(Generic[Holder]):
+    """
+    Counts the bytes that each holder uses, and admits waiters in order of arrival. It calls nothing.
+
+    A budget admits anything until it is full, so the last holder may exceed the limit by its own size. Thus
+    nothing is too large ever to be admitted, and small holders cannot starve a large one.
+
+    Attributes:
+        limit_bytes: The budget is full from this count on. The owner may change it.
+        used_bytes: The sum of `held`.
+        held: The bytes of each holder. Only the methods change it.
+        waiting: The bytes that each waiter needs, oldest first. Only the methods change it.
+    """
+
+    def __init__(self, limit_bytes: int) -> None:
+        self.limit_bytes = limit_bytes
+        self.used_bytes = 0
+        self.held: dict[Holder, int] = {}
+        # A plain dict takes quadratic time when it is emptied from the front.
+        self.waiting: OrderedDict[Holder, int] = OrderedDict()
+
+    @property
+    def is_full(self) -> bool:
+        """Whether the holders have reached the limit."""
+        return self.used_bytes >= self.limit_bytes
+
+    def acquire(self, holder: Holder, size: int) -> bool:
+        """Hold ``size`` bytes and return true, or queue the holder if the budget is full or others wait."""
+        if self.waiting or self.is_full:
+            self.wait(holder, size)
+            return False
+        self.hold(holder, size)
+        return True
+
+    def hold(self, holder: Holder, size: int) -> None:
+        """Set what a holder uses, even if the budget is full. It no longer waits."""
+        self.waiting.pop(holder, None)
+        self.used_bytes += size - self.held.get(holder, 0)
+        self.held[holder] = size
+
+    def wait(self, holder: Holder, size: int) -> None:
+        """Queue a holder for `admit_next`. One that already waits keeps its place."""
+        self.waiting[holder] = size
+
+    def release(self, holder: Holder) -> None:
+        """Forget a holder, whether it holds bytes, waits or is unknown. Call `admit_next` afterwards."""
+        self.waiting.pop(holder, None)
+        self.used_bytes -= self.held.pop(holder, 0)
+
+    def admit_next(self) -> Holder | None:
+        """Let the oldest waiter hold its bytes and return it, unless the budget is full or none waits."""
+        if not self.waiting or self.is_full:
+            return None
+        holder, size = next(iter(self.waiting.items()))
+        self.hold(holder, size)
+        return holder
