@@ -46,11 +46,12 @@ class CrowdedConnectionTests(SynchronousTestCase):
             put.result()
 
     def test_unread_watch_is_ended_and_reported_but_unread_renewals_continue(self):
-        self.put_at_once(60)
+        self.put_at_once(110)
         renewals = self.open_stream("/etcdserverpb.Lease/LeaseKeepAlive", [pb.LeaseKeepAliveRequest()] * 5000)
         watch = self.watch(prev_kv=True)
         self.call("DeleteRange", pb.DeleteRangeRequest(key=b"k", range_end=b"l")).result()
         self.put_at_once(10)
+        self.assertTrue(pb.WatchResponse.FromString(next(self.watch(start_revision=113))).events)
         listing = self.call("Range", pb.RangeRequest(key=b"k", range_end=b"l")).result()
         self.assertEqual(10, len(pb.RangeResponse.FromString(listing).kvs))
         error = self.assertRaises(grpc.RpcError, next, watch)

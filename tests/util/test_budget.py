@@ -33,6 +33,13 @@ class BudgetTests(SynchronousTestCase):
             self.assertEqual(sum(held.values()), budget.used_bytes, rule)
             self.assertEqual(list(waiting), list(budget.waiting), rule)
 
+    def test_waiters_that_overtake_keep_their_order(self):
+        budget = Budget(LIMIT_BYTES)
+        for holder, size in zip("abcd", (9, 1, 9, 1), strict=True):
+            budget.wait(holder, size)
+        budget.move_to_front(lambda _, size: size == 1)
+        self.assertEqual(list("bdac"), list(budget.waiting))
+
     def test_the_results_say_which_holder_was_admitted(self):
         budget = Budget(LIMIT_BYTES)
         self.assertTrue(budget.acquire("first", LIMIT_BYTES))

@@ -7,7 +7,9 @@ Each function receives a module that has just been loaded, and adds to it.
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import wraps
 from math import inf
+from operator import attrgetter
 from typing import Any, Protocol
 
 from twistedetcd._moved.members import accept_former_parameters
@@ -37,6 +39,52 @@ def _adapt_channel(module: Any) -> None:
         lambda given: module.ChannelDependencies(given["dial"], given["clock"], given["jitter"]),
         runtime="dial clock jitter",
     )
+
+
+def _adapt_grpc_connection(module: Any) -> None:
+    """Restore what ``Connection`` inherited while ``ResponseBuffers`` was its base class."""
+
+    def can_send_large_response(self: Any, call: Any, length: int = module.SENT_MESSAGE_BYTES_MAX) -> Any:
+        return self.response_buffers.admit_read(call, length)
+
+    def has_space_for_response(self: Any, length: int, buffers: int = 1) -> Any:
+        fits = self.unread_response_bytes() <= buffers * self.unread_bytes_max
+        return fits or self.response_buffers.has_space(self.response_buffers.unary, length)
+
+    def reserved_response_bytes(self: Any) -> Any:
+        buffers = self.response_buffers
+        return buffers.unary.used_bytes + buffers.streams.used_bytes - self.http2.queued_response_bytes
+
+    def forward_method(name: str) -> Any:
+        @wraps(getattr(module.ResponseBuffers, name))
+        def method(self: Any, *arguments: Any, **keywords: Any) -> Any:
+            return getattr(self.response_buffers, name)(*arguments, **keywords)
+
+        return method
+
+    def forward_attribute(name: str) -> property:
+        return property(
+            attrgetter(f"response_buffers.{name}"),
+            lambda self, value: setattr(self.response_buffers, name, value),
+        )
+
+    cls = module.Connection
+    for name in (
+        "largest_backlog_bytes",
+        "make_space_for_response",
+        "stalled_streams",
+        "unread_response_bytes",
+    ):
+        setattr(cls, name, forward_method(name))
+    for name in ("resumed_read_bytes", "transport_buffered_bytes", "unread_bytes_max"):
+        setattr(cls, name, forward_attribute(name))
+    cls.can_send_large_response = can_send_large_response
+    cls.has_space_for_response = has_space_for_response
+    cls.is_overloaded = lambda self: self.response_buffers.bytes_above_ceiling() > 0
+    cls.is_read_overtaken = cls.is_request_overtaken = False
+    cls.postponed_read_calls = property(attrgetter("response_buffers.unary.waiting"))
+    cls.reserved_response_bytes = property(reserved_response_bytes)
+    cls.waiting_streams = property(attrgetter("response_buffers.streams.waiting"))
 
 
 def _adapt_keepalive(module: Any) -> None:
@@ -99,6 +147,7 @@ ADAPTERS_BY_MODULE: dict[str, Callable[[Any], None]] = {
     "member_data.initial_cluster": lambda module: _accept_former_field(
         module.JoinInfo, "ourselves", "local_member"
     ),
+    "protocols.grpc.server": _adapt_grpc_connection,
     "protocols.http2.keepalive": _adapt_keepalive,
     "protocols.turn": _adapt_turn,
     "testing.clock": _adapt_clock,

@@ -150,7 +150,7 @@ class GRPCProtocol(Protocol):
                 "handler failed when its deadline expired; closing the connection"
             )
             return None
-        if self.grpc.postponed_read_calls or self.grpc.waiting_streams:
+        if self.grpc.response_buffers.has_waiters:
             self._schedule_postponed_reads()  # the client may have cancelled calls with unread responses
         draining = self._drain_started_at is not None and not self.grpc.http2.draining
         if (
@@ -188,7 +188,7 @@ class GRPCProtocol(Protocol):
             length = sum(map(len, out))
             self._queued_output_chunks += out
             self._queued_output_bytes += length
-            self.grpc.transport_buffered_bytes += length
+            self.grpc.response_buffers.transport_buffered_bytes += length
             self._call_counters.sent_bytes += length
             self.grpc.traffic.sent_bytes += length
             if self._queued_output_bytes > QUEUED_OUTPUT_BYTES_MAX:
@@ -206,7 +206,7 @@ class GRPCProtocol(Protocol):
         elif not self._is_reading_enabled:
             # Postponing calls lowers the load without output, and they wait for the client's window updates.
             self._resume_reading()
-        if self.grpc.postponed_read_calls or self.grpc.waiting_streams:
+        if self.grpc.response_buffers.has_waiters:
             self._schedule_postponed_reads()
         if self.grpc.http2.closed or (self.grpc.http2.draining and not self.grpc.http2.streams):
             self._close_after_flush()
@@ -237,19 +237,19 @@ class GRPCProtocol(Protocol):
         held = write_now(self.transport, data)
         if held:
             self._is_write_blocked = True
-            self.grpc.transport_buffered_bytes = held
+            self.grpc.response_buffers.transport_buffered_bytes = held
         return not held
 
     def _write_to_tls_transport(self, data: bytes) -> bool:
         sent: bool = self.transport.write_now(data)
         if self._is_write_blocked:
-            self.grpc.transport_buffered_bytes = len(data)  # or a little less
+            self.grpc.response_buffers.transport_buffered_bytes = len(data)  # or a little less
         return sent
 
     def _write_to_transport_buffer(self, data: bytes) -> bool:
         self.transport.write(data)
         if self._is_write_blocked:
-            self.grpc.transport_buffered_bytes = len(data)  # or a little less
+            self.grpc.response_buffers.transport_buffered_bytes = len(data)  # or a little less
         return False  # sent in the next reactor iteration
 
     def pauseProducing(self) -> None:
@@ -258,7 +258,7 @@ class GRPCProtocol(Protocol):
     def resumeProducing(self) -> None:
         self._is_write_blocked = False
         self._keepalive_tracker.last_activity_at = self._clock.seconds()  # the client took what was sent
-        self.grpc.transport_buffered_bytes = 0
+        self.grpc.response_buffers.transport_buffered_bytes = 0
         waiting, self._queued_output_chunks, self._queued_output_bytes = self._queued_output_chunks, [], 0
         if waiting:
             self._selected_write_method(b"".join(waiting))

@@ -241,7 +241,7 @@ class ClientPortFactory(Factory):
 
     def wake(self, connection: GRPCProtocol) -> None:
         """Resume timeout checks for an idle connection that has become active."""
-        connection.grpc.unread_bytes_max = self.buffers.responses.connection_bytes_max
+        connection.grpc.response_buffers.unread_bytes_max = self.buffers.responses.connection_bytes_max
         self._resume_timeout_checks(connection)
 
     def connection_lost(self, connection: GRPCProtocol) -> None:
@@ -279,11 +279,11 @@ class ClientPortFactory(Factory):
         self._timeout_scheduler.begin_check_round(now)
         awake = list(self._timeout_scheduler.connections_to_check)  # the others have nothing unread
         try:
-            self.buffers.responses.check([connection.grpc for connection in awake])
+            self.buffers.responses.check([connection.grpc.response_buffers for connection in awake])
         except Exception:  # the stream has ended nevertheless
             self._log.failure("handler failed when its stalled stream was ended")
         for connection in awake:
-            connection.grpc.unread_bytes_max = self.buffers.responses.connection_bytes_max
+            connection.grpc.response_buffers.unread_bytes_max = self.buffers.responses.connection_bytes_max
             due = connection.check_timeouts(now)
             if due is not None:
                 self._timeout_scheduler.suspend_timeout_checks(connection, due)

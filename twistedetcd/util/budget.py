@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import OrderedDict
-from collections.abc import Hashable
+from collections.abc import Callable, Hashable
 from typing import Generic, TypeVar
 
 Holder = TypeVar("Holder", bound=Hashable)
@@ -11,7 +11,7 @@ Holder = TypeVar("Holder", bound=Hashable)
 
 class Budget(Generic[Holder]):
     """
-    Counts the bytes that each holder uses, and admits waiters in order of arrival. It calls nothing.
+    Counts the bytes that each holder uses, and admits waiters in order of arrival.
 
     A budget admits anything until it is full, so the last holder may exceed the limit by its own size. Thus
     nothing is too large ever to be admitted, and small holders cannot starve a large one.
@@ -57,6 +57,13 @@ class Budget(Generic[Holder]):
         """Forget a holder, whether it holds bytes, waits or is unknown. Call `admit_next` afterwards."""
         self.waiting.pop(holder, None)
         self.used_bytes -= self.held.pop(holder, 0)
+
+    def move_to_front(self, may_overtake: Callable[[Holder, int], bool]) -> None:
+        """Put the waiters for which ``may_overtake(holder, size)`` is true first, in their present order."""
+        for holder in reversed(
+            [holder for holder, size in self.waiting.items() if may_overtake(holder, size)]
+        ):
+            self.waiting.move_to_end(holder, last=False)
 
     def admit_next(self) -> Holder | None:
         """Let the oldest waiter hold its bytes and return it, unless the budget is full or none waits."""

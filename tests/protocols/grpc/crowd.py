@@ -23,6 +23,8 @@ from twistedetcd.protocols.http2.framing import (
     HEADERS,
     REQUEST_WINDOW_BYTES,
     RST_STREAM,
+    SETTINGS,
+    SETTINGS_ENTRY_STRUCT,
     WINDOW_UPDATE,
 )
 from twistedetcd.protocols.port import ClientPortFactory
@@ -68,8 +70,11 @@ class Caller:
 
 
 class Crowd:
-    """Interleaves the frames of its callers, as Go's client does."""
+    """Interleaves the frames of its callers as Go's client does, or sends each as far as it can as grpcio does."""
 
+    interleaves = True
+    initial_window = REQUEST_WINDOW_BYTES
+    settings_count = 0
     bytes_per_step = 8 * MIB
     is_frozen = False
 
@@ -82,14 +87,16 @@ class Crowd:
         self.peak_request_bytes = self.peak_response_bytes = 0
 
     def call(self, *sizes, **behavior):
-        caller = Caller(*sizes, **behavior, id=2 * len(self.callers) + 1)
+        caller = Caller(*sizes, **behavior, id=2 * len(self.callers) + 1, window=self.initial_window)
         self.callers[caller.id] = caller
         self.senders.append(caller)
         self.protocol.dataReceived(headers(caller.id, request(caller.path)))
         return caller
 
     def step(self):
-        self.peak_response_bytes = max(self.peak_response_bytes, self.server.unread_response_bytes())
+        self.peak_response_bytes = max(
+            self.peak_response_bytes, self.server.response_buffers.unread_response_bytes()
+        )
         if self.is_frozen:
             return
         self.receive()
@@ -97,17 +104,27 @@ class Crowd:
         while self.senders and sent_bytes < self.bytes_per_step:
             caller = self.senders.popleft()
             if chunk := caller.next_frame():
-                self.senders.append(caller)
+                self.senders.insert(len(self.senders) if self.interleaves else 0, caller)
                 self.protocol.dataReceived(chunk)
                 sent_bytes += len(chunk)
                 buffered_bytes = self.server.request_buffers.buffered_bytes
                 self.peak_request_bytes = max(self.peak_request_bytes, buffered_bytes)
+
+    def change_initial_window(self, size):
+        change, self.initial_window = size - self.initial_window, size
+        self.settings_count += 1
+        for caller in self.callers.values():
+            caller.window += change
+        if change > 0:
+            self.senders += self.callers.values()
 
     def receive(self):
         received, updates = frames(self.transport.value()), Counter()
         self.transport.clear()
         for kind, flags, stream, payload in received:
             assert kind != GOAWAY, payload
+            if kind == SETTINGS and payload:
+                self.change_initial_window(dict(SETTINGS_ENTRY_STRUCT.iter_unpack(payload))[4])
             if not stream:
                 continue
             caller = self.callers[stream]
@@ -162,8 +179,9 @@ class CrowdCase(SynchronousTestCase):
             crowd.protocol.connectionLost()
         totals = self.factory.buffers.requests
         self.assertEqual(0, totals.buffered_bytes)
-        self.assertEqual(0, totals.reserved_bytes)
-        self.assertFalse(totals.messages or totals.waiting_connections)
+        self.assertEqual(0, totals.granted.used_bytes)
+        self.assertEqual(0, totals.ungranted.used_bytes)
+        self.assertFalse(totals.messages or totals.granted.waiting or totals.dispatched)
 
     def open_stream(self, call):
         self.streams.append(StreamRecorder(call))

@@ -10,8 +10,9 @@ UNREAD_BYTES_MAX = (384 + 48) * MIB
 
 
 class MixTests(CrowdCase):
-    def check_mix(self, seed, count):
+    def check_mix(self, seed, count, interleaves):
         random, crowd, well_behaved = Random(seed), self.connect(), []
+        crowd.interleaves = interleaves
         crowd.bytes_per_step = random.choice([MIB, 8 * MIB])
         stalled_share, large_share = random.choice([0.05, 0.2, 0.5]), random.choice([0.1, 0.4])
 
@@ -30,7 +31,7 @@ class MixTests(CrowdCase):
                 caller.reads = False
             if random.random() < 0.003:
                 self.run_for(random.random())
-        with self.subTest(seed=seed):
+        with self.subTest(seed=seed, interleaves=interleaves):
             self.assert_served(well_behaved)
             self.assertLessEqual(crowd.peak_request_bytes, UNFINISHED_BYTES_MAX)
             self.assertLessEqual(crowd.peak_response_bytes, UNREAD_BYTES_MAX)
@@ -38,9 +39,11 @@ class MixTests(CrowdCase):
 
     def test_well_behaved_callers_succeed_beside_stalled_ones_in_bounded_memory(self):
         for seed, count in enumerate([1000, 300, 100, 10]):
-            self.check_mix(seed, count)
+            for interleaves in (True, False):
+                self.check_mix(seed, count, interleaves)
 
     @if_long
     def test_the_same_holds_for_more_seeds(self):
         for seed in range(10, 40):
-            self.check_mix(seed, 1000)
+            for interleaves in (True, False):
+                self.check_mix(seed, 1000, interleaves)

@@ -4,11 +4,12 @@ from math import inf
 
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.protocols.client import data, message
 from tests.protocols.grpc.crowd import MESSAGE_BYTES_MAX, MIB, STREAM, WAIT, WRITE, CrowdCase
 from twistedetcd.errors import Code
 from twistedetcd.protocols.grpc import request_buffers
 from twistedetcd.protocols.grpc.request_buffers import UnfinishedMessage, rejection_rank
-from twistedetcd.protocols.http2.framing import REQUEST_WINDOW_BYTES
+from twistedetcd.protocols.http2.framing import FRAME_BYTES_MAX, REQUEST_WINDOW_BYTES
 
 
 class RealSizeTests(CrowdCase):
@@ -21,6 +22,18 @@ class RealSizeTests(CrowdCase):
             self.crowd.is_frozen = False
         self.assert_served(callers)
         self.assertEqual([], self.refusals)
+
+    def test_bulk_load_whose_first_windows_would_exceed_the_ceiling_is_served(self):
+        self.crowd.interleaves = False
+        self.assert_served([self.crowd.call(300_000) for _ in range(3000)])
+        self.assertLess(self.crowd.peak_request_bytes, 150 * MIB)
+
+    def test_waiting_requests_of_a_few_frames_do_not_make_reading_pause(self):
+        for _ in range(1500):
+            self.crowd.call(20_000, path=WAIT)
+        self.run_for(1)
+        self.assertEqual("producing", self.crowd.transport.producerState)
+        self.assert_served([self.crowd.call(10_000)], within_seconds=0.1)
 
 
 class SmallBudgetTests(CrowdCase):
@@ -101,6 +114,79 @@ class SmallBudgetTests(CrowdCase):
         self.assertEqual(4, len(self.waiting))
         self.run_for(4)
         self.assertEqual(8, len(self.waiting))
+
+    def answer_slowly(self, seconds):
+        """Answer one call a second, as a slow cluster does; return the most that were unanswered."""
+        counts = []
+        for _ in range(seconds):
+            self.run_for(1)
+            counts.append(len(self.waiting))
+            self.waiting.pop(0).reply(b"")
+        return max(counts)
+
+    def test_requests_count_for_as_long_as_their_queue_moves(self):
+        for _ in range(60):
+            self.crowd.call(MIB // 4, path=WAIT)
+        self.assertEqual(16, self.answer_slowly(25))
+
+    def test_handlers_that_wait_stop_counting_although_later_calls_are_answered(self):
+        for _ in range(5):
+            self.crowd.call(MIB, path=WAIT)
+        other = self.connect()
+        for _ in range(12):
+            self.run_for(1)
+            self.assert_served([other.call(MIB)])
+        self.assertEqual(5, len(self.waiting))
+
+    def start_waiting_calls(self, crowd, count):
+        crowd.interleaves, crowd.bytes_per_step = False, 100_000
+        return [crowd.call(100_000, path=WAIT) for _ in range(count)]
+
+    def test_senders_of_requests_below_the_initial_window_are_slowed_too(self):
+        self.start_waiting_calls(self.crowd, 200)
+        self.assertLessEqual(self.answer_slowly(15), 2 * 32 + 2)
+
+    def test_many_connections_with_requests_below_the_initial_window_are_slowed_too(self):
+        for _ in range(12):
+            self.start_waiting_calls(self.connect(), 25)
+        self.assertLessEqual(self.answer_slowly(15), 64 + 32 + 2 * 12)
+        self.assert_served([self.crowd.call(10_000)], within_seconds=0.1)
+
+    def test_renewals_continue_when_the_window_shrinks_below_what_they_have_used(self):
+        renewals = self.crowd.call(path=STREAM, sends_at_most=0)
+
+        def renew(count):
+            for _ in range(count):
+                renewals.window -= 1005
+                self.assertGreaterEqual(renewals.window, 0)
+                self.crowd.protocol.dataReceived(data(renewals.id, message(bytes(1000)), end=False))
+                self.run_for(0.04)
+
+        renew(30)
+        self.start_waiting_calls(self.crowd, 100)
+        self.run_for(1)
+        self.assertEqual(FRAME_BYTES_MAX, self.crowd.initial_window)
+        renew(30)
+
+    def test_window_is_restored_after_a_burst_but_changes_at_most_once_a_second(self):
+        for _ in range(12):
+            self.assert_served([self.crowd.call(200_000) for _ in range(70)])
+            self.run_for(0.3)
+        self.assertLessEqual(self.crowd.settings_count, 2 + self.clock.seconds())
+        self.assertEqual(FRAME_BYTES_MAX, self.crowd.initial_window)
+        self.run_for(3)
+        self.assertEqual(REQUEST_WINDOW_BYTES, self.crowd.initial_window)
+
+    def test_senders_whose_window_has_become_negative_survive_a_pause_of_the_network(self):
+        self.crowd.interleaves = False
+        callers = [self.crowd.call(MIB) for _ in range(60)]
+        self.crowd.bytes_per_step = 1
+        self.crowd.senders.rotate(-4)
+        self.run_for(6)
+        self.crowd.is_frozen = True
+        self.run_for(2)
+        self.crowd.is_frozen, self.crowd.bytes_per_step = False, MIB
+        self.assert_served(callers, within_seconds=2)
 
     def test_large_writes_wait_while_their_responses_would_pile_up(self):
         for _ in range(70):

@@ -43,10 +43,24 @@ class UnreadResponseTests(CrowdCase):
         self.assertEqual(["stalled_streams"], self.refusals)
 
     def test_stalled_stream_ends_with_a_status_after_which_clients_resume(self):
-        watch = self.stall_stream(50 * MIB)
-        self.assert_served([self.crowd.call(response_bytes=10 * MIB)])
+        watch, resumed = self.stall_stream(100 * MIB), []
+        self.assertTrue(self.crowd.server.wait_for_space(10 * MIB, lambda: resumed.append(True)))
+        self.run_for(4)
+        self.assertEqual([True], resumed)
         self.assertEqual((Code.UNAVAILABLE, STALLED_ERROR_MESSAGE), (watch.status, watch.error))
         self.assertEqual("cancelled", self.streams[0].events[-1])
+
+    def test_calls_neither_wait_for_unread_streams_nor_end_them(self):
+        watches = [self.stall_stream(MIB) for _ in range(100)]
+        self.run_for(4)
+        self.assert_served([self.crowd.call(MIB, 10 * MIB) for _ in range(2)], within_seconds=1)
+        self.run_for(4)
+        self.assertEqual({None}, {watch.status for watch in watches})
+
+    def test_streams_do_not_wait_for_unread_unary_responses(self):
+        self.stall(200 * MIB)
+        self.run_for(1)
+        self.assertFalse(self.crowd.server.wait_for_space(10 * MIB, self.fail))
 
     def test_slow_reader_is_not_ended_even_after_a_pause_of_the_server(self):
         slow = self.stall(60 * MIB)
@@ -105,7 +119,8 @@ class UnreadResponseTests(CrowdCase):
             self.start_endless_stream()
         callers = [self.crowd.call(*sizes) for sizes in [(4, 2 * MIB), (2 * MIB, 0)] * 3]
         self.assert_served(callers, within_seconds=1)
-        self.assertLess(self.crowd.peak_response_bytes, 104 * MIB)
+        stream_bytes_max, unary_bytes = 104 * MIB, 3 * 2 * MIB
+        self.assertLess(self.crowd.peak_response_bytes, stream_bytes_max + unary_bytes)
 
     def test_responses_to_writes_are_kept_up_to_the_ceiling_where_stalled_ones_make_way(self):
         stalled = [self.stall(10 * MIB, path=WRITE) for _ in range(45)]

@@ -192,6 +192,7 @@ class LimitTests(WebCase):
 
     def test_large_bodies_wait_for_the_same_budget_as_grpc_messages(self) -> None:
         self.patch(request_buffers, "PARTIAL_BODY_BYTES_MAX", 4 << 18)
+        self.protocol, self.transport = self.connect()
         fields, streams = http_request(b"/", b"POST", (b"content-length", b"262144")), (1, 3, 5, 7, 9)
         for stream in streams:
             self.get(stream, headers(stream, fields), data(stream, bytes(16384), end=False) * 8)

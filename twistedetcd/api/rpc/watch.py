@@ -410,7 +410,7 @@ class WatchStream:
         self._member.streams.remove(self.end)
         self._progress_timer.stop()
         if isinstance(connection := self._call.connection, Connection):
-            connection.waiting_streams.pop(self._on_space_available, None)
+            connection.response_buffers.streams.release(self._on_space_available)
         by_id, self._watches_by_id = self._watches_by_id, {}
         self._traffic_counters.watches -= len(by_id)
         self._progress_notify_watches = {}

@@ -15,6 +15,7 @@ from twistedetcd.protocols.grpc.metadata import (
 )
 from twistedetcd.protocols.http2.framing import FRAME_BYTES_MAX, ResponseTemplate, Stream
 from twistedetcd.protocols.http2.hpack import Header, encode
+from twistedetcd.util.budget import Budget
 
 if TYPE_CHECKING:
     from twistedetcd.protocols.grpc.server import Connection
@@ -186,6 +187,7 @@ class Call(Stream):
     done = False
     started = False
     rejected = False  # before the application saw it
+    is_streaming = False  # the response is a stream of messages, which the client may read at its leisure
     plain = True  # the response needs no header and no encoding of its own
     receiver: Receiver | None = None
     partial: bytearray | None = None
@@ -205,6 +207,12 @@ class Call(Stream):
     _is_response_compressed = False
     _response_metadata: tuple[Header, ...] = ()
     _withheld_window_bytes: int | None = None  # request bytes withheld from flow control while paused
+
+    @property
+    def send_budget(self) -> Budget[Any]:
+        """The budget against which the unread part of the response counts."""
+        buffers = self.connection.response_buffers
+        return buffers.streams if self.is_streaming else buffers.unary
 
     def reply(self, message: bytes) -> None:
         """Send a unary response. Ignored if the call has ended."""
@@ -248,7 +256,7 @@ class Call(Stream):
         problem = None
         if self.again is None or length > SENT_MESSAGE_BYTES_MAX:
             problem = self._find_response_size_error(length)
-        elif self.connection.can_send_large_response(self, length):
+        elif self.connection.response_buffers.admit_read(self, length):
             self.uses_backpressure = True
         elif self.connection.postpone_read(self, length):
             return True
@@ -263,7 +271,8 @@ class Call(Stream):
         """Return an error message if the response is too large or the connection is overloaded."""
         if length > SENT_MESSAGE_BYTES_MAX:
             return f"grpc: trying to send message larger than max ({length} vs. {SENT_MESSAGE_BYTES_MAX})"
-        return None if self.connection.make_space_for_response(length) else UNREAD_LIMIT_ERROR_MESSAGE
+        buffers = self.connection.response_buffers
+        return None if buffers.make_space_for_response(length) else UNREAD_LIMIT_ERROR_MESSAGE
 
     def set_metadata(self, metadata: Iterable[Header]) -> None:
         """

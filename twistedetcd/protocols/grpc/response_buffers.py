@@ -1,22 +1,17 @@
 """
 Bounds the memory of responses that clients have not read, without I/O.
 
-A proxy sends many clients over one connection, so a stream that is not read must harm only itself:
-
-1. While a connection's buffer is full, whatever can be produced later waits: reads are executed again, and
-   watches fall behind. A response that is small beside those in the buffer does not wait.
-2. The response to a write cannot be produced again. It is kept, up to a much higher ceiling.
-3. Stalled streams are ended only when their memory is needed: because others wait for it, or because the
-   connection or the port is at its ceiling.
+`twistedetcd.protocols.grpc.server` has the theory of operation.
 """
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Callable, Iterable, Sequence
-from math import inf
+from typing import Any
 
 from twistedetcd.errors import Code
-from twistedetcd.protocols.grpc.calls import SENT_MESSAGE_BYTES_MAX, Call
+from twistedetcd.protocols.grpc.calls import Call
 from twistedetcd.protocols.grpc.counting import CallCounters
 from twistedetcd.protocols.http2.framing import (
     FRAME_BYTES_MAX,
@@ -25,27 +20,28 @@ from twistedetcd.protocols.http2.framing import (
     SendQueue,
 )
 from twistedetcd.protocols.http2.server import ServerConnection
+from twistedetcd.util.budget import Budget
 
 UNREAD_RESPONSE_BYTES_MAX = 512 << 20
 """The limit for all connections of a port, not counting the largest response, which may have any size."""
 OVERLOAD_CONNECTION_UNREAD_MAX = 1 << 20
-"""The size of each connection's buffer while that limit is exceeded."""
+"""Each connection's budget for unary responses while that limit is exceeded."""
 POSTPONED_READS_MAX = 10_000
 """Reads that may wait on one connection."""
 POSTPONED_LARGE_REQUESTS_MAX = 1000
 """The limit for a read whose request exceeds a frame, because a waiting read holds its request."""
 CEILING_FACTOR = 8
-"""Responses that cannot wait may fill so many buffers: 256 deletions that return 1.5 MiB each."""
-STREAM_BUFFERS = 2
-"""Postponed reads keep one buffer full, so streams would starve without a second one."""
+"""Responses that cannot wait may fill so many budgets: 256 deletions that return 1.5 MiB each."""
+STREAM_BUDGET_FACTOR = 2
+"""Streams have the larger budget: a program reads a response at once, but a watch only between other work."""
 SMALL_SHARE_DIVISOR = 8
 """
-Beside n blocked streams, a response of up to 1/(8n) of the buffer is small.
+Beside n unread responses in its budget, a response of up to 1/(8n) of `unread_bytes_max` is small.
 
-These shares form a harmonic series, so all small responses together add about one more buffer at most.
+These shares form a harmonic series, so all small responses together add about `unread_bytes_max` at most.
 """
 STALLED_SHARE_DIVISOR = 4
-"""Stalled streams may keep a quarter of the buffer while others wait: then they are not the cause."""
+"""Stalled streams may keep a quarter of a budget while others wait: then they are not the cause."""
 STALL_CHECK_SECONDS = 0.5
 STALLED_CHECKS_MIN = 6
 """
@@ -83,240 +79,224 @@ class PortResponseBuffers:
     The limit that the `ResponseBuffers` of a port's connections share.
 
     Attributes:
-        free_bytes: What was free at the last `check`, less the very large responses that were admitted since.
-        connection_bytes_max: The current size of each connection's buffer.
+        budget: What each connection held at the last `check`, plus the very large responses admitted since.
+        connection_bytes_max: The current `ResponseBuffers.unread_bytes_max` of each connection.
     """
 
     def __init__(self) -> None:
-        self.free_bytes: float = inf
+        # Only `check` frees anything, so there is no limit for an owner that never calls it.
+        self.budget: Budget[ResponseBuffers] = Budget(sys.maxsize)
         self.connection_bytes_max = QUEUED_RESPONSE_BYTES_MAX
 
     def check(self, connections: Sequence[ResponseBuffers]) -> None:
         """Add up the unread responses, and end stalled streams if there are too many."""
-        used_bytes = sum([connection.unread_response_bytes() for connection in connections])
-        if used_bytes > UNREAD_RESPONSE_BYTES_MAX:
-            used_bytes -= max(connection.largest_backlog_bytes() for connection in connections)
-        free_bytes = UNREAD_RESPONSE_BYTES_MAX - used_bytes
-        self.free_bytes = free_bytes - sum([connection.resumed_read_bytes for connection in connections])
-        if free_bytes >= 0:
+        budget = self.budget = Budget(UNREAD_RESPONSE_BYTES_MAX)
+        for connection in connections:
+            budget.hold(connection, connection.unread_response_bytes())
+        if budget.is_full:
+            budget.limit_bytes += max(connection.largest_backlog_bytes() for connection in connections)
+        excess_bytes = budget.used_bytes - budget.limit_bytes
+        for connection in connections:
+            self.admit(connection, connection.resumed_read_bytes)
+        if excess_bytes <= 0:
             self.connection_bytes_max = QUEUED_RESPONSE_BYTES_MAX
         else:
             self.connection_bytes_max = OVERLOAD_CONNECTION_UNREAD_MAX
-            _end_stalled_streams([each for one in connections for each in one.stalled_streams()], -free_bytes)
+            stalled = [stream for connection in connections for stream in connection.stalled_streams()]
+            _end_stalled_streams(stalled, excess_bytes)
 
     def has_space(self, length: int) -> bool:
         """Return whether a response fits. Ordinary ones always do, or slow readers would stop all clients."""
-        return self.free_bytes >= 0 or length <= CEILING_FACTOR * OVERLOAD_CONNECTION_UNREAD_MAX
+        return length <= CEILING_FACTOR * OVERLOAD_CONNECTION_UNREAD_MAX or not self.budget.is_full
 
-    def admit(self, length: int) -> None:
+    def admit(self, connection: ResponseBuffers, length: int) -> None:
         """Count a response before the next `check`, so that not all connections take the same free space."""
         if length > OVERLOAD_CONNECTION_UNREAD_MAX:
-            self.free_bytes -= length
+            self.budget.hold(connection, self.budget.held.get(connection, 0) + length)
 
 
 class ResponseBuffers:
     """
-    The part of a gRPC connection that decides whether a response is sent now, later or not at all.
+    Decides whether a response on one connection is sent now, later or not at all.
+
+    A response holds its bytes in a budget while it is encoded, and while it is in a `SendQueue`.
 
     Attributes:
-        unread_bytes_max: The size of the connection's buffer.
+        unary: The budget of unary responses. Its waiters are the calls of postponed reads.
+        streams: The budget of response streams. Its waiters are the callbacks of `wait_for_space`.
         transport_buffered_bytes: Output that the transport has not sent yet; the owner counts it.
-        reserved_response_bytes: The size of the responses that are being encoded.
-        postponed_read_calls: Reads to execute again, in order, with the size that each response had.
-        waiting_streams: The callbacks of `wait_for_space`, with the size that each waits for.
-        pending_unary_call_count: The number of unary calls that await a handler's response.
-        is_read_overtaken: Whether a stream has gone ahead of the postponed reads, so one of them is next.
-        is_request_overtaken: Likewise for the large requests that wait for space.
     """
 
     def __init__(self, http2: ServerConnection, port: PortResponseBuffers, counters: CallCounters) -> None:
-        self.http2 = http2
-        self.counters = counters
+        self._http2 = http2
         self._port = port
+        self._counters = counters
+        self.unary: Budget[Any] = Budget(0)
+        self.streams: Budget[Any] = Budget(0)
         self.unread_bytes_max = port.connection_bytes_max
-        self.transport_buffered_bytes = self.reserved_response_bytes = self.pending_unary_call_count = 0
-        self.postponed_read_calls: dict[Call, int] = {}
-        self.waiting_streams: dict[Callable[[], None], int] = {}
+        self.transport_buffered_bytes = 0
         self._resumed_read: tuple[Call, int] | None = None
         self._next_stall_check_at = 0.0
-        self.is_read_overtaken = self.is_request_overtaken = False
+
+    @property
+    def unread_bytes_max(self) -> int:
+        """The limit of the unary budget, from which the connection's other limits follow."""
+        return self.unary.limit_bytes
+
+    @unread_bytes_max.setter
+    def unread_bytes_max(self, limit_bytes: int) -> None:
+        self.unary.limit_bytes = limit_bytes
+        self.streams.limit_bytes = STREAM_BUDGET_FACTOR * limit_bytes
 
     def unread_response_bytes(self) -> int:
         """Return the unsent response bytes: being encoded, blocked by flow control, or in the transport."""
-        return (
-            self.reserved_response_bytes
-            + self.http2.queued_response_bytes
-            + self.http2.output_body_bytes
-            + self.transport_buffered_bytes
-        )
+        return self.unary.used_bytes + self.streams.used_bytes + self._output_bytes()
+
+    def _output_bytes(self) -> int:
+        return self._http2.output_body_bytes + self.transport_buffered_bytes
 
     def largest_backlog_bytes(self) -> int:
         """Return the most that one stream holds."""
-        return max((queue.bytes for queue in self.http2.send_queues.values()), default=0)
+        return max((queue.bytes for queue in self._http2.send_queues.values()), default=0)
 
-    def has_space_for_response(self, length: int, buffers: int = 1) -> bool:
-        """Return whether a response is small, or the unread ones fit so many ``buffers``."""
-        return self.unread_response_bytes() <= buffers * self.unread_bytes_max or self._is_small(length)
+    def has_space(self, budget: Budget[Any], length: int) -> bool:
+        """Return whether a budget has space, or the response is too small to matter."""
+        return not budget.is_full or self._is_small(budget, length)
 
-    def _is_small(self, length: int) -> bool:
-        # Reserved responses have no queue yet, so they would not reduce the share.
-        return length * SMALL_SHARE_DIVISOR * (
-            len(self.http2.send_queues) or 1
-        ) <= self.unread_bytes_max and (
-            self.reserved_response_bytes <= self.unread_bytes_max or length <= FRAME_BYTES_MAX
-        )
+    def _is_small(self, budget: Budget[Any], length: int) -> bool:
+        return length * SMALL_SHARE_DIVISOR * (len(budget.held) or 1) <= self.unread_bytes_max
 
-    # Responses that cannot wait.
+    def close(self) -> None:
+        """Drop the references to calls, and the port's reference to this connection."""
+        self._resumed_read = None
+        self._port.budget.release(self)
 
-    def is_overloaded(self) -> bool:
-        """Return whether the unread responses, without the largest, exceed the connection's ceiling."""
-        return self._bytes_above_ceiling() > 0
+    # Responses to writes, which cannot wait.
 
-    def _bytes_above_ceiling(self) -> int:
+    def bytes_above_ceiling(self) -> int:
+        """Return by how much the unread responses, without the largest, exceed the connection's ceiling."""
         excess_bytes = self.unread_response_bytes() - CEILING_FACTOR * self.unread_bytes_max
-        return excess_bytes - self.largest_backlog_bytes() if excess_bytes > 0 else 0
+        return max(0, excess_bytes - self.largest_backlog_bytes()) if excess_bytes > 0 else 0
 
     def make_space_for_response(self, length: int) -> bool:
         """Return whether a response that cannot wait may be buffered; if not, count its refusal."""
-        if self.has_space_for_response(length, CEILING_FACTOR):
+        if self._is_small(self.unary, length) or not self.bytes_above_ceiling():
             return True
         # Something must fail now, and a stream that has stalled even briefly deserves it more than this one.
-        _end_stalled_streams(self.stalled_streams(checks_min=2), self._bytes_above_ceiling())
-        if self.is_overloaded():
-            self.counters.record_refusal("unread_responses")
+        _end_stalled_streams(self.stalled_streams(checks_min=2), self.bytes_above_ceiling())
+        if self.bytes_above_ceiling():
+            self._counters.record_refusal("unread_responses")
             return False
         return True
 
-    # Responses that can wait.
+    # Responses to reads, which can be produced again.
 
-    def can_send_large_response(self, call: Call, length: int = SENT_MESSAGE_BYTES_MAX) -> bool:
+    def admit_read(self, call: Call, length: int) -> bool:
         """Return whether a read's response may be sent now, and count it if so."""
         if self._resumed_read is not None and call is self._resumed_read[0]:
             return True
-        is_next = not self.postponed_read_calls and self.unread_response_bytes() <= self.unread_bytes_max
-        if (is_next or self._may_overtake(call, length)) and self._port.has_space(length):
-            self._port.admit(length)
-            return True
-        return False
+        if not self._read_fits(call, length, is_next=not self.unary.waiting):
+            return False
+        self._port.admit(self, length)
+        return True
 
-    def _may_overtake(self, call: Call, length: int) -> bool:
-        """Return whether a response is small, or would leave the buffer at once."""
-        return self._is_small(length) or (
-            length < min(call.send_window, self.http2.send_window)
-            and self.unread_response_bytes() == self.http2.queued_response_bytes
-            and not self.http2.ready
+    def _read_fits(self, call: Call, length: int, is_next: bool = True) -> bool:
+        return self._port.has_space(length) and (
+            (is_next and not self.unary.is_full)
+            or self._is_small(self.unary, length)
+            or self._would_leave_at_once(call, length)
         )
 
-    def postpone_read(self, call: Call, length: int = SENT_MESSAGE_BYTES_MAX) -> bool:
-        """Queue a read until there is space for its response; return false if the queue is full."""
+    def _would_leave_at_once(self, call: Call, length: int) -> bool:
+        """Return whether the client's windows take the response, and nothing else is about to use them."""
+        http2 = self._http2
+        return (
+            length < min(call.send_window, http2.send_window)
+            and self.unread_response_bytes() == http2.queued_response_bytes
+            and not http2.ready
+        )
+
+    def queue_read(self, call: Call, length: int) -> bool:
+        """Let a read wait for `next_read`; return false if too many wait."""
         limit = POSTPONED_LARGE_REQUESTS_MAX if call.request_bytes > FRAME_BYTES_MAX else POSTPONED_READS_MAX
-        if len(self.postponed_read_calls) >= limit:
-            self.counters.record_refusal("unread_responses")
+        if len(self.unary.waiting) >= limit:
+            self._counters.record_refusal("unread_responses")
             return False
-        self.postponed_read_calls[call] = length
-        if call.receiver is None:
-            # Postponed calls must not stop WINDOW_UPDATE frames from being read.
-            self.pending_unary_call_count -= 1
-        self.mark_output_pending()  # the connection may be idle, if it is the port that is full
+        self.unary.wait(call, length)
         return True
-
-    def wait_for_space(self, length: int, on_space: Callable[[], None]) -> bool:
-        """Return whether a stream should delay a message; if so, ``on_space`` is called later."""
-        if self._has_space_for_message(length):
-            self._port.admit(length)
-            if self.unread_bytes_max < self.unread_response_bytes() <= STREAM_BUFFERS * self.unread_bytes_max:
-                # Watches that are far behind never let the first buffer drain, so the others get turns.
-                self.is_read_overtaken = bool(self.postponed_read_calls)
-                self.is_request_overtaken = True
-            return False
-        self.waiting_streams[on_space] = length
-        self.mark_output_pending()
-        return True
-
-    def _has_space_for_message(self, length: int) -> bool:
-        return self.has_space_for_response(length, STREAM_BUFFERS) and self._port.has_space(length)
 
     @property
     def resumed_read_bytes(self) -> int:
         """The expected size of the response to the read that is being executed again, or 0."""
         return 0 if self._resumed_read is None or self._resumed_read[0].done else self._resumed_read[1]
 
-    def resume(self) -> None:
-        """Notify the waiting streams and execute the first postponed read, as far as there is space."""
-        promised_bytes = 0
-        while self.waiting_streams and promised_bytes < self.unread_bytes_max:
-            on_space, length = next(iter(self.waiting_streams.items()))
-            if not self._has_space_for_message(length):
+    def next_read(self) -> Call | None:
+        """Return the postponed read to execute now, if any. One runs at a time, as its size may change."""
+        if not self.unary.waiting or self.resumed_read_bytes:
+            return None
+        call: Call
+        call, length = next(iter(self.unary.waiting.items()))
+        if not self._read_fits(call, length):
+            return None
+        self.unary.release(call)
+        self._port.admit(self, length)
+        self._resumed_read = call, length
+        return call
+
+    # Messages of streams, which can be produced later.
+
+    def wait_for_space(self, length: int, on_space: Callable[[], None]) -> bool:
+        """Return whether a stream should delay a message; if so, `resume_streams` calls ``on_space``."""
+        if self._message_fits(length):
+            self._port.admit(self, length)
+            return False
+        self.streams.wait(on_space, length)
+        return True
+
+    def _message_fits(self, length: int) -> bool:
+        return self.has_space(self.streams, length) and self._port.has_space(length)
+
+    def resume_streams(self) -> None:
+        """Notify the waiting streams, as far as there is space."""
+        promised_bytes = 0  # a stream may send only in a later turn
+        while self.streams.waiting and promised_bytes < self.unread_bytes_max:
+            on_space, length = next(iter(self.streams.waiting.items()))
+            if not self._message_fits(length):
                 break
-            del self.waiting_streams[on_space]
+            self.streams.release(on_space)
             promised_bytes += length
             on_space()
-        if self.postponed_read_calls and not self.resumed_read_bytes:
-            call, length = next(iter(self.postponed_read_calls.items()))
-            if self._can_resume_read(call, length):
-                self._resume_read(call, length)
 
-    def _can_resume_read(self, call: Call, length: int) -> bool:
-        has_space = self.unread_response_bytes() <= self.unread_bytes_max or self._may_overtake(call, length)
-        return (has_space or self.is_read_overtaken) and self._port.has_space(length)
-
-    def _resume_read(self, call: Call, length: int) -> None:
-        self._resumed_read = call, length
-        self.is_read_overtaken = False
-        self._port.admit(length)
-        del self.postponed_read_calls[call]
-        if call.receiver is None:
-            self.pending_unary_call_count += 1
-        assert call.again is not None, "only reads that can be repeated are postponed"
-        try:
-            call.again()
-        except Exception:
-            self._end_call_after_handler_error(call)
-        if call.done:
-            call.again = None
+    @property
+    def has_waiters(self) -> bool:
+        """Whether a read or a stream waits for space."""
+        return bool(self.unary.waiting or self.streams.waiting)
 
     # Stalled streams.
 
     def stalled_streams(self, checks_min: int = STALLED_CHECKS_MIN) -> list[tuple[Call, SendQueue]]:
         """Return the streams that the client has not read for so many checks."""
-        return [stream for stream in self.http2.send_queues.items() if stream[1].stalled_checks >= checks_min]
+        queues = self._http2.send_queues
+        return [(call, queue) for call, queue in queues.items() if queue.stalled_checks >= checks_min]
 
-    def _check_stalled_streams(self, now: float, has_waiting_requests: bool) -> None:
+    def check_stalls(self, now: float, has_waiting_requests: bool) -> None:
+        """End the stalled streams whose memory is needed."""
         if now < self._next_stall_check_at:
             return
         self._next_stall_check_at = now + STALL_CHECK_SECONDS
-        self.http2.count_stalls()
-        stalled, excess_bytes = self.stalled_streams(), self._bytes_above_ceiling()
-        is_space_needed = self.unread_response_bytes() > self.unread_bytes_max and (
-            self.postponed_read_calls
-            or self.waiting_streams
-            or has_waiting_requests
-            or self.http2.has_too_many_blocked_streams
-        )
+        http2 = self._http2
+        http2.count_stalls()
         # If the client reads nothing at all, ending one of its streams would not help the others.
-        if is_space_needed and self.http2.send_window > 0 and not self.transport_buffered_bytes:
-            stalled_bytes = sum(queue.bytes + SEND_QUEUE_OVERHEAD_BYTES for _, queue in stalled)
-            excess_bytes = stalled_bytes - self.unread_bytes_max // STALLED_SHARE_DIVISOR
-        _end_stalled_streams(stalled, excess_bytes)
-        # What has become small must not wait behind what is still too large. The sort is stable.
-        self.postponed_read_calls = dict(
-            sorted(self.postponed_read_calls.items(), key=lambda read: not self._can_resume_read(*read))
-        )
-        self.waiting_streams = dict(
-            sorted(
-                self.waiting_streams.items(), key=lambda stream: not self._has_space_for_message(stream[1])
-            )
-        )
-
-    def end_stalled_call(self, call: Call) -> None:
-        """Discard a call's unread responses, and tell its client why."""
-        # Clients resume a watch after UNAVAILABLE, but some would also repeat a write that was applied.
-        code = Code.UNAVAILABLE if call.request.unary is None else Code.RESOURCE_EXHAUSTED
-        call.discard_responses(code, STALLED_ERROR_MESSAGE)
-
-    def mark_output_pending(self) -> None:
-        """Have the connection's output written."""
-        raise NotImplementedError
-
-    def _end_call_after_handler_error(self, call: Call) -> None:
-        raise NotImplementedError
+        if http2.send_window > 0 and not self.transport_buffered_bytes:
+            for budget, has_waiters in (
+                (self.unary, self.unary.waiting or has_waiting_requests),
+                (self.streams, self.streams.waiting),
+            ):
+                if (budget.is_full and has_waiters) or http2.has_too_many_blocked_streams:
+                    stalled = [(call, queue) for call, queue in self.stalled_streams() if call in budget.held]
+                    stalled_bytes = sum(budget.held[call] for call, _ in stalled)
+                    _end_stalled_streams(stalled, stalled_bytes - budget.limit_bytes // STALLED_SHARE_DIVISOR)
+        _end_stalled_streams(self.stalled_streams(), self.bytes_above_ceiling())
+        # What has become small must not wait behind what is still too large.
+        self.unary.move_to_front(self._read_fits)
+        self.streams.move_to_front(lambda _, length: self._message_fits(length))

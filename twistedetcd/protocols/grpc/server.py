@@ -2,6 +2,37 @@
 The gRPC server state machine: consumes HTTP/2 bytes and calls handlers, without I/O.
 
 It follows PROTOCOL-HTTP2.md and otherwise grpc-go, whose messages and codes etcd's clients expect.
+
+Theory of operation
+-------------------
+
+A connection is not a client: Go interleaves its calls, and a proxy sends many clients over one connection. So
+a limit makes a call wait, and if something must fail, it is a call that has stalled. The connection's own
+flow-control window is never withheld, because that would stop lease renewals too. Each limit is a
+`twistedetcd.util.budget.Budget` of the connection, and the port has another for all its connections.
+
+Follow a put of 1 MB that returns the previous value of 1 MB:
+
+1. The client sends the stream's initial window, 128 KiB, unasked. That counts against the *ungranted* budget
+   of `RequestBuffers`. While it is full, the initial window is one frame. A burst then costs little memory
+   per call, and a put of 100 KB must wait in step 2 as well.
+2. The rest needs a *grant*, which opens the window for the whole message. The put **waits in the client**
+   while the *granted* budget is full, or while the client is behind with reading unary responses. A sender
+   that stops loses its grant, but keeps its memory until a ceiling is reached.
+3. The complete request goes to its handler. In a member, it **waits before raft** for the write window; see
+   `twistedetcd.server.consensus.intake`. Its timeout starts only when it is proposed. It stays in its budget
+   until it is answered, so a slow cluster makes later puts wait in step 2.
+4. The response holds its bytes in the *unary* budget of `ResponseBuffers`, and **waits in a send queue** for
+   the client's window. It cannot be produced again, so it is kept even if that budget is full, up to a
+   ceiling. A large read is different: its response is dropped, and the read **waits to be executed again**.
+5. The put's event goes to the watches, which have the *streams* budget. While that is full, a watch **waits
+   in the store**, and catches up from history later. The budgets are separate because a program may make a
+   call before it reads on: if that call waited for the unread events, neither would ever move.
+6. Frames **wait in the transport** while the socket is full; see `twistedetcd.protocols.connection`.
+
+A request of one frame skips steps 1 and 2, and only the number of calls in flight limits it. A response that
+is small beside the unread ones never waits for a budget. A stream that is not read is ended only when its
+memory is needed: because others wait for its budget, or because the connection or the port is at its ceiling.
 """
 
 from __future__ import annotations
@@ -40,6 +71,7 @@ from twistedetcd.protocols.grpc.request_headers import (
 )
 from twistedetcd.protocols.grpc.response_buffers import (
     POSTPONED_READS_MAX,
+    STALLED_ERROR_MESSAGE,
     PortResponseBuffers,
     ResponseBuffers,
 )
@@ -82,7 +114,7 @@ class PortBuffers:
     responses: PortResponseBuffers = field(default_factory=PortResponseBuffers)
 
 
-class Connection(ResponseBuffers):
+class Connection:
     """
     The server-side gRPC state of one client connection.
 
@@ -123,7 +155,8 @@ class Connection(ResponseBuffers):
         self._on_handler_failure = failed
         self.wake = wake
         self.message_bytes_max = message_bytes_max
-        http2 = ServerConnection(
+        self.counters = counters
+        self.http2 = ServerConnection(
             parser.parse_request_headers,
             Call,
             max_concurrent_streams,
@@ -132,9 +165,11 @@ class Connection(ResponseBuffers):
             pings,
             partial(counters.record_refusal, "streams"),
         )
-        super().__init__(http2, port_buffers.responses, counters)
-        self.request_buffers = RequestBuffers(port_buffers.requests, message_bytes_max)
+        self.response_buffers = ResponseBuffers(self.http2, port_buffers.responses, counters)
+        self.request_buffers = RequestBuffers(self.http2, port_buffers.requests, message_bytes_max)
         self.has_output = True
+        self.pending_unary_call_count = 0
+        """Unary calls that await a handler's response."""
         self.streaming_call_count = 0
         """Streaming calls in progress; they end when the client likes, so they do not count as load."""
         self._has_call_deadlines = False
@@ -148,7 +183,7 @@ class Connection(ResponseBuffers):
 
     def take_output(self) -> list[bytes | memoryview]:
         """Return and clear the pending output."""
-        if self.request_buffers.dispatched or self.request_buffers.waiting:
+        if self.request_buffers.dispatched or self.request_buffers.granted.waiting:
             self.request_buffers.release_answered_calls()
         out = self.http2.out
         self.http2.out = []
@@ -243,12 +278,12 @@ class Connection(ResponseBuffers):
         for kind, call, _ in self.http2.check_timeouts(now, reading):
             if kind is _STREAM_RESET_EVENT:
                 call.cancel()
-        requests = self.request_buffers
+        requests, responses = self.request_buffers, self.response_buffers
         # While only our own load keeps us from reading, we cannot see whether the client reads.
-        if self.has_pending_io and (reading or self.transport_buffered_bytes):
-            self._check_stalled_streams(now, bool(requests.waiting))
-        if requests.reservations or requests.waiting:
-            requests.check_stalls(now, reading or self.transport_buffered_bytes > 0)
+        if self.has_pending_io and (reading or responses.transport_buffered_bytes):
+            responses.check_stalls(now, bool(requests.granted.waiting))
+        if requests.needs_checks:
+            requests.check_stalls(now, reading or responses.transport_buffered_bytes > 0)
         if self.http2.out:
             self.mark_output_pending()
         if self._has_call_deadlines:
@@ -265,11 +300,9 @@ class Connection(ResponseBuffers):
         return bool(
             self.has_output
             or self.http2.has_incomplete_input
-            or self.postponed_read_calls
-            or self.waiting_streams
-            or self.request_buffers.reservations
-            or self.request_buffers.waiting
-            or self.unread_response_bytes() > 0
+            or self.response_buffers.has_waiters
+            or self.request_buffers.needs_checks
+            or self.response_buffers.unread_response_bytes() > 0
         )
 
     def connection_lost(self) -> None:
@@ -281,7 +314,8 @@ class Connection(ResponseBuffers):
         """
         calls = list(self.http2.streams.values())
         self.http2.discard_streams()
-        self.wake, self._on_handler_failure, self._resumed_read = _do_nothing, None, None
+        self.wake, self._on_handler_failure = _do_nothing, None
+        self.response_buffers.close()
         self.request_buffers.release_all()
         problem = None
         for call in calls:
@@ -297,7 +331,9 @@ class Connection(ResponseBuffers):
         call.again = call.on_cancelled = None  # they may refer to the call
         call.partial = None
         self.request_buffers.release(call)
-        was_postponed = self.postponed_read_calls.pop(call, None) is not None
+        was_postponed = call in self.response_buffers.unary.waiting
+        if was_postponed:
+            self.response_buffers.unary.release(call)
         if call.receiver is not None:
             self.streaming_call_count -= 1
             call.receiver = None  # it refers to the call, and the cycle would wait for the garbage collector
@@ -305,6 +341,45 @@ class Connection(ResponseBuffers):
             call.request.unary is not None and call.is_remote_closed and not (call.rejected or was_postponed)
         ):
             self.pending_unary_call_count -= 1
+
+    def postpone_read(self, call: Call, length: int = SENT_MESSAGE_BYTES_MAX) -> bool:
+        """Queue a read until there is space for its response; return false if the queue is full."""
+        if not self.response_buffers.queue_read(call, length):
+            return False
+        if call.receiver is None:
+            # Postponed calls must not stop WINDOW_UPDATE frames from being read.
+            self.pending_unary_call_count -= 1
+        self.mark_output_pending()  # the connection may be idle, if it is the port that is full
+        return True
+
+    def wait_for_space(self, length: int, on_space: Callable[[], None]) -> bool:
+        """Return whether a stream should delay a message; if so, ``on_space`` is called later."""
+        must_wait = self.response_buffers.wait_for_space(length, on_space)
+        if must_wait:
+            self.mark_output_pending()
+        return must_wait
+
+    def resume(self) -> None:
+        """Notify the waiting streams and execute the first postponed read, as far as there is space."""
+        self.response_buffers.resume_streams()
+        call = self.response_buffers.next_read()
+        if call is None:
+            return
+        if call.receiver is None:
+            self.pending_unary_call_count += 1
+        assert call.again is not None, "only reads that can be repeated are postponed"
+        try:
+            call.again()
+        except Exception:
+            self._end_call_after_handler_error(call)
+        if call.done:
+            call.again = None
+
+    def end_stalled_call(self, call: Call) -> None:
+        """Discard a call's unread responses, and tell its client why."""
+        # Clients resume a watch after UNAVAILABLE, but some would also repeat a write that was applied.
+        code = Code.UNAVAILABLE if call.request.unary is None else Code.RESOURCE_EXHAUSTED
+        call.discard_responses(code, STALLED_ERROR_MESSAGE)
 
     def reject_unfinished_call(self, call: Call) -> None:
         """End a call whose unfinished message must make way at the ceiling."""
@@ -336,6 +411,7 @@ class Connection(ResponseBuffers):
             call.request = request._replace(unary=None, stream=None)  # what still comes is dropped
             call.refuse(refusal)
         elif request.stream is not None:
+            call.is_streaming = True
             receiver = request.stream(call)
             if not call.done:  # it may have refused already
                 self.streaming_call_count += 1

@@ -129,7 +129,7 @@ class HTTPBridge:
         self._is_producer_running = True
         self._is_request_chunked = False
         self._has_response_body_started = False
-        self._reserved_response_bytes = 0
+        self._has_reservation = False
         self._partial_response_headers: bytes | None = b""  # partial response headers; `None` once sent
 
     # Receiver methods.
@@ -195,19 +195,18 @@ class HTTPBridge:
             again: Produces the response again, if that is possible; see `Call.again`.
         """
         call = self._http2_call
-        connection = call.connection
-        if call.done or (again is None and not connection.make_space_for_response(length)):
+        connection, buffers = call.connection, call.connection.response_buffers
+        if call.done or (again is None and not buffers.make_space_for_response(length)):
             return Reservation.REFUSED
-        if again is not None and not connection.can_send_large_response(call, length):
+        if again is not None and not buffers.admit_read(call, length):
             call.again = again
             return Reservation.POSTPONED if connection.postpone_read(call, length) else Reservation.REFUSED
-        connection.reserved_response_bytes += length
-        self._reserved_response_bytes += length
+        buffers.unary.hold(self, buffers.unary.held.get(self, 0) + length)
+        self._has_reservation = True
         return Reservation.MADE
 
     def _cancel_reservation(self) -> None:
-        self._http2_call.connection.reserved_response_bytes -= self._reserved_response_bytes
-        self._reserved_response_bytes = 0
+        self._http2_call.connection.response_buffers.unary.release(self)
 
     def write(self, data: bytes) -> None:
         """Forward HTTP/1.1 response bytes to the stream."""
@@ -218,8 +217,8 @@ class HTTPBridge:
         if (
             not self._has_response_body_started
             and len(data) >= SMALL_MESSAGE_BYTES_MAX
-            and not self._reserved_response_bytes
-            and not self._http2_call.connection.make_space_for_response(len(data))
+            and not self._has_reservation
+            and not self._http2_call.connection.response_buffers.make_space_for_response(len(data))
         ):
             self._mark_call_done()
             self._http2_call.connection.http2.reset(self._http2_call, ErrorCode.ENHANCE_YOUR_CALM)
@@ -248,6 +247,9 @@ class HTTPBridge:
             self._http2_call.connection.http2.send_headers(self._http2_call, encode(fields))
             if not fields[0][1].startswith(b"1"):
                 self._partial_response_headers = None
+                self._http2_call.is_streaming = not (
+                    self._has_reservation or b"content-length" in dict(fields)
+                )
             data = rest
         return data
 

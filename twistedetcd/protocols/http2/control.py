@@ -88,6 +88,7 @@ class BaseConnection(FrameSender):
         "_unacknowledged_ping_count",
         "_unsent_control_reply_count",
         "_window_update_count",
+        "announced_window_bytes",
         "closed",
         "connection_error",
     )  # fmt: skip
@@ -98,6 +99,8 @@ class BaseConnection(FrameSender):
         """Whether a connection error occurred, after which input is ignored."""
         self.connection_error: ConnectionFaultError | None = None
         """The peer's protocol error that terminated the connection."""
+        self.announced_window_bytes = WINDOW_MAX
+        """The initial window of streams in our latest SETTINGS, on a side that changes it."""
         self._input_buffer = b""
         self._partial_header_block: tuple[int, int, list[bytes]] | None = (
             None  # incomplete HEADERS: stream ID, flags, parts
@@ -369,7 +372,8 @@ class BaseConnection(FrameSender):
     def acknowledge_data(self, stream: Stream, length: int) -> None:
         """Return ``length`` bytes that the caller has processed to the stream's receive window."""
         stream.consumed_since_window_update += length
-        if stream.consumed_since_window_update >= stream.initial_receive_window // 2:
+        window_bytes = min(stream.initial_receive_window, self.announced_window_bytes)
+        if stream.consumed_since_window_update >= window_bytes // 2:
             self.open_receive_window(stream, stream.consumed_since_window_update)
             stream.consumed_since_window_update = 0
 
@@ -437,9 +441,8 @@ class BaseConnection(FrameSender):
     def discard_streams(self) -> None:
         """Forget all streams and their unsent data, because the connection is ending."""
         self.streams.clear()
-        self.send_queues.clear()
-        self.queued_response_bytes = 0
-        self._streams_ready_to_send.clear()
+        for stream in list(self.send_queues):
+            self.discard_queue(stream)
 
     def terminate(self, fault: ConnectionFaultError) -> None:
         """Queue a GOAWAY frame for a connection error, and discard all streams and buffered input."""

@@ -7,6 +7,8 @@ from enum import IntEnum
 from struct import Struct
 from typing import Any
 
+from twistedetcd.util.budget import Budget
+
 PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 
 FRAME_BYTES_MAX = 16384  # SETTINGS_MAX_FRAME_SIZE, left at its default in both directions
@@ -15,7 +17,8 @@ REQUEST_WINDOW_BYTES = 1 << 17
 """
 The initial receive window of each stream of a server.
 
-Every call can send this much unasked, so it is small.  A larger request takes one more round trip.
+A larger request takes one more round trip.  But every call can send this much unasked, so with 1 MiB, a
+thousand connections with one call each would exceed the port's ceiling before any could be slowed down.
 """
 CONNECTION_RECEIVE_WINDOW = 1 << 24  # receive window of the connection
 HEADER_LIST_BYTES_MAX = 65536
@@ -27,7 +30,7 @@ CACHED_BLOCK_FIELDS_MAX = 64  # per cached block, since a single octet can expan
 INCOMPLETE_INPUT_SECONDS_MAX = 30.0  # for one frame, one header block, or the client's first SETTINGS
 CONTROL_REPLIES_MAX = 1000  # PING and SETTINGS acknowledgements not yet written
 STREAMS_MAX = 100_000  # on one connection, also when no limit was announced
-QUEUED_RESPONSE_BYTES_MAX = 48 * 1024 * 1024  # a connection's buffer for unread responses
+QUEUED_RESPONSE_BYTES_MAX = 48 * 1024 * 1024  # a connection's budget for unread unary responses
 SEND_QUEUE_OVERHEAD_BYTES = 1024  # memory charged for each blocked stream, in addition to its data
 DEFAULT_WINDOW_BYTES = 65535
 HPACK_TABLE_BYTES = 4096  # SETTINGS_HEADER_TABLE_SIZE, left at its default by us
@@ -200,6 +203,11 @@ class Stream:
         self.request = request
         self.send_window = send_window
         self.is_remote_closed = is_remote_closed or remote_closed
+
+    @property
+    def send_budget(self) -> Budget[Any] | None:
+        """The budget in which the stream holds the bytes of its ``queue``, if the application has one."""
+        return None
 
 
 class ResponseTemplate:

@@ -134,10 +134,10 @@ class FrameSender:
             if part:
                 if queue is None:
                     queue = stream.queue = self.send_queues[stream] = SendQueue()
-                    self._update_queued_bytes(SEND_QUEUE_OVERHEAD_BYTES)
+                    self._update_queued_bytes(stream, SEND_QUEUE_OVERHEAD_BYTES)
                 queue.parts.append(part)
                 queue.bytes += len(part)
-                self._update_queued_bytes(len(part))
+                self._update_queued_bytes(stream, len(part))
         return self._send_queued_data(stream, queue) if queue is not None else 0
 
     def send_trailers(self, stream: Stream, block: bytes) -> None:
@@ -265,7 +265,7 @@ class FrameSender:
         piece = queue.take(min(FRAME_BYTES_MAX, stream.send_window, self.send_window))
         stream.send_window -= len(piece)
         self.send_window -= len(piece)
-        self._update_queued_bytes(-len(piece))
+        self._update_queued_bytes(stream, -len(piece))
         self.output_body_bytes += len(piece)
         self.has_sent_frames_since_ping = True
         self.out.append(frame(DATA, 0, stream.id, piece))
@@ -305,7 +305,7 @@ class FrameSender:
         if queue is not None:
             stream.queue = None
             self._streams_ready_to_send.pop(stream.id, None)
-            self._update_queued_bytes(-queue.bytes - SEND_QUEUE_OVERHEAD_BYTES)
+            self._update_queued_bytes(stream, -queue.bytes - SEND_QUEUE_OVERHEAD_BYTES)
 
     def count_stalls(self) -> None:
         """Update ``stalled_checks`` of each queue.  Less than a frame is no progress."""
@@ -334,8 +334,13 @@ class FrameSender:
         small_bytes = min(self.queued_response_bytes, len(self.send_queues) * SMALL_QUEUE_BYTES_MAX)
         return small_bytes > QUEUED_RESPONSE_BYTES_MAX
 
-    def _update_queued_bytes(self, change: int) -> None:
+    def _update_queued_bytes(self, stream: Stream, change: int) -> None:
         self.queued_response_bytes += change
+        if (budget := stream.send_budget) is not None:
+            if stream.queue is None:
+                budget.release(stream)
+            else:
+                budget.hold(stream, stream.queue.bytes + SEND_QUEUE_OVERHEAD_BYTES)
         refusing = self.draining or (
             self.queued_response_bytes > QUEUED_RESPONSE_BYTES_MAX and self.has_too_many_blocked_streams
         )

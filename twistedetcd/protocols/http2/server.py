@@ -87,6 +87,7 @@ class ServerConnection(BaseConnection):
         self._request_header_reader = RequestHeaderReader(interpret, varying, interpret_varying)
         self._is_awaiting_preface = True
         self._input_incomplete_since: float | None = None
+        self.announced_window_bytes = REQUEST_WINDOW_BYTES
         settings = [(4, REQUEST_WINDOW_BYTES), (6, HEADER_LIST_BYTES_MAX)]
         if max_concurrent_streams is not None:
             settings.append((3, max_concurrent_streams))
@@ -96,6 +97,22 @@ class ServerConnection(BaseConnection):
         self.out.append(
             frame(WINDOW_UPDATE, 0, 0, (CONNECTION_RECEIVE_WINDOW - DEFAULT_WINDOW_BYTES).to_bytes(4, "big"))
         )
+
+    def announce_window(self, window_bytes: int) -> None:
+        """
+        Change the initial window of all streams, open ones included, to at most `REQUEST_WINDOW_BYTES`.
+
+        A smaller window is not enforced, because up to a connection window of data may be in flight.
+        """
+        if not self.closed:
+            self.announced_window_bytes = window_bytes
+            self.out.append(frame(SETTINGS, 0, 0, SETTINGS_ENTRY_STRUCT.pack(4, window_bytes)))
+            for stream in self.streams.values():
+                self.acknowledge_data(stream, 0)  # what is not yet returned may be all of the new window
+
+    def usable_window_bytes(self, stream: Stream) -> int:
+        """Return what a client that obeys `announce_window` may still send. It can be negative."""
+        return stream.receive_window - REQUEST_WINDOW_BYTES + self.announced_window_bytes
 
     def _on_connection_error(self, fault: ConnectionFaultError, events: list[Event]) -> None:
         events += [(_STREAM_RESET_EVENT, stream, fault.code) for stream in self.streams.values()]
