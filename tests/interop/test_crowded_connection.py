@@ -6,7 +6,7 @@ from urllib.request import urlopen
 import grpc
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.interop.servers import open_channel, our_server
+from tests.interop.servers import our_server
 from twistedetcd.pb import rpc_pb2 as pb
 from twistedetcd.protocols.grpc.response_buffers import STALLED_ERROR_MESSAGE
 
@@ -21,7 +21,8 @@ class CrowdedConnectionTests(SynchronousTestCase):
         self.addCleanup(self.server.clean_up)
         self.server.start("--unsafe-no-fsync")
         # Without probing, grpcio keeps the window of an unread stream small.
-        self.channel = self.enterContext(open_channel(self.server.endpoint, ("grpc.http2.bdp_probe", 0)))
+        options = [("grpc.http2.bdp_probe", 0), ("grpc.max_receive_message_length", -1)]
+        self.channel = self.enterContext(grpc.insecure_channel(self.server.endpoint, options))
         self.finished = Event()
         self.addCleanup(self.finished.set)
 

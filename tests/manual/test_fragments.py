@@ -20,7 +20,7 @@ class PortTests(SynchronousTestCase):
     def test_server_example_in_the_grpc_docs_listens_on_port_50051(self) -> None:
         [program] = programs("grpc.md")
         reactor = MemoryReactorClock()
-        exec(compile(program, "grpc.md", "exec"), {"reactor": reactor, "METHODS": {}})
+        exec(compile(program, "grpc.md", "exec"), {"reactor": reactor})
         self.assertEqual(50051, reactor.tcpServers[0][0])
 
 

@@ -70,7 +70,7 @@ class Caller:
 
 
 class Crowd:
-    """Interleaves the frames of its callers as Go's client does, or sends each as far as it can as grpcio does."""
+    """Interleaves its callers' frames, like Go's client, or sends each as far as it can, like grpcio."""
 
     interleaves = True
     initial_window = REQUEST_WINDOW_BYTES

@@ -10,7 +10,6 @@ import sys
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any
 
-from twistedetcd.errors import Code
 from twistedetcd.protocols.grpc.calls import Call
 from twistedetcd.protocols.grpc.counting import CallCounters
 from twistedetcd.protocols.http2.framing import (
