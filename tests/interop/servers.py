@@ -34,7 +34,7 @@ ID = r"\b[0-9a-f]{10,16}\b"
 POLL_SECONDS = 0.01
 CALL_SECONDS_MAX = 30.0
 RECONNECT_MILLISECONDS = 200
-RECEIVED_BYTES_MAX = 64 * 1024 * 1024
+RECEIVED_BYTES_MAX = 128 * 1024 * 1024
 SUPPORTED_SERIES = ("3.5", "3.6", "3.7")
 # The environment without the developer's own etcd settings.  Bytecode is always cached: compiling the source
 # at each start would take longer than most tests.

@@ -6,7 +6,7 @@ from urllib.request import urlopen
 import grpc
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.interop.servers import our_server
+from tests.interop.servers import open_channel, our_server
 from twistedetcd.pb import rpc_pb2 as pb
 from twistedetcd.protocols.grpc.response_buffers import STALLED_ERROR_MESSAGE
 
@@ -21,8 +21,7 @@ class CrowdedConnectionTests(SynchronousTestCase):
         self.addCleanup(self.server.clean_up)
         self.server.start("--unsafe-no-fsync")
         # Without probing, grpcio keeps the window of an unread stream small.
-        options = [("grpc.http2.bdp_probe", 0), ("grpc.max_receive_message_length", -1)]
-        self.channel = self.enterContext(grpc.insecure_channel(self.server.endpoint, options))
+        self.channel = self.enterContext(open_channel(self.server.endpoint, ("grpc.http2.bdp_probe", 0)))
         self.finished = Event()
         self.addCleanup(self.finished.set)
 
@@ -52,7 +51,9 @@ class CrowdedConnectionTests(SynchronousTestCase):
         watch = self.watch(prev_kv=True)
         self.call("DeleteRange", pb.DeleteRangeRequest(key=b"k", range_end=b"l")).result()
         self.put_at_once(10)
-        self.assertTrue(pb.WatchResponse.FromString(next(self.watch(start_revision=113))).events)
+        # Beside so many unread streams, an event of 1 MB is not small, so the last watch needs the memory.
+        others = [self.watch(start_revision=113) for _ in range(20)]
+        self.assertTrue(pb.WatchResponse.FromString(next(others[-1])).events)
         listing = self.call("Range", pb.RangeRequest(key=b"k", range_end=b"l")).result()
         self.assertEqual(10, len(pb.RangeResponse.FromString(listing).kvs))
         error = self.assertRaises(grpc.RpcError, next, watch)

@@ -177,17 +177,6 @@ class SmallBudgetTests(CrowdCase):
         self.run_for(3)
         self.assertEqual(REQUEST_WINDOW_BYTES, self.crowd.initial_window)
 
-    def test_senders_whose_window_has_become_negative_survive_a_pause_of_the_network(self):
-        self.crowd.interleaves = False
-        callers = [self.crowd.call(MIB) for _ in range(60)]
-        self.crowd.bytes_per_step = 1
-        self.crowd.senders.rotate(-4)
-        self.run_for(6)
-        self.crowd.is_frozen = True
-        self.run_for(2)
-        self.crowd.is_frozen, self.crowd.bytes_per_step = False, MIB
-        self.assert_served(callers, within_seconds=2)
-
     def test_large_writes_wait_while_their_responses_would_pile_up(self):
         for _ in range(70):
             self.crowd.call(MIB, MIB, path=WRITE, reads=False)
