@@ -8,7 +8,7 @@ from tests.server.harness import MemberHarness
 from twistedetcd.apply import request as kinds
 from twistedetcd.errors import TooManyRequestsError
 from twistedetcd.pb import rpc_pb2 as pb
-from twistedetcd.server.consensus import intake
+from twistedetcd.server.consensus import intake, window
 
 
 class OverloadTests(SynchronousTestCase):
@@ -42,7 +42,8 @@ class OverloadTests(SynchronousTestCase):
     def test_writes_that_wait_for_a_stalled_wal_are_bounded_in_bytes(self):
         running = self.running
         self.patch(intake, "QUEUED_PROPOSALS_MAX", 5000)
-        self.patch(intake, "QUEUED_PROPOSAL_BYTES_MAX", 1000)
+        running.member.intake.proposals.window.bytes_max = 1000
+        self.patch(window, "WAITING_BYTES_MAX", 1000)
         self.patch(type(running.pending), "is_full", False)
         running.wal.holding = True
         running.end_turn()

@@ -23,7 +23,7 @@ from twistedetcd.pb.rpc_pb2 import (
 )
 from twistedetcd.raft.types import ConfChange, ConfChangeType
 from twistedetcd.server import apply_loop
-from twistedetcd.server.consensus import intake
+from twistedetcd.server.consensus import intake, window
 from twistedetcd.server.member import DEADLINE_SWEEP_SECONDS
 from twistedetcd.util.work import SLICE_KEYS
 
@@ -207,15 +207,17 @@ class DeleteTests(SlowApplyCase):
         self.assertEqual(0, self.store.count(b"late", None))
 
     def test_requests_beyond_the_queue_length_limit_are_rejected(self) -> None:
-        self.fill_queue("QUEUED_PROPOSALS_MAX", 3)
+        self.patch(intake, "QUEUED_PROPOSALS_MAX", 3)
+        self.fill_queue()
 
     def test_requests_beyond_the_queue_byte_limit_are_rejected(self) -> None:
-        self.fill_queue("QUEUED_PROPOSAL_BYTES_MAX", 300)
+        self.running.member.intake.proposals.window.bytes_max = 300
+        self.patch(window, "WAITING_BYTES_MAX", 100)
+        self.fill_queue()
 
-    def fill_queue(self, limit: str, value: int) -> None:
+    def fill_queue(self) -> None:
         self.delete_half()
         self.patch(apply_loop, "BACKLOG_ENTRIES_MAX", 0)
-        self.patch(intake, limit, value)
         waiting = [self.running.put(b"k1", b"v" * 100) for _ in range(3)]
         self.running.one_turn()
         self.assertRaises(TooManyRequestsError, self.running.put, b"k1")

@@ -12,7 +12,7 @@ from twistedetcd.cluster.alarms import NOSPACE
 from twistedetcd.errors import MemberError, NoSpaceError, StoppedError, TooManyRequestsError
 from twistedetcd.pb import rpc_pb2 as pb
 from twistedetcd.server import apply_loop
-from twistedetcd.server.consensus import intake
+from twistedetcd.server.consensus import window
 from twistedetcd.server.consensus.catch_up_log import CatchUpLimits
 from twistedetcd.server.coordination.capabilities import Capabilities
 from twistedetcd.server.space import space_manager, space_policy
@@ -336,7 +336,7 @@ class SingleMemberTests(QuotaScenario):
         return view
 
     def test_waiting_writes_keep_their_order_and_are_limited(self):
-        self.patch(intake, "QUEUED_PROPOSALS_MAX", 2)
+        self.patch(window, "WAITING_BYTES_MAX", 10_000 + 2 * window.WAITING_WRITE_OVERHEAD_BYTES)
         view, outcomes = self.block_compaction_and_fill(), []
         for request in self.put_request(b"a", 10_000), pb.DeleteRangeRequest(key=b"a"), self.put_request():
             outcomes.append(self.send_request(request))

@@ -57,6 +57,13 @@ class _FastPathCall(Deferred[Any]):
     """
 
     channel: InProcessChannel
+    connection = NonGRPCCall.connection
+    """That of the other in-process calls, so that a client's writes keep their order on either path."""
+
+    @property
+    def done(self) -> bool:
+        """Whether the call has ended, which includes its cancellation."""
+        return self.called
 
     def reply(self, message: bytes) -> None:
         """Fire with the store's current revision, which is the revision of the put just applied."""

@@ -85,7 +85,7 @@ def _raft_metrics(member: EtcdServer) -> Iterator[Metric]:
     )
     yield gauge("etcd_server_proposals_committed_total", "Raft commit index.", raft.hard_state.commit)
     yield gauge("etcd_server_proposals_applied_total", "Last applied Raft index.", member.applied_index)
-    yield gauge("etcd_server_proposals_pending", "Proposals in flight.", len(member.intake.proposals))
+    yield gauge("etcd_server_proposals_pending", "Proposals in flight.", member.intake.pending_write_count)
     yield counter(
         "etcd_server_proposals_failed_total",
         "Proposals that timed out.",

@@ -1,0 +1,187 @@
+"""Writes wait for their turn before raft, in the order of their connection."""
+
+from twisted.internet.defer import CancelledError
+from twisted.trial.unittest import SynchronousTestCase
+
+from tests.server.harness import Client, MemberHarness
+from twistedetcd.api.channel import UNAVAILABLE_METHODS, InProcessChannel
+from twistedetcd.api.inprocess import InProcessUnaryCall
+from twistedetcd.apply import request as kinds
+from twistedetcd.errors import (
+    NoSpaceError,
+    RequestTooLargeError,
+    StoppedError,
+    TimeoutError,
+    TooManyRequestsError,
+)
+from twistedetcd.pb import rpc_pb2 as pb
+from twistedetcd.server.consensus import window
+
+LARGE = bytes(20_000)
+TIMED_OUT = TimeoutError.code, TimeoutError.message
+
+
+class WindowCase(SynchronousTestCase):
+    """The window holds two large writes, and the WAL completes a save only when the test says so."""
+
+    def setUp(self):
+        self.running = MemberHarness()
+        self.running.start()
+        self.running.pump(3)
+        self.intake = self.running.member.intake
+        self.window = self.intake.proposals.window
+        self.window.bytes_max = 50_000
+        self.running.wal.holding = True
+        self.completed = []
+
+    def call(self, connection):
+        client = Client(self.completed)
+        client.connection = connection
+        return client
+
+    def put(self, connection="bulk", value=LARGE, key=b"k"):
+        return self.running.put(key, value, self.call(connection))
+
+    def burst(self, count, connection="bulk", value=LARGE):
+        return [self.put(connection, value) for _ in range(count)]
+
+    def proposed(self):
+        return [proposal.waiter for proposal in self.intake.proposals]
+
+    def finish(self):
+        self.running.wal.holding = False
+        self.running.wal.release_all()
+        self.running.end_turn()
+
+    def assert_succeeded(self, writes):
+        self.assertEqual([bytes] * len(writes), [type(write.outcome) for write in writes])
+
+
+class TurnTests(WindowCase):
+    def test_writes_beyond_the_window_wait_and_follow_without_a_timer(self):
+        writes = self.burst(9)
+        self.assertEqual(writes[:2], self.proposed())
+        self.assertEqual(9, self.intake.pending_write_count)
+        self.finish()
+        self.assertEqual(writes, self.completed)
+        self.assert_succeeded(writes)
+        self.assertEqual([0, 0], self.window.proposed_bytes)
+
+    def test_write_larger_than_the_window_goes_alone_and_is_not_starved(self):
+        first, huge = self.put("a"), self.put("b", bytes(60_000))
+        later = self.put("c")
+        self.assertEqual([first], self.proposed())
+        self.running.end_turn()
+        self.running.wal.release()
+        self.assertEqual([huge], self.proposed())
+        self.finish()
+        self.assertEqual([first, huge, later], self.completed)
+
+    def test_small_write_overtakes_only_other_connections(self):
+        writes = self.burst(4)
+        own, other = self.put(value=b"v"), self.put("other", b"v")
+        self.finish()
+        self.assertEqual([*writes[:2], other, *writes[2:], own], self.completed)
+
+    def test_small_writes_have_a_window_too_and_do_not_starve_large_ones(self):
+        small = [self.put(connection, bytes(9000)) for connection in range(20)]
+        large = self.put()
+        self.assertEqual([*small[:5], large], self.proposed())
+        self.finish()
+        self.assert_succeeded(small)
+
+    def test_connections_take_turns(self):
+        writes, other = self.burst(8), self.put("other")
+        self.finish()
+        self.assertEqual([*writes[:3], other, *writes[3:]], self.completed)
+
+    def test_exempt_kinds_overtake_their_own_connection_and_others_do_not(self):
+        writes = self.burst(3)
+        self.running.propose(kinds.LEASE_GRANT, pb.LeaseGrantRequest(ID=2, TTL=60), self.call("bulk"))
+        self.running.propose(kinds.AUTH_ROLE_ADD, pb.AuthRoleAddRequest(name="r"), self.call("bulk"))
+        revoke = self.running.propose(kinds.LEASE_REVOKE, pb.LeaseRevokeRequest(ID=1), self.call("bulk"))
+        self.assertEqual([*writes[:2], revoke], self.proposed())
+
+    def test_in_process_fast_path_keeps_its_place_among_other_calls(self):
+        channel = InProcessChannel(UNAVAILABLE_METHODS, self.running.clock, member=self.running.member)
+        self.burst(3, InProcessUnaryCall.connection)
+        last = channel.put(b"k", b"last", 0)
+        self.finish()
+        self.assertEqual(self.running.store.revision, self.successResultOf(last))
+
+    def test_default_window_fills_a_link_of_80_mb_per_second_at_100_ms(self):
+        self.window.bytes_max = window.WINDOW_BYTES
+        self.burst(90, value=bytes(100_000))
+        self.assertEqual(83, len(self.proposed()))
+
+
+class FailureTests(WindowCase):
+    def test_burst_may_take_longer_than_the_request_timeout(self):
+        writes = self.burst(12)
+        while len(self.completed) < len(writes):
+            self.running.pump(3)
+            self.running.wal.release()
+        self.assert_succeeded(writes)
+
+    def test_without_progress_all_writes_fail_after_one_timeout_and_no_waiting_one_is_applied(self):
+        revision, writes = self.running.store.revision, self.burst(4)
+        self.running.pump(3)
+        writes += self.burst(2)
+        self.running.pump(3.8)
+        self.assertEqual([], self.completed)
+        self.running.pump(0.4)
+        self.assertEqual([TIMED_OUT] * 6, [write.outcome for write in writes])
+        self.assertEqual([0, 0], self.window.proposed_bytes)
+        self.finish()
+        self.assertEqual(revision + 2, self.running.store.revision)
+
+    def test_cancelled_write_is_dropped_only_while_it_waits(self):
+        proposed, _, waiting, last = [self.put(key=key) for key in (b"a", b"b", b"c", b"d")]
+        proposed.done = waiting.done = True
+        self.finish()
+        self.assertEqual([1, 0], [self.running.store.count(key, None) for key in (b"a", b"c")])
+        self.assert_succeeded([last])
+
+    def test_cancelled_in_process_put_is_forgotten_before_its_turn(self):
+        channel = InProcessChannel(UNAVAILABLE_METHODS, self.running.clock, member=self.running.member)
+        self.burst(3)
+        put = channel.put(b"k", LARGE, 0)
+        put.cancel()
+        self.failureResultOf(put, CancelledError)
+        self.running.pump(0.2)
+        self.assertEqual(1, self.window.waiting_count)
+        self.assertEqual({}, channel.calls_in_flight)
+
+    def test_quota_is_checked_when_the_turn_comes(self):
+        writes, quota = self.burst(3), self.running.member.quota
+        quota.get_exempt_bytes = lambda: -quota.bytes_max
+        quota.refresh_free_bytes()
+        self.finish()
+        self.assertEqual((NoSpaceError.code, NoSpaceError.message), writes[2].outcome)
+
+    def test_oversized_write_is_refused_without_waiting(self):
+        self.burst(3)
+        self.assertRaises(RequestTooLargeError, self.put, value=bytes(2_000_000))
+
+    def test_waiting_writes_fail_when_the_member_stops(self):
+        writes = self.burst(4)
+        self.running.member.stop()
+        self.assertEqual([(StoppedError.code, StoppedError.message)] * 4, [write.outcome for write in writes])
+
+    def test_limit_applies_from_the_next_turn_and_only_to_writes_that_would_wait(self):
+        self.patch(window, "WAITING_BYTES_MAX", 50_000)
+        writes = self.burst(10)
+        self.running.end_turn()
+        self.assertRaises(TooManyRequestsError, self.put)
+        writes.append(self.put("other", b"v"))
+        self.finish()
+        writes += self.burst(3)
+        self.running.end_turn()
+        self.assert_succeeded(writes)
+
+    def test_tiny_writes_count_toward_the_limit_with_their_overhead(self):
+        self.patch(window, "WAITING_BYTES_MAX", 100_000)
+        self.burst(3)
+        self.burst(20, value=b"")
+        self.running.end_turn()
+        self.assertRaises(TooManyRequestsError, self.put, value=b"")
