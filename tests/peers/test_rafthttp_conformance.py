@@ -25,7 +25,6 @@ def make_transport(name, network, member, limits=LIMITS):
             lambda: 0.5,
             advertised.version,
             limits.frame_bytes_max,
-            request_timeout_seconds=limits.request_timeout_seconds,
         )
     if name == "auto":
         return AutoTransport(clock, member_network, lambda: 0.5, advertised, limits)

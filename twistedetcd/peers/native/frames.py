@@ -124,7 +124,7 @@ class Lane(IntEnum):
     """A class of peer traffic.  Each has its own connection, to avoid head-of-line blocking."""
 
     URGENT = 0
-    """Heartbeats, votes and peer RPCs."""
+    """Heartbeats, votes, a follower's acknowledgements and read requests, and peer RPCs."""
     BULK = 1
     """All other Raft messages."""
     IMAGE = 2
