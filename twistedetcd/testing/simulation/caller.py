@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any
 from google.protobuf.message import Message
 from twisted.internet.defer import Deferred
 
+from twistedetcd.api.calls import NonGRPCCall
 from twistedetcd.errors import AuthOldRevisionError, Code, InvalidAuthTokenError, UserEmptyError
 from twistedetcd.pb.rpc_pb2 import AuthenticateRequest, AuthenticateResponse
 from twistedetcd.pb.services import METHODS, Method
@@ -58,6 +59,7 @@ class Caller:
 
     Attributes:
         user: The user name and password to use when authentication is enabled.
+        connection: See `ClientCall`.
     """
 
     def __init__(
@@ -69,6 +71,7 @@ class Caller:
         self.road = road
         self.record = record
         self.user = ""
+        self.connection = NonGRPCCall.connection
         self._encoding_random = world.random(f"encodings of {name}")
         self._auth_token: bytes | None = None
         self._is_logging_in = False
@@ -89,7 +92,9 @@ class Caller:
 
     def call(self, received: Any, ended: Any) -> ClientCall:
         """Create an RPC that is left out of the operation history checked for linearizability."""
-        return ClientCall(self.world, self.random, self.road, received, ended, self.headers)
+        call = ClientCall(self.world, self.random, self.road, received, ended, self.headers)
+        call.connection = self.connection
+        return call
 
     @property
     def headers(self) -> tuple[Header, ...]:

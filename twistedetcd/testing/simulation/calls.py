@@ -88,6 +88,7 @@ class ClientCall:
 
     Attributes:
         is_reading: While false, flow control holds the member's handler back, until `resume_reading`.
+        connection: What the member sees as the call's connection. By default all calls share one.
     """
 
     def __init__(
@@ -109,6 +110,7 @@ class ClientCall:
         self._server_side_call: ServerSideCall | None = None
         self.has_ended = False
         self.is_reading = True
+        self.connection = NonGRPCCall.connection
 
     @property
     def process(self) -> MemberProcess | None:
@@ -206,6 +208,7 @@ class ServerSideCall(NonGRPCCall):
         request = Request(None, None, b"identity", headers, None)
         self.request = request._replace(terms=parse_call_metadata(request))
         self.process = process
+        self.connection = client.connection
         self.done = False
         self.on_cancelled: Callable[[], None] | None = None
         self._client_call = client

@@ -16,6 +16,7 @@ from twistedetcd.testing.checks import History, Refused, Unknown, Violation, Wit
 from twistedetcd.testing.checks.leases import LeaseTerms
 from twistedetcd.testing.simulation.administrator import ROOT_USER, UNRESTRICTED_USER, Administrator
 from twistedetcd.testing.simulation.avoidance import AvoidingMembers
+from twistedetcd.testing.simulation.burst import BURST_PROBABILITY, BurstPhase
 from twistedetcd.testing.simulation.caller import Caller, Record
 from twistedetcd.testing.simulation.calls import NetworkConditions
 from twistedetcd.testing.simulation.catch_up import CatchUpPhase, InstallationHasher
@@ -253,6 +254,9 @@ class Simulation:
                 done.addErrback(lambda failure: world.problem("", failure.getTraceback()))
         if self.administrator is not None:
             self.administrator.check_permission_enforcement()
+        if self._has_faults and world.random("burst").random() < BURST_PROBABILITY:
+            callers = [self._new_caller(name, NetworkConditions()) for name in ("burst", "bystander")]
+            BurstPhase(cluster, callers[0], callers[1], self._counts).run()
         return self._build_simulation_result(self._verify_client_history(healed_at))
 
     def _wait_for_cluster_start(self) -> bool:

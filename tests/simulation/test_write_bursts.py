@@ -1,0 +1,90 @@
+"""Bursts wait for their turn in a cluster, also through faults, and the simulation notices if they do not."""
+
+from collections import Counter
+
+from twisted.trial.unittest import SynchronousTestCase
+
+from tests.simulation.members import MembershipScenario, is_message
+from tests.tiers import extended, quick
+from twistedetcd.pb.rpc_pb2 import PutRequest, PutResponse
+from twistedetcd.raft.types import MessageType
+from twistedetcd.server.consensus import window
+from twistedetcd.server.consensus.intake import RequestIntake
+from twistedetcd.server.consensus.window import WriteWindow
+from twistedetcd.testing.simulation import burst
+from twistedetcd.testing.simulation.caller import Caller, Record
+from twistedetcd.testing.simulation.calls import NetworkConditions
+from twistedetcd.testing.simulation.run import Simulation
+
+
+@quick
+class BurstPhaseTests(MembershipScenario):
+    def problems(self):
+        sender, bystander = (
+            Caller(self.world, name, self.world.random(name), NetworkConditions(), Record()) for name in "ab"
+        )
+        self.counts = Counter()
+        burst.BurstPhase(self.cluster, sender, bystander, self.counts).run()
+        problems, self.world.problems[:] = " ".join(self.world.problems), []
+        return problems
+
+    def test_burst_that_outlasts_the_request_timeout_is_stored(self):
+        self.assertEqual("", self.problems())
+        self.assertEqual(len(burst.VALUE_SIZES), self.counts["burst_writes"])
+
+    def test_detects_a_member_without_a_window(self):
+        self.patch(WriteWindow, "fits", lambda window, size: True)
+        self.assertIn("did not survive a burst", self.problems())
+
+    def test_detects_a_timeout_that_starts_on_arrival(self):
+        self.patch(RequestIntake, "_record_progress", lambda intake: None)
+        self.assertIn("did not survive a burst", self.problems())
+
+    def test_detects_a_write_that_overtakes_its_connection(self):
+        self.patch(WriteWindow, "must_wait", lambda window, size, waiter: not window.fits(size))
+        self.assertIn("out of order", self.problems())
+
+
+@quick
+class FaultTests(MembershipScenario):
+    def send_burst(self, machine):
+        """Send six writes, of which two fit the window."""
+        self.node(machine).intake.proposals.window.bytes_max = 2500
+        outcomes = []
+        for _ in range(6):
+            self.caller.ask(machine, PutRequest(key=b"k", value=bytes(1000)), 60.0).addCallback(
+                outcomes.append
+            )
+        self.run_for(0.1)
+        return outcomes
+
+    def test_change_of_leader_loses_only_the_writes_in_the_window(self):
+        forwarded = self.world.network.hold(is_message(MessageType.PROP))
+        outcomes = self.send_burst(self.followers[0])
+        forwarded.drop()
+        forwarded.end()
+        self.crash_and_hold(self.leader)
+        self.wait_until(lambda: len(outcomes) == 6)
+        self.assertEqual([False] * 2 + [True] * 4, [isinstance(one, PutResponse) for one in outcomes])
+
+    def test_member_without_a_quorum_fails_the_whole_burst_after_one_request_timeout(self):
+        follower = self.followers[0]
+        self.isolate(follower)
+        outcomes = self.send_burst(follower)
+        self.run_for(7.2)
+        self.assertEqual([False] * 6, [isinstance(one, PutResponse) for one in outcomes])
+        self.assertEqual([0, 0], self.node(follower).intake.proposals.window.proposed_bytes)
+
+
+@extended
+class TinyWindowTests(SynchronousTestCase):
+    def test_guarantees_hold_through_faults_when_most_writes_wait_and_the_window_ends_empty(self):
+        self.patch(window, "WINDOW_BYTES", 100)
+        for seed in 1, 2, 3:
+            simulation = Simulation(seed)
+            result = simulation.run(20.0)
+            self.assertEqual(([], []), (result.problems, result.violations), f"seed {seed}")
+            for machine in simulation.cluster.voters():
+                self.assertEqual(
+                    [0, 0], machine.process.assembly.member.intake.proposals.window.proposed_bytes
+                )
