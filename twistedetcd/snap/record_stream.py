@@ -1,8 +1,19 @@
 """
 The record stream: a database snapshot that its receiver writes straight into a new store of any backend.
 
-Unlike a bbolt file, it takes one pass on each side and no disk space of its own, but only members of this
-release or later read it, and its size is known only at the end. ``docs/peer-protocols.md`` has the format.
+Unlike a bbolt file, it takes one pass on each side and no disk space of its own, but not every member reads
+it, and its size is known only at the end. The leader asks with the peer RPC ``snapshot-formats``. The
+snapshot message then has the context ``records SIZE``, with the sender's ``dbSizeInUse``.
+
+The stream is a sequence of blocks, in which all numbers are big-endian. A block consists of:
+
+1. The length of the bucket's name (2 bytes), the number of records (4), and the length of the rest (4).
+2. The bucket's name.
+3. The length of each key and value, alternating (4 bytes each).
+4. The keys and values.
+
+The last block has no name and no records. It holds the count and sum of the record checksum, 8 bytes each,
+and a CRC-32C of everything before it except the keys and values that this checksum covers.
 """
 
 from __future__ import annotations
