@@ -28,7 +28,8 @@ from twistedetcd.auth.store import ROOT
 from twistedetcd.client.client import EtcdClient
 from twistedetcd.client.waiting import OneShotSignal
 from twistedetcd.config import ETCD_VERSION, Config
-from twistedetcd.errors import MemberError, MemberRemovedError, StoppedError
+from twistedetcd.config.root_password import with_root_password
+from twistedetcd.errors import ConfigError, MemberError, MemberRemovedError, StoppedError
 from twistedetcd.failures import is_system_error
 from twistedetcd.files.local import LocalFiles
 from twistedetcd.interfaces import ICallLink, IPeerTransport
@@ -197,7 +198,7 @@ class EtcdService(MultiService):
         channel = InProcessChannel(UNAVAILABLE_METHODS, self._reactor, user)
         if self._opened is not None and not self._is_reopening and not _is_held(self._opened):
             channel.attach(*_in_process_target(self._opened))
-            if self.member.clustering.applier_activation.not_ready_reason():
+            if self.member.must_hold_clients:
                 if self._lifecycle_state is _ServiceState.STARTING:
                     channel.hold()
                 else:  # The start that would release the calls has ended.
@@ -253,10 +254,11 @@ class EtcdService(MultiService):
             "starting an etcd server", etcd_version=ETCD_VERSION, twistedetcd_version=__version__
         )
         try:
+            self._config = with_root_password(self._config)
             if not self.keeps_relative_paths:
                 self._config = with_absolute_paths(self._config)
             ensure_auto_tls_certificates(self._config, datetime.now(UTC))
-        except OSError as error:
+        except (OSError, ConfigError) as error:
             raise MemberError(str(error)) from error
         self._automatic_actions = AutomaticActions()
         needs_network = (

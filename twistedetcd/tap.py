@@ -40,6 +40,7 @@ from twistedetcd.cli.daemon.notify import SystemdNotifier
 from twistedetcd.cli.daemon.startup_report import StartupStatusReporter
 from twistedetcd.cli.daemon.watchdog import ReactorWatchdog
 from twistedetcd.config import Config, EarlyExit, parse
+from twistedetcd.config.root_password import with_root_password
 from twistedetcd.errors import ConfigError, MemberError, MemberRemovedError, UsageError
 from twistedetcd.protocols import yielding
 from twistedetcd.sockets.listening import check_addresses_available
@@ -97,7 +98,7 @@ class Options(TwistedOptions):
                     raise EarlyExit(aliases.ALIASES_USAGE_TEXT)
                 raise EarlyExit(aliases.create_aliases(arguments[1:], sys.argv[0]))
             else:
-                self.config = _with_image_defaults(parse(arguments, os.environ, _read_config_file))
+                self.config = _load_config(arguments)
                 self.has_log_flags = _has_log_flags(self.config, arguments)
         except EarlyExit as early_exit:
             sys.stdout.write(early_exit.text)
@@ -111,14 +112,16 @@ class Options(TwistedOptions):
             raise SystemExit(1) from None
 
 
-def _with_image_defaults(config: Config) -> Config:
-    """Choose among the data directories that the container image names, in ``deploy/Dockerfile``."""
-    if not (candidates := os.environ.get("TWISTEDETCD_DEFAULT_DATA_DIRS")):
-        return config
-    from twistedetcd.files.local import LocalFiles
-    from twistedetcd.member_data.nearby_data import with_default_data_directory
+def _load_config(arguments: Sequence[str]) -> Config:
+    """Parse the flags and read root's password, before the process changes its directory or its user."""
+    if not os.environ.get("TWISTEDETCD_DEFAULT_DATA_DIRS"):  # Only the container image sets it.
+        return with_root_password(parse(arguments, os.environ, _read_config_file))
+    from twistedetcd.startup import image
 
-    return with_default_data_directory(config, candidates, LocalFiles())
+    config = with_root_password(parse(arguments, image.flag_variables(os.environ), _read_config_file))
+    config = image.with_image_settings(config, os.environ)
+    image.become_volume_owner(config)
+    return config
 
 
 def _has_log_flags(config: Config, arguments: Sequence[str]) -> bool:

@@ -229,7 +229,7 @@ class FlagAndEnvironmentTests(ConfigErrorCase):
         )
 
     def test_name_that_only_shares_a_word_or_a_namespace_gets_no_suggestion(self) -> None:
-        for name in ("ETCD_ROOT_PASSWORD", "ETCD_CLUSTER_DOMAIN", "ETCD_ENABLE_V2", "ETCD_PORT", "ETCD_HOME"):
+        for name in ("ETCD_USER_PASSWORD", "ETCD_CLUSTER_DOMAIN", "ETCD_ENABLE_V2", "ETCD_PORT", "ETCD_HOME"):
             warnings = parsed(environment={name: "x"}).warnings
             self.assertEqual((f"unrecognized environment variable {name}",), warnings)
         [warning] = parsed(file="client-transport-security: {password: x}").warnings

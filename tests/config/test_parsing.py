@@ -128,6 +128,7 @@ class DefaultsTests(SynchronousTestCase):
             "has_explicit_catchup_entries",
             "explicit_flags",
             "has_detected_peer_url",
+            "root_password",
         }
         groups = (*SUPPORTED_FLAGS.values(), FILE_ONLY_SETTINGS)
         self.assertEqual(fields, {flag.config_field for flags in groups for flag in flags})

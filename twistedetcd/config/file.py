@@ -161,8 +161,10 @@ def _yaml_mapping_entries(node: Any, prefix: str) -> Iterator[_ConfigFileEntry]:
         name = f"{prefix}{key.value}" if isinstance(key, yaml.ScalarNode) else f"{prefix}?"
         if isinstance(value, yaml.MappingNode):
             yield from _yaml_mapping_entries(value, f"{name}.")
-        # A blank value counts as unset, but a template's empty variable must not turn encryption off.
-        elif value.tag != "tag:yaml.org,2002:null" or (name.lower() == "backup-key-file" and not value.value):
+        # A blank value counts as unset, but a template's empty variable must not turn protection off.
+        elif value.tag != "tag:yaml.org,2002:null" or (
+            name.lower() in ("backup-key-file", "root-password-file") and not value.value
+        ):
             yield _ConfigFileEntry(name, key.start_mark.line + 1, value)
 
 

@@ -529,6 +529,13 @@ SUPPORTED_FLAGS: Mapping[str, tuple[Flag, ...]] = MappingProxyType(
                 "Seconds until an unused simple token expires.",
                 value_used_if_zero="300",
             ),
+            Flag(
+                "root-password-file",
+                PATH_TYPE,
+                "",
+                "If authentication is off at the start, give root this file's password and enable it "
+                "before serving clients.",
+            ),
             Flag("bcrypt-cost", UINT_TYPE, "10", "Work factor for hashing passwords with bcrypt, 4 to 31."),
             Flag(
                 "user-requests-per-second",

@@ -103,6 +103,7 @@ class Options(TypedDict, total=False):
     tls_max_version: str
     auth_token: str
     auth_token_ttl: int
+    root_password_file: str | PathLike[str]
     bcrypt_cost: int
     user_requests_per_second: int
     audit_log: str | PathLike[str]

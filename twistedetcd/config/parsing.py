@@ -98,6 +98,7 @@ class Config:
     - ``peer_skip_client_san_verification`` is an empty string if the flag was not set.
     - ``has_explicit_catchup_entries`` is whether ``--snapshot-catchup-entries`` was set, to other than 0.
     - ``quota_auto_compact_seconds`` and ``checksum_verify_interval_seconds`` are 0 for ``off``.
+    - ``root_password`` is empty until the start reads ``root_password_file``.
     - ``explicit_flags`` names the flags that were set, because some defaults depend on other flags.
     - ``has_detected_peer_url`` is whether the machine's address has replaced the default ``initial_cluster``.
     - ``config_file`` is the path of the configuration file, if any; ``warnings`` are to be logged at startup.
@@ -185,6 +186,8 @@ class Config:
     peer_auto_tls: bool
     auth_token: str = "simple"
     auth_token_ttl: int = 300
+    root_password_file: str = ""
+    root_password: str = field(default="", repr=False)
     bcrypt_cost: int = 10
     audit_log: str = ""
     user_requests_per_second: int = 0
@@ -368,7 +371,8 @@ def parse(arguments: Sequence[str], environment: Mapping[str, str], read_file: R
         arguments: The command-line arguments after the program name.
         environment: The process environment.  Non-empty ``ETCD_*`` variables set flags.
         read_file: Takes a path and returns the contents or an open file; `open` works.  Called once if a
-            configuration file is given, in which case other flags and environment variables are ignored.
+            configuration file is given, in which case other flags and environment variables are ignored,
+            except for ``--root-password-file``.
 
     Raises:
         EarlyExit: ``--help``, ``--version`` or ``--list-plugins`` was given.
@@ -395,11 +399,16 @@ def _parse_config(
     path = _flag_value_or_empty(settings, "config-file") or environment.get(env_var_name("config-file"))
     # Other settings may be ignored as in etcd, but an unencrypted upload cannot be taken back.
     key_variable = env_var_name("backup-key-file")
+    password_variable = env_var_name("root-password-file")
+    password_path = environment.get(password_variable)
     if path:
         from twistedetcd.config.file import read_file_settings  # It loads YAML.
 
         is_key_given = "backup-key-file" in settings or environment.get(key_variable)
-        settings = read_file_settings(str(path), read_file, warnings)
+        # Ignoring this one would leave the member open to every client.
+        kept = {name: setting for name, setting in settings.items() if name == "root-password-file"}
+        kept |= _settings_from_environment({password_variable: password_path or ""}, kept, warnings)
+        settings = kept | read_file_settings(str(path), read_file, warnings)
         if is_key_given and "backup-to" in settings and "backup-key-file" not in settings:
             raise ConfigError(
                 "flags and environment variables are ignored beside a config file, so the backups would not "
@@ -420,6 +429,10 @@ def _parse_config(
             raise ConfigError(f"--{name} contains a secret key; give its file to --backup-key-file instead")
     if "backup-to" in settings and "backup-key-file" not in settings and environment.get(key_variable) == "":
         raise ConfigError(f"{key_variable} is empty; name the key file, or unset it for unencrypted backups")
+    given = settings.get("root-password-file")
+    if (password_path if given is None else given.value) == "":
+        source = password_variable if given is None else given.source
+        raise ConfigError(f"{source} is empty; name the file with the password of root, or remove it")
     fields = _build_config_fields(settings, warnings)
     validate_config_fields(fields, warnings)
     config = Config(

@@ -32,7 +32,7 @@ def with_default_data_directory(config: Config, candidates: str, files: IFiles) 
     if "data-dir" in config.explicit_flags:
         return config
     paths = [path.replace("{name}", config.name) for path in candidates.split(":")]
-    used = [path for path in paths if _may_hold_data(DataDirectory(path, files=files))]
+    used = [path for path in paths if may_hold_data(DataDirectory(path, files=files))]
     chosen, *others = used or paths[:1]
     warnings = [
         f"both {chosen} and {other} hold a member's data; using {chosen}: pass --data-dir to choose, "
@@ -42,7 +42,8 @@ def with_default_data_directory(config: Config, candidates: str, files: IFiles) 
     return replace(config, data_dir=chosen, warnings=(*config.warnings, *warnings))
 
 
-def _may_hold_data(directory: DataDirectory) -> bool:
+def may_hold_data(directory: DataDirectory) -> bool:
+    """Return whether a data directory has a store or a WAL, or cannot be read.  Blocks."""
     try:
         return bool(directory.files.list(directory.store.path) or directory.files.list(directory.wal))
     except NotADirectoryError:

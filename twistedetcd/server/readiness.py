@@ -24,6 +24,7 @@ class Readiness:
 
     Attributes:
         is_ready_or_failed: Whether startup has succeeded or failed.
+        before_check: Called before each check, until then.
     """
 
     _log = Logger()
@@ -34,6 +35,7 @@ class Readiness:
         self._not_ready_warning_timer = Timer(clock)
         self._ready_deferred: Deferred[None] = Deferred()
         self.is_ready_or_failed = False
+        self.before_check: list[Callable[[], None]] = []
 
     def wait(self) -> Deferred[None]:
         """Return a Deferred that fires once clients can be served, and log warnings until then."""
@@ -43,6 +45,10 @@ class Readiness:
 
     def check(self) -> None:
         """Fire the Deferred from `wait` if the member has become ready."""
+        if self.is_ready_or_failed:
+            return
+        for callback in self.before_check:
+            callback()
         if not self.is_ready_or_failed and not self._get_not_ready_reason():
             self._mark_wait_finished()
             self._ready_deferred.callback(None)

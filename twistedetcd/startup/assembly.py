@@ -83,6 +83,7 @@ from twistedetcd.server.revision_times import (
     RevisionSampler,
     RevisionTimes,
 )
+from twistedetcd.server.root_password import RootPasswordSetup
 from twistedetcd.server.scheduler import CompactionQueue, Scheduler, StoreHasher
 from twistedetcd.server.slow_disk import LeadershipOptions, SlowDiskMonitor
 from twistedetcd.server.stalls import MonitoredComponents, StallMonitor
@@ -145,6 +146,12 @@ class MemberAssembly:
         self._applier_plugins = ApplierPlugins(config.applier)
         self._refused_request_counts = OverloadRejections(host.clock.seconds)
         self._failure_signal = FailureSignal()
+        self._passwords = Passwords(
+            host.run_in_password_thread,
+            config.bcrypt_cost,
+            host.randrange,
+            lambda: self._refused_request_counts.refuse("passwords"),
+        )
         activity = BackendActivity()
         self.turn = Turn(host.clock, give_way=host.yield_cpu)
         self.disk: MemberDisk = MemberDisk(
@@ -512,9 +519,23 @@ class MemberAssembly:
             streams=StreamRegistry(clock, stalls.has_leader, election_seconds),
             watch_driver=WatchDriver(clock, state.watches, self._failure_signal),
             revision_sampler=sampler,
+            root_password_setup=self._build_root_password_setup(state, consensus),
             periodic_tasks=periodic,
             failure_signal=self._failure_signal,
             on_fatal_error=self._host_environment.on_failure,
+        )
+
+    def _build_root_password_setup(
+        self, state: MemberState, consensus: ConsensusComponents
+    ) -> RootPasswordSetup:
+        password = self._config.root_password
+        assert password or not self._config.root_password_file, "the file is read before the member opens"
+        return RootPasswordSetup(
+            self._host_environment.clock,
+            state.auth,
+            consensus.intake,
+            consensus.clustering.capabilities,
+            partial(self._passwords.hash, password, None) if password else None,
         )
 
     def _read_unarchived_entries(self) -> Sequence[Entry]:
@@ -595,12 +616,7 @@ class MemberAssembly:
             WatchOptions(fragment_bytes, config.watch_progress_notify_interval_seconds, host.jitter),
             allow_membership_changes=not isinstance(host.transport, NullPeerTransport),
             identity=identity,
-            passwords=Passwords(
-                host.run_in_password_thread,
-                config.bcrypt_cost,
-                host.randrange,
-                lambda: self._refused_request_counts.refuse("passwords"),
-            ),
+            passwords=self._passwords,
             links=links,
             clients=self.client_traffic,
             backups=self.backups,

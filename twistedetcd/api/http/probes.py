@@ -67,8 +67,9 @@ CHECKS: dict[str, HealthCheck] = {
     "non_learner": _check_non_learner,
     "storage": lambda member: member.stall_monitor.reason(),
     "applier": lambda member: member.clustering.applier_activation.not_ready_reason(),
+    "authentication": lambda member: member.root_password_setup.not_ready_reason(),
 }
-_CHECKS_HIDDEN_WHEN_PASSING = {"storage", "applier"}
+_CHECKS_HIDDEN_WHEN_PASSING = {"storage", "applier", "authentication"}
 """Checks that etcd lacks. They are listed only when they fail, so that a healthy response is like etcd's."""
 
 
@@ -141,6 +142,8 @@ class HealthPage(Page):
             return "RAFT NO LEADER"
         if not serializable and (waiting := await run_health_check("applier", self._member)):
             return f"APPLIER NOT ACTIVE:{waiting}"
+        if not serializable and (waiting := await run_health_check("authentication", self._member)):
+            return f"AUTHENTICATION NOT ENABLED:{waiting}"
         reason = await run_health_check(
             "serializable_read" if serializable else "linearizable_read", self._member
         )

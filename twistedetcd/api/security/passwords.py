@@ -14,13 +14,13 @@ from typing import Any
 import bcrypt
 from twisted.internet.defer import Deferred, fail
 
+from twistedetcd.config.root_password import PASSWORD_BYTES_MAX
 from twistedetcd.errors import PasswordTooLongError, TimeoutError, TooManyRequestsError
 from twistedetcd.interfaces import RunInThread
 from twistedetcd.protocols.grpc.calls import ServerCall
 
 QUEUED_HASHES_MAX = 1000
 BCRYPT_COST = 10
-PASSWORD_BYTES_MAX = 72  # bcrypt's
 _SALT_ALPHABET = "./" + string.ascii_uppercase + string.ascii_lowercase + string.digits  # six bits each
 _SALT_LAST_CHAR_ALPHABET = ".Oeu"  # the last character encodes only two of the 128 bits
 
@@ -49,9 +49,9 @@ class Passwords:
         self._build_overload_error = refuse
         self._queued_job_count = 0
 
-    def hash(self, password: str, call: ServerCall) -> Deferred[bytes]:
+    def hash(self, password: str, call: ServerCall | None) -> Deferred[bytes]:
         """
-        Hash a client-supplied password with bcrypt, in the thread pool.
+        Hash a password with bcrypt, in the thread pool; ``call`` is ``None`` if no client supplied it.
 
         Raises:
             PasswordTooLongError: It has more than `PASSWORD_BYTES_MAX`.
@@ -72,13 +72,13 @@ class Passwords:
             lambda: self._password_matches_hash(password.encode()[:PASSWORD_BYTES_MAX], hashed), call
         )
 
-    def _enqueue_bcrypt_job(self, work: Callable[[], Any], call: ServerCall) -> Deferred[Any]:
+    def _enqueue_bcrypt_job(self, work: Callable[[], Any], call: ServerCall | None) -> Deferred[Any]:
         if self._queued_job_count >= QUEUED_HASHES_MAX:
             return fail(self._build_overload_error())
         self._queued_job_count += 1
 
         def run_unless_cancelled() -> Any:
-            if call.done:  # disconnected or cancelled
+            if call is not None and call.done:  # disconnected or cancelled
                 raise TimeoutError
             return work()
 

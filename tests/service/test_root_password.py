@@ -1,0 +1,55 @@
+"""With ``--root-password-file``, no client route of `EtcdService` is open before authentication is."""
+
+from pathlib import Path
+
+from twisted.internet.task import deferLater
+
+from tests.service.support import ServiceCase, reactor
+from twistedetcd.api.http.probes import run_health_check
+from twistedetcd.errors import MemberError, PermissionDeniedError, StoppedError
+from twistedetcd.server.root_password import RootPasswordSetup
+
+
+class RootPasswordTests(ServiceCase):
+    def setUp(self):
+        super().setUp()
+        self.file = Path(self.mktemp())
+        self.file.write_text("hunter2\n")
+        self.etcd = self.build(f"--root-password-file={self.file}", endpoints=["tcp:0:interface=127.0.0.1"])
+
+    async def start_without_steps(self):
+        self.pause = self.patch(RootPasswordSetup, "advance", lambda _: None)
+        self.etcd.startService()
+        while self.etcd.member.clustering.not_ready_reason():
+            await deferLater(reactor, 0.01)
+
+    async def test_ports_probes_and_in_process_clients_wait_for_authentication(self):
+        await self.start_without_steps()
+        member = self.etcd.member
+        stranger = self.assertFailure(self.etcd.client_of("ann").put("k", "ann"), PermissionDeniedError)
+        root = self.etcd.client.put("k", "root")
+        self.assertIn("has not seen authentication", await run_health_check("authentication", member))
+        self.assertEqual("", await run_health_check("linearizable_read", member))
+        self.assertEqual([], self.etcd.client_ports)
+        self.pause.restore()
+        member.root_password_setup.advance()
+        await self.etcd.ready
+        await stranger
+        await root
+        self.assertEqual("", await run_health_check("authentication", member))
+
+    async def test_stop_during_the_steps_fails_the_start_and_leaves_nothing(self):
+        await self.start_without_steps()
+        ready = self.assertFailure(self.etcd.ready, StoppedError)
+        self.pause.restore()
+        self.etcd.member.root_password_setup.advance()
+        await self.etcd.stopService()
+        await ready
+
+    async def test_missing_file_fails_the_start_and_is_read_at_the_next(self):
+        self.file.unlink()
+        self.assertIn("cannot read", str(self.assertRaises(MemberError, self.etcd.startService)))
+        self.file.write_text("hunter2")
+        self.etcd.startService()
+        await self.etcd.ready
+        self.assertTrue(self.etcd.member.auth.enabled)

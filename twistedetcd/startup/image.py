@@ -1,0 +1,109 @@
+"""
+What a member does differently in the container image: its data directory, and the conventions of Bitnami's.
+
+This is not in the image's entry point, because a manifest's ``command`` bypasses that.
+"""
+
+from __future__ import annotations
+
+import os
+import shlex
+from collections.abc import Mapping
+from dataclasses import replace
+from pathlib import Path
+
+from twistedetcd.config import Config
+from twistedetcd.config.root_password import parse_root_password
+from twistedetcd.errors import ConfigError
+from twistedetcd.files.data_directory import DataDirectory
+from twistedetcd.files.local import LocalFiles
+from twistedetcd.member_data.nearby_data import may_hold_data, with_default_data_directory
+
+DATA_DIRS_VARIABLE = "TWISTEDETCD_DEFAULT_DATA_DIRS"
+"""Set by ``deploy/Dockerfile``."""
+PASSWORD_VARIABLE, SNAPSHOT_VARIABLE = "ETCD_ROOT_PASSWORD", "ETCD_START_FROM_SNAPSHOT"
+BITNAMI_DATA = Path("/bitnami/etcd/data")
+_MOUNTS = Path("/proc/self/mounts")
+
+
+def flag_variables(environment: Mapping[str, str]) -> Mapping[str, str]:
+    """Return the environment without the image's own variables, of which the parser would warn."""
+    return {
+        name: value
+        for name, value in environment.items()
+        if name not in (PASSWORD_VARIABLE, SNAPSHOT_VARIABLE)
+    }
+
+
+def with_image_settings(config: Config, environment: Mapping[str, str]) -> Config:
+    """
+    Choose the data directory, and take root's password from its variable unless there is a file.  Blocks.
+
+    Raises:
+        ConfigError: The password is unusable, or the member would start empty instead of from a snapshot.
+    """
+    config = _with_data_directory(config, environment[DATA_DIRS_VARIABLE])
+    if environment.get(SNAPSHOT_VARIABLE, "").lower() in ("yes", "true", "1") and not _holds_data(config):
+        directory = environment.get("ETCD_INIT_SNAPSHOTS_DIR") or "/init-snapshot"
+        snapshot = os.path.join(directory, environment.get("ETCD_INIT_SNAPSHOT_FILENAME") or "FILE")
+        command = shlex.join(["etcdutl", "snapshot", "restore", snapshot, f"--data-dir={config.data_dir}"])
+        raise ConfigError(
+            f"{SNAPSHOT_VARIABLE} is not supported, and the data directory is empty: run `{command}` in this "
+            "image first (in a cluster, add the member's --name and --initial-* flags), or unset the "
+            "variable to start empty"
+        )
+    if (password := environment.get(PASSWORD_VARIABLE)) and not config.root_password_file:
+        return replace(config, root_password=parse_root_password(os.fsencode(password), PASSWORD_VARIABLE))
+    return config
+
+
+def _with_data_directory(config: Config, candidates: str) -> Config:
+    if "data-dir" in config.explicit_flags or not _is_bitnami_volume_mounted():
+        return with_default_data_directory(config, candidates, LocalFiles())
+    config = with_default_data_directory(config, f"{candidates}:{BITNAMI_DATA}", LocalFiles())
+    return config if _holds_data(config) else replace(config, data_dir=str(BITNAMI_DATA))
+
+
+def _holds_data(config: Config) -> bool:
+    return may_hold_data(DataDirectory(config.data_dir, files=LocalFiles()))
+
+
+def _is_bitnami_volume_mounted() -> bool:
+    if os.path.isdir(BITNAMI_DATA):
+        return True
+    # A parent that only leads to another mount is part of the container, and is deleted with it.
+    mounts = _MOUNTS.read_bytes().splitlines() if _MOUNTS.exists() else []
+    return any(Path(os.fsdecode(line.split()[1])) in BITNAMI_DATA.parents[:2] for line in mounts)
+
+
+def bitnami_volume_owner(data_dir: str) -> tuple[int, int] | None:
+    """Return the user and group to run as, or ``None`` if this is another volume or root's.  Blocks."""
+    data = Path(os.path.abspath(data_dir))
+    if not data.is_relative_to(BITNAMI_DATA.parent):
+        return None
+    # In a named volume, the directories above ``member`` belong to root, and are writable by its group.
+    member = data / "member"
+    status = next(path for path in (member, *member.parents) if path.exists()).stat()
+    # The owner could not open the files of a member that has already run here as root.
+    if status.st_uid == 0 or any(path.lstat().st_uid == 0 for path in member.rglob("*")):
+        return None
+    return status.st_uid, status.st_gid
+
+
+def become_volume_owner(config: Config) -> None:
+    """
+    If the process is root, become the owner of Bitnami's volume, so that its image can use it again.
+
+    Raises:
+        ConfigError: The process may not inspect the volume, or change its user.
+    """
+    try:
+        if os.geteuid() == 0 and (owner := bitnami_volume_owner(config.data_dir)):
+            os.setgroups([])
+            os.setgid(owner[1])
+            os.setuid(owner[0])
+    except OSError as error:
+        raise ConfigError(
+            f"cannot run as the owner of {config.data_dir}: {error.strerror}; "
+            "start the container as that user"
+        ) from error
