@@ -51,7 +51,7 @@ RUN ln -s /opt/twistedetcd/bin/twistedetcd* /usr/local/bin/ \
 # certificates are unknown here.
 WORKDIR /var/lib/etcd
 # Without --data-dir, a member uses the first of these that holds data, or else the first. The entry point reverses the
-# order if there are no arguments.
+# order if there are no arguments. This variable also turns on the conventions of Bitnami's image.
 ENV TWISTEDETCD_DEFAULT_DATA_DIRS={name}.etcd:/var/lib/etcd/data
 VOLUME /var/lib/etcd
 EXPOSE 2379 2380

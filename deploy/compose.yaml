@@ -9,6 +9,7 @@ x-member: &member
   user: "1000:1000"
   read_only: true
   restart: unless-stopped
+  # secrets: [root-password]
   healthcheck:
     # Unlike `etcdctl endpoint health`, this needs no user once authentication is enabled.
     test:
@@ -28,6 +29,8 @@ x-environment: &environment
   ETCD_LISTEN_PEER_URLS: http://0.0.0.0:2380
   ETCD_INITIAL_CLUSTER: etcd1=http://etcd1:2380,etcd2=http://etcd2:2380,etcd3=http://etcd3:2380
   ETCD_INITIAL_CLUSTER_STATE: auto
+  # To require a login from the first request, uncomment this line and both `secrets` entries.
+  # ETCD_ROOT_PASSWORD_FILE: /run/secrets/root-password
 
 services:
   etcd1:
@@ -62,3 +65,6 @@ volumes:
   etcd1:
   etcd2:
   etcd3:
+
+# User 1000 must be able to read the file.
+# secrets: {root-password: {file: ./root-password}}

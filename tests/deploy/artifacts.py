@@ -20,7 +20,7 @@ from tests.interop.containers import BASE, IMAGE, build_from, ca_bundle, import_
 from tests.interop.fork_server import ROOT
 from tests.interop.servers import run
 from tests.interop.test_doc_procedures import DOCS, section
-from tests.interop.test_upgrade import SIXTH_RELEASE, unpack_release
+from tests.interop.test_upgrade import SEVENTH_RELEASE, unpack_release
 from twistedetcd import __version__
 
 SCRIPTS = Path(__file__).parent
@@ -39,7 +39,7 @@ PACKAGE_DIRECTORIES = ("twisted", "twistedetcd")
 IMAGE_FILES = (".dockerignore", "constraints.txt", "deploy/Dockerfile", "deploy/entrypoint.sh")
 RELEASED_REPOSITORY = "localhost/released"
 """The name of the last release's image.  Its tag is also the checkout's, until the version is raised."""
-RELEASED_VERSION = "0.5.0"
+RELEASED_VERSION = "0.6.0"
 PAUSE_PROGRAM = """
 #include <signal.h>
 #include <unistd.h>
@@ -188,12 +188,11 @@ def last_release() -> Path:
     """Return a directory with the last release's ``source`` and ``image.tar``."""
 
     def build(directory: Path) -> None:
-        source = unpack_release(
-            directory / "source", SIXTH_RELEASE, *PACKAGE_FILES, ".dockerignore", "deploy"
-        )
+        paths = (*PACKAGE_FILES, ".dockerignore", "deploy")
+        source = unpack_release(directory / "source", SEVENTH_RELEASE, *paths)
         export_image(source, f"{RELEASED_REPOSITORY}:{RELEASED_VERSION}", directory)
 
-    return cached("release", SIXTH_RELEASE, build)
+    return cached("release", SEVENTH_RELEASE, build)
 
 
 # Hosts.

@@ -71,10 +71,11 @@ class HostsCase(SandboxCase):
         [text] = re.findall(r"```ini\n(.*?) *```", section(DOCS / "auto-cluster.md"), re.DOTALL)
         own, shared = textwrap.dedent(text).split("\n\n")
         own = own.replace("m1", host).replace(address("m1"), address(host))
+        files = f"ca.pem root-password {host}.pem {host}.key"
         more = "".join(f"{name}={value}\n" for name, value in {**CREDENTIALS, **self.settings}.items())
         self.on(
             host,
-            f"install -D --owner=etcd --mode=600 --target-directory=/etc/etcd ca.pem {host}.pem {host}.key",
+            f"install -D --owner=etcd --mode=600 --target-directory=/etc/etcd {files}",
             f"(umask 077; echo '{own}\n{shared}{more}' > /etc/default/etcd)",
         )
 

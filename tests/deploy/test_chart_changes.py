@@ -70,13 +70,26 @@ class ChangeTests(KubernetesCase):
         for name, pod in self.pods().items():
             [container], [status] = pod["spec"]["containers"], pod["status"]["containerStatuses"]
             self.assertEqual((f"twistedetcd:{__version__}", 0), (container["image"], status["restartCount"]))
+            self.assertIn("authentication is enabled", self.kubectl("logs", name))
             self.assertGreater(puts_while_down[name][-1], puts_while_down[name][0], name)
         self.assertEqual(before, self.voters())
         self.assert_all_members_have(load.acknowledged)
         eventually(lambda: "No warnings" in self.etcdctl("check", "cluster"), "the warnings to clear")
 
+    def test_image_that_ignores_the_password_variable_still_requires_a_login(self) -> None:
+        image = (
+            f"image.repository={artifacts.RELEASED_REPOSITORY}",
+            f"image.tag={artifacts.RELEASED_VERSION}",
+        )
+        self.deploy("install", "replicas=1", "auth.rootPasswordSecret=root", *image)
+        self.assertIn("variable ETCD_ROOT_PASSWORD_FILE", self.kubectl("logs", "etcd-0"))
+        error = self.assertRaises(CommandError, self.etcdctl, "put", "load/1", "value")
+        self.assertIn("user name is empty", str(error))
+        self.etcdctl(*LOGIN, "put", "load/1", "value")
+
     def test_one_replica_with_a_root_password_grows_to_three_and_adds_peer_tls(self) -> None:
         self.deploy("install", "replicas=1", "auth.rootPasswordSecret=root")
+        self.assertRegex(self.kubectl("logs", "etcd-0"), "(?s)authentication is enabled.*ready to serve")
         error = self.assertRaises(CommandError, self.etcdctl, "put", "load/1", "value")
         self.assertIn("user name is empty", str(error))
         self.etcdctl_flags = LOGIN

@@ -46,6 +46,10 @@ class RunningClusterTests(HostsCase):
         self.on(OPERATOR, confirmation.splitlines()[-1])
         self.assert_healthy("green")
 
+    def test_authentication_is_enabled_with_the_password_of_the_file(self) -> None:
+        status = self.on(OPERATOR, 'twistedetcdctl --user="root:$(cat root-password)" auth status')
+        self.assertIn("Authentication Status: true", status)
+
     def test_lost_member_rejoins_under_a_new_id(self) -> None:
         before = self.voters()
         self.lose_data("m3")

@@ -155,6 +155,15 @@ class ValueTests(SynchronousTestCase):
         self.assertIn(f"--backup-key-file={mount['mountPath']}/keys.txt", pod["containers"][0]["command"])
         self.assertNotIn("backup-key", render("backup.claim=backups"))
 
+    def test_root_password_is_mounted_where_the_variable_points(self) -> None:
+        pod = pod_template("auth.rootPasswordSecret=root", "auth.rootPasswordKey=key")["spec"]
+        [member] = pod["containers"]
+        [path] = [Path(one["value"]) for one in member["env"] if one["name"] == "ETCD_ROOT_PASSWORD_FILE"]
+        [name] = [one["name"] for one in member["volumeMounts"] if one["mountPath"] == str(path.parent)]
+        [secret] = [one["secret"] for one in pod["volumes"] if one["name"] == name]
+        self.assertEqual({"secretName": "root", "items": [{"key": "key", "path": path.name}]}, secret)
+        self.assertNotIn("ROOT_PASSWORD", render())
+
     def test_scaling_restarts_no_pod(self) -> None:
         self.assertEqual(pod_template(), pod_template("replicas=5"))
 

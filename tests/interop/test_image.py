@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import json
 import os
+import re
+import shlex
 import signal
 from dataclasses import replace
 from pathlib import Path
@@ -12,7 +14,8 @@ import yaml
 from twisted.trial.unittest import SkipTest
 
 from tests.interop.containers import DEPLOY, ContainerCase, Sandbox, require
-from tests.interop.servers import reference_etcd, reference_series, run
+from tests.interop.servers import reference_etcd, reference_series, run, wait_until
+from tests.interop.test_doc_procedures import steps_of
 from tests.manual import manifests
 from tests.tiers import if_long
 
@@ -20,6 +23,14 @@ DATA = "/var/lib/etcd"
 PKI = "/etc/kubernetes/pki/etcd"
 EXAMPLE_USER = (999, 999)
 """The user that docs/examples/Dockerfile creates."""
+BITNAMI, BITNAMI_USER = "/bitnami/etcd", (1001, 0)
+APISIX_VARIABLES = {
+    "ETCD_ENABLE_V2": "true",
+    "ALLOW_NONE_AUTHENTICATION": "yes",
+    "ETCD_ADVERTISE_CLIENT_URLS": "http://etcd:2379",
+    "ETCD_LISTEN_CLIENT_URLS": "http://0.0.0.0:2379",
+}
+"""What Compose files for Apache APISIX give Bitnami's image."""
 
 
 @if_long
@@ -211,3 +222,105 @@ class EntryPointTests(ContainerCase):
         self.execute(sandbox, *health_check)
         container.stop(signal.SIGKILL)
         self.assertRaises(AssertionError, self.execute, sandbox, *health_check)
+
+
+@if_long
+class BitnamiTests(ContainerCase):
+    """Runs the image with the volume and the variables of a Compose file for Bitnami's."""
+
+    def setUp(self) -> None:
+        super().setUp()
+        self.entry_point, self.host = self.image["Entrypoint"], self.add_host()[0]
+
+    def create_service(self, name: str, **variables: str) -> Sandbox:
+        """Return a service with a new named volume, whose directories are as in Bitnami's image."""
+        volume = self.volume(name, 0o755)
+        self.volume(f"{name}/data", 0o775)
+        return Sandbox(self.host, environment=APISIX_VARIABLES | variables, mounts={BITNAMI: volume})
+
+    def start_etcd(self, service: Sandbox):
+        """Start Go etcd as Bitnami's image does."""
+        variables = {name: value for name, value in APISIX_VARIABLES.items() if name.endswith("_URLS")}
+        original = replace(
+            service,
+            user=BITNAMI_USER,
+            environment={**variables, "ETCD_DATA_DIR": f"{BITNAMI}/data"},
+            read_only_mounts={"/usr/local/sbin": Path(reference_etcd()).parent},
+        )
+        container = self.start(original, ["etcd"])
+        container.wait_for_probe(2379, "/health")
+        self.assertNotIn("twistedetcd_", self.host.get("http://127.0.0.1:2379/metrics"))
+        return container
+
+    def etcdctl(self, command: str) -> str:
+        return self.execute(Sandbox(self.host), "etcdctl", *command.split())
+
+    def assert_login_is_required(self) -> None:
+        self.assertIn("user name is empty", str(self.assertRaises(AssertionError, self.etcdctl, "put a 1")))
+
+    def check_there_and_back(self, service: Sandbox, login: str, *setup: str) -> None:
+        container = self.start_etcd(service)
+        for command in ("put first etcd", *setup):
+            self.etcdctl(command)
+        container.stop()
+
+        container = self.start(service, self.entry_point)
+        container.wait_for_probe(2379, "/readyz")
+        self.assertIn("process_open_fds", self.host.get("http://127.0.0.1:2379/metrics"))
+        if login:
+            self.assert_login_is_required()
+        self.etcdctl(f"{login} put second twistedetcd")
+        if reference_series() == "3.5":
+            self.etcdctl(f"{login} downgrade enable 3.5")
+            wait_until(lambda: '"3.5.0"' in self.host.get("http://127.0.0.1:2379/version"), "the downgrade")
+        self.assertEqual(0, container.stop())
+        self.assertNotIn("hunter2", container.log.read_text())
+        files = service.mounts[BITNAMI].glob("data/**/*")
+        self.assertEqual({BITNAMI_USER}, {(one.stat().st_uid, one.stat().st_gid) for one in files})
+
+        for command, _ in steps_of("deployment.md", "Going back to Bitnami's image")[1:]:
+            self.execute(service, *self.entry_point, *shlex.split(command.partition("--rm etcd ")[2]))
+        self.start_etcd(service)
+        self.assertEqual("first\netcd\nsecond\ntwistedetcd\n", self.etcdctl(f"{login} get a z"))
+
+    def test_data_without_users_is_taken_over_and_given_back(self) -> None:
+        self.check_there_and_back(self.create_service("etcd"), "")
+
+    def test_data_with_users_keeps_its_changed_password(self) -> None:
+        service = self.create_service("etcd", ETCD_ROOT_PASSWORD="hunter2")
+        setup = ("user add root:changed", "user grant-role root root", "auth enable")
+        self.check_there_and_back(service, "--user=root:changed", *setup)
+
+    def test_data_without_users_gets_the_password(self) -> None:
+        service = self.create_service("etcd", ETCD_ROOT_PASSWORD="hunter2")
+        self.check_there_and_back(service, "--user=root:hunter2")
+
+    def test_both_password_variables_work_with_a_command_and_with_a_configuration_file(self) -> None:
+        files = self.volume("files", 0o755)
+        (files / "password").write_text("hunter2\n")
+        (files / "etcd.yaml").write_text("name: m1\n")
+        for name, value in (("ETCD_ROOT_PASSWORD", "hunter2"), ("ETCD_ROOT_PASSWORD_FILE", "/srv/password")):
+            for flags in ([], ["--config-file=/srv/etcd.yaml"]):
+                volume = self.volume(f"{name}{len(flags)}", 0o755, BITNAMI_USER)
+                service = Sandbox(self.host, (0, 0), {name: value}, {BITNAMI: volume}, {"/srv": files})
+                container = self.start(service, ["etcd", *flags])
+                container.wait_for_probe(2379, "/readyz")
+                self.assert_login_is_required()
+                self.etcdctl("--user=root:hunter2 put a 1")
+                container.stop()
+                self.assertEqual(BITNAMI_USER[0], (volume / "data/member").stat().st_uid)
+
+    def test_start_from_a_snapshot_prints_a_command_that_restores_it(self) -> None:
+        snapshots = self.volume("snapshots", 0o755)
+        container = self.start_etcd(self.create_service("old"))
+        self.etcdctl("put first etcd")
+        self.execute(Sandbox(self.host, mounts={"/srv": snapshots}), "etcdctl", "snapshot", "save", "/srv/db")
+        container.stop()
+
+        service = self.create_service("new", ETCD_START_FROM_SNAPSHOT="yes", ETCD_INIT_SNAPSHOT_FILENAME="db")
+        service = replace(service, read_only_mounts={"/init-snapshot": snapshots})
+        error = self.assertRaises(AssertionError, self.execute, service, *self.entry_point)
+        [command] = re.findall("`(.*)`", str(error))
+        self.execute(service, *self.entry_point, *shlex.split(command))
+        self.start(service, self.entry_point).wait_for_probe(2379, "/readyz")
+        self.assertEqual("first\netcd\n", self.etcdctl("get first"))

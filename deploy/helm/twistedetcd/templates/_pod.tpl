@@ -114,6 +114,9 @@ spec:
             fieldRef:
               fieldPath: metadata.name
         {{- with $rootSecret }}
+        # Not a flag, because an image of 0.6.0 or earlier only warns of an unknown variable.
+        - name: ETCD_ROOT_PASSWORD_FILE
+          value: /run/twistedetcd/root-password
         - name: ROOT_PASSWORD
           valueFrom:
             secretKeyRef: {name: {{ quote . }}, key: {{ $.Values.auth.rootPasswordKey | default "password" | quote }}}
@@ -134,7 +137,7 @@ spec:
       # this probe has no practical limit, and holds back the liveness probe until the member is first ready.
       startupProbe:
         {{- if $rootSecret }}
-        # No pod enters the client service before authentication is enabled, also after an empty start or a restore.
+        # An image that ignores ETCD_ROOT_PASSWORD_FILE needs this to enable authentication before the pod is ready.
         exec:
           command:
             - env
@@ -185,6 +188,9 @@ spec:
         {{- if $backup.keySecret }}
         - {name: backup-keys, mountPath: /etc/etcd/backup, readOnly: true}
         {{- end }}
+        {{- if $rootSecret }}
+        - {name: twistedetcd-root-password, mountPath: /run/twistedetcd, readOnly: true}
+        {{- end }}
         {{- if $backup.claim }}
         - {name: backups, mountPath: /backups}
         {{- end }}
@@ -201,6 +207,13 @@ spec:
         secretName: {{ quote $secret }}
         defaultMode: 288  # 0440: the files belong to root and to fsGroup
     {{- end }}
+    {{- end }}
+    {{- with $rootSecret }}
+    # The default mode lets the member read it without fsGroup too. The pod has no other user.
+    - name: twistedetcd-root-password
+      secret:
+        secretName: {{ quote . }}
+        items: [{key: {{ $.Values.auth.rootPasswordKey | default "password" | quote }}, path: root-password}]
     {{- end }}
     {{- with $backup.claim }}
     - name: backups
