@@ -147,6 +147,19 @@ class ProcedureTests(SynchronousTestCase):
             ]
         )
 
+    def test_authentication_page_starts_with_a_password_and_adds_a_user(self) -> None:
+        create, (start, _), *users = steps_of("authentication.md")[:7]
+        member, endpoints, _ = START_SMALL_MEMBER
+        self.check(
+            [
+                create,
+                (member[0].replace("twistedetcd", start), ""),
+                endpoints,
+                *quiet("until etcdctl --user=root:secret endpoint health; do sleep 0.2; done"),
+                *quiet(*(command for command, _ in users), "! etcdctl get /app/greeting"),
+            ]
+        )
+
     def test_tools_page_aliases_etcd_to_twistedetcd(self) -> None:
         self.check(steps_of("tools.md"))
 

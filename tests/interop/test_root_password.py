@@ -15,15 +15,15 @@ from twisted.trial.unittest import SkipTest, SynchronousTestCase
 
 from tests.interop.clusters import FAST_ELECTIONS
 from tests.interop.mixed_cluster import MixedMembers, eventually, send
-from tests.interop.servers import READY, Server, open_channel, our_server, script, wait_until
+from tests.interop.servers import READY, Server, free_ports, open_channel, our_server, script, wait_until
 from twistedetcd.pb import rpc_pb2 as pb
 
 PASSWORD = "correct horse"
 REFUSAL = "user name is empty"
 
 
-def http(server: Server, path: str, body: str | None = None) -> str:
-    connection = HTTPConnection("127.0.0.1", server.port, timeout=30)
+def http(port: int, path: str, body: str | None = None) -> str:
+    connection = HTTPConnection("127.0.0.1", port, timeout=30)
     try:
         connection.request("GET" if body is None else "POST", path, body)
         return connection.getresponse().read().decode()
@@ -44,7 +44,9 @@ def send_anonymous_requests(server: Server, done: Event) -> list[str]:
                     if error.code() is not grpc.StatusCode.UNAVAILABLE:
                         responses.append(f"gRPC: {error.details()}")
         try:
-            responses.append("JSON: " + http(server, "/v3/kv/range", '{"key": "aw==", "serializable": true}'))
+            responses.append(
+                "JSON: " + http(server.port, "/v3/kv/range", '{"key": "aw==", "serializable": true}')
+            )
         except (OSError, HTTPException):
             assert not is_last, "the member is ready"
         if is_last:
@@ -91,7 +93,7 @@ class RootPasswordTests(SynchronousTestCase):
             self.assertEqual([], [response for response in client.result() if REFUSAL not in response])
             self.assertEqual({"gRPC", "JSON"}, {response[:4] for response in client.result()})
             self.log_in(server)
-            self.assertNotIn(PASSWORD, http(server, "/debug/vars"))
+            self.assertNotIn(PASSWORD, http(server.port, "/debug/vars"))
         for server in servers:
             server.stop()
             for path in server.directory.rglob("*"):  # the log, the WAL and the store
@@ -107,6 +109,18 @@ class RootPasswordTests(SynchronousTestCase):
         ours.start(self.flag)
         for server in (*others, ours):
             self.log_in(server)
+
+    def test_member_that_waits_is_alive_but_not_ready(self) -> None:
+        server, [port] = our_server(self.mktemp()), free_ports(1)
+        self.addCleanup(server.clean_up)
+        # With this cost, the hash takes days.
+        server.run(self.flag, "--bcrypt-cost=31", f"--listen-metrics-urls=http://127.0.0.1:{port}")
+        wait_until(lambda: b"authentication is off" in server.log.read_bytes(), "the steps", server.log)
+        self.assertEqual("ok\n", http(port, "/livez"))
+        self.assertIn("etcd_server_has_leader 1", http(port, "/metrics"))
+        self.assertIn("[-]authentication failed", http(port, "/readyz"))
+        self.assertIn("AUTHENTICATION NOT ENABLED", http(port, "/health"))
+        self.assertRaises(ConnectionRefusedError, http, server.port, "/version")
 
     def test_twistd_reads_the_file_before_it_changes_its_directory_and_user(self) -> None:
         if os.geteuid() != 0:
