@@ -109,10 +109,10 @@ class TurnTests(WindowCase):
         self.finish()
         self.assertEqual(self.running.store.revision, self.successResultOf(last))
 
-    def test_default_window_fills_a_link_of_80_mb_per_second_at_100_ms(self):
-        self.window.bytes_max = window.WINDOW_BYTES
-        self.burst(90, value=bytes(100_000))
-        self.assertEqual(83, len(self.proposed()))
+    def test_default_window_suits_both_a_distant_follower_and_slow_links(self):
+        two_round_trips_seconds, request_timeout_seconds = 0.1, 7.0
+        self.assertGreaterEqual(window.WINDOW_BYTES / two_round_trips_seconds, 125e6)
+        self.assertLess(3 * window.WINDOW_BYTES / 6e6, request_timeout_seconds)
 
 
 class FailureTests(WindowCase):

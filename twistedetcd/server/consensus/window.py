@@ -20,13 +20,13 @@ from typing import NamedTuple
 from twistedetcd.apply.request import Request
 from twistedetcd.server.wait import Waiter
 
-WINDOW_BYTES = 8 * 1024 * 1024
-"""As much as a leader keeps in flight to a member, so a larger window would add no throughput. A link of
-2 MB/s carries it well within the default request timeout."""
+WINDOW_BYTES = 12 * 1024 * 1024
+"""A write through a follower takes two round trips, so at 50 ms this allows 125 MB/s. With much more, a
+leader's link of 6 MB/s could not carry the windows of three members within the default request timeout."""
 SMALL_WRITE_BYTES_MAX = 16 * 1024
-"""Covers leases, locks and most Kubernetes objects. It takes 512 such writes to fill their window."""
+"""Covers leases, locks and most Kubernetes objects. It takes 768 such writes to fill their window."""
 WAITING_BYTES_MAX = 256 * 1024 * 1024
-"""Bounds the clients that flow control does not slow, such as in-process ones. It is twice a port's budget
+"""Bounds the clients that flow control does not slow, such as in-process ones. It exceeds a port's budgets
 for requests, so that gRPC clients are slowed down before any of them is refused."""
 WAITING_WRITE_OVERHEAD_BYTES = 4096
 """What a waiting write counts beside its data, for its call and its parsed request."""
