@@ -185,3 +185,33 @@ class FailureTests(WindowCase):
         self.burst(20, value=b"")
         self.running.end_turn()
         self.assertRaises(TooManyRequestsError, self.put, value=b"")
+
+
+class SpaceTests(WindowCase):
+    """The store has space for small writes only, and lets the others wait."""
+
+    def setUp(self):
+        super().setUp()
+        self.finish()
+        self.quota = quota = self.running.member.quota
+        quota.get_exempt_bytes = lambda: 10_000 + quota._get_store_bytes() - quota.bytes_max
+        quota.set_waiting(True, False)
+        quota.refresh_free_bytes()
+        self.blocked = self.put()
+
+    def test_other_writes_of_keys_wait_too_but_a_change_of_roles_does_not(self):
+        small = self.put("other", b"v")
+        role = self.running.propose(kinds.AUTH_ROLE_ADD, pb.AuthRoleAddRequest(name="r"))
+        self.running.pump(1)
+        self.assertEqual([], self.completed)
+        self.assert_succeeded([role])
+        self.quota.get_exempt_bytes = int
+        self.quota.refresh_free_bytes()
+        self.running.pump(0.2)
+        self.assertEqual([self.blocked, small], self.completed)
+
+    def test_exempt_requests_do_not_prolong_the_wait(self):
+        for _ in range(8):
+            self.running.propose(kinds.LEASE_REVOKE, pb.LeaseRevokeRequest(ID=1))
+            self.running.pump(1)
+        self.assertEqual(TIMED_OUT, self.blocked.outcome)
