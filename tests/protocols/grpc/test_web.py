@@ -180,6 +180,14 @@ class LimitTests(WebCase):
         response = self.get(1, window(0, RESPONSE_BYTES) + window(1, RESPONSE_BYTES))
         self.assertEqual((RESPONSE_BYTES, True), (len(response.body), response.ended))
 
+    def test_only_a_response_of_unknown_length_counts_as_a_stream(self) -> None:
+        self.protocol, self.transport = self.connect(START + settings((4, 0)))
+        buffers = list(self.factory.connections)[-1].grpc.response_buffers
+        for stream, path in ((1, b"/large"), (3, b"/slow")):
+            self.get(stream, headers(stream, http_request(path), end=True))
+        self.assertEqual([1], [call.id for call in buffers.unary.held])
+        self.assertEqual([3], [call.id for call in buffers.streams.held])
+
     def test_large_responses_are_reset_at_the_ceiling_and_stalled_ones_never_look_complete(self) -> None:
         self.protocol, self.transport = self.connect(START + settings((4, 0)))
         self.patch(response_buffers, "QUEUED_RESPONSE_BYTES_MAX", RESPONSE_BYTES // 10)

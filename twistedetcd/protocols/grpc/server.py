@@ -19,8 +19,8 @@ Follow a put of 1 MB that returns the previous value of 1 MB:
 2. The rest needs a *grant*, which opens the window for the whole message. The put **waits in the client**
    while the *granted* budget is full, or while the client is behind with reading unary responses. A sender
    that stops loses its grant, but keeps its memory until a ceiling is reached.
-3. The complete request goes to its handler. In a member, it **waits before raft** for the write window; see
-   `twistedetcd.server.consensus.intake`. Its timeout starts only when it is proposed. It stays in its budget
+3. The complete request goes to its handler. In a member, it **waits before raft** until its connection's turn
+   in `twistedetcd.server.consensus.window`, and its timeout starts only then. It stays in its budget
    until it is answered, so a slow cluster makes later puts wait in step 2.
 4. The response holds its bytes in the *unary* budget of `ResponseBuffers`, and **waits in a send queue** for
    the client's window. It cannot be produced again, so it is kept even if that budget is full, up to a
