@@ -19,10 +19,16 @@ class ImageTests(SynchronousTestCase):
         self.bitnami.parent.mkdir(parents=True)
         self.patch(image, "BITNAMI_DATA", self.bitnami)
         self.patch(image, "_MOUNTS", self.mounts)
+        self.file = root / "etcd.yaml"
+        self.patch(image, "BITNAMI_CONFIG_FILE", self.file)
 
-    def configure(self, **variables: str) -> Config:
+    def configure(self, *flags: str, **variables: str) -> Config:
         environment = {image.DATA_DIRS_VARIABLE: str(self.ours), **variables}
-        return image.with_image_settings(parse([], image.flag_variables(environment), open), environment)
+        config = parse(flags, image.flag_variables(environment), lambda path: Path(path).read_text())
+        return image.with_image_settings(config, environment)
+
+    def refusal(self, **variables: str) -> str:
+        return str(self.assertRaises(ConfigError, self.configure, **variables))
 
     def add_data(self, directory: Path) -> None:
         (directory / "member/wal").mkdir(parents=True)
@@ -41,11 +47,49 @@ class ImageTests(SynchronousTestCase):
     def test_directory_that_is_named_or_holds_data_comes_before_the_volume(self) -> None:
         self.add_data(self.bitnami)
         self.assertEqual(str(self.bitnami), self.configure().data_dir)
-        self.assertEqual("named", self.configure(ETCD_DATA_DIR="named").data_dir)
+        self.assertEqual("named", self.configure("--data-dir=named").data_dir)
         self.add_data(self.ours)
         config = self.configure()
         self.assertEqual(str(self.ours), config.data_dir)
         self.assertIn(str(self.bitnami), config.warnings[0])
+
+    def test_variable_that_names_an_empty_directory_beside_the_data_of_the_volume_is_refused(self) -> None:
+        self.assertEqual("named", self.configure(ETCD_DATA_DIR="named").data_dir)
+        self.add_data(self.bitnami)
+        for path in (self.ours, self.bitnami.parent):
+            self.assertIn(f"{self.bitnami} holds", self.refusal(ETCD_DATA_DIR=str(path)))
+        self.add_data(self.ours)
+        for path in (self.ours, self.bitnami):
+            self.assertEqual(str(path), self.configure(ETCD_DATA_DIR=str(path)).data_dir)
+
+    def test_setting_that_only_bitnamis_scripts_read_is_refused_with_the_variable_to_use(self) -> None:
+        for name, ours in (
+            ("ETCD_CFG_CERT_FILE", "ETCD_CERT_FILE"),
+            ("ETCD_CFG_CLIENT_CERT_FILE", "ETCD_CERT_FILE"),
+            ("ETCD_CFG_CLIENT_CERT_AUTH", "ETCD_CLIENT_CERT_AUTH"),
+            ("ETCD_CFG_PEER_CLIENT_CERT_AUTH", "ETCD_PEER_CLIENT_CERT_AUTH"),
+            ("ETCD_CLIENT_CERT_AUTH_FILE", "ETCD_CLIENT_CERT_AUTH"),
+            ("ETCD_LISTEN_CLIENT_URLS_FILE", "ETCD_LISTEN_CLIENT_URLS"),
+            ("ETCD_START_FROM_SNAPSHOT_FILE", "ETCD_START_FROM_SNAPSHOT"),
+        ):
+            self.assertIn(f"{ours} instead of {name}", self.refusal(**{name: "x"}))
+            self.configure(**{name: ""})
+
+    def test_variables_of_a_kubernetes_service_named_etcd_cfg_are_not_refused(self) -> None:
+        self.configure(ETCD_CFG_PORT="tcp://10.0.0.1:2379", ETCD_CFG_SERVICE_HOST="10.0.0.1")
+
+    def test_bitnamis_configuration_file_is_refused_unless_a_file_is_named(self) -> None:
+        self.file.write_text("name: m1")
+        self.assertIn(f"ETCD_CONFIG_FILE={self.file}", self.refusal())
+        self.assertEqual("m1", self.configure(ETCD_CONFIG_FILE=str(self.file)).name)
+        refusal = self.refusal(ETCD_CONFIG_FILE=str(self.file), ETCD_CFG_AUTO_TLS="true")
+        self.assertIn(f"move ETCD_CFG_AUTO_TLS to {self.file}", refusal)
+
+    def test_empty_password_variable_gets_a_warning_unless_there_is_a_file(self) -> None:
+        [warning] = self.configure(ETCD_ROOT_PASSWORD="").warnings
+        self.assertIn("ETCD_ROOT_PASSWORD is empty", warning)
+        self.assertEqual((), self.configure(ETCD_ROOT_PASSWORD="", ETCD_ROOT_PASSWORD_FILE="b").warnings)
+        self.assertEqual((), self.configure().warnings)
 
     def test_password_variable_applies_unless_it_is_empty_or_there_is_a_file(self) -> None:
         config = self.configure(ETCD_ROOT_PASSWORD="hunter2\n")

@@ -13,7 +13,9 @@ from dataclasses import replace
 from pathlib import Path
 
 from twistedetcd.config import Config
+from twistedetcd.config.flagtable import FLAG_BY_NAME
 from twistedetcd.config.root_password import parse_root_password
+from twistedetcd.config.settings import env_var_name
 from twistedetcd.errors import ConfigError
 from twistedetcd.files.data_directory import DataDirectory
 from twistedetcd.files.local import LocalFiles
@@ -23,7 +25,26 @@ DATA_DIRS_VARIABLE = "TWISTEDETCD_DEFAULT_DATA_DIRS"
 """Set by ``deploy/Dockerfile``."""
 PASSWORD_VARIABLE, SNAPSHOT_VARIABLE = "ETCD_ROOT_PASSWORD", "ETCD_START_FROM_SNAPSHOT"
 BITNAMI_DATA = Path("/bitnami/etcd/data")
+BITNAMI_CONFIG_FILE = Path("/opt/bitnami/etcd/conf/etcd.yaml")
 _MOUNTS = Path("/proc/self/mounts")
+_VARIABLES_READ_FROM_FILES = (
+    "ETCD_ADVERTISE_CLIENT_URLS",
+    "ETCD_AUTO_TLS",
+    "ETCD_CERT_FILE",
+    "ETCD_CLIENT_CERT_AUTH",
+    "ETCD_INITIAL_ADVERTISE_PEER_URLS",
+    "ETCD_INITIAL_CLUSTER",
+    "ETCD_INITIAL_CLUSTER_STATE",
+    "ETCD_INITIAL_CLUSTER_TOKEN",
+    "ETCD_KEY_FILE",
+    "ETCD_LISTEN_CLIENT_URLS",
+    "ETCD_LISTEN_PEER_URLS",
+    "ETCD_NAME",
+    "ETCD_PEER_AUTO_TLS",
+    "ETCD_TRUSTED_CA_FILE",
+    SNAPSHOT_VARIABLE,
+)
+"""Bitnami's image takes the value of each from a file, if a variable with an added ``_FILE`` names one."""
 
 
 def flag_variables(environment: Mapping[str, str]) -> Mapping[str, str]:
@@ -40,10 +61,14 @@ def with_image_settings(config: Config, environment: Mapping[str, str]) -> Confi
     Choose the data directory, and take root's password from its variable unless there is a file.  Blocks.
 
     Raises:
-        ConfigError: The password is unusable, or the member would start empty instead of from a snapshot.
+        ConfigError: The password is unusable, or the member would start without the settings, the data or
+            the snapshot that Bitnami's image would use.
     """
+    _refuse_ignored_settings(config, environment)
+    _refuse_ignored_data(config, environment)
     config = _with_data_directory(config, environment[DATA_DIRS_VARIABLE])
-    if environment.get(SNAPSHOT_VARIABLE, "").lower() in ("yes", "true", "1") and not _holds_data(config):
+    wants_snapshot = environment.get(SNAPSHOT_VARIABLE, "").lower() in ("yes", "true", "1")
+    if wants_snapshot and not _holds_data(config.data_dir):
         directory = environment.get("ETCD_INIT_SNAPSHOTS_DIR") or "/init-snapshot"
         snapshot = os.path.join(directory, environment.get("ETCD_INIT_SNAPSHOT_FILENAME") or "FILE")
         command = shlex.join(["etcdutl", "snapshot", "restore", snapshot, f"--data-dir={config.data_dir}"])
@@ -52,20 +77,64 @@ def with_image_settings(config: Config, environment: Mapping[str, str]) -> Confi
             "image first (in a cluster, add the member's --name and --initial-* flags), or unset the "
             "variable to start empty"
         )
-    if (password := environment.get(PASSWORD_VARIABLE)) and not config.root_password_file:
-        return replace(config, root_password=parse_root_password(os.fsencode(password), PASSWORD_VARIABLE))
-    return config
+    password = environment.get(PASSWORD_VARIABLE)
+    if password is None or config.root_password_file:
+        return config
+    if not password:  # Compose passes an undefined variable as an empty one.
+        warning = f"{PASSWORD_VARIABLE} is empty, so it does not enable authentication"
+        return replace(config, warnings=(*config.warnings, warning))
+    return replace(config, root_password=parse_root_password(os.fsencode(password), PASSWORD_VARIABLE))
+
+
+def _refuse_ignored_settings(config: Config, environment: Mapping[str, str]) -> None:
+    """Refuse settings that only Bitnami's scripts read: without them, a member might serve without TLS."""
+    if not config.config_file and os.path.isfile(BITNAMI_CONFIG_FILE):
+        raise ConfigError(
+            f"unlike Bitnami's image, this one does not read {BITNAMI_CONFIG_FILE} by itself: "
+            f"set ETCD_CONFIG_FILE={BITNAMI_CONFIG_FILE}, or remove the file"
+        )
+    replacements = _replacements_for_bitnami_variables()
+    if names := sorted(name for name in replacements if environment.get(name)):
+        remedy = (
+            f"move {', '.join(names)} to {config.config_file}"
+            if config.config_file
+            else "set " + ", ".join(f"{replacements[name]} instead of {name}" for name in names)
+        )
+        raise ConfigError(
+            f"this image does not support Bitnami's variables with an added CFG_ or _FILE: {remedy}"
+        )
+
+
+def _replacements_for_bitnami_variables() -> dict[str, str]:
+    # A prefix alone proves nothing: Kubernetes sets ETCD_CFG_PORT for a service named etcd-cfg.
+    ours = [env_var_name(flag) for flag in FLAG_BY_NAME]
+    replacements = {f"{name}_FILE": name for name in _VARIABLES_READ_FROM_FILES}
+    for prefix in ("ETCD_CFG_", "ETCD_CFG_CLIENT_"):  # ETCD_CFG_CLIENT_CERT_FILE means --cert-file.
+        replacements |= {prefix + name.removeprefix("ETCD_"): name for name in ours}
+    return replacements
+
+
+def _refuse_ignored_data(config: Config, environment: Mapping[str, str]) -> None:
+    """Refuse to start empty because of ``ETCD_DATA_DIR``, which Bitnami's image overrides."""
+    if not environment.get("ETCD_DATA_DIR") or config.config_file or _holds_data(config.data_dir):
+        return
+    if os.path.isdir(BITNAMI_DATA) and _holds_data(str(BITNAMI_DATA)):
+        raise ConfigError(
+            f"ETCD_DATA_DIR names an empty directory, but {BITNAMI_DATA} holds a member's data, because "
+            "Bitnami's image ignores that variable: unset it to use that data, or move the data away to "
+            "start empty"
+        )
 
 
 def _with_data_directory(config: Config, candidates: str) -> Config:
     if "data-dir" in config.explicit_flags or not _is_bitnami_volume_mounted():
         return with_default_data_directory(config, candidates, LocalFiles())
     config = with_default_data_directory(config, f"{candidates}:{BITNAMI_DATA}", LocalFiles())
-    return config if _holds_data(config) else replace(config, data_dir=str(BITNAMI_DATA))
+    return config if _holds_data(config.data_dir) else replace(config, data_dir=str(BITNAMI_DATA))
 
 
-def _holds_data(config: Config) -> bool:
-    return may_hold_data(DataDirectory(config.data_dir, files=LocalFiles()))
+def _holds_data(data_dir: str) -> bool:
+    return may_hold_data(DataDirectory(data_dir, files=LocalFiles()))
 
 
 def _is_bitnami_volume_mounted() -> bool:
