@@ -6,7 +6,9 @@ from twisted.internet.task import deferLater
 
 from tests.service.support import ServiceCase, reactor
 from twistedetcd.api.http.probes import run_health_check
-from twistedetcd.errors import MemberError, PermissionDeniedError, StoppedError
+from twistedetcd.errors import MemberError, NotCapableError, PermissionDeniedError, StoppedError
+from twistedetcd.server import root_password
+from twistedetcd.server.coordination.capabilities import Capabilities
 from twistedetcd.server.root_password import RootPasswordSetup
 
 
@@ -45,6 +47,28 @@ class RootPasswordTests(ServiceCase):
         self.etcd.member.root_password_setup.advance()
         await self.etcd.stopService()
         await ready
+
+    def fail_steps_with(self, error):
+        def check(*_):
+            raise error
+
+        self.patch(Capabilities, "check", check)
+
+    async def test_stop_between_two_attempts_leaves_no_timer(self):
+        self.patch(root_password, "RETRY_SECONDS", 3600)  # trial fails a test that leaves a timer
+        self.fail_steps_with(NotCapableError("m9 runs an earlier release"))
+        self.etcd.startService()
+        ready = self.assertFailure(self.etcd.ready, StoppedError)
+        while "m9" not in self.etcd.member.root_password_setup.not_ready_reason():
+            await deferLater(reactor, 0.01)
+        await self.etcd.stopService()
+        await ready
+
+    async def test_unexpected_error_in_a_step_fails_the_start(self):
+        self.fail_steps_with(ZeroDivisionError())
+        self.etcd.startService()
+        await self.assertFailure(self.etcd.ready, ZeroDivisionError)
+        self.flushLoggedErrors(ZeroDivisionError)
 
     async def test_missing_file_fails_the_start_and_is_read_at_the_next(self):
         self.file.unlink()
