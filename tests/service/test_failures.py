@@ -96,7 +96,7 @@ class FailureTests(ServiceCase):
         self.patch(listener_watch, "POLL_INTERVAL_SECONDS", 0.01)
         for kind, ports in {
             "client": lambda etcd: etcd.client_ports,
-            "metrics": lambda etcd: etcd._opened.client_ports.metrics,
+            "metrics": lambda etcd: etcd._slot.opened.client_ports.metrics,
             "peer": lambda etcd: etcd.member.clustering.peers._transport.listening_ports,
         }.items():
             failed: Deferred[Any] = Deferred()

@@ -24,15 +24,14 @@ from tests.service.support import (
     reactor,
 )
 from tests.tiers import LONG
-from twistedetcd import service
 from twistedetcd.errors import (
     StoppedError,
 )
 from twistedetcd.protocols import yielding
-from twistedetcd.protocols.http1.client import HTTPRequestError
+from twistedetcd.protocols.http1.client import HTTPClient, HTTPRequestError
 from twistedetcd.protocols.tls.handshakes import SecureFactory
 from twistedetcd.service import EtcdService
-from twistedetcd.startup import clientports, wal_options
+from twistedetcd.startup import clientports, member_start, wal_options
 from twistedetcd.wal.opening import LogOptions
 
 
@@ -161,9 +160,9 @@ class LifecycleTests(ServiceCase):
     def test_stop_cancels_a_start_that_waits_for_a_peer_lock_or_endpoint(self) -> Any:
         peers = "--initial-cluster=one=http://localhost:2380,b=http://127.0.0.1:1,c=http://127.0.0.1:2"
         for owner, name, flags in (
-            (service.HTTPClient, "_request_without_timeout", (peers, "--initial-cluster-state=existing")),
+            (HTTPClient, "_request_without_timeout", (peers, "--initial-cluster-state=existing")),
             (clientports.ClientPorts, "listen_on_endpoints", ()),
-            (service, "deferLater", ()),
+            (member_start, "deferLater", ()),
         ):
             if name == "deferLater":
                 yield self.started()
@@ -230,7 +229,7 @@ class FakeReactorTests(SynchronousTestCase):
         )
         etcd = EtcdService(config, reactor)
         etcd.startService()
-        self.addCleanup(etcd._close_resources)
+        self.addCleanup(etcd._slot.close_resources)
         reactor.advance(0)
         self.successResultOf(etcd.ready)
         self.assertEqual(

@@ -81,7 +81,7 @@ class ListenerTests(ServiceCase):
         response = yield Agent(reactor, pool=pool).request(b"GET", b"http://127.0.0.1:%d/health" % port)
         body = yield readBody(response)
         self.assertEqual(b'{"health":"true","reason":""}', body)
-        listeners = etcd._opened.client_ports
+        listeners = etcd._slot.opened.client_ports
         began = reactor.seconds()
         yield etcd.stopService()
         self.assertLess(reactor.seconds() - began, 1.0)
@@ -155,9 +155,9 @@ class ListenerTests(ServiceCase):
         etcd = EtcdService(config, reactor)
         self.services.append(etcd)
         etcd.startService()
-        while etcd._opened is None:
+        while etcd._slot.opened is None:
             yield deferLater(reactor, 0.01)
-        listeners = etcd._opened.client_ports
+        listeners = etcd._slot.opened.client_ports
         plain, secure = (port.getHost().port for port in listeners.metrics)
         response = yield Agent(reactor).request(b"GET", b"http://127.0.0.1:%d/health" % plain)
         body = yield readBody(response)
@@ -184,7 +184,7 @@ class ListenerTests(ServiceCase):
         client = HalfCloser(b"")
         port = etcd.client_ports[0].getHost().port
         yield connectProtocol(TCP4ClientEndpoint(reactor, "127.0.0.1", port), client)
-        listeners = etcd._opened.client_ports
+        listeners = etcd._slot.opened.client_ports
         while not listeners.factory.sniffing_connections:
             yield deferLater(reactor, 0)
         yield etcd.stopService()
@@ -229,7 +229,7 @@ class ListenerTests(ServiceCase):
                 clientports.resource, "getrlimit", lambda _, files_max=files_max: (files_max, files_max)
             )
             etcd = yield self.started()
-            self.assertEqual(connections_max, etcd._opened.client_ports.factory.connections_max)
+            self.assertEqual(connections_max, etcd._slot.opened.client_ports.factory.connections_max)
             yield etcd.stopService()
 
     @inlineCallbacks
@@ -238,7 +238,9 @@ class ListenerTests(ServiceCase):
         taken = etcd.client_ports[0].getHost().port
         failures: list[Failure] = []
         other = self.build(directory=os.path.join(self.directory, "two"), on_fatal=failures.append)
-        other._config = dataclasses.replace(other._config, listen_client_urls=(f"http://127.0.0.1:{taken}",))
+        other._slot.config = dataclasses.replace(
+            other._slot.config, listen_client_urls=(f"http://127.0.0.1:{taken}",)
+        )
         other.startService()
         error = yield self.assertFailure(other.ready, MemberError)
         self.assertRegex(str(error), f"cannot listen on 127.0.0.1:{taken}: .*in use")
@@ -263,7 +265,11 @@ class UnixSocketTests(ServiceCase):
     def test_unix_socket_serves_both_http_and_grpc(self) -> Any:
         path = socket_path(self)
         etcd = self.build(f"--listen-metrics-urls=unix://{path}.m")
-        self.patch(etcd, "_config", dataclasses.replace(etcd._config, listen_client_urls=(f"unix://{path}",)))
+        self.patch(
+            etcd._slot,
+            "config",
+            dataclasses.replace(etcd._slot.config, listen_client_urls=(f"unix://{path}",)),
+        )
         etcd.startService()
         yield etcd.ready
         for place, page in ((path, b"/health"), (path, b"/version"), (f"{path}.m", b"/metrics")):

@@ -17,12 +17,12 @@ from tests.service.support import (
     put,
     reactor,
 )
-from twistedetcd import service
 from twistedetcd.errors import (
     MemberError,
     StoppedError,
 )
 from twistedetcd.member_data.store.selection import open_backend
+from twistedetcd.startup import member_start
 
 
 class LockedDataDirectoryTests(ServiceCase):
@@ -30,7 +30,7 @@ class LockedDataDirectoryTests(ServiceCase):
 
     def setUp(self) -> None:
         super().setUp()
-        self.patch(service, "DATA_LOCK_POLL_SECONDS", 0.01)
+        self.patch(member_start, "DATA_LOCK_POLL_SECONDS", 0.01)
 
     @inlineCallbacks
     def start_waiting(self, *flags: str, **more: Any) -> Any:

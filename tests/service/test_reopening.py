@@ -70,10 +70,10 @@ class AutoCase(ServiceCase):
         return seeds
 
     def data_of(self, etcd):
-        return DataDirectory(etcd._config.data_dir)
+        return DataDirectory(etcd._slot.config.data_dir)
 
     def assert_ports_closed(self, etcd):
-        for url in (*etcd.client_urls, *etcd._config.listen_peer_urls):
+        for url in (*etcd.client_urls, *etcd._slot.config.listen_peer_urls):
             with socket.socket() as probe:
                 self.assertRaises(ConnectionRefusedError, probe.connect, ("127.0.0.1", urlsplit(url).port))
 
@@ -127,8 +127,8 @@ class ReopeningTests(AutoCase):
             # One client for each stage: closing the old member, without a member, and starting the new one.
             ready, clients = etcd.ready, {}
             while not ready.called:
-                if etcd._opened not in clients:
-                    clients[etcd._opened] = etcd.client_of(f"user{attempt}-{len(clients)}")
+                if etcd._slot.opened not in clients:
+                    clients[etcd._slot.opened] = etcd.client_of(f"user{attempt}-{len(clients)}")
                 await deferLater(reactor, 0)
             for client in clients.values():
                 await client.put("key", "value")
@@ -188,7 +188,7 @@ class ReopeningTests(AutoCase):
     async def test_member_with_an_inherited_socket_stops_instead(self):
         """The descriptor is closed with the port, and its number may belong to another file by then."""
         [etcd] = await self.start_seeds(1)
-        etcd._extra_client_endpoints = ["systemd:domain=INET:name=etcd"]
+        etcd._slot.extensions = replace(etcd._slot.extensions, endpoints=["systemd:domain=INET:name=etcd"])
         etcd.member.failed(Failure(DataDamagedError("a bit has flipped")))
         self.assertEqual([DataDamagedError], [failure.type for failure in self.failures])
         self.assertIsNotNone(read_damage(self.data_of(etcd)))
@@ -231,8 +231,8 @@ class HeldMemberTests(AutoCase):
         await etcd.stopService()
         write_history(self.data_of(etcd), History(cluster_id, f"restored-{1:016x}", is_new=True))
         self.patch(rivals, "SILENT_SEED_SECONDS", 0.9)
-        seeds = {**etcd._config.initial_cluster, "silent": (f"http://127.0.0.1:{free_ports(1)[0]}",)}
-        held, steps = EtcdService(replace(etcd._config, initial_cluster=seeds), reactor), []
+        seeds = {**etcd._slot.config.initial_cluster, "silent": (f"http://127.0.0.1:{free_ports(1)[0]}",)}
+        held, steps = EtcdService(replace(etcd._slot.config, initial_cluster=seeds), reactor), []
         self.services.append(held)
         held.on_waiting = steps.append
         held.startService()

@@ -1,0 +1,115 @@
+"""The in-process clients of a service, which outlast a reopening of its member."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+from twisted.internet.defer import Deferred, DeferredList
+
+from twistedetcd.api.channel import UNAVAILABLE_METHODS, InProcessChannel
+from twistedetcd.client.client import EtcdClient
+from twistedetcd.errors import StoppedError
+from twistedetcd.protocols.grpc.calls import Method
+from twistedetcd.server.auto.messages import State as AutoState
+from twistedetcd.server.member import EtcdServer
+from twistedetcd.startup.lifecycle import Lifecycle, State
+from twistedetcd.startup.member_slot import MemberSlot
+from twistedetcd.startup.open_member import OpenMember
+
+
+class InProcessClients:
+    """
+    Creates in-process clients, and connects them to whichever member may serve them.
+
+    Attributes:
+        is_in_outage: Set from the failure of a member that reopens, until that start has ended.
+        fatal_error: Why the member has stopped, if it failed.
+    """
+
+    def __init__(self, slot: MemberSlot, lifecycle: Lifecycle) -> None:
+        self._slot = slot
+        self._lifecycle = lifecycle
+        self._clients: list[EtcdClient] = []
+        self._shared_clients_by_user: dict[str, EtcdClient] = {}
+        self.is_in_outage = False
+        self.fatal_error: BaseException | None = None
+
+    def shared_client(self, user: str) -> EtcdClient:
+        """Return the same client of a user each time, until `close`."""
+        if user not in self._shared_clients_by_user:
+            self._shared_clients_by_user[user] = self.open(user)
+        return self._shared_clients_by_user[user]
+
+    def open(self, user: str) -> EtcdClient:
+        """
+        Return a new client.
+
+        Raises:
+            StoppedError: The member is not running.
+        """
+        opened, reactor = self._slot.opened, self._slot.reactor
+        if opened is None and not self.is_in_outage:
+            raise StoppedError("the member is not running; start the service and wait for its ready Deferred")
+        channel = InProcessChannel(UNAVAILABLE_METHODS, reactor, user)
+        if opened is not None and not self.is_in_outage and not _may_have_rival(opened):
+            channel.attach(*_in_process_target(opened))
+            if opened.assembly.member.must_hold_clients:
+                if self._lifecycle.state is State.STARTING:
+                    channel.hold()
+                else:  # The start that would release the calls has ended.
+                    channel.detach()
+        if self.fatal_error is not None:
+            channel.close(self.fatal_error)
+        client = EtcdClient(channel, reactor)
+        self._clients = [*(one for one in self._clients if not one.channel.closed), client]
+        return client
+
+    def attach(self) -> None:
+        """Connect all clients to the member, which has started."""
+        for channel in self._channels():
+            assert self._slot.opened is not None, "the member has started"
+            channel.attach(*_in_process_target(self._slot.opened))
+
+    def detach(self) -> None:
+        """Disconnect all clients, which they see as an outage."""
+        for channel in self._channels():
+            channel.detach()
+
+    def detach_held(self) -> None:
+        """Fail the calls that wait for the end of a start."""
+        for channel in self._channels():
+            if channel.is_holding:
+                channel.detach()
+
+    def fail(self, error: BaseException) -> None:
+        """Close all clients, and those that are opened later, with the cause of the member's failure."""
+        self.fatal_error = error
+        # Closing a channel runs the application's callbacks.  One may open a client, which drops these.
+        clients = self._clients
+        for channel in self._channels():
+            channel.close(error)
+        for client in clients:
+            client.close()
+
+    def close(self) -> Deferred[Any]:
+        """Close all clients, releasing leases that other clients may be waiting for."""
+        clients, self._clients = self._clients, []
+        self._shared_clients_by_user = {}
+        return DeferredList([client.close() for client in clients])
+
+    def _channels(self) -> list[InProcessChannel]:
+        channels = (client.channel for client in self._clients)
+        return [channel for channel in channels if isinstance(channel, InProcessChannel)]
+
+
+def _may_have_rival(opened: OpenMember) -> bool:
+    """Return whether a restored or recovered member must not serve yet, because it may have a rival."""
+    auto_membership = opened.assembly.auto_membership
+    return auto_membership is not None and auto_membership.status().state == AutoState.HELD
+
+
+def _in_process_target(opened: OpenMember) -> tuple[Mapping[bytes, Method], EtcdServer | None]:
+    """Return the methods for an in-process channel, and the member if it may use the fast paths."""
+    assembly = opened.assembly
+    return assembly.methods, None if assembly.has_interceptors else assembly.member

@@ -1,0 +1,130 @@
+"""Holds the member that a service has open, and what outlasts that member."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass
+from typing import Any
+
+from twisted.internet.defer import Deferred
+from twisted.internet.interfaces import IResolver
+from twisted.python.failure import Failure
+from twisted.web.resource import IResource, Resource
+
+from twistedetcd.api.security.identity import Identity
+from twistedetcd.config import Config
+from twistedetcd.errors import MemberError
+from twistedetcd.failures import is_system_error
+from twistedetcd.interfaces import ICallLink, IPeerTransport
+from twistedetcd.member_data.disk import is_data_locked_error
+from twistedetcd.member_data.initial_cluster import JoinInfo
+from twistedetcd.peers.choice import ClockConvertingTransport, open_transport
+from twistedetcd.protocols.grpc.calls import Method
+from twistedetcd.server.automation import AutomaticActions
+from twistedetcd.server.member import EtcdServer
+from twistedetcd.startup.open_member import MemberOpener, MemberOwner, OpenMember, Resources
+from twistedetcd.util.monotonic import monotonic_reactor
+
+OpenResult = Deferred[None] | MemberError
+"""A Deferred that fires when the opened member is ready, or the error if its data is locked."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Extensions:
+    """What an application adds to its member; these are arguments of `twistedetcd.service.EtcdService`."""
+
+    transport: Callable[[], IPeerTransport] | None
+    joined: JoinInfo | None
+    resolver: IResolver | None
+    call_links: Sequence[Callable[[EtcdServer, Identity], ICallLink]]
+    methods: Mapping[bytes, Method]
+    pages: Mapping[bytes, IResource | Resource]
+    endpoints: Sequence[str]
+
+
+class MemberSlot:
+    """
+    The place of a service's member, which each start fills and each stop empties.
+
+    Args:
+        on_waiting: Called before each startup step that can wait indefinitely.
+        on_failure: Called if the open member fails.
+
+    Attributes:
+        config: The configuration, with what the starts so far have discovered.
+        application_reactor: The reactor that the application runs.
+        reactor: That reactor, or a view of it with monotonic timers.
+        opened: The member, if one is open.
+        automatic_actions: What the member has done by itself since the service started.
+    """
+
+    def __init__(
+        self,
+        config: Config,
+        application_reactor: Any,
+        extensions: Extensions,
+        on_waiting: Callable[[str], None],
+        on_failure: Callable[[Failure], None],
+    ) -> None:
+        self.config = config
+        self.application_reactor = application_reactor
+        self.extensions = extensions
+        self.on_waiting = on_waiting
+        self._on_failure = on_failure
+        self.reactor: Any = None
+        self.release_reactor: Callable[[], None] = lambda: None
+        self.opened: OpenMember | None = None
+        self.automatic_actions = AutomaticActions()
+        self.resources = Resources()
+        """Files, listeners and thread pools.  They outlive any children that the application adds."""
+
+    def begin_run(self) -> None:
+        """Prepare for the members of one start of the service.  Call `release_reactor` after the last."""
+        self.automatic_actions = AutomaticActions()
+        self.reactor, self.release_reactor = monotonic_reactor(self.application_reactor)
+
+    def try_open(self, joined: JoinInfo | None) -> OpenResult:
+        """
+        Open and start the member, unless its data is locked.  Nothing stays open if that fails.
+
+        Raises:
+            MemberError: The member cannot start.
+        """
+        try:
+            return self._open(joined)
+        except BaseException as error:
+            self.close_resources()
+            if isinstance(error, MemberError) and is_data_locked_error(error):
+                return error
+            if is_system_error(error):
+                raise MemberError(str(error)) from error
+            raise
+
+    def _open(self, joined: JoinInfo | None) -> Deferred[None]:
+        owner = MemberOwner(
+            reactor=self.reactor,
+            open_transport=self._open_peer_transport,
+            call_interceptors=self.extensions.call_links,
+            grpc_methods=self.extensions.methods,
+            http_endpoints=self.extensions.pages,
+            automatic_actions=self.automatic_actions,
+            on_failure=self._on_failure,
+        )
+        self.opened = opened = MemberOpener(owner, self.resources).open(self.config, joined)
+        self.config = opened.config
+        self.on_waiting("quorum")
+        return opened.assembly.start()
+
+    def _open_peer_transport(self) -> IPeerTransport:
+        if self.extensions.transport is None:
+            return open_transport(self.config, self.reactor)
+        transport = self.extensions.transport()
+        if self.reactor is self.application_reactor:
+            return transport
+        return ClockConvertingTransport(transport, self.application_reactor.seconds, self.reactor.seconds)
+
+    def close_resources(self) -> Any:
+        """Close whatever the member has opened, and return a Deferred of that."""
+        self.opened = None
+        resources, self.resources = self.resources, Resources()
+        return resources.close()
