@@ -9,6 +9,7 @@ Nothing is opened before `EtcdService.startService`, because twistd forks first.
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
+from dataclasses import replace
 from datetime import UTC, datetime
 from types import MappingProxyType
 from typing import Any
@@ -119,6 +120,8 @@ class EtcdService(MultiService):
         self._lifecycle = Lifecycle()
         self._slot = MemberSlot(config, reactor, extensions, self._announce_wait, self._handle_fatal_error)
         self._clients = InProcessClients(self._slot, self._lifecycle)
+        self._given_root_password = config.root_password
+        """Without one, each start reads ``--root-password-file`` again."""
         self._on_fatal_error = on_fatal
         self._start: MemberStart | None = None
         """The start that is running, or that a stop is cancelling."""
@@ -215,7 +218,7 @@ class EtcdService(MultiService):
             "starting an etcd server", etcd_version=ETCD_VERSION, twistedetcd_version=__version__
         )
         try:
-            slot.config = with_root_password(slot.config)
+            slot.config = with_root_password(replace(slot.config, root_password=self._given_root_password))
             if not self.keeps_relative_paths:
                 slot.config = with_absolute_paths(slot.config)
             ensure_auto_tls_certificates(slot.config, datetime.now(UTC))

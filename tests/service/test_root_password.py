@@ -70,6 +70,13 @@ class RootPasswordTests(ServiceCase):
         await self.assertFailure(self.etcd.ready, ZeroDivisionError)
         self.flushLoggedErrors(ZeroDivisionError)
 
+    async def test_each_start_reads_the_file_again(self):
+        self.etcd.startService()
+        await self.etcd.ready
+        await self.etcd.stopService()
+        self.file.unlink()
+        self.assertRaisesRegex(MemberError, "cannot read", self.etcd.startService)
+
     async def test_missing_file_fails_the_start_and_is_read_at_the_next(self):
         self.file.unlink()
         self.assertIn("cannot read", str(self.assertRaises(MemberError, self.etcd.startService)))
