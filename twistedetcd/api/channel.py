@@ -27,7 +27,7 @@ from twistedetcd.interfaces import IChannel, IOpenCall
 from twistedetcd.pb.kv_pb2 import KeyValue
 from twistedetcd.pb.rpc_pb2 import PutRequest
 from twistedetcd.pb.services import METHODS
-from twistedetcd.protocols.grpc.calls import Method, Request, ServerCall
+from twistedetcd.protocols.grpc.calls import Client, Method, Request, ServerCall
 from twistedetcd.server.member import EtcdServer
 
 _parse_key_value_message = KeyValue.FromString
@@ -39,6 +39,13 @@ _NO_OP_METHOD = Method(unary=lambda call, message: None)
 _UNAVAILABLE_METHOD = Method(unary=lambda call, message: call.fail(StoppedError.code, StoppedError.message))
 UNAVAILABLE_METHODS = {path.encode(): _UNAVAILABLE_METHOD for path in METHODS}
 """The methods of a channel that has no member."""
+
+
+class _InProcessConnection:
+    """Identifies one in-process client, which takes turns with the others as a network connection does."""
+
+    common_name = None
+    peer = None
 
 
 class _PausedResponseQueue:
@@ -57,8 +64,11 @@ class _FastPathCall(Deferred[Any]):
     """
 
     channel: InProcessChannel
-    connection = NonGRPCCall.connection
-    """That of the other in-process calls, so that a client's writes keep their order on either path."""
+
+    @property
+    def connection(self) -> Client:
+        """That of the channel's other calls, so that its writes keep their order on either path."""
+        return self.channel.connection
 
     @property
     def done(self) -> bool:
@@ -188,6 +198,7 @@ class InProcessChannel:
         member: Enables the `get` and `put` fast paths. Omit it if there are interceptors.
 
     Attributes:
+        connection: The connection of its calls.
         calls_in_flight: The unary calls in flight.
         is_holding: Whether `hold` is in effect.
         failure: The error that stopped the member, if the channel was closed because of one.
@@ -203,6 +214,7 @@ class InProcessChannel:
         self._held_calls: list[tuple[str, ServerCall, bytes]] = []
         self.attach(methods, member)
         self._clock = clock
+        self.connection: Client = _InProcessConnection()
         self._call_metadata = Request(
             None, None, b"identity", (), None, CallMetadata(False, False, user=user)
         )
@@ -249,6 +261,7 @@ class InProcessChannel:
         server_call = _ServerStreamCall(
             self._watch_metadata if path == WATCH_PATH else self._call_metadata, on_response
         )
+        server_call.connection = self.connection
         self._open_streams[server_call] = None
         server_call.ended.addBoth(self._forget_ended_stream, server_call)
         if self.closed:
@@ -268,6 +281,7 @@ class InProcessChannel:
             result = call = InProcessUnaryCall(
                 self._call_metadata, parse, self.deliver_call_result, self._forget_abandoned_call
             )
+            call.connection = self.connection
             method.unary(call, request.SerializeToString())
             self.calls_in_flight[call] = None
         else:

@@ -5,7 +5,6 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.server.harness import Client, MemberHarness
 from twistedetcd.api.channel import UNAVAILABLE_METHODS, InProcessChannel
-from twistedetcd.api.inprocess import InProcessUnaryCall
 from twistedetcd.apply import request as kinds
 from twistedetcd.errors import (
     NoSpaceError,
@@ -15,8 +14,10 @@ from twistedetcd.errors import (
     TooManyRequestsError,
 )
 from twistedetcd.pb import rpc_pb2 as pb
+from twistedetcd.protocols.grpc import Method
 from twistedetcd.server.consensus import window
 
+PUT_PATH = "/etcdserverpb.KV/Put"
 LARGE = bytes(20_000)
 TIMED_OUT = TimeoutError.code, TimeoutError.message
 
@@ -44,6 +45,18 @@ class WindowCase(SynchronousTestCase):
 
     def burst(self, count, connection="bulk", value=LARGE):
         return [self.put(connection, value) for _ in range(count)]
+
+    def open_channel(self):
+        put = Method(unary=lambda call, raw: self.running.put(b"k", LARGE, call))
+        methods = {**UNAVAILABLE_METHODS, PUT_PATH.encode(): put}
+        return InProcessChannel(methods, self.running.clock, member=self.running.member)
+
+    def in_process_burst(self):
+        """Return a channel whose third call waits. These calls do not take the fast path."""
+        channel = self.open_channel()
+        for _ in range(3):
+            channel.call(PUT_PATH, pb.PutRequest())
+        return channel
 
     def proposed(self):
         return [proposal.waiter for proposal in self.intake.proposals]
@@ -103,11 +116,16 @@ class TurnTests(WindowCase):
         self.assertEqual([*writes[:2], revoke], self.proposed())
 
     def test_in_process_fast_path_keeps_its_place_among_other_calls(self):
-        channel = InProcessChannel(UNAVAILABLE_METHODS, self.running.clock, member=self.running.member)
-        self.burst(3, InProcessUnaryCall.connection)
+        channel = self.in_process_burst()
         last = channel.put(b"k", b"last", 0)
         self.finish()
         self.assertEqual(self.running.store.revision, self.successResultOf(last))
+
+    def test_small_write_overtakes_the_burst_of_another_in_process_client(self):
+        self.in_process_burst()
+        small = self.open_channel().put(b"k", b"small", 0)
+        self.finish()
+        self.assertLess(self.successResultOf(small), self.running.store.revision)
 
     def test_default_window_suits_both_a_distant_follower_and_slow_links(self):
         two_round_trips_seconds, request_timeout_seconds = 0.1, 7.0
@@ -143,7 +161,7 @@ class FailureTests(WindowCase):
         self.assert_succeeded([last])
 
     def test_cancelled_in_process_put_is_forgotten_before_its_turn(self):
-        channel = InProcessChannel(UNAVAILABLE_METHODS, self.running.clock, member=self.running.member)
+        channel = self.open_channel()
         self.burst(3)
         put = channel.put(b"k", LARGE, 0)
         put.cancel()
