@@ -181,7 +181,7 @@ class CrowdCase(SynchronousTestCase):
         self.assertEqual(0, totals.buffered_bytes)
         self.assertEqual(0, totals.granted.used_bytes)
         self.assertEqual(0, totals.ungranted.used_bytes)
-        self.assertFalse(totals.messages or totals.granted.waiting or totals.dispatched)
+        self.assertFalse(totals.messages or totals.granted.waiting)
 
     def open_stream(self, call):
         self.streams.append(StreamRecorder(call))

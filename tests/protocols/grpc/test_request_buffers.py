@@ -129,6 +129,17 @@ class SmallBudgetTests(CrowdCase):
             self.crowd.call(MIB // 4, path=WAIT)
         self.assertEqual(16, self.answer_slowly(25))
 
+    def test_requests_count_while_other_connections_have_their_turns(self):
+        for _ in range(20):
+            self.crowd.call(MIB, path=WAIT)
+        self.run_for(1)
+        passed_over, self.waiting[:] = list(self.waiting), []
+        other = self.connect()
+        for _ in range(60):
+            other.call(MIB // 4, path=WAIT)
+        self.assertEqual(16, self.answer_slowly(25))
+        self.assertEqual(4, len(passed_over))
+
     def test_handlers_that_wait_stop_counting_although_later_calls_are_answered(self):
         for _ in range(5):
             self.crowd.call(MIB, path=WAIT)
@@ -176,6 +187,16 @@ class SmallBudgetTests(CrowdCase):
         self.assertEqual(FRAME_BYTES_MAX, self.crowd.initial_window)
         self.run_for(3)
         self.assertEqual(REQUEST_WINDOW_BYTES, self.crowd.initial_window)
+
+    def test_senders_whose_window_has_become_negative_survive_a_pause_of_the_network(self):
+        self.crowd.interleaves = False
+        callers = [self.crowd.call(MIB) for _ in range(60)]
+        self.run_for(0.04)
+        self.assertLess(min(caller.window for caller in callers), 0)
+        self.crowd.is_frozen = True
+        self.run_for(2)
+        self.crowd.is_frozen = False
+        self.assert_served(callers, within_seconds=2)
 
     def test_large_writes_wait_while_their_responses_would_pile_up(self):
         for _ in range(70):
