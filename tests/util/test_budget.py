@@ -8,12 +8,10 @@ LIMIT_BYTES = 10
 
 # Each row has a rule, its steps, and then the holders and the waiters.
 RULES = [
-    ("the last holder may exceed the limit", "acquire a 9, acquire b 50", {"a": 9, "b": 50}, ""),
-    ("a full budget queues", "acquire a 10, acquire b 1", {"a": 10}, "b"),
-    ("a full budget admits no waiter", "acquire a 10, acquire b 1, admit_next", {"a": 10}, "b"),
-    ("a newcomer does not overtake", "wait a 5, acquire b 1", {}, "ab"),
+    ("the last holder may exceed the limit", "hold a 9, wait b 50, admit_next", {"a": 9, "b": 50}, ""),
+    ("a full budget admits no waiter", "hold a 10, wait b 1, admit_next", {"a": 10}, "b"),
     ("the oldest waiter is next", "wait a 50, wait b 1, admit_next, admit_next", {"a": 50}, "b"),
-    ("a release makes space", "hold a 10, acquire b 2, release a, admit_next", {"b": 2}, ""),
+    ("a release makes space", "hold a 10, wait b 2, release a, admit_next", {"b": 2}, ""),
     ("a waiter may leave", "wait a 1, wait b 2, release a, admit_next", {"b": 2}, ""),
     ("a waiter keeps its place", "wait a 1, wait b 2, wait a 3, admit_next", {"a": 3}, "b"),
     ("holding ignores both", "hold a 10, wait b 1, wait c 2, hold c 2", {"a": 10, "c": 2}, "b"),
@@ -42,8 +40,8 @@ class BudgetTests(SynchronousTestCase):
 
     def test_the_results_say_which_holder_was_admitted(self):
         budget = Budget(LIMIT_BYTES)
-        self.assertTrue(budget.acquire("first", LIMIT_BYTES))
-        self.assertFalse(budget.acquire("second", 1))
+        budget.hold("first", LIMIT_BYTES)
+        budget.wait("second", 1)
         self.assertIsNone(budget.admit_next())
         budget.release("first")
         self.assertEqual("second", budget.admit_next())

@@ -35,14 +35,6 @@ class Budget(Generic[Holder]):
         """Whether the holders have reached the limit."""
         return self.used_bytes >= self.limit_bytes
 
-    def acquire(self, holder: Holder, size: int) -> bool:
-        """Hold ``size`` bytes and return true, or queue the holder if the budget is full or others wait."""
-        if self.waiting or self.is_full:
-            self.wait(holder, size)
-            return False
-        self.hold(holder, size)
-        return True
-
     def hold(self, holder: Holder, size: int) -> None:
         """Set what a holder uses, even if the budget is full. It no longer waits."""
         self.waiting.pop(holder, None)
