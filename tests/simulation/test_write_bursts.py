@@ -67,6 +67,15 @@ class FaultTests(MembershipScenario):
         self.wait_until(lambda: len(outcomes) == 6)
         self.assertEqual([False] * 2 + [True] * 4, [isinstance(one, PutResponse) for one in outcomes])
 
+    def test_bursts_through_all_members_survive_links_that_need_a_minute_for_the_largest_windows(self):
+        self.patch(window, "WINDOW_BYTES_MIN", 5000)
+        self.world.network.faults, calls = burst.SLOW_LINK, []
+        for machine in self.leader, *self.followers:
+            self.node(machine).intake.proposals.window.bytes_max = 200_000
+            calls += [self.caller.ask(machine, PutRequest(key=b"k", value=bytes(2000)), 60.0) for _ in range(40)]
+        self.run_for(40)
+        self.assertEqual({PutResponse}, {type(self.successResultOf(call)) for call in calls})
+
     def test_member_without_a_quorum_fails_the_whole_burst_after_one_request_timeout(self):
         follower = self.followers[0]
         self.isolate(follower)

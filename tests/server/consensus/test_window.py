@@ -1,6 +1,6 @@
 """Writes wait for their turn before raft, in the order of their connection."""
 
-from twisted.internet.defer import CancelledError
+from twisted.internet.defer import CancelledError, Deferred
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.server.harness import Client, MemberHarness
@@ -130,7 +130,35 @@ class TurnTests(WindowCase):
     def test_default_window_suits_both_a_distant_follower_and_slow_links(self):
         two_round_trips_seconds, request_timeout_seconds = 0.1, 7.0
         self.assertGreaterEqual(window.WINDOW_BYTES / two_round_trips_seconds, 125e6)
-        self.assertLess(3 * window.WINDOW_BYTES / 6e6, request_timeout_seconds)
+        self.assertLess(3 * window.WINDOW_BYTES_MIN / 1e6, request_timeout_seconds / 2)
+
+
+class SizeTests(WindowCase):
+    """The window holds between two and twenty large writes."""
+
+    def setUp(self):
+        self.patch(window, "WINDOW_BYTES_MIN", 50_000)
+        super().setUp()
+        self.window.bytes_max = 410_000
+
+    def proposed_counts(self, rounds):
+        counts = []
+        for _ in range(rounds):
+            self.running.end_turn()
+            counts.append(len(self.proposed()))
+            self.running.wal.release()
+        return counts
+
+    def test_window_doubles_with_each_round_trip_up_to_its_maximum(self):
+        self.burst(90)
+        self.assertEqual([2, 4, 8, 16, 20, 20], self.proposed_counts(6))
+
+    def test_window_is_small_again_after_a_pause(self):
+        self.burst(30)
+        self.assertEqual([2, 4, 8, 16], self.proposed_counts(4))
+        self.running.pump(3)
+        self.burst(30)
+        self.assertEqual([2], self.proposed_counts(1))
 
 
 class FailureTests(WindowCase):
@@ -196,6 +224,28 @@ class FailureTests(WindowCase):
         writes += self.burst(3)
         self.running.end_turn()
         self.assert_succeeded(writes)
+
+    def test_workers_that_began_above_the_limit_may_each_send_their_next_write(self):
+        self.patch(window, "WAITING_BYTES_MAX", 50_000)
+        channel, sizes, revisions = self.open_channel(), iter([20_000, 17_000, 24_000] * 20), []
+
+        async def work():
+            for size in sizes:
+                revisions.append(await channel.put(b"k", bytes(size), 0))
+
+        workers = [Deferred.fromCoroutine(work()) for _ in range(20)]
+        self.running.end_turn()
+        self.finish()
+        self.assertEqual([None] * 20, [self.successResultOf(worker) for worker in workers])
+        self.assertEqual(60, len(revisions))
+
+    def test_sender_that_outpaces_a_moving_window_is_refused(self):
+        self.patch(window, "WAITING_BYTES_MAX", 50_000)
+        with self.assertRaises(TooManyRequestsError):
+            for _ in range(10):
+                self.burst(4)
+                self.running.end_turn()
+                self.running.wal.release()
 
     def test_tiny_writes_count_toward_the_limit_with_their_overhead(self):
         self.patch(window, "WAITING_BYTES_MAX", 100_000)
