@@ -72,7 +72,9 @@ class FaultTests(MembershipScenario):
         self.world.network.faults, calls = burst.SLOW_LINK, []
         for machine in self.leader, *self.followers:
             self.node(machine).intake.proposals.window.bytes_max = 200_000
-            calls += [self.caller.ask(machine, PutRequest(key=b"k", value=bytes(2000)), 60.0) for _ in range(40)]
+            calls += [
+                self.caller.ask(machine, PutRequest(key=b"k", value=bytes(2000)), 60.0) for _ in range(40)
+            ]
         self.run_for(40)
         self.assertEqual({PutResponse}, {type(self.successResultOf(call)) for call in calls})
 

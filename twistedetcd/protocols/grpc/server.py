@@ -30,9 +30,10 @@ Follow a put of 1 MB that returns the previous value of 1 MB:
    call before it reads on: if that call waited for the unread events, neither would ever move.
 6. Frames **wait in the transport** while the socket is full; see `twistedetcd.protocols.connection`.
 
-A request of one frame skips steps 1 and 2, and only the number of calls in flight limits it. A response that
-is small beside the unread ones never waits for a budget. A stream that is not read is ended only when its
-memory is needed: because others wait for its budget, or because the connection or the port is at its ceiling.
+A request of one frame skips steps 1 and 2, and only the number of calls in flight limits it. That limit
+pauses reading, so unlike the budgets it delays lease renewals too. A response that is small beside the unread
+ones never waits for a budget. A stream that is not read is ended only when its memory is needed: because
+others wait for its budget, or because the connection or the port is at its ceiling.
 """
 
 from __future__ import annotations
