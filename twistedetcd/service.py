@@ -17,6 +17,7 @@ from typing import Any
 from twisted.application.service import MultiService, Service
 from twisted.internet.defer import Deferred, succeed
 from twisted.internet.interfaces import IListeningPort, IResolver
+from twisted.internet.task import deferLater
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 from twisted.web.resource import IResource, Resource
@@ -125,6 +126,8 @@ class EtcdService(MultiService):
         self._on_fatal_error = on_fatal
         self._start: MemberStart | None = None
         """The start that is running, or that a stop is cancelling."""
+        self._is_announcing = False
+        """Whether that start is calling `on_waiting` or `on_reopening`."""
         self._ready_signal = OneShotSignal()
         self._stop_waiters: list[Deferred[None]] = []
         self.keeps_relative_paths = False
@@ -233,14 +236,24 @@ class EtcdService(MultiService):
             raise
 
     def _begin_start(self, opened: OpenResult | None, error: BaseException | None) -> None:
-        self._start = MemberStart(self._slot, self._clients, self._lifecycle, self._announce_reopening)
-        self._start.begin(opened, error).addBoth(self._on_start_ended, self._ready_signal)
+        ready = self._ready_signal  # A restart from one of the start's callbacks replaces it.
+        self._start = MemberStart(
+            self._slot, self._clients, self._lifecycle, self._announce_reopening, self._log
+        )
+        self._start.begin(opened, error).addBoth(self._on_start_ended, ready)
 
     def _announce_wait(self, awaited: str) -> None:
-        self.on_waiting(awaited)
+        self._announce(self.on_waiting, awaited)
 
     def _announce_reopening(self) -> None:
-        self.on_reopening()
+        self._announce(self.on_reopening)
+
+    def _announce(self, callback: Callable[..., None], *arguments: str) -> None:
+        self._is_announcing = True
+        try:
+            callback(*arguments)
+        finally:
+            self._is_announcing = False
 
     def _on_start_ended(self, failure: Failure | None, ready: OneShotSignal) -> None:
         self._start, self._clients.is_in_outage = None, False
@@ -298,6 +311,8 @@ class EtcdService(MultiService):
         if slot.opened is not None:
             self.member.clustering.peers.announce_shutdown()
         application_children = super().stopService()
+        if self._is_announcing:  # The start is on the stack, and can be cancelled only while it waits.
+            await deferLater(slot.reactor, 0)
         if self._start is not None and (starting := self._start.ended) is not None:
             starting.cancel()
             await starting

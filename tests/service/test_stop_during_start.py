@@ -4,12 +4,17 @@ from dataclasses import replace
 from itertools import count
 from pathlib import Path
 
+from twisted.internet.defer import Deferred
 from twisted.internet.task import deferLater
+from twisted.logger import formatEvent
+from twisted.python.failure import Failure
 
+from tests.logs import captured_logs
 from tests.service.support import reactor
 from tests.service.test_reopening import AutoCase
 from twistedetcd.errors import StoppedError
 from twistedetcd.service import EtcdService
+from twistedetcd.startup.volume import DirectoryChangedError
 
 
 class StopDuringStartTests(AutoCase):
@@ -82,3 +87,75 @@ class StopDuringStartTests(AutoCase):
             self.assert_nothing_left()
             self.assert_ports_closed(etcd)
         self.assertEqual([], self.failures)
+
+
+class CallbackTests(AutoCase):
+    """The application stops the service from a callback that the start itself has called."""
+
+    timeout = 8
+
+    def build_seed(self, config):
+        etcd = EtcdService(config, reactor, self.failures.append)
+        self.services.append(etcd)
+        return etcd
+
+    async def check_stop_in_on_waiting(self, etcd, step):
+        stopped = Deferred()
+
+        def stop(announced):
+            if announced == step:
+                etcd.stopService().chainDeferred(stopped)
+
+        etcd.on_waiting = stop
+        ready = etcd.ready
+        etcd.startService()
+        await stopped
+        self.failureResultOf(ready, StoppedError)
+        self.assertEqual([], self.failures)
+
+    async def test_stop_in_the_wait_for_seeds_cancels_the_start(self):
+        [config, *_] = self.configure_seeds(3)  # The other two never start.
+        etcd = self.build_seed(config)
+        await self.check_stop_in_on_waiting(etcd, "seeds")
+        self.assert_nothing_left()
+        self.assert_ports_closed(etcd)
+
+    async def test_stop_in_the_wait_for_the_lock_cancels_the_start(self):
+        [config] = self.configure_seeds(1)
+        config = replace(config, initial_cluster_state="new")
+        holder = self.start(config)
+        await holder.ready
+        await self.check_stop_in_on_waiting(self.build_seed(config), "lock")
+        await holder.stopService()
+        self.assert_nothing_left()
+
+    async def test_restart_in_a_callback_fails_the_first_start_and_completes_the_second(self):
+        [etcd] = await self.start_seeds(1)
+        await etcd.stopService()
+        restarts = []
+
+        def restart(_):
+            if not restarts:
+                restarts.append(etcd.stopService())
+                etcd.startService()
+
+        etcd.on_waiting = restart
+        cancelled = etcd.ready
+        etcd.startService()
+        await self.assert_fails(cancelled, StoppedError)
+        await etcd.ready
+        await etcd.client.put("key", "value")
+        self.assertEqual([], self.failures)
+
+    async def test_stop_in_on_reopening_leaves_nothing_open(self):
+        [etcd] = await self.start_seeds(1)
+        stopped = Deferred()
+        etcd.on_reopening = lambda: etcd.stopService().chainDeferred(stopped)
+        with captured_logs() as events:
+            etcd.member.failed(Failure(DirectoryChangedError("changed")))
+            await stopped
+        self.assert_nothing_left()
+        self.assert_ports_closed(etcd)
+        self.assertEqual([], self.failures)
+        [closing] = [event for event in events if "to find its place" in formatEvent(event)]
+        self.assertIs(etcd, closing["log_source"])  # Applications tell their members apart by it.

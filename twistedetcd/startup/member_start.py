@@ -39,8 +39,6 @@ from twistedetcd.startup.member_slot import MemberSlot, OpenResult
 
 DATA_LOCK_POLL_SECONDS = 0.1  # interval between attempts to lock the data directory
 
-_log = Logger("twistedetcd.service.EtcdService")  # Applications filter a start's messages by this name.
-
 
 def can_open_at_once(slot: MemberSlot) -> bool:
     """Return whether the member can be opened without first asking the network.  Blocks."""
@@ -66,6 +64,7 @@ class MemberStart:
 
     Args:
         on_reopening: Called before a failed member is closed.
+        log: The service's logger, by whose name and source applications filter a start's messages.
 
     Attributes:
         ended: Fires when the member serves clients.  ``None`` until `begin` returns.
@@ -77,11 +76,13 @@ class MemberStart:
         clients: InProcessClients,
         lifecycle: Lifecycle,
         on_reopening: Callable[[], None],
+        log: Logger,
     ) -> None:
         self._slot = slot
         self._clients = clients
         self._lifecycle = lifecycle
         self._on_reopening = on_reopening
+        self._log = log
         self._awaited_step: Deferred[None] | None = None
         """What a member that is ready waits for, before it counts as started."""
         self.ended: Deferred[None] | None = None
@@ -120,7 +121,9 @@ class MemberStart:
     async def _close_for_reopening(self, error: BaseException) -> LastRun:
         slot, opened = self._slot, self._slot.opened
         assert opened is not None and opened.assembly.auto_membership is not None, "see can_reopen"
-        _log.warn("closing the member, to find its place in the cluster again: {reason}", reason=str(error))
+        self._log.warn(
+            "closing the member, to find its place in the cluster again: {reason}", reason=str(error)
+        )
         self._on_reopening()
         record_damage_for_next_start(slot.config, LocalFiles(), error)
         last_run = LastRun(error, opened.assembly.auto_membership.status())
@@ -135,7 +138,7 @@ class MemberStart:
                 await opened.stop()
             except (MemberError, MemberRemovedError) as failed:
                 if failed is not error:  # The backend's last commit reports the cause again.
-                    _log.warn("failed to commit while closing the member: {reason}", reason=str(failed))
+                    self._log.warn("failed to commit while closing the member: {reason}", reason=str(failed))
             finally:
                 await slot.close_resources()
 
@@ -198,7 +201,7 @@ class MemberStart:
                 slot.config, slot.extensions.resolver or system_resolver(slot.reactor)
             )
             for warning in slot.config.warnings[warnings_logged:]:
-                _log.warn("{reason}", reason=warning)
+                self._log.warn("{reason}", reason=warning)
         if slot.config.discovery_token:
             from twistedetcd.startup.v3_discovery import discovery_dialer, register  # see `optional_modules`
 
@@ -222,7 +225,7 @@ class MemberStart:
     async def _wait_for_data_lock(self, joined: JoinInfo | None, opened: OpenResult) -> Deferred[None]:
         """Repeat `MemberSlot.try_open` while it finds the data locked, and return its Deferred."""
         if isinstance(opened, MemberError):
-            _log.warn("data directory is still in use; waiting: {reason}", reason=str(opened))
+            self._log.warn("data directory is still in use; waiting: {reason}", reason=str(opened))
             self._slot.on_waiting("lock")
         while isinstance(opened, MemberError):
             await deferLater(self._slot.reactor, DATA_LOCK_POLL_SECONDS)
