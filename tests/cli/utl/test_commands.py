@@ -13,7 +13,7 @@ from unittest import mock
 from twisted.internet.defer import inlineCallbacks
 from twisted.trial.unittest import SkipTest
 
-from tests.service.support import ServiceCase, config_of, propose, put
+from tests.service.support import ServiceCase, config_of, propose, put, reactor
 from twistedetcd.backends import berkeleydb
 from twistedetcd.cli.commands import find_command
 from twistedetcd.cli.ctl.commands import CTL_TOOL
@@ -89,7 +89,7 @@ class UtlCase(ServiceCase):
     @inlineCallbacks
     def start_member(self, directory: str, *flags: str) -> Any:
         """Start a member on a directory."""
-        etcd = EtcdService(config_of(directory, *flags), self.services[0]._unwrapped_reactor)
+        etcd = EtcdService(config_of(directory, *flags), reactor)
         self.services.append(etcd)
         etcd.startService()
         yield etcd.ready
