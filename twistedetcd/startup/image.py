@@ -151,7 +151,7 @@ def bitnami_volume_owner(data_dir: str) -> tuple[int, int] | None:
     if not data.is_relative_to(BITNAMI_DATA.parent):
         return None
     # In a named volume, the directories above ``member`` belong to root, and are writable by its group.
-    member = data / "member"
+    member = Path(DataDirectory(str(data)).member)
     status = next(path for path in (member, *member.parents) if path.exists()).stat()
     # The owner could not open the files of a member that has already run here as root.
     if status.st_uid == 0 or any(path.lstat().st_uid == 0 for path in member.rglob("*")):
