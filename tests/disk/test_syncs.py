@@ -28,7 +28,7 @@ OPTIONS = LogOptions(run_in_worker=execute, segment_bytes=4096)
 # Syncs that these scenarios do not need, each with a test of its own: tests.wal.test_crash, test_recovery.
 TESTED_ELSEWHERE = {
     "JournalBackend.__init__": "what the backend reads when it is opened must be durable",
-    "SegmentPreallocator._preallocate": "no save waits until the zeros of a whole segment are on the disk",
+    "SegmentPreallocator._fill_durably": "no save waits until the zeros of a whole segment are on the disk",
     "rewrite_segment": "a member may acknowledge what it read before it saves anything",
     "recover": "a data directory was copied, and the copy is in memory only",
     "SnapshotFiles._rewrite_and_fsync_file": "the same applies to the copied snapshot files",
