@@ -44,12 +44,12 @@ def send_anonymous_requests(server: Server, done: Event) -> list[str]:
                     if error.code() is not grpc.StatusCode.UNAVAILABLE:
                         responses.append(f"gRPC: {error.details()}")
         try:
-            responses.append(
-                "JSON: " + http(server.port, "/v3/kv/range", '{"key": "aw==", "serializable": true}')
-            )
+            response = http(server.port, "/v3/kv/range", '{"key": "aw==", "serializable": true}')
+            if not response.startswith('{"code":14,'):  # UNAVAILABLE, as over gRPC
+                responses.append(f"JSON: {response}")
         except (OSError, HTTPException):
             assert not is_last, "the member is ready"
-        if is_last:
+        if is_last and {"gRPC", "JSON"} <= {response[:4] for response in responses}:
             return responses
         done.wait(0.005)
 

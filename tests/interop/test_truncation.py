@@ -122,7 +122,8 @@ class DamagedWALTests(SynchronousTestCase):
             server.clean_up()
 
     def test_corrupt_byte_in_an_earlier_record_is_reported_with_file_and_offset(self) -> None:
-        frame = self.entries[-3]
+        # A record's length depends on its checksum, so any one of them may lack padding.
+        frame = next(frame for frame in reversed(self.entries[:-2]) if frame.padding < frame.end)
         for at in range(frame.start, frame.padding, STRIDE_BYTES):
             for bits in (0x01, 0x80):
                 with self.assertRaises(WALCorruptError) as caught:
@@ -130,7 +131,6 @@ class DamagedWALTests(SynchronousTestCase):
                 expected = f"{SEGMENT} is corrupt at offset {frame.start}: "
                 self.assertIn(expected, str(caught.exception), (at, bits))
         # Padding is ignored.
-        self.assertLess(frame.padding, frame.end)
         for at in range(frame.padding, frame.end):
             self.assertEqual(self.recovered(self.data), self.recovered(flipped(self.data, at, 0x01)), at)
 
