@@ -5,14 +5,13 @@ from __future__ import annotations
 from collections.abc import Sequence
 from pathlib import Path
 
-from benchmarks.client import messages
 from benchmarks.client.blocking import Client
-from benchmarks.client.messages import MOVE_LEADER, RANGE, STATUS
+from benchmarks.client.messages import MOVE_LEADER, STATUS
 from benchmarks.harness.certificate import make_certificate
 from benchmarks.harness.links import Network, address
 from benchmarks.harness.processes import ChildProcesses
 from benchmarks.harness.programs import MemberConfig, Program
-from benchmarks.harness.servers import READY_SECONDS_MAX, RETRY_SECONDS, Server, find_leader
+from benchmarks.harness.servers import Server, find_leader
 from twistedetcd.pb.rpc_pb2 import MoveLeaderRequest, StatusResponse
 
 CLIENT_PORT, PEER_PORT = 2379, 2380
@@ -32,20 +31,9 @@ class LinkedServer(Server):
         with self._network.inside(self.host):
             super().launch()
 
-    def wait_until_ready(
-        self,
-        path: bytes = RANGE,
-        request: bytes = messages.range_one(b"absent"),
-        seconds_max: float = READY_SECONDS_MAX,
-        retry_seconds: float = RETRY_SECONDS,
-    ) -> None:
-        with self._network.inside(self.host):
-            super().wait_until_ready(path, request, seconds_max, retry_seconds)
-
     def connect(self) -> Client:
-        """Open a further client connection, which any thread may use."""
         with self._network.inside(self.host):
-            return Client(self.port)
+            return super().connect()
 
     def take_leadership(self) -> None:
         """Make this member the leader."""

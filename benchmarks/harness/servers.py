@@ -42,6 +42,7 @@ class Server:
         self.start_seconds = 0.0
         self.peers: list[Server] = []
         self._children, self._program = children, program
+        self._tls = config.certificate and config.certificate.client_context()
         self.log = config.data.with_suffix(".log")
         self.launch()
 
@@ -55,6 +56,10 @@ class Server:
             self._process = self._children.spawn(argv, file, environment)
         self.pid = self._process.pid
 
+    def connect(self) -> Client:
+        """Open a new client connection, which any thread may use."""
+        return Client(self.port, tls=self._tls)
+
     def wait_until_ready(
         self,
         path: bytes = RANGE,
@@ -63,14 +68,13 @@ class Server:
         retry_seconds: float = RETRY_SECONDS,
     ) -> None:
         """Repeat a request, by default a linearizable read, until it succeeds; or raise `BenchError`."""
-        tls = self.config.certificate and self.config.certificate.client_context()
         while True:
             self.check_running()
             if time.monotonic() > self._launched_at + seconds_max:
                 raise BenchError(f"{self.name} did not become ready in time{log_tail(self.log)}")
             try:
                 with ExitStack() as on_failure:
-                    self.client = on_failure.enter_context(closing(Client(self.port, tls=tls)))
+                    self.client = on_failure.enter_context(closing(self.connect()))
                     self.client.call(path, request)
                     on_failure.pop_all()
             except SERVER_ERRORS:
