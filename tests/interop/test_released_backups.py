@@ -15,6 +15,7 @@ from tests.interop.test_auto_operations import AutoCase
 from tests.interop.test_backup import call, put, served_state, wait_for_log
 from tests.interop.test_snapshot import SNAPSHOT
 from tests.interop.test_upgrade import (
+    EIGHTH_RELEASE,
     FIFTH_RELEASE,
     LINK,
     RELEASES,
@@ -64,6 +65,12 @@ class SingleMemberTests(SynchronousTestCase):
             new.stop()
 
     def test_encrypted_backup_of_0_6_0_is_restored(self):
+        self.assert_encrypted_backup_is_restored(SEVENTH_RELEASE)
+
+    def test_encrypted_backup_of_0_7_0_is_restored(self):
+        self.assert_encrypted_backup_is_restored(EIGHTH_RELEASE)
+
+    def assert_encrypted_backup_is_restored(self, release):
         target = Path(self.mktemp()).absolute()
         target.mkdir()
         flags = [
@@ -71,7 +78,7 @@ class SingleMemberTests(SynchronousTestCase):
             "--restore-if-empty",
             f"--backup-key-file={generate_key(self).path}",
         ]
-        server = self.make_server(unpack_release(Path(self.mktemp()).absolute(), SEVENTH_RELEASE))
+        server = self.make_server(unpack_release(Path(self.mktemp()).absolute(), release))
         server.start(*flags)
         wait_until(lambda: any(target.rglob("log-*-s*")), "a snapshot")
         put(server, b"old release")

@@ -42,6 +42,7 @@ from twistedetcd.pb.rpc_pb2 import (
 
 FIRST_RELEASE, SECOND_RELEASE, THIRD_RELEASE, FOURTH_RELEASE = "afc3bad", "aa6e551", "fc8cc14", "b5affc40"
 FIFTH_RELEASE, SIXTH_RELEASE, SEVENTH_RELEASE = "819faa84", "c8acc0ad", "b249bb13"
+EIGHTH_RELEASE = "5c9fa132"
 RELEASES = (
     FIRST_RELEASE,
     SECOND_RELEASE,
@@ -50,6 +51,7 @@ RELEASES = (
     FIFTH_RELEASE,
     SIXTH_RELEASE,
     SEVENTH_RELEASE,
+    EIGHTH_RELEASE,
 )
 NO_SPACE = NoSpaceError.message
 AUTH = "/etcdserverpb.Auth/"
@@ -396,3 +398,9 @@ class SeventhReleaseTests(RollbackMixin, UpgradeCase):
     """Upgrades from 0.6.0."""
 
     release = SEVENTH_RELEASE
+
+
+class EighthReleaseTests(RollbackMixin, UpgradeCase):
+    """Upgrades from 0.7.0."""
+
+    release = EIGHTH_RELEASE
