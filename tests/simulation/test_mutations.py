@@ -18,12 +18,14 @@ from tests.simulation.detection import until_detected
 from tests.simulation.test_machine import ClusterScenario
 from tests.tiers import if_long
 from twistedetcd.api.rpc import kv
+from twistedetcd.api.rpc.queue import Candidate
 from twistedetcd.api.rpc.watch import WatchAPI, WatchStream
 from twistedetcd.api.rpc.watchbytes import EncodedEvents
 from twistedetcd.apply import irregular, request, responses, store, txn
 from twistedetcd.auth.store import AuthStore
 from twistedetcd.interfaces import Work
 from twistedetcd.mvcc.store import Store
+from twistedetcd.pb.queues import delete_candidate_request
 from twistedetcd.pb.rpc_pb2 import MemberAddRequest
 from twistedetcd.raft import leader as raft_leader
 from twistedetcd.raft import reads
@@ -88,6 +90,9 @@ CAUGHT: Mapping[str, Caught] = {
     ),
     "detects_renewal_that_ignores_unapplied_revocations": Caught(
         (Rule.LEASE_REVOKED,), ("slow-wal",), (2, 1, 3, 4)
+    ),
+    "detects_abandoned_lock_call_deleting_the_key_of_its_repetition": Caught(
+        (Rule.LEASE_KEPT,), ("slow-wal",), (1, 2, 3, 4), seconds=10.0
     ),
     "detects_resumed_watch_skipping_a_revision": Caught((Rule.RELIABLE,), ("kill",), (1, 2, 3), seconds=10.0),
     "detects_watch_header_ahead_of_its_events": Caught(
@@ -333,6 +338,20 @@ class MutationTests(SynchronousTestCase):
             return leases
 
         self.patch(Store, "restore", forgetful)
+        self.assert_caught()
+
+    def test_detects_abandoned_lock_call_deleting_the_key_of_its_repetition(self) -> None:
+        join_queue = Candidate._join_queue
+
+        async def join_and_leave_if_abandoned(candidate, value):
+            candidate._until_cancelled = lambda join: join
+            existing = await join_queue(candidate, value)
+            del candidate._until_cancelled
+            if candidate._is_cancelled and existing is None:
+                await candidate._local_calls.txn(delete_candidate_request(candidate.key, candidate.revision))
+            return existing
+
+        self.patch(Candidate, "_join_queue", join_and_leave_if_abandoned)
         self.assert_caught()
 
     def test_detects_timers_that_follow_the_wall_clock(self) -> None:

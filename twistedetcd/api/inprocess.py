@@ -22,6 +22,8 @@ from twistedetcd.mvcc.events import Options
 from twistedetcd.pb.rpc_pb2 import (
     LeaseGrantRequest,
     LeaseGrantResponse,
+    LeaseRevokeRequest,
+    LeaseRevokeResponse,
     RangeRequest,
     RequestOp,
     TxnRequest,
@@ -128,6 +130,12 @@ class LocalCalls:
                 self._lease_api.grant, LeaseGrantRequest(TTL=ttl_seconds), LeaseGrantResponse
             )
         ).ID
+
+    def revoke(self, lease: int) -> Deferred[LeaseRevokeResponse]:
+        """Revoke a lease; raise `EtcdError` if that is rejected."""
+        return self._call_unary_handler(
+            self._lease_api.revoke, LeaseRevokeRequest(ID=lease), LeaseRevokeResponse
+        )
 
     def wait_for_deletion(self, key: bytes, revision: int) -> Deferred[None]:
         """

@@ -5,6 +5,8 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Any
 
+from twisted.trial.unittest import SynchronousTestCase
+
 from tests.testing.checks.mutations import Case, MutationCase, at_revision, first, replace_record
 from tests.testing.checks.world import GRACE, TTL
 from twistedetcd.errors import LeaseNotFoundError
@@ -272,3 +274,33 @@ class LockTests(MutationCase):
         self.assertEqual([], check(History([lock]), witness))
         found = check(History([]), witness)
         self.assertEqual([Rule.EXPLAINED], [violation.rule for violation in found])
+
+
+class AbandonedLockTests(SynchronousTestCase):
+    """A Lock call fails, its repetition wins, and their key is then deleted although its lease lives."""
+
+    def violated_rules(self, *changes, operations=()):
+        """Check a history of (event type, lease) pairs, whose last one follows the repetition's response."""
+        witnessed = []
+        for revision, (kind, lease) in enumerate(changes, 2):
+            record = {"key": b"l/%x" % lease, "mod_revision": revision}
+            if kind == Event.PUT:
+                record.update(lease=lease, create_revision=revision, version=1)
+            witnessed.append(Change(revision, [Event(type=kind, kv=record)], at=3))
+        request = LockRequest(name=b"l", lease=7)
+        won = LockResponse(key=b"l/7", header={"revision": witnessed[-2].revision})
+        history = [
+            Operation("c", 0, 1, LeaseGrantRequest(ID=7, TTL=60), LeaseGrantResponse(ID=7, TTL=60)),
+            Operation("c", 1, None, request, Unknown("timed out")),
+            Operation("c", 2, 4, request, won),
+            *operations,
+        ]
+        return [violation.rule for violation in check(History(history), Witness(witnessed))]
+
+    def test_deletion_is_a_violation_if_the_failed_call_was_first(self):
+        self.assertEqual([Rule.LEASE_KEPT], self.violated_rules((Event.PUT, 7), (Event.DELETE, 7)))
+
+    def test_deletion_is_excused_if_the_failed_call_waited_behind_another(self):
+        rival = Operation("r", 0, None, LockRequest(name=b"l", lease=8), Unknown("timed out"))
+        changes = (Event.PUT, 8), (Event.PUT, 7), (Event.DELETE, 8), (Event.DELETE, 7)
+        self.assertEqual([], self.violated_rules(*changes, operations=[rival]))

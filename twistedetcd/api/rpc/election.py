@@ -4,24 +4,19 @@ from __future__ import annotations
 
 from typing import Any
 
-from twisted.internet.defer import CancelledError
-
 from twistedetcd.api.inprocess import LocalCalls
 from twistedetcd.api.long_running import LongRunningCall, long_running
 from twistedetcd.api.rpc.observe import ElectionObserver
-from twistedetcd.api.rpc.queue import DEFAULT_LEASE_TTL_SECONDS, Candidate
+from twistedetcd.api.rpc.queue import DEFAULT_LEASE_TTL_SECONDS, Candidate, replace_value_request
 from twistedetcd.errors import (
     ElectionNoLeaderError,
     ElectionNotLeaderError,
-    EtcdError,
     MissingLeaderKeyError,
 )
 from twistedetcd.pb.queues import (
-    create_revision_equals,
     delete_candidate_request,
     first_candidate_request,
 )
-from twistedetcd.pb.rpc_pb2 import PutRequest, RequestOp, TxnRequest, TxnResponse
 from twistedetcd.pb.v3election_pb2 import (
     CampaignRequest,
     CampaignResponse,
@@ -54,23 +49,13 @@ class ElectionAPI:
 
     async def campaign(self, call: LongRunningCall, request: Any) -> bytes:
         """Join an election and respond once the caller is the leader."""
-        local = self._local_calls.on_behalf_of(call.call)
-        lease = request.lease or await local.grant(DEFAULT_LEASE_TTL_SECONDS)
-        candidate = Candidate(local, request.name, lease)
+        candidate = Candidate(self._local_calls.on_behalf_of(call.call), request.name, request.lease)
         call.on_abandoned = candidate.cancel
-        existing = await candidate.join_queue(request.value)
-        leader = LeaderKey(name=request.name, key=candidate.key, rev=candidate.revision, lease=lease)
-        try:
-            if existing is not None and existing.value != request.value:
-                await self._put_value_if_leader(local, leader, request.value)
-            await candidate.wait_until_first()
-        except (CancelledError, EtcdError):
-            await candidate.leave_queue()
-            raise
-        if await candidate.read_own_key_if_queued() is None:
+        if await candidate.acquire(request.value) is None:
             raise ElectionNotLeaderError
-        if call.call.done and existing is None:
-            await candidate.leave_queue()  # the client has gone
+        leader = LeaderKey(
+            name=request.name, key=candidate.key, rev=candidate.revision, lease=candidate.lease
+        )
         return CampaignResponse(
             header=candidate.enqueue_txn_response.header, leader=leader
         ).SerializeToString()
@@ -79,20 +64,12 @@ class ElectionAPI:
         """Proclaim: set the leader's value."""
         if not request.HasField("leader"):
             raise MissingLeaderKeyError
-        txn_response = await self._put_value_if_leader(
-            self._local_calls.on_behalf_of(call.call), request.leader, request.value
-        )
-        return ProclaimResponse(header=txn_response.header).SerializeToString()
-
-    async def _put_value_if_leader(self, local: LocalCalls, leader: LeaderKey, value: bytes) -> TxnResponse:
+        local, leader = self._local_calls.on_behalf_of(call.call), request.leader
         lease = leader.lease or await local.grant(DEFAULT_LEASE_TTL_SECONDS)
-        put = RequestOp(request_put=PutRequest(key=leader.key, value=value, lease=lease))
-        txn_response = await local.txn(
-            TxnRequest(compare=[create_revision_equals(leader.key, leader.rev)], success=[put])
-        )
+        txn_response = await local.txn(replace_value_request(leader.key, leader.rev, request.value, lease))
         if not txn_response.succeeded:
             raise ElectionNotLeaderError
-        return txn_response
+        return ProclaimResponse(header=txn_response.header).SerializeToString()
 
     async def leader(self, call: LongRunningCall, request: Any) -> bytes:
         """Leader: return the current leader."""

@@ -4,12 +4,10 @@ from __future__ import annotations
 
 from typing import Any
 
-from twisted.internet.defer import CancelledError
-
 from twistedetcd.api.inprocess import LocalCalls
 from twistedetcd.api.long_running import LongRunningCall, long_running
-from twistedetcd.api.rpc.queue import DEFAULT_LEASE_TTL_SECONDS, Candidate
-from twistedetcd.errors import EtcdError, SessionExpiredError
+from twistedetcd.api.rpc.queue import Candidate
+from twistedetcd.errors import SessionExpiredError
 from twistedetcd.pb.rpc_pb2 import DeleteRangeRequest, RequestOp, TxnRequest
 from twistedetcd.pb.v3lock_pb2 import LockRequest, LockResponse, UnlockRequest, UnlockResponse
 from twistedetcd.protocols.grpc import Method
@@ -30,30 +28,11 @@ class LockAPI:
 
     async def lock(self, call: LongRunningCall, request: Any) -> bytes:
         """Acquire a lock and respond once the caller holds it."""
-        local = self._local_calls.on_behalf_of(call.call)
-        lease = request.lease or await local.grant(DEFAULT_LEASE_TTL_SECONDS)
-        candidate = Candidate(local, request.name, lease)
+        candidate = Candidate(self._local_calls.on_behalf_of(call.call), request.name, request.lease)
         call.on_abandoned = candidate.cancel
-        existing = await candidate.join_queue(b"")
-        response = candidate.enqueue_txn_response
-        if not candidate.was_first_on_joining:
-            try:
-                await candidate.wait_until_first()
-            except (CancelledError, EtcdError):
-                await candidate.leave_queue()
-                raise
-            queued = await candidate.read_own_key_if_queued()
-            if queued is None:
-                raise SessionExpiredError
-            response = queued
-        elif existing is not None:
-            return self._encode_lock_response(candidate, response)  # the lease had the lock already
-        if call.call.done:
-            await candidate.leave_queue()  # the client has gone
-        return self._encode_lock_response(candidate, response)
-
-    @staticmethod
-    def _encode_lock_response(candidate: Candidate, response: Any) -> bytes:
+        response = await candidate.acquire()
+        if response is None:
+            raise SessionExpiredError
         return LockResponse(header=response.header, key=candidate.key).SerializeToString()
 
     async def unlock(self, call: LongRunningCall, request: Any) -> bytes:

@@ -9,7 +9,8 @@ from google.protobuf.message import Message
 
 from twistedetcd.errors import CompactedError, EtcdError
 from twistedetcd.pb.kv_pb2 import Event
-from twistedetcd.pb.rpc_pb2 import LeaseRevokeRequest
+from twistedetcd.pb.queues import candidate_key_range
+from twistedetcd.pb.rpc_pb2 import DeleteRangeRequest, LeaseRevokeRequest
 from twistedetcd.pb.v3lock_pb2 import LockRequest
 from twistedetcd.testing.checks.effects import WriteRange, possibly_written_ranges, writes_of_unknown_revision
 from twistedetcd.testing.checks.history import Change, Operation
@@ -85,9 +86,29 @@ class UnknownRevisionWriteIndex:
                 possible
                 and id(candidate) not in found
                 and _request_produces_change(model, candidate.request, change)
+                and not _is_forbidden_lock_cleanup(model, candidate)
             ):
                 found[id(candidate)] = candidate
         return list(found.values())
+
+
+def _is_forbidden_lock_cleanup(model: ReferenceModel, candidate: CandidateWrite) -> bool:
+    """
+    Return whether a failed Lock call would delete its key although it never waited behind another one.
+
+    A repeated call may hold the lock with that key. Unless another request explains the deletion, it counts
+    as the expiry of the key's lease, which the lease checks report as early.
+    """
+    lock, write = candidate.operation.request, candidate.request
+    if not (isinstance(lock, LockRequest) and isinstance(write, DeleteRangeRequest)):
+        return False
+    own = model.get(write.key)
+    assert own is not None, "the write deletes this key"
+    earliest_join_revision = max(own.create_revision, candidate.after_revision)
+    if earliest_join_revision < model.compact_revision:
+        return False  # the queue of that time is unknown
+    queue = model.scan(*candidate_key_range(lock.name), earliest_join_revision)
+    return all(other.create_revision >= own.create_revision for other in queue)
 
 
 def _request_produces_change(model: ReferenceModel, request: Message, change: Change) -> bool:

@@ -24,6 +24,7 @@ from twistedetcd.pb.rpc_pb2 import (
     RangeResponse,
 )
 from twistedetcd.pb.v3lock_pb2 import LockRequest, LockResponse, UnlockRequest
+from twistedetcd.testing.checks import Unknown
 from twistedetcd.testing.simulation.caller import Caller, CallOutcome
 from twistedetcd.testing.simulation.requests import RequestGenerator
 
@@ -37,6 +38,8 @@ PUTS_PER_BURST = 20
 LOCK_NAMES = (b"lock/a", b"lock/b")
 LOCK_TIMEOUT_SECONDS = 8.0
 """How long a client waits for a lock."""
+IMPATIENT_LOCK_TIMEOUT_SECONDS = (0.001, 0.02)
+"""The range of timeouts that end a Lock call at about the time when it joins the queue."""
 
 
 class WorkloadClient:
@@ -160,11 +163,16 @@ class WorkloadClient:
         await self._send_random_lease_request(lambda lease: LeaseRevokeRequest(ID=lease))
 
     async def acquire_and_release_lock(self) -> None:
-        """Acquire a distributed lock, hold it for a random time, and release it."""
+        """Acquire a lock, repeating calls of unknown outcome; hold it for a random time, and release it."""
         lease = await self.grant_lease()
+        request = LockRequest(name=self._random.choice(LOCK_NAMES), lease=lease)
+        impatient_seconds = self._random.uniform(*IMPATIENT_LOCK_TIMEOUT_SECONDS)
         response = await self.send_request(
-            LockRequest(name=self._random.choice(LOCK_NAMES), lease=lease), LOCK_TIMEOUT_SECONDS
+            request, self._random.choice((impatient_seconds, LOCK_TIMEOUT_SECONDS))
         )
+        if isinstance(response, Unknown):
+            # Each request goes to a random member, so this reaches the same one or another.
+            response = await self.send_request(request, LOCK_TIMEOUT_SECONDS)
         if isinstance(response, LockResponse):
             await self._caller.pause(self._random.expovariate(2.0))
             await self.send_request(UnlockRequest(key=response.key))

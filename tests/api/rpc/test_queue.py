@@ -1,0 +1,125 @@
+"""What an abandoned Lock or Campaign call does with its key, which a repeated call may share."""
+
+from tests.api.calls import FakeStream
+from tests.api.rpc.test_election import ELECTION
+from tests.api.rpc.test_lock import LOCK, QueueCase
+from twistedetcd.api.inprocess import LocalCalls
+from twistedetcd.errors import LeaderChangedError
+from twistedetcd.pb.v3election_pb2 import CampaignRequest
+from twistedetcd.pb.v3lock_pb2 import LockRequest
+
+NO_LEASE, LEASE, RIVAL = 0, 1, 2
+
+
+class AbandonedCallRules:
+    def setUp(self):
+        super().setUp()
+        self.grant(LEASE, RIVAL)
+
+    def send(self, lease, **fields):
+        """Make a call, and let no turn pass."""
+        call = FakeStream()
+        self.receivers[call] = self.methods[self.path.encode()].stream(call)
+        request = self.request_class(name=b"n", lease=lease, **fields)
+        self.receivers[call].message_received(request.SerializeToString())
+        return call
+
+    def join(self, lease):
+        return self.start(self.path, self.request_class(name=b"n", lease=lease))
+
+    def abandon(self, call):
+        call.done = True
+        self.receivers[call].cancelled()
+
+    def abandon_at_next_read(self, call):
+        get = LocalCalls.get
+
+        def abandon_and_get(local, request):
+            self.abandon(call)
+            return get(local, request)
+
+        self.patch(LocalCalls, "get", abandon_and_get)
+
+    def test_repetition_of_a_call_abandoned_while_joining_keeps_others_out(self):
+        self.abandon(self.send(LEASE))
+        self.assertTrue(self.join(LEASE).finished)
+        self.assertFalse(self.join(RIVAL).done)
+
+    def test_repetition_keeps_its_place_behind_the_holder(self):
+        self.join(RIVAL)
+        self.abandon(self.send(LEASE))
+        repeated = self.join(LEASE)
+        self.delete(b"n/2")
+        self.assertTrue(repeated.finished)
+        self.assertEqual([b"n/1"], self.keys())
+
+    def test_holder_keeps_its_key_when_a_repetition_is_abandoned(self):
+        self.join(LEASE)
+        self.cancel_call(self.send(LEASE))
+        self.assertEqual([b"n/1"], self.keys())
+
+    def test_first_candidate_keeps_its_key_when_reads_fail(self):
+        async def fail(local, request):
+            raise LeaderChangedError
+
+        self.patch(LocalCalls, "get", fail)
+        self.join(LEASE)
+        self.assertEqual([b"n/1"], self.keys())
+
+    def test_call_abandoned_after_winning_leaves_its_key_to_its_lease(self):
+        self.join(RIVAL)
+        self.abandon_at_next_read(self.join(LEASE))
+        self.delete(b"n/2")
+        self.assertEqual([b"n/1"], self.keys())
+
+    def test_call_abandoned_while_it_looks_for_its_predecessor_leaves_the_queue(self):
+        self.join(RIVAL)
+        self.abandon_at_next_read(self.send(LEASE))
+        self.run_turns()
+        self.assertEqual([b"n/2"], self.keys())
+        self.assertEqual(0, self.running.watches.count)
+
+    def test_call_without_a_lease_leaves_no_key_whenever_it_is_abandoned(self):
+        self.join(RIVAL)
+        for turns in range(5):
+            call = self.send(NO_LEASE)
+            for _ in range(turns):
+                self.running.end_turn()
+            self.cancel_call(call)
+            self.assertEqual([b"n/2"], self.keys(), f"after {turns} turns")
+
+    def test_call_without_a_lease_leaves_no_key_if_it_is_abandoned_while_joining(self):
+        txn = LocalCalls.txn
+
+        def txn_and_abandon(local, request):
+            joining = txn(local, request)
+            self.abandon(call)
+            return joining
+
+        self.patch(LocalCalls, "txn", txn_and_abandon)
+        call = self.send(NO_LEASE)
+        self.run_turns()
+        self.assertEqual([], self.keys())
+
+    def test_call_without_a_lease_leaves_no_key_if_it_is_abandoned_after_winning(self):
+        self.join(RIVAL)
+        self.abandon_at_next_read(self.join(NO_LEASE))
+        self.delete(b"n/2")
+        self.assertEqual([], self.keys())
+
+
+class AbandonedLockTests(AbandonedCallRules, QueueCase):
+    path = LOCK
+    request_class = LockRequest
+
+
+class AbandonedCampaignTests(AbandonedCallRules, QueueCase):
+    path = f"{ELECTION}Campaign"
+    request_class = CampaignRequest
+
+    def test_abandoned_campaign_does_not_replace_the_value_of_its_repetition(self):
+        self.join(LEASE)
+        revision = self.running.store.revision
+        self.abandon(self.send(LEASE, value=b"outdated"))
+        self.assertTrue(self.join(LEASE).finished)
+        self.assertEqual(revision, self.running.store.revision)
