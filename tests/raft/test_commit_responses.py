@@ -18,7 +18,7 @@ class LossyNetwork(Network):
     """A network that loses the messages for which ``is_lost`` is true, and keeps them in ``lost``."""
 
     def __init__(self, **config: Any) -> None:
-        super().__init__(skip_commit_responses=True, **config)
+        super().__init__(**{"skip_commit_responses": True, "empty_repeated_probes": True, **config})
         self.is_lost: Callable[[Message], bool] = lambda message: False
         self.lost: list[Message] = []
 

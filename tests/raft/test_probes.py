@@ -37,6 +37,13 @@ class RepeatedProbeTests(SynchronousTestCase):
             self.network.propose(LEADER, b"x")
         self.assertEqual([1, 0, 0, 0], self.entry_counts(self.network.lost))
 
+    def test_without_the_setting_a_repeated_probe_has_its_entries_as_in_etcd(self) -> None:
+        self.network = LossyNetwork(empty_repeated_probes=False)
+        self.leader = self.network.elect(LEADER).node
+        self.lose_probe()
+        self.network.tick(LEADER)
+        self.assertEqual([1, 1], self.entry_counts(self.network.lost))
+
     def test_member_gets_the_entries_of_a_lost_probe_after_one_heartbeat(self) -> None:
         self.lose_probe()
         self.lose_one_repetition_and_one_response(FOLLOWER)

@@ -47,6 +47,8 @@ class Config:
     disable_proposal_forwarding: bool = False
     skip_commit_responses: bool = False
     """Do not acknowledge an append that only raises the commit index, except the first after a heartbeat."""
+    empty_repeated_probes: bool = False
+    """After a heartbeat response, repeat an unanswered probe without its entries."""
     trace: Trace | None = None
 
     def __post_init__(self) -> None:

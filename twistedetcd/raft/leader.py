@@ -233,7 +233,8 @@ def on_heartbeat_response(raft: Raft, message: Message, progress: Progress) -> N
     progress.recent_active = True
     # If the probe or a whole window of appends was lost, no append response will end the pause, and the
     # follower would never catch up.
-    if progress.append_flow_paused and progress.state is ProgressState.PROBE:
+    has_unanswered_probe = progress.append_flow_paused and progress.state is ProgressState.PROBE
+    if has_unanswered_probe and raft.config.empty_repeated_probes:
         repeat_probe(raft, message.sender, progress)
     else:
         progress.append_flow_paused = False

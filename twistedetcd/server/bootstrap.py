@@ -88,6 +88,7 @@ def _create_raft(member_id: int, storage: MemoryStorage, settings: RaftSettings,
             max_bytes_per_message=limits.message_bytes,
             max_inflight_bytes=limits.window_bytes,
             skip_commit_responses=True,
+            empty_repeated_probes=True,
         )
     )
 

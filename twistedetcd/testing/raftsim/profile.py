@@ -122,6 +122,7 @@ def random_profile(random: Random) -> SimulationProfile:
             "step_down_on_removal": random.random() < 0.4,
             "disable_proposal_forwarding": random.random() < 0.1,
             "skip_commit_responses": True,  # as in the server
+            "empty_repeated_probes": True,  # as in the server
             "max_bytes_per_message": bytes_max,
             "max_committed_bytes_per_ready": random.choice((0, 0, 25, 100)),
             "max_uncommitted_bytes": random.choice((0, 0, 40, 200)),
