@@ -31,7 +31,7 @@ class UnaryTests(Case):
         response = self.call(message(b"hello"))
         self.assertEqual([b"hello"], response.messages)
         self.assertEqual({b":status": b"200", b"content-type": b"application/grpc"}, response.headers[0])
-        self.assertEqual({b"grpc-status": b"0"}, response.headers[1])
+        self.assertEqual({b"grpc-status": b"0", b"grpc-message": b""}, response.headers[1])
         self.assertTrue(response.ended)
         self.assert_no_call_state()
 

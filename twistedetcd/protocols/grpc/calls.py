@@ -38,7 +38,9 @@ UNREAD_LIMIT_ERROR_MESSAGE = "grpc: too many bytes of responses unread on this c
 ACCEPT_ENCODING_HEADER: Header = (b"grpc-accept-encoding", b"gzip")
 
 _DEFAULT_RESPONSE_HEADERS: list[Header] = [(b":status", b"200"), (b"content-type", b"application/grpc")]
-_OK_RESPONSE_TEMPLATE = ResponseTemplate(encode(_DEFAULT_RESPONSE_HEADERS), encode([(b"grpc-status", b"0")]))
+# gRPC lets a server omit an empty message, but etcd sends it, and Erlang's eetcd waits for it in a campaign.
+_OK_TRAILERS: list[Header] = [(b"grpc-status", b"0"), (b"grpc-message", b"")]
+_OK_RESPONSE_TEMPLATE = ResponseTemplate(encode(_DEFAULT_RESPONSE_HEADERS), encode(_OK_TRAILERS))
 
 
 def message_prefix(length: int) -> bytes:
