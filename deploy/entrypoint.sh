@@ -11,8 +11,9 @@ esac
 if [ $# = 0 ]; then
     # A configuration file replaces all variables, so it keeps the order that the Dockerfile sets.
     [ -n "${ETCD_CONFIG_FILE-}" ] || export TWISTEDETCD_DEFAULT_DATA_DIRS='/var/lib/etcd/data:{name}.etcd'
-    if [ -z "${ETCD_LISTEN_CLIENT_URLS-}" ]; then
-        export ETCD_LISTEN_CLIENT_URLS=http://0.0.0.0:2379
+    default_listen_url=http://0.0.0.0:2379
+    export ETCD_LISTEN_CLIENT_URLS="${ETCD_LISTEN_CLIENT_URLS:-$default_listen_url}"
+    if [ "$ETCD_LISTEN_CLIENT_URLS" = "$default_listen_url" ]; then
         export ETCD_ADVERTISE_CLIENT_URLS="${ETCD_ADVERTISE_CLIENT_URLS:-http://127.0.0.1:2379}"
     fi
 fi

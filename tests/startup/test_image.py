@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import subprocess
 from pathlib import Path
 
 from twisted.trial.unittest import SkipTest, SynchronousTestCase
@@ -10,6 +11,8 @@ from twisted.trial.unittest import SkipTest, SynchronousTestCase
 from twistedetcd.config import Config, parse
 from twistedetcd.errors import ConfigError
 from twistedetcd.startup import image
+
+ENTRY_POINT = Path(__file__).resolve().parents[2] / "deploy/entrypoint.sh"
 
 
 class ImageTests(SynchronousTestCase):
@@ -101,6 +104,52 @@ class ImageTests(SynchronousTestCase):
         )
         self.assertRaises(ConfigError, self.configure, ETCD_ROOT_PASSWORD="x" * 73)
 
+    def test_empty_cluster_without_a_password_is_refused_only_if_anonymous_clients_are_forbidden(
+        self,
+    ) -> None:
+        for value in ("no", "False", "0"):
+            for password in ({}, {"ETCD_ROOT_PASSWORD": ""}):
+                refusal = self.refusal(ALLOW_NONE_AUTHENTICATION=value, **password)
+                self.assertRegex(refusal, "ALLOW_NONE_AUTHENTICATION.*ETCD_ROOT_PASSWORD")
+        for value in ("yes", ""):
+            self.assertEqual((), self.configure(ALLOW_NONE_AUTHENTICATION=value).warnings)
+
+    def outcome_without_anonymous_clients(self, *flags: str, **variables: str) -> str:
+        try:
+            config = self.configure(*flags, ALLOW_NONE_AUTHENTICATION="no", **variables)
+        except ConfigError as error:
+            self.assertIn("ALLOW_NONE_AUTHENTICATION", str(error))
+            return "refuses"
+        return "warns" if "ALLOW_NONE_AUTHENTICATION" in "".join(config.warnings) else "starts"
+
+    def test_member_without_a_password_only_warns_if_authentication_may_be_on(self) -> None:
+        member = ("--name=a", "--initial-advertise-peer-urls=http://a:1")
+        two_members, auto = "--initial-cluster=a=http://a:1,b=http://b:1", "--initial-cluster-state=auto"
+        for flags, expected in (
+            ([two_members], "refuses"),
+            ([auto, "--initial-cluster=a=http://a:1"], "refuses"),
+            ([auto, "--initial-cluster=b=http://b:1"], "warns"),
+            ([auto, two_members], "warns"),
+            (["--initial-cluster-state=existing", two_members], "warns"),
+            (["--restore-if-empty=latest", "--backup-to=/backups"], "warns"),
+            (["--root-password-file=password"], "starts"),
+        ):
+            self.assertEqual(expected, self.outcome_without_anonymous_clients(*member, *flags), flags)
+        self.assertEqual("starts", self.outcome_without_anonymous_clients(ETCD_ROOT_PASSWORD="hunter2"))
+        self.add_data(self.ours)
+        self.assertEqual("warns", self.outcome_without_anonymous_clients())
+
+    def test_client_certificates_replace_the_password_only_on_urls_with_tls(self) -> None:
+        tls = ("--cert-file=cert", "--key-file=key", "--advertise-client-urls=https://a:1")
+        for urls, ca, expected in (
+            ("https://0.0.0.0:1", "ca", "starts"),
+            ("https://0.0.0.0:1,http://127.0.0.1:2", "ca", "warns"),
+            ("http://0.0.0.0:1", "ca", "refuses"),
+            ("https://0.0.0.0:1", "", "refuses"),
+        ):
+            flags = (*tls, f"--listen-client-urls={urls}", f"--trusted-ca-file={ca}")
+            self.assertEqual(expected, self.outcome_without_anonymous_clients(*flags), flags)
+
     def test_start_from_a_snapshot_is_refused_while_there_is_no_data(self) -> None:
         self.configure(ETCD_START_FROM_SNAPSHOT="no")
         for value in ("yes", "TRUE", "1"):
@@ -120,3 +169,29 @@ class ImageTests(SynchronousTestCase):
         self.assertEqual((1001, 0), image.bitnami_volume_owner(str(self.bitnami)))
         (self.bitnami / "member/wal/1.wal").touch()
         self.assertIsNone(image.bitnami_volume_owner(str(self.bitnami)))
+
+
+class EntryPointTests(SynchronousTestCase):
+    def client_urls(self, listen: str, advertise: str) -> list[str]:
+        """Run the entry point with a fake server, and return the URLs that the server receives."""
+        programs = Path(self.mktemp()).absolute()
+        programs.mkdir()
+        for name, script in (
+            ("twistedetcd", 'echo "$ETCD_LISTEN_CLIENT_URLS"; echo "$ETCD_ADVERTISE_CLIENT_URLS"'),
+            ("id", "echo 1001"),
+        ):
+            (programs / name).write_text(f"#!/bin/sh\n{script}\n")
+            (programs / name).chmod(0o755)
+        environment = {
+            "PATH": str(programs),
+            "ETCD_LISTEN_CLIENT_URLS": listen,
+            "ETCD_ADVERTISE_CLIENT_URLS": advertise,
+        }
+        return subprocess.check_output(["/bin/sh", ENTRY_POINT], env=environment, text=True).splitlines()
+
+    def test_advertised_url_has_a_default_only_beside_the_default_listening_url(self) -> None:
+        default, other = "http://0.0.0.0:2379", "https://10.0.0.1:2379"
+        for listen in ("", default):
+            self.assertEqual([default, "http://127.0.0.1:2379"], self.client_urls(listen, advertise=""))
+            self.assertEqual([default, other], self.client_urls(listen, advertise=other))
+        self.assertEqual([other, ""], self.client_urls(other, advertise=""))

@@ -24,6 +24,7 @@ from twistedetcd.member_data.nearby_data import may_hold_data, with_default_data
 DATA_DIRS_VARIABLE = "TWISTEDETCD_DEFAULT_DATA_DIRS"
 """Set by ``deploy/Dockerfile``."""
 PASSWORD_VARIABLE, SNAPSHOT_VARIABLE = "ETCD_ROOT_PASSWORD", "ETCD_START_FROM_SNAPSHOT"
+ALLOW_NONE_VARIABLE = "ALLOW_NONE_AUTHENTICATION"
 BITNAMI_DATA = Path("/bitnami/etcd/data")
 BITNAMI_CONFIG_FILE = Path("/opt/bitnami/etcd/conf/etcd.yaml")
 _MOUNTS = Path("/proc/self/mounts")
@@ -61,8 +62,8 @@ def with_image_settings(config: Config, environment: Mapping[str, str]) -> Confi
     Choose the data directory, and take root's password from its variable unless there is a file.  Blocks.
 
     Raises:
-        ConfigError: The password is unusable, or the member would start without the settings, the data or
-            the snapshot that Bitnami's image would use.
+        ConfigError: The password is unusable, or the member would start without the password, the settings,
+            the data or the snapshot that Bitnami's image would use.
     """
     _refuse_ignored_settings(config, environment)
     _refuse_ignored_data(config, environment)
@@ -77,13 +78,48 @@ def with_image_settings(config: Config, environment: Mapping[str, str]) -> Confi
             "image first (in a cluster, add the member's --name and --initial-* flags), or unset the "
             "variable to start empty"
         )
-    password = environment.get(PASSWORD_VARIABLE)
+    config = _with_password(config, environment.get(PASSWORD_VARIABLE))
+    if environment.get(ALLOW_NONE_VARIABLE, "").lower() in ("no", "false", "0"):
+        return _require_authentication(config)
+    return config
+
+
+def _with_password(config: Config, password: str | None) -> Config:
     if password is None or config.root_password_file:
         return config
     if not password:  # Compose passes an undefined variable as an empty one.
         warning = f"{PASSWORD_VARIABLE} is empty, so it does not enable authentication"
         return replace(config, warnings=(*config.warnings, warning))
     return replace(config, root_password=parse_root_password(os.fsencode(password), PASSWORD_VARIABLE))
+
+
+def _require_authentication(config: Config) -> Config:
+    """Refuse a member that would certainly serve anonymous clients, and add a warning if it might."""
+    verifies_clients = [
+        bool(config.trusted_ca_file) and url.startswith(("https:", "unixs:"))
+        for url in (*config.listen_client_urls, *config.listen_client_http_urls)
+    ]
+    if config.root_password or config.root_password_file or all(verifies_clients):
+        return config
+    problem = f"{ALLOW_NONE_VARIABLE} forbids anonymous clients, but {PASSWORD_VARIABLE} is empty or unset"
+    # A plaintext URL beside one that requires certificates is usually private, as for local probes.
+    if _bootstraps_empty_cluster(config) and not any(verifies_clients):
+        raise ConfigError(f"{problem}: set a password, or set {ALLOW_NONE_VARIABLE}=yes to start without one")
+    warning = (
+        f"{problem}; this member serves them unless its cluster already has authentication enabled: "
+        "check `etcdctl auth status`, or set a password"
+    )
+    return replace(config, warnings=(*config.warnings, warning))
+
+
+def _bootstraps_empty_cluster(config: Config) -> bool:
+    """Return whether no data directory, backup or running cluster can supply this member with users."""
+    if _holds_data(config.data_dir) or config.restore_if_empty:
+        return False
+    if config.initial_cluster_state == "auto":
+        # The other members have no quorum without the only seed, so it never joins them.
+        return list(config.initial_cluster.values()) == [config.initial_advertise_peer_urls]
+    return config.initial_cluster_state == "new"
 
 
 def _refuse_ignored_settings(config: Config, environment: Mapping[str, str]) -> None:
