@@ -20,11 +20,11 @@ from twistedetcd.pb.rpc_pb2 import HashKVResponse
 
 
 class MigrationTests(CtlCase):
-    def pretend_etcd(self, version, metrics=""):
+    def pretend_etcd(self, version, metrics="", has_v2_keys=True):
         pages = {
             "/version": json.dumps({"etcdserver": version, "etcdcluster": version}),
             "/metrics": 'etcd_server_go_version{server_go_version="go1.24"} 1\n' + metrics,
-            "/v2/keys": '{"node":{"nodes":[{"key":"/a"}]}}',
+            "/v2/keys": '{"node":{"nodes":[{"key":"/a"}]}}' if has_v2_keys else '{"node":{}}',
         }
         self.patch(migration, "http_get", lambda ctl, url, path: pages[path])
 
@@ -47,10 +47,18 @@ class MigrationTests(CtlCase):
         self.assertEqual((status, True, not status), verdict, result)
 
     def test_migration_check_fails_on_too_old_an_etcd_patch_and_names_the_required_one(self):
-        self.pretend_etcd("3.5.25")
+        self.running.member.cluster.add(Member(99, ("http://b:2380",), True, "b", ("http://b:2379",)))
+        self.pretend_etcd("3.5.25", has_v2_keys=False)
         self.assert_verdict(1, "upgrade it to 3.5.26")
         self.pretend_etcd("3.5.26")
         self.assertNotIn("upgrade it to 3.5.26", self.run_line("check migration").output)
+
+    def test_single_member_of_an_old_etcd_patch_gets_a_warning_and_only_the_advice_to_swap(self):
+        self.pretend_etcd("3.5.11", has_v2_keys=False)
+        result = self.run_line("check migration")
+        self.assertEqual(0, result.status)
+        self.assertRegex(result.output, r"WARNING: .*3\.5\.26.*\nPASS\nNext step: restart")
+        self.assertNotIn("--learner", result.output)
 
     def test_migration_check_passes_on_etcd_3_7_without_a_downgrade(self):
         self.pretend_etcd("3.7.4")

@@ -63,6 +63,15 @@ class MemberMigrationReport:
         """Whether the member runs a release of twistedetcd that cannot share a cluster with etcd."""
         return self.implementation == TWISTEDETCD_NAME and self.version == _INCOMPATIBLE_OWN_RELEASE
 
+    @property
+    def may_store_stale_members(self) -> bool:
+        """Whether the member runs an etcd 3.5 whose database can miss removals and promotions."""
+        return (
+            self.implementation == GO_ETCD_NAME
+            and _major_minor_version(self.version) == "3.5"
+            and Version.parse(self.version) < OLDEST_TRUSTED_VERSION
+        )
+
 
 @dataclass
 class ClusterMigrationReport:
@@ -115,7 +124,7 @@ async def _check_migration_command(ctl: Invocation) -> None:
     problems = dict.fromkeys([*survey.problems, *migration_blockers(survey, target)])
     warnings = [
         *survey.warnings,
-        *_untested_version_warnings(survey),
+        *_old_version_warnings(survey, target),
         *_quota_growth_warnings(survey, target),
     ]
     ctl.output.write_lines(f"WARNING: {warning}" for warning in warnings)
@@ -347,11 +356,7 @@ def migration_blockers(survey: ClusterMigrationReport, target: str) -> Iterator[
                 f"member {member.name} runs etcd {member.version}; "
                 f"supported: {', '.join(TESTED_PATCH_BY_ETCD_SERIES)}"
             )
-        elif (
-            member.implementation == GO_ETCD_NAME
-            and target == TWISTEDETCD_NAME
-            and Version.parse(member.version) < OLDEST_TRUSTED_VERSION
-        ):
+        elif member.may_store_stale_members and target == TWISTEDETCD_NAME and not _must_swap(survey, target):
             yield (
                 f"member {member.name} runs etcd {member.version}, whose database may list removed members "
                 f"or miss promotions: upgrade it to {OLDEST_TRUSTED_VERSION} or later, which repairs that"
@@ -367,6 +372,16 @@ def migration_blockers(survey: ClusterMigrationReport, target: str) -> Iterator[
         yield f"etcd cannot run the applier plugins {survey.appliers!r}: restart all members without them"
     if sum(member.is_learner for member in survey.members) > 1:
         yield "a mixed cluster supports one learner at a time: promote or remove the others"
+
+
+def _must_swap(survey: ClusterMigrationReport, target: str) -> bool:
+    """
+    Return whether the cluster is a single etcd that is too old for a learner, but can be swapped.
+
+    Its database then reaches no other member, and the conversion rebuilds the member list from the WAL.
+    """
+    members = survey.members
+    return target == TWISTEDETCD_NAME and len(members) == 1 and members[0].may_store_stale_members
 
 
 def _describe_quota_usage(member: MemberMigrationReport) -> str:
@@ -390,10 +405,18 @@ def _quota_growth_warnings(survey: ClusterMigrationReport, target: str) -> Itera
             )
 
 
-def _untested_version_warnings(survey: ClusterMigrationReport) -> Iterator[str]:
+def _old_version_warnings(survey: ClusterMigrationReport, target: str) -> Iterator[str]:
     for member in survey.members:
         series, _, patch = member.version.partition("-")[0].rpartition(".")
-        if member.implementation == GO_ETCD_NAME and int(patch) < TESTED_PATCH_BY_ETCD_SERIES.get(series, 0):
+        if _must_swap(survey, target):
+            yield (
+                f"member {member.name} runs etcd {member.version}, whose database may list removed members: "
+                f"swapping the binary repairs that, but upgrade it to {OLDEST_TRUSTED_VERSION} or later "
+                "before you add a member"
+            )
+        elif member.implementation == GO_ETCD_NAME and int(patch) < TESTED_PATCH_BY_ETCD_SERIES.get(
+            series, 0
+        ):
             yield (
                 f"member {member.name} runs etcd {member.version}, which may apply some requests "
                 f"differently: upgrade it to {series}.{TESTED_PATCH_BY_ETCD_SERIES[series]} or later"
@@ -459,6 +482,8 @@ def next_step_instructions(survey: ClusterMigrationReport, target: str, program:
     # The leader goes last, so that the migration needs only one election.
     old = min(remaining, key=lambda member: member.id == survey.leader_id)
     new = TWISTEDETCD_NAME if target == TWISTEDETCD_NAME else f"etcd {target}"
+    if _must_swap(survey, target):
+        return f"restart {old.name} as {new} on its data directory."
     if len(survey.members) % 2 == 0 and len(remaining) < len(survey.members):
         return step(f"remove {old.name} if its replacement has been promoted:", f"member remove {old.id:x}")
     swap = (
