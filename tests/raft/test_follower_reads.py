@@ -5,7 +5,16 @@ from __future__ import annotations
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.raft.network import Network
-from twistedetcd.raft.types import ConfChange, ConfChangeType, MessageType, ReadState
+from tests.raft.test_commit_responses import LossyNetwork
+from twistedetcd.raft.types import (
+    ConfChange,
+    ConfChangeSingle,
+    ConfChangeTransition,
+    ConfChangeType,
+    ConfChangeV2,
+    MessageType,
+    ReadState,
+)
 
 LEADER, FOLLOWER, OTHER = 1, 2, 3
 
@@ -28,11 +37,30 @@ class FollowerReadTests(SynchronousTestCase):
         self.assertEqual([MessageType.READ_INDEX, MessageType.READ_INDEX_RESP], self.read(FOLLOWER))
         self.assertEqual([ReadState(self.network.committed(LEADER), b"read")], self.network[FOLLOWER].reads)
 
-    def test_leader_and_one_follower_cannot_confirm_among_four_voters(self):
-        self.start(4)
-        self.network.isolate(LEADER, FOLLOWER)
-        self.read(FOLLOWER)
-        self.assertEqual([], self.network[FOLLOWER].reads)
+    def test_leader_and_one_follower_cannot_confirm_among_more_than_three_voters(self):
+        for voter_count in (4, 5, 6, 7):
+            self.start(voter_count)
+            self.network.isolate(LEADER, FOLLOWER)
+            self.assertIn(MessageType.READ_INDEX, self.read(FOLLOWER))
+            self.assertEqual([], self.network[FOLLOWER].reads, voter_count)
+
+    def test_in_a_joint_configuration_the_two_must_be_a_quorum_of_both_halves(self):
+        outgoing, incoming = OTHER, 4
+        changes = (
+            ConfChangeSingle(type=ConfChangeType.REMOVE_NODE, node_id=outgoing),
+            ConfChangeSingle(type=ConfChangeType.ADD_NODE, node_id=incoming),
+        )
+        for member, is_confirmed in ((FOLLOWER, True), (outgoing, False), (incoming, False)):
+            self.start(3)
+            self.network.add(incoming)
+            self.network[LEADER].node.propose_conf_change(
+                ConfChangeV2(transition=ConfChangeTransition.JOINT_EXPLICIT, changes=changes)
+            )
+            self.network.tick(LEADER, 3)
+            self.assertIn(outgoing, self.network[member].node.status().configuration.voters_outgoing)
+            self.network.isolate(LEADER, member)
+            self.assertIn(MessageType.READ_INDEX, self.read(member))
+            self.assertEqual(is_confirmed, bool(self.network[member].reads), member)
 
     def test_request_of_a_learner_confirms_nothing(self):
         self.start(3)
@@ -71,7 +99,30 @@ class FollowerReadTests(SynchronousTestCase):
         self.network.run_until_idle()
         self.assertEqual([], follower.reads)
 
-    def test_read_index_whose_commit_notice_was_lost_is_committed_by_the_next_heartbeat(self):
+    def test_response_commits_the_read_index_without_a_commit_notice(self):
+        self.network = LossyNetwork()
+        self.network.elect(LEADER)
+        self.network.is_lost = lambda message: message.type is MessageType.APP and not message.entries
+        self.network.propose(LEADER, b"x")
+        self.assertEqual([], self.network[FOLLOWER].data())
+        self.read(FOLLOWER)
+        self.assertEqual([b"x"], self.network[FOLLOWER].data())
+
+    def test_response_does_not_commit_the_entry_of_a_deposed_leader(self):
+        self.network = LossyNetwork()
+        self.network.elect(FOLLOWER)
+        self.network.isolate(FOLLOWER)
+        self.network.propose(FOLLOWER, b"never committed")
+        self.network.elect(LEADER)
+        self.network.is_lost = lambda message: message.type is MessageType.APP
+        self.network.heal()
+        self.network.tick(LEADER)
+        self.read(FOLLOWER)
+        [state] = self.network[FOLLOWER].reads
+        self.assertEqual(self.network[FOLLOWER].storage.last_index(), state.index)
+        self.assertEqual([], self.network[FOLLOWER].data())
+
+    def test_read_index_whose_entry_was_lost_is_committed_by_the_next_heartbeat(self):
         self.start(3)
         self.network.isolate(FOLLOWER)
         self.network.propose(LEADER, b"x")

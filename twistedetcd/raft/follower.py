@@ -141,8 +141,19 @@ def forward_read_index(raft: Raft, message: Message) -> None:
 
 
 def on_read_index_response(raft: Raft, message: Message) -> None:
-    """Record the leader's response to a ReadIndex request that this member forwarded."""
+    """
+    Record the leader's response to a ReadIndex request that this member forwarded, and commit its index.
+
+    The read has to wait until that index is applied, and the leader's commit notice may be waiting for the
+    leader's fsync.  Committing without the notice is safe under any leader, etcd's too:
+
+    1. A read index is a commit index of the leader of the response's term.
+    2. Only that leader creates entries of that term.  If the local entry at the index has that term, the two
+       logs are therefore equal up to it (paper, 5.3).
+    3. Otherwise the entry is missing, or may be a deposed leader's, and nothing is committed.
+    """
     if len(message.entries) == 1:
+        raft.log.maybe_commit(message.index, message.term)
         raft.read_states.append(ReadState(message.index, message.entries[0].data))
     elif raft.trace:
         text = "{id:x} invalid format of MsgReadIndexResp from {sender:x}, entries count: {count}"

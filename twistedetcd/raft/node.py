@@ -255,7 +255,8 @@ class RawNode:
         Request a read index.  A `ReadState` appears in a later Ready, unless the request is dropped.
 
         Args:
-            context: Returned in the `ReadState`.  It need not be unique.
+            context: Returned in the `ReadState`.  A follower must never reuse one for a later read, even
+                after a restart: a late response to the earlier read would give the later one a stale index.
         """
         step(self._raft, Message(MessageType.READ_INDEX, entries=(Entry(0, 0, context),)))
 

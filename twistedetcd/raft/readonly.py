@@ -2,8 +2,8 @@
 Reads that wait for a quorum to confirm that their leader still leads (dissertation, 6.4).
 
 A heartbeat carries the number of reads registered so far in this term, and a response confirms exactly those
-reads for its sender.  Read contexts therefore need not be unique, and a late response never confirms a read
-registered after the heartbeat was sent.
+reads for its sender.  A late response therefore never confirms a read registered after the heartbeat was
+sent, even if two members chose the same read context.
 """
 
 from __future__ import annotations

@@ -1,0 +1,29 @@
+"""A follower never reuses the context of a ReadIndex request."""
+
+from tests.simulation.members import MembershipScenario, is_message
+from twistedetcd.pb.rpc_pb2 import PutRequest, RangeRequest
+from twistedetcd.raft.types import MessageType
+
+
+class RestartTests(MembershipScenario):
+    def test_response_from_before_a_restart_confirms_no_read(self):
+        follower, leader, network = self.followers[0], self.leader, self.world.network
+        responses = network.hold(is_message(MessageType.READ_INDEX_RESP))
+        self.send_request(RangeRequest(key=b"k"), follower)
+        self.run_for(0.1)
+        follower.kill()
+        self.wait_until_serving()
+
+        is_append = is_message(MessageType.APP)
+        appends = network.hold(lambda packet: is_append(packet) and packet.to == follower.member_id)
+        self.request_and_wait(PutRequest(key=b"k"), leader)
+        read = self.send_request(RangeRequest(key=b"k"), follower)
+        self.run_for(0.1)
+        responses.release(1)
+        self.run_for(0.1)
+        self.assertEqual([], read)
+
+        responses.end()
+        appends.end()
+        self.wait_until(lambda: read)
+        self.assertEqual(1, read[0].count)
