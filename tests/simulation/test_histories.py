@@ -8,6 +8,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from tests.simulation.test_auto_cluster import AutoScenario
 from tests.tiers import if_long
 from twistedetcd.cluster.member import Member
+from twistedetcd.config.flagtable import DEFAULT_PEER_URL
 from twistedetcd.conventions.history import History
 from twistedetcd.pb.rpc_pb2 import (
     MemberAddRequest,
@@ -17,13 +18,15 @@ from twistedetcd.pb.rpc_pb2 import (
     PutResponse,
 )
 from twistedetcd.server.auto import admission, manager, recognition
-from twistedetcd.server.auto.messages import NotInAutoModeError, State, Status
+from twistedetcd.server.auto.messages import STATUS_REQUEST, NotInAutoModeError, State, Status
 from twistedetcd.server.auto.recognition import describe_wrong_process, have_different_histories
 from twistedetcd.server.auto.removal_notices import gather_removal_evidence, must_stop
 from twistedetcd.server.auto.rivals import RivalWatch
 from twistedetcd.server.coordination.origins import PeerOrigins
 from twistedetcd.testing.simulation.auto.disasters import Disasters
 from twistedetcd.testing.simulation.auto.forks import recover, restore, take_backup
+from twistedetcd.testing.simulation.cluster import Cluster, build_member_config
+from twistedetcd.testing.simulation.world import World
 
 
 class ForkScenario(AutoScenario):
@@ -257,6 +260,60 @@ class SeedListTests(ForkScenario):
         self.wait_for_voters(2)
         gone.start()
         self.wait_until(lambda: gone.stopped_after_removal and gone.process is None, 30)
+
+
+class DuplicateMemberTests(ForkScenario):
+    ignored = "--initial-cluster is ignored"
+
+    def run_once_with_defaults(self, machine):
+        """Leave the data of a package's first start, which has the same IDs on every host."""
+        config = build_member_config(machine.name, DEFAULT_PEER_URL, {machine.name: DEFAULT_PEER_URL})
+        single = Cluster(World(self.machines.index(machine)), [config])
+        single.start()
+        single.world.clock.advance(5)
+        self.assertTrue(single.recovered())
+        single.machines[0].kill()
+        machine.files = single.machines[0].files
+
+    def test_seeds_that_each_ran_once_warn_report_each_other_and_keep_serving(self):
+        for machine in self.machines:
+            self.run_once_with_defaults(machine)
+        self.assertNotIn(self.ignored, "".join(self.log))
+        for machine in self.machines:
+            machine.start()
+        self.run_for(20)
+        self.assertEqual(self.machines, self.serving())
+        for machine in self.machines:
+            [rival] = self.rivals_of(machine)
+            others = ", ".join(one.url for one in self.machines if one is not machine)
+            self.assertIn(f"same IDs serves clients at {others},", rival)
+        log = "".join(self.log)
+        self.assertLess(log.index(self.ignored), log.index("member update"))
+
+    def test_member_that_has_moved_and_responds_at_two_addresses_is_no_rival(self):
+        self.run_once_with_defaults(self.machine)
+        self.cluster.machines_by_url[self.machines[1].url] = [self.machine]
+        self.machine.start()
+        self.run_for(20)
+        self.assertEqual([], self.rivals_of(self.machine))
+
+    def test_duplicate_does_not_hold_back_a_restored_member(self):
+        self.form_and_back_up()
+        self.machine.is_cut_off = True
+        restore(self.machine, self.backup)
+        self.wait_until(lambda: self.machine.process and self.machine.process.assembly)
+        held = self.assembly(self.machine).auto_membership.status()
+        self.assertEqual(State.HELD, held.state)
+        duplicate = held._replace(state=State.MEMBER, is_serving=True, peer_urls=("http://old:2380",))
+        self.respond(self.machine, STATUS_REQUEST, duplicate, Status)
+        self.wait_until(lambda: self.machine.is_serving)
+        self.assertEqual(1, len(self.rivals_of(self.machine)))
+
+    def test_member_of_a_larger_cluster_restarts_without_the_warning(self):
+        self.form()
+        self.machine.kill()
+        self.wait_for_voters(self.members)
+        self.assertNotIn(self.ignored, "".join(self.log))
 
 
 def member(number):

@@ -300,6 +300,7 @@ class MemberDisk:
             raise self._wal.inconsistency_error(error) from error
         if known or self.cluster.is_removed(node_id):
             check_backend_lists_member(self.cluster, node_id)
+        self._warn_of_ignored_initial_cluster(recovered)
         advertised = self._config.initial_advertise_peer_urls
         # The default URL identifies no member, and a forced new cluster has no other members.
         if advertised != (DEFAULT_PEER_URL,) and not self._config.force_new_cluster:
@@ -313,6 +314,26 @@ class MemberDisk:
                     advertised=",".join(advertised),
                     id=f"{node_id:x}",
                 )
+
+    def _warn_of_ignored_initial_cluster(self, recovered: Recovered) -> None:
+        """
+        Warn if the data is a cluster of one, although ``--initial-cluster`` lists several members.
+
+        A package's first start leaves such data.  So does a recovery, so never advise deleting it.
+        """
+        count = len(self._config.initial_cluster)
+        is_only_member = [member.id for member in self.cluster.members] == [self.identity.node_id]
+        if count <= 1 or not is_only_member:
+            return
+        if any(entry.type and entry.index > self.consistent_index.index for entry in recovered.entries):
+            return  # The backend's member list is out of date.
+        _log.warn(
+            "the data in {directory} is a cluster of one member, so the list of {count} members in "
+            "--initial-cluster is ignored; the others belong to this cluster only once they have joined it, "
+            "and any that starts on data of its own serves a separate store; check `etcdctl member list`",
+            directory=self._config.data_dir,
+            count=count,
+        )
 
     def _open_backend(self, open_backend: Callable[[str], IBackend]) -> int:
         """Open the backend and return its consistent index."""

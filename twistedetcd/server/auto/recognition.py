@@ -77,6 +77,18 @@ def have_different_histories(ours: Status, theirs: Status) -> bool:
     return not (is_listed(their_id, ours) if ours.origin else is_listed(ours.member_id, theirs))
 
 
+def is_duplicate_member(ours: Status, theirs: Status) -> bool:
+    """
+    Return whether another process runs under this member's IDs.
+
+    Hosts that each ran once with default settings have the same IDs and no origin, but separate stores.  Only
+    the first peer URL tells them apart: it is an advertised one, whereas later ones can come from the member
+    list, which is the same on all.  A member that reaches itself at a second address finds its own first URL.
+    """
+    has_our_ids = theirs.cluster_id == ours.cluster_id and theirs.member_id == ours.member_id
+    return has_our_ids and not have_common_url(theirs.peer_urls[:1], ours.peer_urls[:1])
+
+
 def describe_history(status: Status) -> str:
     """Name a member's history for the log."""
     return f"cluster {status.cluster_id:x}" + (f" ({status.origin})" if status.origin else "")

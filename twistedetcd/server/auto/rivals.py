@@ -1,5 +1,5 @@
 """
-Looks for rivals: members that have the same seeds as this one, but another history.
+Looks for rivals: members that have the same seeds as this one, but another history or its own ID.
 
 Every request announces its sender, so two members learn of each other if either can reach the other.  Of two
 restored members that can, only one serves:
@@ -25,6 +25,7 @@ from twistedetcd.server.auto.recognition import (
     describe_wrong_process,
     have_common_url,
     have_different_histories,
+    is_duplicate_member,
     member_at,
 )
 from twistedetcd.server.auto.seeds import Seeds
@@ -115,7 +116,7 @@ class RivalWatch:
             status.state in (State.MEMBER, State.HELD)
             and status.peer_urls
             and not describe_foreign_seeds(local, status)
-            and have_different_histories(local, status)
+            and (have_different_histories(local, status) or is_duplicate_member(local, status))
         ):
             self._sightings[status.peer_urls] = _Sighting(status, self._context.clock.seconds())
             if len(self._sightings) > SIGHTINGS_MAX:
@@ -130,7 +131,10 @@ class RivalWatch:
         urls_by_history: dict[str, list[str]] = {}
         for status in self._recent_rivals():
             if status.is_serving:
-                urls_by_history.setdefault(describe_history(status), []).append(status.peer_urls[0])
+                history = describe_history(status)
+                if history == describe_history(self._local_status()):
+                    history = "a separate store with the same IDs"
+                urls_by_history.setdefault(history, []).append(status.peer_urls[0])
         return [
             f"Another cluster has the same seeds: {history} serves clients at {', '.join(sorted(urls))}, and "
             f"this member belongs to {describe_history(self._local_status())}. Decide which one to keep, "
@@ -142,6 +146,8 @@ class RivalWatch:
         """Return whether a held member has asked every seed and found no rival.  Log why it has to wait."""
         now, local = self._context.clock.seconds(), self._local_status()
         for rival in sorted(self._recent_rivals(), key=lambda status: status.peer_urls):
+            if not have_different_histories(local, rival):
+                continue  # A duplicate is only reported: it may be this member's old process, during a move.
             if rival.is_serving:
                 self._log_wait(rival, "serves")
                 return False
