@@ -1,11 +1,12 @@
 """A member with ``--avoid-leadership`` leads only while no other can, and leadership comes to rest."""
 
+from collections import Counter
 from dataclasses import replace
 from itertools import pairwise
 
 from twisted.internet.defer import succeed
 
-from tests.simulation.members import is_message
+from tests.simulation.members import MembershipScenario, is_message
 from tests.simulation.test_slow_leader import SlowLeaderScenario
 from tests.tiers import quick
 from twistedetcd.pb import rpc_pb2 as pb
@@ -16,6 +17,7 @@ from twistedetcd.server.coordination.successor import Candidate
 from twistedetcd.server.coordination.survey import VoterSurvey
 from twistedetcd.server.leadership_avoidance import LeadershipAvoidance
 from twistedetcd.server.messaging.rpc import RPCDispatcher
+from twistedetcd.testing.simulation import avoidance
 
 REPORT_RPCS = (DISK_REPORT_RPC, STORAGE_DELAY_RPC, STORE_HEALTH_RPC)
 
@@ -266,3 +268,27 @@ class AllFlaggedTests(AvoidanceScenario):
     def test_crashed_leader_is_replaced(self):
         self.crash_and_hold(self.leader)
         self.wait_until(self.cluster.leader, 4.0)
+
+
+class SimulationCheckTests(MembershipScenario):
+    def test_after_healing_each_flagged_member_may_stop_leading_only_once(self):
+        self.patch(avoidance, "AVOIDING_POSITIONS", [range(self.members)])
+        avoiding = avoidance.AvoidingMembers(self.cluster, Counter())
+        for machine in self.cluster.machines:
+            machine.kill()
+        self.wait_until_serving()
+
+        def move_leader(to):
+            self.request_and_wait(pb.MoveLeaderRequest(targetID=to.member_id), self.leader)
+            self.run_for(1.0)
+
+        first, second = self.followers[0], self.leader
+        move_leader(first)
+        healed_at = self.world.clock.seconds()
+        move_leader(second)
+        move_leader(first)
+        avoiding.check_transfers(healed_at)
+        self.assertEqual([], self.world.problems)
+        move_leader(second)
+        avoiding.check_transfers(healed_at)
+        self.assertIn("led 2 times without a fault", self.world.problems.pop())

@@ -5,12 +5,18 @@ from __future__ import annotations
 from collections import Counter
 from dataclasses import replace
 from itertools import pairwise
+from typing import NamedTuple
 
 from twistedetcd.testing.simulation.cluster import Cluster
 from twistedetcd.testing.simulation.process import MemberProcess
 
 AVOIDING_POSITIONS = ((), (), (), (2,), (2,), (0,), (1, 2), range(7))
 """The choices for the initial members that have the flag. The third is the far one, if there is one."""
+
+
+class _Transfer(NamedTuple):
+    machine_name: str
+    at: float
 
 
 class AvoidingMembers:
@@ -24,7 +30,7 @@ class AvoidingMembers:
 
     def __init__(self, cluster: Cluster, counts: Counter[str]) -> None:
         self._world, self._counts = cluster.world, counts
-        self._transfer_times: list[float] = []
+        self._transfers: list[_Transfer] = []
         positions = self._world.random("avoidance").choice(AVOIDING_POSITIONS)
         for position, machine in enumerate(cluster.machines):
             if position in positions:
@@ -41,12 +47,24 @@ class AvoidingMembers:
         def on_leader_change(lead: int) -> None:
             nonlocal was_leader
             if was_leader and lead != node.raft.id:
-                self._transfer_times.append(self._world.clock.seconds())
+                self._transfers.append(_Transfer(process.machine.name, self._world.clock.seconds()))
                 self._counts["avoiding_leaders"] += 1
             was_leader = lead == node.raft.id
 
         node.on_leader_change.append(on_leader_change)
 
+    def check_transfers(self, healed_at: float) -> None:
+        """
+        Report each such member that has stopped leading more than once since the faults ended.
+
+        The checks of leases and of catching up excuse these transfers.  A fault can leave such a member as
+        the leader, but nothing should make it the leader again.
+        """
+        counts = Counter(one.machine_name for one in self._transfers if one.at > healed_at)
+        for name, count in counts.items():
+            if count > 1:
+                self._world.problem(name, f"has --avoid-leadership, but led {count} times without a fault")
+
     def split_at_transfers(self, start: float, end: float) -> list[tuple[float, float]]:
         """Split a time without faults where such a member stopped leading, which restarts every lease."""
-        return list(pairwise([start, *(at for at in self._transfer_times if at > start), end]))
+        return list(pairwise([start, *(one.at for one in self._transfers if one.at > start), end]))

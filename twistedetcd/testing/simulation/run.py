@@ -289,6 +289,7 @@ class Simulation:
             world.problem("", f"final state could not be read: {results[0] if results else 'no answer'}")
         check_membership(self.cluster)
         check_no_leftover_files(self.cluster)
+        self._avoiding_members.check_transfers(healed_at)
         led = self._avoiding_members.split_at_transfers(healed_at, world.clock.seconds())
         return check(
             History(self.client_history.operations, self.client_history.watches),
