@@ -320,8 +320,7 @@ class EtcdService(MultiService):
         await application_children
         if (opened := slot.opened) is not None:
             try:
-                await self._clients.close()
-                await opened.stop()
+                await opened.stop(self._clients.close)
             finally:
                 await slot.close_resources()
                 if self._ready_signal.has_fired:

@@ -144,6 +144,12 @@ class NonGRPCCall(ServerCall):
         return notify
 
 
+def is_remote(call: ServerCall) -> bool:
+    """Return whether a call arrived over a connection, and not from an in-process client."""
+    metadata = call.request.terms
+    return metadata is None or metadata.user is None
+
+
 def fail_with_etcd_error(call: Rejectable, error: EtcdError) -> None:
     """Fail a call or waiter with an etcd error."""
     call.fail(error.code, error.message)

@@ -15,7 +15,7 @@ from twisted.internet.defer import CancelledError, Deferred
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
-from twistedetcd.api.calls import NULL_RECEIVER, check_call_metadata, fail_with_etcd_error
+from twistedetcd.api.calls import NULL_RECEIVER, check_call_metadata, fail_with_etcd_error, is_remote
 from twistedetcd.errors import Code, EtcdError
 from twistedetcd.protocols.grpc import Method, Receiver
 from twistedetcd.protocols.grpc.calls import ServerCall
@@ -34,6 +34,8 @@ class LongRunningCall:
 
     Attributes:
         on_writable: Called when the send queue has drained.
+        is_waiting: Returns whether the call waits for other clients. A graceful stop then ends it at once,
+            instead of letting it finish.
     """
 
     _log = Logger()
@@ -57,7 +59,10 @@ class LongRunningCall:
         self._on_abandoned: Callable[[], None] = _do_nothing
         self._send_queue_drained: Deferred[None] | None = None
         self.on_writable: Callable[[], None] = _do_nothing
-        member.streams.add(self.fail_with_error, "lasting", needs_leader)
+        self.is_waiting: Callable[[], bool] = _never
+        member.streams.add(
+            self.fail_with_error, "lasting", needs_leader, lambda: is_remote(call) and self.is_waiting()
+        )
 
     @property
     def on_abandoned(self) -> Callable[[], None]:
@@ -154,6 +159,7 @@ class LongRunningCall:
         self._has_ended = True
         self._member.streams.remove(self.fail_with_error)
         self._on_abandoned = self.on_writable = _do_nothing
+        self.is_waiting = _never
 
 
 def long_running(
@@ -173,6 +179,10 @@ def long_running(
         return LongRunningCall(member, call, request_class, serve, needs_leader, keep_status_code)
 
     return Method(stream=stream)
+
+
+def _never() -> bool:
+    return False
 
 
 def _do_nothing() -> None:

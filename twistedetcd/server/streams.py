@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any
+from typing import Any, NamedTuple
 
 from twisted.internet.interfaces import IReactorTime
 
@@ -16,20 +16,39 @@ StreamCloser = Callable[[EtcdError], Any]
 """Closes a stream, sending the error to its client."""
 
 
+class _Stream(NamedTuple):
+    kind: str
+    blocks_drain: Callable[[], bool]
+
+
 class StreamRegistry:
     """Tracks open streams, and closes them at shutdown or when a required leader is missing."""
 
     def __init__(self, clock: IReactorTime, has_leader: Callable[[], bool], check_seconds: float) -> None:
         self.has_leader = has_leader
         self._leader_check_interval_seconds = check_seconds
-        self._streams: dict[StreamCloser, str] = {}
+        self._streams: dict[StreamCloser, _Stream] = {}
         self._streams_requiring_leader: dict[StreamCloser, None] = {}
         self._leaderless_check_count = 0
         self._leader_check_timer = Timer(clock)
 
-    def add(self, end: StreamCloser, kind: str, needs_leader: bool) -> None:
-        """Register a stream by its close function; with ``needs_leader``, a lost leader closes it."""
-        self._streams[end] = kind
+    def add(
+        self,
+        end: StreamCloser,
+        kind: str,
+        needs_leader: bool,
+        blocks_drain: Callable[[], bool] = lambda: False,
+    ) -> None:
+        """
+        Register a stream.
+
+        Args:
+            end: Closes the stream, and identifies it.
+            kind: What `count` counts it as.
+            needs_leader: Whether a lost leader closes it.
+            blocks_drain: Returns whether it could now keep a client's connection open indefinitely.
+        """
+        self._streams[end] = _Stream(kind, blocks_drain)
         if needs_leader:
             self._streams_requiring_leader[end] = None
             if not self._leader_check_timer.is_pending:
@@ -45,7 +64,7 @@ class StreamRegistry:
 
     def count(self, kind: str) -> int:
         """Return the number of open streams of a kind."""
-        return list(self._streams.values()).count(kind)
+        return sum(stream.kind == kind for stream in self._streams.values())
 
     def _schedule_leader_check(self) -> None:
         # Not aligned with other jobs: the checks are counted, and an early one would cut an election short.
@@ -57,6 +76,12 @@ class StreamRegistry:
         if self._leaderless_check_count >= LEADERLESS_CHECKS_MAX:
             for end in list(self._streams_requiring_leader):
                 self._close_stream(end, NoLeaderError())
+
+    def drain(self, error: EtcdError) -> None:
+        """Close the streams that a graceful stop cannot wait for, with ``error``."""
+        for end, stream in list(self._streams.items()):
+            if stream.blocks_drain():
+                self._close_stream(end, error)
 
     def close_all(self, error: EtcdError) -> None:
         """Close every stream with ``error``."""

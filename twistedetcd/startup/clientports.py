@@ -242,7 +242,7 @@ class ClientPorts(Service):
             self._log.info("ready to serve client requests on {address}", address=endpoint)
 
     def stopService(self) -> Deferred[Any]:
-        """Stop listening, end streams, and give other calls the request timeout to finish."""
+        """Stop listening, end remote calls that only wait, and give the others one request timeout."""
         super().stopService()
         ports = [*self.listening_ports, *self.metrics]
         self.listening_ports, self.metrics = [], []
@@ -251,17 +251,18 @@ class ClientPorts(Service):
         )
 
     def _drain_connections(self, _: object) -> Any:
-        self._member.streams.close_all(StoppedError())
         for factory in (self.factory, self.metrics_factory, self.http_factory):
             factory.drain()
         for wrapper in self.sites:
             for channel in list(wrapper.protocols):
-                channel.wrappedProtocol.loseConnection()
+                channel.wrappedProtocol.drain()
         return self._wait_until_connections_close(
             self._reactor.seconds() + self._config.request_timeout_seconds
         )
 
     def _wait_until_connections_close(self, deadline: float) -> Any:
+        # At every poll, because a watch may still have been on its way, or a Lock call has begun to wait.
+        self._member.streams.drain(StoppedError())
         clients: list[Any] = [channel for one in self.sites for channel in one.protocols]
         for factory in (self.factory, self.metrics_factory, self.http_factory):
             clients += [*factory.sniffing_connections, *factory.connections]

@@ -6,13 +6,14 @@ import os
 import random
 import socket
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
 from typing import Any
 
 from prometheus_client.registry import Collector
 from twisted.application.service import MultiService
+from twisted.internet.defer import succeed
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 from twisted.web.resource import IResource, Resource
@@ -117,10 +118,19 @@ class OpenMember:
         self.client_ports.listen(self.port_reservations)
         await self.client_ports.listen_on_endpoints(endpoints)
 
-    async def stop(self) -> None:
-        """Let the calls in flight finish, then stop the member and its backups."""
+    async def stop(self, close_clients: Callable[[], Awaitable[object]] = lambda: succeed(None)) -> None:
+        """
+        Let the calls in flight finish, then stop the member and its backups.
+
+        Args:
+            close_clients: Closes the in-process clients between those steps. The application's handlers
+                use them until their calls finish, and they need a running member to revoke their leases.
+        """
         try:
-            await self.client_ports.disownServiceParent()
+            try:
+                await self.client_ports.disownServiceParent()
+            finally:
+                await close_clients()
         finally:
             await self.assembly.stop()
 

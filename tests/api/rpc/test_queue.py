@@ -2,9 +2,9 @@
 
 from tests.api.calls import FakeStream
 from tests.api.rpc.test_election import ELECTION
-from tests.api.rpc.test_lock import LOCK, QueueCase
+from tests.api.rpc.test_lock import LOCK, STOPPED, QueueCase
 from twistedetcd.api.inprocess import LocalCalls
-from twistedetcd.errors import LeaderChangedError
+from twistedetcd.errors import LeaderChangedError, StoppedError
 from twistedetcd.pb.v3election_pb2 import CampaignRequest
 from twistedetcd.pb.v3lock_pb2 import LockRequest
 
@@ -106,6 +106,20 @@ class AbandonedCallRules:
         self.abandon_at_next_read(self.join(NO_LEASE))
         self.delete(b"n/2")
         self.assertEqual([], self.keys())
+
+    def test_graceful_stop_lets_a_joining_call_finish(self):
+        call = self.send(LEASE)
+        self.member.streams.drain(StoppedError())
+        self.run_turns()
+        self.assertTrue(call.finished)
+
+    def test_graceful_stop_ends_a_waiting_call_which_leaves_the_queue(self):
+        self.join(RIVAL)
+        call = self.join(LEASE)
+        self.member.streams.drain(StoppedError())
+        self.assertEqual(STOPPED, call.status)
+        self.run_turns()
+        self.assertEqual([b"n/2"], self.keys())
 
 
 class AbandonedLockTests(AbandonedCallRules, QueueCase):

@@ -51,6 +51,7 @@ class ElectionAPI:
         """Join an election and respond once the caller is the leader."""
         candidate = Candidate(self._local_calls.on_behalf_of(call.call), request.name, request.lease)
         call.on_abandoned = candidate.cancel
+        call.is_waiting = lambda: candidate.is_waiting
         if await candidate.acquire(request.value) is None:
             raise ElectionNotLeaderError
         leader = LeaderKey(
@@ -81,6 +82,7 @@ class ElectionAPI:
 
     async def observe(self, call: LongRunningCall, request: Any) -> None:
         """Observe: send the current leader, each value that it proclaims, and each next leader."""
+        call.is_waiting = lambda: True
         await ElectionObserver(
             self._local_calls.on_behalf_of(call.call), call, request.name
         ).find_and_watch_leader()

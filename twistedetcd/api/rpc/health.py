@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from twistedetcd.api.calls import build_unary_method
+from twistedetcd.api.calls import build_unary_method, is_remote
 from twistedetcd.api.long_running import LongRunningCall, long_running
 from twistedetcd.errors import EtcdError, UnknownServiceNameError
 from twistedetcd.pb.health_pb2 import (
@@ -54,7 +54,8 @@ class Health:
 
         streams, terms = self._member.streams, call.call.request.terms
         streams.remove(call.fail_with_error)  # it would not send NOT_SERVING
-        streams.add(end_watch_at_shutdown, "lasting", terms is not None and terms.require_leader)
+        needs_leader = terms is not None and terms.require_leader
+        streams.add(end_watch_at_shutdown, "lasting", needs_leader, lambda: is_remote(call.call))
         call.on_abandoned = lambda: streams.remove(end_watch_at_shutdown)
 
 

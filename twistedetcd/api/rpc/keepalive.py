@@ -6,6 +6,7 @@ from collections import deque
 
 from google.protobuf.message import DecodeError
 
+from twistedetcd.api.calls import is_remote
 from twistedetcd.api.security.access import Access, check_authenticated
 from twistedetcd.apply.permissions import WRITE
 from twistedetcd.apply.responses import lease_response
@@ -51,7 +52,7 @@ class KeepAliveStream:
         self._is_reading_paused = False
         self._is_processing_renewals = False
         self._is_half_closed = False
-        member.streams.add(self.end, STREAM_KIND, needs_leader)
+        member.streams.add(self.end, STREAM_KIND, needs_leader, lambda: is_remote(call))
 
     def message_received(self, message: bytes) -> None:
         """Begin or queue the renewal that a request asks for."""

@@ -30,6 +30,7 @@ class LockAPI:
         """Acquire a lock and respond once the caller holds it."""
         candidate = Candidate(self._local_calls.on_behalf_of(call.call), request.name, request.lease)
         call.on_abandoned = candidate.cancel
+        call.is_waiting = lambda: candidate.is_waiting
         response = await candidate.acquire()
         if response is None:
             raise SessionExpiredError

@@ -55,6 +55,7 @@ class Candidate:
     Attributes:
         revision: The create revision of its key; 0 until it has joined the queue.
         enqueue_txn_response: The response to the transaction with which it joined.
+        is_waiting: Whether it waits for the candidate ahead of it to leave.
     """
 
     enqueue_txn_response: TxnResponse
@@ -64,6 +65,7 @@ class Candidate:
         self._lock_or_election_name = name
         self.lease = lease
         self.revision = 0
+        self.is_waiting = False
         self._cancellable_step: Deferred[Any] | None = None
         self._is_cancelled = False
 
@@ -148,9 +150,11 @@ class Candidate:
             if not kvs:
                 return
             self._raise_if_cancelled()
+            self.is_waiting = True
             await self._until_cancelled(
                 self._local_calls.wait_for_deletion(kvs[0].key, response.header.revision)
             )
+            self.is_waiting = False
 
     async def _read_own_key_if_queued(self) -> TxnResponse | None:
         """Read the candidate's key and return the response, or `None` if it is no longer in the queue."""

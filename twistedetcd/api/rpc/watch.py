@@ -13,7 +13,7 @@ from typing import Any, NamedTuple
 from google.protobuf.message import DecodeError
 from zope.interface import implementer
 
-from twistedetcd.api.calls import NULL_RECEIVER, check_call_metadata, fail_with_etcd_error
+from twistedetcd.api.calls import NULL_RECEIVER, check_call_metadata, fail_with_etcd_error, is_remote
 from twistedetcd.api.rpc import watchbytes
 from twistedetcd.api.rpc.watchbytes import (
     ENCODED_CANCELED_TRUE,
@@ -167,7 +167,7 @@ class WatchStream:
         self._progress_interval_seconds = seconds + seconds / 10 * api.options.jitter()
         self._stream_start_time = self._member.clock.seconds()
         self._progress_timer = Timer(self._member.clock)
-        self._member.streams.add(self.end, STREAM_KIND, needs_leader)
+        self._member.streams.add(self.end, STREAM_KIND, needs_leader, lambda: is_remote(call))
 
     # Requests of the client.
 

@@ -279,6 +279,7 @@ class Channel(HTTPChannel):
     transport: Any
     site: Any
     _is_websocket = False
+    _is_draining = False
     _is_send_buffer_full = False  # the transport's send buffer
     _bytes_fed_to_parser = 0  # passed to `twisted.web` since it was last idle
     _request_header_block = b""  # the current request's headers, if they arrived in one read
@@ -352,9 +353,24 @@ class Channel(HTTPChannel):
         else:
             self.transport.write(response)
         self._fast_path_request = None
-        if rest or self._pipelined_input:
+        if self._is_draining:
+            self.loseConnection()
+        elif rest or self._pipelined_input:
             self._pipelined_input = rest + self._pipelined_input
             self._schedule_pipelined_input()
+
+    def drain(self) -> None:
+        """Close the connection after the response to the request that has begun, or now if there is none."""
+        self._is_draining = True
+        self.persistent = False
+        request = self.requests[0] if self.requests else self._fast_path_request
+        if request is None:
+            self.loseConnection()
+        else:
+            request.setHeader(b"Connection", b"close")
+
+    def checkPersistence(self, request: Any, version: bytes) -> bool:
+        return not self._is_draining and bool(super().checkPersistence(request, version))
 
     def setLineMode(self, extra: bytes = b"") -> None:
         """Move pipelined input to the backlog after a request, so `twisted.web` does not parse it yet."""
