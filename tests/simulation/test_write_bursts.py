@@ -10,7 +10,7 @@ from twistedetcd.pb.rpc_pb2 import PutRequest, PutResponse
 from twistedetcd.raft.types import MessageType
 from twistedetcd.server.consensus import window
 from twistedetcd.server.consensus.intake import RequestIntake
-from twistedetcd.server.consensus.window import WriteWindow
+from twistedetcd.server.consensus.window import Lane, WriteWindow
 from twistedetcd.testing.simulation import burst
 from twistedetcd.testing.simulation.caller import Caller, Record
 from twistedetcd.testing.simulation.calls import NetworkConditions
@@ -33,7 +33,7 @@ class BurstPhaseTests(MembershipScenario):
         self.assertEqual(len(burst.VALUE_SIZES), self.counts["burst_writes"])
 
     def test_detects_a_member_without_a_window(self):
-        self.patch(WriteWindow, "fits", lambda window, size: True)
+        self.patch(Lane, "fits", lambda lane, size, limit_bytes: True)
         self.assertIn("did not survive a burst", self.problems())
 
     def test_detects_a_timeout_that_starts_on_arrival(self):
@@ -41,7 +41,11 @@ class BurstPhaseTests(MembershipScenario):
         self.assertIn("did not survive a burst", self.problems())
 
     def test_detects_a_write_that_overtakes_its_connection(self):
-        self.patch(WriteWindow, "must_wait", lambda window, size, waiter: not window.fits(size))
+        self.patch(
+            WriteWindow,
+            "must_wait",
+            lambda window, lane, size, waiter: not lane.fits(size, window.limit_bytes),
+        )
         self.assertIn("out of order", self.problems())
 
 
@@ -84,7 +88,7 @@ class FaultTests(MembershipScenario):
         outcomes = self.send_burst(follower)
         self.run_for(7.2)
         self.assertEqual([False] * 6, [isinstance(one, PutResponse) for one in outcomes])
-        self.assertEqual([0, 0], self.node(follower).intake.proposals.window.proposed_bytes)
+        self.assertEqual(0, self.node(follower).intake.proposals.window.proposed_bytes)
 
 
 @extended
@@ -96,6 +100,4 @@ class TinyWindowTests(SynchronousTestCase):
             result = simulation.run(20.0)
             self.assertEqual(([], []), (result.problems, result.violations), f"seed {seed}")
             for machine in simulation.cluster.voters():
-                self.assertEqual(
-                    [0, 0], machine.process.assembly.member.intake.proposals.window.proposed_bytes
-                )
+                self.assertEqual(0, machine.process.assembly.member.intake.proposals.window.proposed_bytes)

@@ -189,7 +189,7 @@ class ApplyLoop:
             if proposal is None:
                 request, waiter, deadline = _decode_request(entry), None, inf
             else:
-                proposed, request, waiter, deadline = proposal
+                proposed, request, waiter, deadline, _ = proposal
                 if proposed != data:  # the log decides, not a request that merely has the same id
                     request = _decode_request(entry)
             if deadline < slow_threshold:

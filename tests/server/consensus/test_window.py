@@ -78,7 +78,7 @@ class TurnTests(WindowCase):
         self.finish()
         self.assertEqual(writes, self.completed)
         self.assert_succeeded(writes)
-        self.assertEqual([0, 0], self.window.proposed_bytes)
+        self.assertEqual(0, self.window.proposed_bytes)
 
     def test_write_larger_than_the_window_goes_alone_and_is_not_starved(self):
         first, huge = self.put("a"), self.put("b", bytes(60_000))
@@ -177,7 +177,7 @@ class FailureTests(WindowCase):
         self.assertEqual([], self.completed)
         self.running.pump(0.4)
         self.assertEqual([TIMED_OUT] * 6, [write.outcome for write in writes])
-        self.assertEqual([0, 0], self.window.proposed_bytes)
+        self.assertEqual(0, self.window.proposed_bytes)
         self.finish()
         self.assertEqual(revision + 2, self.running.store.revision)
 

@@ -44,6 +44,31 @@ class Proposal(NamedTuple):
     request: Request
     waiter: Waiter | None
     deadline: float
+    lane: Lane | None = None
+    """The lane that counts it, if any."""
+
+
+class Lane:
+    """
+    One class of writes, which has a window of its own.
+
+    Attributes:
+        proposed_bytes: The size of its proposed and unanswered writes. `Proposals` updates it directly, to
+            save two calls per write.
+        turns: The waiting writes of each connection whose first one belongs to this lane.
+    """
+
+    def __init__(self) -> None:
+        self.proposed_bytes = 0
+        self.turns: deque[deque[Proposal]] = deque()
+
+    def next_write(self) -> Proposal | None:
+        """Return the first write of the connection whose turn it is."""
+        return self.turns[0][0] if self.turns else None
+
+    def fits(self, size: int, limit_bytes: int) -> bool:
+        """Return whether a window of ``limit_bytes`` has space for a write."""
+        return not self.proposed_bytes or self.proposed_bytes + size <= limit_bytes
 
 
 class WriteWindow:
@@ -51,23 +76,28 @@ class WriteWindow:
     Counts a member's proposed writes, and holds those that wait for their turn.
 
     Attributes:
-        limit_bytes: The present size of each of the two windows.
-        proposed_bytes: The size of the proposed and unanswered writes: the small ones, then the large ones.
-            `Proposals` updates it and ``applied_bytes`` directly, to save two calls per write.
-        applied_bytes: The total size of the member's own writes that were applied.
+        small: The lane of the writes of up to `SMALL_WRITE_BYTES_MAX`.
+        large: The lane of the others.
+        limit_bytes: The present size of the window of each lane.
+        applied_bytes: The total size of the member's own writes that were applied. `Proposals` updates it.
         waiting_count: How many writes wait.
     """
 
     def __init__(self) -> None:
         self.bytes_max = WINDOW_BYTES
-        self.proposed_bytes = [0, 0]
+        self.small = Lane()
+        self.large = Lane()
+        self._lanes = self.small, self.large
         self.applied_bytes = self._applied_bytes_at_resize = 0
         self.waiting_count = self._waiting_bytes = 0
         self._bytes_when_full: tuple[int, int] | None = None
         """The waiting and the applied bytes when `check_waiting_limit` first saw that limit reached."""
         self._writes_by_connection: dict[Hashable, deque[Proposal]] = {}
-        self._turns: tuple[deque[Hashable], deque[Hashable]] = deque(), deque()
-        """The connections whose first waiting write is small, and those whose first is large."""
+
+    @property
+    def proposed_bytes(self) -> int:
+        """The size of the writes that any lane counts."""
+        return sum(lane.proposed_bytes for lane in self._lanes)
 
     @property
     def bytes_max(self) -> int:
@@ -103,19 +133,17 @@ class WriteWindow:
             waiting_bytes += 2 * self._bytes_max
         return self._waiting_bytes >= waiting_bytes
 
-    def must_wait(self, size: int, waiter: Waiter | None) -> bool:
+    def lane_for(self, size: int) -> Lane:
+        """Return the lane of a write."""
+        return self.large if size > SMALL_WRITE_BYTES_MAX else self.small
+
+    def must_wait(self, lane: Lane, size: int, waiter: Waiter | None) -> bool:
         """Return whether a write that arrives now has to wait for its turn."""
-        is_line_empty = not self._turns[size > SMALL_WRITE_BYTES_MAX]
-        return not (is_line_empty and self.fits(size)) or self.would_overtake_own_connection(waiter)
+        return bool(lane.turns) or not self.may_skip_turns(lane, size, waiter)
 
-    def would_overtake_own_connection(self, waiter: Waiter | None) -> bool:
-        """Return whether an earlier write of this call's connection is waiting."""
-        return self.waiting_count > 0 and _connection_of(waiter) in self._writes_by_connection
-
-    def fits(self, size: int) -> bool:
-        """Return whether the window has space for a write."""
-        proposed_bytes = self.proposed_bytes[size > SMALL_WRITE_BYTES_MAX]
-        return not proposed_bytes or proposed_bytes + size <= self.limit_bytes
+    def may_skip_turns(self, lane: Lane, size: int, waiter: Waiter | None) -> bool:
+        """Return whether a write fits, and would overtake no earlier write of its own connection."""
+        return lane.fits(size, self.limit_bytes) and _connection_of(waiter) not in self._writes_by_connection
 
     def add(self, write: Proposal) -> None:
         """Let a write wait behind the others of its connection."""
@@ -130,23 +158,24 @@ class WriteWindow:
     def peek(self) -> Proposal | None:
         """Return a write whose turn has come, if there is one."""
         # Large ones first: if one waits for space in the store, small ones must not keep taking that space.
-        for connections in reversed(self._turns):
-            if connections and self.fits(len((write := self._writes_by_connection[connections[0]][0]).data)):
+        for lane in self.large, self.small:
+            write = lane.next_write()
+            if write is not None and lane.fits(len(write.data), self.limit_bytes):
                 return write
         return None
 
     def pop(self, write: Proposal) -> None:
         """Remove the write that `peek` has returned, and give the next connection its turn."""
-        connection = self._turns[len(write.data) > SMALL_WRITE_BYTES_MAX].popleft()
-        self._writes_by_connection[connection].popleft()
+        self.lane_for(len(write.data)).turns.popleft().popleft()
         self._uncount(write)
-        self._queue_for_turn(connection)
+        self._queue_for_turn(_connection_of(write.waiter))
 
     def remove_if(self, is_unwanted: Callable[[Proposal], bool]) -> list[Proposal]:
         """Remove and return the waiting writes that match."""
         removed: list[Proposal] = []
-        connections = [*self._turns[0], *self._turns[1]]
-        self._turns = deque(), deque()
+        connections = [_connection_of(writes[0].waiter) for lane in self._lanes for writes in lane.turns]
+        for lane in self._lanes:
+            lane.turns.clear()
         for connection in connections:
             kept: deque[Proposal] = deque()
             for write in self._writes_by_connection[connection]:
@@ -159,7 +188,7 @@ class WriteWindow:
 
     def _queue_for_turn(self, connection: Hashable) -> None:
         if writes := self._writes_by_connection[connection]:
-            self._turns[len(writes[0].data) > SMALL_WRITE_BYTES_MAX].append(connection)
+            self.lane_for(len(writes[0].data)).turns.append(writes)
         else:
             del self._writes_by_connection[connection]
 
