@@ -14,6 +14,7 @@ from twistedetcd.errors import (
     TooManyRequestsError,
 )
 from twistedetcd.pb import rpc_pb2 as pb
+from twistedetcd.pb.raft_internal_pb2 import InternalAuthenticateRequest
 from twistedetcd.protocols.grpc import Method
 from twistedetcd.server.consensus import window
 
@@ -273,10 +274,23 @@ class SpaceTests(WindowCase):
         self.running.pump(1)
         self.assertEqual([], self.completed)
         self.assert_succeeded([role])
-        self.quota.get_exempt_bytes = int
+        self.quota.get_exempt_bytes = lambda: 0
         self.quota.refresh_free_bytes()
         self.running.pump(0.2)
         self.assertEqual([self.blocked, small], self.completed)
+
+    def log_in(self, connection, name_bytes=1):
+        request = InternalAuthenticateRequest(name="n" * name_bytes)
+        return self.running.propose(kinds.AUTHENTICATE, request, self.call(connection))
+
+    def test_login_overtakes_only_other_connections(self):
+        self.log_in("bulk")
+        other = self.log_in("other")
+        self.assertEqual([other], self.proposed())
+
+    def test_logins_overtake_only_as_far_as_the_window_allows(self):
+        logins = [self.log_in(connection, name_bytes=15_000) for connection in range(5)]
+        self.assertEqual(logins[:3], self.proposed())
 
     def test_exempt_requests_do_not_prolong_the_wait(self):
         for _ in range(8):

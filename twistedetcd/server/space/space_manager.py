@@ -125,7 +125,7 @@ class SpaceManager:
             quota_bytes=self._quota.bytes_max or inf,
             used_bytes=self._member.pending.size_in_use_bytes(),
             exempt_bytes=self._get_exempt_bytes(),
-            waiting_bytes=self._intake.first_waiting_write_bytes,
+            waiting_bytes=0 if self._intake.space_wait is None else self._intake.space_wait.needed_bytes,
             index_history_bytes=self._member.store.index_history_bytes,
             largest_deletion_bytes=self._member.store.largest_deletion_bytes,
             has_alarm=self._member.alarms.is_active(NOSPACE),
