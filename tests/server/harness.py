@@ -184,6 +184,9 @@ class RecordingBackend(MemoryBackend):
 class Client:
     """A waiter whose ``outcome`` is the response, or an error's code and message; ``None`` until then."""
 
+    done = False
+    connection = None
+
     def __init__(self, completed: list[Client] | None = None) -> None:
         self.outcome: bytes | tuple[Code, str] | None = None
         self._completed = completed

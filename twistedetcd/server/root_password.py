@@ -129,7 +129,7 @@ class RootPasswordSetup:
                 waiter = DeferredWaiter()
                 # This names a user only if authentication is on, so nothing may be awaited since the check.
                 self._intake.propose_internal(kind, request, waiter)
-                await waiter.done
+                await waiter.response
                 is_password_set |= kind in (kinds.AUTH_USER_ADD, kinds.AUTH_USER_CHANGE_PASSWORD)
         except EtcdError as error:
             self._last_error = str(error)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Hashable
 from typing import Protocol
 
 from twisted.internet.defer import Deferred
@@ -24,25 +24,42 @@ class Waiter(Rejectable, Protocol):
         """Handle the encoded response."""
 
 
+class ClientWaiter(Waiter, Protocol):
+    """The `Waiter` of a write that may have to wait for its turn. Every client's call is one."""
+
+    @property
+    def done(self) -> bool:
+        """Whether the call has ended. Before it has an outcome, this means that it was cancelled."""
+
+    @property
+    def connection(self) -> Hashable:
+        """The connection, among whose writes this one keeps its place."""
+
+
 class DeferredWaiter:
-    """A `Waiter` whose Deferred ``done`` fires with the encoded response or fails with `EtcdError`."""
+    """A `ClientWaiter` whose Deferred ``response`` fires with the encoded response or an `EtcdError`."""
+
+    done = False
+    connection = None
 
     def __init__(self) -> None:
-        self.done: Deferred[bytes] = Deferred()
+        self.response: Deferred[bytes] = Deferred()
 
     def reply(self, message: bytes) -> None:
-        """Fire ``done`` with the encoded response."""
-        self.done.callback(message)
+        """Fire ``response`` with the encoded response."""
+        self.response.callback(message)
 
     def fail(self, code: Code, message: str) -> None:
-        """Fail ``done`` with the corresponding `EtcdError`."""
-        self.done.errback(EtcdError.told(code, message))
+        """Fail ``response`` with the corresponding `EtcdError`."""
+        self.response.errback(EtcdError.told(code, message))
 
 
 class CallbackWaiter:
-    """A `Waiter` that passes a response to ``on_reply`` and a failure to another waiter."""
+    """A `ClientWaiter` that passes a response to ``on_reply`` and a failure to another waiter."""
 
-    def __init__(self, waiter: Waiter, on_reply: Callable[[bytes], None]) -> None:
+    done = False
+
+    def __init__(self, waiter: ClientWaiter, on_reply: Callable[[bytes], None]) -> None:
         self.reply = on_reply
         self.fail = waiter.fail
-        self.connection = getattr(waiter, "connection", None)  # for the slow request log
+        self.connection = waiter.connection

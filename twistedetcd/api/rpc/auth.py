@@ -151,7 +151,7 @@ class AuthAPI:
         await self._member.clustering.capabilities.check(kind)
         reply = DeferredWaiter()
         self._authorizer.propose(kind, raw, request, call, reply)
-        return await reply.done
+        return await reply.response
 
     def _grant_permission(self, call: ServerCall, raw: bytes, request: Any) -> None:
         if self._member.clustering.go_etcd_guard.may_have_go_etcd:

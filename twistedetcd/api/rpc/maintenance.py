@@ -139,7 +139,7 @@ class Maintenance:
         def propose(_: None) -> Deferred[bytes]:
             reply = DeferredWaiter()
             self._member.intake.propose(kinds.ALARM, raw, request, reply)
-            return reply.done
+            return reply.response
 
         return supported.addCallback(propose)
 

@@ -26,7 +26,7 @@ from twistedetcd.interfaces import Work
 from twistedetcd.pb.rpc_pb2 import TxnRequest
 from twistedetcd.protocols.grpc.calls import ServerCall
 from twistedetcd.server.member import EtcdServer
-from twistedetcd.server.wait import Waiter
+from twistedetcd.server.wait import ClientWaiter
 from twistedetcd.util.work import SliceBudget
 
 PermissionCheck: TypeAlias = Callable[[Caller], None]
@@ -138,7 +138,7 @@ class Access:
         raw: bytes,
         message: Any,
         call: ServerCall,
-        waiter: Waiter | None = None,
+        waiter: ClientWaiter | None = None,
         check: PermissionCheck | None = None,
     ) -> None:
         """
@@ -168,7 +168,7 @@ class Access:
         )
 
     def _propose_with_go_members(
-        self, kind: str, raw: bytes, message: Any, waiter: Waiter | None, caller: Caller | None = None
+        self, kind: str, raw: bytes, message: Any, waiter: ClientWaiter | None, caller: Caller | None = None
     ) -> None:
         """Propose a transaction in a cluster that has Go etcd members."""
         transaction = ensure_unpacked_txn(message)

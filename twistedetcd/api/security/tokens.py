@@ -112,7 +112,7 @@ class SimpleTokens:
         request = InternalAuthenticateRequest(name=name, simple_token=prefix)
         reply = DeferredWaiter()
         self._member.intake.propose(kinds.AUTHENTICATE, request.SerializeToString(), request, reply)
-        return reply.done.addCallback(
+        return reply.response.addCallback(
             lambda response: Deferred.fromCoroutine(self._use_compatible_token_format(response))
         )
 

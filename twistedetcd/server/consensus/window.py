@@ -19,7 +19,7 @@ from collections.abc import Callable, Hashable
 from typing import NamedTuple
 
 from twistedetcd.apply.request import Request
-from twistedetcd.server.wait import Waiter
+from twistedetcd.server.wait import ClientWaiter
 
 WINDOW_BYTES = 12 * 1024 * 1024
 """A write through a follower takes two round trips, so at 50 ms this allows 125 MB/s."""
@@ -36,16 +36,18 @@ WAITING_WRITE_OVERHEAD_BYTES = 4096
 """What a waiting write counts beside its data, for its call and its parsed request."""
 
 
-class Proposal(NamedTuple):
-    """A write request in flight."""
+class WaitingWrite(NamedTuple):
+    """A write that waits for its turn."""
 
     data: bytes
-    """The entry's data. Holding it keeps other objects from reusing its identity."""
     request: Request
-    waiter: Waiter | None
+    waiter: ClientWaiter | None
     deadline: float
-    lane: Lane | None = None
-    """The lane that counts it, if any."""
+    lane: Lane
+
+    def is_cancelled(self) -> bool:
+        """Return whether its caller has cancelled it."""
+        return self.waiter is not None and self.waiter.done
 
 
 class Lane:
@@ -60,9 +62,9 @@ class Lane:
 
     def __init__(self) -> None:
         self.proposed_bytes = 0
-        self.turns: deque[deque[Proposal]] = deque()
+        self.turns: deque[deque[WaitingWrite]] = deque()
 
-    def next_write(self) -> Proposal | None:
+    def next_write(self) -> WaitingWrite | None:
         """Return the first write of the connection whose turn it is."""
         return self.turns[0][0] if self.turns else None
 
@@ -92,7 +94,7 @@ class WriteWindow:
         self.waiting_count = self._waiting_bytes = 0
         self._bytes_when_full: tuple[int, int] | None = None
         """The waiting and the applied bytes when `check_waiting_limit` first saw that limit reached."""
-        self._writes_by_connection: dict[Hashable, deque[Proposal]] = {}
+        self._writes_by_connection: dict[Hashable, deque[WaitingWrite]] = {}
 
     @property
     def proposed_bytes(self) -> int:
@@ -137,15 +139,15 @@ class WriteWindow:
         """Return the lane of a write."""
         return self.large if size > SMALL_WRITE_BYTES_MAX else self.small
 
-    def must_wait(self, lane: Lane, size: int, waiter: Waiter | None) -> bool:
+    def must_wait(self, lane: Lane, size: int, waiter: ClientWaiter | None) -> bool:
         """Return whether a write that arrives now has to wait for its turn."""
         return bool(lane.turns) or not self.may_skip_turns(lane, size, waiter)
 
-    def may_skip_turns(self, lane: Lane, size: int, waiter: Waiter | None) -> bool:
+    def may_skip_turns(self, lane: Lane, size: int, waiter: ClientWaiter | None) -> bool:
         """Return whether a write fits, and would overtake no earlier write of its own connection."""
         return lane.fits(size, self.limit_bytes) and _connection_of(waiter) not in self._writes_by_connection
 
-    def add(self, write: Proposal) -> None:
+    def add(self, write: WaitingWrite) -> None:
         """Let a write wait behind the others of its connection."""
         connection = _connection_of(write.waiter)
         writes = self._writes_by_connection.setdefault(connection, deque())
@@ -155,7 +157,7 @@ class WriteWindow:
         if len(writes) == 1:
             self._queue_for_turn(connection)
 
-    def peek(self) -> Proposal | None:
+    def peek(self) -> WaitingWrite | None:
         """Return a write whose turn has come, if there is one."""
         # Large ones first: if one waits for space in the store, small ones must not keep taking that space.
         for lane in self.large, self.small:
@@ -164,20 +166,20 @@ class WriteWindow:
                 return write
         return None
 
-    def pop(self, write: Proposal) -> None:
+    def pop(self, write: WaitingWrite) -> None:
         """Remove the write that `peek` has returned, and give the next connection its turn."""
-        self.lane_for(len(write.data)).turns.popleft().popleft()
+        write.lane.turns.popleft().popleft()
         self._uncount(write)
         self._queue_for_turn(_connection_of(write.waiter))
 
-    def remove_if(self, is_unwanted: Callable[[Proposal], bool]) -> list[Proposal]:
+    def remove_if(self, is_unwanted: Callable[[WaitingWrite], bool]) -> list[WaitingWrite]:
         """Remove and return the waiting writes that match."""
-        removed: list[Proposal] = []
+        removed: list[WaitingWrite] = []
         connections = [_connection_of(writes[0].waiter) for lane in self._lanes for writes in lane.turns]
         for lane in self._lanes:
             lane.turns.clear()
         for connection in connections:
-            kept: deque[Proposal] = deque()
+            kept: deque[WaitingWrite] = deque()
             for write in self._writes_by_connection[connection]:
                 (removed if is_unwanted(write) else kept).append(write)
             self._writes_by_connection[connection] = kept
@@ -188,15 +190,15 @@ class WriteWindow:
 
     def _queue_for_turn(self, connection: Hashable) -> None:
         if writes := self._writes_by_connection[connection]:
-            self.lane_for(len(writes[0].data)).turns.append(writes)
+            writes[0].lane.turns.append(writes)
         else:
             del self._writes_by_connection[connection]
 
-    def _uncount(self, write: Proposal) -> None:
+    def _uncount(self, write: WaitingWrite) -> None:
         self.waiting_count -= 1
         self._waiting_bytes -= len(write.data) + WAITING_WRITE_OVERHEAD_BYTES
 
 
-def _connection_of(waiter: Waiter | None) -> Hashable:
+def _connection_of(waiter: ClientWaiter | None) -> Hashable:
     """Return the connection of a client's call. Waiters that are not calls share ``None``."""
-    return getattr(waiter, "connection", None)
+    return None if waiter is None else waiter.connection

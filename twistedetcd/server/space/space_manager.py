@@ -229,7 +229,7 @@ class SpaceManager:
             reason = f"it takes {demand.index_history_bytes >> 20} MiB of memory"
         waiter = DeferredWaiter()
         self._intake.propose_internal(kinds.COMPACTION, CompactionRequest(revision=revision), waiter)
-        await waiter.done
+        await waiter.response
         self._actions.record(
             "compact_history",
             f"compacted the history before revision {revision}, because {reason} (--quota-auto-compact)",
