@@ -8,15 +8,17 @@ LIMIT_BYTES = 10
 
 # Each row has a rule, its steps, and then the holders and the waiters.
 RULES = [
-    ("the last holder may exceed the limit", "hold a 9, wait b 50, admit_next", {"a": 9, "b": 50}, ""),
-    ("a full budget admits no waiter", "hold a 10, wait b 1, admit_next", {"a": 10}, "b"),
-    ("the oldest waiter is next", "wait a 50, wait b 1, admit_next, admit_next", {"a": 50}, "b"),
-    ("a release makes space", "hold a 10, wait b 2, release a, admit_next", {"b": 2}, ""),
-    ("a waiter may leave", "wait a 1, wait b 2, release a, admit_next", {"b": 2}, ""),
-    ("a waiter keeps its place", "wait a 1, wait b 2, wait a 3, admit_next", {"a": 3}, "b"),
-    ("holding ignores both", "hold a 10, wait b 1, wait c 2, hold c 2", {"a": 10, "c": 2}, "b"),
+    ("the last holder may exceed the limit", "hold a 9, hold b 50", {"a": 9, "b": 50}, ""),
+    ("a waiter may leave", "wait a 1, wait b 2, release a", {}, "b"),
+    ("a waiter keeps its place", "wait a 1, wait b 2, wait a 3", {}, "ab"),
+    (
+        "holding ignores the limit and the queue",
+        "hold a 10, wait b 1, wait c 2, hold c 2",
+        {"a": 10, "c": 2},
+        "b",
+    ),
     ("holding again replaces the size", "hold a 10, hold a 3", {"a": 3}, ""),
-    ("releasing twice is harmless", "hold a 1, hold b 2, release a, release a, admit_next", {"b": 2}, ""),
+    ("releasing twice is harmless", "hold a 1, hold b 2, release a, release a", {"b": 2}, ""),
 ]
 
 
@@ -38,11 +40,10 @@ class BudgetTests(SynchronousTestCase):
         budget.move_to_front(lambda _, size: size == 1)
         self.assertEqual(list("bdac"), list(budget.waiting))
 
-    def test_the_results_say_which_holder_was_admitted(self):
+    def test_only_the_oldest_waiter_is_taken_and_only_if_it_fits(self):
         budget = Budget(LIMIT_BYTES)
-        budget.hold("first", LIMIT_BYTES)
-        budget.wait("second", 1)
-        self.assertIsNone(budget.admit_next())
-        budget.release("first")
-        self.assertEqual("second", budget.admit_next())
-        self.assertIsNone(budget.admit_next())
+        budget.wait("large", 9)
+        budget.wait("small", 1)
+        self.assertIsNone(budget.take_next(lambda holder, size: size == 1))
+        taken = [budget.take_next(lambda holder, size: True) for _ in range(3)]
+        self.assertEqual([("large", 9), ("small", 1), None], taken)

@@ -11,9 +11,9 @@ Holder = TypeVar("Holder", bound=Hashable)
 
 class Budget(Generic[Holder]):
     """
-    Counts the bytes that each holder uses, and admits waiters in order of arrival.
+    Counts the bytes that each holder uses, and keeps the waiters in order of arrival.
 
-    A budget admits anything until it is full, so the last holder may exceed the limit by its own size. Thus
+    Its owner admits anything until it is full, so the last holder may exceed the limit by its own size. Thus
     nothing is too large ever to be admitted, and small holders cannot starve a large one.
 
     Attributes:
@@ -42,11 +42,11 @@ class Budget(Generic[Holder]):
         self.held[holder] = size
 
     def wait(self, holder: Holder, size: int) -> None:
-        """Queue a holder for `admit_next`. One that already waits keeps its place."""
+        """Queue a holder for `take_next`. One that already waits keeps its place."""
         self.waiting[holder] = size
 
     def release(self, holder: Holder) -> None:
-        """Forget a holder, whether it holds bytes, waits or is unknown. Call `admit_next` afterwards."""
+        """Forget a holder, whether it holds bytes, waits or is unknown. Call `take_next` afterwards."""
         self.waiting.pop(holder, None)
         self.used_bytes -= self.held.pop(holder, 0)
 
@@ -57,10 +57,10 @@ class Budget(Generic[Holder]):
         ):
             self.waiting.move_to_end(holder, last=False)
 
-    def admit_next(self) -> Holder | None:
-        """Let the oldest waiter hold its bytes and return it, unless the budget is full or none waits."""
-        if not self.waiting or self.is_full:
+    def take_next(self, fits: Callable[[Holder, int], bool]) -> tuple[Holder, int] | None:
+        """Remove and return the oldest waiter with its size, if ``fits(holder, size)`` is true of it."""
+        oldest = next(iter(self.waiting.items()), None)
+        if oldest is None or not fits(*oldest):
             return None
-        holder, size = next(iter(self.waiting.items()))
-        self.hold(holder, size)
-        return holder
+        self.release(oldest[0])
+        return oldest

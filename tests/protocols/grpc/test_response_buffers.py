@@ -4,7 +4,7 @@ from types import SimpleNamespace
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.protocols.client import settings, window
+from tests.protocols.client import reset, settings, window
 from tests.protocols.grpc.crowd import MIB, STREAM, WAIT, WRITE, CrowdCase, read
 from twistedetcd.errors import Code
 from twistedetcd.protocols.connection import CALLS_IN_FLIGHT_MAX
@@ -49,6 +49,30 @@ class UnreadResponseTests(CrowdCase):
         self.assertEqual([True], resumed)
         self.assertEqual((Code.UNAVAILABLE, STALLED_ERROR_MESSAGE), (watch.status, watch.error))
         self.assertEqual("cancelled", self.streams[0].events[-1])
+
+    def cancel(self, callers):
+        for caller in callers:
+            self.crowd.protocol.dataReceived(reset(caller.id))
+
+    def test_read_that_has_become_small_overtakes_one_that_is_still_too_large(self):
+        self.stall(200 * MIB, path=WRITE)
+        others = [self.stall(MIB, path=WRITE) for _ in range(9)]
+        self.run_for(0.2)
+        large, small = [self.crowd.call(response_bytes=size) for size in (20 * MIB, 3 * MIB)]
+        self.run_for(0.2)
+        self.assertIsNone(small.status)
+        self.cancel(others)
+        self.assert_served([small], within_seconds=1.5)
+        self.assertIsNone(large.status)
+
+    def test_message_that_has_become_small_overtakes_one_that_is_still_too_large(self):
+        self.stall_stream(200 * MIB)
+        others, resumed = [self.stall_stream(MIB) for _ in range(9)], []
+        self.assertTrue(self.crowd.server.wait_for_space(20 * MIB, lambda: resumed.append("large")))
+        self.assertTrue(self.crowd.server.wait_for_space(3 * MIB, lambda: resumed.append("small")))
+        self.cancel(others)
+        self.run_for(1.5)
+        self.assertEqual(["small"], resumed)
 
     def test_calls_neither_wait_for_unread_streams_nor_end_them(self):
         watches = [self.stall_stream(MIB) for _ in range(100)]

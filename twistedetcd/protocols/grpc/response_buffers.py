@@ -233,11 +233,10 @@ class ResponseBuffers:
         """Return the postponed read to execute now, if any. One runs at a time, as its size may change."""
         if not self.unary.waiting or self.resumed_read_bytes:
             return None
-        call: Call
-        call, length = next(iter(self.unary.waiting.items()))
-        if not self._read_fits(call, length):
+        oldest: tuple[Call, int] | None = self.unary.take_next(self._read_fits)
+        if oldest is None:
             return None
-        self.unary.release(call)
+        call, length = oldest
         self._port.admit(self, length)
         self._resumed_read = call, length
         return call
@@ -259,10 +258,10 @@ class ResponseBuffers:
         """Notify the waiting streams, as far as there is space."""
         promised_bytes = 0  # a stream may send only in a later turn
         while self.streams.waiting and promised_bytes < self.unread_bytes_max:
-            on_space, length = next(iter(self.streams.waiting.items()))
-            if not self._message_fits(length):
+            oldest = self.streams.take_next(lambda _, length: self._message_fits(length))
+            if oldest is None:
                 break
-            self.streams.release(on_space)
+            on_space, length = oldest
             promised_bytes += length
             on_space()
 
