@@ -82,11 +82,11 @@ class FaultTests(MembershipScenario):
         self.run_for(40)
         self.assertEqual({PutResponse}, {type(self.successResultOf(call)) for call in calls})
 
-    def test_member_without_a_quorum_fails_the_whole_burst_after_one_request_timeout(self):
+    def test_member_without_a_quorum_fails_the_whole_burst_within_two_request_timeouts(self):
         follower = self.followers[0]
         self.isolate(follower)
         outcomes = self.send_burst(follower)
-        self.run_for(7.2)
+        self.run_for(14.4)
         self.assertEqual([False] * 6, [isinstance(one, PutResponse) for one in outcomes])
         self.assertEqual(0, self.node(follower).intake.proposals.window.proposed_bytes)
 

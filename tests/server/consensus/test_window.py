@@ -170,17 +170,32 @@ class FailureTests(WindowCase):
             self.running.wal.release()
         self.assert_succeeded(writes)
 
-    def test_without_progress_all_writes_fail_after_one_timeout_and_no_waiting_one_is_applied(self):
+    def test_without_progress_writes_fail_after_their_timeout_and_no_waiting_one_is_applied(self):
         revision, writes = self.running.store.revision, self.burst(4)
-        self.running.pump(3)
-        writes += self.burst(2)
-        self.running.pump(3.8)
+        self.running.pump(6.8)
         self.assertEqual([], self.completed)
         self.running.pump(0.4)
-        self.assertEqual([TIMED_OUT] * 6, [write.outcome for write in writes])
+        self.assertEqual([TIMED_OUT] * 4, [write.outcome for write in writes])
         self.assertEqual(0, self.window.proposed_bytes)
         self.finish()
         self.assertEqual(revision + 2, self.running.store.revision)
+
+    def test_expired_proposal_does_not_fail_writes_that_arrived_later(self):
+        old = self.burst(2)
+        self.running.pump(6)
+        recent = self.burst(4)
+        self.running.pump(2)
+        self.assertEqual(old, self.completed)
+        self.finish()
+        self.running.pump(1)  # until the member notices that its WAL has recovered
+        self.assert_succeeded(recent)
+
+    def test_without_progress_no_write_takes_more_than_two_timeouts(self):
+        self.burst(2)
+        self.running.pump(0.5)
+        writes = self.burst(20)
+        self.running.pump(14)
+        self.assertEqual({TIMED_OUT}, {write.outcome for write in writes})
 
     def test_cancelled_write_is_dropped_only_while_it_waits(self):
         proposed, _, waiting, last = [self.put(key=key) for key in (b"a", b"b", b"c", b"d")]
