@@ -10,7 +10,7 @@ The four contracts.  Each has a factory, which is the Twisted plugin, and a suit
 - `IPeerTransport` carries messages to other members, and delivers theirs to an `IRaftReceiver`.  Snapshots
   travel from an `IImage` to an `IImageSink`.  Its factory is `IPeerTransportFactory`.  Optional:
   `IPeerNetworkFactory`, `IRecordStreamCarrier`, `IHTTPCarrier`, `IPeerObservatory`; the receiver may also
-  provide `IDirectoryChecker`, `IOriginChecker` and `IVersionReporter`.
+  provide `IConnectionObserver`, `IDirectoryChecker`, `IOriginChecker` and `IVersionReporter`.
 - `IApplier` sees each committed write, and may reject or change it.  Its factory is `IApplierFactory`.
 
 The client's interfaces:
@@ -73,6 +73,7 @@ __all__ = [
     "IBulkLoadable",
     "ICallLink",
     "IChannel",
+    "IConnectionObserver",
     "IDirectoryChecker",
     "IEtcdClient",
     "IFile",
@@ -1396,6 +1397,22 @@ class IVersionReporter(Interface):
 
     def get_server_version() -> str:
         """Return the etcd version to state in a handshake now, such as ``3.7.4``."""
+
+
+class IConnectionObserver(Interface):
+    """
+    An `IRaftReceiver` that limits the writes which it has in flight to its leader.
+
+    A transport that does not use this works, but lost writes then delay later ones until they time out.
+    """
+
+    def proposals_lost(member: int) -> None:
+        """
+        Report that the connection which carried ``PROP`` messages to a peer has closed.
+
+        Report every such connection, even if its messages may have arrived. Do not report a full send queue,
+        because the member responds by sending more.
+        """
 
 
 class IDirectoryChecker(Interface):

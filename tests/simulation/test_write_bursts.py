@@ -69,7 +69,55 @@ class FaultTests(MembershipScenario):
         forwarded.end()
         self.crash_and_hold(self.leader)
         self.wait_until(lambda: len(outcomes) == 6)
-        self.assertEqual([False] * 2 + [True] * 4, [isinstance(one, PutResponse) for one in outcomes])
+        self.assertEqual([True] * 4 + [False] * 2, [isinstance(one, PutResponse) for one in outcomes])
+
+    def send_burst_and_hold_its_window(self, follower):
+        hold = self.world.network.hold(is_message(MessageType.PROP))
+        outcomes = self.send_burst(follower)
+        hold.wanted = lambda packet: False
+        return outcomes, hold
+
+    def test_reset_lets_waiting_writes_pass_the_lost_ones_which_keep_their_deadline_and_are_not_resent(self):
+        follower = self.followers[0]
+        store = self.assembly(follower).member.store
+        revision = store.revision
+        outcomes, _ = self.send_burst_and_hold_its_window(follower)
+        self.world.network.reset(follower.member_id, self.leader.member_id)
+        self.run_for(6)
+        self.assertEqual([PutResponse] * 4, [type(one) for one in outcomes])
+        self.run_for(2)
+        self.assertEqual(6, len(outcomes))
+        self.assertEqual(revision + 4, store.revision)
+
+    def test_write_that_survives_resets_is_answered_and_leaves_the_window_only_once(self):
+        follower = self.followers[0]
+        outcomes, hold = self.send_burst_and_hold_its_window(follower)
+        for _ in range(2):
+            self.world.network.reset(follower.member_id, self.leader.member_id)
+            self.run_for(1)
+        hold.end()
+        self.run_for(1)
+        self.assertEqual([PutResponse] * 6, [type(one) for one in outcomes])
+        self.assertEqual(0, self.node(follower).intake.proposals.window.proposed_bytes)
+
+    def test_neither_a_full_send_queue_nor_a_reset_of_another_peer_frees_the_window(self):
+        follower, other = self.followers
+        outcomes, _ = self.send_burst_and_hold_its_window(follower)
+        follower.process.peer_transport.lost(self.leader.member_id)
+        self.world.network.reset(follower.member_id, other.member_id)
+        self.run_for(1)
+        self.assertEqual([], outcomes)
+
+    def test_window_ends_empty_after_repeated_resets_on_a_slow_link(self):
+        self.world.network.faults, follower, bursts = burst.SLOW_LINK, self.followers[0], []
+        for number in range(20):
+            bursts.append(self.send_burst(follower))
+            self.run_for(0.03 * number)
+            self.world.network.reset(follower.member_id, self.leader.member_id)
+        self.wait_until(lambda: all(len(outcomes) == 6 for outcomes in bursts), 60)
+        intake = self.node(follower).intake
+        self.assertEqual(0, intake.proposals.window.proposed_bytes)
+        self.assertEqual(0, intake.pending_write_count)
 
     def test_bursts_through_all_members_survive_links_that_need_a_minute_for_the_largest_windows(self):
         self.patch(window, "WINDOW_BYTES_MIN", 5000)

@@ -98,7 +98,7 @@ class MemberNetworkCallbacks(Protocol):
         """Handle the loss of a packet sent to ``member``; runs on the sender's clock."""
 
     def closed(self, member: int) -> None:
-        """Handle the closed connections of a peer that has stopped; runs on the local member's clock."""
+        """Handle the closing of the connections to a peer; runs on the local member's clock."""
 
 
 class HeldPacketQueue:
@@ -226,6 +226,14 @@ class SimulatedNetwork:
     def cut(self, sender: int, to: int) -> None:
         """Drop all packets from ``sender`` to ``to``."""
         self._blocked_directions.add((sender, to))
+
+    def reset(self, sender: int, to: int) -> None:
+        """Close the connections from ``sender`` to ``to``, which loses only the packets in flight."""
+        for lane in Lane:
+            self._in_flight_by_lane.pop((sender, to, lane), None)
+        self._link_idle_at.pop((sender, to), None)
+        if (end := self._attached_members.get(sender)) is not None:
+            soon(end.clock, end.closed, to)
 
     def is_cut(self, sender: int, to: int) -> bool:
         """Return whether all packets from ``sender`` to ``to`` are dropped."""

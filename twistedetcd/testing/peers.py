@@ -14,6 +14,7 @@ from zope.interface import implementer
 from twistedetcd.errors import Code, EtcdError, MemberRemovedError, TimeoutError
 from twistedetcd.interfaces import IImage, IPeerTransport, IRaftReceiver, IRecordStreamCarrier
 from twistedetcd.peers.directories import check_directories, directory_identities, local_origin
+from twistedetcd.peers.traffic import report_lost_proposals
 from twistedetcd.raft.types import URGENT_MESSAGE_TYPES, Message, MessageType
 from twistedetcd.testing.images import IncomingSnapshots, OutgoingSnapshots
 from twistedetcd.testing.packets import Lane, Packet
@@ -189,6 +190,7 @@ class SimulatedTransport:
     def closed(self, member: int) -> None:
         """Mark a peer as inactive because its connections have closed."""
         self._activity_times_by_peer.pop(member, None)
+        report_lost_proposals(self._raft_receiver, member)
 
     def arrived(self, packet: Packet) -> None:
         """Dispatch an incoming packet by its kind, ignoring packets from other clusters."""

@@ -8,11 +8,11 @@ from twisted.internet.defer import Deferred, succeed
 from zope.interface import implementer
 
 from twistedetcd.errors import MemberRemovedError
-from twistedetcd.interfaces import IImage, IImageSink, IRaftReceiver
+from twistedetcd.interfaces import IConnectionObserver, IImage, IImageSink, IRaftReceiver
 from twistedetcd.raft.types import Message
 
 
-@implementer(IRaftReceiver)
+@implementer(IRaftReceiver, IConnectionObserver)
 class RecordingReceiver:
     """
     An `IRaftReceiver` that records its calls.
@@ -21,6 +21,7 @@ class RecordingReceiver:
         messages: The Raft messages received.
         batches: Number of `received` calls.
         lost: Peers that were reported unreachable.
+        lost_proposals: The peer of each `proposals_lost` call.
         reports: Outcomes of snapshots: the member, and whether it was delivered.
         sinks: One sink for each incoming snapshot.
         refusal: If set, raised when a snapshot transfer starts.
@@ -39,6 +40,7 @@ class RecordingReceiver:
         self.messages: list[Message] = []
         self.batches = 0
         self.lost: list[int] = []
+        self.lost_proposals: list[int] = []
         self.reports: list[tuple[int, bool]] = []
         self.sinks: list[RecordingSink] = []
         self.refusal: Exception | None = None
@@ -67,6 +69,9 @@ class RecordingReceiver:
 
     def unreachable(self, member: int) -> None:
         self.lost.append(member)
+
+    def proposals_lost(self, member: int) -> None:
+        self.lost_proposals.append(member)
 
     def snapshot_sent(self, member: int, delivered: bool) -> None:
         self.reports.append((member, delivered))

@@ -21,6 +21,7 @@ class FakeRaft:
     def __init__(self) -> None:
         self.role = Role.LEADER
         self.term = 3
+        self.lead = 1
         self.drops = False
         self.proposed: list[Any] = []
 

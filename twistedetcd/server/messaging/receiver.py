@@ -19,6 +19,7 @@ from twistedetcd.errors import (
 )
 from twistedetcd.interfaces import (
     DirectoryIdentities,
+    IConnectionObserver,
     IDirectoryChecker,
     IImageSink,
     IOriginChecker,
@@ -95,7 +96,7 @@ class ReceiverHooks(NamedTuple):
     validate_proposal: Callable[[Entry], Entry | None]
 
 
-@implementer(IRaftReceiver, IDirectoryChecker, IOriginChecker, IVersionReporter)
+@implementer(IRaftReceiver, IConnectionObserver, IDirectoryChecker, IOriginChecker, IVersionReporter)
 class PeerReceiver:
     """Checks the transport's input, and passes it to the component that handles it."""
 
@@ -245,6 +246,10 @@ class PeerReceiver:
         """Report to Raft that messages to a peer were lost."""
         if not self._peers.is_stopped:
             self._raft_node.report_unreachable(member)
+
+    def proposals_lost(self, member: int) -> None:
+        """Let other writes take the place of those that were forwarded to a peer."""
+        self._raft_node.intake.proposals.uncount_forwarded(member)
 
     def snapshot_sent(self, member: int, delivered: bool) -> None:
         """Record whether a database snapshot reached a peer, and report the outcome to Raft."""
