@@ -156,3 +156,27 @@ class StateTests(StoreCase):
             self.assertEqual({"r": "root"}, user_of)
         self.auth.disable()
         self.assertEqual({}, user_of)
+
+
+class RenewalTests(StoreCase):
+    def test_caller_from_a_member_that_is_ahead_keeps_its_revision(self):
+        caller = Caller("ann", self.auth.revision + 1)
+        self.assertEqual(caller, self.auth.renew(caller))
+
+    def test_reloading_the_same_state_does_not_prevent_a_renewal(self):
+        caller = Caller("ann", self.auth.revision)
+        self.auth.add_role("other")
+        self.auth.restore()
+        self.assertEqual(Caller("ann", self.auth.revision), self.auth.renew(caller))
+
+    def test_snapshot_that_skips_changes_prevents_the_renewal_of_earlier_callers_only(self):
+        follower = AuthStore(self.pending)
+        follower.restore()
+        earlier = Caller("ann", follower.revision)
+        self.auth.delete_user("ann")
+        self.auth.add_user("ann", b"hash", False)
+        follower.restore()
+        later = Caller("ann", follower.revision)
+        follower.add_role("other")
+        self.assertEqual(earlier, follower.renew(earlier))
+        self.assertEqual(Caller("ann", follower.revision), follower.renew(later))

@@ -18,22 +18,6 @@ from twistedetcd.pb.rpc_pb2 import DeleteRangeRequest, RangeRequest
 from twistedetcd.util.work import SliceBudget, Work
 
 READ, WRITE = Access.READ, Access.WRITE
-ROOT_ONLY_REQUEST_KINDS = frozenset(
-    {
-        kinds.AUTH_ENABLE,
-        kinds.AUTH_DISABLE,
-        kinds.AUTH_USER_ADD,
-        kinds.AUTH_USER_DELETE,
-        kinds.AUTH_USER_CHANGE_PASSWORD,
-        kinds.AUTH_USER_GRANT_ROLE,
-        kinds.AUTH_USER_REVOKE_ROLE,
-        kinds.AUTH_ROLE_ADD,
-        kinds.AUTH_ROLE_DELETE,
-        kinds.AUTH_ROLE_GRANT_PERMISSION,
-        kinds.AUTH_ROLE_REVOKE_PERMISSION,
-    }
-)
-"""The request kinds that require the root role at apply time."""
 
 
 class Permissions:
@@ -57,7 +41,7 @@ class Permissions:
             ),
         }
         self._checks_by_request_kind |= dict.fromkeys(
-            ROOT_ONLY_REQUEST_KINDS, lambda caller, request: auth.check_root_role(caller)
+            kinds.AUTH_CHANGE_KINDS, lambda caller, request: auth.check_root_role(caller)
         )
 
     def check(self, kind: str, caller: Caller, request: Any) -> None:

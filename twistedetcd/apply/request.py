@@ -59,6 +59,23 @@ AUTH_ROLE_DELETE = "auth_role_delete"
 AUTH_ROLE_GRANT_PERMISSION = "auth_role_grant_permission"
 AUTH_ROLE_REVOKE_PERMISSION = "auth_role_revoke_permission"
 
+AUTH_CHANGE_KINDS = frozenset(
+    {
+        AUTH_ENABLE,
+        AUTH_DISABLE,
+        AUTH_USER_ADD,
+        AUTH_USER_DELETE,
+        AUTH_USER_CHANGE_PASSWORD,
+        AUTH_USER_GRANT_ROLE,
+        AUTH_USER_REVOKE_ROLE,
+        AUTH_ROLE_ADD,
+        AUTH_ROLE_DELETE,
+        AUTH_ROLE_GRANT_PERMISSION,
+        AUTH_ROLE_REVOKE_PERMISSION,
+    }
+)
+"""The request kinds that change users or roles, or turn authentication on or off."""
+
 SUPPORTED_KINDS = frozenset(
     {
         PUT,
@@ -74,17 +91,7 @@ SUPPORTED_KINDS = frozenset(
         DOWNGRADE_INFO_SET,
         APPLIERS_SET,
         AUTHENTICATE,
-        AUTH_ENABLE,
-        AUTH_DISABLE,
-        AUTH_USER_ADD,
-        AUTH_USER_DELETE,
-        AUTH_USER_CHANGE_PASSWORD,
-        AUTH_USER_GRANT_ROLE,
-        AUTH_USER_REVOKE_ROLE,
-        AUTH_ROLE_ADD,
-        AUTH_ROLE_DELETE,
-        AUTH_ROLE_GRANT_PERMISSION,
-        AUTH_ROLE_REVOKE_PERMISSION,
+        *AUTH_CHANGE_KINDS,
     }
 )
 """
@@ -301,6 +308,16 @@ def _encode_caller_fields(caller: Caller) -> bytes:
 _match_request_id = re.compile(
     rb"%b[\x80-\xff]*[\0-\x7f]\x08([\x80-\xff]{0,9}[\0-\x7f])" % re.escape(_HEADER_TAG)
 ).match
+
+
+def replace_caller(data: bytes, old: Caller, new: Caller) -> bytes:
+    """Return entry data from `RequestEncoder.encode` with another caller, and the same ID and request."""
+
+    def encode_header(caller: Caller) -> bytes:
+        fields = b"\x08" + encoded_request_id(data) + _encode_caller_fields(caller)
+        return _HEADER_TAG + varint(len(fields)) + fields
+
+    return encode_header(new) + data[len(encode_header(old)) :]
 
 
 def encoded_request_id(data: bytes) -> bytes:

@@ -60,6 +60,8 @@ class AuthStore:
         self._roles_by_name: dict[str, Role] = {}
         self._permissions_by_user: dict[str, KeyPermissions] = {}
         """Each user's effective permissions, cached until the next change."""
+        self._credentials_revision_by_user: dict[str, int] = {}
+        """The auth revision since which each user is known to exist with the present password."""
         self.enabled = False
         self.revision = INITIAL_AUTH_REVISION
         self.sessions = TokenSessions()
@@ -81,7 +83,10 @@ class AuthStore:
         except (DecodeError, UnicodeDecodeError) as error:
             raise BackendError(f"the store is damaged: cannot decode a user or role: {error}") from error
         self.enabled = get(AUTH, AUTH_ENABLED) == b"\x01"
-        self.revision = int.from_bytes(get(AUTH, AUTH_REVISION) or b"", "big") or INITIAL_AUTH_REVISION
+        revision = int.from_bytes(get(AUTH, AUTH_REVISION) or b"", "big") or INITIAL_AUTH_REVISION
+        if revision != self.revision:  # the skipped changes may have replaced any user
+            self._credentials_revision_by_user = dict.fromkeys(self._users_by_name, revision)
+        self.revision = revision
         self.sessions.clear()  # entries that this member skipped may have invalidated tokens
         self._run_change_callbacks()
 
@@ -167,6 +172,7 @@ class AuthStore:
         user = User(name=name.encode(), password=password)
         user.options.no_password = no_password
         self._persist_user(user)
+        self._credentials_revision_by_user[name] = self.revision + 1
         self._bump_auth_revision()
 
     def delete_user(self, name: str) -> None:
@@ -181,6 +187,7 @@ class AuthStore:
             raise InvalidAuthManagementError
         self.user(name)
         del self._users_by_name[name]
+        self._credentials_revision_by_user.pop(name, None)
         self._write_buffer.delete(AUTH_USERS, name.encode())
         self.sessions.invalidate_user_tokens(name)
         self._bump_auth_revision()
@@ -195,6 +202,7 @@ class AuthStore:
         user = User.FromString(self.user(name).SerializeToString())
         user.password = password
         self._persist_user(user)
+        self._credentials_revision_by_user[name] = self.revision + 1
         self.sessions.invalidate_user_tokens(name)
         self._bump_auth_revision()
 
@@ -334,6 +342,18 @@ class AuthStore:
     def _persist_role(self, role: Role) -> None:
         self._roles_by_name[role.name.decode()] = role
         self._write_buffer.put(AUTH_ROLES, role.name, role.SerializeToString())
+
+    def renew(self, caller: Caller) -> Caller:
+        """
+        Return a caller at the current auth revision, unless its user was deleted or has changed password.
+
+        It is never a later revision, even if this member expects one. A lagging member may lack the change
+        that ends the caller's credentials, and only the old revision then stops the request at apply time.
+        """
+        valid_since = self._credentials_revision_by_user.get(caller.name)
+        if valid_since is not None and valid_since <= caller.revision < self.revision:
+            return Caller(caller.name, self.revision)
+        return caller
 
     # Permission checks.
 

@@ -8,7 +8,7 @@ from typing import Any
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.server.harness import Client, unguarded_proposals
-from twistedetcd.apply.request import PUT, RequestEncoder
+from twistedetcd.apply.request import PUT, Request, RequestEncoder
 from twistedetcd.errors import NotPrimaryError, TimeoutError
 from twistedetcd.raft.errors import ProposalDroppedError
 from twistedetcd.raft.types import ConfChange, Role
@@ -49,7 +49,8 @@ class ProposalsTests(SynchronousTestCase):
     def add(self, *datas, as_leader=False, deadline=5.0):
         client = Client()
         for data in datas:
-            (self.proposals.add_as_leader if as_leader else self.proposals.add)(data, None, client, deadline)
+            add = self.proposals.add_as_leader if as_leader else self.proposals.add
+            add(data, Request(PUT, None), client, deadline)
         return client
 
     def test_committed_entry_is_matched_to_its_waiter_exactly_once(self):

@@ -10,7 +10,7 @@ from twistedetcd import __version__
 from twistedetcd.api.metrics.families import counter, counters, gauge, gauges, histogram, histograms
 from twistedetcd.api.rpc.watch import STREAM_KIND
 from twistedetcd.apply import request as kinds
-from twistedetcd.apply.permissions import ROOT_ONLY_REQUEST_KINDS
+from twistedetcd.apply.request import AUTH_CHANGE_KINDS
 from twistedetcd.cluster.alarms import alarm_name
 from twistedetcd.config.gates import FEATURE_GATES
 from twistedetcd.interfaces import ILeaseObservatory
@@ -32,7 +32,7 @@ _OP_LABEL_BY_REQUEST_KIND = {
     kinds.DOWNGRADE_INFO_SET: "DowngradeInfoSet",
     kinds.APPLIERS_SET: "AppliersSet",
     kinds.AUTHENTICATE: "Authenticate",
-    **{kind: "".join(word.title() for word in kind.split("_")) for kind in ROOT_ONLY_REQUEST_KINDS},
+    **{kind: "".join(word.title() for word in kind.split("_")) for kind in AUTH_CHANGE_KINDS},
 }
 """etcd's ``op`` label for each request kind."""
 

@@ -10,6 +10,9 @@ would time out, along with every small write behind them. So:
 2. Small writes have a second window of that size, so that neither size can starve the other.
 3. The other writes wait. Their calls stay unanswered, so flow control slows their connections.
 4. The writes of one connection keep their order, whatever their size. Connections take turns.
+5. A change of users or roles fails the writes that were proposed with the auth revision before it, and are
+   applied after it. So no write has its turn while the member's own change is in flight. Such changes have a
+   third lane, whose turn comes after the other windows are filled, so that they cannot starve the writes.
 """
 
 from __future__ import annotations
@@ -18,7 +21,8 @@ from collections import deque
 from collections.abc import Callable, Hashable
 from typing import NamedTuple
 
-from twistedetcd.apply.request import Request
+from twistedetcd.apply.request import AUTH_CHANGE_KINDS, Request
+from twistedetcd.auth.caller import Caller
 from twistedetcd.server.wait import ClientWaiter
 
 WINDOW_BYTES = 12 * 1024 * 1024
@@ -44,6 +48,8 @@ class WaitingWrite(NamedTuple):
     waiter: ClientWaiter | None
     deadline: float
     lane: Lane
+    caller: Caller | None
+    """Its user; ``None`` if it is anonymous, or if its credentials were already stale on arrival."""
 
     def is_cancelled(self) -> bool:
         """Return whether its caller has cancelled it."""
@@ -79,7 +85,8 @@ class WriteWindow:
 
     Attributes:
         small: The lane of the writes of up to `SMALL_WRITE_BYTES_MAX`.
-        large: The lane of the others.
+        large: The lane of the larger ones.
+        auth_changes: The lane of the changes of users or roles, whatever their size.
         limit_bytes: The present size of the window of each lane.
         applied_bytes: The total size of the member's own writes that were applied. `Proposals` updates it.
         waiting_count: How many writes wait.
@@ -89,7 +96,8 @@ class WriteWindow:
         self.bytes_max = WINDOW_BYTES
         self.small = Lane()
         self.large = Lane()
-        self._lanes = self.small, self.large
+        self.auth_changes = Lane()
+        self._lanes = self.small, self.large, self.auth_changes
         self.applied_bytes = self._applied_bytes_at_resize = 0
         self.waiting_count = self._waiting_bytes = 0
         self._bytes_when_full: tuple[int, int] | None = None
@@ -135,8 +143,10 @@ class WriteWindow:
             waiting_bytes += 2 * self._bytes_max
         return self._waiting_bytes >= waiting_bytes
 
-    def lane_for(self, size: int) -> Lane:
+    def lane_for(self, kind: str, size: int) -> Lane:
         """Return the lane of a write."""
+        if kind in AUTH_CHANGE_KINDS:
+            return self.auth_changes
         return self.large if size > SMALL_WRITE_BYTES_MAX else self.small
 
     def must_wait(self, lane: Lane, size: int, waiter: ClientWaiter | None) -> bool:
@@ -157,10 +167,9 @@ class WriteWindow:
         if len(writes) == 1:
             self._queue_for_turn(connection)
 
-    def peek(self) -> WaitingWrite | None:
-        """Return a write whose turn has come, if there is one."""
-        # Large ones first: if one waits for space in the store, small ones must not keep taking that space.
-        for lane in self.large, self.small:
+    def peek(self, *lanes: Lane) -> WaitingWrite | None:
+        """Return a write whose turn has come, from the first of ``lanes`` that has one."""
+        for lane in lanes:
             write = lane.next_write()
             if write is not None and lane.fits(len(write.data), self.limit_bytes):
                 return write
