@@ -14,6 +14,7 @@ from math import nan
 
 from twistedetcd.testing.simulation.auto.scenario import run_in_auto_mode, run_with_total_losses
 from twistedetcd.testing.simulation.backups.scenario import run_with_backups
+from twistedetcd.testing.simulation.drills.scenario import run_drills
 from twistedetcd.testing.simulation.nemesis import FAULT_KINDS, parse_fault_kinds
 from twistedetcd.testing.simulation.run import DEFAULT_DURATION_SECONDS, SimulationResult, run
 from twistedetcd.testing.simulation.year.scenario import DAYS_PER_YEAR, YearSimulation
@@ -82,6 +83,12 @@ def parser() -> argparse.ArgumentParser:
         metavar="DAYS",
         help="leave a self-managing cluster with backups, users and a small quota alone for a scaled year, "
         "or for DAYS; it has its own faults, and ignores --seconds and --nemesis",
+    )
+    options.add_argument(
+        "--drills",
+        action="store_true",
+        help="cause one ordinary disturbance at a time during bursts of writes, and verify that only the "
+        "calls which it reaches fail; this ignores --nemesis",
     )
     options.add_argument(
         "--lines",
@@ -161,6 +168,8 @@ def _reduce_garbage_collection() -> None:
 def _run_seed(options: argparse.Namespace, seed: int, transcript: bool = False) -> SimulationResult:
     if options.year:
         return YearSimulation(seed, options.members, transcript).run(options.year)
+    if options.drills:
+        return run_drills(seed, options.seconds, options.members, transcript=transcript)
     if options.auto:
         scenario = run_with_total_losses if options.backups else run_in_auto_mode
     else:
@@ -188,6 +197,7 @@ def run_all(options: argparse.Namespace) -> int:
                 replay_options = f"--seconds {options.seconds:g} --members {options.members}"
                 replay_options += f" --nemesis {','.join(options.nemesis) or 'none'}"
                 replay_options += " --backups" * options.backups + " --auto" * options.auto
+                replay_options += " --drills" * options.drills
                 replay_options += f" --year {options.year}" if options.year else ""
                 print(
                     f"again: python -m twistedetcd.testing.simulate --seed {seed} {replay_options}",
@@ -205,6 +215,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
     options = parser().parse_args(arguments)
     if options.year and (options.auto or options.backups):
         parser().error("--year already has self-management and backups")
+    if options.drills and (options.year or options.auto or options.backups or options.members < 3):
+        parser().error("--drills needs at least three members, and excludes --year, --auto and --backups")
     if options.seeds is not None:
         return run_all(options)
     outcome = _run_seed(options, options.seed, transcript=True)
