@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Hashable
+from collections.abc import Callable
 from typing import Protocol
 
 from twisted.internet.defer import Deferred
@@ -32,7 +32,7 @@ class ClientWaiter(Waiter, Protocol):
         """Whether the call has ended. Before it has an outcome, this means that it was cancelled."""
 
     @property
-    def connection(self) -> Hashable:
+    def connection(self) -> object:
         """The connection, among whose writes this one keeps its place."""
 
 
