@@ -75,7 +75,7 @@ class OutgoingSnapshots:
             outgoing.handle_packet(packet)
 
     def abort(self, member: int) -> None:
-        """Abort the transfer to a removed peer."""
+        """Abort the transfer to a peer that was removed or has disconnected."""
         if member in self._transfers_by_peer:
             self._transfers_by_peer[member].end(False)
 

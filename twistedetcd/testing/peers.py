@@ -191,6 +191,8 @@ class SimulatedTransport:
         """Mark a peer as inactive because its connections have closed."""
         self._activity_times_by_peer.pop(member, None)
         report_lost_proposals(self._raft_receiver, member)
+        if self.running:
+            self._outgoing_snapshots.abort(member)
 
     def arrived(self, packet: Packet) -> None:
         """Dispatch an incoming packet by its kind, ignoring packets from other clusters."""
