@@ -412,6 +412,8 @@ class IWAL(Interface):
 
         Entries and a changed term or vote must be synced before the Deferred fires.  If only the commit index
         changed, the hard state may be buffered until a later write, since raft can recover that index.
+        Write it at the latest with the next membership change, which is an entry whose ``type`` is not 0:
+        otherwise a restarted member may count votes in an outdated configuration.
 
         Args:
             state: Term, vote and commit index; ``None`` when unchanged.

@@ -140,6 +140,15 @@ class SaveTests(WALTestCase):
         self.crash()
         self.assertEqual(HardState(2, 1, 2), self.read().hard_state)
 
+    def test_buffered_commit_index_is_durable_with_the_next_membership_change(self) -> None:
+        wal = self.create()
+        first, second = (entry(index)._replace(type=EntryType.CONF_CHANGE) for index in (1, 2))
+        self.save(wal, first, state=HardState(term=1, vote=1, commit=0))
+        self.save(wal, state=HardState(term=1, vote=1, commit=first.index))
+        self.save(wal, second, entry(3))
+        self.crash()
+        self.assertEqual(first.index, self.read().hard_state.commit)
+
     def test_close_writes_buffered_commit_index_without_fsync(self) -> None:
         wal = self.create()
         self.save(wal, entry(1), state=HardState(1, 1, 0))
