@@ -459,3 +459,22 @@ class MemberIdentityTests(MembershipScenario):
         self.assertLess(max(commit_indexes), self.commit_index(self.leader))
         self.resume_members(lagging)
         self.world.network.packet_trace_hook = None
+
+
+class LostCommitIndexTests(MembershipScenario):
+    members = 4
+    flags = ()  # A raft snapshot would save the commit index.
+
+    def test_member_with_the_longest_log_is_elected_after_two_removals_and_a_power_loss(self) -> None:
+        self.run_for(PEER_CONNECTED_SECONDS_MIN + 1.0)
+        leader = self.leader
+        leader.process.backend_thread.stall()
+        for machine in self.followers[:2]:
+            self.remove(machine)
+        self.isolate(leader)
+        self.send_request(PutRequest(key=b"only in the leader's log"), leader)
+        self.run_for(0.1)
+        leader.crash(0.0)
+        self.heal()
+        self.wait_until_serving()
+        self.assertEqual([b"only in the leader's log"], self.keys(leader))
