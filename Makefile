@@ -20,7 +20,7 @@ endif
 T ?= tests
 # Number of test processes: one more than the cores, since many tests wait for servers. JOBS= runs serially.
 JOBS ?= $(shell echo $$(($$(nproc 2>/dev/null || getconf _NPROCESSORS_ONLN) + 1)))
-# Extra arguments for run, bench, bench-raft, bench-large, fuzz and simulate.
+# Extra arguments for run, bench, bench-raft, bench-large, drills, fuzz and simulate.
 ARGS ?=
 # Simulation steps per seed in `make fuzz-raft`.
 STEPS ?= 1000
@@ -43,7 +43,7 @@ SECONDS ?= 60
 
 .PHONY: help run test test-extended test-all test-long test-deploy test-reactors check check-console coverage dist docs
 .PHONY: bench bench-raft bench-large fuzz fuzz-raft fuzz-disk simulate constraints errors flags json-routes metrics proto
-.PHONY: berkeleydb tools download-etcd
+.PHONY: drills berkeleydb tools download-etcd
 .DELETE_ON_ERROR:
 
 help:
@@ -62,6 +62,7 @@ help:
 	@echo "make bench [BENCHMARK=path ARGS=...]  benchmark throughput and latency against etcd"
 	@echo "make bench-raft [ARGS=...]        benchmark the Raft core without I/O"
 	@echo "make bench-large ARGS=--size=8GB  time the recovery and maintenance of a large store against etcd"
+	@echo "make drills [ARGS='0.7.0 etcd']   count the calls that each disturbance of a real cluster fails"
 	@echo "make fuzz [SECONDS=60]            fuzz each parser with malformed input"
 	@echo "make fuzz-raft [SEEDS=2000 STEPS=1000]  simulate Raft clusters with fault injection"
 	@echo "make fuzz-disk [SEEDS=500]        test crash recovery on a simulated disk"
@@ -154,6 +155,9 @@ bench-raft: $(VENV)/dev.stamp
 
 bench-large: $(VENV)/interop.stamp
 	$(BIN)/python -m benchmarks.large_store $(ARGS)
+
+drills: $(VENV)/interop.stamp
+	$(BIN)/python -m tests.interop.drills checkout $(ARGS)
 
 fuzz: $(VENV)/dev.stamp
 	$(BIN)/python -m twistedetcd.testing.fuzz --seconds $(SECONDS) $(ARGS)

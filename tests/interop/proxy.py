@@ -11,6 +11,7 @@ import asyncio
 import os
 from collections.abc import Callable, Coroutine, Mapping
 from contextlib import suppress
+from math import inf
 from pathlib import Path
 from threading import Thread
 from typing import Any, NamedTuple
@@ -19,6 +20,7 @@ from tests.interop.servers import free_ports
 
 CHUNK_BYTES = 64 * 1024
 CHUNKS_MAX = 1024  # delayed in one direction
+BULK_BYTES_MIN = 8 * 1024  # above any run of heartbeats, and below one full TLS record
 CALL_SECONDS_MAX = 10.0
 ESTABLISHED = "01"  # as /proc/net/tcp says it
 
@@ -55,6 +57,9 @@ class Proxy:
         self._loop = asyncio.new_event_loop()
         self._dropped: set[Direction] = set()
         self._delay_seconds = 0.0
+        self._bytes_per_second = inf
+        self._bulk_released = asyncio.Event()
+        self._bulk_released.set()
         self._connections: set[ProxiedConnection] = set()
         self._tasks: set[asyncio.Task[Any]] = set()
         self._servers: list[asyncio.Server] = []
@@ -125,6 +130,22 @@ class Proxy:
 
         self._call_in_loop(delay)
 
+    def limit_rate(self, bytes_per_second: float) -> None:
+        """Limit each direction of each connection."""
+
+        def limit() -> None:
+            self._bytes_per_second = bytes_per_second
+
+        self._call_in_loop(limit)
+
+    def hold_bulk_traffic(self) -> None:
+        """Stall each connection at its next large message.  A leader's heartbeats use another connection."""
+        self._call_in_loop(self._bulk_released.clear)
+
+    def release_bulk_traffic(self) -> None:
+        """Let the stalled connections continue."""
+        self._call_in_loop(self._bulk_released.set)
+
     def reset(self, name: str) -> None:
         """Reset a member's inbound and outbound connections."""
 
@@ -190,9 +211,14 @@ class Proxy:
         chunks: asyncio.Queue[tuple[float, bytes]],
         writer: asyncio.StreamWriter,
     ) -> None:
+        idle_at = 0.0
         while True:
             due, data = await chunks.get()
-            await asyncio.sleep(due - self._loop.time())
+            if len(data) >= BULK_BYTES_MIN and not self._bulk_released.is_set():
+                await self._bulk_released.wait()
+                idle_at = self._loop.time()
+            idle_at = max(idle_at, due) + len(data) / self._bytes_per_second
+            await asyncio.sleep(idle_at - self._loop.time())
             if direction in self._dropped:
                 connection.lost_data = True
                 if not data:

@@ -1,0 +1,115 @@
+"""Three real members as in production, with mutual TLS on both ports and with users."""
+
+import re
+import ssl
+import sys
+from collections.abc import Sequence
+from contextlib import closing
+from http.client import HTTPSConnection
+from pathlib import Path
+
+import grpc
+
+from tests.interop.clusters import RANGE, Members
+from tests.interop.fork_server import ROOT
+from tests.interop.servers import CALL_SECONDS_MAX, Server, open_channel, reference_etcd, wait_until
+from tests.interop.test_upgrade import AUTH, unpack_release
+from twistedetcd.pb import rpc_pb2 as pb
+
+CHECKOUT, ETCD = "checkout", "etcd"
+USER, PASSWORD = "application", "example"
+
+
+def find_program(server: str, directory: Path) -> Sequence[str]:
+    """
+    Return the ``program`` for `Members`.
+
+    Args:
+        server: `CHECKOUT`, `ETCD`, a version that ``docs/upgrading.md`` lists, or a git revision.
+        directory: Where to unpack the source of the last two; must not exist.
+    """
+    if server == CHECKOUT:
+        return ()
+    if server == ETCD:
+        return [reference_etcd()]
+    commits = dict(re.findall(r"^\| ([\d.]+) \| `(\w+)` \|", (ROOT / "docs/upgrading.md").read_text(), re.M))
+    source = str(unpack_release(directory.absolute(), commits.get(server, server)))
+    code = f"import sys; sys.path.insert(0, {source!r}); from twistedetcd.tap import main; main()"
+    return [sys.executable, "-c", code]
+
+
+class SecureCluster(Members):
+    """`Members` whose own calls are root's, and whose clients are `USER`, who may read and write any key."""
+
+    def __init__(self, directory: str, **options) -> None:
+        super().__init__(directory, client_tls=True, **options)
+        self._user_credentials = self._issue_credentials(USER)
+        self._https = ssl.create_default_context(cafile=self.authority.ca_file)
+        self._https.verify_flags &= ~ssl.VERIFY_X509_STRICT  # The test CA has no key identifier.
+        # The JSON API rejects a certificate with a common name.
+        self._https.load_cert_chain(*self.authority.issue("anonymous", cn=""))
+
+    def make(self, name: str, *flags: str) -> Server:
+        server = super().make(name, *flags)
+        server.credentials = self._issue_credentials("root")
+        return server
+
+    def _issue_credentials(self, user: str) -> grpc.ChannelCredentials:
+        cert_file, key_file = self.authority.issue(user)
+        files = self.authority.ca_file, key_file, cert_file
+        return grpc.ssl_channel_credentials(*(Path(file).read_bytes() for file in files))
+
+    def bootstrap(self) -> None:
+        """Start the members, and enable authentication."""
+        self.start()
+        # Until then, a member cannot know that its peers support users.
+        wait_until(
+            lambda: all('"etcdcluster":"3.' in self.get(name, "/version") for name in self.live),
+            "the members to agree on a version",
+        )
+        leader = self.leader()
+        self.add_user(leader, "root")
+        self.add_user(leader, USER)
+        self[leader].call(AUTH + "AuthEnable", pb.AuthEnableRequest())
+        self.wait_until_serving()
+
+    def add_user(self, through: str, user: str) -> None:
+        """Add a user, with a role of the same name that may read and write any key."""
+        permission = {"permType": "READWRITE", "key": b"\0", "range_end": b"\0"}
+        call = self[through].call
+        call(AUTH + "RoleAdd", pb.AuthRoleAddRequest(name=user))
+        call(AUTH + "RoleGrantPermission", pb.AuthRoleGrantPermissionRequest(name=user, perm=permission))
+        call(AUTH + "UserAdd", pb.AuthUserAddRequest(name=user, password=PASSWORD))
+        call(AUTH + "UserGrantRole", pb.AuthUserGrantRoleRequest(user=user, role=user))
+
+    def wait_until_serving(self) -> None:
+        """Wait until each live member has a leader, and has applied what is committed now."""
+
+        def all_serve() -> bool:
+            try:
+                for name in self.live:
+                    self[name].call(RANGE, pb.RangeRequest(key=b"absent"))
+            except grpc.RpcError:
+                return False
+            return True
+
+        wait_until(all_serve, "each member to serve a linearizable read")
+
+    def open_channel(self, name: str) -> grpc.Channel:
+        """Return a new gRPC connection of `USER` to a member.  It retries no call."""
+        return open_channel(self[name].endpoint, credentials=self._user_credentials)
+
+    def open_https(self, name: str, seconds_max: float = CALL_SECONDS_MAX) -> HTTPSConnection:
+        """Return a new HTTP/1.1 connection to a member.  JSON calls need a token."""
+        return HTTPSConnection(self[name].endpoint, timeout=seconds_max, context=self._https)
+
+    def get(self, name: str, path: str) -> str:
+        """Return the body of a member's HTTP endpoint."""
+        with closing(self.open_https(name)) as connection:
+            connection.request("GET", path)
+            return connection.getresponse().read().decode()
+
+    def metric(self, name: str, metric: str) -> float:
+        """Return a member's metric that has no labels."""
+        [value] = re.findall(rf"^{metric} (\S+)$", self.get(name, "/metrics"), re.M)
+        return float(value)
