@@ -5,6 +5,7 @@ from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing, contextmanager
+from functools import partial
 from typing import NamedTuple
 
 from tests.interop.clusters import RANGE
@@ -23,6 +24,8 @@ BURST_WRITES = 50
 """Five times the write window of a quiet member.  The links need 2.5 s for both members' bursts."""
 LATER_BURST_WRITES = 15
 """More than that window, to show that the fault has left none of it blocked."""
+SUCCESSES = 3
+"""How many calls show that a load works.  The lock may need the first two to replace its lease."""
 HISTORY_KEYS, HISTORY_REVISIONS = 100, 20
 RECEIVED_BYTES = "etcd_network_client_grpc_received_bytes_total"
 
@@ -127,13 +130,14 @@ def _deliver_bursts(target: Target, bursts: Sequence[Load]) -> None:
 
 
 def _wait_for_success(loads: Sequence[Load]) -> None:
-    """Wait until each load has succeeded in a call that begins after now."""
+    """Wait until each load has succeeded in `SUCCESSES` calls that begin after now."""
     now = time.monotonic()
+
+    def works(load: Load) -> bool:
+        return sum(call.interval.began > now and call.error is None for call in load.calls) >= SUCCESSES
+
     for load in loads:
-        wait_until(
-            lambda load=load: any(call.interval.began > now and call.error is None for call in load.calls),
-            f"a success of {load.name} on the {load.role}",
-        )
+        wait_until(partial(works, load), f"{load.name} on the {load.role} to succeed")
 
 
 def _wait_for_calls_in_flight(loads: Sequence[Load]) -> None:

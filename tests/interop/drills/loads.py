@@ -1,7 +1,7 @@
 """
 The table of loads.  Each is a client of one member, with its own connection.
 
-No load repeats a failed call.  But like Go's client, each waits for a connection before it sends a call;
+No retry hides a failed call.  But like Go's client, each load waits for a connection before it sends a call;
 otherwise the number of failures would only show how long a member takes to start.
 """
 
@@ -198,19 +198,40 @@ class Renewals(StreamLoad):
 
 
 class ContendedLock(Load):
-    """Competes with the other member's client.  After a failure, the same lease takes over its old key."""
+    """Competes with the other member's client.  After a failure, it withdraws by revoking its lease."""
 
-    def prepare(self) -> None:
-        self._request = LockRequest(name=b"lock", lease=self.grant_lease())
+    _lease = None
+    _may_hold_lock = False
 
     def step(self) -> None:
-        held = None
+        if self._may_hold_lock:
+            with self.recording():
+                self._withdraw()
+        elif self._lease is None:
+            with self.recording():
+                self._lease = self.grant_lease()
+        else:
+            self._lock_and_unlock()
+
+    def _lock_and_unlock(self) -> None:
+        self._may_hold_lock = True
+        request, held = LockRequest(name=b"lock", lease=self._lease), None
         with self.recording():
-            held = self.send("/v3lockpb.Lock/Lock", self._request, LOCK_DEADLINE_SECONDS).result()
+            held = self.send("/v3lockpb.Lock/Lock", request, LOCK_DEADLINE_SECONDS).result()
         if held is not None:
             self.stopped.wait(2 * PAUSE_SECONDS)  # until the other client waits
             with self.recording():
                 self.send("/v3lockpb.Lock/Unlock", UnlockRequest(key=held.key)).result()
+                self._may_hold_lock = False
+
+    def _withdraw(self) -> None:
+        request = pb.LeaseRevokeRequest(ID=self._lease)
+        error = self.send("/etcdserverpb.Lease/LeaseRevoke", request).exception()
+        # An earlier revocation may have taken effect although it failed.
+        if error is not None and error.code() is not grpc.StatusCode.NOT_FOUND:
+            raise error
+        self._lease = None
+        self._may_hold_lock = False
 
 
 class JsonWrites(Load):
