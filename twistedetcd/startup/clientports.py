@@ -26,7 +26,7 @@ from twistedetcd.api.http.routes import metrics_site, site
 from twistedetcd.api.metrics.calls import label
 from twistedetcd.api.metrics.logs import DroppedLogLinesCollector
 from twistedetcd.config import Config
-from twistedetcd.errors import MemberError, StoppedError
+from twistedetcd.errors import MemberError
 from twistedetcd.protocols.grpc.calls import Method
 from twistedetcd.protocols.grpc.counting import CallCounters
 from twistedetcd.protocols.http2.keepalive import KeepalivePolicy
@@ -262,7 +262,7 @@ class ClientPorts(Service):
 
     def _wait_until_connections_close(self, deadline: float) -> Any:
         # At every poll, because a watch may still have been on its way, or a Lock call has begun to wait.
-        self._member.streams.drain(StoppedError())
+        self._member.drain()
         clients: list[Any] = [channel for one in self.sites for channel in one.protocols]
         for factory in (self.factory, self.metrics_factory, self.http_factory):
             clients += [*factory.sniffing_connections, *factory.connections]

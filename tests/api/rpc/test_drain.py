@@ -2,7 +2,8 @@
 
 from tests.api.calls import FakeStream
 from tests.api.rpc.test_lock import STOPPED, QueueCase
-from twistedetcd.errors import StoppedError
+from twistedetcd.apply import request as kinds
+from twistedetcd.pb.rpc_pb2 import LeaseGrantRequest
 from twistedetcd.pb.services import METHODS
 
 ENDLESS_METHODS = {
@@ -23,7 +24,7 @@ class DrainTests(QueueCase):
         receiver = self.methods[path.encode()].stream(call)
         receiver.message_received(METHODS[path].request(**fields).SerializeToString())
         self.assertFalse(call.done, path)
-        self.member.streams.drain(StoppedError())
+        self.member.drain()
         self.run_turns()
         return call
 
@@ -34,3 +35,11 @@ class DrainTests(QueueCase):
     def test_calls_that_release_a_lock_finish(self):
         for path, fields in FINITE_METHODS.items():
             self.assertTrue(self.call_and_drain(path, fields).finished, path)
+
+    def test_lease_does_not_expire_while_its_client_is_locked_out_but_can_be_revoked(self):
+        self.propose(kinds.LEASE_GRANT, LeaseGrantRequest(ID=1, TTL=3))
+        self.member.drain()
+        self.running.pump(7)
+        self.assertIn(1, self.member.leases.lessor)
+        self.revoke(1)
+        self.assertNotIn(1, self.member.leases.lessor)

@@ -87,6 +87,7 @@ class Leases:
 
     Attributes:
         expired_count: Number of expired leases that this member has revoked.
+        is_expiry_suspended: Whether expired leases are left to the next leader.
     """
 
     _log = Logger()
@@ -114,6 +115,7 @@ class Leases:
         """Expired leases whose revoke is not yet proposed; at most `EXPIRED_LEASES_PER_POLL_MAX`."""
         self._revokes_in_flight = 0
         self.expired_count = 0
+        self.is_expiry_suspended = False
         self._is_confirming_leadership = False
         self._requests_awaiting_apply: deque[
             tuple[float, Callable[[], None], Callable[[EtcdError], None]]
@@ -360,7 +362,7 @@ class Leases:
         self._checkpoint_remaining_ttls(now)
 
     def _revoke_expired_if_leader(self) -> None:
-        if self._lease_ids_to_revoke and not self._is_confirming_leadership:
+        if self._lease_ids_to_revoke and not (self._is_confirming_leadership or self.is_expiry_suspended):
             self._is_confirming_leadership = True
             try:
                 self._confirm_leadership_then_call(
