@@ -17,10 +17,11 @@ from tests.tiers import if_long
 from twistedetcd.apply import request as kinds
 from twistedetcd.cluster.members import member_id
 from twistedetcd.config import parse
-from twistedetcd.errors import Code
+from twistedetcd.errors import EtcdError
 from twistedetcd.pb.rpc_pb2 import DeleteRangeRequest, PutRequest, RangeRequest
 from twistedetcd.raft.types import Snapshot
 from twistedetcd.server.storage.snapshot_transfer import SnapshotTransfer
+from twistedetcd.server.wait import DeferredWaiter
 from twistedetcd.service import EtcdService
 from twistedetcd.testing.network import SimulatedNetwork
 from twistedetcd.testing.peers import SimulatedTransport
@@ -28,19 +29,6 @@ from twistedetcd.testing.peers import SimulatedTransport
 reactor: Any = global_reactor
 KEYS = int(os.environ.get("CLUSTER_KEYS", "60000"))
 PUTS_IN_FLIGHT = 1000
-
-
-class PendingRequest:
-    """A client that waits for one request."""
-
-    def __init__(self) -> None:
-        self.done: Deferred[bytes] = Deferred()
-
-    def reply(self, message: bytes) -> None:
-        self.done.callback(message)
-
-    def fail(self, code: Code, message: str) -> None:
-        self.done.errback(RuntimeError(message))
 
 
 LONG_TIMEOUTS = (
@@ -105,10 +93,10 @@ class MembersTests(TestCase):
             waiting = []
             for number in range(first, min(first + PUTS_IN_FLIGHT, numbers.stop)):
                 request = PutRequest(key=b"%08d" % number, value=b"v" * 20)
-                waiting.append(PendingRequest())
+                waiting.append(DeferredWaiter())
                 member.intake.propose(kinds.PUT, request.SerializeToString(), request, waiting[-1])
             for one in waiting:
-                yield one.done
+                yield one.response
 
     def terms(self) -> set[int]:
         """Return the members' current terms."""
@@ -148,10 +136,10 @@ class MembersTests(TestCase):
         terms = self.terms()
         self.assertEqual(1, len(terms))
         request = DeleteRangeRequest(key=b"0", range_end=b"9")
-        waiting = PendingRequest()
+        waiting = DeferredWaiter()
         member = self.services["m1"].member
         member.intake.propose(kinds.DELETE_RANGE, request.SerializeToString(), request, waiting)
-        waiting.done.addErrback(lambda failure: failure.trap(RuntimeError))  # the request may time out
+        waiting.response.addErrback(lambda failure: failure.trap(EtcdError))  # the request may time out
         revision = member.store.revision + 1
         while any(etcd.member.store.revision < revision for etcd in self.services.values()):
             yield deferLater(reactor, 0.05)

@@ -74,6 +74,9 @@ def our_threads() -> list[str]:
 class DeferredClient:
     """An in-process client whose response is a Deferred."""
 
+    done = False
+    connection = None
+
     def __init__(self) -> None:
         self.response: Deferred[bytes] = Deferred()
 
