@@ -117,7 +117,7 @@ class LeaseCase(SynchronousTestCase):
     def revokes_in_flight(self) -> int:
         """Return the number of proposed revokes that are not applied yet."""
         return sum(
-            request.kind == kinds.LEASE_REVOKE for _, request, _, _ in self.running.member.intake.proposals
+            proposal.request.kind == kinds.LEASE_REVOKE for proposal in self.running.member.intake.proposals
         )
 
 
