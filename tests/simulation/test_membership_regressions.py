@@ -478,3 +478,16 @@ class LostCommitIndexTests(MembershipScenario):
         self.heal()
         self.wait_until_serving()
         self.assertEqual([b"only in the leader's log"], self.keys(leader))
+
+
+class LastVoterTests(MembershipScenario):
+    members = 2
+    flags = ("--backend-batch-interval=1m",)
+
+    def test_removal_survives_a_power_loss_before_the_next_periodic_commit(self) -> None:
+        self.run_for(PEER_CONNECTED_SECONDS_MIN + 1.0)
+        survivor = self.leader
+        self.remove(self.followers[0])
+        self.run_for(0.3)
+        survivor.crash(0.0)
+        self.wait_until_serving()
