@@ -3,7 +3,7 @@
 import gc
 from contextlib import AsyncExitStack
 
-from twisted.internet.defer import Deferred, gatherResults
+from twisted.internet.defer import Deferred, fail, gatherResults
 from twisted.internet.task import deferLater
 from twisted.trial.unittest import SynchronousTestCase
 
@@ -48,6 +48,42 @@ class RecipeTests(ClusterMixin, SynchronousTestCase):
         self.result(job.finish(txn.put("done", "")))
         self.assertEqual((2, [keys[1], b"done"]), (len(seen), self.keys()))
         self.assertEqual(1, self.result(self.client.get("done")).version)
+
+    def time_out_next_conditional_txn(self):
+        """Return a list that receives the transaction, which is not sent, so that a test can send it late."""
+        delayed, send = [], self.client.txn
+
+        def delay_first(conditions, *branches):
+            if delayed or not conditions:
+                return send(conditions, *branches)
+            delayed.extend([conditions, *branches])
+            return deferLater(self.client.clock, 2, fail, errors.CallTimeoutError())
+
+        self.patch(self.client, "txn", delay_first)
+        return delayed
+
+    def test_late_attempt_of_an_update_does_not_overwrite_the_next_update(self):
+        registration = self.result(self.client.register("a", "1"))
+        delayed = self.time_out_next_conditional_txn()
+        for value in "23":
+            self.assertTrue(self.result(registration.update(value)))
+        self.cluster.advance(1)
+        self.result(self.client.txn(*delayed))
+        self.cluster.advance(1)
+        self.assertEqual(b"3", self.result(self.client.get("a")).value)
+
+    def test_late_attempt_of_a_lost_claim_does_not_hold_a_second_job(self):
+        self.result(self.jobs.put("a"))
+        delayed = self.time_out_next_conditional_txn()
+        taking = self.jobs.take()
+        self.cluster.advance(1)
+        rival = self.result(self.cluster.client().queue("Q").take())
+        self.result(self.jobs.put("b"))
+        job = self.result(taking)
+        self.result(rival.lease.revoke())
+        self.result(self.client.txn(*delayed).addErrback(lambda why: why.trap(errors.LeaseNotFoundError)))
+        self.assertEqual([job.guard.key], self.keys("Q/.queue/claims/"))
+        self.result(job.finish())
 
     def test_block_does_not_finish_a_job_whose_own_finish_was_rejected(self):
         async def consume():

@@ -62,6 +62,7 @@ class Claim:
         self._job_id = b""
         self._owner = b"%x" % lease.id
         self._is_counted = False
+        self._sent_txn_count = 0
         self._withdrawal: Deferred[None] | None = None
         self._ended_signal = OneShotSignal()
 
@@ -82,7 +83,11 @@ class Claim:
         return RequestOp(request_put=PutRequest(key=self._key(JOBS_SEGMENT, job_id), ignore_value=True))
 
     def _txn(self, *parts: Sequence[Any]) -> Deferred[TxnResponse]:
-        return Deferred.fromCoroutine(call_with_retries(self._client, lambda: self._client.txn(*parts)))
+        def send() -> Deferred[TxnResponse]:
+            self._sent_txn_count += 1
+            return self._client.txn(*parts)
+
+        return Deferred.fromCoroutine(call_with_retries(self._client, send))
 
     async def acquire(self) -> tuple[KeyValue, KeyValue] | None:
         """Return the records of the job and of its claim, or ``None`` if all candidates were taken."""
@@ -106,6 +111,8 @@ class Claim:
         records = response.responses[-1].response_range.kvs
         claim = next((one for one in records if one.lease == self.lease.id), None)
         if claim is None:
+            if self._sent_txn_count > 1:  # an earlier one may still claim a job: start again with a new lease
+                raise JobLostError
             self._ended_signal.fire()
             return None
         self._job_id = claim.key.removeprefix(self._queue_prefix + CLAIMS_SEGMENT)

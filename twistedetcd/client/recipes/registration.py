@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from contextlib import suppress
+from functools import partial
 from types import TracebackType
 from typing import TYPE_CHECKING
 
@@ -86,9 +87,8 @@ class Registration:
             raise RuntimeError(f"cannot update the registration {self.key!r}, because it is closed")
         client, lease, previous = self._client, self.lease, self.value
         self.value, self._is_update_pending = value, True
-        is_own, write = Key(self.key).lease == lease.id, put(self.key, value, lease.id)
         try:
-            response = await lease.during(call_with_retries(client, lambda: client.txn([is_own], [write])))
+            is_stored = await lease.during(self._write_if_own(value, lease.id))
         except (SessionExpiredError, LeaseNotFoundError):
             if client._is_closing or client.channel.closed:
                 raise closed_channel_error(client.channel)  # noqa: B904 (it has its own cause)
@@ -96,9 +96,21 @@ class Registration:
         except EtcdError:
             self.value = previous
             raise
-        if response.succeeded:
+        if is_stored:
             self._is_update_pending = False
-        return response.succeeded
+        return is_stored
+
+    async def _write_if_own(self, value: bytes, lease_id: int) -> bool:
+        client, key = self._client, Key(self.key)
+        while True:
+            current = await call_with_retries(client, lambda: client.get(self.key))
+            if current is None or current.lease != lease_id:
+                return False
+            # An attempt that timed out may still be applied, and must not overwrite a later update.
+            is_unchanged = [key.lease == lease_id, key.mod_revision == current.mod_revision]
+            write = partial(client.txn, is_unchanged, [put(self.key, value, lease_id)])
+            if (await call_with_retries(client, write)).succeeded:
+                return True
 
     def _should_stop(self) -> bool:
         return self._is_closed or self._client._is_closing or self._client.channel.closed
