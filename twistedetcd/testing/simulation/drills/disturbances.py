@@ -5,8 +5,6 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping
 from functools import partial
 
-from twisted.internet.task import LoopingCall
-
 from twistedetcd.pb import rpc_pb2 as pb
 from twistedetcd.server.consensus.window import SMALL_WRITE_BYTES_MAX
 from twistedetcd.testing.simulation.cluster import joining_config
@@ -14,7 +12,6 @@ from twistedetcd.testing.simulation.drills.drill import Drill
 from twistedetcd.testing.simulation.drills.load import DrillCall, MemberLoad
 from twistedetcd.testing.simulation.machine import Machine
 
-MARK_INTERVAL_SECONDS = 0.005
 PROGRESS_INTERVAL_SECONDS_MAX = 1.0
 """A waiting write's timeout runs from the last applied write, which may precede the fault by this time."""
 
@@ -102,8 +99,11 @@ def restart_follower(drill: Drill) -> None:
 def end_leader(drill: Drill, end: Callable[[Machine], None]) -> None:
     """Reach the leader's own calls, and the others that are past the window during the election."""
     _mark_reached(drill.leader.calls_in_flight)
+    # A simulated member restarts at once, and with so little log that it would send snapshots if it won.
+    drill.leader.machine.is_restart_disabled = True
     end(drill.leader.machine)
     _wait_for_election(drill, lambda: drill.leader.process.has_exited)
+    drill.leader.machine.is_restart_disabled = False
 
 
 def pause_quorum(drill: Drill, seconds: float) -> None:
@@ -125,21 +125,21 @@ def _wait_for_election(drill: Drill, has_fault_ended: Callable[[], bool]) -> Non
     began_at = clock.seconds()
     timeout_seconds = drill.leader.machine.config.request_timeout_seconds - PROGRESS_INTERVAL_SECONDS_MAX
 
-    def mark_calls() -> None:
+    def mark_until_ended() -> bool:
         cutoff = clock.seconds() - timeout_seconds
         for load in drill.loads:
             _mark_reached(load.calls_past_the_window())
             _mark_reached(call for call in load.calls_in_flight if max(call.began_at, began_at) <= cutoff)
-
-    def has_ended() -> bool:
         terms = {load.member.node.applied_term for load in drill.loads if not load.process.has_exited}
         return has_fault_ended() and drill.cluster.leader() is not None and terms == {drill.cluster.term}
 
-    marker = LoopingCall(mark_calls)
-    marker.clock = clock
-    marker.start(MARK_INTERVAL_SECONDS)
-    drill.operator.wait_until(has_ended, "a leader")
-    marker.stop()
+    drill.operator.wait_until(mark_until_ended, "a leader")
+    for load in drill.loads:  # a read can begin and fail between two polls
+        _mark_reached(
+            call
+            for call in load.calls
+            if call.began_at >= began_at and not isinstance(call.request, pb.PutRequest)
+        )
 
 
 DISTURBANCES: Mapping[str, Callable[[Drill], None]] = {
