@@ -88,6 +88,10 @@ class AuthChangeTests(MembershipScenario):
         hold.end()
         self.assert_results([STORED] * 7, [*writes, change])
 
+    def test_write_that_arrives_during_the_members_own_change_waits_for_it(self):
+        change = self.submit(*new_role())
+        self.assert_results([STORED] * 2, [change, *self.burst(1)])
+
     def test_unrelated_change_through_another_member_fails_only_the_proposed_writes(self):
         self.assert_results([OLD] * 2 + [STORED] * 4, self.burst_overtaken_by(new_role()))
 
