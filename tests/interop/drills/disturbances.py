@@ -130,8 +130,12 @@ PROPOSED_BEHIND_THE_CHANGE = (
     MayFail(WRITES, [FOLLOWER], OLD_AUTH_REVISION, may_be_stored=False),
 )
 FORWARDED_WRITES = MayFail(WRITES, [FOLLOWER])
-UNCONFIRMED_READS = MayFail([READS, LOCK], ROLES, "leader changed")
-LEADER_CHANGE = UNCONFIRMED_READS, MayFail(WRITES, [FOLLOWER], "previous leader failure")
+FORWARDED_TO_OLD_LEADER = MayFail(WRITES, [FOLLOWER], "previous leader failure")
+LEADER_CHANGE = (
+    MayFail([READS, LOCK], ROLES, "leader changed"),
+    MayFail([RENEWALS], [LEADER], "not a primary lessor"),
+)
+"""The calls that wait for the old leader to confirm that it still leads.  They can fail on etcd too."""
 
 
 def streams_and_new_calls(role: str) -> MayFail:
@@ -146,7 +150,7 @@ DISTURBANCES = {
     "snapshot": Disturbance(download_snapshots, LONG_TIMEOUTS, NO_CALL),
     "certificates": Disturbance(renew_certificates, LONG_TIMEOUTS, NO_CALL),
     "learner": Disturbance(add_and_remove_learner, LONG_TIMEOUTS, NO_CALL),
-    "move-leader": Disturbance(move_leader, LONG_TIMEOUTS, LEADER_CHANGE),
+    "move-leader": Disturbance(move_leader, LONG_TIMEOUTS, [FORWARDED_TO_OLD_LEADER, *LEADER_CHANGE]),
     "restart-follower": Disturbance(
         partial(restart, FOLLOWER), LONG_TIMEOUTS, [streams_and_new_calls(FOLLOWER)]
     ),
@@ -155,10 +159,10 @@ DISTURBANCES = {
     ),
     "peer-reset": Disturbance(reset_peer_connections, LONG_TIMEOUTS, [FORWARDED_WRITES]),
     "kill-leader": Disturbance(
-        kill_leader, DEFAULT_TIMEOUTS, [MayFail(LOADS, [LEADER]), FORWARDED_WRITES, UNCONFIRMED_READS]
+        kill_leader, DEFAULT_TIMEOUTS, [MayFail(LOADS, [LEADER]), FORWARDED_WRITES, *LEADER_CHANGE]
     ),
     "pause-2s": Disturbance(
-        partial(pause_quorum, 2), DEFAULT_TIMEOUTS, [MayFail(WRITES, ROLES), UNCONFIRMED_READS]
+        partial(pause_quorum, 2), DEFAULT_TIMEOUTS, [MayFail(WRITES, ROLES), *LEADER_CHANGE]
     ),
     "pause-8s": Disturbance(
         partial(pause_quorum, 8), DEFAULT_TIMEOUTS, [MayFail([*WRITES, READS, RENEWALS], ROLES)]
