@@ -135,7 +135,7 @@ class ListingTests(BackupCase):
 
     def test_bucket_is_passed_to_the_child_without_its_client(self):
         target = S3Target("bucket", "etcd/")
-        target._cached_client = Mock()
+        target._session = Mock()
         self.assertEqual("s3://bucket/etcd/file", pickle.loads(pickle.dumps(target))._url("file"))
 
     def test_only_uploads_to_the_own_history_count(self):

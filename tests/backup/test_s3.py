@@ -27,7 +27,7 @@ class S3TargetTests(SynchronousTestCase):
         client.get_object = lambda Key, **_: {"Body": Mock(iter_chunks=lambda size: [self.objects[Key]])}
         client.delete_object = lambda Key, **_: self.objects.pop(Key)
         self.target = S3Target("bucket", "etcd/")
-        self.target._create_client = lambda: client
+        self.patch(S3Target, "_s3_client", client)
 
     def list_pages(self, *pages):
         self.client.list_objects_v2.side_effect = pages

@@ -11,7 +11,7 @@ from botocore.response import StreamingBody
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.backup.test_s3 import page, refusal
-from twistedetcd.backup import environment, targets
+from twistedetcd.backup import environment, s3_session, targets
 from twistedetcd.backup.s3 import S3Target
 from twistedetcd.backup.targets import RetryingTarget, open_target
 
@@ -70,7 +70,7 @@ class BucketTests(SynchronousTestCase):
     def test_client_has_the_region_of_the_environment_and_bounds_each_request(self):
         with patch.dict(os.environ, AWS_REGION="north"):
             self.target.delete("a")
-        self.session.assert_called_once_with(region_name="north")
+        self.assertEqual("north", self.session.call_args.kwargs["region_name"])
         config = self.session().client.call_args.kwargs["config"]
         self.assertEqual(
             105, config.retries["total_max_attempts"] * (config.connect_timeout + config.read_timeout)
@@ -78,6 +78,9 @@ class BucketTests(SynchronousTestCase):
 
     def test_credentials_are_read_again_only_after_they_were_refused(self):
         self.target.delete("a")
+        credentials = self.session.call_args.kwargs["botocore_session"].get_credentials()
+        search = Mock()
+        self.patch(s3_session, "create_credential_resolver", search)
         for status, code in (
             (400, "ExpiredToken"),
             (401, "Unauthorized"),
@@ -85,13 +88,32 @@ class BucketTests(SynchronousTestCase):
             (404, "NoSuchKey"),
             (503, "SlowDown"),
         ):
-            self.session.reset_mock()
+            search.reset_mock()
             self.client.delete_object.side_effect = [refusal(status, code), None]
             error = self.assertRaises(OSError, self.target.delete, "a")
             self.assertIn(f"{code}: 's3://bucket/etcd/a'", str(error))
             self.assertEqual(status == 404, isinstance(error, FileNotFoundError))
             self.target.delete("a")
-            self.assertEqual(status < 404, self.session.called)
+            credentials.get_frozen_credentials()
+            self.assertEqual(status < 404, search.called)
+
+    def test_refused_client_is_replaced_only_when_its_settings_change(self):
+        self.client.delete_object.side_effect = refusal(403, "AccessDenied")
+        paths = {name: self.mktemp() for name in ("AWS_CONFIG_FILE", "AWS_SHARED_CREDENTIALS_FILE")}
+
+        def count_new_clients():
+            self.session.reset_mock()
+            for _ in range(3):
+                self.assertRaises(OSError, self.target.delete, "a")
+            return self.session.call_count
+
+        with patch.dict(os.environ, paths):
+            self.assertEqual(1, count_new_clients())
+            for path in paths.values():
+                Path(path).write_text("[default]")
+                self.assertEqual(1, count_new_clients())
+            os.environ["AWS_REGION"] = "south"
+            self.assertEqual(1, count_new_clients())
 
     def test_file_is_read_from_an_offset_in_chunks_of_one_mib(self):
         for offset, header in ((), None), ((3,), "bytes=3-"):

@@ -10,6 +10,7 @@ from twisted.internet.defer import CancelledError, Deferred
 from twisted.python.failure import Failure
 
 from twistedetcd.errors import StoppedError
+from twistedetcd.util.tracebacks import drop_traceback
 
 FIRST_RETRY_SECONDS = 1.0
 
@@ -63,6 +64,7 @@ class RetryingJob:
             )
             self.next_attempt_time = self._monotonic_clock() + self._backoff_seconds
             self._on_failure(failure)
+            drop_traceback(failure)  # Its frames hold the work, such as an encoded segment.
 
     def cancel(self) -> None:
         self.next_attempt_time = inf

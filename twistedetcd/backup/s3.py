@@ -3,15 +3,17 @@
 from __future__ import annotations
 
 import errno
-import os
 import secrets
 from collections.abc import Iterator
 from contextlib import closing, contextmanager, suppress
 from io import BytesIO
 from threading import Lock
-from typing import IO, Any
+from typing import IO, TYPE_CHECKING, Any
 
 from twistedetcd.backup.names import UPLOAD_CHECK_PREFIX
+
+if TYPE_CHECKING:
+    from twistedetcd.backup.s3_session import S3Session
 
 DOWNLOAD_CHUNK_BYTES = 1 << 20
 _UPLOAD_CHECK_CONTENT = b"twistedetcd checks that this store keeps an upload unchanged.\n"
@@ -27,7 +29,8 @@ class S3Target:
     def __init__(self, bucket: str, prefix: str) -> None:
         self._bucket = bucket
         self._key_prefix = prefix
-        self._cached_client: Any = None
+        self._session: S3Session | None = None
+        self._was_refused = False
         self._upload_check_lock = Lock()
         self._upload_check_name, self._are_uploads_checked = "", False
 
@@ -37,18 +40,16 @@ class S3Target:
 
     @property
     def _s3_client(self) -> Any:
-        """Created on first use, because looking up credentials can block."""
-        if (client := self._cached_client) is None:
-            client = self._cached_client = self._create_client()
-        return client
+        """Created on first use, because that blocks.  After a refusal, it looks for a corrected key."""
+        from twistedetcd.backup.s3_session import S3Session
 
-    def _create_client(self) -> Any:
-        from boto3 import Session
-        from botocore.config import Config
-
-        retries = {"mode": "standard", "total_max_attempts": 3}
-        config = Config(connect_timeout=5, read_timeout=30, retries=retries)
-        return Session(region_name=os.environ.get("AWS_REGION") or None).client("s3", config=config)
+        session = self._session
+        if session is None or (self._was_refused and session.is_outdated()):
+            session = self._session = S3Session()
+        elif self._was_refused:
+            session.credentials.forget()
+        self._was_refused = False
+        return session.client
 
     @contextmanager
     def _request_context(self, name: str) -> Iterator[str]:
@@ -62,7 +63,7 @@ class S3Target:
             code = response.get("Error", {}).get("Code")
             status = response.get("ResponseMetadata", {}).get("HTTPStatusCode")
             if status in (400, 401, 403) or isinstance(error, NoCredentialsError):
-                self._cached_client = None  # A client reads a credentials file only once.
+                self._was_refused = True
             error_number = errno.ENOENT if code == "NoSuchKey" else errno.EIO
             kind = _ForbiddenError if status == 403 else OSError
             cause = f"S3 request failed with {code or type(error).__name__}"

@@ -1,0 +1,81 @@
+"""
+A boto3 client that can take new credentials.  Import it late: boto3 is optional, and slow to import.
+
+boto3 reads a key only once for each session.  But a session and its client take several megabytes, which only
+a full garbage collection frees, so a target that refuses every request must not cost a new one each time.
+"""
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+from typing import Any
+
+import boto3
+from botocore.config import Config
+from botocore.credentials import Credentials, create_credential_resolver
+from botocore.exceptions import NoCredentialsError
+from botocore.session import Session
+
+
+class S3Session:
+    """
+    A client, and the settings that it was created from.
+
+    Attributes:
+        client: boto3's S3 client.
+        credentials: What it signs requests with.
+    """
+
+    def __init__(self) -> None:
+        self._session = session = Session()
+        self._settings = self._read_settings()
+        self.credentials = ReloadableCredentials(session)
+        session.register_component("credential_provider", self.credentials)
+        retries = {"mode": "standard", "total_max_attempts": 3}
+        config = Config(connect_timeout=5, read_timeout=30, retries=retries)
+        region = os.environ.get("AWS_REGION") or None
+        self.client = boto3.Session(botocore_session=session, region_name=region).client("s3", config=config)
+
+    def is_outdated(self) -> bool:
+        """Return whether the settings have changed.  Another role, region or endpoint needs a new session."""
+        return self._read_settings() != self._settings
+
+    def _read_settings(self) -> dict[str, object]:
+        settings: dict[str, object] = {
+            name: value for name, value in os.environ.items() if name.startswith("AWS_")
+        }
+        for name in "config_file", "credentials_file":
+            path = os.path.expanduser(os.path.expandvars(self._session.get_config_variable(name)))
+            try:
+                settings[name] = Path(path).read_bytes()
+            except OSError as error:  # Both files are optional.
+                settings[name] = error.errno
+        return settings
+
+
+class ReloadableCredentials(Credentials):  # type: ignore[misc]  # botocore has no annotations.
+    """The credentials that boto3's usual search finds, on first use and again after `forget`."""
+
+    def __init__(self, session: Session) -> None:
+        super().__init__(access_key="", secret_key="")
+        self._session = session
+        self._found: Credentials | None = None
+
+    def forget(self) -> None:
+        """Search again before the next request: a program or a service may now supply another key."""
+        self._found = None
+
+    def load_credentials(self) -> Credentials:
+        """Serve as the session's credential provider."""
+        return self
+
+    def get_frozen_credentials(self) -> Any:
+        """Return the key for one request.  botocore calls this to sign it."""
+        if (found := self._found) is None:
+            region = self._session.get_config_variable("region")
+            resolver = create_credential_resolver(self._session, region_name=region)
+            found = self._found = resolver.load_credentials()
+        if found is None:
+            raise NoCredentialsError
+        return found.get_frozen_credentials()
