@@ -20,7 +20,7 @@ endif
 T ?= tests
 # Number of test processes: one more than the cores, since many tests wait for servers. JOBS= runs serially.
 JOBS ?= $(shell echo $$(($$(nproc 2>/dev/null || getconf _NPROCESSORS_ONLN) + 1)))
-# Extra arguments for run, bench, bench-raft, bench-large, drills, fuzz and simulate.
+# Extra arguments for run, bench, bench-raft, bench-large, drills, soak, fuzz and simulate.
 ARGS ?=
 # Simulation steps per seed in `make fuzz-raft`.
 STEPS ?= 1000
@@ -40,10 +40,12 @@ RELEASES_URL ?= https://github.com/etcd-io/etcd/releases/download
 
 # How long each fuzzer runs.
 SECONDS ?= 60
+# How long the soak runs.
+MINUTES ?= 60
 
 .PHONY: help run test test-extended test-all test-long test-deploy test-reactors check check-console coverage dist docs
 .PHONY: bench bench-raft bench-large fuzz fuzz-raft fuzz-disk simulate constraints errors flags json-routes metrics proto
-.PHONY: drills berkeleydb tools download-etcd
+.PHONY: drills soak berkeleydb tools download-etcd
 .DELETE_ON_ERROR:
 
 help:
@@ -63,6 +65,7 @@ help:
 	@echo "make bench-raft [ARGS=...]        benchmark the Raft core without I/O"
 	@echo "make bench-large ARGS=--size=8GB  time the recovery and maintenance of a large store against etcd"
 	@echo "make drills [ARGS='0.7.0 etcd']   count the calls that each disturbance of a real cluster fails"
+	@echo "make soak [MINUTES=60]            check that nothing grows in a real cluster under constant writes"
 	@echo "make fuzz [SECONDS=60]            fuzz each parser with malformed input"
 	@echo "make fuzz-raft [SEEDS=2000 STEPS=1000]  simulate Raft clusters with fault injection"
 	@echo "make fuzz-disk [SEEDS=500]        test crash recovery on a simulated disk"
@@ -158,6 +161,9 @@ bench-large: $(VENV)/interop.stamp
 
 drills: $(VENV)/interop.stamp
 	$(BIN)/python -m tests.interop.drills checkout $(ARGS)
+
+soak: $(VENV)/interop.stamp
+	$(BIN)/python -m tests.interop.soak --minutes=$(MINUTES) $(ARGS)
 
 fuzz: $(VENV)/dev.stamp
 	$(BIN)/python -m twistedetcd.testing.fuzz --seconds $(SECONDS) $(ARGS)

@@ -32,10 +32,17 @@ def find_program(server: str, directory: Path) -> Sequence[str]:
         return ()
     if server == ETCD:
         return [reference_etcd()]
-    commits = dict(re.findall(r"^\| ([\d.]+) \| `(\w+)` \|", (ROOT / "docs/upgrading.md").read_text(), re.M))
-    source = str(unpack_release(directory.absolute(), commits.get(server, server)))
+    source = str(find_source(server, directory))
     code = f"import sys; sys.path.insert(0, {source!r}); from twistedetcd.tap import main; main()"
     return [sys.executable, "-c", code]
+
+
+def find_source(server: str, directory: Path) -> Path:
+    """Return the source tree of a server other than `ETCD`.  The arguments are those of `find_program`."""
+    if server == CHECKOUT:
+        return ROOT
+    commits = dict(re.findall(r"^\| ([\d.]+) \| `(\w+)` \|", (ROOT / "docs/upgrading.md").read_text(), re.M))
+    return unpack_release(directory.absolute(), commits.get(server, server))
 
 
 class SecureCluster(Members):
