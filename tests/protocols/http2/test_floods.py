@@ -235,6 +235,31 @@ class FloodTests(Case):
             self.out()
         self.assertFalse(self.server.closed)
 
+    def test_response_without_a_body_pays_for_two_window_updates(self) -> None:
+        self.send_frames(window(0, 5) * floods.WINDOW_UPDATE_LIMIT.burst)
+        for stream_id in 1, 3, 1001:
+            self.server.send_headers(self.open(stream_id), OK.head, end=True)
+            self.send_frames(window(0, 5), window(stream_id, 5))
+            self.out()
+        self.assertFalse(self.server.closed)
+        self.assert_connection_error(CALM, window(0, 5))
+
+    def test_needless_window_updates_are_limited_by_rate_and_not_in_total(self) -> None:
+        limit = floods.WINDOW_UPDATE_LIMIT
+        self.send_frames(window(0, 5) * limit.burst)
+        self.server.receive(window(0, 5) * int(limit.per_second), 1.0)
+        self.assertFalse(self.server.closed)
+        self.server.receive(window(0, 5), 1.0)
+        self.assertTrue(self.server.closed)
+
+    def test_earlier_tiny_updates_do_not_use_up_the_exemptions_of_later_data(self) -> None:
+        self.send_frames(setting((4, 0)))
+        self.server.respond(self.open(1), OK, b"", bytes(100_000))
+        self.send_frames(window(1, 1) * floods.TINY_UPDATE_LIMIT.burst)
+        self.send_frames(window(1, floods.SENT_BYTES_PER_EXEMPT_UPDATE))
+        self.send_frames(window(1, 1))
+        self.assertFalse(self.server.closed)
+
     def test_flood_of_hpack_bombs_closes_the_connection(self) -> None:
         """An oversized header list costs ten times as many tokens as another stream error."""
         self.send_frames(

@@ -48,7 +48,14 @@ TINY_WINDOW_INCREMENT_BYTES = 64
 SENT_BYTES_PER_EXEMPT_UPDATE = 1024
 """One tiny update is exempt from the limit for each this many body bytes sent."""
 WINDOW_UPDATE_ALLOWANCE = 10_000
-"""WINDOW_UPDATE frames allowed per connection, plus one for every two body bytes sent."""
+"""The burst of `WINDOW_UPDATE_LIMIT`."""
+WINDOW_UPDATE_LIMIT = FloodRateLimit("WINDOW_UPDATE frames", WINDOW_UPDATE_ALLOWANCE, 1000)
+"""
+For the updates that nothing sent explains, such as those of cancelled calls.
+
+One update is exempt for every two body bytes sent, and two for each header block: grpcio opens the window for
+each call's response, even if that then is an error, which has no body.
+"""
 
 
 class TokenBuckets:

@@ -57,6 +57,7 @@ class FrameSender:
         "_effective_streams_max",
         "_is_hpack_size_update_due",
         "_is_output_paused",
+        "_sent_header_block_count",
         "_streams_ready_to_send",
         "draining",
         "has_sent_frames_since_ping",
@@ -94,6 +95,7 @@ class FrameSender:
         self._effective_streams_max = streams_max  # 0 while no new stream may begin
         self._is_output_paused = False
         self._is_hpack_size_update_due = False
+        self._sent_header_block_count = 0  # by `send_headers`, which sends every response without a body
 
     def send_headers(self, stream: Stream, block: bytes, end: bool = False) -> None:
         """Send a header block that fits one frame, closing the stream if ``end`` is true."""
@@ -104,6 +106,7 @@ class FrameSender:
             self._is_hpack_size_update_due = False
             block = _HPACK_ZERO_SIZE_UPDATE + block
         self.has_sent_frames_since_ping = stream.has_sent_headers = True
+        self._sent_header_block_count += 1
         self.out.append(frame(HEADERS, END_HEADERS | end, stream.id, block))
         if end:
             self._remove_stream(stream.id)
