@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import re
 from typing import Any
 
@@ -199,6 +200,18 @@ class CreateTests(WatchCase):
         canceled, progress = self.watcher.received()
         self.assertEqual((0, True, 4), (canceled.watch_id, canceled.canceled, canceled.header.revision))
         self.assertEqual(-1, progress.watch_id)
+
+    def test_compacted_watch_is_freed_although_its_client_never_cancels_it(self) -> None:
+        for _ in range(3):
+            self.put(b"a")
+        self.compact(3)
+        self.watcher.create(key=b"never cancelled", start_revision=2, progress_notify=True, watch_id=7)
+        self.assertEqual(3, self.watcher.received()[-1].compact_revision)
+        keys = [one.key for one in gc.get_objects() if type(one) is mvcc_watch.Watch]
+        self.assertNotIn(b"never cancelled", keys)
+        self.assertIn("duplicate watch ID", self.rejection_reason(watch_id=7))
+        self.watcher.cancel(7)
+        self.assertEqual([(7, True)], [(one.watch_id, one.canceled) for one in self.watcher.received()])
 
     def test_watch_replays_history_only_when_given_a_start_revision(self) -> None:
         self.put(b"b")

@@ -118,21 +118,31 @@ class _WatchState:
     The state of one watch on a Watch stream.
 
     Attributes:
-        id: Its id, as a field of a response.
+        watch_id: Its ID.
+        id: That ID as a field of a response.
         fragment: Whether large responses are to be cut.
         start_revision: The first revision that was asked for; 0 for the next one.
         is_idle: Whether it got no events since progress was reported last.
         watch: The store's watch, which refers to this state; ``None`` once it is cancelled.
     """
 
-    __slots__ = ("fragment", "id", "is_idle", "start_revision", "watch")
+    __slots__ = ("fragment", "id", "is_idle", "start_revision", "watch", "watch_id")
 
-    def __init__(self, id: bytes, request: WatchCreateRequest) -> None:
-        self.id = id
+    def __init__(self, watch_id: int, request: WatchCreateRequest) -> None:
+        self.watch_id = watch_id
+        self.id = encode_watch_id_field(watch_id)
         self.fragment: bool = request.fragment
         self.start_revision: int = request.start_revision
         self.is_idle = True
         self.watch: Any = None
+
+
+_COMPACTED = _WatchState(0, WatchCreateRequest())
+"""
+Stands in for every compacted watch, so that only its ID takes memory.
+
+As in etcd, the ID stays in use until the client cancels it, and progress requests get no response until then.
+"""
 
 
 @implementer(IWatchReceiver)
@@ -243,7 +253,7 @@ class WatchStream:
             )
             return
         watch_id = request.watch_id or self._unused_watch_id()
-        state = _WatchState(encode_watch_id_field(watch_id), request)
+        state = _WatchState(watch_id, request)
         self._send_control_response(self._encode_current_header() + state.id + ENCODED_CREATED_TRUE)
         if self._call.done:
             return
@@ -281,15 +291,17 @@ class WatchStream:
         state = self._watches_by_id.pop(watch_id, None)
         if state is not None:
             self._traffic_counters.watches -= 1
-            if state is self._unsynced_watch:
-                self._unsynced_watch = None
-            self._progress_notify_watches.pop(watch_id, None)
             self._unregister_watch(state)
-            self._send_control_response(self._encode_current_header() + state.id + ENCODED_CANCELED_TRUE)
+            id_field = encode_watch_id_field(watch_id)
+            self._send_control_response(self._encode_current_header() + id_field + ENCODED_CANCELED_TRUE)
 
     def _unregister_watch(self, state: _WatchState) -> None:
-        watch, state.watch = state.watch, None
-        self._watch_registry.cancel(watch)
+        if state is self._unsynced_watch:
+            self._unsynced_watch = None
+        if state is not _COMPACTED:
+            self._progress_notify_watches.pop(state.watch_id, None)
+            watch, state.watch = state.watch, None
+            self._watch_registry.cancel(watch)
 
     # Progress.
 
@@ -379,8 +391,9 @@ class WatchStream:
                 watch.context.is_idle = False
 
     def compacted(self, watch: Any, compact_revision: int) -> None:
-        # The id stays in use until the client cancels it, and there is no progress until then.
         state: _WatchState = watch.context
+        self._unregister_watch(state)
+        self._watches_by_id[state.watch_id] = _COMPACTED
         self._send_control_response(
             watchbytes.encode_compacted_response(self._watch_api.header(0), state.id, compact_revision)
         )
@@ -413,6 +426,5 @@ class WatchStream:
             connection.response_buffers.streams.release(self._on_space_available)
         by_id, self._watches_by_id = self._watches_by_id, {}
         self._traffic_counters.watches -= len(by_id)
-        self._progress_notify_watches = {}
         for state in by_id.values():
             self._unregister_watch(state)
