@@ -352,6 +352,14 @@ class WatchTests(ClusterClientCase):
         self.result(self.client.close())
         self.failureResultOf(mirror.ended, errors.ClientClosedError)
 
+    def test_mirror_keeps_a_copy_of_each_record_and_not_a_part_of_its_response(self):
+        mirror = self.client.mirror("a")
+        self.result(mirror.synced)
+        events = aiter(mirror)
+        self.put("a", "value")
+        self.result(anext(events)).kv.value = b"changed in the response"
+        self.assertEqual(b"value", mirror.records[b"a"].value)
+
     def test_closed_prefixed_client_opens_no_stream(self):
         shop = self.client.prefixed("shop/")
         self.result(shop.close())

@@ -13,6 +13,7 @@ from twisted.internet.defer import CancelledError, Deferred
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
+from twistedetcd.client.records import detached
 from twistedetcd.client.retry import is_transient_error
 from twistedetcd.client.waiting import (
     OneShotSignal,
@@ -299,7 +300,7 @@ class MirrorReplica:
 def _apply_to_records(records: RecordsByKey, events: Sequence[Event]) -> None:
     for event in events:
         if event.type == Event.PUT:
-            records[event.kv.key] = event.kv
+            records[event.kv.key] = detached(event.kv)
         else:
             records.pop(event.kv.key, None)
 

@@ -12,6 +12,7 @@ from typing import NamedTuple
 from twistedetcd.client.admin import AdminClient
 from twistedetcd.client.inspection.dump import Dump, DumpError
 from twistedetcd.client.inspection.history import Difference, KeyHistory, Moment, records_differ
+from twistedetcd.client.records import detached
 from twistedetcd.errors import Code, CompactedError, EtcdError, LeaseNotFoundError
 from twistedetcd.pb.kv_pb2 import Event, KeyValue
 from twistedetcd.pb.rpc_pb2 import Compare, LeaseTimeToLiveRequest, TxnRequest
@@ -140,7 +141,7 @@ async def build_undo_plan(history: KeyHistory, revision: int, options: RevertOpt
             async for event in events:
                 if event.kv.key in target:
                     changed.add(event.kv.key)
-                    now[event.kv.key] = None if event.type == Event.DELETE else _detached(event.kv)
+                    now[event.kv.key] = None if event.type == Event.DELETE else detached(event.kv)
     differences = [
         Difference(key, now[key], target[key])
         for key in sorted(target)
@@ -153,11 +154,6 @@ async def build_undo_plan(history: KeyHistory, revision: int, options: RevertOpt
     restorable = {key for key, _, after in differences if after and after.lease in leases}
     _sort_into_plan(plan, differences, changed, restorable, options)
     return plan
-
-
-def _detached(record: KeyValue) -> KeyValue:
-    """Copy a record, which would otherwise keep its whole response in memory."""
-    return KeyValue.FromString(record.SerializeToString())
 
 
 def _sort_into_plan(
@@ -203,7 +199,7 @@ async def _compare_with_dump(history: KeyHistory, current: int, dump: Dump) -> l
     differences = []
     async for record in history.scan(current):
         if record.key in dump.selection and records_differ(record, target := unseen.pop(record.key, None)):
-            differences.append(Difference(record.key, _detached(record), target))
+            differences.append(Difference(record.key, detached(record), target))
     differences += (Difference(key, None, record) for key, record in unseen.items())
     return sorted(differences, key=lambda difference: difference.key)
 
