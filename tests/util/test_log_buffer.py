@@ -129,6 +129,20 @@ class DestinationTests(SynchronousTestCase):
         buffered.buffer.close(TIMEOUT_SECONDS)
         self.assertEqual(["it is ['{before}']"], texts)
 
+    def test_deleted_audit_log_is_created_again_as_soon_as_that_is_possible(self):
+        self.patch(audit, "CLOSE_TIMEOUT_SECONDS", TIMEOUT_SECONDS)
+        log = audit.AuditFile(path := self.mktemp())
+        os.remove(path)
+        os.mkdir(path)
+        with captured_logs():
+            log.write('"dropped"\n')
+            log._log_buffer.flush(TIMEOUT_SECONDS)
+            os.rmdir(path)
+            log.write('"written"\n')
+            log.close()
+        with open(path) as file:
+            self.assertEqual([{"dropped_records": 1}, "written"], [json.loads(line) for line in file])
+
     def test_every_audit_record_is_written_or_marked_as_dropped(self):
         """The audit log is a FIFO that is read only later."""
         self.patch(log_buffer, "BUFFER_BYTES_MAX", 10_000)

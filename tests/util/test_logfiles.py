@@ -4,9 +4,14 @@ from __future__ import annotations
 
 import gzip
 import os
+from contextlib import closing
+from itertools import count
+from pathlib import Path
+from unittest.mock import patch
 
 from twisted.trial.unittest import SkipTest, SynchronousTestCase
 
+from tests.logs import captured_logs
 from twistedetcd.util import logfiles
 from twistedetcd.util.logfiles import LogFile, RotationSettings, parse_rotation_settings
 
@@ -58,6 +63,32 @@ class LogFileTests(SynchronousTestCase):
         self.assertEqual(2, len(rotated))
         with gzip.open(os.path.join(self.directory, rotated[0]), "rt") as file:
             self.assertEqual(LINE * 10, file.read())
+
+    def test_deleted_log_file_is_created_again_at_the_next_rotation(self) -> None:
+        with closing(LogFile(self.path, RotationSettings(maxsize=1, compress=True))) as file:
+            file.write(LINE * 10)
+            os.remove(self.path)
+            file.write(LINE)
+        self.assertEqual(["etcd.log"], os.listdir(self.directory))
+        self.assertEqual(LINE, Path(self.path).read_text())
+
+    def test_rotation_that_fails_at_any_step_warns_once_loses_no_line_and_is_completed_later(self) -> None:
+        self.patch(logfiles.time, "time", count(1_700_000_000).__next__)
+        for step in "os.replace", "os.open", "os.fchmod", "os.listdir", "shutil.copyfileobj", "os.remove":
+            directory = Path(self.directory, step)
+            directory.mkdir()
+            path = directory / "etcd.log"
+            with closing(LogFile(str(path), RotationSettings(maxsize=1, compress=True))) as file:
+                for _outage in range(2):
+                    with patch(step, side_effect=OSError("failed")), captured_logs() as events:
+                        for _ in range(30):
+                            file.write(LINE)
+                    self.assertEqual(1, len(events), step)
+                    for _ in range(10):
+                        file.write(LINE)
+            rotated = [gzip.decompress(one.read_bytes()) for one in directory.glob("etcd-*")]
+            self.assertEqual(LINE * 70, b"".join(rotated).decode(), step)
+            self.assertEqual(LINE * 10, path.read_text(), step)
 
     def test_new_log_gets_default_mode_and_rotation_preserves_the_mode(self) -> None:
         """The default is 0o600 with rotation, and otherwise whatever the umask allows."""

@@ -12,9 +12,14 @@ import time
 from contextlib import suppress
 from typing import NamedTuple
 
+from twisted.logger import Logger
+
+from twistedetcd.util.log_events import log_event
+
 _ROTATION_TIMESTAMP_FORMAT = "%Y-%m-%dT%H-%M-%S"
 _SECONDS_PER_DAY = 86_400.0
 MEGABYTE = 1 << 20
+_log = Logger()
 
 
 class RotationSettings(NamedTuple):
@@ -64,9 +69,25 @@ def _copy_permissions(descriptor: int, previous_stat: os.stat_result) -> None:
     os.fchmod(descriptor, stat.S_IMODE(previous_stat.st_mode))
 
 
+def _compress(path: str) -> None:
+    """Replace a file with a compressed copy, or leave only the original."""
+    descriptor = os.open(f"{path}.gz", os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600)
+    try:
+        with open(descriptor, "wb") as raw, open(path, "rb") as file, gzip.open(raw, "wb") as compressed:
+            _copy_permissions(descriptor, os.fstat(file.fileno()))
+            shutil.copyfileobj(file, compressed)
+    except OSError:
+        os.remove(f"{path}.gz")
+        raise
+    os.remove(path)
+
+
 class LogFile:
     """
     An append-only log file with optional rotation.
+
+    A failed rotation loses no line.  The file stays open until the next one is, and each write tries again.
+    Whatever could not be compressed or removed is left to the next rotation.
 
     Args:
         path: The file's path.  Rotated files get a timestamp before the extension.
@@ -79,6 +100,7 @@ class LogFile:
     def __init__(self, path: str, rotation: RotationSettings | None = None) -> None:
         self._path = path
         self._rotation_settings = rotation
+        self._is_rotation_failing = False
         self._open_file()
 
     def _open_file(self) -> None:
@@ -95,7 +117,13 @@ class LogFile:
             and self._file_size_bytes
             and self._file_size_bytes + len(text) > rotation.file_bytes_max
         ):
-            self._rotate(rotation)
+            try:
+                self._rotate(rotation)
+                self._is_rotation_failing = False
+            except OSError as error:
+                if not self._is_rotation_failing:
+                    self._is_rotation_failing = True  # first, because the warning is written here too
+                    log_event(_log.warn, "log rotation failed; retrying", path=self._path, error=str(error))
         self._file_size_bytes += len(text)
         return self._file.write(text)
 
@@ -108,33 +136,36 @@ class LogFile:
         self._file.close()
 
     def _rotate(self, rotation: RotationSettings) -> None:
-        previous_stat = os.fstat(self._file.fileno())
-        self._file.close()
+        previous, previous_stat = self._file, os.fstat(self._file.fileno())
         now = time.time()
         stem, suffix = os.path.splitext(self._path)
         stamp = time.strftime(
             _ROTATION_TIMESTAMP_FORMAT, time.localtime(now) if rotation.localtime else time.gmtime(now)
         )
         old = f"{stem}-{stamp}.{int(now * 1000) % 1000:03}{suffix}"
-        os.replace(self._path, old)
+        with suppress(FileNotFoundError):  # It was deleted, or an earlier attempt has renamed it.
+            os.replace(self._path, old)
         self._open_file()
-        _copy_permissions(self._file.fileno(), previous_stat)
-        if rotation.compress:
-            descriptor = os.open(f"{old}.gz", os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600)
-            with open(old, "rb") as file, open(descriptor, "wb") as raw, gzip.open(raw, "wb") as compressed:
-                _copy_permissions(descriptor, previous_stat)
-                shutil.copyfileobj(file, compressed)
-            os.remove(old)
-        for path in self._find_expired_log_files(rotation, now):
+        with previous:
+            _copy_permissions(self._file.fileno(), previous_stat)
+        for path in self._find_expired_log_files(rotation, now):  # first, because compressing needs space
             os.remove(path)
+        if rotation.compress:
+            for path in self._find_rotated_log_files():
+                if not path.endswith(f"{suffix}.gz"):
+                    _compress(path)
 
-    def _find_expired_log_files(self, rotation: RotationSettings, now: float) -> list[str]:
-        """Return the rotated files that exceed ``maxbackups`` or ``maxage``."""
+    def _find_rotated_log_files(self) -> list[str]:
+        """Return the paths of the rotated files, oldest first."""
         directory = os.path.dirname(self._path) or "."
         stem, suffix = os.path.splitext(os.path.basename(self._path))
         name = re.compile(re.escape(stem) + r"-\d{4}-\d\d-\d\dT[\d.-]+" + re.escape(suffix) + r"(\.gz)?")
         found = sorted(filename for filename in os.listdir(directory) if name.fullmatch(filename))
-        paths = [os.path.join(directory, filename) for filename in found]
+        return [os.path.join(directory, filename) for filename in found]
+
+    def _find_expired_log_files(self, rotation: RotationSettings, now: float) -> list[str]:
+        """Return the rotated files that exceed ``maxbackups`` or ``maxage``."""
+        paths = self._find_rotated_log_files()
         expired = paths[: -rotation.maxbackups] if rotation.maxbackups else []
         if rotation.maxage:
             oldest = now - rotation.maxage * _SECONDS_PER_DAY

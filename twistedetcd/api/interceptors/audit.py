@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import json
 import os
+import stat
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from datetime import UTC, datetime
-from functools import partial
 from itertools import islice
 from typing import Any, Protocol
 
@@ -50,11 +50,23 @@ class AuditFile:
     """
 
     def __init__(self, path: str) -> None:
-        descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600)
+        self._path = path
+        self._descriptor = self._open()
         self._log_buffer = LogBuffer(
-            "audit", partial(write_all, descriptor), _dropped_records_marker, partial(os.close, descriptor)
+            "audit", self._write_lines, _dropped_records_marker, lambda: os.close(self._descriptor)
         )
         self._log_buffer.start()
+
+    def _open(self) -> int:
+        return os.open(self._path, os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600)
+
+    def _write_lines(self, lines: Sequence[bytes]) -> None:
+        """Create the file again if it was deleted.  If that fails, the lines count as dropped."""
+        status = os.fstat(self._descriptor)
+        if stat.S_ISREG(status.st_mode) and not status.st_nlink:  # A deleted FIFO may still have its reader.
+            deleted, self._descriptor = self._descriptor, self._open()
+            os.close(deleted)
+        write_all(self._descriptor, lines)
 
     def write(self, line: str) -> None:
         """Append one record."""
