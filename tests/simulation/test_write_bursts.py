@@ -6,7 +6,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.simulation.members import MembershipScenario, is_message
 from tests.tiers import extended, quick
-from twistedetcd.pb.rpc_pb2 import PutRequest, PutResponse
+from twistedetcd.pb.rpc_pb2 import MoveLeaderRequest, PutRequest, PutResponse
 from twistedetcd.raft.types import MessageType
 from twistedetcd.server.consensus import window
 from twistedetcd.server.consensus.intake import RequestIntake
@@ -137,6 +137,34 @@ class FaultTests(MembershipScenario):
         self.run_for(14.4)
         self.assertEqual([False] * 6, [isinstance(one, PutResponse) for one in outcomes])
         self.assertEqual(0, self.node(follower).intake.proposals.window.proposed_bytes)
+
+
+@quick
+class LeadershipTransferTests(MembershipScenario):
+    """The old leader needs most of a second to pass on the writes that it gets during the transfer."""
+
+    flags = ()
+
+    def assert_forwarded_writes_survive(self, begin_transfer):
+        leader, followers = self.leader, self.followers
+        for follower in followers:
+            self.world.network.set_faults(leader.member_id, follower.member_id, burst.SLOW_LINK)
+        forwarded = self.world.network.hold(is_message(MessageType.PROP))
+        calls = [self.caller.ask(one, PutRequest(key=b"k", value=bytes(4000))) for one in followers]
+        self.run_for(0.05)
+        begin_transfer()
+        self.run_for(0.01)
+        forwarded.end()
+        self.run_for(4)
+        self.assertIsNot(leader, self.leader)
+        self.assertEqual([PutResponse] * 2, [type(self.successResultOf(call)) for call in calls])
+
+    def test_move_leader_fails_no_forwarded_write(self):
+        request = MoveLeaderRequest(targetID=self.followers[0].member_id)
+        self.assert_forwarded_writes_survive(lambda: self.send_request(request, self.leader))
+
+    def test_graceful_stop_of_the_leader_fails_no_forwarded_write(self):
+        self.assert_forwarded_writes_survive(self.leader.stop)
 
 
 @extended

@@ -130,7 +130,6 @@ PROPOSED_BEHIND_THE_CHANGE = (
     MayFail(WRITES, [FOLLOWER], OLD_AUTH_REVISION, may_be_stored=False),
 )
 FORWARDED_WRITES = MayFail(WRITES, [FOLLOWER])
-FORWARDED_TO_OLD_LEADER = MayFail(WRITES, [FOLLOWER], "previous leader failure")
 LEADER_CHANGE = (
     MayFail([READS, LOCK], ROLES, "leader changed"),
     MayFail([RENEWALS], [LEADER], "not a primary lessor"),
@@ -150,7 +149,7 @@ DISTURBANCES = {
     "snapshot": Disturbance(download_snapshots, LONG_TIMEOUTS, NO_CALL),
     "certificates": Disturbance(renew_certificates, LONG_TIMEOUTS, NO_CALL),
     "learner": Disturbance(add_and_remove_learner, LONG_TIMEOUTS, NO_CALL),
-    "move-leader": Disturbance(move_leader, LONG_TIMEOUTS, [FORWARDED_TO_OLD_LEADER, *LEADER_CHANGE]),
+    "move-leader": Disturbance(move_leader, LONG_TIMEOUTS, LEADER_CHANGE),
     "restart-follower": Disturbance(
         partial(restart, FOLLOWER), LONG_TIMEOUTS, [streams_and_new_calls(FOLLOWER)]
     ),

@@ -89,6 +89,16 @@ class TransferTests(SynchronousTestCase):
         self.successResultOf(transferred)
         self.assertEqual([], self.clock.getDelayedCalls())
 
+    def test_former_leader_waits_for_forwarded_writes_for_at_most_one_more_timeout(self) -> None:
+        transferred = self.transfer.transfer_before_stop(self.node, 1.0)
+        self.node.uncommitted_peer_request_ids.add(b"lost")
+        self.node.is_leader = False
+        self.transfer.on_leader_changed(3)
+        self.clock.pump([0.1] * 9)
+        self.assertNoResult(transferred)
+        self.clock.advance(0.2)
+        self.successResultOf(transferred)
+
     def test_follower_or_isolated_leader_stops_without_a_transfer(self) -> None:
         del self.connected_since[2], self.connected_since[3]
         self.successResultOf(self.transfer.transfer_before_stop(self.node, 1.0))

@@ -107,7 +107,7 @@ class Clustering:
             self._election_tick_advancer.start()
 
     def transfer_before_stop(self) -> Deferred[None]:
-        """Transfer leadership before shutdown; fires on success or after an election timeout."""
+        """Transfer leadership before shutdown; fires on success or within two election timeouts."""
         return self._leadership_transfer.transfer_before_stop(self._raft_node, self._election_timeout_seconds)
 
     def cancel_pending_operations(self) -> None:

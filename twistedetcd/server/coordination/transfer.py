@@ -74,22 +74,27 @@ class LeadershipTransfer:
         """
         Transfer leadership, if held, to another voter; try the next if it disconnects.
 
-        Fires `POST_TRANSFER_LINGER_SECONDS` after the transfer, on timeout, or when no voter is connected.
+        Fires on timeout, when no voter is connected, or once the successor has committed the writes that
+        peers have forwarded meanwhile. Those get a second timeout, as they are lost if this member exits.
         """
-        return Deferred.fromCoroutine(
-            self._transfer_to_any_voter(node, self._clock.seconds() + timeout_seconds)
-        )
+        return Deferred.fromCoroutine(self._transfer_to_any_voter(node, timeout_seconds))
 
-    async def _transfer_to_any_voter(self, node: RaftNode, deadline: float) -> None:
-        was_leader = node.is_leader
+    async def _transfer_to_any_voter(self, node: RaftNode, timeout_seconds: float) -> None:
+        if not node.is_leader:
+            return
+        node.uncommitted_peer_request_ids = set()
+        deadline = self._clock.seconds() + timeout_seconds
         while node.is_leader and not self._is_stopped and (left := deadline - self._clock.seconds()) > 0:
             if (successor := self._choose_for_shutdown()) is None:
                 return
             with suppress(TransferTooSlowError):
                 await self.move_leader(node, successor, min(left, TRANSFER_RETRY_SECONDS))
-        if was_leader and not node.is_leader and not self._is_stopped:
+        deadline = self._clock.seconds() + max(timeout_seconds, POST_TRANSFER_LINGER_SECONDS)
+        while not (node.is_leader or self._is_stopped) and (left := deadline - self._clock.seconds()) > 0:
             with suppress(TransferTooSlowError):
-                await self._wait_until_member_leads(_NO_TRANSFEREE, POST_TRANSFER_LINGER_SECONDS)
+                await self._wait_until_member_leads(_NO_TRANSFEREE, min(left, POST_TRANSFER_LINGER_SECONDS))
+            if not node.uncommitted_peer_request_ids:
+                return
 
     def on_leader_changed(self, lead: int) -> None:
         """Complete the pending transfers to the new leader."""
