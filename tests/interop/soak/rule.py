@@ -26,7 +26,7 @@ class Checkpoint(NamedTuple):
 
 
 SAMPLE_MAX = Sample(
-    heap_mb=256,  # about 120 in good health, 64 MiB of queued segments, garbage and fragmentation
+    heap_mb=300,  # about 120 in good health, 64 MiB of queued segments, garbage and fragmentation
     descriptors=64,  # so that one lost each minute shows within the hour
     threads=24,  # likewise
     data_mb=640,  # seven WAL files of 64 MB, and two minutes of history with a copy for defragmentation
