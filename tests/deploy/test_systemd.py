@@ -5,7 +5,7 @@ from __future__ import annotations
 import shlex
 from typing import ClassVar
 
-from tests.deploy.hosts import HOSTS, OPERATOR, HostsCase, commands_of
+from tests.deploy.hosts import HOSTS, OPERATOR, HostsCase, address, commands_of
 from tests.deploy.sandbox import CommandError, eventually
 
 CHANGE_VALUES = """
@@ -49,6 +49,17 @@ class RunningClusterTests(HostsCase):
     def test_authentication_is_enabled_with_the_password_of_the_file(self) -> None:
         status = self.on(OPERATOR, 'twistedetcdctl --user="root:$(cat root-password)" auth status')
         self.assertIn("Authentication Status: true", status)
+
+    def test_members_present_their_renewed_certificates_without_a_restart(self) -> None:
+        *renew, install, check = commands_of("Renewing the certificates", "auto-cluster.md")
+        self.on(OPERATOR, *renew)
+        for host in HOSTS:
+            check_host = check.replace(address("m1"), address(host))
+            expiry = self.on(OPERATOR, f"openssl x509 -in {host}.pem -noout -enddate")
+            self.assertNotEqual(expiry, self.on(OPERATOR, check_host))
+            self.on(host, install.replace("m1", host))
+            self.assertEqual(expiry, self.on(OPERATOR, check_host))
+        self.assert_healthy()
 
     def test_lost_member_rejoins_under_a_new_id(self) -> None:
         before = self.voters()

@@ -112,6 +112,31 @@ class ProcedureTests(SynchronousTestCase):
     def test_tls_page_starts_three_members(self) -> None:
         self.check([*steps_of("tls.md", "Three members with TLS"), ("twistedetcdctl put a b", "OK\n")])
 
+    def test_recommended_setup_renews_the_certificates_of_a_running_member(self) -> None:
+        def local_commands(heading: str) -> list[str]:
+            return [
+                command.replace("10.0.0.", "127.0.0.").replace("/etc/etcd", "etc").replace("-o etcd", "")
+                for command, _ in steps_of("auto-cluster.md", heading)
+            ]
+
+        setup = local_commands("Setting up")
+        create = [one.replace("-days 365 ", "-days 1 ") for one in setup if re.match(r"\$?new|sign|for", one)]
+        *renew, check = local_commands("Renewing the certificates")
+        member = (
+            "twistedetcd --listen-client-urls=https://127.0.0.1:2379 --listen-peer-urls=http://127.0.0.1:2380"
+            " --advertise-client-urls=https://127.0.0.1:2379"
+            " --cert-file=etc/m1.pem --key-file=m1.key --trusted-ca-file=ca.pem 2> m1.log &"
+        )
+        put = "etcdctl --endpoints=127.0.0.1:2379 --cacert=ca.pem --cert=root.pem --key=root.key put a b"
+        lasts_a_year = f"{check} -checkend {364 * 24 * 3600} | grep 'will not expire'"
+        self.check(
+            [
+                *quiet(*create, "mkdir etc", "cp m1.pem etc"),
+                (member, ""),
+                *quiet(f"until {put}; do sleep 0.2; done", f"! {lasts_a_year}", *renew, lasts_a_year, put),
+            ]
+        )
+
     def test_maintenance_page_clears_the_quota_with_the_tested_commands_of_the_emergencies(self) -> None:
         tested = steps_of("emergencies.md", "The quota is full")
         self.assertEqual(tested, steps_of("maintenance.md", "Clearing a full quota")[: len(tested)])
