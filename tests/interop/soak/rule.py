@@ -29,7 +29,7 @@ SAMPLE_MAX = Sample(
     heap_mb=300,  # about 120 in good health, 64 MiB of queued segments, garbage and fragmentation
     descriptors=64,  # so that one lost each minute shows within the hour
     threads=24,  # likewise
-    data_mb=640,  # seven WAL files of 64 MB, and two minutes of history with a copy for defragmentation
+    data_mb=300,  # twice what the retained WAL files and two minutes of history take
     backup_mb=480,  # seven snapshots and the entries between them; an hour's entries alone are more
     log_lines=60,  # one line per second is a loop that logs at each attempt
 )
