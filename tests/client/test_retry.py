@@ -5,7 +5,6 @@ from __future__ import annotations
 from twisted.trial.unittest import SynchronousTestCase
 
 from twistedetcd.client.retry import (
-    READ_ONLY_METHODS,
     RetryAction,
     UnansweredError,
     UnsentError,
@@ -14,7 +13,6 @@ from twistedetcd.client.retry import (
 )
 from twistedetcd.errors import Code, EtcdError
 from twistedetcd.pb.rpc_pb2 import LeaseGrantRequest, RangeRequest, RequestOp, TxnRequest
-from twistedetcd.pb.services import METHODS
 
 PUT, RANGE, TXN = "/etcdserverpb.KV/Put", "/etcdserverpb.KV/Range", "/etcdserverpb.KV/Txn"
 LOCK, PROMOTE = "/v3lockpb.Lock/Lock", "/etcdserverpb.Cluster/MemberPromote"
@@ -83,9 +81,8 @@ class RetryActionTests(SynchronousTestCase):
 class ReadOnlyTests(SynchronousTestCase):
     """Which RPCs are read-only."""
 
-    def test_read_only_methods_all_exist_and_are_unary(self) -> None:
-        for path in READ_ONLY_METHODS:
-            self.assertFalse(METHODS[path].client_streaming or METHODS[path].server_streaming, path)
+    def test_method_of_an_application_is_not_taken_for_a_read(self) -> None:
+        self.assertFalse(is_read_only_rpc("/mine.Mine/Visit", None))
 
     def test_txn_is_read_only_if_all_nested_operations_are_reads(self) -> None:
         read = RequestOp(request_range=RangeRequest(key=b"a"))

@@ -1,10 +1,12 @@
 """An independent record of who may call each RPC, and how. It must never be generated from the source."""
 
+from collections import namedtuple
+
 from twisted.trial.unittest import SynchronousTestCase
 
 from twistedetcd.api.http.gateway.routes import GRPC_METHOD_BY_URL
-from twistedetcd.api.security import guards
 from twistedetcd.client.retry import is_read_only_rpc
+from twistedetcd.pb.rpcs import RPCS, ServedBy, index_by_path
 from twistedetcd.pb.services import METHODS
 
 RECORD = """
@@ -26,7 +28,7 @@ Cluster/MemberRemove       ROOT         no       no       cluster/member/remove
 Cluster/MemberUpdate       ROOT         no       no       cluster/member/update
 Cluster/MemberList         USER         yes      no       cluster/member/list
 Cluster/MemberPromote      ROOT         no       no       cluster/member/promote
-Maintenance/Alarm          PER_REQUEST  no       no       maintenance/alarm
+Maintenance/Alarm          PER_REQUEST  depends  no       maintenance/alarm
 Maintenance/Status         USER         yes      yes      maintenance/status
 Maintenance/Defragment     ROOT         no       no       maintenance/defragment
 Maintenance/Hash           ROOT         yes      no       maintenance/hash
@@ -59,7 +61,7 @@ Election/Leader            PER_REQUEST  yes      no       election/leader
 Election/Observe           PER_REQUEST  no       no       election/observe
 Election/Resign            PER_REQUEST  no       no       election/resign
 Health/Check               PUBLIC       yes      no
-Health/List                PUBLIC       no       no
+Health/List                PUBLIC       yes      no
 Health/Watch               PUBLIC       no       no
 Inspect/Browse             USER         yes      no       inspect/browse
 Inspect/Changes            USER         yes      no       inspect/changes
@@ -70,6 +72,11 @@ Inspect/Overview           USER         yes      no       inspect/overview
 Inspect/Warnings           ROOT         yes      yes      inspect/warnings
 Backup/Now                 ROOT         no       yes      backup/now
 """
+Row = namedtuple("Row", "access repeat learner routes")
+RECORDED_RPCS = {
+    name: Row(access, repeat, learner, routes)
+    for name, access, repeat, learner, *routes in map(str.split, RECORD.strip().splitlines()[1:])
+}
 WRITING_REQUESTS = {
     "Txn": {"success": [{"request_put": {"key": b"k"}}]},
     "LeaseGrant": {"ID": 7},
@@ -78,22 +85,34 @@ WRITING_REQUESTS = {
 """For these RPCs, the empty request changes nothing that matters, and this one does."""
 
 
+def rpc_name(path):
+    return path.rpartition(".")[2]
+
+
 def describe(path):
     method = METHODS[path]
     requests = method.request(), method.request(**WRITING_REQUESTS.get(method.name, {}))
     repeats = tuple(is_read_only_rpc(path, request) for request in requests)
-    return [
-        guards.RPC_POLICIES[path].name,
+    return Row(
+        RPCS[path].access.name,
         {(True, True): "yes", (True, False): "depends", (False, False): "no"}[repeats],
-        "yes" if path in guards._METHODS_SERVED_BY_LEARNERS else "no",
-        *(route for route, target in GRPC_METHOD_BY_URL.items() if target == path),
-    ]
+        "yes" if RPCS[path].served_by is ServedBy.ANY_MEMBER else "no",
+        [route for route, target in GRPC_METHOD_BY_URL.items() if target == path],
+    )
 
 
 class RecordTests(SynchronousTestCase):
     def test_every_rpc_has_the_recorded_access_repetition_learner_rule_and_routes(self):
-        _heading, *rows = map(str.split, RECORD.strip().splitlines())
-        recorded = {name: facts for name, *facts in rows}
-        actual = {path.rpartition(".")[2]: describe(path) for path in METHODS}
-        for name in recorded | actual:
-            self.assertEqual(recorded.get(name), actual.get(name), f"the row of {name} in {__file__}")
+        actual = {rpc_name(path): describe(path) for path in METHODS}
+        for name in RECORDED_RPCS | actual:
+            self.assertEqual(RECORDED_RPCS.get(name), actual.get(name), f"the row of {name} in {__file__}")
+
+    def test_table_names_a_missing_unknown_or_repeated_entry(self):
+        first, *others = RPCS.values()
+        for rows, name in (
+            (others, first.name),
+            ([first, first._replace(name="KV/Unknown", routes=[]), *others], "KV/Unknown"),
+            ([first, first, *others], first.name),
+            ([first._replace(routes=["kv/put"]), *others], "kv/put"),
+        ):
+            self.assertIn(name, str(self.assertRaises(LookupError, index_by_path, rows)))

@@ -26,6 +26,7 @@ from twistedetcd.errors import (
 )
 from twistedetcd.errors import UnansweredError as UnansweredError
 from twistedetcd.errors import UnsentError as UnsentError
+from twistedetcd.pb.rpcs import RPCS
 
 
 class RetryAction(Enum):
@@ -47,53 +48,13 @@ NOT_EXECUTED_ERROR_ACTIONS: dict[type[EtcdError], RetryAction] = {
 }
 """Errors that a member returns before executing anything.  Keyed by class, as some have the code UNKNOWN."""
 
-READ_ONLY_METHODS = frozenset(
-    {
-        "/etcdserverpb.KV/Range",
-        "/etcdserverpb.Lease/LeaseTimeToLive",
-        "/etcdserverpb.Lease/LeaseLeases",
-        "/etcdserverpb.Cluster/MemberList",
-        "/etcdserverpb.Maintenance/Status",
-        "/etcdserverpb.Maintenance/Hash",
-        "/etcdserverpb.Maintenance/HashKV",
-        "/etcdserverpb.Auth/Authenticate",  # an unused token is harmless
-        "/etcdserverpb.Auth/AuthStatus",
-        "/etcdserverpb.Auth/UserGet",
-        "/etcdserverpb.Auth/UserList",
-        "/etcdserverpb.Auth/RoleGet",
-        "/etcdserverpb.Auth/RoleList",
-        "/v3electionpb.Election/Leader",
-        "/grpc.health.v1.Health/Check",
-        "/twistedetcdpb.Inspect/Browse",
-        "/twistedetcdpb.Inspect/Changes",
-        "/twistedetcdpb.Inspect/Usage",
-        "/twistedetcdpb.Inspect/Times",
-        "/twistedetcdpb.Inspect/Top",
-        "/twistedetcdpb.Inspect/Overview",
-        "/twistedetcdpb.Inspect/Warnings",
-    }
-)
-"""Read-only RPC methods, which are always safe to retry."""
-
 _NON_ATOMIC_RPC_PATH_PREFIXES = ("/v3lockpb.", "/v3electionpb.", "/etcdserverpb.Cluster/MemberPromote")
 """Multi-step RPC methods, which may have been partly executed when they return an error."""
 
 
 def is_read_only_rpc(path: str, request: Any) -> bool:
     """Return whether an RPC has no significant side effects, and so is always safe to retry."""
-    if path == "/etcdserverpb.KV/Txn":
-        return _is_read_only_txn(request)
-    if path == "/etcdserverpb.Lease/LeaseGrant":
-        return not request.ID  # an unused lease simply expires
-    return path in READ_ONLY_METHODS
-
-
-def _is_read_only_txn(txn: Any) -> bool:
-    return all(
-        operation.HasField("request_range")
-        or (operation.HasField("request_txn") and _is_read_only_txn(operation.request_txn))
-        for operation in (*txn.success, *txn.failure)
-    )
+    return path in RPCS and RPCS[path].may_repeat(request)
 
 
 def choose_retry_action(error: EtcdError, path: str, is_read_only: bool, has_password: bool) -> RetryAction:

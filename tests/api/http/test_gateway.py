@@ -22,7 +22,6 @@ from twistedetcd.api.http.gateway.mapping import (
     parse_json_document,
 )
 from twistedetcd.api.http.gateway.resource import Gateway
-from twistedetcd.api.http.gateway.routes import GRPC_METHOD_BY_URL
 from twistedetcd.api.http.routes import site
 from twistedetcd.api.methods import methods
 from twistedetcd.api.metrics import Metrics
@@ -30,7 +29,6 @@ from twistedetcd.api.metrics.calls import label
 from twistedetcd.pb import rpc_pb2 as pb
 from twistedetcd.pb.kv_pb2 import KeyValue
 from twistedetcd.pb.rpc_pb2 import Member
-from twistedetcd.pb.services import METHODS
 from twistedetcd.protocols.grpc.counting import CallCounters
 from twistedetcd.util.work import run_to_completion
 
@@ -108,9 +106,6 @@ class JSONMappingTests(SynchronousTestCase):
                     break
                 slices += 1
             self.assertEqual(message.ByteSize() // JSON_SLICE_BYTES > 0, slices > 1)
-
-    def test_every_gateway_route_maps_to_an_existing_method(self) -> None:
-        self.assertEqual(set(), set(GRPC_METHOD_BY_URL.values()) - set(METHODS))
 
 
 class GatewayCase(HTTPCase):

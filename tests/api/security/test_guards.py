@@ -5,9 +5,9 @@ from unittest import mock
 from twisted.internet.defer import execute
 
 from tests.api.calls import APICase, FakeStream
+from tests.pb.test_rpcs import RECORDED_RPCS, rpc_name
 from twistedetcd.api.interceptors.rate_limit import UserLimits
 from twistedetcd.api.methods import methods
-from twistedetcd.api.security import guards
 from twistedetcd.api.security.identity import Identity
 from twistedetcd.api.security.passwords import Passwords
 from twistedetcd.api.security.tokens import SimpleTokens
@@ -19,17 +19,9 @@ from twistedetcd.pb.services import METHODS
 KV = "/etcdserverpb.KV/"
 PUBLIC = {"/etcdserverpb.Auth/Authenticate", *(path for path in METHODS if path.startswith("/grpc.health"))}
 PROTECTED = sorted(set(METHODS) - PUBLIC)
-FOR_ANY_USER = {
-    "Status",
-    "MemberList",
-    "Alarm",
-    "LeaseGrant",
-    "Browse",
-    "Changes",
-    "Usage",
-    "Times",
-    "Overview",
-}
+FOR_ANY_USER = {name for name, row in RECORDED_RPCS.items() if row.access == "USER"}
+FOR_ANY_USER -= {"Lease/LeaseRevoke", "Lease/LeaseTimeToLive"}  # the lease in these requests has a key
+FOR_ANY_USER |= {"Maintenance/Alarm"}  # this request only lists them
 REQUESTS = {
     **{name: {"key": b"k"} for name in ("Range", "RangeStream", "Put", "DeleteRange", "Unlock")},
     **{name: {"name": b"k"} for name in ("Lock", "Campaign", "Leader", "Observe")},
@@ -98,15 +90,6 @@ class GuardTests(APICase):
             self.assertIn(reason, str(call.status), path)
         self.assertEqual((None, [], 0), (call.replied, messages, self.member.streams.count("lasting")), path)
 
-    def test_method_table_cannot_be_built_if_an_access_policy_is_missing(self):
-        self.assertEqual(set(METHODS), set(guards.RPC_POLICIES))
-        self.patch(
-            guards,
-            "RPC_POLICIES",
-            {path: one for path, one in guards.RPC_POLICIES.items() if path != KV + "Put"},
-        )
-        self.assertIn(KV + "Put", str(self.assertRaises(LookupError, self.serve)))
-
     def test_caller_without_a_valid_token_can_neither_read_nor_propose(self):
         index = self.member.applied_index
         for token, reason in ((None, "user name is empty"), (b"wrong", "invalid auth token")):
@@ -117,17 +100,17 @@ class GuardTests(APICase):
     def test_user_without_permissions_may_call_only_methods_open_to_all_users(self):
         for path in PROTECTED:
             call = self.start(path, b"ann")
-            if METHODS[path].name in FOR_ANY_USER:
+            if rpc_name(path) in FOR_ANY_USER:
                 self.running.end_turn()
                 self.assertIsNotNone(call.replied, path)
             else:
                 self.assert_refused(path, call, "permission denied")
 
-    def test_learner_rejects_every_method_except_status_snapshot_backup_and_warnings(self):
+    def test_learner_rejects_every_method_that_it_is_not_recorded_to_serve(self):
         """Serializable reads, which it also serves, are not covered here."""
         with mock.patch.object(self.member.clustering.role, "is_learner", True):
-            for path, known in METHODS.items():
-                if known.name not in ("Status", "Snapshot", "Now", "Warnings"):
+            for path in METHODS:
+                if RECORDED_RPCS[rpc_name(path)].learner == "no" or path.startswith(KV):
                     call = self.start(path, b"root")
                     self.running.end_turn()
                     self.assertIn(NotSupportedForLearnerError.message, str(call.status), path)

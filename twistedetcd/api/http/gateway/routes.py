@@ -5,69 +5,9 @@ from __future__ import annotations
 from collections.abc import Mapping
 from types import MappingProxyType
 
-_ROUTE_TABLE_TEXT = """
-    kv/range                        etcdserverpb.KV/Range
-    kv/put                          etcdserverpb.KV/Put
-    kv/deleterange                  etcdserverpb.KV/DeleteRange
-    kv/txn                          etcdserverpb.KV/Txn
-    kv/compaction                   etcdserverpb.KV/Compact
-    watch                           etcdserverpb.Watch/Watch
-    lease/grant                     etcdserverpb.Lease/LeaseGrant
-    lease/revoke                    etcdserverpb.Lease/LeaseRevoke
-    kv/lease/revoke                 etcdserverpb.Lease/LeaseRevoke
-    lease/keepalive                 etcdserverpb.Lease/LeaseKeepAlive
-    lease/timetolive                etcdserverpb.Lease/LeaseTimeToLive
-    kv/lease/timetolive             etcdserverpb.Lease/LeaseTimeToLive
-    lease/leases                    etcdserverpb.Lease/LeaseLeases
-    kv/lease/leases                 etcdserverpb.Lease/LeaseLeases
-    cluster/member/add              etcdserverpb.Cluster/MemberAdd
-    cluster/member/remove           etcdserverpb.Cluster/MemberRemove
-    cluster/member/update           etcdserverpb.Cluster/MemberUpdate
-    cluster/member/list             etcdserverpb.Cluster/MemberList
-    cluster/member/promote          etcdserverpb.Cluster/MemberPromote
-    maintenance/alarm               etcdserverpb.Maintenance/Alarm
-    maintenance/status              etcdserverpb.Maintenance/Status
-    maintenance/defragment          etcdserverpb.Maintenance/Defragment
-    maintenance/hash                etcdserverpb.Maintenance/Hash
-    maintenance/hashkv              etcdserverpb.Maintenance/HashKV
-    maintenance/snapshot            etcdserverpb.Maintenance/Snapshot
-    maintenance/transfer-leadership etcdserverpb.Maintenance/MoveLeader
-    maintenance/downgrade           etcdserverpb.Maintenance/Downgrade
-    auth/enable                     etcdserverpb.Auth/AuthEnable
-    auth/disable                    etcdserverpb.Auth/AuthDisable
-    auth/status                     etcdserverpb.Auth/AuthStatus
-    auth/authenticate               etcdserverpb.Auth/Authenticate
-    auth/user/add                   etcdserverpb.Auth/UserAdd
-    auth/user/get                   etcdserverpb.Auth/UserGet
-    auth/user/list                  etcdserverpb.Auth/UserList
-    auth/user/delete                etcdserverpb.Auth/UserDelete
-    auth/user/changepw              etcdserverpb.Auth/UserChangePassword
-    auth/user/grant                 etcdserverpb.Auth/UserGrantRole
-    auth/user/revoke                etcdserverpb.Auth/UserRevokeRole
-    auth/role/add                   etcdserverpb.Auth/RoleAdd
-    auth/role/get                   etcdserverpb.Auth/RoleGet
-    auth/role/list                  etcdserverpb.Auth/RoleList
-    auth/role/delete                etcdserverpb.Auth/RoleDelete
-    auth/role/grant                 etcdserverpb.Auth/RoleGrantPermission
-    auth/role/revoke                etcdserverpb.Auth/RoleRevokePermission
-    lock/lock                       v3lockpb.Lock/Lock
-    lock/unlock                     v3lockpb.Lock/Unlock
-    election/campaign               v3electionpb.Election/Campaign
-    election/proclaim               v3electionpb.Election/Proclaim
-    election/leader                 v3electionpb.Election/Leader
-    election/observe                v3electionpb.Election/Observe
-    election/resign                 v3electionpb.Election/Resign
-    inspect/browse                  twistedetcdpb.Inspect/Browse
-    inspect/changes                 twistedetcdpb.Inspect/Changes
-    inspect/usage                   twistedetcdpb.Inspect/Usage
-    inspect/times                   twistedetcdpb.Inspect/Times
-    inspect/top                     twistedetcdpb.Inspect/Top
-    inspect/overview                twistedetcdpb.Inspect/Overview
-    inspect/warnings                twistedetcdpb.Inspect/Warnings
-    backup/now                      twistedetcdpb.Backup/Now
-"""
+from twistedetcd.pb.rpcs import RPCS
 
 GRPC_METHOD_BY_URL: Mapping[str, str] = MappingProxyType(
-    {path: f"/{method}" for path, method in (line.split() for line in _ROUTE_TABLE_TEXT.strip().splitlines())}
+    {route: path for path, rpc in RPCS.items() for route in rpc.routes}
 )
 """gRPC method by URL path after ``/v3/``. All routes use POST."""
