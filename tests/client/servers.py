@@ -56,8 +56,12 @@ class _SocketWrappingFactory(Factory):
 
     def buildProtocol(self, addr: Any) -> Any:
         protocol = self._factory.buildProtocol(addr)
-        connect = protocol.makeConnection
-        protocol.makeConnection = lambda end: connect(_Socket(end))
+
+        def connect(end: Any) -> None:
+            del protocol.makeConnection  # It is a reference cycle.
+            protocol.makeConnection(_Socket(end))
+
+        protocol.makeConnection = connect
         return protocol
 
 

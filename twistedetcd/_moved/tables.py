@@ -83,6 +83,7 @@ MOVED_MODULES = {
     "protocols.hpack": "protocols.http2.hpack",
     "protocols.huffman": "protocols.http2.huffman",
     "protocols.keepalive": "protocols.http2.keepalive",
+    "protocols.log_limit": "util.log_limit",
     "protocols.metadata": "protocols.grpc.metadata",
     "protocols.pages": "protocols.http1.client",
     "protocols.refusals": "protocols.tls.verification",
@@ -208,7 +209,6 @@ RENAMES_BY_MODULE = {
         "STRIKES_MAX": "PING_STRIKES_MAX",
         "Verdict": "KeepaliveAction",
     },
-    "protocols.log_limit": {"Complaints": "LogLimiter"},
     "protocols.port": {
         "SNIFF_SECONDS": "PROTOCOL_DETECTION_SECONDS",
         "UNREAD_BYTES_MAX": "UNREAD_RESPONSE_BYTES_MAX",
@@ -264,6 +264,7 @@ RENAMES_BY_MODULE = {
     "testing.snapshotter": {"JOINT": "JOINT_CONF_STATE"},
     "testing.wal": {"VOTERS": "SAMPLE_CONF_STATE"},
     "util.log_events": {"tell": "log_event"},
+    "util.log_limit": {"Complaints": "LogLimiter"},
     "util.monotonic": {"SteadyTimers": "MonotonicTimers"},
     "wal.reading": {"Reading": "WALReader"},
 }

@@ -26,6 +26,7 @@ from twistedetcd.server.auto.recognition import have_common_url
 from twistedetcd.server.coordination.history_names import HistoryNamer
 from twistedetcd.server.member import EtcdServer
 from twistedetcd.server.warnings.warning_list import MemberWarning, WarningKind
+from twistedetcd.util.tracebacks import drop_traceback
 
 REHEARSAL_INTERVAL_SECONDS = 600.0
 RETRY_SECONDS = 20.0
@@ -153,6 +154,7 @@ class Rehearsal:
             findings.update(self._check_seed_uploads(listing.uploads_by_member))
         except OSError as error:
             facts = TargetFacts(error=str(error))
+            drop_traceback(error)
         if environment.keys and (problem := await environment.run_in_thread(environment.keys.check_file)):
             findings["key_file"] = f"{_PREFIX}: {problem}. Put the key back before this member stops."
         if may_lack_snapshot:

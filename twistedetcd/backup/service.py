@@ -38,6 +38,7 @@ from twistedetcd.server.coordination.history_names import HistoryNamer
 from twistedetcd.server.member import EtcdServer
 from twistedetcd.server.warnings.warning_list import MemberWarning, WarningKind
 from twistedetcd.util.log_events import log_event
+from twistedetcd.util.log_limit import LogLimiter
 from twistedetcd.util.timer import Timer
 
 POLL_SECONDS = 0.5
@@ -151,6 +152,7 @@ class BackupService(Service):
         self._last_error_time = -inf
         self._last_success_time = 0.0
         self._failure_count = 0
+        self._log_limiter = LogLimiter(member.clock)
 
     def _recover_unarchived_entries(self, log: MemoryStorage, earlier: Sequence[Entry]) -> Sequence[Entry]:
         """Return the applied entries after the archive's end, as far back as they are unbroken."""
@@ -440,6 +442,7 @@ class BackupService(Service):
                 partial(self._timeline_writer.add_segment, queue[0].segment)
             )
             self._archive_job.reset_backoff()  # Under load, the queue may stay occupied for long.
+            self._log_limiter.forget("archive")
             if queue.popleft().segment.time_spans:
                 self._last_success_time = self._environment.wall_clock()
 
@@ -453,6 +456,10 @@ class BackupService(Service):
     def _report_failure(self, step: str, failure: Failure) -> None:
         self._last_error, self._last_error_time = failure.getErrorMessage(), self._clock.seconds()
         self._count_failure()
+        # Not the whole message, which can name another file at each attempt.
+        cause = getattr(failure.value, "strerror", None) or type(failure.value).__name__
+        if not self._log_limiter.should_log(step, cause):
+            return
         if failure.check(OSError, MemberError, EtcdError):
             log_event(self._log.warn, "backup failed; retrying", step=step, error=failure.getErrorMessage())
         else:

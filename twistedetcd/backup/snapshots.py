@@ -25,6 +25,7 @@ from twistedetcd.interfaces import IImage
 from twistedetcd.server.member import EtcdServer
 from twistedetcd.util.log_events import log_event
 from twistedetcd.util.pacing import TimeBudget
+from twistedetcd.util.tracebacks import drop_traceback
 
 SNAPSHOT_PAUSE_SECONDS = 30.0  # keeps a target that is too slow from causing back-to-back snapshots
 SNAPSHOT_RETRY_SECONDS_MAX = 300.0
@@ -161,9 +162,10 @@ class SnapshotScheduler:
             # If expired timelines fill the target, no snapshot succeeds until they are deleted.
             if verified is not None or self._job.is_failing or self._is_snapshot_skipped:
                 await self._delete_expired_timelines(verified)
-        except (OSError, MemberError):
+        except (OSError, MemberError) as error:
             # A bucket may forbid deletions, which must not stop the backups.
             self._report_failure("retention", Failure())
+            drop_traceback(error)
 
     async def _delete_expired_timelines(self, verified: SnapshotFile | None) -> None:
         removed_ids = {f"{one:x}" for one in self._member.cluster.removed}
@@ -176,6 +178,7 @@ class SnapshotScheduler:
         except OSError as error:
             # The member may be allowed to use only its own directory.
             log_event(self._log.warn, "cannot delete expired timelines of other members", error=str(error))
+            drop_traceback(error)
             return
         for directory in directories:
             log_event(self._log.info, "deleted expired backup timeline", timeline=directory)
@@ -216,6 +219,7 @@ class SnapshotScheduler:
         except OSError as error:
             # The member may be allowed to list only its own directory.
             log_event(self._log.warn, "cannot look for earlier backups in the target", error=str(error))
+            drop_traceback(error)
             return None
         return timelines
 

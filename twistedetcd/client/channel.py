@@ -46,7 +46,9 @@ from twistedetcd.errors import (
 from twistedetcd.interfaces import IChannel, IOpenCall
 from twistedetcd.pb.rpc_pb2 import MemberListRequest
 from twistedetcd.pb.services import METHODS
+from twistedetcd.util.log_limit import LogLimiter
 from twistedetcd.util.monotonic import monotonic_reactor, seconds_since_boot
+from twistedetcd.util.tracebacks import drop_traceback
 
 if TYPE_CHECKING:
     from twistedetcd.client.connection import Call, Connection
@@ -167,6 +169,8 @@ class _RpcRetryLoop:
             if self._abort_reason_error is not None:
                 raise self._abort_reason_error from None
             raise
+        finally:
+            self._last_attempt_error = None  # Its traceback refers to this object.
 
     def _has_crossed_goaway(self, error: EtcdError, connection: Connection) -> bool:
         """Return whether a working server ignored the request only because it wants a new connection."""
@@ -359,6 +363,7 @@ class NetworkChannel:
         self._endpoint_sync_interval_seconds = sync_seconds
         self._endpoint_sync_task: Deferred[None] | None = None
         self._active_retry_loops: set[_RpcRetryLoop] = set()
+        self._log_limiter = LogLimiter(clock)
 
     def call(self, path: str, request: Any, seconds: float | None = None) -> Deferred[Any]:
         """Make a unary RPC, retrying on other endpoints when that is safe.  See `IChannel.call`."""
@@ -419,7 +424,9 @@ class NetworkChannel:
         except EtcdError as error:
             if self.closed:
                 return
-            self._log.warn("cannot fetch the etcd member list to sync endpoints: {error}", error=error)
+            if self._log_limiter.should_log("sync", error.code.name):
+                self._log.warn("cannot fetch the etcd member list to sync endpoints: {error}", error=error)
+            drop_traceback(error)
             # The advertised URLs may be unreachable from this host, so restore the configured ones too.
             self.balancer.set_endpoints([*self.balancer.endpoint_addresses, *self._configured_endpoints])
         else:

@@ -71,12 +71,14 @@ class Dialer:
         Raises:
             UnsentError: The connection failed or timed out, or the server does not speak HTTP/2.
         """
-        connecting = Deferred.fromCoroutine(self._open_http2_connection(target))
 
         def on_dial_timeout(result: object, seconds: float) -> Failure:
             return Failure(UnsentError(f"cannot connect to {target} within {seconds:g} s"))
 
-        return await connecting.addTimeout(self._dial_timeout_seconds, self._reactor, on_dial_timeout)
+        # In a variable, the Deferred would form a cycle with this frame if it failed at once.
+        return await Deferred.fromCoroutine(self._open_http2_connection(target)).addTimeout(
+            self._dial_timeout_seconds, self._reactor, on_dial_timeout
+        )
 
     async def _open_http2_connection(self, target: EndpointAddress) -> Connection:
         is_secure = target.scheme in ("https", "unixs") or (not target.scheme and self._uses_tls_by_default)

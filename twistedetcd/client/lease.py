@@ -18,6 +18,7 @@ from twistedetcd.failures import stopped_error
 from twistedetcd.interfaces import IChannel, IOpenCall
 from twistedetcd.pb.rpc_pb2 import LeaseKeepAliveRequest, LeaseKeepAliveResponse, LeaseRevokeRequest
 from twistedetcd.util.timer import Timer
+from twistedetcd.util.tracebacks import drop_traceback
 
 KEEPALIVE_TIMEOUT_SECONDS_MIN = 1.0
 """Minimum time to wait for a keepalive response before retrying."""
@@ -142,10 +143,12 @@ class Lease:
             delay = max(0.0, sent_at + self.ttl_seconds / 3 - self._clock.seconds())
             self._renew_timer.start(delay, self._send_keepalive)
 
-    def _on_keepalive_stream_closed(self, _: object, call: IOpenCall) -> None:
+    def _on_keepalive_stream_closed(self, result: object, call: IOpenCall) -> None:
         """Drop the closed keepalive stream so that the next renewal opens a new one."""
         if self._keepalive_call is call:
             self._keepalive_call = None
+        if isinstance(result, Failure):
+            drop_traceback(result)
 
     def stop(self) -> None:
         """Stop renewing the lease without revoking it.  It expires when its TTL elapses."""
@@ -257,6 +260,7 @@ class Lease:
                 except EtcdError as error:
                     if not self._should_retry_revocation(error):
                         return  # the lease is gone, or is left to expire
+                    drop_traceback(error)
         finally:
             self._revocation_ended_signal.fire()
 

@@ -26,6 +26,7 @@ from twistedetcd.client.waiting import (
 from twistedetcd.client.watch import WatchStream
 from twistedetcd.errors import CompactedError, EtcdError, StoppedError
 from twistedetcd.pb.kv_pb2 import Event, KeyValue
+from twistedetcd.util.tracebacks import drop_traceback
 
 if TYPE_CHECKING:
     from twistedetcd.client.client import EtcdClient
@@ -178,6 +179,7 @@ class MirrorReplica:
                     for waiting in (self.loaded, self.synced, self._event_waiters):
                         waiting.notify(Failure(error))
                 self._raise_if_ended()
+                drop_traceback(error)
                 await client.pause()
                 continue
             revision, current = response.header.revision, {record.key: record for record in response.kvs}

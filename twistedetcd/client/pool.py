@@ -21,6 +21,7 @@ from twistedetcd.client.waiting import Waiters
 from twistedetcd.errors import EtcdError
 from twistedetcd.util.log_events import routine
 from twistedetcd.util.timer import Timer
+from twistedetcd.util.tracebacks import drop_traceback
 
 if TYPE_CHECKING:
     from twistedetcd.client.connection import Connection
@@ -116,6 +117,7 @@ class ConnectionPool:
                 connection = await self._dial(self.target)
             except EtcdError as error:
                 self.disconnect_reason = str(error)
+                drop_traceback(error)
             else:
                 self._add(connection)
                 await self._wait_until_needed()

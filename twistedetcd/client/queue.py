@@ -26,6 +26,7 @@ from twistedetcd.pb.queues import (
     previous_candidate_request,
 )
 from twistedetcd.pb.rpc_pb2 import RequestOp
+from twistedetcd.util.tracebacks import drop_traceback
 
 if TYPE_CHECKING:
     from twistedetcd.client.client import EtcdClient
@@ -153,6 +154,7 @@ async def call_with_retries(client: EtcdClient, make_request: Callable[[], Defer
         except EtcdError as error:
             if not is_transient_error(error) or client.channel.closed:
                 raise
+            drop_traceback(error)
         await client.pause()
 
 

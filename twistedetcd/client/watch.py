@@ -37,6 +37,7 @@ from twistedetcd.pb.rpc_pb2 import (
     WatchResponse,
 )
 from twistedetcd.util.timer import Timer
+from twistedetcd.util.tracebacks import drop_traceback
 
 WATCH_PATH = "/etcdserverpb.Watch/Watch"
 BUFFERED_EVENTS_MAX = 10_000
@@ -297,6 +298,8 @@ class WatchStream:
         else:
             self._stream_reopen_timer.start(self._reopen_backoff_seconds, self._reopen_stream)
             self._reopen_backoff_seconds = min(2 * self._reopen_backoff_seconds, BACKOFF_SECONDS_MAX)
+            if failure is not None:
+                drop_traceback(failure)
 
     def _reopen_stream(self) -> None:
         self._is_resuming = True

@@ -21,8 +21,8 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from twistedetcd.peers.limits import HANDSHAKE_TIMEOUT_SECONDS
-from twistedetcd.protocols.log_limit import LogLimiter
 from twistedetcd.util.log_events import format_host_port, log_event
+from twistedetcd.util.log_limit import LogLimiter
 from twistedetcd.util.timer import Timer
 
 PEER_PORT_CONNECTIONS_MAX = 256

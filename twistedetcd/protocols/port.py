@@ -30,11 +30,11 @@ from twistedetcd.protocols.grpc.counting import CallCounters
 from twistedetcd.protocols.grpc.response_buffers import UNREAD_RESPONSE_BYTES_MAX
 from twistedetcd.protocols.http2.framing import PREFACE
 from twistedetcd.protocols.http2.keepalive import KeepalivePolicy
-from twistedetcd.protocols.log_limit import LogLimiter
 from twistedetcd.protocols.tcp import enable_tcp_keepalive
 from twistedetcd.protocols.timeouts import CHECK_INTERVAL_SECONDS, TimeoutScheduler
 from twistedetcd.protocols.turn import Turn
 from twistedetcd.util.log_events import format_address, log_event
+from twistedetcd.util.log_limit import LogLimiter
 from twistedetcd.util.timer import Timer
 
 __all__ = [

@@ -12,6 +12,7 @@ from twisted.logger import Logger
 
 from twistedetcd.apply.txn import ClientRequest, messages
 from twistedetcd.conventions.request_summary import short_request_summary
+from twistedetcd.pb.membership_pb2 import ClusterMemberAttrSetRequest
 from twistedetcd.server.request_durations import RequestDurations
 from twistedetcd.util.log_events import client_address, log_event, routine, seconds
 from twistedetcd.util.statistics import Histogram, memory_latency_histogram
@@ -97,6 +98,11 @@ class ApplyLatency:
         return self.histograms[kind, True].count if (kind, True) in self.histograms else 0
 
 
+def _is_from_client(request: object) -> bool:
+    """A member publishes its own attributes until that succeeds, and logs those failures itself."""
+    return isinstance(request, ClientRequest) and not isinstance(request, ClusterMemberAttrSetRequest)
+
+
 class SlowRequestLog:
     """
     Logs requests that took longer than ``threshold_seconds``, one line per batch.
@@ -121,7 +127,7 @@ class SlowRequestLog:
     def report(self, now: float, requests: Iterable[tuple[float, Any, object]]) -> None:
         """Log the slow client requests among ``(deadline, request, call)`` that complete at ``now``."""
         since = self.slow_deadline_cutoff(now)
-        slow_requests = [one for one in requests if one[0] < since and isinstance(one[1], ClientRequest)]
+        slow_requests = [one for one in requests if one[0] < since and _is_from_client(one[1])]
         try:
             if slow_requests:
                 remotes = Counter(filter(None, (client_address(call) for _, _, call in slow_requests)))

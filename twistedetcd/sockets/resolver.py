@@ -26,6 +26,7 @@ from twisted.python.failure import Failure
 from zope.interface import implementer
 
 from twistedetcd.sockets.reuse import CancellableEndpoint
+from twistedetcd.util.tracebacks import drop_traceback
 
 CONCURRENT_LOOKUPS_MAX = 64
 """Maximum number of concurrent DNS lookups, each of which uses a thread."""
@@ -72,7 +73,9 @@ class HostResolver:
         """
         waiter: Deferred[Sequence[str]] = Deferred()
         if host in self._waiters_by_host:
-            self._waiters_by_host[host].append(waiter)
+            # A lookup may hang for ever, while its callers time out and ask again.
+            waiting = [one for one in self._waiters_by_host[host] if not one.called]
+            self._waiters_by_host[host] = [*waiting, waiter]
         elif len(self._waiters_by_host) >= CONCURRENT_LOOKUPS_MAX:
             waiter.errback(
                 DNSLookupError(f"too many concurrent DNS lookups (limit {CONCURRENT_LOOKUPS_MAX})")
@@ -163,7 +166,12 @@ class ResolvingEndpoint:
                 [Deferred.fromCoroutine(connect_to_address(*one)) for one in enumerate(hosts)]
             )
         except FailureGroup as group:
-            if any(one.check(CancelledError, ConnectingCancelledError) for one in group.failures):
-                raise CancelledError from None
-            group.failures[-1].raiseException()
-        return protocol
+            failures = group.failures
+            for handled in (group, *failures):
+                drop_traceback(handled)
+        else:
+            return protocol
+        # Raised out here, because the group would become the context of its own member, which is a cycle.
+        if any(one.check(CancelledError, ConnectingCancelledError) for one in failures):
+            raise CancelledError
+        return failures[-1].raiseException()

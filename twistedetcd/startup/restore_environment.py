@@ -42,6 +42,8 @@ class RestoreEnvironment:
     """Makes a target repeat its reads after an error."""
     wall_clock: Callable[[], float] = time.time
     wal_options: LogOptions = field(default_factory=lambda: LogOptions(run_in_worker=execute))
+    hung_calls: list[Callable[[], bool]] = field(default_factory=list)
+    """For each abandoned call to the target, returns whether it still blocks its thread."""
 
 
 def open_restore_environment(config: Config, reactor: Any) -> RestoreEnvironment | None:

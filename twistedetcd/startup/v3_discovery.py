@@ -32,6 +32,7 @@ from twistedetcd.interfaces import IChannel
 from twistedetcd.pb.rpc_pb2 import PutRequest, RangeRequest, WatchCreateRequest, WatchRequest
 from twistedetcd.protocols.tls import TLSFileError, TLSOptions
 from twistedetcd.util.log_events import log_event
+from twistedetcd.util.tracebacks import drop_traceback
 
 REGISTRY_KEY_PREFIX = "/_etcd/registry"
 BACKOFF_EXPONENT_MAX = 8
@@ -144,6 +145,7 @@ class _DiscoveryRegistration:
                 raise _build_discovery_error(error.message) from error
             except EtcdError as error:
                 log_event(_log.warn, "failed to query the discovery service", error=str(error))
+                drop_traceback(error)
             self._consecutive_failure_count += 1
             backoff_seconds = 2.0 ** min(self._consecutive_failure_count, BACKOFF_EXPONENT_MAX)
             log_event(_log.warn, "retry connecting to discovery service", backoff=f"{backoff_seconds:g}s")

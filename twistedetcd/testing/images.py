@@ -19,6 +19,7 @@ from twistedetcd.errors import EtcdError, MemberError
 from twistedetcd.interfaces import IImage, IImageSink, IRaftReceiver
 from twistedetcd.raft.types import Message
 from twistedetcd.testing.packets import Lane, Packet
+from twistedetcd.util.tracebacks import drop_traceback
 from twistedetcd.wire import decode_message, encode_message
 
 if TYPE_CHECKING:
@@ -268,6 +269,7 @@ class _IncomingSnapshotTransfer:
             self._idle_timer.cancel()
         self._transfer_ended_callback(self)
         self._send_packet("image refused")
+        drop_traceback(failure)
 
     def abort(self) -> None:
         """Abort the transfer, unless the whole snapshot has already arrived."""

@@ -2,8 +2,13 @@
 
 from __future__ import annotations
 
+from inspect import CO_ASYNC_GENERATOR, CO_COROUTINE, CO_GENERATOR
+from types import FrameType, TracebackType
+
 from twisted.internet.defer import CancelledError
 from twisted.python.failure import Failure
+
+_RESUMABLE_FLAGS = CO_GENERATOR | CO_COROUTINE | CO_ASYNC_GENERATOR
 
 
 def drop_traceback(handled: BaseException | Failure) -> None:
@@ -19,7 +24,38 @@ def drop_traceback(handled: BaseException | Failure) -> None:
     else:
         error = handled
     while error is not None:
+        _clear_finished_frames(error.__traceback__)
         error.__traceback__, error = None, error.__context__
+        if error is not None and _is_applications_error(error):
+            return
+
+
+def _is_applications_error(error: BaseException) -> bool:
+    """A program that calls us from an ``except`` or ``finally`` block still needs its own traceback."""
+    if error.__traceback__ is None:
+        return False
+    module = error.__traceback__.tb_frame.f_globals.get("__name__", "")
+    return not module.startswith(("twisted.", "twistedetcd."))
+
+
+def _clear_finished_frames(traceback: TracebackType | None) -> None:
+    """
+    Delete the local variables of the functions that have returned, and of their callers.
+
+    Each thread or coroutine that the error has left made another `Failure`, with its own reference to the
+    traceback.  Only these frames lead to it.  `traceback.clear_frames` would also close a waiting coroutine.
+    """
+    seen: set[FrameType] = set()
+    while traceback is not None:
+        frame: FrameType | None = traceback.tb_frame
+        while frame is not None and frame not in seen and not frame.f_code.co_flags & _RESUMABLE_FLAGS:
+            seen.add(frame)
+            try:
+                frame.clear()
+            except RuntimeError:
+                break  # It is still running, and so are its callers.
+            frame = frame.f_back
+        traceback = traceback.tb_next
 
 
 def drop_traceback_if_cancelled(failure: Failure) -> Failure:

@@ -13,11 +13,11 @@ from twisted.python.failure import Failure
 
 from tests.protocols.tls.handshake import TLSHarness
 from tests.protocols.tls.test_contexts import TLSCase
-from twistedetcd.protocols import log_limit
-from twistedetcd.protocols.log_limit import SUPPRESS_REPEATS_SECONDS
 from twistedetcd.protocols.port import PROTOCOL_DETECTION_SECONDS, ClientPortFactory
 from twistedetcd.protocols.tls.handshakes import LINGER_SECONDS, SecureFactory
 from twistedetcd.protocols.turn import Turn
+from twistedetcd.util import log_limit
+from twistedetcd.util.log_limit import SUPPRESS_REPEATS_SECONDS
 
 PLAIN_TEXT = "tls: first record does not look like a TLS handshake"
 

@@ -22,6 +22,7 @@ from twistedetcd.client.waiting import require_reactor_thread
 from twistedetcd.errors import EtcdError, JobLostError, RequestTooLargeError, TooManyOpsError, UnansweredError
 from twistedetcd.pb.kv_pb2 import KeyValue
 from twistedetcd.pb.rpc_pb2 import RequestOp
+from twistedetcd.util.tracebacks import drop_traceback
 
 if TYPE_CHECKING:
     from twistedetcd.client.client import EtcdClient
@@ -119,6 +120,7 @@ class Job(Holder):
                         break  # this error says nothing about the earlier attempt
                     raise
                 is_retry = True
+                drop_traceback(error)
                 await client.pause()
                 continue
             if response.succeeded or not is_retry:

@@ -19,6 +19,8 @@ from twistedetcd.client.txn import Key, as_bytes, get, put
 from twistedetcd.client.waiting import closed_channel_error, require_reactor_thread
 from twistedetcd.errors import CompactedError, EtcdError, LeaseNotFoundError, SessionExpiredError
 from twistedetcd.pb.rpc_pb2 import RequestOp, TxnRequest
+from twistedetcd.util.log_limit import LogLimiter
+from twistedetcd.util.tracebacks import drop_traceback
 
 if TYPE_CHECKING:
     from twistedetcd.client.client import EtcdClient
@@ -47,6 +49,7 @@ class Registration:
         """The lease that this registration last saw on the key as its own, or 0."""
         self._is_closed = False
         self._update_lock = DeferredLock()
+        self._log_limiter = LogLimiter(client.clock)
         self._is_update_pending = False
         """Whether the key may have this registration's lease and an earlier value."""
         self._task = Deferred.fromCoroutine(self._keep_registered(revision))
@@ -129,12 +132,16 @@ class Registration:
             except EtcdError as error:
                 if self._should_stop():
                     return
+                drop_traceback(error)
                 if is_transient_error(error):
                     await client.pause()
                     continue
-                self._log.warn(
-                    "cannot maintain the registration {key!r}, retrying: {error}", key=self.key, error=error
-                )
+                if self._log_limiter.should_log("registration", str(error)):
+                    self._log.warn(
+                        "cannot maintain the registration {key!r}, retrying: {error}",
+                        key=self.key,
+                        error=error,
+                    )
                 await deferLater(client.clock, ttl_seconds / 3)
 
     async def _restore_and_wait_for_change(self) -> None:

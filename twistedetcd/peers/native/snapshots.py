@@ -27,14 +27,31 @@ from twistedetcd.peers.limits import (
 from twistedetcd.peers.native.connection import CloseReason, ConnectionOwner, PeerConnection
 from twistedetcd.peers.native.frames import FrameError, FrameKind, Hello, frame
 from twistedetcd.peers.snapshot_pump import SnapshotPump
-from twistedetcd.protocols.log_limit import LogLimiter
 from twistedetcd.raft.types import Message
 from twistedetcd.util.checksum import crc32c
+from twistedetcd.util.log_limit import LogLimiter
 from twistedetcd.util.timer import Timer
+from twistedetcd.util.tracebacks import drop_traceback
 from twistedetcd.wire import decode_message, encode_message
 
 _SNAPSHOT_TRAILER_STRUCT = struct.Struct(">QI")
 _log = Logger()
+
+
+class _NoOwner(ConnectionOwner):
+    """Ignores the late events of a connection whose transfer has ended."""
+
+    def greet(self, connection: PeerConnection, theirs: Hello) -> None:
+        return
+
+    def opened(self, connection: PeerConnection) -> None:
+        return
+
+    def taken(self, connection: PeerConnection, kind: FrameKind, body: bytes) -> None:
+        return
+
+    def lost(self, connection: PeerConnection, why: CloseReason | Failure) -> None:
+        return
 
 
 class OutgoingSnapshot(ConnectionOwner):
@@ -90,6 +107,8 @@ class OutgoingSnapshot(ConnectionOwner):
     def _on_connect_failure(self, failure: Failure) -> None:
         self._pending_dial = None
         self.end_transfer(False, failure.getErrorMessage())
+        self._release_connection()
+        drop_traceback(failure)
 
     def greet(self, connection: PeerConnection, theirs: Hello) -> None:
         self._validate_peer_hello(connection, theirs)
@@ -138,6 +157,12 @@ class OutgoingSnapshot(ConnectionOwner):
 
     def lost(self, connection: PeerConnection, why: CloseReason | Failure) -> None:
         self.end_transfer(False, why.text if isinstance(why, CloseReason) else why.getErrorMessage())
+        self._release_connection()
+
+    def _release_connection(self) -> None:
+        """Break the reference cycles, which would keep the snapshot's buffers until a garbage collection."""
+        self._connection.owner = _NoOwner()
+        self._connection.factory = None
 
     def end_transfer(self, delivered: bool, reason: str, flush: bool = False) -> None:
         """End the transfer (idempotent).  With ``flush``, flush written data before closing."""
@@ -215,6 +240,7 @@ class IncomingSnapshot(ConnectionOwner):
         except (EtcdError, MemberError, OSError) as error:
             self._snapshot_sink = None  # a failed write aborts the sink
             self._reject_snapshot(str(error))
+            drop_traceback(error)
         else:
             if has_capacity is not None and self._connection is not None:
                 self._connection.pause_reading(has_capacity)
@@ -236,6 +262,7 @@ class IncomingSnapshot(ConnectionOwner):
         if not failure.check(EtcdError, MemberError, OSError):
             _log.failure("unexpected error while storing a received database snapshot", failure)
         self._reject_snapshot(failure.getErrorMessage())
+        drop_traceback(failure)
 
     def _reject_snapshot(self, reason: str) -> None:
         if self._log_limiter.should_log(f"{self.member:x}", reason):
@@ -253,6 +280,7 @@ class IncomingSnapshot(ConnectionOwner):
 
     def lost(self, connection: PeerConnection, why: CloseReason | Failure) -> None:
         sink, self._snapshot_sink = self._snapshot_sink, None
+        self._connection = None  # It refers to this transfer.
         if sink is not None:
             sink.abort()
         self._on_connection_closed(self)

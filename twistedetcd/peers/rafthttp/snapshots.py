@@ -23,6 +23,7 @@ from twistedetcd.peers.rafthttp.headers import RequestRejectedError
 from twistedetcd.peers.rafthttp.server import ServerConnection
 from twistedetcd.peers.snapshot_pump import SnapshotPump
 from twistedetcd.raft.types import Message, MessageType
+from twistedetcd.util.tracebacks import drop_traceback
 
 SNAPSHOT_PATH = "/raft/snapshot"
 _STORAGE_ERRORS = (EtcdError, MemberError, OSError)
@@ -87,6 +88,7 @@ class SnapshotBodySink:
                 sink.write(self._raft_message_decoder.unparsed_data)
         except _STORAGE_ERRORS as error:
             self._snapshot_sink = None  # a failed write aborts the sink
+            drop_traceback(error)
             raise _build_storage_failure_error(str(error)) from error
 
     def _decode_leading_raft_message(self, data: bytes) -> Message | None:
@@ -109,6 +111,7 @@ class SnapshotBodySink:
         if not failure.check(*_STORAGE_ERRORS):
             _log.failure("unexpected error while storing a received database snapshot", failure)
         self._connection.reject(_build_storage_failure_error(failure.getErrorMessage()))
+        drop_traceback(failure)
 
     def abort(self) -> None:
         if self._snapshot_sink is not None:

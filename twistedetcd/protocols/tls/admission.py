@@ -18,9 +18,9 @@ from twisted.protocols.policies import ProtocolWrapper, WrappingFactory
 from twisted.python.failure import Failure
 from zope.interface import implementer
 
-from twistedetcd.protocols.log_limit import LogLimiter
 from twistedetcd.protocols.tls.fields import Certificate
 from twistedetcd.util.log_events import format_host_port
+from twistedetcd.util.log_limit import LogLimiter
 
 CertificateCheck = Callable[[Certificate, str], Awaitable[str]]
 """Returns the reason to reject a certificate from an address, or an empty string to accept it."""

@@ -18,7 +18,6 @@ from twisted.internet.tcp import Connection
 from twisted.protocols.tls import BufferingTLSTransport, TLSMemoryBIOFactory, TLSMemoryBIOProtocol
 from twisted.python.failure import Failure
 
-from twistedetcd.protocols.log_limit import LogLimiter
 from twistedetcd.protocols.tls.one_record import (
     HEADER_BYTES,
     PLAINTEXT_BYTES_MAX,
@@ -28,6 +27,7 @@ from twistedetcd.protocols.tls.one_record import (
 from twistedetcd.protocols.tls.verification import VerifyingConnection, describe_tls_failure
 from twistedetcd.protocols.writing import write_and_flush
 from twistedetcd.util.log_events import format_address
+from twistedetcd.util.log_limit import LogLimiter
 from twistedetcd.util.twisted_private import (
     AcyclicTLSMixin,
     PromptCloseTLSMixin,

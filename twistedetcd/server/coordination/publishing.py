@@ -15,6 +15,7 @@ from twistedetcd.pb.membership_pb2 import ClusterMemberAttrSetRequest
 from twistedetcd.raft.types import NO_MEMBER
 from twistedetcd.server.wait import Waiter
 from twistedetcd.util.log_events import log_event
+from twistedetcd.util.log_limit import LogLimiter
 from twistedetcd.util.timer import Timer
 
 PUBLISH_RETRY_SECONDS = 1.0
@@ -44,6 +45,7 @@ class AttributePublisher:
         self._cluster = cluster
         self._propose_request = propose
         self._retry_timer = Timer(clock)
+        self._log_limiter = LogLimiter(clock)
         self._retry_delay_seconds = PUBLISH_RETRY_SECONDS
         self._leader_id = NO_MEMBER
         self._is_proposal_awaiting_leader = self._has_applied_own_proposal = False
@@ -127,5 +129,5 @@ class AttributePublisher:
     def fail(self, code: Code, message: str) -> None:
         """Log a failed attempt to publish the member's attributes."""
         self._is_proposal_awaiting_leader = False
-        if not self._is_finished:
+        if not self._is_finished and self._log_limiter.should_log("publish", message):
             self._log.warn("failed to publish this member's name and client URLs: {reason}", reason=message)

@@ -26,6 +26,8 @@ from twistedetcd.server.messaging.snapshot_formats import (
 from twistedetcd.server.storage.snapshot_stats import SnapshotStats
 from twistedetcd.server.storage.snapshot_transfer import SnapshotTransfer
 from twistedetcd.util.log_events import log_event, seconds
+from twistedetcd.util.log_limit import LogLimiter
+from twistedetcd.util.tracebacks import drop_traceback
 
 OUTGOING_SNAPSHOTS_MAX = 16  # concurrent outgoing snapshots
 SNAPSHOT_BACKOFF_SECONDS = 0.5  # initial backoff after a failed snapshot transfer
@@ -64,6 +66,7 @@ class SnapshotSender:
         self._log_holds = log_holds
         self._schedule_raft_flush = schedule_raft_flush
         self._snapshots_in_flight = 0
+        self._log_limiter = LogLimiter(clock)
         self.stats: dict[int, SnapshotStats] = {}
         self._snapshot_start_by_member: dict[int, float] = {}
         self._snapshot_backoff_by_member: dict[int, tuple[float, float]] = {}
@@ -99,13 +102,14 @@ class SnapshotSender:
             db_snapshot.close()
             self.finish(member, False)
             return
-        log_event(
-            self._log.info,
-            "sending database snapshot",
-            snapshot_index=snapshot.index,
-            remote_peer_id=f"{member:x}",
-            bytes=db_snapshot.size_bytes,
-        )
+        if self._log_limiter.should_log(f"{member:x}", "sending"):
+            log_event(
+                self._log.info,
+                "sending database snapshot",
+                snapshot_index=snapshot.index,
+                remote_peer_id=f"{member:x}",
+                bytes=db_snapshot.size_bytes,
+            )
         self.stats.setdefault(member, SnapshotStats()).begin()
         self._snapshot_start_by_member[member] = self._clock.seconds()
         context = encode_record_stream_notice(db_snapshot.size_bytes) if is_stream else message.context
@@ -129,13 +133,11 @@ class SnapshotSender:
         return RECORD_STREAM_FORMAT in formats.split()
 
     def _on_snapshot_send_failed(self, failure: Failure, message: Message) -> None:
-        if not failure.check(StoppedError):
-            self._log.warn(
-                "failed to send a snapshot to member {to}: {error}",
-                to=f"{message.to:x}",
-                error=failure.getErrorMessage(),
-            )
+        to, error = f"{message.to:x}", failure.getErrorMessage()
+        if not failure.check(StoppedError) and self._log_limiter.should_log(to, error):
+            self._log.warn("failed to send a snapshot to member {to}: {error}", to=to, error=error)
         self.finish(message.to, False)
+        drop_traceback(failure)
 
     def finish(self, member: int, delivered: bool) -> None:
         """Record whether a database snapshot reached a peer, and report the outcome to raft."""
@@ -153,6 +155,7 @@ class SnapshotSender:
                 )
         if delivered:
             self._snapshot_backoff_by_member.pop(member, None)
+            self._log_limiter.forget(f"{member:x}")
         else:
             self._log_holds.cancel_snapshot(member)
             _, last = self._snapshot_backoff_by_member.get(member, (0.0, SNAPSHOT_BACKOFF_SECONDS / 2))

@@ -24,6 +24,7 @@ from twistedetcd.server.space.space_reports import SpaceReports
 from twistedetcd.server.storage.defragmentation import Defragmentation
 from twistedetcd.util.log_events import log_event
 from twistedetcd.util.timer import Timer
+from twistedetcd.util.tracebacks import drop_traceback
 
 POLL_SECONDS = 1.0
 
@@ -118,3 +119,4 @@ class AutoDefragmentation:
         self.failed_at = self._clock.seconds()
         if not failure.check(StoppedError):
             log_event(self._log.warn, "failed auto defragmentation", error=failure.getErrorMessage())
+        drop_traceback(failure)

@@ -14,6 +14,7 @@ from twistedetcd.errors import StoppedError
 from twistedetcd.interfaces import IBackend, IImageSink, RunInThread
 from twistedetcd.record_checksum import RecordChecksum
 from twistedetcd.server.storage.staged_store import StagedStore
+from twistedetcd.util.tracebacks import drop_traceback
 
 STREAM_PART_BYTES = 4 * 1024 * 1024
 """How much of a record stream the worker gets at once. The sender waits while twice as much is buffered."""
@@ -178,7 +179,8 @@ class RecordStreamSink:
             await run(partial(self._complete_store, loader))
         except Exception as error:
             # The transport learns of it from its next call. The traceback would keep the buffers alive.
-            self._error = error.with_traceback(None)
+            self._error = error
+            drop_traceback(error)
             self._empty_buffer()
             await run(self._store.discard)
 

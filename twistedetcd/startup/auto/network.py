@@ -22,10 +22,10 @@ from twistedetcd.peers.port import PeerPortFactory
 from twistedetcd.peers.rafthttp.headers import CLUSTER_ID_HEADER
 from twistedetcd.protocols.http1.client import HTTPRequestError
 from twistedetcd.protocols.http1.site import BodyLimitingSite, RequestBodyPolicy
-from twistedetcd.protocols.log_limit import LogLimiter
 from twistedetcd.server.auto.messages import NotInAutoModeError, RequestError
 from twistedetcd.startup.joining import create_peer_http_client
 from twistedetcd.startup.waiting import WaitingResponder
+from twistedetcd.util.log_limit import LogLimiter
 
 
 class AutoNetwork:

@@ -27,6 +27,7 @@ from twistedetcd.startup.restoring.staging import BuiltStore, Order, StagedResto
 from twistedetcd.startup.restoring.target_work import TargetWork
 from twistedetcd.startup.volume import DirectoryWatch
 from twistedetcd.startup.waiting import AutoEnvironment, InProgress, NeedsOperator, WaitLog
+from twistedetcd.util.tracebacks import drop_traceback
 
 PAUSE_SECONDS_MIN, PAUSE_SECONDS_MAX = 3.0, 300.0
 
@@ -77,6 +78,7 @@ class TargetWatch:
             # A running cluster may have been unable to upload too, so the quiet period begins again.
             self.survey = Survey(TargetFacts(error=result.getErrorMessage() or repr(result.value)), {}, 0)
             self._listed_since = inf
+            drop_traceback(result)
             return
         if previous is None or previous.facts.error or previous.file_digest != result.file_digest:
             self._changed_at = now
@@ -182,7 +184,10 @@ class AutomaticRestore:
         now = self._environment.clock.seconds()
         if self._building.called and now >= self._next_build_at:
             self._built = None
-            self._log.warn("the cluster is empty; restoring it from {target}", target=self._config.backup_to)
+            if not self._build_error:  # Otherwise the wait logs that error at intervals.
+                self._log.warn(
+                    "the cluster is empty; restoring it from {target}", target=self._config.backup_to
+                )
             self._building = self._staging.build(order).addBoth(self._on_built, now)
 
     def _on_built(self, result: BuiltStore | Failure, began_at: float) -> None:
@@ -195,6 +200,7 @@ class AutomaticRestore:
         now = self._environment.clock.seconds()
         self._build_error = prefix + result.getErrorMessage()
         self._next_build_at = now + _pause_seconds(now - began_at)
+        drop_traceback(result)
 
     def discard(self) -> None:
         """Stop the work in progress, and remove what is not committed."""

@@ -27,6 +27,7 @@ from twistedetcd.files.small import read_checked_json, replace_checked_json
 from twistedetcd.server.auto.leader import MustWait
 from twistedetcd.startup.restoring.target_work import STALLED_SECONDS_MAX, TargetWork
 from twistedetcd.startup.waiting import AutoEnvironment
+from twistedetcd.util.tracebacks import drop_traceback
 
 TARGET_TIMEOUT_SECONDS = 5.0
 """How long a target that does not respond delays a member whose data is probably current."""
@@ -123,6 +124,7 @@ class HistoryCheck:
                 write_and_read, STALLED_SECONDS_MAX if record else TARGET_TIMEOUT_SECONDS
             )
         except (OSError, BackupError) as error:
+            drop_traceback(error)
             return replace(self._known, error=str(error))
         return self._known
 

@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import IO, TypeVar
 
-from twisted.internet.defer import CancelledError, Deferred
+from twisted.internet.defer import CancelledError, Deferred, fail
 from twisted.internet.interfaces import IReactorTime
 from twisted.python.failure import Failure
 
@@ -18,6 +18,8 @@ from twistedetcd.util.timer import Timer
 
 STALLED_SECONDS_MAX = 60.0
 """Twice the time for which an S3 request waits for data, so that a retry can succeed."""
+HUNG_CALLS_MAX = 10
+"""Each keeps a thread.  A few are allowed, because a new mount can work while calls to the old one hang."""
 _ResultT = TypeVar("_ResultT")
 
 
@@ -38,6 +40,10 @@ class WatchedTarget:
         """Raise `StoppedError` if the work was abandoned.  It serves as a progress callback too."""
         if self.is_abandoned:
             raise StoppedError
+
+    def is_in_call(self) -> bool:
+        """Return whether a thread is waiting for the target."""
+        return self.step_count % 2 == 1
 
     @contextmanager
     def _step(self) -> Iterator[None]:
@@ -90,6 +96,7 @@ class TargetWork:
 
     def __init__(self, clock: IReactorTime, environment: RestoreEnvironment) -> None:
         self._environment, self._timer = environment, Timer(clock)
+        self._has_timed_out = False
         self.watched = WatchedTarget(environment)
         retrying = environment.with_retries(self.watched)
         self.target: Target = environment.keys.wrap(retrying) if environment.keys else retrying
@@ -98,26 +105,33 @@ class TargetWork:
         self, work: Callable[[], _ResultT], seconds_max: float = STALLED_SECONDS_MAX
     ) -> Deferred[_ResultT]:
         """Return a cancellable result.  It fails with `OSError` if one call takes ``seconds_max``."""
+        hung_calls = self._environment.hung_calls
+        hung_calls[:] = [is_in_call for is_in_call in hung_calls if is_in_call()]
+        if len(hung_calls) >= HUNG_CALLS_MAX:
+            reason = (
+                f"no response to {len(hung_calls)} attempts; if the target works again, restart this member"
+            )
+            return fail(OSError(errno.ETIMEDOUT, reason))
         outcome: Deferred[_ResultT] = self._environment.run_in_thread(work)
-        last_count, stalled_seconds = 0, 0
+        self._timer.start(1.0, self._check_progress, outcome, seconds_max, 0, 0)
+        return outcome.addBoth(self._finish, seconds_max)
 
-        def check_progress() -> None:
-            nonlocal last_count, stalled_seconds
-            count = self.watched.step_count
-            stalled_seconds = stalled_seconds + 1 if count % 2 and count == last_count else 0
-            last_count = count
-            # Not `Timer.repeat`: the checks are counted as seconds, so none may come early.
-            self._timer.start(1.0, check_progress)
-            if stalled_seconds >= seconds_max:
-                outcome.cancel()
+    def _check_progress(
+        self, outcome: Deferred[_ResultT], seconds_max: float, last_count: int, stalled_seconds: int
+    ) -> None:
+        count = self.watched.step_count
+        stalled_seconds = stalled_seconds + 1 if count % 2 and count == last_count else 0
+        # Not `Timer.repeat`: the checks are counted as seconds, so none may come early.
+        self._timer.start(1.0, self._check_progress, outcome, seconds_max, count, stalled_seconds)
+        if stalled_seconds >= seconds_max:
+            self._has_timed_out = True
+            outcome.cancel()
 
-        def finish(result: _ResultT | Failure) -> _ResultT | Failure:
-            self._timer.stop()
-            if isinstance(result, Failure) and result.check(CancelledError):
-                self.watched.is_abandoned = True
-                if stalled_seconds >= seconds_max:
-                    raise OSError(errno.ETIMEDOUT, f"no response for {seconds_max:g} s")
-            return result
-
-        self._timer.start(1.0, check_progress)
-        return outcome.addBoth(finish)
+    def _finish(self, result: _ResultT | Failure, seconds_max: float) -> _ResultT | Failure:
+        self._timer.stop()
+        if isinstance(result, Failure) and result.check(CancelledError):
+            self.watched.is_abandoned = True
+            self._environment.hung_calls.append(self.watched.is_in_call)
+            if self._has_timed_out:
+                raise OSError(errno.ETIMEDOUT, f"no response for {seconds_max:g} s")
+        return result

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from twistedetcd.protocols.log_limit import MESSAGES_PER_PERIOD_MAX, SUPPRESS_REPEATS_SECONDS, LogLimiter
 from twistedetcd.testing.clock import SimulatedClock
+from twistedetcd.util.log_limit import MESSAGES_PER_PERIOD_MAX, SUPPRESS_REPEATS_SECONDS, LogLimiter
 
 
 class LogLimiterTests(SynchronousTestCase):
