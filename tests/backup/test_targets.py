@@ -11,7 +11,7 @@ from botocore.response import StreamingBody
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.backup.test_s3 import page, refusal
-from twistedetcd.backup import environment, s3_session, targets
+from twistedetcd.backup import environment, targets
 from twistedetcd.backup.s3 import S3Target
 from twistedetcd.backup.targets import RetryingTarget, open_target
 
@@ -79,8 +79,7 @@ class BucketTests(SynchronousTestCase):
     def test_credentials_are_read_again_only_after_they_were_refused(self):
         self.target.delete("a")
         credentials = self.session.call_args.kwargs["botocore_session"].get_credentials()
-        search = Mock()
-        self.patch(s3_session, "create_credential_resolver", search)
+        search = self.enterContext(patch("botocore.credentials.create_credential_resolver"))
         for status, code in (
             (400, "ExpiredToken"),
             (401, "Unauthorized"),

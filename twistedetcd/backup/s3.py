@@ -8,12 +8,10 @@ from collections.abc import Iterator
 from contextlib import closing, contextmanager, suppress
 from io import BytesIO
 from threading import Lock
-from typing import IO, TYPE_CHECKING, Any
+from typing import IO, Any
 
 from twistedetcd.backup.names import UPLOAD_CHECK_PREFIX
-
-if TYPE_CHECKING:
-    from twistedetcd.backup.s3_session import S3Session
+from twistedetcd.backup.s3_session import S3Session
 
 DOWNLOAD_CHUNK_BYTES = 1 << 20
 _UPLOAD_CHECK_CONTENT = b"twistedetcd checks that this store keeps an upload unchanged.\n"
@@ -41,8 +39,6 @@ class S3Target:
     @property
     def _s3_client(self) -> Any:
         """Created on first use, because that blocks.  After a refusal, it looks for a corrected key."""
-        from twistedetcd.backup.s3_session import S3Session
-
         session = self._session
         if session is None or (self._was_refused and session.is_outdated()):
             session = self._session = S3Session()

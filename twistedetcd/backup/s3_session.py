@@ -1,5 +1,5 @@
 """
-A boto3 client that can take new credentials.  Import it late: boto3 is optional, and slow to import.
+A boto3 client that can take new credentials.  boto3 is imported late, because it is optional and slow.
 
 boto3 reads a key only once for each session.  But a session and its client take several megabytes, which only
 a full garbage collection frees, so a target that refuses every request must not cost a new one each time.
@@ -10,12 +10,6 @@ from __future__ import annotations
 import os
 from pathlib import Path
 from typing import Any
-
-import boto3
-from botocore.config import Config
-from botocore.credentials import Credentials, create_credential_resolver
-from botocore.exceptions import NoCredentialsError
-from botocore.session import Session
 
 
 class S3Session:
@@ -28,6 +22,10 @@ class S3Session:
     """
 
     def __init__(self) -> None:
+        import boto3
+        from botocore.config import Config
+        from botocore.session import Session
+
         self._session = session = Session()
         self._settings = self._read_settings()
         self.credentials = ReloadableCredentials(session)
@@ -54,24 +52,29 @@ class S3Session:
         return settings
 
 
-class ReloadableCredentials(Credentials):  # type: ignore[misc]  # botocore has no annotations.
+class ReloadableCredentials:
     """The credentials that boto3's usual search finds, on first use and again after `forget`."""
 
-    def __init__(self, session: Session) -> None:
-        super().__init__(access_key="", secret_key="")
+    def __init__(self, session: Any) -> None:
         self._session = session
-        self._found: Credentials | None = None
+        self._found: Any = None
 
     def forget(self) -> None:
         """Search again before the next request: a program or a service may now supply another key."""
         self._found = None
 
-    def load_credentials(self) -> Credentials:
-        """Serve as the session's credential provider."""
-        return self
+    def load_credentials(self) -> Any:
+        """Serve as the session's credential provider.  The client keeps the result for good."""
+        from botocore.credentials import Credentials
 
-    def get_frozen_credentials(self) -> Any:
-        """Return the key for one request.  botocore calls this to sign it."""
+        credentials = Credentials(access_key="", secret_key="")
+        credentials.get_frozen_credentials = self._get_current_key  # called to sign each request
+        return credentials
+
+    def _get_current_key(self) -> Any:
+        from botocore.credentials import create_credential_resolver
+        from botocore.exceptions import NoCredentialsError
+
         if (found := self._found) is None:
             region = self._session.get_config_variable("region")
             resolver = create_credential_resolver(self._session, region_name=region)
