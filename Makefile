@@ -131,7 +131,7 @@ test-reactors: $(VENV)/dev.stamp
 check: $(VENV)/dev.stamp
 	$(BIN)/ruff check .
 	$(BIN)/ruff format --check .
-	$(BIN)/mypy -p twistedetcd -p benchmarks
+	$(BIN)/mypy -p twistedetcd -p benchmarks -p scripts
 	$(BIN)/lint-imports
 	$(BIN)/python -m tests.compatibility.surface
 
@@ -166,7 +166,7 @@ soak: $(VENV)/interop.stamp
 	$(BIN)/python -m tests.interop.soak --minutes=$(MINUTES) $(ARGS)
 
 fuzz: $(VENV)/dev.stamp
-	$(BIN)/python -m twistedetcd.testing.fuzz --seconds $(SECONDS) $(ARGS)
+	$(BIN)/python -m scripts.fuzz --seconds $(SECONDS) $(ARGS)
 
 fuzz-raft: SEEDS ?= 2000
 fuzz-raft: $(VENV)/dev.stamp
@@ -196,7 +196,7 @@ constraints: | $(BIN)/python
 
 flags: $(VENV)/dev.stamp
 	$(BIN)/python -c 'from twistedetcd.config.manual import flags_markdown; print(flags_markdown(), end="")' > docs/flags.md
-	$(BIN)/python -m twistedetcd.config.generate
+	$(BIN)/python -m scripts.generate_options
 
 errors: $(VENV)/dev.stamp
 	$(BIN)/python -m docs._tools.errors_page > docs/errors.md
@@ -214,7 +214,7 @@ docs: $(VENV)/docs.stamp
 	$(BIN)/python -m pydoctor twistedetcd
 
 proto: $(VENV)/dev.stamp
-	$(BIN)/python -m twistedetcd.pb.generate
+	$(BIN)/python -m scripts.generate_messages
 
 REQUIREMENTS := setup.cfg pyproject.toml $(wildcard $(CONSTRAINTS))
 

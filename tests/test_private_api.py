@@ -52,7 +52,7 @@ def foreign_names(path):
                     for base in getattr(cls, "__mro__", ()):
                         if base.__module__.startswith(LIBRARIES):
                             found |= class_names(base) & class_names(cls) - {"_abc_impl"}
-    if path.relative_to(ROOT).parts[0] != "testing":  # its fuzzers inspect this project's own objects
+    if path.relative_to(ROOT).parts[0] != "testing":  # its simulators inspect this project's own objects
         found |= used - defined
     return {name for name in found if re.match("_[A-Za-z]", name)}
 

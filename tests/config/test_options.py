@@ -8,9 +8,9 @@ from pathlib import Path
 
 from twisted.trial.unittest import SynchronousTestCase
 
+from scripts.generate_options import OPTIONS_PATH, options_source
 from twistedetcd.config import Config, parse
 from twistedetcd.config.flagtable import SUPPORTED_FLAGS
-from twistedetcd.config.generate import OPTIONS_PATH, options_source
 from twistedetcd.config.options import Options
 from twistedetcd.errors import ConfigError
 

@@ -5,9 +5,9 @@ from inspect import getmembers
 
 from twisted.trial.unittest import SynchronousTestCase
 
+from scripts.generate_options import options_source
 from twistedetcd.config import Config, help_text, parse
 from twistedetcd.config.flagtable import FLAG_BY_NAME
-from twistedetcd.config.generate import options_source
 from twistedetcd.config.manual import flags_markdown
 
 PROPERTY_NAMES = [name for name, member in getmembers(Config) if isinstance(member, property)]

@@ -6,8 +6,8 @@ import random
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from twistedetcd.testing.fuzz.run import mutate_bytes, run, split_into_random_chunks
-from twistedetcd.testing.fuzz.targets import FUZZ_TARGETS
+from scripts.fuzz.run import mutate_bytes, run, split_into_random_chunks
+from scripts.fuzz.targets import FUZZ_TARGETS
 
 CASES = 150
 

@@ -7,7 +7,7 @@ from random import Random
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from twistedetcd.testing.fuzz.wal import fuzz_wal
+from scripts.fuzz.wal import fuzz_wal
 
 SEEDS = 400
 

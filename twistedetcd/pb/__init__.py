@@ -21,8 +21,8 @@ module                              package                 holds
 ==================================  ======================  ==========================================
 
 The classes use a private descriptor pool (see ``pool.py``).  Names and field numbers must match etcd's. To
-add a field, edit the ``.proto`` file, never a generated one.  ``pool.py`` and ``generate.py`` must support
-protobuf 5, 6 and 7.
+add a field, edit the ``.proto`` file, never a generated one.  ``pool.py`` and the generated modules must
+support protobuf 5, 6 and 7.
 """
 
 __all__: list[str] = []

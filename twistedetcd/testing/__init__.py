@@ -10,7 +10,7 @@ Test support for twistedetcd, its plugins and the applications that use it.
   test doubles;
 - ``simulation``: full clusters with clients and fault injection; ``raftsim``: the Raft core only;
 - ``checks``: verification of client histories against etcd's guarantees;
-- ``vectors``, ``fuzz``: Raft test vectors and fuzzers.
+- ``vectors``: Raft test vectors.
 
 The conformance suites and everything described in ``docs/simulation.md`` are stable public API.
 """

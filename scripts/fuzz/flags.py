@@ -6,10 +6,10 @@ import json
 import random
 from contextlib import suppress
 
+from scripts.fuzz.run import mutate_bytes
 from twistedetcd.config import FILE_KEYS, EarlyExit, env_var_name, parse
 from twistedetcd.config.flagtable import FLAG_BY_NAME
 from twistedetcd.errors import ConfigError, UsageError
-from twistedetcd.testing.fuzz.run import mutate_bytes
 
 FLAG_NAMES = sorted(FLAG_BY_NAME)
 CONFIG_FILE_KEYS = sorted(FILE_KEYS)

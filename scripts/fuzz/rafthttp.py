@@ -9,6 +9,7 @@ from typing import Any
 
 from twisted.internet.protocol import Factory, Protocol
 
+from scripts.fuzz.run import mutate_bytes, split_into_random_chunks
 from twistedetcd.errors import EtcdError
 from twistedetcd.peers.limits import PeerConnectionLimits
 from twistedetcd.peers.rafthttp import rpc
@@ -18,7 +19,6 @@ from twistedetcd.peers.rafthttp.headers import RECIPIENT_HEADER, AdvertisedMembe
 from twistedetcd.peers.rafthttp.transport import RaftHTTPTransport
 from twistedetcd.raft.types import ConfState, Entry, Message, MessageType, Snapshot
 from twistedetcd.testing.clock import SimulatedClock
-from twistedetcd.testing.fuzz.run import mutate_bytes, split_into_random_chunks
 from twistedetcd.testing.memorynet import MemoryNetwork
 from twistedetcd.testing.receiver import RecordingReceiver
 from twistedetcd.wire import encode_entry, encode_message

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 from types import MappingProxyType
 
-from twistedetcd.testing.fuzz import flags, image, rafthttp, wal, wire
-from twistedetcd.testing.fuzz.run import FuzzTarget
+from scripts.fuzz import flags, image, rafthttp, wal, wire
+from scripts.fuzz.run import FuzzTarget
 
 FUZZ_TARGETS: Mapping[str, FuzzTarget] = MappingProxyType(
     {

@@ -1,4 +1,4 @@
-"""``python -m twistedetcd.testing.fuzz``: run the fuzz targets or replay one case."""
+"""``python -m scripts.fuzz``: run the fuzz targets or replay one case."""
 
 from __future__ import annotations
 
@@ -7,8 +7,8 @@ import sys
 import time
 from collections.abc import Sequence
 
-from twistedetcd.testing.fuzz.run import run
-from twistedetcd.testing.fuzz.targets import FUZZ_TARGETS
+from scripts.fuzz.run import run
+from scripts.fuzz.targets import FUZZ_TARGETS
 
 DEFAULT_DURATION_SECONDS = 60.0
 
@@ -16,7 +16,7 @@ DEFAULT_DURATION_SECONDS = 60.0
 def build_argument_parser() -> argparse.ArgumentParser:
     """Return the command-line parser."""
     options = argparse.ArgumentParser(
-        prog="python -m twistedetcd.testing.fuzz",
+        prog="python -m scripts.fuzz",
         description="Feed malformed input to the parsers. On failure, exit with status 1 and print the "
         "options that replay the failing case.",
     )

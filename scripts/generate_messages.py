@@ -1,5 +1,5 @@
 """
-Generates ``*_pb2.py`` and ``*_pb2.pyi`` from this directory's ``.proto`` files, for ``make proto``.
+Generates ``*_pb2.py`` and ``*_pb2.pyi`` from the ``.proto`` files in ``twistedetcd/pb``, for ``make proto``.
 
 protoc (from grpcio-tools, a development dependency) parses the files and writes the stubs.  Its modules are
 not used, because they register in the default descriptor pool and reject older protobuf runtimes.
@@ -15,8 +15,8 @@ from pathlib import Path
 
 from google.protobuf.descriptor_pb2 import DescriptorProto, FileDescriptorProto, FileDescriptorSet
 
-PB_DIRECTORY = Path(__file__).parent
-REPOSITORY_ROOT = PB_DIRECTORY.parent.parent
+REPOSITORY_ROOT = Path(__file__).resolve().parents[1]
+PB_DIRECTORY = REPOSITORY_ROOT / "twistedetcd" / "pb"
 BYTES_LITERAL_WIDTH = 100
 
 GENERATED_MODULE_HEADER = "# Made from {proto} by `make proto`: change that file, not this one.\n"
@@ -82,7 +82,7 @@ def _split_into_bytes_literals(data: bytes) -> Iterator[str]:
 
 
 def main() -> None:
-    """Regenerate the modules and stubs in this directory."""
+    """Regenerate the modules and stubs."""
     for name, text in generate(protoc("--version").strip()).items():
         (PB_DIRECTORY / name).write_text(text)
 

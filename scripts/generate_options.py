@@ -11,7 +11,7 @@ from textwrap import indent, wrap
 
 from twistedetcd.config.flagtable import SUPPORTED_FLAGS, Flag
 
-OPTIONS_PATH = Path(__file__).with_name("options.py")
+OPTIONS_PATH = Path(__file__).resolve().parents[1] / "twistedetcd" / "config" / "options.py"
 
 _OPTIONS_HEADER = '''\
 """The flags as Python keyword arguments.  Generated from the flag table by ``make flags``; do not edit."""

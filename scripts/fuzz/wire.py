@@ -8,6 +8,7 @@ from typing import Any
 
 import hpack
 
+from scripts.fuzz.run import mutate_bytes, split_into_random_chunks
 from twistedetcd.protocols.grpc import server as grpc
 from twistedetcd.protocols.grpc.calls import ServerCall
 from twistedetcd.protocols.http2.framing import (
@@ -39,7 +40,6 @@ from twistedetcd.protocols.http2.hpack import (
     encode,
 )
 from twistedetcd.protocols.http2.server import ServerConnection
-from twistedetcd.testing.fuzz.run import mutate_bytes, split_into_random_chunks
 
 HEADER_LIST_BYTES_MAX = 1 << 20
 MESSAGE_BYTES_MAX = 2000
