@@ -52,8 +52,9 @@ from twistedetcd.startup.child_process import call_in_child_process
 from twistedetcd.startup.clientports import ClientPorts, connections_max
 from twistedetcd.startup.freeports import allocate_free_client_ports
 from twistedetcd.startup.host import HostEnvironment
-from twistedetcd.startup.services import ThreadPoolService, TracingService, run_in_daemon_thread
+from twistedetcd.startup.services import ThreadPoolService, TracingService
 from twistedetcd.startup.wal_options import log_options
+from twistedetcd.util.daemon_thread import run_in_daemon_thread
 
 MEGABYTE = 1 << 20
 _CPU_COUNT = len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1

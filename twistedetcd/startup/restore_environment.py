@@ -18,7 +18,7 @@ from twistedetcd.config.backup import parse_backup_location
 from twistedetcd.interfaces import IBackend, LogOptions, RunInThread
 from twistedetcd.member_data.conversion.etcd_data import check_database_version, copy_bbolt_to_backend
 from twistedetcd.snap.bbolt.reading import DBSnapshotReader
-from twistedetcd.startup.services import run_in_daemon_thread
+from twistedetcd.util.daemon_thread import run_in_daemon_thread
 
 if TYPE_CHECKING:
     from twistedetcd.backup.encryption.keys import BackupKeys

@@ -15,20 +15,6 @@ from twistedetcd.config import Config
 from twistedetcd.errors import MemberError
 
 
-def run_in_daemon_thread(reactor: Any, work: Callable[[], Any]) -> Deferred[Any]:
-    """Run work that may hang in a thread that no shutdown waits for.  Cancelling discards its result."""
-    done: Deferred[Any] = Deferred()
-
-    def run() -> None:
-        try:
-            reactor.callFromThread(done.callback, work())
-        except Exception:
-            reactor.callFromThread(done.errback, Failure())
-
-    Thread(target=run, name="twistedetcd detached", daemon=True).start()
-    return done
-
-
 class ThreadPoolService(Service):
     """
     A single-use pool of daemon threads; ``in_flight`` counts its unfinished jobs.

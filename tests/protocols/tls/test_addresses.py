@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any
+from unittest import mock
 
-from twisted.internet.defer import Deferred
+from twisted.internet.defer import CancelledError, Deferred
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.certificates import Authority
-from twistedetcd.protocols.tls.addresses import SystemResolver, find_address_mismatch
+from twistedetcd.protocols.tls.addresses import LOOKUP_THREADS_MAX, SystemResolver, find_address_mismatch
 from twistedetcd.protocols.tls.certificates import read_certificates
 
 
@@ -96,26 +96,32 @@ class AddressTests(SynchronousTestCase):
 
 
 class SystemResolverTests(SynchronousTestCase):
-    """The system resolver, with a fake thread pool that runs lookups synchronously."""
+    """The system resolver, with threads that each test finishes itself."""
 
-    def test_localhost_resolves_both_ways_in_the_thread_pool(self) -> None:
-        ran: list[Any] = []
+    def setUp(self):
+        self.threads = []
+        patcher = mock.patch(f"{SystemResolver.__module__}.run_in_daemon_thread", self.start_thread)
+        self.enterContext(patcher)
+        self.names = SystemResolver(reactor=None)
 
-        class Pool:
-            def callInThreadWithCallback(self, done: Any, function: Any, *arguments: Any) -> None:
-                ran.append(function)
-                done(True, function(*arguments))
+    def start_thread(self, reactor, work):
+        self.threads.append(Deferred().addCallback(lambda _: work()))
+        return self.threads[-1]
 
-        class Reactor:
-            def getThreadPool(self) -> Pool:
-                return Pool()
+    def test_localhost_resolves_both_ways(self):
+        forward, reverse = self.names.forward_lookup("localhost"), self.names.reverse_lookup("127.0.0.1")
+        for thread in self.threads:
+            thread.callback(None)
+        self.assertLessEqual(set(self.successResultOf(forward)), {"127.0.0.1", "::1"})
+        self.assertIn("localhost", self.successResultOf(reverse))
 
-            def callFromThread(self, function: Any, *arguments: Any) -> None:
-                function(*arguments)
-
-        names = SystemResolver(Reactor())
-        found: Any = names.forward_lookup("localhost")
-        self.assertLessEqual(set(self.successResultOf(found)), {"127.0.0.1", "::1"})
-        found = names.reverse_lookup("127.0.0.1")
-        self.assertIn("localhost", self.successResultOf(found))
-        self.assertEqual(2, len(ran))
+    def test_cancelled_lookup_counts_against_the_limit_until_its_thread_ends(self):
+        for _ in range(2 * LOOKUP_THREADS_MAX):
+            lookup = self.names.forward_lookup("localhost")
+            lookup.cancel()
+            self.failureResultOf(lookup, CancelledError)
+        waiting = self.names.reverse_lookup("127.0.0.1")
+        self.assertEqual(LOOKUP_THREADS_MAX, len(self.threads))
+        self.threads[0].errback(OSError("no response"))
+        self.threads[LOOKUP_THREADS_MAX].callback(None)
+        self.assertIn("localhost", self.successResultOf(waiting))

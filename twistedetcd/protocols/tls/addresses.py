@@ -13,7 +13,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from ipaddress import IPv4Address, IPv6Address
 from typing import Any, Protocol
 
-from twisted.internet.threads import deferToThreadPool
+from twisted.internet.defer import Deferred, DeferredSemaphore, maybeDeferred
 
 from twistedetcd.protocols.tls.certificates import (
     LOGGED_NAME_LENGTH_MAX,
@@ -23,6 +23,10 @@ from twistedetcd.protocols.tls.certificates import (
 )
 from twistedetcd.protocols.tls.deviations import find_syntax_deviation, has_strict_extensions
 from twistedetcd.protocols.tls.fields import Certificate
+from twistedetcd.util.daemon_thread import run_in_daemon_thread
+
+LOOKUP_THREADS_MAX = 10
+"""Further lookups wait, so that connections cannot start unlimited threads while name servers are silent."""
 
 
 class Resolver(Protocol):
@@ -36,10 +40,11 @@ class Resolver(Protocol):
 
 
 class SystemResolver:
-    """Runs the system resolver, which honours ``/etc/hosts``, in the reactor's thread pool."""
+    """Runs the system resolver, which honours ``/etc/hosts``, in daemon threads."""
 
     def __init__(self, reactor: Any) -> None:
         self._reactor = reactor
+        self._thread_slots = DeferredSemaphore(LOOKUP_THREADS_MAX)
 
     def reverse_lookup(self, address: str) -> Awaitable[Sequence[str]]:
         """Look up the hostnames of an IP address (reverse DNS)."""
@@ -50,7 +55,14 @@ class SystemResolver:
         return self._look_up_in_thread(_blocking_forward_lookup, name)
 
     def _look_up_in_thread(self, look_up: Callable[[str], list[str]], host: str) -> Awaitable[Sequence[str]]:
-        return deferToThreadPool(self._reactor, self._reactor.getThreadPool(), look_up, host)
+        def start(_: object) -> Deferred[Sequence[str]]:
+            # Cancelling this does not reach the lookup, whose thread keeps its slot until it ends.
+            result: Deferred[Sequence[str]] = Deferred()
+            lookup = maybeDeferred(run_in_daemon_thread, self._reactor, lambda: look_up(host))
+            lookup.chainDeferred(result).addCallback(lambda _: self._thread_slots.release())
+            return result
+
+        return self._thread_slots.acquire().addCallback(start)
 
 
 def _blocking_reverse_lookup(address: str) -> list[str]:
