@@ -85,6 +85,14 @@ class ClocksTests(SynchronousTestCase):
         for offset, latency in ((0.0, 0.0), (0.9, 0.0), (-0.9, 0.4), (0.0, 0.4)):
             self.assertEqual([], self.drift_warnings(offset, latency))
 
+    def test_difference_that_the_round_trip_could_explain_is_ignored(self) -> None:
+        blocked_seconds = 12
+        for self.offset, warning_count in ((0, 0), (0.9, 0), (1.5, 1)):
+            self.clocks.start()
+            self.clock.advance(blocked_seconds)  # The peer reads its clock only afterwards.
+            self.clocks.stop()
+            self.assertEqual(warning_count, len(list(self.clocks.warnings())))
+
     def test_unreachable_or_outdated_peer_causes_no_drift_warning(self) -> None:
         self.drift_warnings(3600)
         for error in (TimeoutError(), UnsupportedError("this member does not answer 'time'")):

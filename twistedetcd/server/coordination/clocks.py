@@ -67,7 +67,8 @@ class ClockDriftMonitor:
         # Assume that the peer read its clock halfway through the round trip.
         drift = abs(decode_uint64(response) / 1e9 - (self._wall_clock() - round_trip / 2))
         self._warning_by_peer.pop(member, None)
-        if drift > DRIFT_WARNING_SECONDS:
+        # It may have read it at either end, for example if one of the two reactors was blocked meanwhile.
+        if drift - round_trip / 2 > DRIFT_WARNING_SECONDS:
             self._warning_by_peer[member] = MemberWarning(
                 WarningKind.CLOCK_DRIFT,
                 f"The clock of member {member:x} differs from this member's by {drift:.1f} s. "
