@@ -156,8 +156,8 @@ class Config:
     discovery_cert: str = ""
     discovery_key: str = ""
     discovery_cacert: str = ""
-    discovery_user: str = ""
-    discovery_password: str = ""
+    discovery_user: str = field(default="", repr=False)  # may be NAME:PASSWORD
+    discovery_password: str = field(default="", repr=False)
     initial_cluster_state: str
     initial_cluster_token: str
     force_new_cluster: bool
