@@ -2,15 +2,18 @@
 
 from __future__ import annotations
 
+import errno
 import json
 import os
 from collections.abc import Callable
 from typing import Any
+from unittest import mock
 
 from twisted.internet.defer import Deferred, fail, succeed
 
 from tests.cli.ctl import CtlCase
 from twistedetcd.errors import Code, EtcdError
+from twistedetcd.files.local import LocalFiles
 from twistedetcd.pb import rpc_pb2 as rpc
 from twistedetcd.pb.backup_pb2 import BackupNowResponse
 
@@ -258,6 +261,16 @@ class MaintenanceTests(StubChannelCase):
             "not enough free space to save the snapshot", self.run_failing(f"snapshot save {path}", 5)
         )
         self.assertEqual([], os.listdir(os.path.dirname(path)))
+
+    def test_snapshot_save_warns_if_its_directory_cannot_be_synced_but_fails_on_an_io_error(self) -> None:
+        for number, succeeds in ((errno.EACCES, True), (errno.EINVAL, True), (errno.EIO, False)):
+            self.stub_responses(Snapshot=[rpc.SnapshotResponse(blob=b"x" * 512 + b"y" * 32)])
+            error = OSError(number, os.strerror(number))
+            with mock.patch.object(LocalFiles, "sync_directory", side_effect=error):
+                result = self.run_line(f"snapshot save {self.mktemp()}")
+            self.assertEqual(succeeds, result.status == 0)
+            self.assertEqual(succeeds, "Snapshot saved" in result.output)
+            self.assertIn("Warning: could not sync" if succeeds else "Error: ", result.errors)
 
     def test_snapshot_file_is_owner_only_and_exists_only_when_complete(self) -> None:
         path = self.mktemp()

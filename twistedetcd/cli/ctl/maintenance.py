@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import os
 from collections.abc import Callable, Coroutine, Iterable, Iterator
 from typing import Any
@@ -29,6 +30,8 @@ _DOWNGRADE_ACTIONS = {
 }
 _SNAPSHOT_ALIGNMENT_BYTES, _SHA256_DIGEST_BYTES = 512, 32
 """A snapshot consists of whole pages followed by their SHA-256 digest."""
+_CANNOT_SYNC_ERRNOS = {errno.EACCES, errno.EPERM, errno.EINVAL, errno.ENOTSUP, errno.EOPNOTSUPP, errno.ENOSYS}
+"""The directory may not be opened, or its file system cannot sync directories.  No write has failed."""
 
 
 def _alarm_lines(alarms: Iterable[Any]) -> Iterator[str]:
@@ -98,8 +101,20 @@ async def _save_snapshot(ctl: Invocation) -> None:
             error.filename = error.filename or partial  # write errors such as ENOSPC name no file
         os.unlink(partial)
         raise
-    LocalFiles().sync_directory(os.path.dirname(os.path.abspath(path)))  # make the rename durable
+    _sync_rename(ctl, os.path.dirname(os.path.abspath(path)))
     ctl.output.write_lines([f"Snapshot saved at {path}", *([f"Server version {version}"] if version else [])])
+
+
+def _sync_rename(ctl: Invocation, directory: str) -> None:
+    try:
+        LocalFiles().sync_directory(directory)
+    except OSError as error:
+        if error.errno not in _CANNOT_SYNC_ERRNOS:
+            raise
+        ctl.print_notice(
+            f"Warning: could not sync the directory {directory}: {error.strerror}. "
+            "The snapshot is complete, but a power failure could still lose it."
+        )
 
 
 def _require_free_space(directory: str, size_bytes: int) -> None:
