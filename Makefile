@@ -144,7 +144,7 @@ dist: $(VENV)/dev.stamp
 	$(BIN)/python -m twisted.trial tests.test_sdist
 	$(BIN)/python -m build --quiet
 	$(BIN)/python -m venv build/wheel-venv
-	build/wheel-venv/bin/python -m pip --disable-pip-version-check --quiet install dist/*.whl
+	build/wheel-venv/bin/python -m pip --disable-pip-version-check --quiet install --prefer-binary dist/*.whl
 	build/wheel-venv/bin/python -I .ci/check_wheel.py
 
 download-etcd:

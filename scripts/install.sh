@@ -51,7 +51,8 @@ install_conda_packages() {
     has micromamba && micromamba create --quiet --yes --prefix "$prefix" --override-channels -c conda-forge "$@"
 }
 
-pip_install() { "$python" -m pip --disable-pip-version-check --quiet install "$@"; }
+# Without pins, an older release with a wheel is better than the newest one, which would need a compiler.
+pip_install() { "$python" -m pip --disable-pip-version-check --quiet install --prefer-binary "$@"; }
 
 # Unlike --constraint, the variables also pin what pip needs to build a package. Older pips read only the first.
 pip_install_pinned() (

@@ -95,6 +95,10 @@ class ScriptTests(SynchronousTestCase):
         self.assertEqual(1, self.install("pip", "package", constraints="").returncode)
         self.assertEqual(["pip unpinned"], self.commands())
 
+    def test_unpinned_install_prefers_wheels(self):
+        self.fake("python", 'echo "$*"')
+        self.assertIn("--prefer-binary", self.install("pip", "package", constraints="").stdout)
+
     def test_apt_is_asked_only_for_missing_packages(self):
         self.fake_python()
         self.fake("dpkg-query", 'case "$*" in *libdb*) exit 1 ;; esac; echo installed')
