@@ -6,10 +6,13 @@ import os
 from twisted.python import log
 
 from tests import examples  # puts the plugins below examples/ on Python's path, before a test imports them
+from tests.deprecations import are_deprecations_errors, make_our_deprecations_errors
 from tests.scratch import remove_scratch_data_of_passing_tests
 
 assert examples.PARTS
 remove_scratch_data_of_passing_tests()
+if are_deprecations_errors():
+    make_our_deprecations_errors()  # Forked members inherit this.
 
 # A parallel trial worker sends each log event over its AMP control connection, which is neither thread-safe
 # nor reentrant. Members log from threads and finalizers, so each worker gets a log file instead.

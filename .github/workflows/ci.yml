@@ -77,4 +77,4 @@ jobs:
           init-shell: none
       - run: make download-etcd RELEASE=${{ matrix.etcd }}
       # Without the pins, so that a new release of a library is noticed within a week.
-      - run: make test-long CONSTRAINTS= ETCD="$PWD/build/etcd-${{ matrix.etcd }}/etcd"
+      - run: make test-long CONSTRAINTS= DEPRECATIONS_ARE_ERRORS=1 ETCD="$PWD/build/etcd-${{ matrix.etcd }}/etcd"

@@ -23,6 +23,8 @@ from twistedetcd.protocols.grpc.metadata import header_text, parse_grpc_timeout
 from twistedetcd.protocols.grpc.request_headers import TIMEOUT_HEADER
 from twistedetcd.protocols.http1.websocket import WebSocket, WebSocketHandshakeError, is_websocket_upgrade
 from twistedetcd.protocols.http2.hpack import Header
+from twistedetcd.protocols.tls.certificates import common_name
+from twistedetcd.protocols.tls.fields import Certificate
 from twistedetcd.server.member import EtcdServer
 
 _METADATA_HEADER_PREFIX = b"grpc-metadata-"
@@ -187,7 +189,7 @@ def _metadata_from_http_headers(request: Any, method_path: str) -> list[Header]:
 
 def _has_certificate_common_name(request: Any) -> bool:
     certificate = getattr(request.transport, "getPeerCertificate", lambda: None)()
-    return certificate is not None and bool(certificate.get_subject().CN)
+    return certificate is not None and bool(common_name(Certificate.from_openssl(certificate)))
 
 
 def _prepare_error_response(request: Any, status: int, code: Code, message: str) -> bytes:
