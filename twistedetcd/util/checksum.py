@@ -2,11 +2,35 @@
 
 from __future__ import annotations
 
+import warnings
+from importlib.util import find_spec
 from platform import python_implementation
 
-__all__ = ["crc32c", "crc32c_of"]
+__all__ = ["IS_COMPILED", "SLOW_CHECKSUM_ADVICE", "crc32c", "crc32c_of"]
 
-if python_implementation() != "PyPy":
+SLOW_CHECKSUM_ADVICE = (
+    "large writes and snapshots are slow, because google-crc32c has no compiled extension here; "
+    "run `pip install crc32c`, and restart"
+)
+
+
+def _has_google_extension() -> bool:
+    """Without its wheel, as on musl and PyPy, google-crc32c is about a hundred times slower."""
+    if python_implementation() == "PyPy":
+        return False
+    with warnings.catch_warnings():
+        warnings.simplefilter("ignore", RuntimeWarning)  # It is wrong if crc32c is used instead.
+        from google_crc32c import implementation
+    return bool(implementation == "c")
+
+
+_HAS_GOOGLE_EXTENSION = _has_google_extension()
+IS_COMPILED = _HAS_GOOGLE_EXTENSION or find_spec("crc32c") is not None
+
+if not IS_COMPILED:
+    warnings.warn(SLOW_CHECKSUM_ADVICE, RuntimeWarning, stacklevel=1)  # The offline commands have no log.
+
+if _HAS_GOOGLE_EXTENSION or not IS_COMPILED:
     from google_crc32c import extend
     from google_crc32c import value as crc32c_of  # no Python frame, for use with `map`
 
@@ -16,7 +40,6 @@ if python_implementation() != "PyPy":
         return checksum
 
 else:
-    # On PyPy, google-crc32c falls back to pure Python, which is about a hundred times slower.
     from crc32c import crc32c
 
     crc32c_of = crc32c
