@@ -14,8 +14,8 @@ from datetime import UTC, datetime
 from types import MappingProxyType
 from typing import Any
 
-from twisted.application.service import MultiService, Service
-from twisted.internet.defer import Deferred, succeed
+from twisted.application.service import IService, MultiService, Service
+from twisted.internet.defer import Deferred, DeferredList, maybeDeferred, succeed
 from twisted.internet.interfaces import IListeningPort, IResolver
 from twisted.internet.task import deferLater
 from twisted.logger import Logger
@@ -44,6 +44,7 @@ from twistedetcd.startup.member_slot import Extensions, MemberSlot, OpenResult
 from twistedetcd.startup.member_start import MemberStart, can_open_at_once, can_reopen
 from twistedetcd.startup.optional_modules import import_optional_modules
 from twistedetcd.startup.paths import with_absolute_paths
+from twistedetcd.util import checksum
 from twistedetcd.util.log_events import log_event
 
 __all__ = ["EtcdService"]
@@ -152,7 +153,7 @@ class EtcdService(MultiService):
 
     @property
     def client(self) -> EtcdClient:
-        """An in-process client of the running member, with root permissions."""
+        """An in-process client of the running member, with root permissions.  A closed one is replaced."""
         return self.client_of(ROOT)
 
     def client_of(self, user: str) -> EtcdClient:
@@ -164,9 +165,17 @@ class EtcdService(MultiService):
         """
         return self._clients.shared_client(user)
 
-    def _open_client(self) -> EtcdClient:
-        """Return a new in-process client of root, which closes with the member at the latest."""
-        return self._clients.open(ROOT)
+    def _open_client(self, submit: Callable[[Callable[[], None]], bool]) -> EtcdClient:
+        """
+        Return a new in-process client of root, in any thread.  It closes with the member at the latest.
+
+        Args:
+            submit: Calls a function in the reactor, before the client's first call, or returns false.
+        """
+        client = self._clients.create(ROOT)
+        if not submit(lambda: self._clients.connect(client)):
+            client.channel.close()
+        return client
 
     @property
     def client_urls(self) -> tuple[str, ...]:
@@ -184,6 +193,9 @@ class EtcdService(MultiService):
     def startService(self) -> None:
         """
         Start the member; `ready` fires when it serves clients.  Nothing stays open if this raises.
+
+        If a child service cannot start, this raises its error and begins to stop the earlier children and
+        the member.  `stopService` waits for the end of that.
 
         Raises:
             MemberRemovedError: The member has been removed from its cluster.
@@ -204,7 +216,7 @@ class EtcdService(MultiService):
         try:
             opened = self._prepare_start()
             self._lifecycle.advance(Event.START)
-            super().startService()
+            self._start_children(opened)
             self._begin_start(opened, None)
         except Exception:
             waiting, self._ready_signal = self._ready_signal, OneShotSignal()
@@ -220,6 +232,8 @@ class EtcdService(MultiService):
         self._log_lifecycle_event(
             "starting an etcd server", etcd_version=ETCD_VERSION, twistedetcd_version=__version__
         )
+        if not checksum.IS_COMPILED:
+            self._log.warn(checksum.SLOW_CHECKSUM_ADVICE)
         try:
             slot.config = with_root_password(replace(slot.config, root_password=self._given_root_password))
             if not self.keeps_relative_paths:
@@ -234,6 +248,28 @@ class EtcdService(MultiService):
         except BaseException:
             slot.release_reactor()
             raise
+
+    def _start_children(self, opened: OpenResult | None) -> None:
+        Service.startService(self)
+        started: list[IService] = []
+        for child in self:
+            try:
+                child.startService()
+            except BaseException:
+                if child.running:  # It has started in part, as a MultiService does.
+                    started.append(child)
+                self._undo_start(opened, started)
+                raise
+            started.append(child)
+
+    def _undo_start(self, opened: OpenResult | None, children: Sequence[IService]) -> None:
+        if isinstance(opened, Deferred):
+            opened.addErrback(lambda failure: failure.trap(StoppedError))
+        if self._lifecycle.is_running:  # Otherwise a child has stopped the service.
+            self._lifecycle.advance(Event.STOP)
+            stopping = Deferred.fromCoroutine(self._stop(children, keeps_start_error=True))
+            stopping.addErrback(lambda failure: self._log.failure("failed to close the member", failure))
+            stopping.addCallback(self._on_stop_ended)
 
     def _begin_start(self, opened: OpenResult | None, error: BaseException | None) -> None:
         ready = self._ready_signal  # A restart from one of the start's callbacks replaces it.
@@ -297,7 +333,7 @@ class EtcdService(MultiService):
             return succeed(None)
         previous = self._lifecycle.advance(Event.STOP)
         if previous in (State.STARTING, State.STARTED):
-            return Deferred.fromCoroutine(self._stop()).addBoth(self._on_stop_ended)
+            return Deferred.fromCoroutine(self._stop(list(self))).addBoth(self._on_stop_ended)
         stopped: Deferred[None] = Deferred()
         self._stop_waiters.append(stopped)
         if previous is State.RESTARTING:
@@ -305,25 +341,26 @@ class EtcdService(MultiService):
             self._ready_signal.fire(Failure(StoppedError()))
         return stopped
 
-    async def _stop(self) -> None:
+    async def _stop(self, children: Sequence[IService], keeps_start_error: bool = False) -> None:
         slot = self._slot
         self._log_lifecycle_event("closing etcd server")
         if slot.opened is not None:
             self.member.clustering.peers.announce_shutdown()
-        application_children = super().stopService()
+        Service.stopService(self)
+        application_children = DeferredList([maybeDeferred(one.stopService) for one in reversed(children)])
         if self._is_announcing:  # The start is on the stack, and can be cancelled only while it waits.
             await deferLater(slot.reactor, 0)
         if self._start is not None and (starting := self._start.ended) is not None:
             starting.cancel()
             await starting
-            self._clients.detach_held()  # The children may be waiting for these calls.
+        self._clients.detach_held()  # The children may be waiting for these calls.
         await application_children
         if (opened := slot.opened) is not None:
             try:
                 await opened.stop(self._clients.close)
             finally:
                 await slot.close_resources()
-                if self._ready_signal.has_fired:
+                if self._ready_signal.has_fired and not keeps_start_error:
                     self._ready_signal = OneShotSignal()
                 # Results that the threads have queued may hold files to close, so let them arrive first.
                 delivered: Deferred[None] = Deferred()

@@ -26,6 +26,8 @@ def test_leaves_everything_open(etcd):
     left_open["lease"] = client.lease(600)
     left_open["lock"] = client.lock("lock").acquire()
     left_open["registration"] = client.register("service", "up")
+    left_open["prefixed"] = client.prefixed("app/")
+    left_open["recipes"] = client.lock("l"), client.semaphore("s", 1), client.election("e"), client.queue("q")
     client.get = None
 
 def test_finds_nothing_of_it(etcd):
@@ -35,13 +37,22 @@ def test_finds_nothing_of_it(etcd):
     with pytest.raises(errors.ClientClosedError):
         left_open["watch"].next(60)
     assert left_open["lease"].is_over
-    with pytest.raises(errors.EtcdError):
-        left_open["client"].put("late", "1")
     with etcd.client.lock("lock"):
         pass
 
+def test_uses_what_an_earlier_test_kept(etcd):
+    left_open["client"].put("late", "1")
+    left_open["prefixed"].put("late", "1")
+    assert [one.key for one in etcd.client.range("a", "z").kvs] == [b"app/late", b"late"]
+    lock, semaphore, election, queue = left_open["recipes"]
+    with lock, semaphore:
+        queue.put("job")
+        assert election.leader() is None
+
 def test_stops_the_member(etcd):
     etcd.close()
+    with pytest.raises(errors.ClientClosedError):
+        left_open["client"].put("late", "2")
 """
 
 
@@ -53,4 +64,4 @@ class SharedFixtureTests(SynchronousTestCase):
         (directory / "pytest.ini").touch()  # Otherwise pytest finds this project's settings.
         command = [sys.executable, "-m", "pytest", "-p", "no:cacheprovider", "--assert=plain"]
         done = subprocess.run(command, cwd=directory, capture_output=True, text=True, timeout=120)
-        self.assertIn("= 4 passed in", done.stdout, done.stdout + done.stderr)
+        self.assertIn("= 5 passed in", done.stdout, done.stdout + done.stderr)

@@ -522,6 +522,7 @@ class Client(handles.BaseClient, wrap=_wrap_as_asyncio_method):
 
     async def close(self) -> None:
         """Revoke the client's leases, stop its watches and disconnect.  Closing again does nothing."""
+        self._was_close_called = True
         await close_session(self._get_client_session())
 
     async def __aenter__(self) -> Self:

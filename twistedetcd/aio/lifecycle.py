@@ -43,6 +43,15 @@ class Member(_MemberFields):
     """An embedded member: its in-process ``client``, which has every permission, and its client ``urls``."""
 
     _embedded: EmbeddedMember
+    _replacement_client: Client | None = None
+
+    @property
+    def client(self) -> Client:
+        """The in-process client.  If the application has closed it, a new one takes its place."""
+        client = self._replacement_client or super().client
+        if client._was_close_called and hasattr(self, "_embedded"):  # A copy by ``_replace`` has none.
+            client = self._replacement_client = Client(self._embedded.open_session())
+        return client
 
     @property
     def url(self) -> str:
@@ -99,7 +108,7 @@ async def serve(
     try:
         await await_reactor_job(embedded.start(timeout))
         embedded.raise_if_failed()
-        member = Member(Client(embedded.session), embedded.urls)
+        member = Member(Client(embedded.open_session()), embedded.urls)
         member._embedded = embedded
         yield member
     finally:

@@ -325,7 +325,7 @@ class BaseLock:
 
     def __init__(self, session: PerProcessValue[ClientSession], name: str | bytes, ttl_seconds: int) -> None:
         self._get_client_session = session
-        self._get_reactor_lock = PerProcessValue(lambda: session().client.lock(name, ttl_seconds))
+        self._get_reactor_lock = PerProcessValue(lambda: session().client.lock(name, ttl_seconds), session)
 
     @property
     def key(self) -> bytes:
@@ -356,7 +356,9 @@ class BaseElection:
 
     def __init__(self, session: PerProcessValue[ClientSession], name: str | bytes, ttl_seconds: int) -> None:
         self._get_client_session = session
-        self._get_reactor_election = PerProcessValue(lambda: session().client.election(name, ttl_seconds))
+        self._get_reactor_election = PerProcessValue(
+            lambda: session().client.election(name, ttl_seconds), session
+        )
 
     def _make_try_campaign_job(self, value: str | bytes) -> ReactorJob[Leadership | None]:
         election = self._get_reactor_election()
@@ -399,10 +401,11 @@ class BaseClient(ClientMethods):
 
     def __init__(self, session: PerProcessValue[ClientSession]) -> None:
         self._get_client_session = session
+        self._was_close_called = False
 
     def prefixed(self, start: str | bytes) -> Self:
         """Return a client that transparently prefixes all keys with ``start``.  It closes with this one."""
         parent = self._get_client_session
         return type(self)(
-            PerProcessValue(lambda: ClientSession(parent().thread, parent().client.prefixed(start)))
+            PerProcessValue(lambda: ClientSession(parent().thread, parent().client.prefixed(start)), parent)
         )

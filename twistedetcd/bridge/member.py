@@ -12,7 +12,6 @@ from twisted.python.failure import Failure
 from twistedetcd.bridge.green import NEEDS_REAL_THREADS_MESSAGE, green_thread_library
 from twistedetcd.bridge.session import ClientSession, PerProcessValue, open_session
 from twistedetcd.bridge.thread import ReactorJob, ReactorThread
-from twistedetcd.client.client import EtcdClient
 from twistedetcd.client.waiting import OneShotSignal
 from twistedetcd.config import Config
 from twistedetcd.config.options import Options
@@ -75,11 +74,9 @@ class EmbeddedMember:
 
     Attributes:
         urls: Its client URLs, once it is ready.
-        session: Its in-process client, once it is ready.  Forked children connect over the network.
     """
 
     _log = Logger()
-    session: PerProcessValue[ClientSession]
 
     def __init__(self, config: Config | None, options: Options) -> None:
         if config is not None and options:
@@ -129,21 +126,16 @@ class EmbeddedMember:
         finally:
             self._countdown.stop()
         self.urls = self._etcd_service.client_urls
-        self.session = self._session_of(self._etcd_service.client)
 
-    def open_session(self) -> ReactorJob[PerProcessValue[ClientSession]]:
-        """Return a job that opens a session like `session`, with a client of its own."""
+    def open_session(self) -> PerProcessValue[ClientSession]:
+        """Open an in-process client of the ready member.  Forked children connect over the network."""
 
-        async def open_client() -> PerProcessValue[ClientSession]:
-            return self._session_of(self._etcd_service._open_client())
+        def open_in_this_process() -> ClientSession:
+            if self.thread.is_in_forked_child:
+                return open_session(self.urls, {})
+            return ClientSession(self.thread, self._etcd_service._open_client(self.thread.submit))
 
-        return ReactorJob(self.thread, open_client)
-
-    def _session_of(self, client: EtcdClient) -> PerProcessValue[ClientSession]:
-        local = ClientSession(self.thread, client)
-        return PerProcessValue(
-            lambda: open_session(self.urls, {}) if self.thread.is_in_forked_child else local
-        )
+        return PerProcessValue(open_in_this_process)
 
     def _on_waiting(self, step: str) -> None:
         # Every restore takes this fixed time, which a program for an earlier release does not allow for.

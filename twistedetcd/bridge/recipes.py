@@ -48,7 +48,7 @@ class BaseJobQueue:
     ) -> None:
         self._get_client_session = session
         self._get_reactor_queue = PerProcessValue(
-            lambda: session().client.queue(name, ttl_seconds, max_attempts=max_attempts)
+            lambda: session().client.queue(name, ttl_seconds, max_attempts=max_attempts), session
         )
 
     def _put(self, value: str | bytes) -> ReactorJob[bytes]:
@@ -74,7 +74,7 @@ class BaseSemaphore:
     ) -> None:
         self._get_client_session = session
         self._get_reactor_semaphore = PerProcessValue(
-            lambda: session().client.semaphore(name, limit, ttl_seconds)
+            lambda: session().client.semaphore(name, limit, ttl_seconds), session
         )
 
     def _acquire(self, timeout: float | None) -> ReactorJob[HeldSemaphore]:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 from collections.abc import Callable, Iterable, Sequence
 from threading import RLock
-from typing import Generic, NamedTuple, TypeVar
+from typing import Any, Generic, NamedTuple, TypeVar
 
 from twistedetcd.bridge.thread import ReactorThread
 from twistedetcd.client.channel import connect
@@ -15,23 +15,39 @@ ValueT = TypeVar("ValueT")
 
 
 class PerProcessValue(Generic[ValueT]):
-    """A value that is created now, and again on first use in each forked child."""
+    """
+    A value that is created now, and again on first use in each forked child or after `reset`.
 
-    def __init__(self, create: Callable[[], ValueT]) -> None:
+    Args:
+        create: Returns a new value.
+        source: What the value is made from.  Resetting that also resets this.
+    """
+
+    def __init__(self, create: Callable[[], ValueT], source: PerProcessValue[Any] | None = None) -> None:
         self._value_factory = create
+        self._source = source
+        self._reset_count = 0
         # A child keeps its parent's value, so that no finalizer touches their shared connections.
-        self._values_by_pid = {os.getpid(): create()}
-        self._locks_by_pid: dict[
-            int, RLock
-        ] = {}  # a lock that is held during a fork is never released in the child
+        self._values_by_pid_and_generation = {(os.getpid(), self._generation): create()}
+        # A lock that is held during a fork is never released in the child.
+        self._locks_by_pid: dict[int, RLock] = {}
+
+    @property
+    def _generation(self) -> int:
+        return self._reset_count + (0 if self._source is None else self._source._generation)
 
     def __call__(self) -> ValueT:
-        pid = os.getpid()
-        if pid not in self._values_by_pid:
+        values, pid = self._values_by_pid_and_generation, os.getpid()
+        key = pid, self._generation
+        if key not in values:
             with self._locks_by_pid.setdefault(pid, RLock()):
-                if pid not in self._values_by_pid:
-                    self._values_by_pid[pid] = self._value_factory()
-        return self._values_by_pid[pid]
+                if key not in values:
+                    values[key] = self._value_factory()
+        return values[key]
+
+    def reset(self) -> None:
+        """Create the value again on its next use."""
+        self._reset_count += 1
 
 
 class ClientSession(NamedTuple):

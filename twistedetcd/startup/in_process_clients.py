@@ -36,22 +36,36 @@ class InProcessClients:
         self.fatal_error: BaseException | None = None
 
     def shared_client(self, user: str) -> EtcdClient:
-        """Return the same client of a user each time, until `close`."""
-        if user not in self._shared_clients_by_user:
-            self._shared_clients_by_user[user] = self.open(user)
-        return self._shared_clients_by_user[user]
-
-    def open(self, user: str) -> EtcdClient:
         """
-        Return a new client.
+        Return the same client of a user each time, until it is closed.
 
         Raises:
             StoppedError: The member is not running.
         """
-        opened, reactor = self._slot.opened, self._slot.reactor
-        if opened is None and not self.is_in_outage:
-            raise StoppedError("the member is not running; start the service and wait for its ready Deferred")
-        channel = InProcessChannel(UNAVAILABLE_METHODS, reactor, user)
+        client = self._shared_clients_by_user.get(user)
+        # After a failure, the closed client stays, because its calls report the cause.
+        if client is None or (client._is_closing and self.fatal_error is None):
+            if not self._has_member:
+                raise StoppedError(
+                    "the member is not running; start the service and wait for its ready Deferred"
+                )
+            client = self._shared_clients_by_user[user] = self.create(user)
+            self.connect(client)
+        return client
+
+    @property
+    def _has_member(self) -> bool:
+        return self._slot.opened is not None or self.is_in_outage
+
+    def create(self, user: str) -> EtcdClient:
+        """Return a new client to pass to `connect`.  Only this method may be called in any thread."""
+        reactor = self._slot.reactor
+        return EtcdClient(InProcessChannel(UNAVAILABLE_METHODS, reactor, user), reactor)
+
+    def connect(self, client: EtcdClient) -> None:
+        """Connect a new client to the member, or close it if the member is not running."""
+        opened, channel = self._slot.opened, client.channel
+        assert isinstance(channel, InProcessChannel), "see create"
         if opened is not None and not self.is_in_outage and not _may_have_rival(opened):
             channel.attach(*_in_process_target(opened))
             if opened.assembly.member.must_hold_clients:
@@ -59,11 +73,9 @@ class InProcessClients:
                     channel.hold()
                 else:  # The start that would release the calls has ended.
                     channel.detach()
-        if self.fatal_error is not None:
+        if self.fatal_error is not None or not self._has_member:
             channel.close(self.fatal_error)
-        client = EtcdClient(channel, reactor)
         self._clients = [*(one for one in self._clients if not one.channel.closed), client]
-        return client
 
     def attach(self) -> None:
         """Connect all clients to the member, which has started."""

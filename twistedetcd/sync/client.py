@@ -496,6 +496,7 @@ class Client(handles.BaseClient, wrap=_wrap_as_blocking_method):
 
     def close(self) -> None:
         """Revoke the client's leases, stop its watches and disconnect.  Closing again does nothing."""
+        self._was_close_called = True
         close_session(self._get_client_session())
 
     def __enter__(self) -> Self:

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, NamedTuple, Unpack
 from twistedetcd.bridge.session import open_session_per_process
 from twistedetcd.client.client import ConnectOptions
 from twistedetcd.sync.client import Client
-from twistedetcd.sync.jobs import join_thread, wait_for_reactor_job
+from twistedetcd.sync.jobs import close_session, join_thread, wait_for_reactor_job
 
 if TYPE_CHECKING:
     from twistedetcd.bridge.member import EmbeddedMember
@@ -41,6 +41,15 @@ class Member(_MemberFields):
     """An embedded member: its in-process ``client``, which has every permission, and its client ``urls``."""
 
     _embedded: EmbeddedMember
+    _replacement_client: Client | None = None
+
+    @property
+    def client(self) -> Client:
+        """The in-process client.  If the application has closed it, a new one takes its place."""
+        client = self._replacement_client or super().client
+        if client._was_close_called and hasattr(self, "_embedded"):  # A copy by ``_replace`` has none.
+            client = self._replacement_client = Client(self._embedded.open_session())
+        return client
 
     @property
     def url(self) -> str:
@@ -68,11 +77,17 @@ class Member(_MemberFields):
         with self._embedded.waiting_until_stopped() as job:
             wait_for_reactor_job(job, timeout)
 
-    def _with_new_client(self) -> Member:
-        """Return the same member with another in-process client, which the caller closes."""
-        member = Member(Client(wait_for_reactor_job(self._embedded.open_session())), self.urls)
+    @contextmanager
+    def _with_new_client(self) -> Generator[Member, None, None]:
+        """Provide the same member with another client.  Afterwards, end its work, but leave it usable."""
+        member = Member(Client(self._embedded.open_session()), self.urls)
         member._embedded = self._embedded
-        return member
+        try:
+            yield member
+        finally:
+            session = member.client._get_client_session
+            close_session(session())
+            session.reset()
 
 
 @contextmanager
@@ -98,7 +113,7 @@ def serve(
     try:
         wait_for_reactor_job(embedded.start(timeout))
         embedded.raise_if_failed()
-        member = Member(Client(embedded.session), embedded.urls)
+        member = Member(Client(embedded.open_session()), embedded.urls)
         member._embedded = embedded
         yield member
     finally:

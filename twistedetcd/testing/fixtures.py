@@ -77,7 +77,8 @@ def emptied_fixture(server_fixture_name: str) -> Any:
     """
     Make a fixture that provides a shared member, without the keys, leases, users and roles of earlier tests.
 
-    Each test gets its own ``client``.  It is closed afterwards, which ends its watches, leases and locks.
+    Each test gets its own ``client``.  Its watches, leases, locks and registrations end with the test, but
+    the client stays usable until the member stops.
 
     Args:
         server_fixture_name: The name of a fixture that `server_fixture` made.
@@ -89,8 +90,7 @@ def emptied_fixture(server_fixture_name: str) -> Any:
         from twistedetcd.testing.server import empty_store
 
         shared: Member = request.getfixturevalue(server_fixture_name)
-        member = shared._with_new_client()
-        with member.client:
+        with shared._with_new_client() as member:
             empty_store(member)
             yield member
 
