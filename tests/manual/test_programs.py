@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import re
+import subprocess
+import sys
 from typing import Any
 from unittest import mock
 
@@ -11,8 +14,9 @@ from twisted.internet.defer import Deferred, inlineCallbacks
 from twisted.trial.unittest import SynchronousTestCase, TestCase
 from twisted.web.client import Agent, readBody
 
-from tests.manual import programs
+from tests.manual import DOCS, programs
 from tests.service.support import config_of
+from tests.tiers import extended
 from twistedetcd import EtcdService
 from twistedetcd.client.channel import connect
 from twistedetcd.errors import StoppedError
@@ -88,3 +92,39 @@ class EmbeddingTests(TestCase):
         yield restarted.ready
         response = yield restarted.client.range(b"status")
         self.assertEqual([b"stopped"], [one.value for one in response.kvs])
+
+
+ASYNCIO_HOST = """
+import asyncio, logging, sys
+from twisted.internet import asyncioreactor, defer, task
+from twisted.logger import globalLogBeginner
+from twistedetcd import Config, EtcdService
+
+loop = asyncio.new_event_loop()
+asyncioreactor.install(loop)
+logging.basicConfig(level=logging.INFO)
+exec(sys.stdin.read())
+globalLogBeginner.beginLoggingTo([], redirectStandardIO=False, discardBuffer=True)
+url = "http://127.0.0.1:0"
+etcd = EtcdService(Config.from_options(
+    data_dir=sys.argv[1], listen_client_urls=url, advertise_client_urls=url, peer_transport="none"))
+
+async def main(reactor):
+    etcd.startService()
+    await etcd.ready
+    await etcd.client.put("visits", "7")
+    print((await defer.Deferred.fromFuture(loop.create_task(read_visits()))).value)
+    await etcd.stopService()
+
+task.react(main)
+"""
+
+
+@extended
+class AsyncioHostTests(SynchronousTestCase):
+    def test_task_reads_a_key_and_logging_receives_the_members_log(self) -> None:
+        examples = "\n".join(re.findall(r"```py\n(.*?)```", (DOCS / "embedding.md").read_text(), re.DOTALL))
+        command = [sys.executable, "-c", ASYNCIO_HOST, self.mktemp()]
+        done = subprocess.run(command, input=examples, capture_output=True, text=True, timeout=120)
+        self.assertEqual("b'7'\n", done.stdout, done.stderr)
+        self.assertIn("INFO:twisted:starting an etcd server", done.stderr)
