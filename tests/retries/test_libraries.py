@@ -85,6 +85,21 @@ class S3Tests(RetryMixin, SynchronousTestCase):
         self.write_key_file("revoked")
         self.check_uploads(self.write_key_file)
 
+    def test_profile_that_lacks_its_source_of_keys(self):
+        config = self.home / "config"
+        config.write_text("[default]\nrole_arn=arn:aws:iam::123456789012:role/backup\nsource_profile=missing")
+        self.write_key_file("valid")
+        self.check_uploads(lambda key: config.unlink())
+
+    def test_profile_that_is_missing(self):
+        os.environ["AWS_PROFILE"] = "default"
+        self.check_uploads(self.write_key_file)
+
+    def test_endpoint_that_lacks_a_scheme(self):
+        self.write_key_file("valid")
+        os.environ["AWS_ENDPOINT_URL"] = "127.0.0.1"
+        self.check_uploads(lambda key: os.environ.update(AWS_ENDPOINT_URL="http://127.0.0.1"))
+
     def test_revoked_key_from_a_program(self):
         def set_key(key):
             output = {"Version": 1, "AccessKeyId": key, "SecretAccessKey": "s"}

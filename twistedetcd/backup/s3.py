@@ -28,7 +28,7 @@ class S3Target:
         self._bucket = bucket
         self._key_prefix = prefix
         self._session: S3Session | None = None
-        self._was_refused = False
+        self._has_failed = self._was_refused = False
         self._upload_check_lock = Lock()
         self._upload_check_name, self._are_uploads_checked = "", False
 
@@ -38,14 +38,14 @@ class S3Target:
 
     @property
     def _s3_client(self) -> Any:
-        """Created on first use, because that blocks.  After a refusal, it looks for a corrected key."""
+        """Created on first use, because that blocks.  After a failure, it looks for corrected settings."""
         session = self._session
-        if session is None or (self._was_refused and session.is_outdated()):
+        if session is None or (self._has_failed and session.is_outdated()):
             session = self._session = S3Session()
         elif self._was_refused:
             session.credentials.forget()
-        self._was_refused = False
-        return session.client
+        self._has_failed = self._was_refused = False
+        return session.get_client()
 
     @contextmanager
     def _request_context(self, name: str) -> Iterator[str]:
@@ -58,6 +58,7 @@ class S3Target:
             response = error.response if isinstance(error, ClientError) else {}
             code = response.get("Error", {}).get("Code")
             status = response.get("ResponseMetadata", {}).get("HTTPStatusCode")
+            self._has_failed = True
             if status in (400, 401, 403) or isinstance(error, NoCredentialsError):
                 self._was_refused = True
             error_number = errno.ENOENT if code == "NoSuchKey" else errno.EIO

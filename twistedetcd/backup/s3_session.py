@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import os
 from pathlib import Path
+from threading import Lock
 from typing import Any
 
 
@@ -17,23 +18,41 @@ class S3Session:
     A client, and the settings that it was created from.
 
     Attributes:
-        client: boto3's S3 client.
         credentials: What it signs requests with.
     """
 
     def __init__(self) -> None:
-        import boto3
-        from botocore.config import Config
         from botocore.session import Session
 
         self._session = session = Session()
         self._settings = self._read_settings()
         self.credentials = ReloadableCredentials(session)
         session.register_component("credential_provider", self.credentials)
-        retries = {"mode": "standard", "total_max_attempts": 3}
-        config = Config(connect_timeout=5, read_timeout=30, retries=retries)
-        region = os.environ.get("AWS_REGION") or None
-        self.client = boto3.Session(botocore_session=session, region_name=region).client("s3", config=config)
+        self._boto3_session: Any = None
+        self._client: Any = None
+        self._invalid_setting: ValueError | None = None
+        self._creation_lock = Lock()  # A client is thread-safe, but a session is not.
+
+    def get_client(self) -> Any:
+        """Return boto3's S3 client.  If a wrong setting prevents that, the next call reuses the session."""
+        import boto3
+        from botocore.config import Config
+
+        with self._creation_lock:
+            if self._invalid_setting is not None:
+                raise self._invalid_setting.with_traceback(None)
+            if self._boto3_session is None:
+                region = os.environ.get("AWS_REGION") or None
+                self._boto3_session = boto3.Session(botocore_session=self._session, region_name=region)
+            if self._client is None:
+                retries = {"mode": "standard", "total_max_attempts": 3}
+                config = Config(connect_timeout=5, read_timeout=30, retries=retries)
+                try:
+                    self._client = self._boto3_session.client("s3", config=config)
+                except ValueError as error:  # An invalid endpoint: each attempt would leave half a client.
+                    self._invalid_setting = error
+                    raise
+            return self._client
 
     def is_outdated(self) -> bool:
         """Return whether the settings have changed.  Another role, region or endpoint needs a new session."""
