@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from inspect import CO_ASYNC_GENERATOR, CO_COROUTINE, CO_GENERATOR
+from traceback import walk_tb
 from types import FrameType, TracebackType
 
 from twisted.internet.defer import CancelledError
@@ -20,6 +21,8 @@ def drop_traceback(handled: BaseException | Failure) -> None:
     """
     error: BaseException | None
     if isinstance(handled, Failure):
+        # A log observer may format the failure later, and Twisted lists the frames only on first use.
+        handled.frames = handled.frames
         handled.tb, error = None, handled.value
     else:
         error = handled
@@ -32,10 +35,12 @@ def drop_traceback(handled: BaseException | Failure) -> None:
 
 def _is_applications_error(error: BaseException) -> bool:
     """A program that calls us from an ``except`` or ``finally`` block still needs its own traceback."""
-    if error.__traceback__ is None:
-        return False
-    module = error.__traceback__.tb_frame.f_globals.get("__name__", "")
-    return not module.startswith(("twisted.", "twistedetcd."))
+    for frame, _ in walk_tb(error.__traceback__):
+        module = frame.f_globals.get("__name__", "")
+        # Twisted catches the error of any coroutine, and runs the errbacks within its ``except`` block.
+        if not module.startswith("twisted."):
+            return not module.startswith("twistedetcd.")
+    return False
 
 
 def _clear_finished_frames(traceback: TracebackType | None) -> None:
