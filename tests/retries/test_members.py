@@ -3,6 +3,7 @@
 import errno
 from functools import partial
 
+from tests.logs import captured_logs
 from tests.retries import case
 from tests.retries.case import WORK, RetryMixin
 from tests.simulation.members import MembershipScenario
@@ -10,9 +11,12 @@ from tests.simulation.test_automatic_restore import RestoreScenario
 from tests.tiers import extended
 from twistedetcd.backup import rehearsal, snapshots
 from twistedetcd.backup.writer import TimelineWriter
+from twistedetcd.errors import LongReadEndedError
 from twistedetcd.files.directories import make_directory
+from twistedetcd.pb.rpc_pb2 import CORRUPT, AlarmRequest, LeaseGrantRequest
 from twistedetcd.server.space import space_policy
 from twistedetcd.server.storage import defragmentation
+from twistedetcd.server.storage.autocompaction import AutoCompaction
 from twistedetcd.server.storage.snapshot_transfer import SnapshotTransfer
 from twistedetcd.snap.record_stream import RecordStreamLoader
 from twistedetcd.snap.stores import DBSnapshotStore
@@ -217,3 +221,39 @@ class DefragmentationTests(MemberRetryMixin, MembershipScenario):
         switches = []
         self.assembly(self.machine).member.defragmentation.on_switched.append(partial(switches.append, True))
         self.wait_until(lambda: switches)
+
+
+@extended
+class HousekeepingTests(MemberRetryMixin, MembershipScenario):
+    members = 1
+    flags = ("--auto-compaction-retention=10s", *RestoreScenario.flags)
+
+    def test_compaction_and_lease_expiry_during_a_corruption_alarm(self):
+        store = self.assembly(self.machine).member.store
+        self.put(b"large", WORK)
+        self.send_request(LeaseGrantRequest(TTL=5), self.machine)
+        self.send_request(AlarmRequest(action=AlarmRequest.ACTIVATE, alarm=CORRUPT), self.machine)
+        self.count_calls(AutoCompaction, "log_compaction_failure")
+        self.assert_bounded()
+        self.send_request(AlarmRequest(action=AlarmRequest.DEACTIVATE, alarm=CORRUPT), self.machine)
+        self.wait_until(lambda: store.compact_revision == store.revision)
+
+
+@extended
+class CorruptionCheckTests(MemberRetryMixin, MembershipScenario):
+    members = 1
+    flags = ("--corrupt-check-time=1s", *RestoreScenario.flags)
+
+    def test_hash_that_is_ended_for_lack_of_space(self):
+        def failing_hash(store, revision):
+            self.attempts += 1
+            records = bytearray(WORK)
+            yield
+            raise LongReadEndedError(f"ended after {len(records)} bytes")
+
+        self.patch(case, "LOG_INTERVAL_SECONDS", 1)  # Each check logs one line, as it does on success.
+        fault = self.patch(type(self.assembly(self.machine).member.store), "hash", failing_hash)
+        self.assert_bounded()
+        fault.restore()
+        with captured_logs() as events:
+            self.wait_until(lambda: any("finished peer corruption" in one["log_format"] for one in events))

@@ -28,6 +28,7 @@ from twistedetcd.server.messaging.rpc import decode_uint64
 from twistedetcd.server.scheduler import StoreHasher
 from twistedetcd.util.log_events import log_event
 from twistedetcd.util.timer import Timer
+from twistedetcd.util.tracebacks import drop_traceback
 
 RPC_TIMEOUT_SECONDS = 60.0  # hashing a gigabyte takes several seconds
 HASH_KV_RPC = "hash-kv"
@@ -230,6 +231,7 @@ class _PeriodicCorruptionCheck:
     def _on_check_failed(self, failure: Failure) -> None:
         failure.trap(EtcdError)
         self._log.warn("failed to run the corruption check: {reason}", reason=failure.getErrorMessage())
+        drop_traceback(failure)
 
     def _on_check_finished(self, _: object) -> None:
         self._is_check_in_progress = False

@@ -21,6 +21,7 @@ from twistedetcd.mvcc.store import Store
 from twistedetcd.pb.rpc_pb2 import CompactionRequest
 from twistedetcd.server.wait import Waiter
 from twistedetcd.util.log_events import log_event
+from twistedetcd.util.log_limit import LogLimiter
 from twistedetcd.util.timer import Timer
 
 REVISION_POLL_SECONDS = 300.0
@@ -65,6 +66,7 @@ class AutoCompaction:
         self._compaction_interval_seconds = min(retention.seconds, COMPACTION_INTERVAL_SECONDS_MAX)
         self._poll_seconds = self._compaction_interval_seconds / POLLS_PER_INTERVAL or REVISION_POLL_SECONDS
         self._next_compaction_at = -inf
+        self._log_limiter = LogLimiter(clock)
 
     def start(self) -> None:
         """Start compacting."""
@@ -94,16 +96,19 @@ class AutoCompaction:
             self._propose_request(kinds.COMPACTION, request, _CompactionWaiter(self, revision))
         except EtcdError:
             return  # not the leader, or overloaded: retry at the next poll
-        log_event(self._log.info, "starting auto compaction", revision=revision)
+        if self._log_limiter.should_log("compaction", "starting"):
+            log_event(self._log.info, "starting auto compaction", revision=revision)
 
     def record_compaction_success(self, revision: int) -> None:
         """Record and log a successful compaction."""
         self._next_compaction_at = self._clock.seconds() + self._compaction_interval_seconds
+        self._log_limiter.forget("compaction")
         log_event(self._log.info, "completed auto compaction", revision=revision)
 
     def log_compaction_failure(self, revision: int, reason: str) -> None:
         """Log a failed compaction, which the next poll retries."""
-        log_event(self._log.warn, "failed auto compaction", revision=revision, error=reason)
+        if self._log_limiter.should_log("compaction", reason):
+            log_event(self._log.warn, "failed auto compaction", revision=revision, error=reason)
 
 
 class _CompactionWaiter:
