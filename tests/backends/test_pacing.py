@@ -2,11 +2,16 @@
 
 from __future__ import annotations
 
+from itertools import count, pairwise
+from types import SimpleNamespace
+from unittest.mock import Mock
+
 from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
-from twistedetcd.backends import pacing
+from twistedetcd.backends import checksummed, pacing
 from twistedetcd.backends.pacing import ITEMS_PER_PART, WORK_SECONDS_MIN, paced_parts
+from twistedetcd.schema import KEY
 
 
 class PacingTests(SynchronousTestCase):
@@ -31,3 +36,13 @@ class PacingTests(SynchronousTestCase):
 
     def test_writer_works_for_as_long_as_its_last_pause_took(self) -> None:
         self.assertEqual(4, self.count_pauses(200 * ITEMS_PER_PART, 50 * WORK_SECONDS_MIN))
+
+    def test_checksum_pauses_while_it_confirms_that_a_batch_only_appends(self) -> None:
+        events = []
+        view = SimpleNamespace(range=lambda *bounds: events.append("search") or iter(()))
+        self.patch(pacing, "active_count", lambda: 2)
+        self.patch(pacing, "perf_counter", count().__next__)
+        self.patch(pacing, "sleep", lambda _: events.append("pause"))
+        checksummed._add_changes(Mock(), view, KEY, {b"%05d" % number: b"" for number in range(15_000)})
+        self.assertEqual(3, events.count("search"))
+        self.assertNotIn(("search", "search"), list(pairwise(events)))

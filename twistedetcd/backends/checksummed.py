@@ -75,7 +75,7 @@ def _add_changes(
     checksum: RecordChecksum, view: IReadTransaction, bucket: bytes, values: Mapping[bytes, bytes | None]
 ) -> None:
     """Add the records that a batch writes to a bucket, and subtract those that it overwrites or deletes."""
-    remaining = iter(values)
+    remaining = chain.from_iterable(paced_parts(values))
     while keys := list(islice(remaining, _RECORDS_PER_PREFETCH)):
         # Most batches only append revisions. Confirming that for many at once saves a lookup per record.
         if bucket != KEY or next(view.range(KEY, min(keys), None), None) is not None:
