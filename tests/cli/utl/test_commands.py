@@ -407,6 +407,25 @@ class KilledMemberTests(UtlCase):
     """A killed member has its latest changes only in its WAL."""
 
     @inlineCallbacks
+    def test_every_reader_of_the_store_warns_after_a_kill_but_not_after_a_clean_stop(self) -> Any:
+        etcd = yield self.start_member(self.directory, "--backend-batch-interval=1h")
+        yield put(etcd, b"late", b"")
+        killed = f"{self.directory}.killed"
+        shutil.copytree(self.directory, killed)
+        yield etcd.stopService()
+        for directory in killed, self.directory:
+            database = f"{directory}/member/snap/db"
+            for command in (
+                ("dump", directory, "", "--prefix"),
+                ("hashkv", database),
+                ("snapshot", "status", directory),
+                ("snapshot", "restore", database, "--skip-hash-check", f"--data-dir={directory}.restored"),
+            ):
+                status, _, err = self.run_command(*command)
+                self.assertEqual(0, status, err)
+                self.assertEqual(directory == killed, "only in the WAL" in err, command)
+
+    @inlineCallbacks
     def test_export_warns_if_the_wal_may_hold_later_changes(self) -> Any:
         """There is no warning after a clean stop."""
         etcd = yield self.start_member(self.directory, "--backend-batch-interval=1h")

@@ -3,16 +3,17 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from contextlib import closing
 
 from google.protobuf.message import DecodeError
 
 from twistedetcd.apply.request import decode
 from twistedetcd.apply.txn import requests_in
 from twistedetcd.cli.utl.ownership import as_owner_for_reading
-from twistedetcd.cli.utl.stores import require_path_exists
+from twistedetcd.cli.utl.stores import locate_store_directory, open_store_read_only, require_path_exists
 from twistedetcd.conventions.request_summary import short_request_summary
-from twistedetcd.errors import WALError
+from twistedetcd.errors import MemberError
 from twistedetcd.files.data_directory import DataDirectory
 from twistedetcd.files.local import ReadOnlyFiles
 from twistedetcd.interfaces import Recovered
@@ -20,6 +21,7 @@ from twistedetcd.member_data.wal_reading import read_from_index
 from twistedetcd.member_data.wal_selection import require_wal
 from twistedetcd.raft.changebytes import decode_conf_change
 from twistedetcd.raft.types import ConfChange, ConfChangeType, Entry
+from twistedetcd.server.bootstrap import read_consistent_index
 from twistedetcd.wire import decode_metadata
 
 
@@ -77,12 +79,22 @@ def unapplied_changes_warning(data_dir: str, applied: int) -> str:
         return f"There is no WAL in {data_dir}: if the member was killed, its last changes may be missing."
     try:
         entries = read_wal(directory, applied).entries
-    except WALError as error:
+    except (MemberError, OSError) as error:
         return f"The WAL may have later changes, but cannot be read: {error}"
     later = sum(entry.index > applied and bool(entry.data) for entry in entries)
     if not later:
         return ""
-    return f"{later} later changes are only in the WAL; start and stop the member, then export again."
+    return f"{later} later changes are only in the WAL; start and stop the member, then run this again."
+
+
+def warn_if_behind_wal(path: str, print_notice: Callable[[str], None]) -> None:
+    """Warn if ``path`` names a store that lacks changes of the WAL beside it, as it does after a kill."""
+    directory = DataDirectory.of_store(locate_store_directory(path))
+    if os.path.isdir(directory.wal):
+        with open_store_read_only(path) as store, closing(store.backend.read()) as view:
+            applied, _, _ = read_consistent_index(view.get)
+        if warning := unapplied_changes_warning(directory.path, applied):
+            print_notice(f"Warning: {warning}")
 
 
 def _describe_entry(entry: Entry) -> str:

@@ -14,6 +14,7 @@ from twistedetcd.cli.utl.arguments import (
 )
 from twistedetcd.cli.utl.digest import has_sha256_trailer, verify_sha256_trailer
 from twistedetcd.cli.utl.dump import dump_lines
+from twistedetcd.cli.utl.logs import warn_if_behind_wal
 from twistedetcd.cli.utl.salvage import salvage_lines
 from twistedetcd.cli.utl.stores import open_store_read_only, verify_backend
 from twistedetcd.client.inspection.dump import KeySelection
@@ -45,6 +46,8 @@ def run_dump(arguments: ParsedCommandLine) -> None:
         sys.stdout.write(line)
         count += 1
     sys.stdout.flush()
+    if not flags["salvage"]:
+        warn_if_behind_wal(path, arguments.print_notice)
     if count == 2 and not flags["prefix"]:  # the header and the end record
         arguments.print_notice("The key does not exist. Add --prefix for the keys that start with it.")
 

@@ -28,6 +28,7 @@ def run_snapshot_status(arguments: ParsedCommandLine) -> str:
             verify_sha256_trailer(path)
         except MemberError as error:
             arguments.print_notice(f"Warning: snapshot restore will refuse this file: {error}")
+    logs.warn_if_behind_wal(path, arguments.print_notice)
     return text
 
 
@@ -40,7 +41,9 @@ def run_hashkv(arguments: ParsedCommandLine) -> str:
             verify_backend(store.backend, path)
         except StoreDamagedError as error:
             arguments.print_notice(f"Warning: {error}")
-        return format_kv_hash(compute_kv_hash(store, arguments.flags["rev"]), arguments.flags["write-out"])
+        kv_hash = compute_kv_hash(store, arguments.flags["rev"])
+    logs.warn_if_behind_wal(path, arguments.print_notice)
+    return format_kv_hash(kv_hash, arguments.flags["write-out"])
 
 
 def run_wal_verify(arguments: ParsedCommandLine) -> str:

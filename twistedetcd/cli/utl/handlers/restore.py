@@ -11,6 +11,7 @@ from twistedetcd.cli.utl.arguments import (
     QUOTA_FLAG,
     ParsedCommandLine,
 )
+from twistedetcd.cli.utl.logs import warn_if_behind_wal
 from twistedetcd.cli.utl.ownership import as_new_member_owner
 from twistedetcd.cli.utl.restore import (
     RestoreOptions,
@@ -33,6 +34,7 @@ def run_snapshot_restore(arguments: ParsedCommandLine) -> None:
         arguments.print_notice(
             "restore every member from this same file; members that differ refuse each other"
         )
+    warn_if_behind_wal(path, arguments.print_notice)
     arguments.print_notice(f"restored snapshot {path} to {options.data_dir}")
 
 
