@@ -208,7 +208,7 @@ class ReceivedStoreTests(PowerLossCase):
     def read_with_offline_tools(self):
         """Return the applied indexes that the tools see."""
         with TemporaryDirectory() as output:
-            found = {export_snapshot(str(self.data), f"{output}/db", ignore)}
+            found = {export_snapshot(str(self.data), f"{output}/db", ignore, self.fail)}
         survivor = read_surviving_member(str(self.data))
         self.assertGreaterEqual(survivor.last_index, survivor.applied_index)
         try:
@@ -389,4 +389,4 @@ class BackupTests(PowerLossCase):
             if is_finished or path.exists():
                 verify_sha256_trailer(str(path))
 
-        self.check(partial(export_snapshot, str(self.data), str(path), ignore), after_restart)
+        self.check(partial(export_snapshot, str(self.data), str(path), ignore, self.fail), after_restart)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import errno
 import os
 from collections.abc import Callable, Coroutine, Iterable, Iterator
 from typing import Any
@@ -11,6 +10,7 @@ from twistedetcd.cli.commands import Command
 from twistedetcd.cli.ctl.invocation import Invocation
 from twistedetcd.cli.errors import EXIT_INTERRUPTED, CommandError, bad_arguments_error
 from twistedetcd.cli.progress import UNFINISHED_FRACTION_MAX, make_progress_bar
+from twistedetcd.cli.saved_snapshot import sync_snapshot_directory
 from twistedetcd.errors import EtcdError, MemberError
 from twistedetcd.files.local import LocalFiles
 from twistedetcd.files.space import free_space_reserve_bytes, require_free_space
@@ -30,8 +30,6 @@ _DOWNGRADE_ACTIONS = {
 }
 _SNAPSHOT_ALIGNMENT_BYTES, _SHA256_DIGEST_BYTES = 512, 32
 """A snapshot consists of whole pages followed by their SHA-256 digest."""
-_CANNOT_SYNC_ERRNOS = {errno.EACCES, errno.EPERM, errno.EINVAL, errno.ENOTSUP, errno.EOPNOTSUPP, errno.ENOSYS}
-"""The directory may not be opened, or its file system cannot sync directories.  No write has failed."""
 
 
 def _alarm_lines(alarms: Iterable[Any]) -> Iterator[str]:
@@ -101,20 +99,8 @@ async def _save_snapshot(ctl: Invocation) -> None:
             error.filename = error.filename or partial  # write errors such as ENOSPC name no file
         os.unlink(partial)
         raise
-    _sync_rename(ctl, os.path.dirname(os.path.abspath(path)))
+    sync_snapshot_directory(path, ctl.print_notice)
     ctl.output.write_lines([f"Snapshot saved at {path}", *([f"Server version {version}"] if version else [])])
-
-
-def _sync_rename(ctl: Invocation, directory: str) -> None:
-    try:
-        LocalFiles().sync_directory(directory)
-    except OSError as error:
-        if error.errno not in _CANNOT_SYNC_ERRNOS:
-            raise
-        ctl.print_notice(
-            f"Warning: could not sync the directory {directory}: {error.strerror}. "
-            "The snapshot is complete, but a power failure could still lose it."
-        )
 
 
 def _require_free_space(directory: str, size_bytes: int) -> None:

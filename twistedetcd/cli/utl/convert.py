@@ -9,6 +9,7 @@ from contextlib import closing, nullcontext
 from hashlib import sha256
 
 from twistedetcd.cli.progress import ProgressCallback
+from twistedetcd.cli.saved_snapshot import sync_snapshot_directory
 from twistedetcd.cli.utl.members import stage_member_data_dir
 from twistedetcd.cli.utl.stores import (
     open_store_read_only,
@@ -226,7 +227,9 @@ def import_etcd_data_dir(
     return warnings
 
 
-def export_snapshot(data_dir: str, target: str, progress: ProgressCallback) -> int:
+def export_snapshot(
+    data_dir: str, target: str, progress: ProgressCallback, print_notice: Callable[[str], None]
+) -> int:
     """
     Write a snapshot of a stopped member, which both ``etcdutl`` and ``twistedetcdutl`` can restore.
 
@@ -234,6 +237,7 @@ def export_snapshot(data_dir: str, target: str, progress: ProgressCallback) -> i
         data_dir: The member's data directory.
         target: The snapshot file to create.
         progress: Called with the completed fraction, from 0 to 1.
+        print_notice: Called with a warning for the user.
 
     Returns:
         The raft index of the last entry applied to the snapshot.
@@ -257,7 +261,7 @@ def export_snapshot(data_dir: str, target: str, progress: ProgressCallback) -> i
         try:
             write_bbolt_file(view, temporary, progress, store_path=getattr(store.backend, "path", source))
             os.rename(temporary, target)
-            LocalFiles().sync_directory(os.path.dirname(os.path.abspath(target)))
+            sync_snapshot_directory(target, print_notice)
             return read_consistent_index(view.get)[0]
         finally:
             view.close()

@@ -93,7 +93,9 @@ def run_convert(arguments: ParsedCommandLine) -> None:
 def run_export(arguments: ParsedCommandLine) -> None:
     """Save a snapshot of a member."""
     data_dir = arguments.flags["data-dir"]
-    applied = export_snapshot(data_dir, arguments.single_argument(), make_progress_bar())
+    applied = export_snapshot(
+        data_dir, arguments.single_argument(), make_progress_bar(), arguments.print_notice
+    )
     if warning := logs.unapplied_changes_warning(data_dir, applied):
         arguments.print_notice(warning)
 
