@@ -15,6 +15,9 @@ from typing import Any, NamedTuple
 from twistedetcd.pb.rpc_pb2 import AlarmRequest, LeaseGrantRequest, TxnRequest
 from twistedetcd.pb.services import METHODS
 
+PATH_BY_NAME: Mapping[str, str] = MappingProxyType({path.rpartition(".")[2]: path for path in METHODS})
+"""The gRPC path of each RPC, by a name such as ``KV/Range``."""
+
 
 class AccessPolicy(Enum):
     """Which callers may use a method while authentication is enabled."""
@@ -165,15 +168,14 @@ def index_by_path(rows: Sequence[Rpc]) -> dict[str, Rpc]:
     Raises:
         LookupError: An RPC does not have exactly one row, or a route is used twice.
     """
-    path_by_name = {path.rpartition(".")[2]: path for path in METHODS}
-    if unmatched := path_by_name.keys() ^ {row.name for row in rows}:
+    if unmatched := PATH_BY_NAME.keys() ^ {row.name for row in rows}:
         raise LookupError(
             f"{sorted(unmatched)} must have a row in {__name__}, and be defined by `make proto`"
         )
     counts = Counter(name for row in rows for name in (row.name, *row.routes))
     if repeated := [name for name, count in counts.items() if count > 1]:
         raise LookupError(f"{repeated} must appear only once in {__name__}")
-    return {path_by_name[row.name]: row for row in rows}
+    return {PATH_BY_NAME[row.name]: row for row in rows}
 
 
 RPCS: Mapping[str, Rpc] = MappingProxyType(index_by_path(_TABLE))

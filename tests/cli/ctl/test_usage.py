@@ -33,6 +33,7 @@ class HelpTests(CtlCase):
         for command in CTL_TOOL.commands():
             if command.run is None:
                 continue
+            self.assertTrue(command.example, f"the command {command.name} needs an example")
             self.assertEqual(command.name, find_command(CTL_TOOL, shlex.split(command.example)).command.name)
             for topic in (command.name, command.name.split()[0]):
                 self.assertIn(f"\n  etcdctl {command.example}\n", self.run_ok(f"{topic} --help"))

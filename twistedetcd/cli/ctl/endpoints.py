@@ -9,7 +9,7 @@ from urllib.request import build_opener
 from twistedetcd.cli.commands import Command
 from twistedetcd.cli.ctl.display import ResponseTable
 from twistedetcd.cli.ctl.fields import format_bool, header_field_lines
-from twistedetcd.cli.ctl.invocation import GRPC_PATH_PREFIX, Invocation
+from twistedetcd.cli.ctl.invocation import Invocation
 from twistedetcd.cli.errors import EXIT_BAD_CONNECTION, CommandError
 from twistedetcd.cli.flags import INT_TYPE, SWITCH_TYPE, Flag
 from twistedetcd.cli.numbers import format_duration, quoted
@@ -24,6 +24,7 @@ from twistedetcd.pb.rpc_pb2 import (
     RangeRequest,
     StatusRequest,
 )
+from twistedetcd.pb.rpcs import PATH_BY_NAME
 
 _HEALTH_TABLE_HEADERS = ("endpoint", "health", "took", "error")
 _HASH_TABLE_HEADERS = ("endpoint", "hash", "hash_revision")
@@ -64,9 +65,7 @@ async def _selected_endpoints(ctl: Invocation) -> Sequence[str]:
 async def call_rpc_on_endpoint(ctl: Invocation, endpoint: str, method: str, request: Any) -> Any:
     """Make a unary call to one specific endpoint."""
     channel = ctl.runtime.connect(ctl.global_flag_values, [endpoint])
-    return await channel.call(
-        f"{GRPC_PATH_PREFIX}{method}", request, ctl.global_flag_values["command-timeout"]
-    )
+    return await channel.call(PATH_BY_NAME[method], request, ctl.global_flag_values["command-timeout"])
 
 
 def http_get(ctl: Invocation, endpoint: str, path: str) -> str:

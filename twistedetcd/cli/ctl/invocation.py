@@ -25,13 +25,13 @@ from twistedetcd.cli.errors import (
 from twistedetcd.client.retry import UnsentError
 from twistedetcd.errors import AuthFailedError, Code, EtcdError, NoPasswordUserError
 from twistedetcd.interfaces import IChannel
+from twistedetcd.pb.rpcs import PATH_BY_NAME
 from twistedetcd.util.secret_keys import hide_secret_keys
 
 if TYPE_CHECKING:
     from twisted.internet.defer import Deferred
 
 DEADLINE_EXCEEDED_MESSAGE = "context deadline exceeded"
-GRPC_PATH_PREFIX = "/etcdserverpb."
 REQUEST_BYTES_MAX = 2 * 1024 * 1024
 """The default request size limit, overridden by ``--max-request-bytes``."""
 
@@ -200,7 +200,7 @@ class Invocation:
             )
         try:
             return await channel.call(
-                f"{GRPC_PATH_PREFIX}{method}", request, self.global_flag_values["command-timeout"]
+                PATH_BY_NAME[method], request, self.global_flag_values["command-timeout"]
             )
         except EtcdError as error:
             raise self.to_command_error(error, status, error_template) from error
@@ -226,7 +226,7 @@ class Invocation:
         Raises:
             CommandError: The call failed or timed out.
         """
-        call = (await self.channel()).open(f"{GRPC_PATH_PREFIX}{method}", received)
+        call = (await self.channel()).open(PATH_BY_NAME[method], received)
         call.send(request)
         if seconds is not None:
             call.ended.addTimeout(seconds, self.runtime.reactor, _raise_deadline_exceeded)
