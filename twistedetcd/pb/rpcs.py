@@ -30,7 +30,7 @@ class AccessPolicy(Enum):
     """Users with the root role."""
     PER_REQUEST = auto()
     """
-    The handler consults `Access` for each request message.  This is for streams, and for checks that depend
+    The handler consults ``Access`` for each request message.  This is for streams, and for checks that depend
     on the request or that etcd makes only after validating it or after a linearizable read.
     """
 
