@@ -4,10 +4,13 @@ from __future__ import annotations
 
 import io
 from contextlib import redirect_stderr, redirect_stdout
+from dataclasses import replace
 
 from twisted.trial.unittest import SynchronousTestCase
 
 from twistedetcd.testing import simulate
+from twistedetcd.testing.checks.rules import Rule
+from twistedetcd.testing.simulation.run import run
 
 
 class CommandTests(SynchronousTestCase):
@@ -43,3 +46,12 @@ class CommandTests(SynchronousTestCase):
         *transcript, last = out.getvalue().splitlines()
         self.assertEqual((0, 5), (status, len(transcript)))
         self.assertRegex(last, "^seed 1: good; calls ")
+
+    def test_seed_lists_its_faults_and_claims_checks_only_if_it_passed(self) -> None:
+        outcome = run(seed=1, seconds=10, members=1, kinds=["kill"], transcript=True)
+        passed = simulate.describe(outcome)
+        failed = simulate.describe(replace(outcome, problems=["the cluster did not recover"]))
+        for text in (passed, failed):
+            self.assertRegex(text, r"^Injected (\d+) faults: kill \1\n")
+        self.assertIn(Rule.DURABLE.value, passed)
+        self.assertNotIn(Rule.DURABLE.value, failed)

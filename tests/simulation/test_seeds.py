@@ -118,7 +118,7 @@ class CommandTests(SynchronousTestCase):
         return status, out.getvalue()
 
     def test_single_seed_prints_the_end_of_its_transcript(self) -> None:
-        status, text = self.command("--seed=1", "--members=1", "--seconds=2", "--lines=5")
+        status, text = self.command("--seed=1", "--members=1", "--seconds=2", "--nemesis=none", "--lines=5")
         self.assertEqual((0, 6), (status, len(text.splitlines())))
         self.assertIn("seed 1: good; calls ", text)
 

@@ -12,6 +12,7 @@ from concurrent.futures import ProcessPoolExecutor
 from functools import partial
 from math import nan
 
+from twistedetcd.testing.checks.rules import Rule
 from twistedetcd.testing.simulation.auto.scenario import run_in_auto_mode, run_with_total_losses
 from twistedetcd.testing.simulation.backups.scenario import run_with_backups
 from twistedetcd.testing.simulation.drills.scenario import run_drills
@@ -41,7 +42,7 @@ def parser() -> argparse.ArgumentParser:
         "The exit status is 1 if a guarantee was violated.",
     )
     which = options.add_mutually_exclusive_group(required=True)
-    which.add_argument("--seed", type=int, help="run one seed and print its transcript")
+    which.add_argument("--seed", type=int, help="run one seed and print its transcript, faults and checks")
     which.add_argument(
         "--seeds", type=_parse_seed_range, metavar="A-B", help="run an inclusive range of seeds"
     )
@@ -150,6 +151,8 @@ def describe(outcome: SimulationResult, lines: int = 0) -> str:
     """Format a run's outcome: the tail of its transcript, a summary line and any violations."""
     counts = ", ".join(f"{name} {count}" for name, count in outcome.counts.items())
     text = [f"seed {outcome.seed}: {'good' if outcome.passed else 'BROKEN'}; {counts}"]
+    if outcome.transcript is not None and outcome.faults:
+        text = [*_describe_faults_and_checks(outcome), *text]
     if outcome.transcript is not None and lines:
         text.insert(0, outcome.transcript.tail(lines))
     text += [f"  {problem}" for problem in outcome.problems]
@@ -157,6 +160,19 @@ def describe(outcome: SimulationResult, lines: int = 0) -> str:
     if len(outcome.violations) > PRINTED_VIOLATIONS_MAX:
         text.append(f"  and {len(outcome.violations) - PRINTED_VIOLATIONS_MAX} more")
     return "\n".join(text)
+
+
+def _describe_faults_and_checks(outcome: SimulationResult) -> list[str]:
+    """List a run's faults, and its checks if it passed: a failed run may have ended before them."""
+    faults = ", ".join(f"{kind} {count}" for kind, count in outcome.faults.most_common())
+    text = [f"Injected {outcome.faults.total()} faults: {faults}"]
+    if outcome.passed:
+        calls, events = outcome.counts["calls"], outcome.counts["events"]
+        text.append(
+            f"The cluster recovered. Checked {calls} calls and {events} watch events against these rules:"
+        )
+        text += [f"  {rule.value}" for rule in Rule]
+    return text
 
 
 def _reduce_garbage_collection() -> None:

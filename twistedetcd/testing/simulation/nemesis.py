@@ -7,6 +7,7 @@ callable that ends the fault.
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
 
 from twistedetcd.mvcc.write_buffer import BUFFERED_OPERATIONS_MAX
@@ -33,6 +34,9 @@ class Nemesis:
         kinds: Names of the enabled faults.
         client_network: The client network, which the ``clients`` fault degrades.
         operator: Executes the ``members``, ``transfer`` and ``defragment`` faults.
+
+    Attributes:
+        injected_faults: The number of faults so far, by kind.
     """
 
     def __init__(
@@ -57,7 +61,7 @@ class Nemesis:
         )
         self._is_stopped = not kinds
         self._cleanup_by_active_fault: dict[int, FaultCleanup] = {}
-        self._injected_fault_count = 0
+        self.injected_faults = Counter[str]()
 
     def start(self) -> None:
         """Schedule the next fault."""
@@ -77,12 +81,14 @@ class Nemesis:
 
     def _inject_next_fault(self) -> None:
         if not self._is_stopped:
-            begin, min_seconds, max_seconds = FAULT_KINDS[self.random.choice(self._enabled_faults)]
+            kind = self.random.choice(self._enabled_faults)
+            begin, min_seconds, max_seconds = FAULT_KINDS[kind]
             end = begin(self)
-            self._injected_fault_count += 1
-            self._cleanup_by_active_fault[self._injected_fault_count] = end
+            self.injected_faults[kind] += 1
+            number = self.injected_faults.total()
+            self._cleanup_by_active_fault[number] = end
             self.cluster.world.clock.callLater(
-                self.random.uniform(min_seconds, max_seconds), self._end_fault, self._injected_fault_count
+                self.random.uniform(min_seconds, max_seconds), self._end_fault, number
             )
             self.start()
 

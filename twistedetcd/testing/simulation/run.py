@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 from twisted.internet.defer import Deferred
 from twisted.logger import ILogObserver, LogEvent, formatEvent, globalLogPublisher
@@ -96,6 +96,7 @@ class SimulationResult:
         violations: The consistency guarantees that were violated.
         counts: Statistics, such as the numbers of calls and restarts.
         transcript: The event log, if enabled.
+        faults: The number of faults that `Nemesis` injected, by kind, if the scenario reports them.
     """
 
     seed: int
@@ -103,6 +104,7 @@ class SimulationResult:
     violations: Sequence[Violation]
     counts: Counter[str]
     transcript: Transcript | None
+    faults: Counter[str] = field(default_factory=Counter)
 
     @property
     def passed(self) -> bool:
@@ -336,7 +338,12 @@ class Simulation:
         )
         counts.update(dict(sorted(self._counts.items())))
         return SimulationResult(
-            self.world.seed, self.world.problems, violations, counts, self.world.transcript
+            self.world.seed,
+            self.world.problems,
+            violations,
+            counts,
+            self.world.transcript,
+            self.nemesis.injected_faults,
         )
 
 
